@@ -38,6 +38,7 @@ const WITH_GROUPS: &[&str] = &[
     "consumer fenced",
     "consumer left",
     "partition given up",
+    "stale epoch refused",
     "worker fenced",
     "worker left",
     "records accepted",

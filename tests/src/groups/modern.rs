@@ -25,6 +25,7 @@ enum Question {
     Heartbeat,
     Fetch { promised: Offsets },
     Commit { offsets: Offsets },
+    LateCommit { epoch: i32, offsets: Offsets },
     Leave,
 }
 
@@ -38,6 +39,8 @@ pub(super) struct ModernConsumer {
     epoch: i32,
     /// The next offset in each partition; `None` if it is not known yet.
     positions: BTreeMap<i32, Option<i64>>,
+    /// An epoch, and the positions in partitions that it gave up then. A slow thread still commits them.
+    given_up: Option<(i32, Offsets)>,
     /// Whether the next heartbeat repeats everything.
     is_full: bool,
     next_heartbeat: Timestamp,
@@ -52,6 +55,7 @@ impl ModernConsumer {
             metadata,
             epoch: 0,
             positions: BTreeMap::new(),
+            given_up: None,
             is_full: true,
             next_heartbeat: Timestamp(0),
             asked: Question::Heartbeat,
@@ -89,10 +93,11 @@ impl ModernConsumer {
         let Some(assignment) = response.assignment else { return Ok(()) };
         let given: BTreeSet<i32> = assignment.iter().map(|(_, partition)| partition.0).collect();
         turn.own(self.group, (&self.id, self.epoch), given.iter().copied())?;
-        let had = self.positions.len();
-        self.positions.retain(|partition, _| given.contains(partition));
-        if self.positions.len() < had {
+        let taken = self.positions.extract_if(.., |partition, _| !given.contains(partition));
+        let taken: Offsets = taken.map(|(partition, at)| (partition, at.unwrap_or(0))).collect();
+        if !taken.is_empty() {
             turn.coverage.hit("partition given up");
+            self.given_up = Some((self.epoch, taken));
             self.next_heartbeat = turn.now;
         }
         for partition in given {
@@ -127,6 +132,7 @@ impl ModernConsumer {
     fn lose(&mut self) {
         self.epoch = 0;
         self.positions.clear();
+        self.given_up = None;
     }
 }
 
@@ -143,6 +149,13 @@ impl Client for ModernConsumer {
         if self.epoch == 0 || turn.now >= self.next_heartbeat {
             self.asked = Question::Heartbeat;
             return Some(self.heartbeat(self.epoch));
+        }
+        // Sometimes so late that it has the partitions again.
+        let is_due = |(epoch, _): &mut _| *epoch < self.epoch && turn.rng.random_ratio(1, 10);
+        if let Some((epoch, offsets)) = self.given_up.take_if(is_due) {
+            let request = commits::request(&offsets, &self.id, epoch);
+            self.asked = Question::LateCommit { epoch, offsets };
+            return Some(GroupRequest::OffsetCommit(request));
         }
         let unknown = self.positions.iter().filter(|(_, position)| position.is_none());
         let unknown: Vec<i32> = unknown.map(|(partition, _)| *partition).collect();
@@ -192,6 +205,9 @@ impl Client for ModernConsumer {
             (Question::Commit { offsets }, GroupResponse::OffsetCommit(topics)) => {
                 let commits = turn.promises.commits.entry(self.group).or_default();
                 commits.acknowledge(offsets, &topics, turn.coverage);
+            }
+            (Question::LateCommit { epoch, offsets }, GroupResponse::OffsetCommit(_)) => {
+                violated!("{} gave up {offsets:?} in epoch {epoch}, and may commit them", self.id);
             }
             (
                 _,
