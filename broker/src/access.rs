@@ -44,6 +44,7 @@ use crate::security::{Caller, Operation, Resource, TopicKey};
 pub use self::metadata::Metadata;
 
 pub mod append;
+pub mod lag;
 mod metadata;
 pub mod read;
 pub mod share;

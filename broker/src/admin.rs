@@ -33,7 +33,6 @@ pub mod explain;
 pub mod group_metrics;
 mod guard;
 pub mod health;
-pub mod lag;
 pub mod node_metrics;
 pub mod pipelines;
 pub mod progress;

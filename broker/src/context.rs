@@ -174,6 +174,8 @@ impl RequestContext {
         match self.api {
             // 11 only adds a special timestamp (KIP-1023).
             ApiKey::ListOffsets => self.api_version.min(10),
+            // 1 only adds to the response (KIP-1226).
+            ApiKey::DescribeShareGroupOffsets => 0,
             _ => self.api_version,
         }
     }

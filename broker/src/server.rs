@@ -171,6 +171,11 @@ impl Shutdown {
         let _ = told.wait_for(Option::is_some).await;
     }
 
+    /// Whether [`Self::requested`] would complete at once.
+    pub fn is_requested(&self) -> bool {
+        self.0.borrow().is_some() || self.0.has_changed().is_err()
+    }
+
     /// How long the connections may take to end; zero if the server was dropped.
     fn patience(&self) -> Duration {
         self.0.borrow().unwrap_or_default()

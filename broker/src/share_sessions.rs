@@ -1,10 +1,11 @@
 //! Share sessions (KIP-932): the broker remembers which partitions a member of a share group reads here.
 //!
 //! A session belongs to one member and one node. It begins with epoch 0, each request has the next epoch,
-//! and -1 ends it. While a request is in progress, its session is taken out, so a request whose client is
-//! gone ends it.
+//! and -1 ends it, as does the end of its connection. While a request is in progress, its session is taken
+//! out, so a request that fails ends it, too.
 
 use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
 
 use parking_lot::Mutex;
 use vltava_protocol::error_code::ErrorCode;
@@ -21,6 +22,8 @@ const EVICTION_MS: i64 = 120_000;
 
 /// The group and the member.
 pub type SessionKey = (String, String);
+/// The address of a listener, and the number of a connection there.
+pub type ConnectionKey = (SocketAddr, u64);
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -44,6 +47,8 @@ pub struct ShareSession {
     pub empty: u32,
     /// The coordinator's name for the session.
     pub term: Option<u32>,
+    /// The connection with which it ends, if there is one.
+    pub connection: Option<ConnectionKey>,
     /// The partitions that the member reads here, the next one to read first.
     pub partitions: Vec<ReadPartition>,
 }
@@ -99,6 +104,12 @@ impl ShareSessions {
             return Err(ErrorCode::InvalidShareSessionEpoch);
         }
         Ok(session)
+    }
+
+    /// Takes out the sessions that end with a connection.
+    pub fn take_of(&self, connection: ConnectionKey) -> Vec<(SessionKey, ShareSession)> {
+        let mut sessions = self.sessions.lock();
+        sessions.extract_if(|_, session| session.connection == Some(connection)).collect()
     }
 
     /// Keeps a session for the next request.

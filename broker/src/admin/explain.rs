@@ -8,8 +8,8 @@ use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicName, TopicPartition}
 
 use super::progress::{GroupProgress, PartitionProgress, measure};
 use super::report::{
-    CoordinatorReport, GroupReport, MemberReport, OffsetReport, RebalanceReport, SetAsideReport,
-    SharedReport, TopicReport,
+    BacklogReport, CoordinatorReport, GroupReport, MemberReport, OffsetReport, RebalanceReport,
+    SetAsideReport, SharedReport, TopicReport,
 };
 use crate::coordinator::group::Group;
 use crate::coordinator::group::classic::ClassicGroup;
@@ -53,6 +53,7 @@ pub fn explain(node: &Node, group: &str) -> Result<GroupReport, ErrorCode> {
     report.coordinator =
         CoordinatorReport { node: node.node_id.0, partition: context.partition().tp().partition.0 };
     report.lag_records = progress.lag_records();
+    report.undecided_records = progress.undecided_records();
     report.lag_ms = progress.lag_ms().unwrap_or(0);
     let owners = owners(&report.members);
     if report.shared.is_empty() {
@@ -88,22 +89,30 @@ fn shared_of(
     metadata: &MetadataImage,
     now: Timestamp,
 ) -> Option<SharedReport> {
-    let counts = shared.counts(now);
-    let newest = shared.newest_set_aside(SET_ASIDE_MAX).into_iter().map(|aside| SetAsideReport {
+    let summary = shared.summary(now);
+    let newest = shared.set_aside().rev().take(SET_ASIDE_MAX).map(|(aside, _)| SetAsideReport {
         offset: aside.offset,
         reason: aside.reason.name().to_owned(),
         deliveries: aside.deliveries,
     });
+    let mut newest: Vec<_> = newest.collect();
+    newest.reverse();
+    let backlog =
+        summary.longest_backlog.map(|(offset, records)| BacklogReport { offset, records });
     Some(SharedReport {
         topic: metadata.topic_by_id(*topic)?.name.to_string(),
         partition: partition.0,
         start: shared.start(),
         end: shared.end,
-        held: counts.held,
-        ready: counts.ready,
-        waiting: counts.waiting,
-        set_aside: counts.set_aside,
-        newest_set_aside: newest.collect(),
+        held: summary.held,
+        ready: summary.ready,
+        delayed: summary.delayed,
+        next_due_in_ms: summary.next_due.map(|due| due.0.saturating_sub(now.0)),
+        behind_key: summary.behind_key,
+        longest_backlog: backlog,
+        is_full: summary.is_full,
+        set_aside: summary.set_aside,
+        newest_set_aside: newest,
     })
 }
 

@@ -3,7 +3,7 @@
 
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
 
-use super::lag::{Lag, lags};
+use crate::access::lag::{Lag, lags};
 use crate::coordinator::group::ids::{GroupId, Text};
 use crate::coordinator::group::modern::assignment::TopicIdPartition;
 use crate::coordinator::group::records::CommittedOffset;
@@ -91,6 +91,11 @@ impl GroupProgress {
         self.partitions.iter().filter_map(records).sum()
     }
 
+    /// How much of that lag is in or behind open transactions.
+    pub fn undecided_records(&self) -> i64 {
+        self.partitions.iter().filter_map(|it| it.lag).map(|lag| lag.records - lag.readable).sum()
+    }
+
     /// The greatest lag in time that is known.
     pub fn lag_ms(&self) -> Option<i64> {
         self.partitions.iter().filter_map(|partition| partition.lag?.ms).max()
@@ -103,8 +108,6 @@ impl PartitionProgress {
         metadata: &MetadataImage,
     ) -> Option<Self> {
         let topic = metadata.topic_by_id(*topic)?;
-        let counts = shared.counts(Timestamp::NONE);
-        let undone = counts.held + counts.ready + counts.waiting;
         Some(Self {
             tp: TopicPartition { topic: topic.name.clone(), partition: *partition },
             committed: CommittedOffset {
@@ -115,7 +118,7 @@ impl PartitionProgress {
                 expire_timestamp: Timestamp::NONE,
                 topic_id: topic.id,
             },
-            done_ahead: shared.end - shared.start() - undone as i64,
+            done_ahead: shared.done_ahead(),
             lag: None,
         })
     }

@@ -69,6 +69,8 @@ pub struct GroupReport {
     pub offsets: Vec<OffsetReport>,
     /// The sum of the known lags.
     pub lag_records: i64,
+    /// How much of it is in or behind open transactions.
+    pub undecided_records: i64,
     /// The greatest known lag in time.
     pub lag_ms: i64,
     /// The partitions of a share group.
@@ -89,12 +91,29 @@ pub struct SharedReport {
     pub held: u64,
     /// Records that were given back, and that the next consumer gets.
     pub ready: u64,
-    /// Records that are delayed, or wait for an earlier one with their key.
-    pub waiting: u64,
+    /// Records that wait for their time.
+    pub delayed: u64,
+    /// When the first of them is due.
+    pub next_due_in_ms: Option<i64>,
+    /// Records that wait for another one with their key.
+    pub behind_key: u64,
+    /// The key that most of them have.
+    pub longest_backlog: Option<BacklogReport>,
+    /// Whether so many records are open that no new ones are delivered.
+    pub is_full: bool,
     /// Records that were set aside.
     pub set_aside: u64,
     /// The newest of them.
     pub newest_set_aside: Vec<SetAsideReport>,
+}
+
+/// The records of a key that wait.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BacklogReport {
+    /// The record that they wait for.
+    pub offset: i64,
+    pub records: u64,
 }
 
 /// A record that was set aside.
@@ -102,7 +121,7 @@ pub struct SharedReport {
 #[serde(default)]
 pub struct SetAsideReport {
     pub offset: i64,
-    /// `rejected` or `undeliverable`.
+    /// `rejected`, `undeliverable` or `invalid-deliver-at`.
     pub reason: String,
     /// How often it was delivered.
     pub deliveries: u16,

@@ -164,7 +164,7 @@ config_table! {
         key("group.consumer.assignment.interval.ms", "1000").at_least(0).cluster_wide();
     /// The assignors offered to consumer groups; the first is the default.
     group_consumer_assignors: Vec<String> = key("group.consumer.assignors", "uniform,range");
-    /// The heartbeat interval of members of a consumer group.
+    /// The heartbeat interval of members of a consumer group. It is shorter while the group changes.
     group_consumer_heartbeat_interval_ms: i32 =
         key("group.consumer.heartbeat.interval.ms", "5000").at_least(1);
     /// The longest heartbeat interval that a consumer group may ask for.

@@ -62,11 +62,11 @@ pub static GROUP_KEYS: &[ConfigKey] = &[
     ),
     key("share.deliver.at", "false").typed(
         ConfigType::Boolean,
-        "Whether the header deliver-at delays a record: milliseconds since 1970. Not a key of Kafka's.",
+        "Whether the header deliver-at (a date, or ms since 1970) delays a record. Not a key of Kafka's.",
     ),
     row(
         key("share.delivery.count.limit", "5").between(1, 1000),
-        "How often a record is delivered before it is set aside.",
+        "How many attempts a record has before it is set aside.",
     ),
     row(
         key("share.heartbeat.interval.ms", "5000")

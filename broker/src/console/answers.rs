@@ -232,10 +232,8 @@ pub(super) fn group_steps(commands: &Commands, report: &GroupReport) -> Vec<Step
         steps.push(step("Deliver the records again that were set aside:", "group redrive"));
     }
     if report.members.is_empty() {
-        if report.shared.is_empty() {
-            let reset = "group reset-offsets --all-topics --to-latest";
-            steps.push(step("Skip all unread records (add --execute to apply):", reset));
-        }
+        let reset = "group reset-offsets --all-topics --to-latest";
+        steps.push(step("Skip all unread records (add --execute to apply):", reset));
         steps.push(step("Delete the group:", "group delete"));
     } else if report.shared.is_empty() {
         let explain = "To see why it rebalances, and which member is slow:";

@@ -8,8 +8,8 @@ use std::collections::HashMap;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName, TopicPartition};
 
 use super::figures::HungMember;
+use crate::access::lag::{Lag, lags};
 use crate::admin::explain::members;
-use crate::admin::lag::{Lag, lags};
 use crate::admin::progress::GroupProgress;
 use crate::coordinator::group::ids::GroupId;
 use crate::node::Node;

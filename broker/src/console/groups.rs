@@ -299,7 +299,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::admin::lag::Lag;
+    use crate::access::lag::Lag;
     use crate::coordinator::group::ids::Text;
     use crate::coordinator::group::records::CommittedOffset;
 

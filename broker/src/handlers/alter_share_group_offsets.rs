@@ -1,6 +1,7 @@
 //! `AlterShareGroupOffsets` (key 91), version 0: where a share group without members begins.
 //!
-//! With a tagged field of our own, it delivers records again that were set aside.
+//! With tagged fields of our own, it also resets a group that has members, or delivers records again that
+//! were set aside.
 
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
@@ -8,7 +9,7 @@ use vltava_protocol::ids::PartitionIndex;
 use vltava_protocol::messages::alter_share_group_offsets_response::{
     AlterShareGroupOffsetsResponsePartition, AlterShareGroupOffsetsResponseTopic,
 };
-use vltava_protocol::messages::extensions::REDRIVE_TAG;
+use vltava_protocol::messages::extensions::{REDRIVE_TAG, RESTART_MEMBERS_TAG};
 use vltava_protocol::messages::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
 
 use super::groups::{answer, failure, text};
@@ -37,6 +38,10 @@ async fn alter(
     request: &AlterShareGroupOffsetsRequest,
 ) -> Result<AlterShareGroupOffsetsResponse, ErrorCode> {
     let group = cx.group(Operation::Read, &request.group_id)?;
+    group.check_modern()?;
+    if request.group_id.is_empty() {
+        return Err(ErrorCode::InvalidGroupId);
+    }
     let (mut offsets, mut topics) = (Vec::new(), Vec::new());
     {
         let metadata = cx.metadata();
@@ -72,8 +77,13 @@ async fn alter(
         return Ok(AlterShareGroupOffsetsResponse::default().with_responses(topics));
     }
     let is_redrive = request.unknown_tagged_fields.contains_key(&REDRIVE_TAG);
-    let change =
-        if is_redrive { SharedChange::Redrive(offsets) } else { SharedChange::Reset(offsets) };
+    let change = if is_redrive {
+        SharedChange::Redrive(offsets)
+    } else if request.unknown_tagged_fields.contains_key(&RESTART_MEMBERS_TAG) {
+        SharedChange::Restart(offsets)
+    } else {
+        SharedChange::Reset(offsets)
+    };
     match answer(group.ask(GroupRequest::ChangeShared(change))).await {
         GroupResponse::SharedChanged(count) => {
             let mut response = AlterShareGroupOffsetsResponse::default().with_responses(topics);

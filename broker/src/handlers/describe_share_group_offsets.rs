@@ -1,30 +1,35 @@
-//! `DescribeShareGroupOffsets` (key 90), version 0: where share groups are. The start offset of a partition
-//! is the first that is not done, or -1 if the group has not read the partition yet.
+//! `DescribeShareGroupOffsets` (key 90), versions 0-1: where share groups are. The start offset of a
+//! partition is the first that is not done, or -1 if the group has not read the partition yet. Its lag is the
+//! number of offsets from there on that are not done (KIP-1226).
+
+use std::collections::BTreeMap;
 
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{PartitionIndex, TopicId};
+use vltava_protocol::ids::{Offset, PartitionIndex, TopicId, TopicPartition};
 use vltava_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
 use vltava_protocol::messages::describe_share_group_offsets_response::{
     DescribeShareGroupOffsetsResponseGroup, DescribeShareGroupOffsetsResponsePartition,
     DescribeShareGroupOffsetsResponseTopic,
 };
+use vltava_protocol::messages::share::{encode_share_offsets, with_lag};
 use vltava_protocol::messages::{
-    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse,
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, ResponseFrame,
 };
 
+use super::blocking;
 use super::groups::{answer, failure, text};
+use crate::connection::Reply;
 use crate::context::RequestContext;
+use crate::coordinator::group::modern::assignment::TopicIdPartition;
+use crate::coordinator::group::share::administer::SharedOffset;
 use crate::coordinator::group::{GroupRequest, GroupResponse};
 use crate::security::Operation;
 
 /// Key and versions.
-pub const API: Api = Api::new(ApiKey::DescribeShareGroupOffsets, 0..=0);
+pub const API: Api = Api::new(ApiKey::DescribeShareGroupOffsets, 0..=1);
 
-pub async fn handle(
-    cx: &RequestContext,
-    request: DescribeShareGroupOffsetsRequest,
-) -> DescribeShareGroupOffsetsResponse {
+pub async fn handle(cx: &RequestContext, request: DescribeShareGroupOffsetsRequest) -> Reply {
     let mut groups = Vec::with_capacity(request.groups.len());
     for group in &request.groups {
         let described = describe(cx, group).await.unwrap_or_else(|code| {
@@ -35,7 +40,9 @@ pub async fn handle(
         });
         groups.push(described.with_group_id(text(&group.group_id).into()));
     }
-    DescribeShareGroupOffsetsResponse::default().with_groups(groups)
+    let response = DescribeShareGroupOffsetsResponse::default().with_groups(groups);
+    let frame = encode_share_offsets(cx.correlation_id, cx.api_version, &response);
+    cx.reply_encoded(frame.map(ResponseFrame::into_frame_of))
 }
 
 async fn describe(
@@ -43,17 +50,20 @@ async fn describe(
     group: &DescribeShareGroupOffsetsRequestGroup,
 ) -> Result<DescribeShareGroupOffsetsResponseGroup, ErrorCode> {
     let coordinated = cx.group(Operation::Describe, &group.group_id)?;
-    let starts = match answer(coordinated.ask(GroupRequest::DescribeShared)).await {
-        GroupResponse::SharedOffsets(starts) => starts,
+    let offsets = match answer(coordinated.ask(GroupRequest::DescribeShared)).await {
+        GroupResponse::SharedOffsets(offsets) => offsets,
         // Has read nothing.
         GroupResponse::Failed(ErrorCode::GroupIdNotFound) => Vec::new(),
         other => return Err(failure(&other)),
     };
+    let progress = measure(cx, offsets).await;
     let metadata = cx.metadata();
-    let partition = |index: PartitionIndex, start: i64| {
-        DescribeShareGroupOffsetsResponsePartition::default()
-            .with_partition_index(index.0)
-            .with_start_offset(start)
+    let partition = |id: TopicIdPartition| {
+        let (start, lag) = progress.get(&id).copied().unwrap_or((-1, -1));
+        let partition = DescribeShareGroupOffsetsResponsePartition::default()
+            .with_partition_index(id.1.0)
+            .with_start_offset(start);
+        with_lag(partition, lag)
     };
     let topic = |name: &str, id: TopicId, partitions| {
         DescribeShareGroupOffsetsResponseTopic::default()
@@ -71,22 +81,40 @@ async fn describe(
                     Err(code) => (TopicId::ZERO, code),
                 };
                 let partitions = it.partitions.iter().map(|index| {
-                    let key = (id, PartitionIndex(*index));
-                    let start = starts.iter().find(|(it, _)| *it == key).map_or(-1, |it| it.1);
-                    partition(key.1, start).with_error_code(code.code())
+                    partition((id, PartitionIndex(*index))).with_error_code(code.code())
                 });
                 topics.push(topic(&it.topic_name, id, partitions.collect()));
             }
         }
         None => {
-            for ((id, index), start) in starts {
+            for &(id, index) in progress.keys() {
                 let Ok(known) = metadata.topic(Operation::Describe, id) else { continue };
                 match topics.last_mut().filter(|last| last.topic_id == id.0) {
-                    Some(last) => last.partitions.push(partition(index, start)),
-                    None => topics.push(topic(&known.name, id, vec![partition(index, start)])),
+                    Some(last) => last.partitions.push(partition((id, index))),
+                    None => topics.push(topic(&known.name, id, vec![partition((id, index))])),
                 }
             }
         }
     }
     Ok(DescribeShareGroupOffsetsResponseGroup::default().with_topics(topics))
+}
+
+/// The start offset and the lag of each partition that the client may see. An unknown lag is -1.
+async fn measure(
+    cx: &RequestContext,
+    offsets: Vec<SharedOffset>,
+) -> BTreeMap<TopicIdPartition, (i64, i64)> {
+    let position = |offset: SharedOffset| {
+        let (topic, partition) = offset.partition;
+        let topic = cx.metadata().topic(Operation::Describe, topic).ok()?.name.clone();
+        Some((offset, (TopicPartition { topic, partition }, Offset(offset.start))))
+    };
+    let (offsets, positions): (Vec<_>, Vec<_>) = offsets.into_iter().filter_map(position).unzip();
+    let access = cx.access.clone();
+    let behind = blocking(move || access.records_after(&positions)).await;
+    let progress = offsets.into_iter().zip(behind).map(|(offset, behind)| {
+        let lag = behind.map_or(-1, |records| (records - offset.done_ahead).max(0));
+        (offset.partition, (offset.start, lag))
+    });
+    progress.collect()
 }

@@ -372,6 +372,15 @@ impl Service for Router {
     }
 }
 
+impl Drop for Router {
+    fn drop(&mut self) {
+        // After a shutdown, the members go on with the next leaders.
+        if !self.shutdown.is_requested() {
+            share_fetch::share::disconnect(&self.access, &self.shared.share_sessions, &self.peer);
+        }
+    }
+}
+
 impl Router {
     /// Looks at a request of a listener that wants a login. Errors: why the connection closes.
     fn check_login(

@@ -198,7 +198,7 @@ async fn fetch(
         lock_ms = answer.lock_ms.max(lock_ms);
         let mut has_any = false;
         for (served, answer) in served.iter_mut().zip(answer.partitions) {
-            let SharedAnswer { is_acknowledged, acquired, end, to_copy } = answer;
+            let SharedAnswer { is_acknowledged, acquired, end, .. } = answer;
             if !is_acknowledged {
                 served.refused = Some(ErrorCode::InvalidRecordState);
             }
@@ -207,7 +207,6 @@ async fn fetch(
             let read = session.partitions.iter_mut();
             let mut read = read.filter(|it| (it.topic, it.index) == (served.topic, served.index));
             read.next().into_iter().for_each(|it| it.end = (end >= 0).then_some(end));
-            dead_letters::copy(share, served, to_copy);
         }
         if has_any {
             let unsent = read_records(&mut served).await;
@@ -233,9 +232,12 @@ async fn fetch(
         }
         let pause = deadline.min(Instant::now() + PAUSE);
         tokio::select! {
+            biased;
+            // Records for a client that is gone would count as delivered.
+            () = cx.client.ended() => return Ok((served, lock_ms)),
+            () = cx.shutdown.requested() => return Ok((served, lock_ms)),
             () = waiter.notified() => {}
             () = tokio::time::sleep_until(pause) => {}
-            () = cx.shutdown.requested() => return Ok((served, lock_ms)),
         }
         if Instant::now() >= deadline {
             session.empty += 1;

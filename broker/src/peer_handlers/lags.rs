@@ -1,7 +1,7 @@
 //! Returns the lag of committed offsets, for partitions with a replica on this node.
 
 use super::PeerContext;
-use crate::admin::lag;
+use crate::access::lag;
 use crate::peers::request::{Lag, Lags, PeerRefusal};
 
 pub(super) async fn handle(

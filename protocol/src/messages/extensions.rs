@@ -1,8 +1,11 @@
 //! Tagged fields that only Vltava knows. Other brokers skip them, as the protocol demands.
 
-/// In OffsetCommit: the group's members must join again, so that they go on from these offsets.
+/// In OffsetCommit and AlterShareGroupOffsets: the group may have members, and they go on from these offsets.
 pub const RESTART_MEMBERS_TAG: i32 = 10_000;
 
 /// In AlterShareGroupOffsets: the records at these offsets, or all for -1, were set aside and are delivered
 /// again.
 pub const REDRIVE_TAG: i32 = 10_001;
+
+/// In a partition of the response to DescribeShareGroupOffsets version 0: the lag that version 1 has.
+pub const LAG_TAG: i32 = 10_002;

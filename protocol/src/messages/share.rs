@@ -1,18 +1,23 @@
-//! Version 2 of `ShareFetch` and `ShareAcknowledge`, which `kafka-protocol` cannot decode yet.
+//! The versions of share groups' messages that `kafka-protocol` does not have yet.
 //!
-//! A request has a few more bytes than in version 1, all in one place: how exactly the number of records is
-//! meant (KIP-1206), and whether it only renews locks (KIP-1222). A response to `ShareAcknowledge` also says
-//! how long records stay locked.
+//! In version 2 of `ShareFetch` and `ShareAcknowledge`, a request has a few more bytes, all in one place: how
+//! exactly the number of records is meant (KIP-1206), and whether it only renews locks (KIP-1222). A response
+//! to `ShareAcknowledge` also says how long records stay locked.
+//!
+//! Version 1 of `DescribeShareGroupOffsets` answers with the lag of each partition (KIP-1226).
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::by_topic_id::{Read, SHORT, nullable_text};
+use super::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponsePartition;
+use super::extensions::LAG_TAG;
 use super::{
-    ApiKey, DecodeError, EncodeError, RequestBody, ResponseFrame, ShareAcknowledgeRequest,
-    ShareAcknowledgeResponse, ShareFetchRequest, encode_response,
+    ApiKey, DecodeError, DescribeShareGroupOffsetsResponse, EncodeError, RequestBody,
+    ResponseFrame, ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareFetchRequest, StrBytes,
+    encode_response, put_response_head,
 };
 use crate::frame::FRAME_LENGTH_BYTES;
-use crate::record::varint::unsigned_bytes;
+use crate::record::varint::{put_unsigned, unsigned_bytes};
 
 /// The first version of both that can renew locks.
 pub const RENEWALS_FROM: i16 = 2;
@@ -95,10 +100,74 @@ pub fn encode_share_acknowledge(
     Ok(ResponseFrame::new(vec![frame.freeze()]))
 }
 
+/// Adds the lag to a partition; -1 if it is unknown.
+pub fn with_lag(
+    partition: DescribeShareGroupOffsetsResponsePartition,
+    lag: i64,
+) -> DescribeShareGroupOffsetsResponsePartition {
+    partition.with_unknown_tagged_field(LAG_TAG, Bytes::copy_from_slice(&lag.to_be_bytes()))
+}
+
+/// The lag of a partition, if it is known.
+pub fn lag_of(partition: &DescribeShareGroupOffsetsResponsePartition) -> Option<i64> {
+    let lag = i64::from_be_bytes(*partition.unknown_tagged_fields.get(&LAG_TAG)?.first_chunk()?);
+    (lag >= 0).then_some(lag)
+}
+
+/// Encodes the response to a `DescribeShareGroupOffsets` of any version.
+pub fn encode_share_offsets(
+    correlation_id: i32,
+    version: i16,
+    response: &DescribeShareGroupOffsetsResponse,
+) -> Result<ResponseFrame, EncodeError> {
+    if version == 0 {
+        let api = ApiKey::DescribeShareGroupOffsets;
+        return encode_response(correlation_id, api, version, response);
+    }
+    let mut frame = BytesMut::new();
+    put_response_head(&mut frame, correlation_id, 1);
+    frame.put_i32(response.throttle_time_ms);
+    put_list(&mut frame, &response.groups, |frame, group| {
+        put_text(frame, Some(&group.group_id));
+        put_list(frame, &group.topics, |frame, topic| {
+            put_text(frame, Some(&topic.topic_name));
+            frame.put_slice(topic.topic_id.as_bytes());
+            put_list(frame, &topic.partitions, |frame, partition| {
+                frame.put_i32(partition.partition_index);
+                frame.put_i64(partition.start_offset);
+                frame.put_i32(partition.leader_epoch);
+                frame.put_i64(lag_of(partition).unwrap_or(-1));
+                frame.put_i16(partition.error_code);
+                put_text(frame, partition.error_message.as_ref());
+            });
+        });
+        frame.put_i16(group.error_code);
+        put_text(frame, group.error_message.as_ref());
+    });
+    frame.put_u8(0);
+    let length = (frame.len() - FRAME_LENGTH_BYTES) as u32;
+    frame[..FRAME_LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
+    Ok(ResponseFrame::new(vec![frame.freeze()]))
+}
+
+/// A compact array of structures without tagged fields.
+fn put_list<T>(frame: &mut BytesMut, items: &[T], put: impl Fn(&mut BytesMut, &T)) {
+    put_unsigned(frame, items.len() as u32 + 1);
+    for item in items {
+        put(frame, item);
+        frame.put_u8(0);
+    }
+}
+
+/// A compact nullable string.
+fn put_text(frame: &mut BytesMut, text: Option<&StrBytes>) {
+    put_unsigned(frame, text.map_or(0, |text| text.len() as u32 + 1));
+    frame.put_slice(text.map_or(&[], |text| text.as_bytes()));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::messages::StrBytes;
 
     #[test]
     fn a_fetch_may_renew_locks() {

@@ -48,7 +48,7 @@ impl Queue {
         let until = (self.keys.len() as i64).min(from + 30);
         let records = (from..until).filter(|offset| offset % GAP != GAP - 1).map(|offset| {
             let key = Some(self.keys[offset as usize]);
-            NewRecords { first: offset, last: offset, key, not_before: 0 }
+            NewRecords { first: offset, last: offset, key, ..NewRecords::default() }
         });
         Ahead { from, until, records: records.collect() }
     }

@@ -81,6 +81,7 @@ fn as_json(
 fn clear_unknown(report: &mut Value) {
     report["rebalances"] = Value::Null;
     report["leader"] = Value::Null;
+    report["undecided_records"] = Value::Null;
     report["coordinator"]["partition"] = Value::Null;
     let clear = |objects: &mut Value, fields: &[&str]| {
         for object in objects.as_array_mut().into_iter().flatten() {
@@ -170,7 +171,8 @@ fn print_members(
 fn print_shared(report: &GroupReport) -> Result<(), CommandError> {
     let row = |shared: &SharedReport| {
         let place = format!("{}-{}", shared.topic, shared.partition);
-        let numbers = [shared.held, shared.ready, shared.waiting, shared.set_aside];
+        let numbers =
+            [shared.held, shared.ready, shared.delayed + shared.behind_key, shared.set_aside];
         let offsets = [shared.start.to_string(), shared.end.to_string()];
         let numbers = numbers.iter().map(ToString::to_string);
         [place].into_iter().chain(offsets).chain(numbers).collect()
@@ -196,11 +198,13 @@ fn print_shared(report: &GroupReport) -> Result<(), CommandError> {
 }
 
 fn print_rebalances(rebalances: &[RebalanceReport]) -> Result<(), CommandError> {
-    let row = |rebalance: &RebalanceReport| {
+    let row = |(age, rebalance): (usize, &RebalanceReport)| {
+        // An older one without a generation has become a part of the next.
+        let unfinished = if age == 0 { "in progress" } else { "-" };
         let reason = rebalance.reason.as_deref().filter(|reason| !reason.is_empty());
         vec![
             when::show(Timestamp(rebalance.at_ms)),
-            rebalance.generation.map_or_else(|| "in progress".to_owned(), |one| one.to_string()),
+            rebalance.generation.map_or_else(|| unfinished.to_owned(), |one| one.to_string()),
             rebalance.cause.clone(),
             rebalance.member_id.clone(),
             rebalance.client_host.clone(),
@@ -212,7 +216,7 @@ fn print_rebalances(rebalances: &[RebalanceReport]) -> Result<(), CommandError> 
     let header =
         ["REBALANCE", "GENERATION", "CAUSE", "BY", "HOST", "TOOK", "WAITED FOR", "REASON GIVEN"];
     // The newest first.
-    output::table(&header, rebalances.iter().rev().map(row).collect())
+    output::table(&header, rebalances.iter().rev().enumerate().map(row).collect())
 }
 
 /// The listener is not Vltava's, or belongs to another cluster.

@@ -19,6 +19,8 @@ pub(super) struct Position {
     pub committed: Option<Committed>,
     /// The end of the log; none if it is unknown, as for a deleted topic.
     pub end: Option<Offset>,
+    /// The records that a share group has not done, if the broker says so.
+    pub undone: Option<i64>,
     /// The member that reads it, by its index in the description.
     pub owner: Option<usize>,
 }
@@ -27,7 +29,7 @@ impl Position {
     /// The number of unread records.
     pub(super) fn lag(&self) -> Option<i64> {
         let committed = self.committed.as_ref()?.offset;
-        Some((self.end?.0 - committed.0).max(0))
+        self.undone.or_else(|| Some((self.end?.0 - committed.0).max(0)))
     }
 
     /// The member that reads it.
@@ -70,10 +72,10 @@ pub(super) async fn positions(
     client: &mut Client,
     group: &GroupDescription,
 ) -> Result<Vec<Position>, CommandError> {
+    let mut shared = BTreeMap::new();
     let mut committed = if group.kind == SHARE {
-        let starts = client.share_offsets(&group.group).await?.into_iter();
-        let committed = |offset| Committed { offset, leader_epoch: -1, metadata: String::new() };
-        starts.map(|(place, offset)| (place, committed(offset))).collect()
+        shared = client.share_offsets(&group.group).await?;
+        shared.iter().map(|(place, offset)| (place.clone(), offset.committed())).collect()
     } else {
         client.committed(&group.group, None).await?
     };
@@ -104,6 +106,7 @@ pub(super) async fn positions(
     let position = |(place, owner): ((String, PartitionIndex), Option<usize>)| Position {
         committed: committed.remove(&place),
         end: ends.get(&place).copied(),
+        undone: shared.get(&place).and_then(|offset| offset.lag),
         owner,
         topic: place.0,
         partition: place.1,

@@ -2,7 +2,7 @@
 //!
 //! The rules are those of Kafka's own tool (`ConsumerGroupCommand`): an offset outside the log is replaced
 //! by its nearest end, and nothing changes without `--execute`. But the group may have members. They start
-//! again from the new offsets.
+//! again from the new offsets. It may also be a share group, which then forgets its open records.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,6 +11,7 @@ use clap::{ArgGroup, Args};
 use serde_json::json;
 use vltava::clock::Clock;
 use vltava_client::group::protocol::Partitions;
+use vltava_client::group::share::SHARE;
 use vltava_client::group::{Committed, Offsets};
 use vltava_client::{Client, ClientError, EARLIEST, LATEST};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
@@ -111,13 +112,27 @@ enum Target {
 
 pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
-    let committed = client.committed(&args.group, None).await?;
+    let is_share_group = match client.describe_group(&args.group).await {
+        Err(ClientError::Missing(_)) => false,
+        described => described?.kind == SHARE,
+    };
+    let committed = if is_share_group {
+        let offsets = client.share_offsets(&args.group).await?.into_iter();
+        offsets.map(|(place, offset)| (place, offset.committed())).collect()
+    } else {
+        client.committed(&args.group, None).await?
+    };
     let targets = targets(&mut client, &args, &committed).await?;
     let resets = plan(&mut client, targets, &committed).await?;
     if args.execute {
         // In one request: members that start again must find all offsets.
         let offsets = resets.iter().map(|reset| (reset.place.clone(), reset.after)).collect();
-        client.restart_from(&args.group, &offsets).await.map_err(with_advice)?;
+        let restarted = if is_share_group {
+            client.restart_share_group(&args.group, &offsets).await
+        } else {
+            client.restart_from(&args.group, &offsets).await
+        };
+        restarted.map_err(with_advice)?;
     }
     print(&args, &resets)
 }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex};
-use vltava_protocol::messages::ShareGroupDescribeRequest;
 use vltava_protocol::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition,
     AlterShareGroupOffsetsRequestTopic,
@@ -13,15 +12,33 @@ use vltava_protocol::messages::alter_share_group_offsets_request::{
 use vltava_protocol::messages::describe_share_group_offsets_request::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
 };
-use vltava_protocol::messages::extensions::REDRIVE_TAG;
+use vltava_protocol::messages::extensions::{REDRIVE_TAG, RESTART_MEMBERS_TAG};
+use vltava_protocol::messages::share::lag_of;
+use vltava_protocol::messages::{AlterShareGroupOffsetsResponse, ShareGroupDescribeRequest};
 
-use super::{GroupDescription, GroupMember, Offsets};
+use super::{Committed, GroupDescription, GroupMember, Offsets};
 use crate::connection::Versions;
 use crate::coordinator::CoordinatorKey;
 use crate::{Client, ClientError, text};
 
 /// The kind of such groups.
 pub const SHARE: &str = "share";
+
+/// How far a share group is in a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ShareOffset {
+    /// The first offset that is not done.
+    pub start: Offset,
+    /// How many records from there on are not done, if the broker says so.
+    pub lag: Option<i64>,
+}
+
+impl ShareOffset {
+    /// The start, as the committed offset of a consumer group.
+    pub fn committed(self) -> Committed {
+        Committed { offset: self.start, leader_epoch: -1, metadata: String::new() }
+    }
+}
 
 impl Client {
     /// Describes a share group. Returns `None` if there is no such group.
@@ -68,8 +85,11 @@ impl Client {
         }))
     }
 
-    /// The first offset of each partition that a share group has not done.
-    pub async fn share_offsets(&mut self, group: &str) -> Result<Offsets, ClientError> {
+    /// How far a share group is in each partition that it has read.
+    pub async fn share_offsets(
+        &mut self,
+        group: &str,
+    ) -> Result<BTreeMap<(String, PartitionIndex), ShareOffset>, ClientError> {
         let of_group = DescribeShareGroupOffsetsRequestGroup::default()
             .with_group_id(text(group).into())
             .with_topics(None);
@@ -80,14 +100,15 @@ impl Client {
                 response.groups.first().map_or(0, |group| group.error_code)
             })
             .await?;
-        let mut offsets = Offsets::new();
+        let mut offsets = BTreeMap::new();
         for described in &response.groups {
             let what = || format!("offsets of group {group}");
             ClientError::check(what, described.error_code, described.error_message.as_ref())?;
             for topic in &described.topics {
                 for partition in topic.partitions.iter().filter(|it| it.start_offset >= 0) {
                     let place = (topic.topic_name.to_string(), partition.partition_index.into());
-                    offsets.insert(place, Offset(partition.start_offset));
+                    let start = Offset(partition.start_offset);
+                    offsets.insert(place, ShareOffset { start, lag: lag_of(partition) });
                 }
             }
         }
@@ -101,12 +122,38 @@ impl Client {
         group: &str,
         offsets: &[(String, PartitionIndex, i64)],
     ) -> Result<u64, ClientError> {
+        let offsets =
+            offsets.iter().map(|(topic, index, offset)| (topic.as_str(), *index, *offset));
+        let response = self.alter_share_offsets(group, offsets, REDRIVE_TAG).await?;
+        let count = response.unknown_tagged_fields.get(&REDRIVE_TAG);
+        let count = count.and_then(|count| Some(u64::from_be_bytes(*count.first_chunk()?)));
+        count.ok_or_else(|| {
+            ClientError::Missing(format!("group {group}: the broker cannot redrive"))
+        })
+    }
+
+    /// Makes a share group go on from these offsets. Other brokers refuse it if the group has members.
+    pub async fn restart_share_group(
+        &mut self,
+        group: &str,
+        offsets: &Offsets,
+    ) -> Result<(), ClientError> {
+        let offsets = offsets.iter().map(|((topic, index), at)| (topic.as_str(), *index, at.0));
+        self.alter_share_offsets(group, offsets, RESTART_MEMBERS_TAG).await.map(drop)
+    }
+
+    async fn alter_share_offsets(
+        &mut self,
+        group: &str,
+        offsets: impl Iterator<Item = (&str, PartitionIndex, i64)>,
+        tag: i32,
+    ) -> Result<AlterShareGroupOffsetsResponse, ClientError> {
         let mut topics: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for (topic, partition, offset) in offsets {
             topics.entry(topic).or_default().push(
                 AlterShareGroupOffsetsRequestPartition::default()
                     .with_partition_index(partition.0)
-                    .with_start_offset(*offset),
+                    .with_start_offset(offset),
             );
         }
         let topic = |(name, partitions): (&str, Vec<_>)| {
@@ -117,7 +164,7 @@ impl Client {
         let request = AlterShareGroupOffsetsRequest::default()
             .with_group_id(text(group).into())
             .with_topics(topics.into_iter().map(topic).collect())
-            .with_unknown_tagged_fields([(REDRIVE_TAG, Bytes::new())].into());
+            .with_unknown_tagged_field(tag, Bytes::new());
         let build = |_| request.clone();
         let response = self
             .ask_coordinator(CoordinatorKey::Group(group), Versions::of(0, 0), build, |response| {
@@ -132,10 +179,6 @@ impl Client {
                 ClientError::check(what, partition.error_code, partition.error_message.as_ref())?;
             }
         }
-        let count = response.unknown_tagged_fields.get(&REDRIVE_TAG);
-        let count = count.and_then(|count| Some(u64::from_be_bytes(*count.first_chunk()?)));
-        count.ok_or_else(|| {
-            ClientError::Missing(format!("group {group}: the broker cannot redrive"))
-        })
+        Ok(response)
     }
 }

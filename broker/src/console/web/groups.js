@@ -36,21 +36,36 @@ function members(report, hung) {
   return table(["Client", "Reads", ">Unread", ">Lag", "~Host"], report.members.map(row));
 }
 
+/** Why records of a partition are not delivered yet. */
+function whyWaiting({ delayed, next_due_in_ms: due, behind_key: behind, longest_backlog: backlog, is_full: isFull }) {
+  return [
+    isFull && "Too many records are open, so no new ones are delivered.",
+    backlog &&
+      `${count(behind)} behind a record with the same key, ${count(backlog.records)} of them behind offset ${backlog.offset}.`,
+    delayed > 0 && `${count(delayed)} delayed, the next one for ${span(due)}.`,
+  ].filter(Boolean);
+}
+
 /** What a share group does with its records, and which it could not do. */
 function queue(report) {
   const row = (it) => [
     h("a", { href: link("topic", it.topic) }, it.topic),
     it.partition,
-    ...[it.held, it.ready, it.waiting, it.set_aside].map(count),
+    ...[it.held, it.ready, it.delayed + it.behind_key, it.set_aside].map(count),
     count(it.start),
   ];
   const aside = report.shared.flatMap(({ topic, partition, newest_set_aside: newest }) =>
     newest.map((it) => [topic, partition, count(it.offset), it.reason, it.deliveries]),
   );
+  const waiting = report.shared.flatMap((it) => whyWaiting(it).map((why) => [it.topic, it.partition, why]));
   const heads = ["Topic", ">Partition", ">In work", "~>Ready again", ">Waiting", ">Set aside", "~>Done before"];
   return [
     h("h2", null, "Queue"),
     table(heads, report.shared.slice(0, OFFSETS_SHOWN).map(row)),
+    waiting.length > 0 && [
+      h("h2", null, "Waiting"),
+      table(["Topic", ">Partition", "Why"], waiting.slice(0, OFFSETS_SHOWN)),
+    ],
     aside.length > 0 && [
       h("h2", null, "Set aside"),
       table(["Topic", ">Partition", ">Offset", "Reason", ">Deliveries"], aside.slice(-OFFSETS_SHOWN).reverse()),
@@ -68,7 +83,7 @@ function rebalances(report) {
     when(rebalance.at_ms),
     rebalance.cause.replace("member", rebalance.client_id || "a member") +
       (rebalance.reason ? ` (${rebalance.reason})` : ""),
-    rebalance.took_ms == null ? "in progress" : span(rebalance.took_ms),
+    rebalance.took_ms != null ? span(rebalance.took_ms) : rebalance === report.rebalances.at(-1) ? "in progress" : "",
     rebalance.slowest_member ? clientOf(rebalance.slowest_member) : "",
   ];
   const newest = report.rebalances.slice(-REBALANCES_SHOWN).reverse();

@@ -7,9 +7,10 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 
 use super::ids::{GroupId, InstanceId, MemberId, Text};
-use super::modern::assignment::{Assignment, TopicIdPartition};
+use super::modern::assignment::Assignment;
 use super::modern::records::Subscription;
 use super::request::{ByTopic, Client};
+use super::share::administer::SharedOffset;
 use super::share::request::ShareAnswer;
 
 /// The answer to a [`GroupRequest`](super::request::GroupRequest).
@@ -38,8 +39,8 @@ pub enum GroupResponse {
     DescribeModern(DescribedModern),
     /// How many records were redriven.
     SharedChanged(u64),
-    /// The first offset of each partition that a share group has not done.
-    SharedOffsets(Vec<(TopicIdPartition, i64)>),
+    /// How far a share group is in each partition.
+    SharedOffsets(Vec<SharedOffset>),
     /// The records that a member of a share group got.
     Share(ShareAnswer),
     /// The response to DeleteGroups.

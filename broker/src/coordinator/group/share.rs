@@ -22,31 +22,26 @@
 mod acknowledge;
 pub mod administer;
 mod deliver;
+mod locks;
 pub mod records;
 pub mod request;
 pub mod settings;
+pub mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId};
-use vltava_storage::bugs::{Bug, planted};
 
 use self::records::ShareKey;
-use self::request::SetAside;
-use super::context::GroupContext;
 use super::ids::MemberId;
 use super::modern::ModernGroup;
 use super::modern::assignment::TopicIdPartition;
 use super::modern::records::{ModernValue, Part};
 use super::records::GroupRecord;
-use super::timers::Timer;
 
 /// Runs are stored in blocks of this many offsets, so that a change writes only what is near it.
 const BLOCK_OFFSETS: i64 = 256;
-/// Records that are delivered together after a consumer was lost with them: a quarter of it, then a quarter
-/// of that.
-const COMPANY_MAX: u64 = 512;
 /// The most runs of a partition. No new records are delivered beyond it.
 const RUNS_MAX: usize = 20_000;
 
@@ -56,6 +51,8 @@ pub struct Run {
     pub last: i64,
     /// How often they were delivered.
     pub deliveries: u16,
+    /// How many of the deliveries do not count as attempts, because other records may have ended them.
+    pub excused: u16,
     /// A hash of the key, if keys are kept in order. Such a run has one record.
     pub key: Option<u64>,
     pub state: RunState,
@@ -77,6 +74,8 @@ pub enum RunState {
     },
     SetAside {
         reason: Reason,
+        /// Tells this time from an earlier one, before a redrive or a reset.
+        at: Timestamp,
         is_copied: bool,
     },
 }
@@ -85,10 +84,14 @@ impl RunState {
     fn ready(not_before: Timestamp) -> Self {
         Self::Ready { not_before, is_lost: false, ended: None }
     }
+
+    fn set_aside(reason: Reason, at: Timestamp) -> Self {
+        Self::SetAside { reason, at, is_copied: false }
+    }
 }
 
 /// A member, and how it got a record.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Holder {
     pub member_id: MemberId,
     /// Each session of the member with a node has a term. It ends when one of its locks runs out, and with
@@ -110,6 +113,13 @@ pub(crate) struct Terms {
 const ENDED_MAX: usize = 64;
 
 impl Terms {
+    /// The term of a request: the one that it names, or a new one. `None` if it has ended.
+    fn enter(&mut self, named: Option<u32>) -> Option<u32> {
+        let term = named.unwrap_or(self.last + 1);
+        self.last = self.last.max(term);
+        (!self.ended.contains(&term)).then_some(term)
+    }
+
     fn end(&mut self, term: u32) {
         self.last = self.last.max(term);
         self.ended.insert(term);
@@ -124,8 +134,10 @@ impl Terms {
 pub enum Reason {
     /// A consumer rejected it.
     Rejected,
-    /// It was delivered `share.delivery.count.limit` times.
+    /// It has had `share.delivery.count.limit` attempts.
     Undeliverable,
+    /// Its header `deliver-at` is no time. Delivering it at once could be too early.
+    InvalidDeliverAt,
 }
 
 impl Reason {
@@ -133,6 +145,7 @@ impl Reason {
         match self {
             Self::Rejected => "rejected",
             Self::Undeliverable => "undeliverable",
+            Self::InvalidDeliverAt => "invalid-deliver-at",
         }
     }
 }
@@ -146,60 +159,7 @@ pub struct SharePartition {
     pub open: BTreeMap<i64, Run>,
 }
 
-/// The numbers of a partition for people.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ShareCounts {
-    pub held: u64,
-    /// Released, and ready for the next consumer.
-    pub ready: u64,
-    /// Delayed, or behind an earlier record with the same key.
-    pub waiting: u64,
-    pub set_aside: u64,
-}
-
 impl SharePartition {
-    /// The first offset that is not done. What was set aside does not count.
-    pub fn start(&self) -> i64 {
-        let mut open = self.open.iter();
-        let first = open.find(|(_, run)| !matches!(run.state, RunState::SetAside { .. }));
-        first.map_or(self.end, |(first, _)| *first)
-    }
-
-    pub fn counts(&self, now: Timestamp) -> ShareCounts {
-        let mut counts = ShareCounts::default();
-        let mut keys = BTreeSet::new();
-        for (first, run) in &self.open {
-            let records = (run.last - first + 1) as u64;
-            let is_first = run.key.is_none_or(|key| keys.insert(key));
-            match run.state {
-                RunState::Held { .. } => counts.held += records,
-                RunState::SetAside { .. } => counts.set_aside += records,
-                RunState::Ready { not_before, .. } if is_first && not_before <= now => {
-                    counts.ready += records;
-                }
-                RunState::Ready { .. } => counts.waiting += records,
-            }
-        }
-        counts
-    }
-
-    /// The newest records that were set aside, in order.
-    pub fn newest_set_aside(&self, most: usize) -> Vec<SetAside> {
-        let aside = self.open.iter().rev().filter_map(|(first, run)| match run.state {
-            RunState::SetAside { reason, .. } => {
-                Some((*first..=run.last).rev().map(move |offset| SetAside {
-                    offset,
-                    reason,
-                    deliveries: run.deliveries,
-                }))
-            }
-            _ => None,
-        });
-        let mut newest: Vec<_> = aside.flatten().take(most).collect();
-        newest.reverse();
-        newest
-    }
-
     /// Applies a record.
     pub(super) fn set(&mut self, block: i64, value: Option<&ModernValue>) {
         match value {
@@ -265,17 +225,6 @@ impl Run {
         self.key.is_none() && Self { last: other.last, ..self.clone() } == *other
     }
 
-    /// With how many records it may be delivered together. Perhaps it kills its consumers: with each one
-    /// that is lost, fewer travel together, and the last attempt is alone. So no record is set aside
-    /// because of another one.
-    fn company_max(&self, deliveries_max: u16) -> u64 {
-        match self.state {
-            RunState::Ready { is_lost: true, .. } if self.deliveries + 1 >= deliveries_max => 1,
-            RunState::Ready { is_lost: true, .. } => COMPANY_MAX >> (2 * self.deliveries.min(4)),
-            _ => u64::MAX,
-        }
-    }
-
     fn is_held_by(&self, member_id: &str) -> bool {
         matches!(&self.state, RunState::Held { by, .. } if *by.member_id == *member_id)
     }
@@ -321,25 +270,6 @@ impl ModernGroup {
             }
             terms
         })
-    }
-
-    /// Gives every lock its full time again, after another coordinator has taken over. Otherwise two
-    /// consumers might have the same record.
-    pub(super) fn renew_locks(&mut self, cx: &mut GroupContext<'_>) {
-        if planted(Bug::LocksForgotten) {
-            return;
-        }
-        let until = cx.after(self.share_settings.lock_ms);
-        let mut is_any_held = false;
-        let runs = self.shared.values_mut().flat_map(|partition| partition.open.values_mut());
-        for run in runs {
-            if let RunState::Held { until: old, .. } = &mut run.state {
-                (*old, is_any_held) = (until, true);
-            }
-        }
-        if is_any_held {
-            cx.timers.no_later_than(Timer::Lock(self.id.clone()), until);
-        }
     }
 
     /// What the group has of a partition.

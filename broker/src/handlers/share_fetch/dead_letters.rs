@@ -1,8 +1,9 @@
 //! Copies records that a share group has set aside to its dead letter topic.
 //!
-//! Each copy is the batch of a producer of its own, whose id is a hash of where the record was. So a second
-//! copy is a duplicate, which the log drops. If a copy fails, the coordinator asks for it again at the next
-//! ShareFetch. A record that the topic will never take is left out, so that it holds up no others.
+//! Each copy is the batch of a producer of its own, whose id is a hash of where the record was and when it
+//! was set aside. So a repeated copy is a duplicate, which the log drops. If a copy fails, the coordinator
+//! asks for it again at the next request. A record that the topic will never take is left out, so that it
+//! holds up no others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,7 +109,7 @@ impl Copies {
             let copied = SharedPartition {
                 topic: self.from.topic_id(),
                 partition: self.from.tp().partition.0,
-                copied: to_copy.iter().map(|aside| aside.offset).collect(),
+                copied: to_copy,
                 ..SharedPartition::default()
             };
             let request = ShareRequest { partitions: vec![copied], ..ShareRequest::default() };
@@ -141,7 +142,7 @@ impl Copies {
                         });
                         let headers: Vec<_> = record.headers.iter().chain(about).collect();
                         builder.append(timestamp, record.key, record.value, &headers);
-                        return Ok(builder.build(&self.producer(aside.offset)).ok());
+                        return Ok(builder.build(&self.producer(aside)).ok());
                     }
                 }
             }
@@ -160,9 +161,9 @@ impl Copies {
         ]
     }
 
-    fn producer(&self, offset: i64) -> BatchFields {
-        let partition = self.from.tp().partition.0;
-        let place = format!("{}\0{}\0{partition}\0{offset}", self.group, self.from.topic_id());
+    fn producer(&self, SetAside { offset, at_ms, .. }: &SetAside) -> BatchFields {
+        let (topic, partition) = (self.from.topic_id(), self.from.tp().partition.0);
+        let place = format!("{}\0{topic}\0{partition}\0{offset}\0{at_ms}", self.group);
         let hash = Sha256::digest(place);
         let number = u64::from_be_bytes(*hash.first_chunk().expect("a hash is longer"));
         let first = ProducerId::FIRST_OF_REQUESTS.0;

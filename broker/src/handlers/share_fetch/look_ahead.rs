@@ -9,6 +9,7 @@ use vltava_protocol::record::batch::split_batches;
 use vltava_protocol::record::{BatchHeader, Headers, Records};
 use vltava_storage::read_view::ReadView;
 
+use crate::clock::when;
 use crate::coordinator::group::share::request::{Acquired, Ahead, NewRecords};
 use crate::coordinator::group::share::settings::ShareSettings;
 use crate::partition::committed::read_committed;
@@ -20,7 +21,7 @@ const READ_BYTES: usize = 1 << 20;
 pub(super) const RECORD_BYTES_MAX: usize = 8 << 20;
 /// How many records to look at for each that is wanted, if some may have to wait for others.
 const ORDERED_FACTOR: u64 = 4;
-/// The header with the time of the first delivery, in milliseconds since the epoch.
+/// The header with the time of the first delivery: milliseconds since 1970, or a date as in RFC 3339.
 const DELIVER_AT: &[u8] = b"deliver-at";
 
 /// The records from an offset on. Blocks on the disk.
@@ -74,9 +75,10 @@ fn records_of(
         let record = record.map_err(|error| ReplayError::Record(header.base_offset, error))?;
         let offset = header.base_offset.0 + i64::from(record.offset_delta);
         let key = record.key.filter(|_| settings.is_ordered).map(hash);
-        let not_before =
-            if settings.has_delivery_times { delivery_time(record.headers) } else { 0 };
-        Ok(NewRecords { first: offset, last: offset, key, not_before })
+        let time =
+            if settings.has_delivery_times { delivery_time(record.headers) } else { Some(0) };
+        let (not_before, has_invalid_time) = (time.unwrap_or(0), time.is_none());
+        Ok(NewRecords { first: offset, last: offset, key, not_before, has_invalid_time })
     });
     records.collect()
 }
@@ -88,11 +90,12 @@ fn hash(key: &[u8]) -> u64 {
     u64::from_be_bytes(*hash.first_chunk().expect("a hash is longer"))
 }
 
-fn delivery_time(headers: Headers<'_>) -> i64 {
-    let mut times = headers.iter().filter(|header| header.key == DELIVER_AT);
-    let time = times.next().and_then(|header| header.value);
-    let text = time.and_then(|value| std::str::from_utf8(value).ok());
-    text.and_then(|text| text.trim().parse().ok()).unwrap_or(0)
+/// 0 if the record has no time, and `None` if its time cannot be read.
+fn delivery_time(headers: Headers<'_>) -> Option<i64> {
+    let header = headers.iter().find(|header| header.key == DELIVER_AT);
+    let Some(value) = header.and_then(|header| header.value) else { return Some(0) };
+    let text = std::str::from_utf8(value).ok()?.trim();
+    text.parse().ok().or_else(|| Some(when::datetime(text).ok()?.0))
 }
 
 /// The batches that contain these records, in order, and the offset from which there was no `room` for

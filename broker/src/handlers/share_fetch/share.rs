@@ -10,8 +10,8 @@ use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId};
 use vltava_protocol::messages::share::RENEWALS_FROM;
 use vltava_protocol::messages::{GroupId, StrBytes};
 
-use super::{Served, look_ahead};
-use crate::access::Group;
+use super::{Served, dead_letters, look_ahead};
+use crate::access::{Access, Group};
 use crate::config::offset_reset::OffsetReset;
 use crate::context::RequestContext;
 use crate::coordinator::group::share::request::{
@@ -21,7 +21,8 @@ use crate::coordinator::group::share::settings::ShareSettings;
 use crate::handlers::blocking;
 use crate::partition::Partition;
 use crate::security::Operation;
-use crate::share_sessions::{SessionKey, ShareSession};
+use crate::server::ClientConnection;
+use crate::share_sessions::{ConnectionKey, SessionKey, ShareSession, ShareSessions};
 
 /// How long to wait for a coordinator that is changing.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -68,7 +69,10 @@ impl<'a> Share<'a> {
         self.cx.shared.share_sessions.take(&self.key, epoch, self.cx.clock().now())
     }
 
-    pub(in crate::handlers) fn keep_session(&self, session: ShareSession) {
+    pub(in crate::handlers) fn keep_session(&self, mut session: ShareSession) {
+        // With an order by key, a member must be able to go on over another connection: nobody else gets its
+        // records before their locks run out.
+        session.connection = (!self.settings.is_ordered).then(|| connection_of(&self.cx.client));
         self.cx.shared.share_sessions.keep(self.key.clone(), session, self.cx.clock().now());
     }
 
@@ -138,14 +142,18 @@ impl<'a> Share<'a> {
             number: session.next_number(),
             is_repeated: false,
             gives_back: asked.gives_back,
+            is_disconnected: false,
             partitions,
         };
         let deadline = Instant::now() + PATIENCE;
         loop {
             let answer = self.group.share(request.clone()).await;
             match answer {
-                Ok(answer) => {
+                Ok(mut answer) => {
                     session.term = Some(answer.term);
+                    for (served, answer) in served.iter().zip(&mut answer.partitions) {
+                        dead_letters::copy(self, served, std::mem::take(&mut answer.to_copy));
+                    }
                     return Ok(answer);
                 }
                 Err(
@@ -206,6 +214,35 @@ impl<'a> Share<'a> {
         }
         Ok(described)
     }
+}
+
+/// Ends the sessions of a closed connection, so that other members get their records at once
+/// (`ShareSessionCache.connectionDisconnectListener`). If the coordinator is not reached, the locks run out.
+pub(in crate::handlers) fn disconnect(
+    access: &Access,
+    sessions: &ShareSessions,
+    client: &ClientConnection,
+) {
+    for ((group, member_id), session) in sessions.take_of(connection_of(client)) {
+        let request = ShareRequest {
+            member_id,
+            term: session.term,
+            is_disconnected: true,
+            ..ShareRequest::default()
+        };
+        let access = access.clone();
+        // Nobody waits for it, and the timeout of a request to the coordinator bounds it.
+        tokio::spawn(async move {
+            let told = async { access.group(Operation::Read, &group)?.share(request).await };
+            if let Err(code) = told.await {
+                tracing::debug!(%group, %code, "the records of a closed connection stay locked");
+            }
+        });
+    }
+}
+
+fn connection_of(client: &ClientConnection) -> ConnectionKey {
+    (client.local, client.connection)
 }
 
 /// Whether offsets and types fit together.

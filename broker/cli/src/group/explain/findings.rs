@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use vltava::admin::report::{GroupReport, RebalanceReport};
+use vltava::admin::report::{BacklogReport, GroupReport, RebalanceReport, SharedReport};
 
 use crate::when;
 
@@ -57,7 +57,9 @@ impl Findings {
         members.sort_by_key(|member| {
             (std::cmp::Reverse((member.lag_ms, member.lag_records)), member.member_id.clone())
         });
-        let slowest = members.first().filter(|member| member.lag_records > 0);
+        // Nobody is slow who may only be waiting for a transaction.
+        let is_readable = report.lag_records > report.undecided_records;
+        let slowest = members.first().filter(|member| member.lag_records > 0 && is_readable);
         let unread = report.offsets.iter().filter(|offset| offset.member_id.is_none()).count();
         Self {
             slowest: slowest.map(|member| member.member_id.clone()),
@@ -82,6 +84,13 @@ impl Findings {
         } else {
             sentences.push("the group has read all records".to_owned());
         }
+        if report.undecided_records > 0 {
+            sentences.push(format!(
+                "with read_committed, {} of them wait for an open transaction: vltava txn list",
+                report.undecided_records
+            ));
+        }
+        sentences.extend(report.shared.iter().flat_map(why_waiting));
         if let (Some(slowest), Some(first)) = (&self.slowest, self.members.first()) {
             let share = first.lag_records * 100 / report.lag_records.max(1);
             sentences.push(format!("{slowest} is the slowest member, with {share} % of the lag"));
@@ -93,10 +102,12 @@ impl Findings {
                 .push(format!("partitions that are not assigned to any member: {}", self.unread));
         }
         if is_rebalancing(report) {
-            sentences.push(format!(
-                "a rebalance is in progress{}: nobody reads until every member has rejoined or timed out",
-                awaited(report)
-            ));
+            let effect = if ["Assigning", "Reconciling"].contains(&report.state.as_str()) {
+                "partitions that do not move are read meanwhile"
+            } else {
+                "nobody reads until every member has rejoined or timed out"
+            };
+            sentences.push(format!("a rebalance is in progress{}: {effect}", awaited(report)));
         }
         if let Some(disturber) = &self.disturber {
             let caused = count(report, |one| one.member_id == *disturber);
@@ -105,6 +116,23 @@ impl Findings {
         }
         sentences
     }
+}
+
+/// Why records of a share group are not delivered yet.
+fn why_waiting(shared: &SharedReport) -> impl Iterator<Item = String> {
+    let SharedReport { topic, partition, delayed, .. } = shared;
+    let full = "too many records are open, so no new ones are delivered";
+    let behind = shared.longest_backlog.map(|BacklogReport { offset, records }| {
+        format!(
+            "{records} record(s) wait for offset {offset}, which has the same key: \
+             vltava consume {topic} --partition {partition} --offset {offset} --max 1"
+        )
+    });
+    let delayed = shared.next_due_in_ms.map(|ms| {
+        format!("{delayed} record(s) are delayed, the next one for {}", when::show_ms(ms))
+    });
+    let reasons = [shared.is_full.then(|| full.to_owned()), behind, delayed].into_iter().flatten();
+    reasons.map(move |reason| format!("{topic}-{partition}: {reason}"))
 }
 
 fn is_rebalancing(report: &GroupReport) -> bool {

@@ -30,10 +30,6 @@ pub const LEAVE: i32 = -1;
 /// The epoch with which a static member leaves for a short time. It keeps its partitions.
 pub const LEAVE_STATIC: i32 = -2;
 
-/// The heartbeat interval of a member that waits for partitions or for a new assignment. Without it, each
-/// step of a rebalance would take a whole interval.
-const RECONCILING_INTERVAL_MS: i32 = 500;
-
 /// ConsumerGroupHeartbeat or ShareGroupHeartbeat. What is `None` has not changed since the last one.
 #[derive(Clone, Debug)]
 pub struct ModernHeartbeat {
@@ -429,11 +425,11 @@ impl ModernGroup {
         let has_changed = !had.iter().eq(current.assigned.keys());
         Ok(HeartbeatResponse {
             epoch: current.epoch,
-            interval_ms: if current.is_reconciled(self.epoch) {
-                settings.heartbeat_interval_ms
-            } else {
-                settings.heartbeat_interval_ms.min(RECONCILING_INTERVAL_MS)
-            },
+            interval_ms: self.heartbeat_interval_ms(
+                &current,
+                settings.heartbeat_interval_ms,
+                cx.now,
+            ),
             assignment: (request.is_full() || has_changed)
                 .then(|| current.assigned.keys().copied().collect()),
             member_id: request.member_id,
@@ -642,9 +638,7 @@ impl ModernGroup {
         let value = ModernValue::Current(Arc::clone(&now));
         self.write(Part::Current(member_id.clone()), Some(value), records);
         if self.state() == ModernState::Stable {
-            let slowest = Some((self.participant(member_id), cx.now));
-            self.session.history.joined(cx.now, self.epoch, slowest, Vec::new());
-            self.session.history.finished(cx.now);
+            self.finish_rebalance(Some(member_id), cx.now);
             cx.counters.rebalances_completed += 1;
         }
         now

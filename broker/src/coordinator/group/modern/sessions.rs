@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use vltava_protocol::ids::Timestamp;
+
 use super::ModernGroup;
-use super::assignment::MemberState;
+use super::assignment::{MemberAssignment, MemberState};
 use super::records::Part;
 use crate::coordinator::group::context::GroupContext;
 use crate::coordinator::group::history::Cause;
@@ -12,8 +14,15 @@ use crate::coordinator::group::records::GroupRecord;
 use crate::coordinator::group::timers::Timer;
 use crate::metadata::MetadataImage;
 
+/// The heartbeat interval while a group changes. Without it, each step of a rebalance would take a whole
+/// interval.
+const CHANGING_INTERVAL_MS: i32 = 500;
+/// For how long after a change the next one is expected.
+const CHANGING_MS: i64 = 30_000;
+
 impl ModernGroup {
-    /// Removes a member, which makes a new assignment necessary.
+    /// Removes a member, which makes a new assignment necessary. Records of a share group stay with it until
+    /// its share sessions end or its locks run out: it may still work on them, or acknowledge them.
     pub(super) fn remove(
         &mut self,
         member_id: &MemberId,
@@ -24,14 +33,10 @@ impl ModernGroup {
         if !self.members.contains_key(member_id) {
             return;
         }
-        if matches!(cause, Cause::MemberLeft(_)) {
-            // One that is only silent may still work on its records, until its locks run out.
-            self.lose_shared(member_id, records, cx);
-        }
         self.next_epoch(cause, Some(member_id), records, cx);
         self.forget(member_id, records, cx);
         if self.members.is_empty() {
-            self.session.history.finished(cx.now);
+            self.finish_rebalance(None, cx.now);
         }
     }
 
@@ -50,7 +55,36 @@ impl ModernGroup {
         for member_id in &members {
             self.forget(member_id, records, cx);
         }
-        self.session.history.finished(cx.now);
+        self.finish_rebalance(None, cx.now);
+    }
+
+    /// Notes in the history that all members have their partitions. `last` got them last.
+    pub(super) fn finish_rebalance(&mut self, last: Option<&MemberId>, now: Timestamp) {
+        let slowest = last.map(|member_id| (self.participant(member_id), now));
+        self.session.history.joined(now, self.epoch, slowest, Vec::new());
+        self.session.history.finished(now);
+    }
+
+    /// When a member should send its next heartbeat, in milliseconds.
+    ///
+    /// A member learns of a change only with a heartbeat, and changes come in series: instances are added or
+    /// restarted one after the other. So a group that has just changed is asked to come more often.
+    pub(super) fn heartbeat_interval_ms(
+        &self,
+        current: &MemberAssignment,
+        configured_ms: i32,
+        now: Timestamp,
+    ) -> i32 {
+        let last_change = self.session.history.rebalances().last();
+        let shortest_ms = if !current.is_reconciled(self.epoch) {
+            CHANGING_INTERVAL_MS
+        } else if last_change.is_some_and(|change| now.0 - change.started.0 < CHANGING_MS) {
+            // At most a thousand heartbeats a second.
+            CHANGING_INTERVAL_MS.max(self.members.len().try_into().unwrap_or(i32::MAX))
+        } else {
+            configured_ms
+        };
+        configured_ms.min(shortest_ms)
     }
 
     /// Removes the records and timers of a member.

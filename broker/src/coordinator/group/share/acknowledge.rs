@@ -1,20 +1,11 @@
-//! What becomes of records that a member had: accepted, given back, set aside, or lost with the member.
-
-use std::collections::BTreeSet;
-use std::sync::Arc;
+//! What members say about their records: accepted, given back, or rejected and set aside.
 
 use vltava_protocol::ids::Timestamp;
 
 use super::deliver::Taker;
 use super::request::{Acknowledgement, SetAside};
 use super::settings::ShareSettings;
-use super::{Changed, Holder, Reason, Run, RunState, SharePartition, block_of};
-use crate::coordinator::group::context::GroupContext;
-use crate::coordinator::group::ids::{GroupId, MemberId};
-use crate::coordinator::group::modern::ModernGroup;
-use crate::coordinator::group::records::GroupRecord;
-use crate::coordinator::group::timers::Timer;
-use crate::coordinator::group::{Effect, GroupShard};
+use super::{Holder, Reason, Run, RunState, SharePartition, block_of};
 
 /// `AcknowledgeType` of `GAP` and `ACCEPT`: the record is done.
 const DONE: std::ops::RangeInclusive<i8> = 0..=1;
@@ -25,78 +16,6 @@ const RELEASE: i8 = 2;
 const SET_ASIDE_MAX: usize = 10_000;
 /// The most records that are copied to the dead letter topic at a time.
 const COPIED_MAX: usize = 100;
-
-impl GroupShard {
-    /// Takes records from members whose locks have run out.
-    pub(crate) fn lock_timer(&mut self, group_id: &GroupId, now: Timestamp, out: &mut Vec<Effect>) {
-        self.with_modern(group_id, now, out, |group, cx| {
-            let mut records = Vec::new();
-            group.end_locks(&mut records, cx);
-            cx.store.append_in_batches(records, cx.out);
-        });
-    }
-}
-
-impl ModernGroup {
-    /// Releases the records whose locks have run out. The members that had them begin new sessions: if one
-    /// is only slow, its late words must not be taken for the next delivery.
-    fn end_locks(&mut self, records: &mut Vec<GroupRecord>, cx: &mut GroupContext<'_>) {
-        let (mut late, mut next) = (BTreeSet::new(), None::<Timestamp>);
-        let settings = Arc::clone(&self.share_settings);
-        for run in self.shared.values().flat_map(|partition| partition.open.values()) {
-            match &run.state {
-                RunState::Held { by, until } if *until <= cx.now => {
-                    late.insert((by.member_id.clone(), by.term));
-                }
-                RunState::Held { until, .. } => {
-                    next = Some(next.map_or(*until, |it| it.min(*until)));
-                }
-                _ => {}
-            }
-        }
-        let mut changed = Changed::new();
-        for (member_id, term) in late {
-            tracing::debug!(group = %self.id, %member_id, term, "a member has held records for too long");
-            for (id, partition) in &mut self.shared {
-                let mut change = |block| _ = changed.insert((*id, block));
-                partition.lose(&member_id, Some(term), &settings, cx.now, &mut change);
-            }
-            self.terms_of(&member_id).end(term);
-        }
-        self.write_shared(changed, records);
-        if let Some(next) = next {
-            cx.timers.set(Timer::Lock(self.id.clone()), next);
-        }
-    }
-
-    /// Gives a member more time for everything that it has from a node: when one of its locks runs out, its
-    /// session ends, and with it the others.
-    pub(super) fn renew_term(&mut self, taker: &Taker<'_>) {
-        for run in self.shared.values_mut().flat_map(|partition| partition.open.values_mut()) {
-            if let RunState::Held { by, until } = &mut run.state
-                && (&by.member_id, by.term) == (&taker.holder.member_id, taker.holder.term)
-            {
-                *until = taker.locked_until();
-            }
-        }
-    }
-
-    /// Takes everything from a member that is gone.
-    pub(in crate::coordinator::group) fn lose_shared(
-        &mut self,
-        member_id: &MemberId,
-        records: &mut Vec<GroupRecord>,
-        cx: &mut GroupContext<'_>,
-    ) {
-        let settings = Arc::clone(&self.share_settings);
-        let mut changed = Changed::new();
-        for (id, partition) in &mut self.shared {
-            let mut change = |block| _ = changed.insert((*id, block));
-            partition.lose(member_id, None, &settings, cx.now, &mut change);
-        }
-        self.write_shared(changed, records);
-    }
-}
 
 impl SharePartition {
     /// Applies acknowledgements, all or none. Returns whether they counted.
@@ -194,40 +113,7 @@ impl SharePartition {
                     run.deliveries = run.deliveries.saturating_sub(1);
                     run.state = RunState::ready(Timestamp(0));
                 }
-                _ => run.state = RunState::SetAside { reason: Reason::Rejected, is_copied: false },
-            }
-        }
-        self.bound_set_aside(taker.settings, change);
-    }
-
-    /// Takes records from a member: all, or those of a term whose locks have run out. Each has had an
-    /// attempt, because nobody knows how far the member came.
-    pub(super) fn lose(
-        &mut self,
-        member_id: &MemberId,
-        late: Option<u32>,
-        settings: &ShareSettings,
-        now: Timestamp,
-        change: &mut impl FnMut(i64),
-    ) {
-        let is_lost = |run: &Run| match &run.state {
-            RunState::Held { by, until } if by.member_id == *member_id => {
-                late.is_none_or(|term| by.term == term && *until <= now)
-            }
-            _ => false,
-        };
-        let held = self.open.iter().filter(|(_, run)| is_lost(run));
-        let held: Vec<i64> = held.map(|(first, _)| *first).collect();
-        for first in held {
-            change(block_of(first));
-            let run = self.open.get_mut(&first).expect("just found");
-            let ended = match &run.state {
-                RunState::Held { by, .. } if late.is_some() => Some(by.clone()),
-                _ => None,
-            };
-            run.release(settings, now);
-            if let RunState::Ready { is_lost, ended: of, .. } = &mut run.state {
-                (*is_lost, *of) = (true, ended);
+                _ => run.state = RunState::set_aside(Reason::Rejected, taker.now),
             }
         }
     }
@@ -237,22 +123,17 @@ impl SharePartition {
         if settings.dead_letter_topic.is_none() {
             return Vec::new();
         }
-        let lacking = self.open.iter().filter_map(|(first, run)| match run.state {
-            RunState::SetAside { reason, is_copied: false } => {
-                let deliveries = run.deliveries;
-                Some((*first..=run.last).map(move |offset| SetAside { offset, reason, deliveries }))
-            }
-            _ => None,
-        });
-        lacking.flatten().take(COPIED_MAX).collect()
+        let lacking = self.set_aside().filter(|(_, is_copied)| !is_copied);
+        lacking.map(|(record, _)| record).take(COPIED_MAX).collect()
     }
 
-    pub(super) fn mark_copied(&mut self, offsets: &[i64], change: &mut impl FnMut(i64)) {
-        for offset in offsets {
+    pub(super) fn mark_copied(&mut self, copied: &[SetAside], change: &mut impl FnMut(i64)) {
+        for SetAside { offset, at_ms, .. } in copied {
             self.cut(*offset);
             self.cut(offset + 1);
-            if let Some(Run { state: RunState::SetAside { is_copied, .. }, .. }) =
+            if let Some(Run { state: RunState::SetAside { at, is_copied, .. }, .. }) =
                 self.open.get_mut(offset)
+                && at.0 == *at_ms
             {
                 *is_copied = true;
                 change(block_of(*offset));
@@ -261,7 +142,14 @@ impl SharePartition {
     }
 
     /// Forgets the oldest records that were set aside, if there are too many.
-    fn bound_set_aside(&mut self, settings: &ShareSettings, change: &mut impl FnMut(i64)) {
+    pub(super) fn bound_set_aside(
+        &mut self,
+        settings: &ShareSettings,
+        change: &mut impl FnMut(i64),
+    ) {
+        if self.open.len() <= SET_ASIDE_MAX {
+            return;
+        }
         let is_needed = |is_copied: bool| !is_copied && settings.dead_letter_topic.is_some();
         let aside = self.open.iter().filter(|(_, run)| {
             matches!(run.state, RunState::SetAside { is_copied, .. } if !is_needed(is_copied))
@@ -276,12 +164,13 @@ impl SharePartition {
 }
 
 impl Run {
-    /// Gives the records back after an attempt, or sets them aside after the last one.
-    fn release(&mut self, settings: &ShareSettings, now: Timestamp) {
-        self.state = if self.deliveries >= settings.deliveries_max {
-            RunState::SetAside { reason: Reason::Undeliverable, is_copied: false }
+    /// Gives the records back after a delivery, or sets them aside after the last attempt.
+    pub(super) fn release(&mut self, settings: &ShareSettings, now: Timestamp) {
+        let attempts = self.deliveries.saturating_sub(self.excused);
+        self.state = if attempts >= settings.deliveries_max {
+            RunState::set_aside(Reason::Undeliverable, now)
         } else {
-            RunState::ready(Timestamp(now.0.saturating_add(settings.delay_after(self.deliveries))))
+            RunState::ready(Timestamp(now.0.saturating_add(settings.delay_after(attempts))))
         };
     }
 }

@@ -9,18 +9,31 @@ use super::records::ShareKey;
 use super::{Changed, RunState, SharePartition, block_of};
 use crate::coordinator::group::ids::GroupId;
 use crate::coordinator::group::modern::assignment::TopicIdPartition;
-use crate::coordinator::group::modern::records::Part;
+use crate::coordinator::group::modern::records::{ModernValue, Part};
 use crate::coordinator::group::modern::{Kind, ModernGroup};
 use crate::coordinator::group::offsets::Answer;
 use crate::coordinator::group::records::GroupRecord;
 use crate::coordinator::group::response::GroupResponse;
 use crate::coordinator::group::{Effect, Group, GroupShard, Token};
 
+/// How far a share group is in a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SharedOffset {
+    pub partition: TopicIdPartition,
+    /// The first offset that is not done.
+    pub start: i64,
+    /// How many after it are.
+    pub done_ahead: i64,
+}
+
 /// A change of a share group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SharedChange {
-    /// AlterShareGroupOffsets: each partition begins at this offset. Only without members.
+    /// AlterShareGroupOffsets: each partition begins at this offset. Only without members. A group that does
+    /// not exist is created.
     Reset(Vec<(TopicIdPartition, i64)>),
+    /// The same, also with members. What they say about the records that they hold is refused.
+    Restart(Vec<(TopicIdPartition, i64)>),
     /// DeleteShareGroupOffsets. Only without members.
     Delete(Vec<TopicId>),
     /// Delivers records again that were set aside: those at these offsets, or all of a partition for −1. An
@@ -38,19 +51,27 @@ impl GroupShard {
         now: Timestamp,
         out: &mut Vec<Effect>,
     ) -> Answer {
+        let mut records = Vec::new();
+        if matches!(change, SharedChange::Reset(_)) && !self.groups.contains_key(group_id) {
+            let mut group = ModernGroup::new(group_id.clone(), Kind::Share, now);
+            group.write(Part::Epoch, Some(ModernValue::Epoch(group.epoch)), &mut records);
+            self.groups.insert(group_id.clone(), Group::Modern(group));
+        }
         let Some(Group::Modern(group)) = self.groups.get(group_id) else {
             return Err(ErrorCode::GroupIdNotFound);
         };
         if group.kind != Kind::Share {
             return Err(ErrorCode::GroupIdNotFound);
         }
-        if !matches!(change, SharedChange::Redrive(_)) && !group.members().is_empty() {
+        let needs_empty = matches!(change, SharedChange::Reset(_) | SharedChange::Delete(_));
+        if needs_empty && !group.members().is_empty() {
             return Err(ErrorCode::NonEmptyGroup);
         }
         self.with_modern(group_id, now, out, |group, cx| {
-            let mut records = Vec::new();
             let count = match change {
-                SharedChange::Reset(partitions) => group.reset_shared(partitions, &mut records),
+                SharedChange::Reset(partitions) | SharedChange::Restart(partitions) => {
+                    group.reset_shared(partitions, &mut records)
+                }
                 SharedChange::Delete(topics) => group.delete_shared(topics, &mut records),
                 SharedChange::Redrive(offsets) => group.redrive(offsets, &mut records),
             };
@@ -75,12 +96,16 @@ impl GroupShard {
         self.store.append_in_batches(records, out);
     }
 
-    /// DescribeShareGroupOffsets: the first offset of each partition that is not done.
+    /// DescribeShareGroupOffsets.
     pub(crate) fn describe_shared(&self, group_id: &GroupId) -> Answer {
         match self.groups.get(group_id) {
             Some(Group::Modern(group)) if group.kind == Kind::Share => {
-                let starts = group.shared.iter().map(|(id, shared)| (*id, shared.start()));
-                Ok(Some(GroupResponse::SharedOffsets(starts.collect())))
+                let offsets = group.shared.iter().map(|(partition, shared)| SharedOffset {
+                    partition: *partition,
+                    start: shared.start(),
+                    done_ahead: shared.done_ahead(),
+                });
+                Ok(Some(GroupResponse::SharedOffsets(offsets.collect())))
             }
             _ => Err(ErrorCode::GroupIdNotFound),
         }
@@ -97,7 +122,13 @@ impl ModernGroup {
         for (id, offset) in partitions {
             let shared = self.shared.entry(*id).or_default();
             changed.extend(shared.blocks().into_iter().map(|block| (*id, block)));
-            *shared = SharePartition { end: *offset, ..SharePartition::default() };
+            let fresh = SharePartition { end: *offset, ..SharePartition::default() };
+            for run in std::mem::replace(shared, fresh).open.into_values() {
+                // The holder may get the same record again, and its acknowledgement is for this delivery.
+                if let RunState::Held { by, .. } = run.state {
+                    self.end_term(&by);
+                }
+            }
         }
         self.write_shared(changed, records);
         0
@@ -131,13 +162,13 @@ impl ModernGroup {
             let is_all = wanted.is_empty() || offsets.contains(&-1);
             for offset in offsets.iter().filter(|_| !is_all) {
                 partition.cut(*offset);
-                partition.cut(offset + 1);
+                partition.cut(offset.saturating_add(1));
             }
             for (first, run) in &mut partition.open {
                 let is_meant = is_all || offsets.contains(first);
                 if is_meant && matches!(run.state, RunState::SetAside { .. }) {
                     run.state = RunState::ready(Timestamp(0));
-                    run.deliveries = 0;
+                    (run.deliveries, run.excused) = (0, 0);
                     count += (run.last - first + 1) as u64;
                     changed.insert((*id, block_of(*first)));
                 }

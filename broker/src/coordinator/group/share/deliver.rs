@@ -4,13 +4,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{PartitionIndex, Timestamp};
+use vltava_protocol::ids::Timestamp;
 use vltava_storage::bugs::{Bug, planted};
 
+use super::locks::Lost;
 use super::records::ShareKey;
-use super::request::{Acknowledgement, Acquired, Ahead, ShareAnswer, ShareRequest, SharedAnswer};
+use super::request::{
+    Acknowledgement, Acquired, Ahead, ShareAnswer, ShareRequest, SharedAnswer, SharedPartition,
+};
 use super::settings::ShareSettings;
-use super::{Changed, Holder, RUNS_MAX, Run, RunState, SharePartition, block_of};
+use super::{Changed, Holder, RUNS_MAX, Reason, Run, RunState, SharePartition, block_of};
 use crate::coordinator::group::context::GroupContext;
 use crate::coordinator::group::ids::{GroupId, MemberId};
 use crate::coordinator::group::modern::records::{ModernValue, Part};
@@ -78,7 +81,7 @@ impl ModernGroup {
     ) -> ShareAnswer {
         let (mut changed, mut answer) = (Changed::new(), ShareAnswer::default());
         for asked in &request.partitions {
-            let id = (asked.topic, PartitionIndex(asked.partition));
+            let id = asked.id();
             let to_copy = self.shared.get_mut(&id).map(|shared| {
                 shared.mark_copied(&asked.copied, &mut |block| _ = changed.insert((id, block)));
                 shared.to_copy(settings)
@@ -97,69 +100,33 @@ impl ModernGroup {
         records: &mut Vec<GroupRecord>,
         cx: &mut GroupContext<'_>,
     ) -> Result<ShareAnswer, ErrorCode> {
-        let member_id = MemberId::from(request.member_id.as_str());
-        if self.member(&member_id).is_none() {
-            return Err(ErrorCode::ShareSessionNotFound);
-        }
-        let terms = self.terms_of(&member_id);
-        let term = request.term.unwrap_or(terms.last + 1);
-        if terms.ended.contains(&term) {
-            return Err(ErrorCode::ShareSessionNotFound);
-        }
-        terms.last = terms.last.max(term);
-        let is_new_session = request.term.is_none();
+        let holder = self.holder(request)?;
         if *self.share_settings != *settings {
             let value = ModernValue::ShareSettings(Arc::new(settings.clone()));
             self.write(Part::ShareSettings, Some(value), records);
         }
-        let holder = Holder { member_id, term, request: request.number };
-        let (now, left) = (cx.now, request.records_max);
-        let mut taker = Taker { holder: &holder, settings, now, left, taken: 0 };
+        // One that has left may still acknowledge.
+        let is_member = self.member(&holder.member_id).is_some();
+        let left = if is_member { request.records_max } else { 0 };
+        let mut taker = Taker { holder: &holder, settings, now: cx.now, left, taken: 0 };
         let mut changed = Changed::new();
-        let mut answer = ShareAnswer { term, lock_ms: settings.lock_ms, ..ShareAnswer::default() };
-        for asked in &request.partitions {
-            let id = (asked.topic, PartitionIndex(asked.partition));
-            let mut change = |block| _ = changed.insert((id, block));
-            if let Some(end) = asked.initial {
-                self.shared.entry(id).or_insert_with(|| {
-                    change(ShareKey::END);
-                    SharePartition { end, ..SharePartition::default() }
-                });
-            }
-            let Some(shared) = self.shared.get_mut(&id) else {
-                let is_acknowledged = asked.acknowledgements.is_empty();
-                let unknown = SharedAnswer { is_acknowledged, end: -1, ..SharedAnswer::default() };
-                answer.partitions.push(unknown);
-                continue;
-            };
-            // What was deleted meanwhile is done.
-            let log_start = asked.log_start.unwrap_or_default();
-            shared.forget_before(log_start, &mut change);
-            let acknowledged = asked.acknowledgements.iter();
-            let acknowledged: Vec<_> = acknowledged.filter_map(|it| it.from(log_start)).collect();
-            let is_acknowledged =
-                shared.acknowledge(&acknowledged, request.is_repeated, &taker, &mut change);
-            // A new session knows nothing of what the member got in an earlier one. But it may still work
-            // on it, so with an order by key, its time must run out.
-            let ends_earlier = request.gives_back || is_new_session && !settings.is_ordered;
-            if ends_earlier && asked.log_start.is_some() {
-                shared.lose(&holder.member_id, None, settings, cx.now, &mut change);
-            }
-            let mut acquired = Vec::new();
+        let hear = |asked| self.hear(asked, request.is_repeated, &taker, &mut changed);
+        let partitions = request.partitions.iter().map(hear).collect();
+        let (term, lock_ms) = (holder.term, settings.lock_ms);
+        let mut answer = ShareAnswer { term, lock_ms, holds: false, partitions };
+        self.take_back(request, &taker, &mut changed);
+        for (asked, answered) in request.partitions.iter().zip(&mut answer.partitions) {
+            let Some(shared) = self.shared.get_mut(&asked.id()) else { continue };
+            let mut change = |block| _ = changed.insert((asked.id(), block));
             if request.is_repeated {
-                acquired = shared.deliver_again(&taker, &mut change);
+                answered.acquired = shared.deliver_again(&taker, &mut change);
             }
-            if acquired.is_empty() && asked.log_start.is_some() {
-                acquired = shared.deliver(&mut taker, asked.ahead.as_ref(), &mut change);
+            if answered.acquired.is_empty() && asked.log_start.is_some() {
+                answered.acquired = shared.deliver(&mut taker, asked.ahead.as_ref(), &mut change);
             }
-            answer.partitions.push(SharedAnswer {
-                is_acknowledged,
-                acquired,
-                end: shared.end,
-                to_copy: shared.to_copy(settings),
-            });
-            let mut runs = shared.open.values();
-            answer.holds |= runs.any(|run| run.is_held_by(&holder.member_id));
+            shared.bound_set_aside(settings, &mut change);
+            (answered.end, answered.to_copy) = (shared.end, shared.to_copy(settings));
+            answer.holds |= shared.open.values().any(|run| run.is_held_by(&holder.member_id));
         }
         let mut words = request.partitions.iter().flat_map(|asked| &asked.acknowledgements);
         if words.any(|words| words.types.contains(&Acknowledgement::RENEW)) {
@@ -170,6 +137,59 @@ impl ModernGroup {
         }
         self.write_shared(changed, records);
         Ok(answer)
+    }
+
+    /// The session of a request. Only members can begin one.
+    fn holder(&mut self, request: &ShareRequest) -> Result<Holder, ErrorCode> {
+        let member_id = MemberId::from(request.member_id.as_str());
+        let term = if self.member(&member_id).is_some() {
+            self.terms_of(&member_id).enter(request.term)
+        } else {
+            let known = self.session.terms.get(&member_id);
+            request.term.filter(|term| known.is_none_or(|terms| !terms.ended.contains(term)))
+        };
+        let term = term.ok_or(ErrorCode::ShareSessionNotFound)?;
+        Ok(Holder { member_id, term, request: request.number })
+    }
+
+    /// Applies what a request says about a partition.
+    fn hear(
+        &mut self,
+        asked: &SharedPartition,
+        is_repeated: bool,
+        taker: &Taker<'_>,
+        changed: &mut Changed,
+    ) -> SharedAnswer {
+        let mut change = |block| _ = changed.insert((asked.id(), block));
+        if let Some(end) = asked.initial {
+            self.shared.entry(asked.id()).or_insert_with(|| {
+                change(ShareKey::END);
+                SharePartition { end, ..SharePartition::default() }
+            });
+        }
+        let mut is_acknowledged = asked.acknowledgements.is_empty();
+        if let Some(shared) = self.shared.get_mut(&asked.id()) {
+            // What was deleted meanwhile is done.
+            let log_start = asked.log_start.unwrap_or_default();
+            shared.forget_before(log_start, &mut change);
+            let acknowledged = asked.acknowledgements.iter();
+            let acknowledged: Vec<_> = acknowledged.filter_map(|it| it.from(log_start)).collect();
+            is_acknowledged = shared.acknowledge(&acknowledged, is_repeated, taker, &mut change);
+        }
+        SharedAnswer { is_acknowledged, end: -1, ..SharedAnswer::default() }
+    }
+
+    /// Takes back the records of a session that has ended, or that a new one replaces. Unless the member has
+    /// ended it, the member may still work on them. So with an order by key, their time must run out.
+    fn take_back(&mut self, request: &ShareRequest, taker: &Taker<'_>, changed: &mut Changed) {
+        let may_overlap = !taker.settings.is_ordered;
+        if request.is_disconnected && may_overlap {
+            self.lose(Lost::OfSession(taker.holder), taker.now, changed);
+        } else if request.gives_back || request.term.is_none() && may_overlap {
+            let led = request.partitions.iter().filter(|asked| asked.log_start.is_some());
+            let led: Vec<_> = led.map(SharedPartition::id).collect();
+            self.lose(Lost::OfMember(taker.holder, &led), taker.now, changed);
+        }
     }
 }
 
@@ -273,15 +293,17 @@ impl SharePartition {
             if room == 0 || self.open.len() >= RUNS_MAX {
                 return new.first;
             }
-            let is_first = new.key.is_none_or(|key| keys.insert(key));
             let not_before = Timestamp(new.not_before);
             let mut run = Run {
                 last: new.last,
                 deliveries: 0,
+                excused: 0,
                 key: new.key,
                 state: RunState::ready(not_before),
             };
-            if is_first && not_before <= taker.now {
+            if new.has_invalid_time {
+                run.state = RunState::set_aside(Reason::InvalidDeliverAt, taker.now);
+            } else if new.key.is_none_or(|key| keys.insert(key)) && not_before <= taker.now {
                 run.last = new.last.min(new.first + room as i64 - 1);
                 run.state = taker.held();
                 run.deliveries = 1;

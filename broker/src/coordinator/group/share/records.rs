@@ -11,6 +11,10 @@ pub(crate) const SHARE_KEY: i16 = 1001;
 /// The same for the settings in force, as JSON.
 pub(crate) const SHARE_SETTINGS_KEY: i16 = 1002;
 
+/// The flags of a run.
+const HAS_KEY: i8 = 1;
+const IS_EXCUSED: i8 = 2;
+
 /// The part of a share partition that a record describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShareKey {
@@ -42,8 +46,12 @@ pub(crate) fn encode_runs(runs: &[(i64, Run)], value: &mut BytesMut) {
         value.put_i64(*first);
         value.put_i64(run.last);
         value.put_i16(run.deliveries as i16);
-        value.put_i8(run.key.is_some().into());
+        let is_excused = run.excused > 0;
+        value.put_i8(HAS_KEY * i8::from(run.key.is_some()) + IS_EXCUSED * i8::from(is_excused));
         value.put_u64(run.key.unwrap_or_default());
+        if is_excused {
+            value.put_i16(run.excused as i16);
+        }
         match &run.state {
             RunState::Ready { not_before, is_lost, ended } => {
                 value.put_i8(0);
@@ -59,9 +67,14 @@ pub(crate) fn encode_runs(runs: &[(i64, Run)], value: &mut BytesMut) {
                 value.put_i64(until.0);
                 encode_holder(by, value);
             }
-            RunState::SetAside { reason, is_copied } => {
-                value.put_i8(2);
-                value.put_i8(matches!(reason, Reason::Rejected).into());
+            RunState::SetAside { reason, at, is_copied } => {
+                value.put_i8(3);
+                value.put_i8(match reason {
+                    Reason::Undeliverable => 0,
+                    Reason::Rejected => 1,
+                    Reason::InvalidDeliverAt => 2,
+                });
+                value.put_i64(at.0);
                 value.put_i8((*is_copied).into());
             }
         }
@@ -79,9 +92,9 @@ pub(crate) fn decode_runs(value: &mut Reader<'_>) -> Result<Vec<(i64, Run)>, Dec
     let mut runs = Vec::new();
     for _ in 0..count {
         let (first, last) = (value.i64()?, value.i64()?);
-        let deliveries = value.i16()? as u16;
-        let has_key = value.i8()? != 0;
-        let key = value.i64()? as u64;
+        let (deliveries, flags) = (value.i16()? as u16, value.i8()?);
+        let key = Some(value.i64()? as u64).filter(|_| flags & HAS_KEY != 0);
+        let excused = if flags & IS_EXCUSED == 0 { 0 } else { value.i16()? as u16 };
         let state = match value.i8()? {
             0 => {
                 let not_before = Timestamp(value.i64()?);
@@ -90,14 +103,20 @@ pub(crate) fn decode_runs(value: &mut Reader<'_>) -> Result<Vec<(i64, Run)>, Dec
                 RunState::Ready { not_before, is_lost, ended }
             }
             1 => RunState::Held { until: Timestamp(value.i64()?), by: decode_holder(value)? },
-            2 => {
-                let reason =
-                    if value.i8()? != 0 { Reason::Rejected } else { Reason::Undeliverable };
-                RunState::SetAside { reason, is_copied: value.i8()? != 0 }
+            // 2 is the older form, without a time.
+            form @ (2 | 3) => {
+                let reason = match value.i8()? {
+                    0 => Reason::Undeliverable,
+                    1 => Reason::Rejected,
+                    2 => Reason::InvalidDeliverAt,
+                    _ => return Err(DecodeError),
+                };
+                let at = Timestamp(if form == 3 { value.i64()? } else { 0 });
+                RunState::SetAside { reason, at, is_copied: value.i8()? != 0 }
             }
             _ => return Err(DecodeError),
         };
-        runs.push((first, Run { last, deliveries, key: has_key.then_some(key), state }));
+        runs.push((first, Run { last, deliveries, excused, key, state }));
     }
     Ok(runs)
 }

@@ -1,9 +1,10 @@
 //! What the leader of partitions and the coordinator of a share group say to each other.
 
 use serde::{Deserialize, Serialize};
-use vltava_protocol::ids::TopicId;
+use vltava_protocol::ids::{PartitionIndex, TopicId};
 
 use super::Reason;
+use crate::coordinator::group::modern::assignment::TopicIdPartition;
 use crate::metadata::records::topic_id;
 
 /// Passes on a member's acknowledgements, and asks for records.
@@ -21,6 +22,8 @@ pub struct ShareRequest {
     pub is_repeated: bool,
     /// Whether the member gives back everything that it holds of these partitions.
     pub gives_back: bool,
+    /// Whether the connection of the session is closed, so that the member loses what it got in it.
+    pub is_disconnected: bool,
     pub partitions: Vec<SharedPartition>,
 }
 
@@ -39,7 +42,13 @@ pub struct SharedPartition {
     /// The records that follow [`SharedAnswer::end`], as far as they are known.
     pub ahead: Option<Ahead>,
     /// Records that were copied to the dead letter topic.
-    pub copied: Vec<i64>,
+    pub copied: Vec<SetAside>,
+}
+
+impl SharedPartition {
+    pub(super) fn id(&self) -> TopicIdPartition {
+        (self.topic, PartitionIndex(self.partition))
+    }
 }
 
 /// What became of a range of records.
@@ -89,6 +98,8 @@ pub struct NewRecords {
     pub key: Option<u64>,
     /// The time before which they must not be delivered, or 0.
     pub not_before: i64,
+    /// Whether their header `deliver-at` cannot be read.
+    pub has_invalid_time: bool,
 }
 
 /// The response to a [`ShareRequest`].
@@ -128,5 +139,6 @@ pub struct Acquired {
 pub struct SetAside {
     pub offset: i64,
     pub reason: Reason,
+    pub at_ms: i64,
     pub deliveries: u16,
 }

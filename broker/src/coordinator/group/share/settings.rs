@@ -76,9 +76,9 @@ impl ShareSettings {
         }
     }
 
-    /// How long a record waits after so many deliveries.
-    pub(super) fn delay_after(&self, deliveries: u16) -> i64 {
-        let doubled = 1_i64.checked_shl(u32::from(deliveries.saturating_sub(1)));
+    /// How long a record waits after so many attempts.
+    pub(super) fn delay_after(&self, attempts: u16) -> i64 {
+        let doubled = 1_i64.checked_shl(u32::from(attempts.saturating_sub(1)));
         let delay =
             self.retry_delay_ms.saturating_mul(doubled.filter(|it| *it > 0).unwrap_or(i64::MAX));
         delay.min(self.retry_delay_max_ms.max(self.retry_delay_ms))

@@ -1,5 +1,5 @@
 //! Random histories of a share group: consumers take records, accept, release and reject them, fall silent,
-//! leave and return; responses are lost, appends are refused, and other nodes take over.
+//! disconnect, leave and return; responses are lost, appends are refused, and other nodes take over.
 //!
 //! No record is worked on by two consumers, none with the same key before an earlier one is done, and in
 //! the end each was accepted or set aside.
@@ -191,10 +191,22 @@ impl History {
                 self.heartbeat(at, LEAVE);
                 self.consumers[at].leave();
             }
-            2..=30 => self.heartbeat(at, self.consumers[at].epoch),
+            2 if !self.is_last => self.disconnect(at),
+            3..=30 => self.heartbeat(at, self.consumers[at].epoch),
             _ if self.consumers[at].epoch == 0 => self.heartbeat(at, 0),
             _ => self.share(at),
         }
+    }
+
+    fn disconnect(&mut self, at: usize) {
+        let request = ShareRequest {
+            member_id: format!("m{at}"),
+            term: self.consumers[at].term,
+            is_disconnected: true,
+            ..ShareRequest::default()
+        };
+        self.ask(GroupRequest::Share(Box::new((request, self.settings.clone()))));
+        self.consumers[at].end_session();
     }
 
     fn heartbeat(&mut self, at: usize, epoch: i32) {
@@ -234,7 +246,7 @@ impl History {
             first: offset,
             last: offset,
             key: self.settings.is_ordered.then(|| self.keys[offset as usize]),
-            not_before: 0,
+            ..NewRecords::default()
         });
         Ahead { from, until, records: new.collect() }
     }
@@ -298,7 +310,8 @@ impl History {
         let consumer = &mut self.consumers[at];
         (consumer.term, consumer.end) = (Some(answer.term), Some(partition.end));
         for acquired in &partition.acquired {
-            assert!(acquired.deliveries <= self.settings.deliveries_max);
+            // Up to the limit, all deliveries may be excused. After that, every other one.
+            assert!(acquired.deliveries <= 3 * self.settings.deliveries_max);
             for offset in acquired.first..=acquired.last {
                 assert!(offset % 7 != 6, "there is no record at {offset}");
                 assert!(!self.accepted.contains(&offset), "{offset} comes again");

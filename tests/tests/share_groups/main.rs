@@ -22,6 +22,9 @@ use vltava_tests::harness::{
     self, Cluster, RawClient, Tested, paths, process, requests, toolchain,
 };
 
+mod consumer;
+mod rules;
+
 const BINARY: &str = env!("CARGO_BIN_EXE_vltava-under-test");
 const PARTITIONS: i32 = 3;
 const KEYS: usize = 7;
@@ -41,7 +44,7 @@ fn main() -> ExitCode {
         ("a_poisoned_record_is_redriven", a_poisoned_record_is_redriven),
     ];
     let trials = tests.map(|(name, test)| libtest_mimic::Trial::ignorable_test(name, test));
-    harness::run(trials.into(), 1)
+    harness::run(trials.into_iter().chain(rules::trials()).collect(), 1)
 }
 
 /// A line of a worker.

@@ -12,14 +12,27 @@ use vltava_protocol::record::batch::{TimestampType, split_batches};
 use vltava_protocol::record::record::Records;
 use vltava_storage::read_view::ReadView;
 
+use super::Access;
 use crate::config::topic::TopicConfig;
 use crate::node::Node;
 pub use crate::peers::request::Lag;
 use crate::peers::request::Lags;
 use crate::replay::{ReplayError, payload};
+use crate::security::Operation;
 
 /// The maximum number of positions in one request. With the longest topic names, that is half a megabyte.
 const ASKED_MAX: usize = 2_000;
+
+impl Access {
+    /// How many records follow each of these positions; `None` if the partition is unavailable, or the
+    /// principal may not describe its topic.
+    pub fn records_after(&self, positions: &[(TopicPartition, Offset)]) -> Vec<Option<i64>> {
+        let lags = lags(&self.node, positions, false).into_iter().zip(positions);
+        let may_see =
+            |tp: &TopicPartition| self.topic(Operation::Describe, tp.topic.as_str()).is_ok();
+        lags.map(|(lag, (tp, _))| Some(lag.filter(|_| may_see(tp))?.records)).collect()
+    }
+}
 
 /// Returns the lags of these positions, in order; `None` if the partition is unavailable. Without
 /// times, no file is read.

@@ -1,0 +1,160 @@
+//! Records that a member loses without a word: its lock runs out, or its session ends.
+//!
+//! Nobody knows how far the member came, because acknowledgements travel with the next request. One of the
+//! records may even have killed it. So a loss counts as an attempt only for a record that was lost alone.
+//! The others are excused, and fewer of them travel together each time, until the culprit is alone.
+
+use std::collections::BTreeMap;
+
+use vltava_protocol::ids::Timestamp;
+use vltava_storage::bugs::{Bug, planted};
+
+use super::deliver::Taker;
+use super::{Changed, Holder, Run, RunState, block_of};
+use crate::coordinator::group::context::GroupContext;
+use crate::coordinator::group::ids::GroupId;
+use crate::coordinator::group::modern::ModernGroup;
+use crate::coordinator::group::modern::assignment::TopicIdPartition;
+use crate::coordinator::group::timers::Timer;
+use crate::coordinator::group::{Effect, GroupShard};
+
+/// How many lost records are delivered together, by the number of their deliveries so far.
+const COMPANY_MAX: [u64; 5] = [512, 128, 32, 8, 2];
+/// Of how many former members the ended terms are remembered.
+const FORMER_MEMBERS_MAX: usize = 1_000;
+
+/// Which records are lost.
+#[derive(Clone, Copy)]
+pub(super) enum Lost<'a> {
+    /// Those whose locks have run out.
+    Late,
+    /// All of this holder's session.
+    OfSession(&'a Holder),
+    /// All that this holder's member has of these partitions.
+    OfMember(&'a Holder, &'a [TopicIdPartition]),
+}
+
+impl Lost<'_> {
+    /// The holder of a run, if it loses the run.
+    fn holder<'r>(self, id: &TopicIdPartition, run: &'r Run, now: Timestamp) -> Option<&'r Holder> {
+        let RunState::Held { by, until } = &run.state else { return None };
+        let is_lost = match self {
+            Self::Late => *until <= now,
+            Self::OfSession(holder) => by.is_of_session(holder),
+            Self::OfMember(holder, ids) => by.member_id == holder.member_id && ids.contains(id),
+        };
+        is_lost.then_some(by)
+    }
+}
+
+impl GroupShard {
+    /// Takes records from members whose locks have run out.
+    pub(crate) fn lock_timer(&mut self, group_id: &GroupId, now: Timestamp, out: &mut Vec<Effect>) {
+        self.with_modern(group_id, now, out, |group, cx| {
+            let (mut changed, mut records) = (Changed::new(), Vec::new());
+            // If a member is only slow, its late words must not be taken for the next delivery.
+            for holder in group.lose(Lost::Late, now, &mut changed) {
+                let Holder { member_id, term, .. } = &holder;
+                tracing::debug!(group = %group_id, %member_id, term, "a member has held records for too long");
+                group.end_term(&holder);
+            }
+            if let Some(next) = group.locks().map(|(_, until)| *until).min() {
+                cx.timers.set(Timer::Lock(group_id.clone()), next);
+            }
+            group.write_shared(changed, &mut records);
+            cx.store.append_in_batches(records, cx.out);
+        });
+    }
+}
+
+impl ModernGroup {
+    /// Takes records from their holders. Returns the holders.
+    pub(super) fn lose(
+        &mut self,
+        lost: Lost<'_>,
+        now: Timestamp,
+        changed: &mut Changed,
+    ) -> Vec<Holder> {
+        let mut counts: BTreeMap<Holder, i64> = BTreeMap::new();
+        for (id, partition) in &self.shared {
+            for (first, run) in &partition.open {
+                if let Some(holder) = lost.holder(id, run, now) {
+                    *counts.entry(holder.clone()).or_default() += run.last - first + 1;
+                }
+            }
+        }
+        for (id, partition) in &mut self.shared {
+            for (first, run) in &mut partition.open {
+                let Some(holder) = lost.holder(id, run, now).cloned() else { continue };
+                // A record that is lost alone has probably caused the earlier losses, too.
+                run.excused = if counts[&holder] == 1 { 0 } else { run.excused.saturating_add(1) };
+                run.release(&self.share_settings, now);
+                if let RunState::Ready { is_lost, ended, .. } = &mut run.state {
+                    (*is_lost, *ended) = (true, matches!(lost, Lost::Late).then_some(holder));
+                }
+                changed.insert((*id, block_of(*first)));
+            }
+        }
+        counts.into_keys().collect()
+    }
+
+    /// Makes a holder begin a new session, also if it has to join the group again first.
+    pub(super) fn end_term(&mut self, holder: &Holder) {
+        if self.session.terms.len() > self.members().len() + FORMER_MEMBERS_MAX {
+            let mut terms = std::mem::take(&mut self.session.terms);
+            terms.retain(|member_id, _| self.member(member_id).is_some());
+            self.session.terms = terms;
+        }
+        self.terms_of(&holder.member_id).end(holder.term);
+    }
+
+    /// Gives a member more time for everything that it has from a node: when one of its locks runs out, its
+    /// session ends, and with it the others.
+    pub(super) fn renew_term(&mut self, taker: &Taker<'_>) {
+        for (_, until) in self.locks().filter(|(by, _)| by.is_of_session(taker.holder)) {
+            *until = taker.locked_until();
+        }
+    }
+
+    /// Gives every lock its full time again, after another coordinator has taken over. Otherwise two
+    /// consumers might have the same record.
+    pub(in crate::coordinator::group) fn renew_locks(&mut self, cx: &mut GroupContext<'_>) {
+        if planted(Bug::LocksForgotten) {
+            return;
+        }
+        let renewed = cx.after(self.share_settings.lock_ms);
+        self.locks().for_each(|(_, until)| *until = renewed);
+        if self.locks().next().is_some() {
+            cx.timers.no_later_than(Timer::Lock(self.id.clone()), renewed);
+        }
+    }
+
+    /// The holder of each held run, and the end of its lock.
+    fn locks(&mut self) -> impl Iterator<Item = (&Holder, &mut Timestamp)> {
+        let runs = self.shared.values_mut().flat_map(|partition| partition.open.values_mut());
+        runs.filter_map(|run| match &mut run.state {
+            RunState::Held { by, until } => Some((&*by, until)),
+            _ => None,
+        })
+    }
+}
+
+impl Holder {
+    fn is_of_session(&self, other: &Self) -> bool {
+        (&self.member_id, self.term) == (&other.member_id, other.term)
+    }
+}
+
+impl Run {
+    /// With how many records it may be delivered together. A culprit is alone by its last attempt, so it
+    /// kills no more consumers than it has attempts.
+    pub(super) fn company_max(&self, attempts_max: u16) -> u64 {
+        match self.state {
+            RunState::Ready { is_lost: true, .. } => {
+                let company = COMPANY_MAX.get(usize::from(self.deliveries)).copied();
+                company.filter(|_| self.deliveries + 1 < attempts_max).unwrap_or(1)
+            }
+            _ => u64::MAX,
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! A share consumer on a raw connection, so that a test decides on every request.
+
+use std::time::Instant;
+
+use kafka_protocol::messages::share_acknowledge_request::{
+    AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch,
+};
+use kafka_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::{
+    GroupId, ShareAcknowledgeRequest, ShareFetchRequest, ShareGroupHeartbeatRequest,
+};
+use kafka_protocol::protocol::StrBytes;
+use libtest_mimic::Failed;
+use uuid::Uuid;
+use vltava_protocol::ErrorCode;
+use vltava_tests::harness::{RawClient, Tested, requests};
+
+use crate::DEADLINE;
+
+/// `AcknowledgeType`s.
+pub(crate) const ACCEPT: i8 = 1;
+pub(crate) const RELEASE: i8 = 2;
+pub(crate) const REJECT: i8 = 3;
+
+/// The offset of a record, and how often it was delivered.
+pub(crate) type Delivery = (i64, i16);
+
+/// Reads partition 0 of the topic that has the name of its group, on a single broker. Dropping it is what the
+/// broker sees of a killed process.
+pub(crate) struct Consumer {
+    client: RawClient,
+    group: GroupId,
+    member: StrBytes,
+    topic: Uuid,
+    /// Of the next request in its share session.
+    epoch: i32,
+}
+
+impl Consumer {
+    pub(crate) fn join(bootstrap: &str, name: &str) -> Tested<Self> {
+        let mut client = requests::coordinator(bootstrap, name)?;
+        let topic = requests::topic_id(&mut client, name)?;
+        let group = GroupId(name.to_owned().into());
+        let mut consumer =
+            Self { client, group, member: requests::unique("member").into(), topic, epoch: 0 };
+        let topics = Some(vec![requests::topic_name(name)]);
+        let request = consumer.heartbeat().with_subscribed_topic_names(topics);
+        assert_eq!(consumer.client.call(1, &request)?.error_code, 0);
+        Ok(consumer)
+    }
+
+    /// Leaves the group, but not the share session.
+    pub(crate) fn leave(&mut self) -> Tested {
+        let request = self.heartbeat().with_member_epoch(-1);
+        assert_eq!(self.client.call(1, &request)?.error_code, 0);
+        Ok(())
+    }
+
+    fn heartbeat(&self) -> ShareGroupHeartbeatRequest {
+        ShareGroupHeartbeatRequest::default()
+            .with_group_id(self.group.clone())
+            .with_member_id(self.member.clone())
+    }
+
+    /// Asks for records once.
+    pub(crate) fn poll(&mut self) -> Tested<Vec<Delivery>> {
+        let topic = FetchTopic::default()
+            .with_topic_id(self.topic)
+            .with_partitions(vec![FetchPartition::default()]);
+        let request = ShareFetchRequest::default()
+            .with_group_id(Some(self.group.clone()))
+            .with_member_id(Some(self.member.clone()))
+            .with_share_session_epoch(self.epoch)
+            .with_max_wait_ms(100)
+            .with_max_bytes(1 << 20)
+            .with_max_records(500)
+            .with_topics(vec![topic]);
+        let response = self.client.call(1, &request)?;
+        assert_eq!(self.advance(response.error_code), ErrorCode::None);
+        let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        let ranges = partitions.flat_map(|partition| &partition.acquired_records);
+        let deliveries = ranges.flat_map(|range| {
+            (range.first_offset..=range.last_offset).map(|offset| (offset, range.delivery_count))
+        });
+        Ok(deliveries.collect())
+    }
+
+    /// Asks until there are records.
+    pub(crate) fn take(&mut self) -> Tested<Vec<Delivery>> {
+        let end = Instant::now() + DEADLINE;
+        while Instant::now() < end {
+            let deliveries = self.poll()?;
+            if !deliveries.is_empty() {
+                return Ok(deliveries);
+            }
+        }
+        Err(Failed::from("no records"))
+    }
+
+    /// Says what became of a record. Returns the error.
+    pub(crate) fn try_say(&mut self, offset: i64, kind: i8) -> Tested<ErrorCode> {
+        let batch = AcknowledgementBatch::default()
+            .with_first_offset(offset)
+            .with_last_offset(offset)
+            .with_acknowledge_types(vec![kind]);
+        let partition = AcknowledgePartition::default().with_acknowledgement_batches(vec![batch]);
+        let topic =
+            AcknowledgeTopic::default().with_topic_id(self.topic).with_partitions(vec![partition]);
+        let request = ShareAcknowledgeRequest::default()
+            .with_group_id(Some(self.group.clone()))
+            .with_member_id(Some(self.member.clone()))
+            .with_share_session_epoch(self.epoch)
+            .with_topics(vec![topic]);
+        let response = self.client.call(1, &request)?;
+        Ok(match self.advance(response.error_code) {
+            ErrorCode::None => known(response.responses[0].partitions[0].error_code),
+            code => code,
+        })
+    }
+
+    pub(crate) fn say(&mut self, offset: i64, kind: i8) -> Tested {
+        assert_eq!(self.try_say(offset, kind)?, ErrorCode::None, "offset {offset}");
+        Ok(())
+    }
+
+    /// Goes on with the session after a response, or begins a new one after an error.
+    fn advance(&mut self, code: i16) -> ErrorCode {
+        self.epoch = if code == 0 { self.epoch + 1 } else { 0 };
+        known(code)
+    }
+}
+
+fn known(code: i16) -> ErrorCode {
+    ErrorCode::from_code(code).expect("the broker answers with Kafka's errors")
+}

@@ -1,0 +1,200 @@
+//! The rules of a queue, request by request: what is delivered when, and what is set aside.
+
+use std::time::{Duration, Instant};
+
+use libtest_mimic::Trial;
+use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::producer::{BaseRecord, Producer};
+use vltava_protocol::ErrorCode;
+use vltava_tests::harness::{self, Cluster, Tested};
+
+use crate::consumer::{ACCEPT, Consumer, REJECT, RELEASE};
+use crate::{BINARY, DEADLINE, producer, vltava};
+
+const NAME: &str = "jobs";
+/// Longer than any test, so that no lock runs out.
+const LONG_LOCK: &str = "share.record.lock.duration.ms=3600000";
+
+pub(crate) fn trials() -> Vec<Trial> {
+    vec![
+        harness::trial("only_the_culprit_ages", only_the_culprit_ages),
+        harness::trial("a_key_stays_with_a_lost_connection", a_key_stays_with_a_lost_connection),
+        harness::trial("a_member_that_left_acknowledges", a_member_that_left_acknowledges),
+        harness::trial("retries_are_delayed", retries_are_delayed),
+        harness::trial("a_header_delays_a_record", a_header_delays_a_record),
+        harness::trial("a_redriven_record_waits_for_its_key", a_redriven_record_waits_for_its_key),
+        harness::trial("a_live_group_is_reset", a_live_group_is_reset),
+    ]
+}
+
+/// A broker with a topic and a share group of the same name.
+struct Queue {
+    cluster: Cluster,
+    admin: String,
+}
+
+impl Queue {
+    fn start(settings: &[&str]) -> Tested<Self> {
+        let mut cluster = Cluster::start(BINARY, 1)?;
+        cluster.await_coordinators()?;
+        let queue = Self { admin: cluster.node(1).admin().to_owned(), cluster };
+        queue.run(&format!("topic create {NAME} --partitions 1"))?;
+        for setting in ["share.auto.offset.reset=earliest", LONG_LOCK].iter().chain(settings) {
+            queue.run(&format!("config alter group {NAME} --set {setting}"))?;
+        }
+        Ok(queue)
+    }
+
+    fn run(&self, command: &str) -> Tested<String> {
+        vltava(&self.cluster.bootstrap(), &command.split_whitespace().collect::<Vec<_>>())
+    }
+
+    fn explain(&self) -> Tested<String> {
+        self.run(&format!("group explain {NAME} --admin {}", self.admin))
+    }
+
+    fn join(&self) -> Tested<Consumer> {
+        Consumer::join(&self.cluster.bootstrap(), NAME)
+    }
+
+    /// Appends records with the same key, and with these values of `deliver-at`.
+    fn append(&self, times: &[Option<&str>]) -> Tested {
+        let producer = producer(&self.cluster.bootstrap())?;
+        for time in times {
+            let headers = OwnedHeaders::new().insert(Header { key: "deliver-at", value: *time });
+            let record = BaseRecord::to(NAME).key("k").payload("v").headers(headers);
+            producer.send(record).map_err(|(error, _)| error)?;
+        }
+        Ok(producer.flush(DEADLINE)?)
+    }
+}
+
+/// A record kills every consumer that gets it. The others come again at once, and keep all their attempts.
+fn only_the_culprit_ages() -> Tested {
+    const CULPRIT: i64 = 2;
+    let queue = Queue::start(&["share.delivery.count.limit=3", "share.dead.letter.topic=dead"])?;
+    queue.run("topic create dead")?;
+    queue.append(&[None; 4])?;
+    for deliveries in 1..=2 {
+        let expected: Vec<_> = (0..4).map(|offset| (offset, deliveries)).collect();
+        assert_eq!(queue.join()?.take()?, expected);
+    }
+    let mut consumer = queue.join()?;
+    for offset in 0..CULPRIT {
+        assert_eq!(consumer.take()?, [(offset, 3)]);
+        consumer.say(offset, ACCEPT)?;
+    }
+    assert_eq!(consumer.take()?, [(CULPRIT, 3)]);
+    drop(consumer);
+
+    let mut consumer = queue.join()?;
+    for deliveries in 3..6 {
+        assert_eq!(consumer.take()?, [(3, deliveries)]);
+        consumer.say(3, RELEASE)?;
+    }
+    queue.cluster.await_that(|_| {
+        Ok((queue.explain()?.matches("undeliverable").count() == 2).then_some(()))
+    })?;
+    assert_eq!(consumer.poll()?, []);
+    let dead = queue.run("consume dead --from-beginning --max 2 --format %h")?;
+    for (offset, deliveries) in [(CULPRIT, 3), (3, 5)] {
+        let about = [format!("offset={offset}"), format!("deliveries={deliveries}")];
+        let is_about = |line: &str| about.iter().all(|header| line.contains(header));
+        assert!(dead.lines().any(is_about), "{dead}");
+    }
+    Ok(())
+}
+
+/// Its consumer may be alive, and still at work.
+fn a_key_stays_with_a_lost_connection() -> Tested {
+    let queue = Queue::start(&["share.order=key", "share.record.lock.duration.ms=3000"])?;
+    queue.append(&[None; 2])?;
+    let begun = Instant::now();
+    assert_eq!(queue.join()?.take()?, [(0, 1)]);
+    assert_eq!(queue.join()?.take()?, [(0, 2)]);
+    assert!(begun.elapsed() > Duration::from_millis(2_900));
+    Ok(())
+}
+
+/// librdkafka leaves the group before it ends its share sessions.
+fn a_member_that_left_acknowledges() -> Tested {
+    let queue = Queue::start(&[])?;
+    queue.append(&[None; 2])?;
+    let mut consumer = queue.join()?;
+    assert_eq!(consumer.take()?, [(0, 1), (1, 1)]);
+    consumer.leave()?;
+    consumer.say(1, ACCEPT)?;
+    assert_eq!(consumer.try_say(1, ACCEPT)?, ErrorCode::InvalidRecordState);
+    let described: serde_json::Value =
+        serde_json::from_str(&queue.run(&format!("group describe {NAME} --json"))?)?;
+    assert!(described.to_string().contains(r#""lag":1"#), "{described}");
+    drop(consumer);
+    assert_eq!(queue.join()?.take()?, [(0, 2)]);
+    Ok(())
+}
+
+fn retries_are_delayed() -> Tested {
+    let queue = Queue::start(&["share.retry.delay.ms=300"])?;
+    queue.append(&[None])?;
+    let mut consumer = queue.join()?;
+    assert_eq!(consumer.take()?, [(0, 1)]);
+    for (deliveries, delay_ms) in [(2, 300), (3, 600), (4, 1_200)] {
+        let released = Instant::now();
+        consumer.say(0, RELEASE)?;
+        assert_eq!(consumer.take()?, [(0, deliveries)]);
+        // The broker's clock has whole milliseconds.
+        assert!(released.elapsed() >= Duration::from_millis(delay_ms - 2));
+    }
+    Ok(())
+}
+
+fn a_header_delays_a_record() -> Tested {
+    let queue = Queue::start(&["share.deliver.at=true"])?;
+    queue.append(&[Some("2999-01-01T00:00:00Z"), Some("tomorrow"), Some("2020-01-01"), None])?;
+    let mut consumer = queue.join()?;
+    assert_eq!(consumer.take()?, [(2, 1), (3, 1)]);
+    let soon = harness::now_ms() + 1_500;
+    queue.append(&[Some(&soon.to_string())])?;
+    assert_eq!(consumer.take()?, [(4, 1)]);
+    assert!(harness::now_ms() >= soon - 100);
+    let explained = queue.explain()?;
+    assert!(explained.contains("jobs-0: 1 record(s) are delayed"), "{explained}");
+    assert!(explained.contains("invalid-deliver-at"), "{explained}");
+    queue.run(&format!("group redrive {NAME}"))?;
+    assert_eq!(consumer.take()?, [(1, 1)]);
+    Ok(())
+}
+
+/// Each time that it is set aside, it gets a dead letter, although nobody fetches any more.
+fn a_redriven_record_waits_for_its_key() -> Tested {
+    let queue = Queue::start(&["share.order=key", "share.dead.letter.topic=dead"])?;
+    queue.run("topic create dead")?;
+    queue.append(&[None; 3])?;
+    let (mut first, mut second) = (queue.join()?, queue.join()?);
+    assert_eq!(first.take()?, [(0, 1)]);
+    first.say(0, REJECT)?;
+    queue.run("consume dead --from-beginning --max 1")?;
+    assert_eq!(first.take()?, [(1, 1)]);
+    queue.run(&format!("group redrive {NAME}"))?;
+    assert_eq!(second.poll()?, []);
+    let explained = queue.explain()?;
+    assert!(explained.contains("2 record(s) wait for offset 1"), "{explained}");
+    first.say(1, ACCEPT)?;
+    assert_eq!(second.take()?, [(0, 1)]);
+    second.say(0, REJECT)?;
+    let dead = queue.run("consume dead --from-beginning --max 2 --format %h")?;
+    assert_eq!(dead.matches("dead-letter-offset=0").count(), 2, "{dead}");
+    Ok(())
+}
+
+fn a_live_group_is_reset() -> Tested {
+    let queue = Queue::start(&[])?;
+    queue.append(&[None; 3])?;
+    let mut consumer = queue.join()?;
+    assert_eq!(consumer.take()?.len(), 3);
+    (0..2).try_for_each(|offset| consumer.say(offset, ACCEPT))?;
+    queue.run(&format!("group reset-offsets {NAME} --all-topics --shift-by -1 --execute"))?;
+    assert_eq!(consumer.try_say(2, ACCEPT)?, ErrorCode::ShareSessionNotFound);
+    assert_eq!(consumer.take()?, [(1, 1), (2, 1)]);
+    Ok(())
+}
