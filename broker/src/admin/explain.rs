@@ -8,8 +8,8 @@ use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicName, TopicPartition}
 
 use super::progress::{GroupProgress, PartitionProgress, measure};
 use super::report::{
-    BacklogReport, CoordinatorReport, GroupReport, MemberReport, OffsetReport, RebalanceReport,
-    SetAsideReport, SharedReport, TopicReport,
+    BacklogReport, CoordinatorReport, GroupReport, HeldReport, MemberReport, OffsetReport,
+    RebalanceReport, SetAsideReport, SharedReport, TopicReport,
 };
 use crate::coordinator::group::Group;
 use crate::coordinator::group::classic::ClassicGroup;
@@ -35,7 +35,10 @@ pub fn explain(node: &Node, group: &str) -> Result<GroupReport, ErrorCode> {
         let group = shard.group(group)?;
         let report = match group {
             Group::Classic(group) => describe(group),
-            Group::Modern(group) => describe_modern(group, &metadata, now),
+            Group::Modern(group) => GroupReport {
+                protocol: shard.assignor_of(group).to_owned(),
+                ..describe_modern(group, &metadata, now)
+            },
         };
         let report = GroupReport {
             group: group.id().to_string(),
@@ -105,6 +108,11 @@ fn shared_of(
         start: shared.start(),
         end: shared.end,
         held: summary.held,
+        first_held: shared.first_held().map(|(offset, member_id, until)| HeldReport {
+            offset,
+            member_id: member_id.to_string(),
+            locked_ms: (until.0 - now.0).max(0),
+        }),
         ready: summary.ready,
         delayed: summary.delayed,
         next_due_in_ms: summary.next_due.map(|due| due.0.saturating_sub(now.0)),

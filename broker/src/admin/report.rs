@@ -89,6 +89,8 @@ pub struct SharedReport {
     pub end: i64,
     /// Records that consumers have.
     pub held: u64,
+    /// The first of them.
+    pub first_held: Option<HeldReport>,
     /// Records that were given back, and that the next consumer gets.
     pub ready: u64,
     /// Records that wait for their time.
@@ -105,6 +107,16 @@ pub struct SharedReport {
     pub set_aside: u64,
     /// The newest of them.
     pub newest_set_aside: Vec<SetAsideReport>,
+}
+
+/// A record that a consumer has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HeldReport {
+    pub offset: i64,
+    pub member_id: String,
+    /// The time until its lock runs out.
+    pub locked_ms: i64,
 }
 
 /// The records of a key that wait.

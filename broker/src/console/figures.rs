@@ -107,6 +107,8 @@ pub struct GroupFigures {
     pub uncommitted: Option<HungMember>,
     /// One client id of each service, if the names of its members look like several.
     pub services: Vec<String>,
+    /// Records that a share group has set aside within the last day.
+    pub set_aside: i64,
 }
 
 /// A member of a group that has unread records, and has committed nothing for long.

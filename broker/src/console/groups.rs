@@ -20,6 +20,8 @@ use crate::node::Node;
 const GROUPS_MAX: usize = 1_000;
 /// Rebalances are counted over this time.
 const RESTLESS_MS: i64 = 300_000;
+/// Records that were set aside are a finding for so long: they may never be wanted again.
+const SET_ASIDE_MS: i64 = 86_400_000;
 /// Topics that are listed for a group.
 const TOPICS_MAX: usize = 20;
 /// A member that goes on commits more often: clients do so every five seconds.
@@ -98,6 +100,7 @@ pub(super) fn figures(
         restless: restless(node, group, now),
         hung: hung(node, group, rhythms.patience_ms(&group.id), now),
         services: services(node, group),
+        set_aside: set_aside(node, group, now),
         ..GroupFigures::default()
     };
     for partition in &group.partitions {
@@ -115,6 +118,17 @@ pub(super) fn figures(
         figures.arriving_per_s = window.per_s(counts.end.saturating_sub(before.end));
     }
     figures
+}
+
+/// How many records a share group has set aside lately.
+fn set_aside(node: &Node, group: &GroupProgress, now: Timestamp) -> i64 {
+    let Ok(context) = node.groups.context_of(&group.id) else { return 0 };
+    let count = context.look(|shard| {
+        let Some(Group::Modern(group)) = shard.group(&group.id) else { return 0 };
+        let since = Timestamp(now.0 - SET_ASIDE_MS);
+        group.shared().values().map(|partition| partition.set_aside_since(since)).sum()
+    });
+    count.unwrap_or_default()
 }
 
 /// One client id of each service, if the ids of the members begin with different words.

@@ -160,8 +160,15 @@ fn a_header_delays_a_record() -> Tested {
     let explained = queue.explain()?;
     assert!(explained.contains("jobs-0: 1 record(s) are delayed"), "{explained}");
     assert!(explained.contains("invalid-deliver-at"), "{explained}");
+    queue.cluster.await_that(|_| {
+        let findings = queue.run(&format!("doctor --admin {}", queue.admin))?;
+        Ok(findings.contains("jobs has set aside 1 record").then_some(()))
+    })?;
     queue.run(&format!("group redrive {NAME}"))?;
     assert_eq!(consumer.take()?, [(1, 1)]);
+    // In seconds.
+    queue.append(&[Some(&(soon / 1_000).to_string()), None])?;
+    assert_eq!(consumer.take()?, [(6, 1)]);
     Ok(())
 }
 
@@ -179,6 +186,7 @@ fn a_redriven_record_waits_for_its_key() -> Tested {
     assert_eq!(second.poll()?, []);
     let explained = queue.explain()?;
     assert!(explained.contains("2 record(s) wait for offset 1"), "{explained}");
+    assert!(explained.contains("offset 1 is held by member-"), "{explained}");
     first.say(1, ACCEPT)?;
     assert_eq!(second.take()?, [(0, 1)]);
     second.say(0, REJECT)?;

@@ -37,7 +37,23 @@ pub(super) fn group(group: &GroupFigures, commands: &Commands) -> Vec<Finding> {
     found.extend(loss);
     found.extend(fails_at_record(group, commands).or_else(|| restless(group, commands)));
     found.extend(shared(group, commands));
+    found.extend(set_aside(group, commands));
     found
+}
+
+/// Records of a share group that nobody has worked on to the end.
+fn set_aside(group: &GroupFigures, commands: &Commands) -> Option<Finding> {
+    (group.set_aside > 0).then(|| Finding {
+        level: Level::Watch,
+        rule: Rule::RecordsSetAside,
+        title: format!("{} has set aside {}", name(&group.name), plural(group.set_aside, "record")),
+        why: "What was rejected, or failed too often, is not delivered again by itself.".to_owned(),
+        steps: vec![
+            step("To see which, and why:", commands.about("group explain", &group.name)),
+            step("To deliver them again:", commands.about("group redrive", &group.name)),
+        ],
+        about: About::Group(group.name.clone()),
+    })
 }
 
 /// Members whose names look like different services.

@@ -46,6 +46,8 @@ pub enum Rule {
     ClientReconnects,
     /// Members of different services get each other's records.
     GroupShared,
+    /// A share group has given up on records.
+    RecordsSetAside,
     PartitionsUneven,
     /// A rule of a newer version.
     #[default]

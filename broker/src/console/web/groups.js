@@ -37,11 +37,13 @@ function members(report, hung) {
 }
 
 /** Why records of a partition are not delivered yet. */
-function whyWaiting({ delayed, next_due_in_ms: due, behind_key: behind, longest_backlog: backlog, is_full: isFull }) {
+function whyWaiting(partition) {
+  const { delayed, next_due_in_ms: due, behind_key: behind, longest_backlog: backlog, first_held: held } = partition;
   return [
-    isFull && "Too many records are open, so no new ones are delivered.",
+    partition.is_full && "Too many records are open, so no new ones are delivered.",
     backlog &&
       `${count(behind)} behind a record with the same key, ${count(backlog.records)} of them behind offset ${backlog.offset}.`,
+    backlog && held && `Offset ${held.offset} is in work, and locked for another ${span(held.locked_ms)}.`,
     delayed > 0 && `${count(delayed)} delayed, the next one for ${span(due)}.`,
   ].filter(Boolean);
 }

@@ -68,11 +68,16 @@ impl GroupShard {
             state: group.state().name(),
             epoch: group.epoch,
             target_epoch: group.target_epoch,
-            assignor: match group.kind {
-                Kind::Consumer => group.assignor(self.config.assignors[0]).name(),
-                Kind::Share => "simple",
-            },
+            assignor: self.assignor_of(group),
             members: group.members().iter().map(member).collect(),
+        }
+    }
+
+    /// Kafka's name of the assignor that a group uses.
+    pub fn assignor_of(&self, group: &ModernGroup) -> &'static str {
+        match group.kind {
+            Kind::Consumer => group.assignor(self.config.assignors[0]).name(),
+            Kind::Share => "simple",
         }
     }
 

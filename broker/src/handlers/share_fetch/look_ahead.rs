@@ -23,6 +23,8 @@ pub(super) const RECORD_BYTES_MAX: usize = 8 << 20;
 const ORDERED_FACTOR: u64 = 4;
 /// The header with the time of the first delivery: milliseconds since 1970, or a date as in RFC 3339.
 const DELIVER_AT: &[u8] = b"deliver-at";
+/// Times in seconds. As milliseconds, they would be in 1970.
+const SECONDS_BY_MISTAKE: std::ops::Range<i64> = 1_000_000_000..10_000_000_000;
 
 /// The records from an offset on. Blocks on the disk.
 pub(super) fn look(
@@ -95,7 +97,10 @@ fn delivery_time(headers: Headers<'_>) -> Option<i64> {
     let header = headers.iter().find(|header| header.key == DELIVER_AT);
     let Some(value) = header.and_then(|header| header.value) else { return Some(0) };
     let text = std::str::from_utf8(value).ok()?.trim();
-    text.parse().ok().or_else(|| Some(when::datetime(text).ok()?.0))
+    match text.parse() {
+        Ok(ms) => (!SECONDS_BY_MISTAKE.contains(&ms)).then_some(ms),
+        Err(_) => Some(when::datetime(text).ok()?.0),
+    }
 }
 
 /// The batches that contain these records, in order, and the offset from which there was no `room` for

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use vltava::admin::report::{BacklogReport, GroupReport, RebalanceReport, SharedReport};
+use vltava::admin::report::{
+    BacklogReport, GroupReport, HeldReport, RebalanceReport, SharedReport,
+};
+use vltava_client::group::share::SHARE;
 
 use crate::when;
 
@@ -101,7 +104,8 @@ impl Findings {
             sentences
                 .push(format!("partitions that are not assigned to any member: {}", self.unread));
         }
-        if is_rebalancing(report) {
+        // Nothing waits for the rebalance of a share group.
+        if is_rebalancing(report) && report.protocol_type != SHARE {
             let effect = if ["Assigning", "Reconciling"].contains(&report.state.as_str()) {
                 "partitions that do not move are read meanwhile"
             } else {
@@ -131,7 +135,14 @@ fn why_waiting(shared: &SharedReport) -> impl Iterator<Item = String> {
     let delayed = shared.next_due_in_ms.map(|ms| {
         format!("{delayed} record(s) are delayed, the next one for {}", when::show_ms(ms))
     });
-    let reasons = [shared.is_full.then(|| full.to_owned()), behind, delayed].into_iter().flatten();
+    let held = shared.first_held.as_ref().map(|HeldReport { offset, member_id, locked_ms }| {
+        format!(
+            "offset {offset} is held by {member_id}, whose lock ends in {}",
+            when::show_ms(*locked_ms)
+        )
+    });
+    let reasons =
+        [shared.is_full.then(|| full.to_owned()), behind, held, delayed].into_iter().flatten();
     reasons.map(move |reason| format!("{topic}-{partition}: {reason}"))
 }
 

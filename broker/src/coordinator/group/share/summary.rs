@@ -6,6 +6,7 @@ use vltava_protocol::ids::Timestamp;
 
 use super::request::SetAside;
 use super::{RUNS_MAX, RunState, SharePartition};
+use crate::coordinator::group::ids::MemberId;
 
 /// The open records of a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -69,6 +70,22 @@ impl SharePartition {
         }
         let backlogs = backlogs.into_values().filter(|(_, waiting)| *waiting > 0);
         ShareSummary { longest_backlog: backlogs.max_by_key(|(_, waiting)| *waiting), ..summary }
+    }
+
+    /// The first record that a member holds, that member, and the end of its lock.
+    pub fn first_held(&self) -> Option<(i64, &MemberId, Timestamp)> {
+        self.open.iter().find_map(|(first, run)| match &run.state {
+            RunState::Held { by, until } => Some((*first, &by.member_id, *until)),
+            _ => None,
+        })
+    }
+
+    /// How many records were set aside from this time on.
+    pub fn set_aside_since(&self, since: Timestamp) -> i64 {
+        let runs = self.open.iter();
+        let runs = runs
+            .filter(|(_, run)| matches!(run.state, RunState::SetAside { at, .. } if at >= since));
+        runs.map(|(first, run)| run.last - first + 1).sum()
     }
 
     /// The records that were set aside, in order, and whether the dead letter topic has them.
