@@ -85,6 +85,8 @@ fn only_the_culprit_ages() -> Tested {
         consumer.say(offset, ACCEPT)?;
     }
     assert_eq!(consumer.take()?, [(CULPRIT, 3)]);
+    // Not even a client that fetches ahead gets another one.
+    assert_eq!(consumer.poll()?, []);
     drop(consumer);
 
     let mut consumer = queue.join()?;
@@ -160,8 +162,8 @@ fn a_header_delays_a_record() -> Tested {
     let explained = queue.explain()?;
     assert!(explained.contains("jobs-0: 1 record(s) are delayed"), "{explained}");
     assert!(explained.contains("invalid-deliver-at"), "{explained}");
-    queue.cluster.await_that(|_| {
-        let findings = queue.run(&format!("doctor --admin {}", queue.admin))?;
+    queue.cluster.await_that(|cluster| {
+        let findings = cluster.ask_admin(1, "/console/api/overview")?;
         Ok(findings.contains("jobs has set aside 1 record").then_some(()))
     })?;
     queue.run(&format!("group redrive {NAME}"))?;
@@ -195,14 +197,19 @@ fn a_redriven_record_waits_for_its_key() -> Tested {
     Ok(())
 }
 
+/// Nobody gets a key, or a record again, before the earlier delivery has ended.
 fn a_live_group_is_reset() -> Tested {
-    let queue = Queue::start(&[])?;
+    let queue = Queue::start(&["share.order=key"])?;
     queue.append(&[None; 3])?;
-    let mut consumer = queue.join()?;
-    assert_eq!(consumer.take()?.len(), 3);
-    (0..2).try_for_each(|offset| consumer.say(offset, ACCEPT))?;
+    let (mut first, mut second) = (queue.join()?, queue.join()?);
+    for offset in 0..2 {
+        assert_eq!(first.take()?, [(offset, 1)]);
+        first.say(offset, ACCEPT)?;
+    }
+    assert_eq!(first.take()?, [(2, 1)]);
     queue.run(&format!("group reset-offsets {NAME} --all-topics --shift-by -1 --execute"))?;
-    assert_eq!(consumer.try_say(2, ACCEPT)?, ErrorCode::ShareSessionNotFound);
-    assert_eq!(consumer.take()?, [(1, 1), (2, 1)]);
+    assert_eq!([first.poll()?, second.poll()?], [[], []]);
+    assert_eq!(first.try_say(2, ACCEPT)?, ErrorCode::InvalidRecordState);
+    assert_eq!(first.take()?, [(1, 1)]);
     Ok(())
 }

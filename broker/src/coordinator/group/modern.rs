@@ -39,7 +39,7 @@ use super::ids::{GroupId, InstanceId, MemberId, Text};
 use super::records::GroupRecord;
 use super::share::records::ShareKey;
 use super::share::settings::ShareSettings;
-use super::share::{SharePartition, Terms};
+use super::share::{SharePartition, Sharing};
 use crate::metadata::MetadataImage;
 
 /// The protocol of a modern group.
@@ -119,8 +119,7 @@ pub(crate) struct Session {
     pub(crate) history: History,
     /// When the group was loaded, or last changed its epoch.
     pub(crate) since: Timestamp,
-    /// Of the members of a share group, as far as they are known.
-    pub(crate) terms: BTreeMap<MemberId, Terms>,
+    pub(crate) sharing: Sharing,
 }
 
 impl ModernGroup {
@@ -132,7 +131,7 @@ impl ModernGroup {
             assigned_at: Timestamp(0),
             history: History::default(),
             since: now,
-            terms: BTreeMap::new(),
+            sharing: Sharing::default(),
         };
         Self {
             id,

@@ -33,6 +33,7 @@ use std::sync::Arc;
 
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId};
 
+use self::administer::Voided;
 use self::records::ShareKey;
 use super::ids::MemberId;
 use super::modern::ModernGroup;
@@ -63,15 +64,9 @@ pub struct Run {
 pub enum RunState {
     /// Waits for a consumer, and for this time. `ended` is the member that lost them when its lock ran out.
     /// If they are lost, their last consumer has died with them, or had them for too long.
-    Ready {
-        not_before: Timestamp,
-        is_lost: bool,
-        ended: Option<Holder>,
-    },
-    Held {
-        by: Holder,
-        until: Timestamp,
-    },
+    Ready { not_before: Timestamp, is_lost: bool, ended: Option<Holder> },
+    /// If it is alone, its member has no other record, so that a loss can be blamed on it.
+    Held { by: Holder, until: Timestamp, is_alone: bool },
     SetAside {
         reason: Reason,
         /// Tells this time from an earlier one, before a redrive or a reset.
@@ -102,9 +97,26 @@ pub struct Holder {
     pub request: u32,
 }
 
+/// What only the coordinator knows of a share group's members.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sharing {
+    /// As far as they are known.
+    terms: BTreeMap<MemberId, Terms>,
+    /// Members that get no more records for a while, so that they can take one that must be alone.
+    draining: BTreeMap<MemberId, Timestamp>,
+    voided: Vec<Voided>,
+}
+
+impl Sharing {
+    pub(super) fn forget(&mut self, member_id: &MemberId) {
+        self.terms.remove(member_id);
+        self.draining.remove(member_id);
+    }
+}
+
 /// The terms of a member.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Terms {
+struct Terms {
     last: u32,
     ended: BTreeSet<u32>,
 }
@@ -255,7 +267,7 @@ impl ModernGroup {
     /// The terms of a member. After another coordinator has taken over, the records tell.
     fn terms_of(&mut self, member_id: &MemberId) -> &mut Terms {
         let shared = &self.shared;
-        self.session.terms.entry(member_id.clone()).or_insert_with(|| {
+        self.session.sharing.terms.entry(member_id.clone()).or_insert_with(|| {
             let mut terms = Terms::default();
             for run in shared.values().flat_map(|partition| partition.open.values()) {
                 match &run.state {

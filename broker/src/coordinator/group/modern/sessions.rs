@@ -97,7 +97,7 @@ impl ModernGroup {
         cx.timers.cancel(&Timer::Session(self.id.clone(), member_id.clone()));
         cx.timers.cancel(&Timer::Rebalance(self.id.clone(), member_id.clone()));
         self.session.deadlines.remove(member_id);
-        self.session.terms.remove(member_id);
+        self.session.sharing.forget(member_id);
         let id = || member_id.clone();
         for part in [Part::Current(id()), Part::Target(id()), Part::Member(id())] {
             self.write(part, None, records);

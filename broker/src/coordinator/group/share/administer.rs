@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Timestamp, TopicId, TopicName};
 
+use super::deliver::Taker;
 use super::records::ShareKey;
-use super::{Changed, RunState, SharePartition, block_of};
-use crate::coordinator::group::ids::GroupId;
+use super::request::ShareRequest;
+use super::{Changed, Holder, RunState, SharePartition, block_of};
+use crate::coordinator::group::ids::{GroupId, MemberId};
 use crate::coordinator::group::modern::assignment::TopicIdPartition;
 use crate::coordinator::group::modern::records::{ModernValue, Part};
 use crate::coordinator::group::modern::{Kind, ModernGroup};
@@ -24,6 +26,15 @@ pub struct SharedOffset {
     pub start: i64,
     /// How many after it are.
     pub done_ahead: i64,
+}
+
+/// Records that a member held when the group was reset, and on which it may still work.
+#[derive(Clone, Debug)]
+pub(super) struct Voided {
+    partition: TopicIdPartition,
+    member_id: MemberId,
+    offsets: Vec<i64>,
+    until: Timestamp,
 }
 
 /// A change of a share group.
@@ -123,15 +134,42 @@ impl ModernGroup {
             let shared = self.shared.entry(*id).or_default();
             changed.extend(shared.blocks().into_iter().map(|block| (*id, block)));
             let fresh = SharePartition { end: *offset, ..SharePartition::default() };
-            for run in std::mem::replace(shared, fresh).open.into_values() {
-                // The holder may get the same record again, and its acknowledgement is for this delivery.
-                if let RunState::Held { by, .. } = run.state {
-                    self.end_term(&by);
+            for (first, run) in std::mem::replace(shared, fresh).open {
+                if let RunState::Held { by: Holder { member_id, .. }, until, .. } = run.state {
+                    let offsets = (first..=run.last).collect();
+                    self.session.sharing.voided.push(Voided {
+                        partition: *id,
+                        member_id,
+                        offsets,
+                        until,
+                    });
                 }
             }
         }
         self.write_shared(changed, records);
         0
+    }
+
+    /// Forgets the voided deliveries that a request ends, and those whose locks have run out.
+    pub(super) fn settle_voided(&mut self, request: &ShareRequest, now: Timestamp) {
+        self.session.sharing.voided.retain_mut(|voided| {
+            let is_own = *voided.member_id == request.member_id;
+            let mut partitions = request.partitions.iter().filter(|_| is_own);
+            if let Some(asked) = partitions.find(|asked| asked.id() == voided.partition) {
+                let is_named = |offset: &i64| {
+                    asked.acknowledgements.iter().any(|it| (it.first..=it.last).contains(offset))
+                };
+                voided.offsets.retain(|offset| !request.gives_back && !is_named(offset));
+            }
+            !voided.offsets.is_empty() && voided.until > now
+        });
+    }
+
+    /// Whether a member must wait for voided deliveries before it gets records of a partition: for its own,
+    /// because their acknowledgements would pass for those of the new ones, and with an order by key for all.
+    pub(super) fn waits_for_voided(&self, partition: TopicIdPartition, taker: &Taker<'_>) -> bool {
+        let mut voided = self.session.sharing.voided.iter().filter(|it| it.partition == partition);
+        voided.any(|it| taker.settings.is_ordered || it.member_id == taker.holder.member_id)
     }
 
     fn delete_shared(&mut self, topics: &[TopicId], records: &mut Vec<GroupRecord>) -> u64 {

@@ -32,6 +32,12 @@ pub(super) struct Taker<'a> {
     pub(super) left: u64,
     /// How many it has got.
     pub(super) taken: u64,
+    /// Whether it has records from before, of any partition.
+    pub(super) holds_others: bool,
+    /// Whether it may only get a record that must be alone.
+    pub(super) is_draining: bool,
+    /// Whether it had to pass over such a record.
+    pub(super) has_passed_over: bool,
 }
 
 impl GroupShard {
@@ -108,26 +114,31 @@ impl ModernGroup {
         // One that has left may still acknowledge.
         let is_member = self.member(&holder.member_id).is_some();
         let left = if is_member { request.records_max } else { 0 };
-        let mut taker = Taker { holder: &holder, settings, now: cx.now, left, taken: 0 };
+        let mut taker = Taker::new(&holder, settings, cx.now, left);
         let mut changed = Changed::new();
         let hear = |asked| self.hear(asked, request.is_repeated, &taker, &mut changed);
         let partitions = request.partitions.iter().map(hear).collect();
         let (term, lock_ms) = (holder.term, settings.lock_ms);
         let mut answer = ShareAnswer { term, lock_ms, holds: false, partitions };
         self.take_back(request, &taker, &mut changed);
+        self.settle_voided(request, cx.now);
+        self.isolate(&mut taker);
         for (asked, answered) in request.partitions.iter().zip(&mut answer.partitions) {
+            let may_deliver =
+                asked.log_start.is_some() && !self.waits_for_voided(asked.id(), &taker);
             let Some(shared) = self.shared.get_mut(&asked.id()) else { continue };
             let mut change = |block| _ = changed.insert((asked.id(), block));
             if request.is_repeated {
                 answered.acquired = shared.deliver_again(&taker, &mut change);
             }
-            if answered.acquired.is_empty() && asked.log_start.is_some() {
+            if answered.acquired.is_empty() && may_deliver {
                 answered.acquired = shared.deliver(&mut taker, asked.ahead.as_ref(), &mut change);
             }
             shared.bound_set_aside(settings, &mut change);
             (answered.end, answered.to_copy) = (shared.end, shared.to_copy(settings));
             answer.holds |= shared.open.values().any(|run| run.is_held_by(&holder.member_id));
         }
+        self.drain(&taker);
         let mut words = request.partitions.iter().flat_map(|asked| &asked.acknowledgements);
         if words.any(|words| words.types.contains(&Acknowledgement::RENEW)) {
             self.renew_term(&taker);
@@ -145,7 +156,7 @@ impl ModernGroup {
         let term = if self.member(&member_id).is_some() {
             self.terms_of(&member_id).enter(request.term)
         } else {
-            let known = self.session.terms.get(&member_id);
+            let known = self.session.sharing.terms.get(&member_id);
             request.term.filter(|term| known.is_none_or(|terms| !terms.ended.contains(term)))
         };
         let term = term.ok_or(ErrorCode::ShareSessionNotFound)?;
@@ -212,8 +223,10 @@ impl SharePartition {
     fn deliver_again(&mut self, taker: &Taker<'_>, change: &mut impl FnMut(i64)) -> Vec<Acquired> {
         let mut acquired = Vec::new();
         for (first, run) in &mut self.open {
-            if matches!(&run.state, RunState::Held { by, .. } if by == taker.holder) {
-                run.state = taker.held();
+            if let RunState::Held { by, until, .. } = &mut run.state
+                && by == taker.holder
+            {
+                *until = taker.locked_until();
                 change(block_of(*first));
                 let Run { last, deliveries, .. } = *run;
                 push(&mut acquired, Acquired { first: *first, last, deliveries });
@@ -250,7 +263,7 @@ impl SharePartition {
                 continue;
             }
             let company = run.company_max(taker.settings.deliveries_max);
-            if taker.taken >= company {
+            if !taker.admits(company) {
                 continue;
             }
             taker.left = taker.left.min(company - taker.taken);
@@ -259,20 +272,19 @@ impl SharePartition {
             let count = (last - first + 1) as u64;
             room -= count;
             taker.count(count);
-            chosen.push((first, last));
+            chosen.push((first, last, company == 1));
         }
         let mut acquired = Vec::new();
-        for (first, last) in chosen {
+        for (first, last, is_alone) in chosen {
             self.cut(last + 1);
             let run = self.open.get_mut(&first).expect("it was just found");
-            run.state = taker.held();
+            run.state = taker.held(is_alone);
             run.deliveries = run.deliveries.saturating_add(1);
             change(block_of(first));
             push(&mut acquired, Acquired { first, last, deliveries: run.deliveries });
         }
-        if let Some(ahead) =
-            ahead.filter(|ahead| ahead.from == self.end && ahead.until > ahead.from)
-        {
+        let ahead = ahead.filter(|ahead| ahead.from == self.end && ahead.until > ahead.from);
+        if let Some(ahead) = ahead.filter(|_| !taker.is_draining) {
             self.end = self.deliver_new(ahead, taker, room, &mut keys, &mut acquired, change);
             change(ShareKey::END);
         }
@@ -305,7 +317,7 @@ impl SharePartition {
                 run.state = RunState::set_aside(Reason::InvalidDeliverAt, taker.now);
             } else if new.key.is_none_or(|key| keys.insert(key)) && not_before <= taker.now {
                 run.last = new.last.min(new.first + room as i64 - 1);
-                run.state = taker.held();
+                run.state = taker.held(false);
                 run.deliveries = 1;
                 push(acquired, Acquired { first: new.first, last: run.last, deliveries: 1 });
                 let count = (run.last - new.first + 1) as u64;
@@ -322,13 +334,28 @@ impl SharePartition {
     }
 }
 
-impl Taker<'_> {
+impl<'a> Taker<'a> {
+    fn new(holder: &'a Holder, settings: &'a ShareSettings, now: Timestamp, left: u64) -> Self {
+        let (holds_others, is_draining, has_passed_over) = (false, false, false);
+        Self { holder, settings, now, left, taken: 0, holds_others, is_draining, has_passed_over }
+    }
+
+    /// Whether it may get records that travel in a company of at most this size.
+    fn admits(&mut self, company: u64) -> bool {
+        if company > 1 {
+            return self.taken < company && !self.is_draining;
+        }
+        let is_free = self.taken == 0 && !self.holds_others;
+        self.has_passed_over |= !is_free;
+        is_free
+    }
+
     fn count(&mut self, records: u64) {
         (self.left, self.taken) = (self.left - records, self.taken + records);
     }
 
-    fn held(&self) -> RunState {
-        RunState::Held { by: self.holder.clone(), until: self.locked_until() }
+    fn held(&self, is_alone: bool) -> RunState {
+        RunState::Held { by: self.holder.clone(), until: self.locked_until(), is_alone }
     }
 
     pub(super) fn locked_until(&self) -> Timestamp {

@@ -1,15 +1,16 @@
 //! Records that a member loses without a word: its lock runs out, or its session ends.
 //!
 //! Nobody knows how far the member came, because acknowledgements travel with the next request. One of the
-//! records may even have killed it. So a loss counts as an attempt only for a record that was lost alone.
-//! The others are excused, and fewer of them travel together each time, until the culprit is alone.
+//! records may even have killed it. So a loss is excused, and fewer of the lost records travel together each
+//! time. In the end each is *alone*: its member has no other, from any node. Only then is a loss an attempt.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use vltava_protocol::ids::Timestamp;
 use vltava_storage::bugs::{Bug, planted};
 
 use super::deliver::Taker;
+use super::settings::ShareSettings;
 use super::{Changed, Holder, Run, RunState, block_of};
 use crate::coordinator::group::context::GroupContext;
 use crate::coordinator::group::ids::GroupId;
@@ -20,6 +21,9 @@ use crate::coordinator::group::{Effect, GroupShard};
 
 /// How many lost records are delivered together, by the number of their deliveries so far.
 const COMPANY_MAX: [u64; 5] = [512, 128, 32, 8, 2];
+/// For how long a member is kept free for a record that must be alone. It is longer than a client's pause
+/// between two requests.
+const DRAIN_MS: i64 = 1_000;
 /// Of how many former members the ended terms are remembered.
 const FORMER_MEMBERS_MAX: usize = 1_000;
 
@@ -37,7 +41,7 @@ pub(super) enum Lost<'a> {
 impl Lost<'_> {
     /// The holder of a run, if it loses the run.
     fn holder<'r>(self, id: &TopicIdPartition, run: &'r Run, now: Timestamp) -> Option<&'r Holder> {
-        let RunState::Held { by, until } = &run.state else { return None };
+        let RunState::Held { by, until, .. } = &run.state else { return None };
         let is_lost = match self {
             Self::Late => *until <= now,
             Self::OfSession(holder) => by.is_of_session(holder),
@@ -74,36 +78,50 @@ impl ModernGroup {
         lost: Lost<'_>,
         now: Timestamp,
         changed: &mut Changed,
-    ) -> Vec<Holder> {
-        let mut counts: BTreeMap<Holder, i64> = BTreeMap::new();
-        for (id, partition) in &self.shared {
-            for (first, run) in &partition.open {
-                if let Some(holder) = lost.holder(id, run, now) {
-                    *counts.entry(holder.clone()).or_default() += run.last - first + 1;
-                }
-            }
-        }
+    ) -> BTreeSet<Holder> {
+        let mut holders = BTreeSet::new();
         for (id, partition) in &mut self.shared {
             for (first, run) in &mut partition.open {
                 let Some(holder) = lost.holder(id, run, now).cloned() else { continue };
-                // A record that is lost alone has probably caused the earlier losses, too.
-                run.excused = if counts[&holder] == 1 { 0 } else { run.excused.saturating_add(1) };
-                run.release(&self.share_settings, now);
-                if let RunState::Ready { is_lost, ended, .. } = &mut run.state {
-                    (*is_lost, *ended) = (true, matches!(lost, Lost::Late).then_some(holder));
-                }
+                run.lose(lost, &self.share_settings, now);
+                holders.insert(holder);
                 changed.insert((*id, block_of(*first)));
             }
         }
-        counts.into_keys().collect()
+        holders
+    }
+
+    /// Limits what a member takes, if it holds a record that must be alone, or is kept free for one.
+    pub(super) fn isolate(&self, taker: &mut Taker<'_>) {
+        let member_id = &taker.holder.member_id;
+        let mut runs = self.shared.values().flat_map(|partition| partition.open.values());
+        if let Some(run) = runs.find(|run| run.is_held_by(member_id)) {
+            taker.holds_others = true;
+            if matches!(run.state, RunState::Held { is_alone: true, .. }) {
+                taker.left = 0;
+            }
+        }
+        let draining = self.session.sharing.draining.get(member_id);
+        taker.is_draining = draining.is_some_and(|until| *until > taker.now);
+    }
+
+    /// Keeps a member free if it had to pass over a record that must be alone. A member that is always busy
+    /// would never get it.
+    pub(super) fn drain(&mut self, taker: &Taker<'_>) {
+        let (draining, member_id) = (&mut self.session.sharing.draining, &taker.holder.member_id);
+        if taker.has_passed_over {
+            draining.insert(member_id.clone(), Timestamp(taker.now.0 + DRAIN_MS));
+        } else if taker.taken > 0 {
+            draining.remove(member_id);
+        }
     }
 
     /// Makes a holder begin a new session, also if it has to join the group again first.
-    pub(super) fn end_term(&mut self, holder: &Holder) {
-        if self.session.terms.len() > self.members().len() + FORMER_MEMBERS_MAX {
-            let mut terms = std::mem::take(&mut self.session.terms);
+    fn end_term(&mut self, holder: &Holder) {
+        if self.session.sharing.terms.len() > self.members().len() + FORMER_MEMBERS_MAX {
+            let mut terms = std::mem::take(&mut self.session.sharing.terms);
             terms.retain(|member_id, _| self.member(member_id).is_some());
-            self.session.terms = terms;
+            self.session.sharing.terms = terms;
         }
         self.terms_of(&holder.member_id).end(holder.term);
     }
@@ -133,7 +151,7 @@ impl ModernGroup {
     fn locks(&mut self) -> impl Iterator<Item = (&Holder, &mut Timestamp)> {
         let runs = self.shared.values_mut().flat_map(|partition| partition.open.values_mut());
         runs.filter_map(|run| match &mut run.state {
-            RunState::Held { by, until } => Some((&*by, until)),
+            RunState::Held { by, until, .. } => Some((&*by, until)),
             _ => None,
         })
     }
@@ -146,6 +164,24 @@ impl Holder {
 }
 
 impl Run {
+    fn lose(&mut self, lost: Lost<'_>, settings: &ShareSettings, now: Timestamp) {
+        let RunState::Held { by, is_alone, .. } = self.state.clone() else { return };
+        if is_alone {
+            // If it has killed this consumer, it has killed the earlier ones, too. A member that speaks again
+            // proves less.
+            if !matches!(lost, Lost::OfMember(..)) {
+                self.excused = 0;
+            }
+            self.release(settings, now);
+        } else {
+            self.excused = self.excused.saturating_add(1);
+            self.state = RunState::ready(Timestamp(0));
+        }
+        if let RunState::Ready { is_lost, ended, .. } = &mut self.state {
+            (*is_lost, *ended) = (true, matches!(lost, Lost::Late).then_some(by));
+        }
+    }
+
     /// With how many records it may be delivered together. A culprit is alone by its last attempt, so it
     /// kills no more consumers than it has attempts.
     pub(super) fn company_max(&self, attempts_max: u16) -> u64 {

@@ -62,8 +62,8 @@ pub(crate) fn encode_runs(runs: &[(i64, Run)], value: &mut BytesMut) {
                     encode_holder(ended, value);
                 }
             }
-            RunState::Held { by, until } => {
-                value.put_i8(1);
+            RunState::Held { by, until, is_alone } => {
+                value.put_i8(if *is_alone { 4 } else { 1 });
                 value.put_i64(until.0);
                 encode_holder(by, value);
             }
@@ -102,7 +102,10 @@ pub(crate) fn decode_runs(value: &mut Reader<'_>) -> Result<Vec<(i64, Run)>, Dec
                 let ended = has_ended.then(|| decode_holder(value)).transpose()?;
                 RunState::Ready { not_before, is_lost, ended }
             }
-            1 => RunState::Held { until: Timestamp(value.i64()?), by: decode_holder(value)? },
+            form @ (1 | 4) => {
+                let until = Timestamp(value.i64()?);
+                RunState::Held { by: decode_holder(value)?, until, is_alone: form == 4 }
+            }
             // 2 is the older form, without a time.
             form @ (2 | 3) => {
                 let reason = match value.i8()? {

@@ -75,7 +75,7 @@ impl SharePartition {
     /// The first record that a member holds, that member, and the end of its lock.
     pub fn first_held(&self) -> Option<(i64, &MemberId, Timestamp)> {
         self.open.iter().find_map(|(first, run)| match &run.state {
-            RunState::Held { by, until } => Some((*first, &by.member_id, *until)),
+            RunState::Held { by, until, .. } => Some((*first, &by.member_id, *until)),
             _ => None,
         })
     }
