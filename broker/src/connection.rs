@@ -82,6 +82,12 @@ pub trait Service: Send + 'static {
         usize::MAX
     }
 
+    /// Whether the request that began last must hear of the client's end before its order is fixed. Otherwise
+    /// nothing is read until then.
+    fn watches_client(&self) -> bool {
+        false
+    }
+
     /// Called when the client has closed its side and will send nothing more. Requests that wait for other
     /// clients may give up, but those that are almost complete are still answered.
     fn client_ended(&mut self) {}
@@ -435,6 +441,7 @@ where
     fn lose(&mut self, error: io::Error) {
         self.outgoing.clear();
         self.is_flushed = true;
+        self.service.client_ended();
         self.abandon(Ended::Failed(error));
     }
 
@@ -470,7 +477,8 @@ where
         let wanted = self.ending.is_none()
             && self.accepting
             && self.parked.is_none()
-            && self.starting.is_none()
+            && (self.starting.is_none()
+                || self.incoming.is_empty() && self.service.watches_client())
             && !self.incoming.is_ready()
             && !self.is_full();
         if !wanted {

@@ -157,6 +157,11 @@ impl ClientConnection {
         let _ = self.ended.subscribe().wait_for(|ended| *ended).await;
     }
 
+    /// Whether [`Self::ended`] would complete at once.
+    pub fn has_ended(&self) -> bool {
+        *self.ended.borrow()
+    }
+
     /// The client id; empty if unknown.
     pub fn client_id(&self) -> &str {
         self.client_id.get().map_or("", |id| id)

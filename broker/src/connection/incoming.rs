@@ -102,6 +102,10 @@ impl Incoming {
         self.decoder.missing(&self.buffer) == 0
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.buffer.is_empty()
+    }
+
     /// Whether part of a frame has arrived, and only the client keeps it from being completed.
     pub(super) fn awaits_client(&self) -> bool {
         !self.buffer.is_empty() && self.growing.is_none()

@@ -13,6 +13,7 @@ use crate::admin::progress::{self, GroupProgress, PartitionProgress, measure};
 use crate::coordinator::group::Group;
 use crate::coordinator::group::history::Cause;
 use crate::coordinator::group::ids::GroupId;
+use crate::coordinator::group::modern::Kind;
 use crate::coordinator::group::request::Client;
 use crate::node::Node;
 
@@ -234,7 +235,9 @@ fn most_restless(
     }
     let ((client, host), times) = clients.into_iter().max_by_key(|(_, times)| times.len())?;
     let is_it = |other: &&Client| &*other.id == client && &*other.host == host;
-    let since = times.len().checked_sub(FAILS_TIMES).map(|at| times[at]);
+    // A share group finds such a record itself, and it need not be the oldest.
+    let is_shared = matches!(group, Group::Modern(group) if group.kind == Kind::Share);
+    let since = times.len().checked_sub(FAILS_TIMES).filter(|_| !is_shared).map(|at| times[at]);
     Some(Restless {
         client_id: client.to_owned(),
         times: times.len() as u64,

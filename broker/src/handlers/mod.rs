@@ -113,6 +113,8 @@ pub struct Handler {
     pub api: Api,
     /// Whether a request may start while earlier ones are still waiting.
     overlaps: bool,
+    /// Whether the handler hears of the client's end although it runs alone.
+    watches_client: bool,
     /// The maximum request size. A decoded request takes many times as much memory as its bytes.
     request_bytes_max: usize,
     begin: fn(RequestContext, Bytes) -> Boxed<Stage>,
@@ -123,6 +125,10 @@ impl Handler {
     const fn up_to(self, request_bytes_max: usize) -> Self {
         Self { request_bytes_max, ..self }
     }
+
+    const fn watching_client(self) -> Self {
+        Self { watches_client: true, ..self }
+    }
 }
 
 /// A handler that runs alone on its connection.
@@ -131,6 +137,7 @@ macro_rules! exclusive {
         Handler {
             api: $api::API,
             overlaps: false,
+            watches_client: false,
             request_bytes_max: REQUEST_BYTES_MAX,
             begin: |cx, body| {
                 let (shared, is_long) = (Arc::clone(&cx.shared), body.len() > INLINE_BYTES_MAX);
@@ -153,6 +160,7 @@ macro_rules! overlapping {
         Handler {
             api: $api::API,
             overlaps: true,
+            watches_client: false,
             request_bytes_max: REQUEST_BYTES_MAX,
             begin: |cx, body| {
                 let (shared, is_long) = (Arc::clone(&cx.shared), body.len() > INLINE_BYTES_MAX);
@@ -175,6 +183,7 @@ macro_rules! decoding {
         Handler {
             api: $api::API,
             overlaps: true,
+            watches_client: false,
             request_bytes_max: REQUEST_BYTES_MAX,
             begin: |cx, body| Box::pin($api::start(cx, body)),
         }
@@ -201,7 +210,7 @@ pub static HANDLERS: &[Handler] = &[
     exclusive!(consumer_group_describe).up_to(NAMES_BYTES_MAX),
     exclusive!(share_group_heartbeat).up_to(NAMES_BYTES_MAX),
     exclusive!(share_group_describe).up_to(NAMES_BYTES_MAX),
-    exclusive!(share_fetch).up_to(LIST_BYTES_MAX),
+    exclusive!(share_fetch).up_to(LIST_BYTES_MAX).watching_client(),
     exclusive!(share_acknowledge).up_to(LIST_BYTES_MAX),
     exclusive!(describe_share_group_offsets).up_to(LIST_BYTES_MAX),
     exclusive!(alter_share_group_offsets).up_to(LIST_BYTES_MAX),
@@ -284,6 +293,7 @@ pub fn router(
         session_turn: Arc::new(Semaphore::new(1)),
         alarm: Arc::default(),
         traffic: None,
+        watches_client: false,
     }
 }
 
@@ -316,6 +326,8 @@ pub struct Router {
     alarm: Arc<Alarm>,
     /// Set by the first request.
     traffic: Option<Arc<ClientTraffic>>,
+    /// As the handler of the last request does.
+    watches_client: bool,
 }
 
 /// What becomes of a request while the client logs in.
@@ -364,7 +376,12 @@ impl Service for Router {
         }
         let traffic = self.traffic(head.client_id.as_deref().unwrap_or_default());
         traffic.received(frame.len());
+        self.watches_client = handler.watches_client;
         Some((handler.begin)(self.context(handler, head, traffic), body))
+    }
+
+    fn watches_client(&self) -> bool {
+        self.watches_client
     }
 
     fn client_ended(&mut self) {

@@ -52,6 +52,8 @@ pub const API: Api = Api::new(ApiKey::ShareFetch, 1..=2);
 /// ask all the time.
 const HOLDERS_WAIT: Duration = Duration::from_millis(1);
 const HOLDERS_WAIT_MAX: Duration = Duration::from_millis(64);
+/// How long a member waits that is kept free for a record of another node. librdkafka asks one node at a time.
+const DRAINING_WAIT: Duration = Duration::from_millis(5);
 /// How often to ask again, because others may have given back records.
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -209,7 +211,7 @@ async fn fetch(
             read.next().into_iter().for_each(|it| it.end = (end >= 0).then_some(end));
         }
         if has_any {
-            let unsent = read_records(&mut served).await;
+            let unsent = read_records(cx, &mut served).await;
             if !unsent.is_empty() {
                 let acknowledgements = HashMap::new();
                 let asked = Asked { records_max: 0, gives_back: false, acknowledgements, unsent };
@@ -230,6 +232,9 @@ async fn fetch(
             let wait = HOLDERS_WAIT.saturating_mul(1 << session.empty.min(8));
             deadline = deadline.min(cx.begun + wait.min(HOLDERS_WAIT_MAX));
         }
+        if answer.is_draining {
+            deadline = deadline.min(cx.begun + DRAINING_WAIT);
+        }
         let pause = deadline.min(Instant::now() + PAUSE);
         tokio::select! {
             biased;
@@ -246,14 +251,16 @@ async fn fetch(
     }
 }
 
-/// Reads the batches with the records that the member got. Returns those that have no room in the response.
-async fn read_records(served: &mut [Served]) -> Acknowledgements {
+/// Reads the batches with the records that the member got. Returns those that have no room in the response,
+/// or all if the client has gone meanwhile.
+async fn read_records(cx: &RequestContext, served: &mut [Served]) -> Acknowledgements {
     let (mut unsent, mut room) = (Acknowledgements::new(), look_ahead::RECORD_BYTES_MAX);
     for served in served.iter_mut().filter(|served| !served.acquired.is_empty()) {
         let Ok(partition) = served.partition.clone() else { continue };
         let acquired = served.acquired.clone();
         let read = blocking(move || look_ahead::read(&partition.view(), &acquired, room)).await;
         let end = match read {
+            Ok(_) if cx.client.has_ended() => i64::MIN,
             Ok((records, end)) => {
                 room = room.saturating_sub(records.len());
                 served.records = Some(records);

@@ -1,5 +1,6 @@
 //! A share consumer on a raw connection, so that a test decides on every request.
 
+use std::net::Shutdown;
 use std::time::Instant;
 
 use kafka_protocol::messages::share_acknowledge_request::{
@@ -62,20 +63,30 @@ impl Consumer {
             .with_member_id(self.member.clone())
     }
 
-    /// Asks for records once.
-    pub(crate) fn poll(&mut self) -> Tested<Vec<Delivery>> {
+    fn fetch(&self, wait_ms: i32) -> ShareFetchRequest {
         let topic = FetchTopic::default()
             .with_topic_id(self.topic)
             .with_partitions(vec![FetchPartition::default()]);
-        let request = ShareFetchRequest::default()
+        ShareFetchRequest::default()
             .with_group_id(Some(self.group.clone()))
             .with_member_id(Some(self.member.clone()))
             .with_share_session_epoch(self.epoch)
-            .with_max_wait_ms(100)
+            .with_max_wait_ms(wait_ms)
             .with_max_bytes(1 << 20)
             .with_max_records(500)
-            .with_topics(vec![topic]);
-        let response = self.client.call(1, &request)?;
+            .with_topics(vec![topic])
+    }
+
+    /// Asks for records without a time limit, and closes its side. Returns when the broker has noticed.
+    pub(crate) fn die_waiting(mut self) -> Tested {
+        let correlation = self.client.send(1, &self.fetch(i32::MAX))?;
+        self.client.stream().shutdown(Shutdown::Write)?;
+        self.client.receive::<ShareFetchRequest>(1, correlation).map(drop)
+    }
+
+    /// Asks for records once.
+    pub(crate) fn poll(&mut self) -> Tested<Vec<Delivery>> {
+        let response = self.client.call(1, &self.fetch(100))?;
         assert_eq!(self.advance(response.error_code), ErrorCode::None);
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         let ranges = partitions.flat_map(|partition| &partition.acquired_records);

@@ -18,12 +18,15 @@ const LONG_LOCK: &str = "share.record.lock.duration.ms=3600000";
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
         harness::trial("only_the_culprit_ages", only_the_culprit_ages),
+        harness::trial("a_dead_consumer_takes_nothing", a_dead_consumer_takes_nothing),
+        harness::trial("a_busy_consumer_gets_a_suspect", a_busy_consumer_gets_a_suspect),
         harness::trial("a_key_stays_with_a_lost_connection", a_key_stays_with_a_lost_connection),
         harness::trial("a_member_that_left_acknowledges", a_member_that_left_acknowledges),
         harness::trial("retries_are_delayed", retries_are_delayed),
         harness::trial("a_header_delays_a_record", a_header_delays_a_record),
         harness::trial("a_redriven_record_waits_for_its_key", a_redriven_record_waits_for_its_key),
         harness::trial("a_live_group_is_reset", a_live_group_is_reset),
+        harness::trial("a_new_group_is_reset", a_new_group_is_reset),
     ]
 }
 
@@ -104,6 +107,35 @@ fn only_the_culprit_ages() -> Tested {
         let is_about = |line: &str| about.iter().all(|header| line.contains(header));
         assert!(dead.lines().any(is_about), "{dead}");
     }
+    Ok(())
+}
+
+/// Its request would take a suspect, which would then be blamed for the death.
+fn a_dead_consumer_takes_nothing() -> Tested {
+    let queue = Queue::start(&[])?;
+    queue.join()?.die_waiting()?;
+    queue.append(&[None])?;
+    assert_eq!(queue.join()?.take()?, [(0, 1)]);
+    Ok(())
+}
+
+/// It gets no new records until it is free for the suspect, however long its work takes.
+fn a_busy_consumer_gets_a_suspect() -> Tested {
+    let queue = Queue::start(&["share.delivery.count.limit=2"])?;
+    let mut busy = queue.join()?;
+    queue.append(&[None])?;
+    assert_eq!(busy.take()?, [(0, 1)]);
+    queue.append(&[None])?;
+    assert_eq!(queue.join()?.take()?, [(1, 1)]);
+    // START, NEW FROM, HELD, READY, WAITING and SET ASIDE.
+    let is_lost = |line: &str| line.split_whitespace().eq("jobs-0 0 2 1 1 0 0".split(' '));
+    queue.cluster.await_that(|_| Ok(queue.explain()?.lines().any(is_lost).then_some(())))?;
+    queue.append(&[None])?;
+    assert_eq!(busy.poll()?, []);
+    busy.say(0, ACCEPT)?;
+    assert_eq!(busy.take()?, [(1, 2)]);
+    busy.say(1, ACCEPT)?;
+    assert_eq!(busy.take()?, [(2, 1)]);
     Ok(())
 }
 
@@ -211,5 +243,14 @@ fn a_live_group_is_reset() -> Tested {
     assert_eq!([first.poll()?, second.poll()?], [[], []]);
     assert_eq!(first.try_say(2, ACCEPT)?, ErrorCode::InvalidRecordState);
     assert_eq!(first.take()?, [(1, 1)]);
+    Ok(())
+}
+
+/// Its settings say which kind it will be.
+fn a_new_group_is_reset() -> Tested {
+    let queue = Queue::start(&[])?;
+    queue.append(&[None; 3])?;
+    queue.run(&format!("group reset-offsets {NAME} --topic {NAME} --to-offset 2 --execute"))?;
+    assert_eq!(queue.join()?.take()?, [(2, 1)]);
     Ok(())
 }

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use clap::{ArgGroup, Args};
 use serde_json::json;
 use vltava::clock::Clock;
+use vltava_client::admin::Resource;
 use vltava_client::group::protocol::Partitions;
 use vltava_client::group::share::SHARE;
 use vltava_client::group::{Committed, Offsets};
@@ -112,11 +113,13 @@ enum Target {
 
 pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
-    let is_share_group = match client.describe_group(&args.group).await {
-        Err(ClientError::Missing(_)) => false,
-        described => described?.kind == SHARE,
+    let (is_new, is_share_group) = match client.describe_group(&args.group).await {
+        Err(ClientError::Missing(_)) => (true, has_share_settings(&mut client, &args.group).await?),
+        described => (false, described?.kind == SHARE),
     };
-    let committed = if is_share_group {
+    let committed = if is_new && is_share_group {
+        BTreeMap::new()
+    } else if is_share_group {
         let offsets = client.share_offsets(&args.group).await?.into_iter();
         offsets.map(|(place, offset)| (place, offset.committed())).collect()
     } else {
@@ -135,6 +138,13 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
         restarted.map_err(with_advice)?;
     }
     print(&args, &resets)
+}
+
+/// Whether a group that does not exist yet is meant to be a share group. Not if the broker refuses to say.
+async fn has_share_settings(client: &mut Client, group: &str) -> Result<bool, ClientError> {
+    let described = client.describe_configs(&[Resource::Group(group.to_owned())]).await?;
+    let mut entries = described.into_iter().flatten().flatten();
+    Ok(entries.any(|entry| entry.is_set && entry.name.starts_with("share.")))
 }
 
 /// Where a topic is read from after a reset.

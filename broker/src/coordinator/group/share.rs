@@ -27,6 +27,7 @@ pub mod records;
 pub mod request;
 pub mod settings;
 pub mod summary;
+mod suspects;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,6 +36,7 @@ use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId};
 
 use self::administer::Voided;
 use self::records::ShareKey;
+use self::suspects::Draining;
 use super::ids::MemberId;
 use super::modern::ModernGroup;
 use super::modern::assignment::TopicIdPartition;
@@ -102,8 +104,7 @@ pub struct Holder {
 pub(crate) struct Sharing {
     /// As far as they are known.
     terms: BTreeMap<MemberId, Terms>,
-    /// Members that get no more records for a while, so that they can take one that must be alone.
-    draining: BTreeMap<MemberId, Timestamp>,
+    draining: BTreeMap<MemberId, Draining>,
     voided: Vec<Voided>,
 }
 
@@ -235,6 +236,10 @@ impl SharePartition {
 impl Run {
     fn is_like(&self, other: &Self) -> bool {
         self.key.is_none() && Self { last: other.last, ..self.clone() } == *other
+    }
+
+    fn is_due(&self, now: Timestamp) -> bool {
+        matches!(self.state, RunState::Ready { not_before, .. } if not_before <= now)
     }
 
     fn is_held_by(&self, member_id: &str) -> bool {

@@ -39,7 +39,7 @@ pub(in crate::handlers) struct Asked {
     pub(in crate::handlers) records_max: u64,
     pub(in crate::handlers) gives_back: bool,
     pub(in crate::handlers) acknowledgements: Acknowledgements,
-    /// Records that the member did not get, because the response was full.
+    /// Records that the member did not get, because the response was full or the member is gone.
     pub(in crate::handlers) unsent: Acknowledgements,
 }
 

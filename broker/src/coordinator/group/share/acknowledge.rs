@@ -111,7 +111,9 @@ impl SharePartition {
                 }
                 Acknowledgement::UNSENT => {
                     run.deliveries = run.deliveries.saturating_sub(1);
-                    run.state = RunState::ready(Timestamp(0));
+                    // A suspect remains one.
+                    let is_lost = matches!(run.state, RunState::Held { is_alone: true, .. });
+                    run.state = RunState::Ready { not_before: Timestamp(0), is_lost, ended: None };
                 }
                 _ => run.state = RunState::set_aside(Reason::Rejected, taker.now),
             }

@@ -63,7 +63,8 @@ impl GroupShard {
         out: &mut Vec<Effect>,
     ) -> Answer {
         let mut records = Vec::new();
-        if matches!(change, SharedChange::Reset(_)) && !self.groups.contains_key(group_id) {
+        let is_reset = matches!(change, SharedChange::Reset(_) | SharedChange::Restart(_));
+        if is_reset && !self.groups.contains_key(group_id) {
             let mut group = ModernGroup::new(group_id.clone(), Kind::Share, now);
             group.write(Part::Epoch, Some(ModernValue::Epoch(group.epoch)), &mut records);
             self.groups.insert(group_id.clone(), Group::Modern(group));
@@ -156,10 +157,8 @@ impl ModernGroup {
             let is_own = *voided.member_id == request.member_id;
             let mut partitions = request.partitions.iter().filter(|_| is_own);
             if let Some(asked) = partitions.find(|asked| asked.id() == voided.partition) {
-                let is_named = |offset: &i64| {
-                    asked.acknowledgements.iter().any(|it| (it.first..=it.last).contains(offset))
-                };
-                voided.offsets.retain(|offset| !request.gives_back && !is_named(offset));
+                let is_ended = |offset| asked.acknowledgements.iter().any(|it| it.ends(offset));
+                voided.offsets.retain(|offset| !request.gives_back && !is_ended(*offset));
             }
             !voided.offsets.is_empty() && voided.until > now
         });

@@ -34,10 +34,10 @@ pub(super) struct Taker<'a> {
     pub(super) taken: u64,
     /// Whether it has records from before, of any partition.
     pub(super) holds_others: bool,
-    /// Whether it may only get a record that must be alone.
+    /// Whether it may only get a [suspect](super::suspects).
     pub(super) is_draining: bool,
-    /// Whether it had to pass over such a record.
-    pub(super) has_passed_over: bool,
+    /// Whether it has taken a suspect of the current partition, or had to pass over one.
+    pub(super) has_met_suspect: bool,
 }
 
 impl GroupShard {
@@ -119,10 +119,11 @@ impl ModernGroup {
         let hear = |asked| self.hear(asked, request.is_repeated, &taker, &mut changed);
         let partitions = request.partitions.iter().map(hear).collect();
         let (term, lock_ms) = (holder.term, settings.lock_ms);
-        let mut answer = ShareAnswer { term, lock_ms, holds: false, partitions };
+        let mut answer = ShareAnswer { term, lock_ms, partitions, ..ShareAnswer::default() };
         self.take_back(request, &taker, &mut changed);
         self.settle_voided(request, cx.now);
         self.isolate(&mut taker);
+        answer.is_draining = taker.is_draining;
         for (asked, answered) in request.partitions.iter().zip(&mut answer.partitions) {
             let may_deliver =
                 asked.log_start.is_some() && !self.waits_for_voided(asked.id(), &taker);
@@ -137,8 +138,10 @@ impl ModernGroup {
             shared.bound_set_aside(settings, &mut change);
             (answered.end, answered.to_copy) = (shared.end, shared.to_copy(settings));
             answer.holds |= shared.open.values().any(|run| run.is_held_by(&holder.member_id));
+            if std::mem::take(&mut taker.has_met_suspect) {
+                self.drain(&taker, asked.id());
+            }
         }
-        self.drain(&taker);
         let mut words = request.partitions.iter().flat_map(|asked| &asked.acknowledgements);
         if words.any(|words| words.types.contains(&Acknowledgement::RENEW)) {
             self.renew_term(&taker);
@@ -257,12 +260,10 @@ impl SharePartition {
             }
             // Any open record holds its key, whether it can be delivered now or not.
             let is_first = run.key.is_none_or(|key| keys.insert(key));
-            let is_due =
-                matches!(run.state, RunState::Ready { not_before, .. } if not_before <= taker.now);
-            if !is_first && !planted(Bug::KeyOvertaken) || !is_due {
+            if !is_first && !planted(Bug::KeyOvertaken) || !run.is_due(taker.now) {
                 continue;
             }
-            let company = run.company_max(taker.settings.deliveries_max);
+            let company = run.company_max(taker);
             if !taker.admits(company) {
                 continue;
             }
@@ -336,18 +337,8 @@ impl SharePartition {
 
 impl<'a> Taker<'a> {
     fn new(holder: &'a Holder, settings: &'a ShareSettings, now: Timestamp, left: u64) -> Self {
-        let (holds_others, is_draining, has_passed_over) = (false, false, false);
-        Self { holder, settings, now, left, taken: 0, holds_others, is_draining, has_passed_over }
-    }
-
-    /// Whether it may get records that travel in a company of at most this size.
-    fn admits(&mut self, company: u64) -> bool {
-        if company > 1 {
-            return self.taken < company && !self.is_draining;
-        }
-        let is_free = self.taken == 0 && !self.holds_others;
-        self.has_passed_over |= !is_free;
-        is_free
+        let (holds_others, is_draining, has_met_suspect) = (false, false, false);
+        Self { holder, settings, now, left, taken: 0, holds_others, is_draining, has_met_suspect }
     }
 
     fn count(&mut self, records: u64) {

@@ -1,8 +1,8 @@
 //! Records that a member loses without a word: its lock runs out, or its session ends.
 //!
 //! Nobody knows how far the member came, because acknowledgements travel with the next request. One of the
-//! records may even have killed it. So a loss is excused, and fewer of the lost records travel together each
-//! time. In the end each is *alone*: its member has no other, from any node. Only then is a loss an attempt.
+//! records may even have killed it. So a loss counts as an attempt only for a record that was alone with
+//! its member ([`super::suspects`]). For others it is excused.
 
 use std::collections::BTreeSet;
 
@@ -19,11 +19,6 @@ use crate::coordinator::group::modern::assignment::TopicIdPartition;
 use crate::coordinator::group::timers::Timer;
 use crate::coordinator::group::{Effect, GroupShard};
 
-/// How many lost records are delivered together, by the number of their deliveries so far.
-const COMPANY_MAX: [u64; 5] = [512, 128, 32, 8, 2];
-/// For how long a member is kept free for a record that must be alone. It is longer than a client's pause
-/// between two requests.
-const DRAIN_MS: i64 = 1_000;
 /// Of how many former members the ended terms are remembered.
 const FORMER_MEMBERS_MAX: usize = 1_000;
 
@@ -91,31 +86,6 @@ impl ModernGroup {
         holders
     }
 
-    /// Limits what a member takes, if it holds a record that must be alone, or is kept free for one.
-    pub(super) fn isolate(&self, taker: &mut Taker<'_>) {
-        let member_id = &taker.holder.member_id;
-        let mut runs = self.shared.values().flat_map(|partition| partition.open.values());
-        if let Some(run) = runs.find(|run| run.is_held_by(member_id)) {
-            taker.holds_others = true;
-            if matches!(run.state, RunState::Held { is_alone: true, .. }) {
-                taker.left = 0;
-            }
-        }
-        let draining = self.session.sharing.draining.get(member_id);
-        taker.is_draining = draining.is_some_and(|until| *until > taker.now);
-    }
-
-    /// Keeps a member free if it had to pass over a record that must be alone. A member that is always busy
-    /// would never get it.
-    pub(super) fn drain(&mut self, taker: &Taker<'_>) {
-        let (draining, member_id) = (&mut self.session.sharing.draining, &taker.holder.member_id);
-        if taker.has_passed_over {
-            draining.insert(member_id.clone(), Timestamp(taker.now.0 + DRAIN_MS));
-        } else if taker.taken > 0 {
-            draining.remove(member_id);
-        }
-    }
-
     /// Makes a holder begin a new session, also if it has to join the group again first.
     fn end_term(&mut self, holder: &Holder) {
         if self.session.sharing.terms.len() > self.members().len() + FORMER_MEMBERS_MAX {
@@ -179,18 +149,6 @@ impl Run {
         }
         if let RunState::Ready { is_lost, ended, .. } = &mut self.state {
             (*is_lost, *ended) = (true, matches!(lost, Lost::Late).then_some(by));
-        }
-    }
-
-    /// With how many records it may be delivered together. A culprit is alone by its last attempt, so it
-    /// kills no more consumers than it has attempts.
-    pub(super) fn company_max(&self, attempts_max: u16) -> u64 {
-        match self.state {
-            RunState::Ready { is_lost: true, .. } => {
-                let company = COMPANY_MAX.get(usize::from(self.deliveries)).copied();
-                company.filter(|_| self.deliveries + 1 < attempts_max).unwrap_or(1)
-            }
-            _ => u64::MAX,
         }
     }
 }

@@ -72,11 +72,18 @@ impl Acknowledgement {
         })
     }
 
+    /// Whether it ends the delivery of a record.
+    pub(super) fn ends(&self, offset: i64) -> bool {
+        (self.first..=self.last).contains(&offset)
+            && self.types.get((offset - self.first) as usize).or(self.types.first())
+                != Some(&Self::RENEW)
+    }
+
     /// The member needs more time (KIP-1222).
     pub const RENEW: i8 = 4;
 
-    /// The member never got the record, because the response was full. Only the leader of the partition
-    /// says so.
+    /// The member never got the record, because the response was full or the member is gone. Only the leader of
+    /// the partition says so.
     pub const UNSENT: i8 = -1;
 }
 
@@ -110,6 +117,8 @@ pub struct ShareAnswer {
     pub lock_ms: i32,
     /// Whether the member holds any.
     pub holds: bool,
+    /// Whether the member gets no records but those that must be alone, which may be at another node.
+    pub is_draining: bool,
     /// In the order of the request.
     pub partitions: Vec<SharedAnswer>,
 }
