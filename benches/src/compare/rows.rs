@@ -215,6 +215,11 @@ pub(crate) const ROWS: &[Row] = &[
         .alike(),
     Row::new("50 members, 500 partitions, consumer protocol", Load::Rebalance(Rebalance::Consumer))
         .alike(),
+    Row::new(
+        "50 members, 500 partitions, consumer protocol, after a quiet time",
+        Load::Rebalance(Rebalance::QuietConsumer),
+    )
+    .alike(),
     Row::new("latency, 1,000 records/s of 1 KiB, acks=all", Load::OpenLoop(RATE)).quick(),
     Row::new(
         "latency, 1,000 records/s of 1 KiB, acks=1",

@@ -16,16 +16,21 @@ const PARTITIONS: usize = 500;
 const MEMBERS: usize = 50;
 /// How often the last member leaves and returns. The median counts.
 const ROUNDS: usize = 5;
+/// The time without a change before each round, if the group is to be quiet. Vltava's members send heartbeats
+/// more often for 30 s after a change. The rounds are spread over the usual interval of 5 s.
+const QUIET_MS: [u64; 3] = [31_000, 32_700, 34_300];
 const PATIENCE: Duration = Duration::from_mins(2);
 /// Between two looks at all members.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 
-/// The protocol of the group.
+/// The protocol of the group, and whether the changes follow each other.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Rebalance {
     Classic,
     /// KIP-848.
     Consumer,
+    /// KIP-848, in a group that has not changed for a while.
+    QuietConsumer,
 }
 
 impl Rebalance {
@@ -37,8 +42,9 @@ impl Rebalance {
         let join = || self.join(target, &topic);
         let mut members = (1..MEMBERS).map(|_| join()).collect::<Result<Vec<_>, _>>()?;
         settle(&members)?;
-        let mut times = Vec::with_capacity(ROUNDS);
-        for _ in 0..ROUNDS {
+        let mut times = Vec::new();
+        for &quiet_ms in self.rounds() {
+            thread::sleep(Duration::from_millis(quiet_ms));
             let begun = Instant::now();
             members.push(join()?);
             settle(&members)?;
@@ -56,13 +62,21 @@ impl Rebalance {
         });
         client.delete_topic(&topic)?;
         times.sort_unstable();
-        Ok(vec![Sample(Metric::Rebalanced, times[ROUNDS / 2].as_secs_f64() * 1e3)])
+        Ok(vec![Sample(Metric::Rebalanced, times[times.len() / 2].as_secs_f64() * 1e3)])
+    }
+
+    /// The pause before each round, in milliseconds.
+    fn rounds(self) -> &'static [u64] {
+        match self {
+            Self::Classic | Self::Consumer => &[0; ROUNDS],
+            Self::QuietConsumer => &QUIET_MS,
+        }
     }
 
     fn join(self, target: &Target, topic: &str) -> Result<BaseConsumer, BenchError> {
         let protocol = match self {
             Self::Classic => "classic",
-            Self::Consumer => "consumer",
+            Self::Consumer | Self::QuietConsumer => "consumer",
         };
         let consumer: BaseConsumer = ClientConfig::new()
             .set("bootstrap.servers", target.bootstrap())
