@@ -52,7 +52,8 @@ pub const API: Api = Api::new(ApiKey::ShareFetch, 1..=2);
 /// ask all the time.
 const HOLDERS_WAIT: Duration = Duration::from_millis(1);
 const HOLDERS_WAIT_MAX: Duration = Duration::from_millis(64);
-/// How long a member waits that is kept free for a record of another node. librdkafka asks one node at a time.
+/// How long a member waits that is kept free for a record of another node. librdkafka asks one node
+/// at a time.
 const DRAINING_WAIT: Duration = Duration::from_millis(5);
 /// How often to ask again, because others may have given back records.
 const PAUSE: Duration = Duration::from_millis(250);

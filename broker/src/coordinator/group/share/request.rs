@@ -82,8 +82,8 @@ impl Acknowledgement {
     /// The member needs more time (KIP-1222).
     pub const RENEW: i8 = 4;
 
-    /// The member never got the record, because the response was full or the member is gone. Only the leader of
-    /// the partition says so.
+    /// The member never got the record, because the response was full or the member is gone. Only the
+    /// leader of the partition says so.
     pub const UNSENT: i8 = -1;
 }
 

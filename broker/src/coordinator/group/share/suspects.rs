@@ -13,8 +13,8 @@ use crate::coordinator::group::modern::assignment::TopicIdPartition;
 
 /// How many lost records are delivered together, by the number of their deliveries so far.
 const COMPANY_MAX: [u64; 5] = [512, 128, 32, 8, 2];
-/// For how long a member that is free and asks for records is kept waiting for a suspect. It may not reach the
-/// suspect's leader at all.
+/// For how long a member that is free and asks for records is kept waiting for a suspect. It may not
+/// reach the suspect's leader at all.
 const DRAIN_MS: i64 = 1_000;
 
 /// A member that is kept free for the suspects of a partition.
