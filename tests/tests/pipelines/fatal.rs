@@ -44,14 +44,14 @@ fn send(client: &mut RawClient, topic: &str) -> Tested {
 }
 
 /// Whether all other records were processed, and the fatal one has failed.
-fn is_through(client: &mut RawClient, name: &str) -> Tested<Option<()>> {
-    let letters = load::read(client, &failed(name), 0)?;
+fn is_through(bootstrap: &str, name: &str) -> Tested<Option<()>> {
+    let (_, letters) = load::read_from_leader(bootstrap, &failed(name), 0)?;
     let Some((_, letter)) = letters.first() else { return Ok(None) };
     assert_eq!((letters.len(), letter.value.as_deref()), (1, Some(FATAL.as_bytes())));
     let reason = letter.headers.iter().find(|(name, _)| name == REASON_HEADER);
     let reason = reason.and_then(|(_, reason)| reason.as_deref()).unwrap_or_default();
     assert!(String::from_utf8_lossy(reason).contains("crashed twice"));
-    let survived = load::read(client, &survived(name), 0)?;
+    let (_, survived) = load::read_from_leader(bootstrap, &survived(name), 0)?;
     // Without state, earlier records may be processed again after a crash.
     Ok((survived.len() > BEFORE as usize).then_some(()))
 }
@@ -65,8 +65,7 @@ pub(crate) fn one_node_comes_back() -> Tested {
             until("the end of the process", || Ok((!broker.is_running()?).then_some(())))?;
             broker.restart()?;
         }
-        let mut client = RawClient::connect(broker.bootstrap())?;
-        until("the third process", || is_through(&mut client, name))?;
+        until("the third process", || is_through(broker.bootstrap(), name))?;
         assert!(broker.is_running()?, "{}", broker.stderr_tail());
     }
     Ok(())
@@ -91,11 +90,8 @@ pub(crate) fn a_cluster_comes_back() -> Tested {
         })?;
         cluster.restart(&ended)?;
         cluster.await_in_sync(name, NODES)?;
-        until("the result", || {
-            let leader = cluster.leader(&failed(name), 0)?;
-            is_through(&mut RawClient::connect(cluster.node(leader).bootstrap())?, name)
-        })
-        .map_err(|failed| Failed::from(format!("{failed:?}\n{}", cluster.stderr_tails())))?;
+        until("the result", || is_through(&cluster.bootstrap(), name))
+            .map_err(|failed| Failed::from(format!("{failed:?}\n{}", cluster.stderr_tails())))?;
         for node in 1..=NODES {
             assert!(cluster.node(node).is_running()?, "{}", cluster.stderr_tails());
         }
