@@ -136,6 +136,9 @@ def run_member(bootstrap, group, topic, strategy, versions):
         **(OLD if versions == "old" else {}),
     )
     consumer.subscribe([topic], listener=Account())
+    # A leader that joins before it knows the topic joins again once it does. If a poll times out
+    # during that second join, kafka-python 3.0 never applies the assignment, with any broker.
+    assert consumer.partitions_for_topic(topic), topic
     ended = member.until_input_ends()
     while not ended.is_set():
         polled = consumer.poll(timeout_ms=100)
