@@ -10,17 +10,17 @@ const HOUR_MS: i64 = 60 * MINUTE_MS;
 const DAY_MS: i64 = 24 * HOUR_MS;
 
 /// Reads `2026-11-24T18:30:00.000`, with a zone (`Z`, `+01:00`, `+0100`, `+01`) or in UTC without.
-/// Seconds, their fraction and the whole time of day may be missing.
+/// Seconds, their fraction and the whole time of day may be missing. `T` and `Z` may be lowercase (RFC 3339).
 pub fn datetime(text: &str) -> Result<Timestamp, String> {
     let wrong = || "not of the form 2026-11-24T18:30:00.000, with a zone or in UTC".to_owned();
-    let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, "00:00"));
+    let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "00:00"));
     let mut parts = date.splitn(3, '-').map(number);
     let mut part = || parts.next().flatten().ok_or_else(wrong);
     let (year, month, day) = (part()?, part()?, part()?);
     if !(1..=12).contains(&month) || day < 1 || day > days_of_month(year, month) {
         return Err(wrong());
     }
-    let zone_at = time.find(['Z', '+', '-']).unwrap_or(time.len());
+    let zone_at = time.find(['Z', 'z', '+', '-']).unwrap_or(time.len());
     let (clock, zone) = time.split_at(zone_at);
     let clock_ms = clock_ms(clock).ok_or_else(wrong)?;
     let zone_ms = zone_ms(zone).ok_or_else(wrong)?;
@@ -108,14 +108,16 @@ fn fraction_ms(digits: &str) -> Option<i64> {
 
 /// How far a zone is ahead of UTC.
 fn zone_ms(text: &str) -> Option<i64> {
-    if text.is_empty() || text == "Z" {
-        return Some(0);
-    }
-    let (sign, digits) = (if text.starts_with('-') { -1 } else { 1 }, text.get(1..)?);
+    let (sign, digits) = match text.split_at_checked(1) {
+        None | Some(("Z" | "z", "")) => return Some(0),
+        Some(("+", digits)) => (1, digits),
+        Some(("-", digits)) => (-1, digits),
+        Some(_) => return None,
+    };
     let digits = digits.replacen(':', "", 1);
     let (hours, minutes) = match digits.len() {
         2 => (number(&digits)?, 0),
-        4 => (number(&digits[..2])?, number(&digits[2..])?),
+        4 => (number(digits.get(..2)?)?, number(digits.get(2..)?)?),
         _ => return None,
     };
     (hours < 24 && minutes < 60).then_some(sign * (hours * HOUR_MS + minutes * MINUTE_MS))
@@ -193,6 +195,7 @@ mod tests {
             ("1970-01-01", Some(0)),
             ("2026-11-24T18:30:05.250Z", Some(1_795_545_005_250)),
             ("2026-11-24T18:30:05.2501+01:00", Some(1_795_541_405_250)),
+            ("2026-11-24t18:30:05z", Some(1_795_545_005_000)),
             ("2026-11-24 18:30", Some(1_795_545_000_000)),
             ("2026-11-24T18:30-0030", Some(1_795_546_800_000)),
             ("2024-02-29T00:00+02", Some(1_709_157_600_000)),
@@ -202,6 +205,8 @@ mod tests {
             ("2026-11-24T18", None),
             ("2026-11-24T18:30:00.", None),
             ("2026-11-24T18:30+1", None),
+            ("2026-11-24T18:30Z01", None),
+            ("2026-11-24T18:30+1é1", None),
             ("+2026-11-24", None),
             ("tomorrow", None),
             ("", None),
