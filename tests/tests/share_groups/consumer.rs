@@ -8,13 +8,14 @@ use kafka_protocol::messages::share_acknowledge_request::{
 };
 use kafka_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{
-    GroupId, ShareAcknowledgeRequest, ShareFetchRequest, ShareGroupHeartbeatRequest,
+    GroupId, ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareFetchRequest,
+    ShareGroupHeartbeatRequest,
 };
-use kafka_protocol::protocol::StrBytes;
+use kafka_protocol::protocol::{Encodable, StrBytes};
 use libtest_mimic::Failed;
 use uuid::Uuid;
 use vltava_protocol::ErrorCode;
-use vltava_tests::harness::{RawClient, Tested, requests};
+use vltava_tests::harness::{RawClient, Tested, raw, requests};
 
 use crate::DEADLINE;
 
@@ -22,6 +23,7 @@ use crate::DEADLINE;
 pub(crate) const ACCEPT: i8 = 1;
 pub(crate) const RELEASE: i8 = 2;
 pub(crate) const REJECT: i8 = 3;
+const RENEW: i8 = 4;
 
 /// The offset of a record, and how often it was delivered.
 pub(crate) type Delivery = (i64, i16);
@@ -108,8 +110,7 @@ impl Consumer {
         Err(Failed::from("no records"))
     }
 
-    /// Says what became of a record. Returns the error.
-    pub(crate) fn try_say(&mut self, offset: i64, kind: i8) -> Tested<ErrorCode> {
+    fn acknowledge(&self, offset: i64, kind: i8) -> ShareAcknowledgeRequest {
         let batch = AcknowledgementBatch::default()
             .with_first_offset(offset)
             .with_last_offset(offset)
@@ -117,16 +118,39 @@ impl Consumer {
         let partition = AcknowledgePartition::default().with_acknowledgement_batches(vec![batch]);
         let topic =
             AcknowledgeTopic::default().with_topic_id(self.topic).with_partitions(vec![partition]);
-        let request = ShareAcknowledgeRequest::default()
+        ShareAcknowledgeRequest::default()
             .with_group_id(Some(self.group.clone()))
             .with_member_id(Some(self.member.clone()))
             .with_share_session_epoch(self.epoch)
-            .with_topics(vec![topic]);
-        let response = self.client.call(1, &request)?;
-        Ok(match self.advance(response.error_code) {
+            .with_topics(vec![topic])
+    }
+
+    /// Says what became of a record. Returns the error.
+    pub(crate) fn try_say(&mut self, offset: i64, kind: i8) -> Tested<ErrorCode> {
+        let response = self.client.call(1, &self.acknowledge(offset, kind))?;
+        Ok(self.outcome(&response))
+    }
+
+    /// Asks for more time for a record (KIP-1222). Returns the error.
+    ///
+    /// That takes version 2, which `kafka-protocol` lacks: one more field in each direction.
+    pub(crate) fn try_renew(&mut self, offset: i64) -> Tested<ErrorCode> {
+        let mut body = Vec::new();
+        self.acknowledge(offset, RENEW).encode(&mut body, 1)?;
+        // `IsRenewAck` follows two short strings and the epoch.
+        body.insert(1 + self.group.len() + 1 + self.member.len() + 4, 1);
+        self.client.send_frame(&raw::with_header::<ShareAcknowledgeRequest>(2, 0, &body)?)?;
+        let mut frame = self.client.read_frame()?.ok_or("the connection is closed")?.to_vec();
+        // The lock time follows the header, the throttle time, the error and a null message.
+        frame.drain(12..16);
+        Ok(self.outcome(&raw::decode::<ShareAcknowledgeRequest>(1, 0, frame.into())?))
+    }
+
+    fn outcome(&mut self, response: &ShareAcknowledgeResponse) -> ErrorCode {
+        match self.advance(response.error_code) {
             ErrorCode::None => known(response.responses[0].partitions[0].error_code),
             code => code,
-        })
+        }
     }
 
     pub(crate) fn say(&mut self, offset: i64, kind: i8) -> Tested {

@@ -203,6 +203,9 @@ fn a_header_delays_a_record() -> Tested {
     // In seconds.
     queue.append(&[Some(&(soon / 1_000).to_string()), None])?;
     assert_eq!(consumer.take()?, [(6, 1)]);
+    // The digits of the zone end within a character.
+    queue.append(&[Some("2020-01-01T00:00+1é1"), Some("2020-01-01t00:00z")])?;
+    assert_eq!(consumer.take()?, [(8, 1)]);
     Ok(())
 }
 
@@ -239,7 +242,10 @@ fn a_live_group_is_reset() -> Tested {
         first.say(offset, ACCEPT)?;
     }
     assert_eq!(first.take()?, [(2, 1)]);
+    assert_eq!(first.try_renew(2)?, ErrorCode::None);
     queue.run(&format!("group reset-offsets {NAME} --all-topics --shift-by -1 --execute"))?;
+    // A renewal is refused, but says that the member is still at work.
+    assert_eq!(first.try_renew(2)?, ErrorCode::InvalidRecordState);
     assert_eq!([first.poll()?, second.poll()?], [[], []]);
     assert_eq!(first.try_say(2, ACCEPT)?, ErrorCode::InvalidRecordState);
     assert_eq!(first.take()?, [(1, 1)]);
