@@ -16,9 +16,9 @@ use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
 use kafka_protocol::messages::{
-    ApiVersionsRequest, BrokerId, CreateTopicsRequest, DeleteRecordsRequest, FetchRequest,
-    FindCoordinatorRequest, InitProducerIdRequest, ListOffsetsRequest, MetadataRequest,
-    ProduceRequest, TopicName,
+    ApiVersionsRequest, BrokerId, CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest,
+    FetchRequest, FindCoordinatorRequest, InitProducerIdRequest, ListOffsetsRequest,
+    MetadataRequest, ProduceRequest, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
 use libtest_mimic::Failed;
@@ -35,6 +35,7 @@ pub const LIST_OFFSETS_VERSION: i16 = 10;
 /// The timeout in requests, in milliseconds.
 pub const TIMEOUT_MS: i32 = 30_000;
 
+const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
 /// A broker's response while it gets its first block of producer ids.
 const COORDINATOR_LOAD_IN_PROGRESS: i16 = 14;
 
@@ -110,6 +111,25 @@ fn await_elected(client: &mut RawClient, name: &str) -> Tested {
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
     Err(Failed::from(format!("{name} has no leaders")))
+}
+
+/// Deletes a topic and waits until the broker no longer lists it. Apache Kafka responds before that.
+pub fn delete_topic(client: &mut RawClient, name: &str) -> Tested {
+    let request = DeleteTopicsRequest::default().with_topic_names(vec![topic_name(name)]);
+    let response = client.call(5, &request.with_timeout_ms(TIMEOUT_MS))?;
+    let code = response.responses.first().ok_or("no topic in the response")?.error_code;
+    if code != 0 {
+        return Err(Failed::from(format!("deleting {name}: error {code}")));
+    }
+    let end = std::time::Instant::now() + super::raw::RESPONSE_DEADLINE;
+    while std::time::Instant::now() < end {
+        let response = client.call(12, &metadata_request(&[name]))?;
+        if response.topics.iter().all(|topic| topic.error_code == UNKNOWN_TOPIC_OR_PARTITION) {
+            return Ok(());
+        }
+        std::thread::sleep(std::time::Duration::from_millis(20));
+    }
+    Err(Failed::from(format!("{name} is still there")))
 }
 
 /// Waits until every partition has a leader that returns its end offset.

@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use kafka_protocol::messages::DeleteTopicsRequest;
 use libtest_mimic::{Completion, Failed};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
@@ -161,9 +160,7 @@ pub(crate) fn there_and_back(broker: &Broker) -> Tested<Completion> {
     write(broker.bootstrap(), &topic, 800..1200)?;
     consumers.stop()?;
 
-    let names = vec![requests::topic_name(&topic)];
-    let delete = DeleteTopicsRequest::default().with_topic_names(names).with_timeout_ms(30_000);
-    assert_eq!(client.call(5, &delete)?.responses[0].error_code, 0);
+    requests::delete_topic(&mut client, &topic)?;
     let to = ["--to", kafka.bootstrap()];
     process::succeed(mirror(broker, to, &topic).arg("--until-in-sync"), b"", DEADLINE)?;
     consumers.start(kafka.bootstrap())?;
