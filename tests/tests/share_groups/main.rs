@@ -242,6 +242,8 @@ fn locks_are_renewed() -> Tested<Completion> {
 }
 
 fn a_poisoned_record_is_redriven() -> Tested<Completion> {
+    // More than the worker with the slow record can have fetched, also in advance.
+    const QUICK: usize = 200;
     let java = match toolchain::java()? {
         Ok(java) => java,
         Err(missing) => return missing.into_completion(),
@@ -255,17 +257,20 @@ fn a_poisoned_record_is_redriven() -> Tested<Completion> {
     vltava(&bootstrap, &settings.split_whitespace().collect::<Vec<_>>())?;
     let mut workers = Workers::new(bootstrap.clone(), "workers", &topic)?;
     (0..2).try_for_each(|_| workers.start(&java))?;
+    let admin = cluster.node(1).admin().to_owned();
+    let explain = || vltava(&bootstrap, &["group", "explain", "workers", "--admin", &admin]);
+    cluster.await_that(|_| Ok(explain().ok().filter(|it| it.contains("members 2"))))?;
     let producer = producer(&bootstrap)?;
     let send = |value: &str| -> Tested {
         let record = BaseRecord::to(&topic).key("k").payload(value);
         Ok(producer.send(record).map_err(|(error, _)| error)?)
     };
     send("slow")?;
-    (0..30).try_for_each(|number| send(&number.to_string()))?;
+    (0..QUICK).try_for_each(|number| send(&number.to_string()))?;
     send("bad")?;
     producer.flush(DEADLINE)?;
     let done = |work: &[Work], value: &str| work.iter().filter(|it| it.value == value).count();
-    let work = workers.await_work("everything", |work| work.len() >= 32)?;
+    let work = workers.await_work("everything", |work| work.len() >= QUICK + 2)?;
     let slow = work.iter().find(|work| work.value == "slow").ok_or("the slow one")?.clone();
     let meanwhile = work.iter().filter(|work| work.end < slow.end).count();
     if meanwhile == 0 {
@@ -275,8 +280,7 @@ fn a_poisoned_record_is_redriven() -> Tested<Completion> {
     let copied = ["consume", "dead", "--from-beginning", "--max", "1", "--format", "%v %h"];
     let copy = vltava(&bootstrap, &copied)?;
     assert!(copy.starts_with("bad ") && copy.contains("dead-letter-reason=rejected"), "{copy}");
-    let admin = cluster.node(1).admin().to_owned();
-    let explained = vltava(&bootstrap, &["group", "explain", "workers", "--admin", &admin])?;
+    let explained = explain()?;
     assert!(explained.contains("rejected"), "{explained}");
     vltava(&bootstrap, &["group", "redrive", "workers"])?;
     workers.await_work("the record again", |work| done(work, "bad") == 2)?;
