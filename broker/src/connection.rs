@@ -472,21 +472,23 @@ where
     }
 
     /// Reads the available data, up to the free memory, unless the buffer already contains a frame
-    /// that could start.
+    /// that could start. Behind a request that watches the client, it reads on to find the end.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> bool {
-        let wanted = self.ending.is_none()
+        let has_use = match self.starting {
+            None => !self.incoming.is_ready(),
+            Some(_) => self.service.watches_client() && self.incoming.is_uncounted(),
+        };
+        let wanted = has_use
+            && self.ending.is_none()
             && self.accepting
             && self.parked.is_none()
-            && (self.starting.is_none()
-                || self.incoming.is_empty() && self.service.watches_client())
-            && !self.incoming.is_ready()
             && !self.is_full();
         if !wanted {
             self.timers.receiving(false);
             return false;
         }
         let read = self.incoming.poll_read(&mut self.socket, cx);
-        self.timers.receiving(self.incoming.awaits_client());
+        self.timers.receiving(self.starting.is_none() && self.incoming.awaits_client());
         if let Some(every) = self.incoming.look_every() {
             self.timers.watch(every);
         }

@@ -102,8 +102,9 @@ impl Incoming {
         self.decoder.missing(&self.buffer) == 0
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.buffer.is_empty()
+    /// Whether more can be read without reserving memory.
+    pub(super) fn is_uncounted(&self) -> bool {
+        self.buffer.len() < UNCOUNTED_BYTES
     }
 
     /// Whether part of a frame has arrived, and only the client keeps it from being completed.
@@ -126,7 +127,8 @@ impl Incoming {
     }
 
     /// Reads the available data once, up to the reserved memory. Must only be called while the buffer
-    /// contains no complete frame. Pending while there is no data or no memory.
+    /// contains no complete frame, or [is uncounted](Self::is_uncounted). Pending while there is no data or no
+    /// memory.
     pub(super) fn poll_read<S: AsyncRead + Unpin>(
         &mut self,
         socket: &mut S,
@@ -137,7 +139,7 @@ impl Incoming {
         if self.buffer.is_empty() && self.buffer.capacity() < self.frame_bytes {
             self.buffer.reserve(self.frame_bytes);
         }
-        let limit = if self.buffer.len() < UNCOUNTED_BYTES {
+        let limit = if self.is_uncounted() {
             // A longer frame has only been announced so far, so do not allocate all of it.
             self.make_room(missing.min(UNCOUNTED_BYTES - self.buffer.len()));
             UNCOUNTED_BYTES - self.buffer.len()
