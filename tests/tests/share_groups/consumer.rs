@@ -28,13 +28,15 @@ const RENEW: i8 = 4;
 /// The offset of a record, and how often it was delivered.
 pub(crate) type Delivery = (i64, i16);
 
-/// Reads partition 0 of the topic that has the name of its group, on a single broker. Dropping it is what the
-/// broker sees of a killed process.
+/// Reads the topic that has the name of its group, on a single broker. Dropping it is what the broker sees of
+/// a killed process.
 pub(crate) struct Consumer {
     client: RawClient,
     group: GroupId,
     member: StrBytes,
     topic: Uuid,
+    /// The one that its requests name; 0 at first.
+    partition: i32,
     /// Of the next request in its share session.
     epoch: i32,
 }
@@ -44,12 +46,17 @@ impl Consumer {
         let mut client = requests::coordinator(bootstrap, name)?;
         let topic = requests::topic_id(&mut client, name)?;
         let group = GroupId(name.to_owned().into());
-        let mut consumer =
-            Self { client, group, member: requests::unique("member").into(), topic, epoch: 0 };
+        let member = requests::unique("member").into();
+        let mut consumer = Self { client, group, member, topic, partition: 0, epoch: 0 };
         let topics = Some(vec![requests::topic_name(name)]);
         let request = consumer.heartbeat().with_subscribed_topic_names(topics);
         assert_eq!(consumer.client.call(1, &request)?.error_code, 0);
         Ok(consumer)
+    }
+
+    /// Names another partition from now on. Those that it has fetched stay in its session.
+    pub(crate) fn reading(self, partition: i32) -> Self {
+        Self { partition, ..self }
     }
 
     /// Leaves the group, but not the share session.
@@ -68,7 +75,7 @@ impl Consumer {
     fn fetch(&self, wait_ms: i32) -> ShareFetchRequest {
         let topic = FetchTopic::default()
             .with_topic_id(self.topic)
-            .with_partitions(vec![FetchPartition::default()]);
+            .with_partitions(vec![FetchPartition::default().with_partition_index(self.partition)]);
         ShareFetchRequest::default()
             .with_group_id(Some(self.group.clone()))
             .with_member_id(Some(self.member.clone()))
@@ -79,11 +86,18 @@ impl Consumer {
             .with_topics(vec![topic])
     }
 
-    /// Asks for records without a time limit, and closes its side. Returns when the broker has noticed.
-    pub(crate) fn die_waiting(mut self) -> Tested {
+    /// Asks for records without a time limit, then so many times for metadata, and closes its side. Returns
+    /// when the broker has noticed, and has answered everything.
+    pub(crate) fn die_waiting(mut self, behind: usize) -> Tested {
         let correlation = self.client.send(1, &self.fetch(i32::MAX))?;
+        let metadata = requests::metadata_request(&[]);
+        (0..behind).try_for_each(|_| self.client.send(12, &metadata).map(drop))?;
         self.client.stream().shutdown(Shutdown::Write)?;
-        self.client.receive::<ShareFetchRequest>(1, correlation).map(drop)
+        self.client.receive::<ShareFetchRequest>(1, correlation)?;
+        for _ in 0..behind {
+            self.client.read_frame()?.ok_or("a request is not answered")?;
+        }
+        Ok(())
     }
 
     /// Asks for records once.
@@ -115,7 +129,9 @@ impl Consumer {
             .with_first_offset(offset)
             .with_last_offset(offset)
             .with_acknowledge_types(vec![kind]);
-        let partition = AcknowledgePartition::default().with_acknowledgement_batches(vec![batch]);
+        let partition = AcknowledgePartition::default()
+            .with_partition_index(self.partition)
+            .with_acknowledgement_batches(vec![batch]);
         let topic =
             AcknowledgeTopic::default().with_topic_id(self.topic).with_partitions(vec![partition]);
         ShareAcknowledgeRequest::default()

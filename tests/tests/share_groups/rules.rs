@@ -26,6 +26,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         harness::trial("a_header_delays_a_record", a_header_delays_a_record),
         harness::trial("a_redriven_record_waits_for_its_key", a_redriven_record_waits_for_its_key),
         harness::trial("a_live_group_is_reset", a_live_group_is_reset),
+        harness::trial("a_reset_frees_nobody_for_a_suspect", a_reset_frees_nobody_for_a_suspect),
         harness::trial("a_new_group_is_reset", a_new_group_is_reset),
     ]
 }
@@ -56,16 +57,27 @@ impl Queue {
         self.run(&format!("group explain {NAME} --admin {}", self.admin))
     }
 
+    /// Waits for a partition with these START, NEW FROM, HELD, READY, WAITING and SET ASIDE.
+    fn await_row(&self, row: &str) -> Tested {
+        let is_row = |line: &str| line.split_whitespace().eq(row.split(' '));
+        self.cluster.await_that(|_| Ok(self.explain()?.lines().any(is_row).then_some(())))
+    }
+
     fn join(&self) -> Tested<Consumer> {
         Consumer::join(&self.cluster.bootstrap(), NAME)
     }
 
     /// Appends records with the same key, and with these values of `deliver-at`.
     fn append(&self, times: &[Option<&str>]) -> Tested {
+        self.append_to(0, times)
+    }
+
+    fn append_to(&self, partition: i32, times: &[Option<&str>]) -> Tested {
         let producer = producer(&self.cluster.bootstrap())?;
         for time in times {
             let headers = OwnedHeaders::new().insert(Header { key: "deliver-at", value: *time });
-            let record = BaseRecord::to(NAME).key("k").payload("v").headers(headers);
+            let record =
+                BaseRecord::to(NAME).partition(partition).key("k").payload("v").headers(headers);
             producer.send(record).map_err(|(error, _)| error)?;
         }
         Ok(producer.flush(DEADLINE)?)
@@ -113,7 +125,9 @@ fn only_the_culprit_ages() -> Tested {
 /// Its request would take a suspect, which would then be blamed for the death.
 fn a_dead_consumer_takes_nothing() -> Tested {
     let queue = Queue::start(&[])?;
-    queue.join()?.die_waiting()?;
+    for behind in [0, 1, 300] {
+        queue.join()?.die_waiting(behind)?;
+    }
     queue.append(&[None])?;
     assert_eq!(queue.join()?.take()?, [(0, 1)]);
     Ok(())
@@ -127,9 +141,7 @@ fn a_busy_consumer_gets_a_suspect() -> Tested {
     assert_eq!(busy.take()?, [(0, 1)]);
     queue.append(&[None])?;
     assert_eq!(queue.join()?.take()?, [(1, 1)]);
-    // START, NEW FROM, HELD, READY, WAITING and SET ASIDE.
-    let is_lost = |line: &str| line.split_whitespace().eq("jobs-0 0 2 1 1 0 0".split(' '));
-    queue.cluster.await_that(|_| Ok(queue.explain()?.lines().any(is_lost).then_some(())))?;
+    queue.await_row("jobs-0 0 2 1 1 0 0")?;
     queue.append(&[None])?;
     assert_eq!(busy.poll()?, []);
     busy.say(0, ACCEPT)?;
@@ -249,6 +261,25 @@ fn a_live_group_is_reset() -> Tested {
     assert_eq!([first.poll()?, second.poll()?], [[], []]);
     assert_eq!(first.try_say(2, ACCEPT)?, ErrorCode::InvalidRecordState);
     assert_eq!(first.take()?, [(1, 1)]);
+    Ok(())
+}
+
+/// It may die of the record that it had before the reset.
+fn a_reset_frees_nobody_for_a_suspect() -> Tested {
+    let queue = Queue::start(&["share.delivery.count.limit=2"])?;
+    queue.run(&format!("topic alter {NAME} --partitions 2"))?;
+    queue.append_to(1, &[None])?;
+    let mut busy = queue.join()?.reading(1);
+    assert_eq!(busy.take()?, [(0, 1)]);
+    queue.append(&[None])?;
+    assert_eq!(queue.join()?.take()?, [(0, 1)]);
+    queue.await_row("jobs-0 0 1 0 1 0 0")?;
+    queue.run(&format!("group reset-offsets {NAME} --topic {NAME}:1 --to-latest --execute"))?;
+    busy = busy.reading(0);
+    assert_eq!(busy.poll()?, []);
+    busy = busy.reading(1);
+    assert_eq!(busy.try_say(0, ACCEPT)?, ErrorCode::InvalidRecordState);
+    assert_eq!(busy.take()?, [(0, 2)]);
     Ok(())
 }
 

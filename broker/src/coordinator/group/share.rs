@@ -67,8 +67,9 @@ pub enum RunState {
     /// Waits for a consumer, and for this time. `ended` is the member that lost them when its lock ran out.
     /// If they are lost, their last consumer has died with them, or had them for too long.
     Ready { not_before: Timestamp, is_lost: bool, ended: Option<Holder> },
-    /// If it is alone, its member has no other record, so that a loss can be blamed on it.
-    Held { by: Holder, until: Timestamp, is_alone: bool },
+    /// Delivered at `since`, and locked until `until`. If it is alone, its member has no other record, so that
+    /// a loss can be blamed on it.
+    Held { by: Holder, since: Timestamp, until: Timestamp, is_alone: bool },
     SetAside {
         reason: Reason,
         /// Tells this time from an earlier one, before a redrive or a reset.
@@ -195,6 +196,12 @@ impl SharePartition {
     pub(super) fn blocks(&self) -> BTreeSet<i64> {
         let open = self.open.keys().map(|first| block_of(*first));
         open.chain([ShareKey::END]).collect()
+    }
+
+    /// The run with this offset, if it is open.
+    fn run_at(&self, offset: i64) -> Option<&Run> {
+        let (_, run) = self.open.range(..=offset).next_back()?;
+        (run.last >= offset).then_some(run)
     }
 
     /// Makes a run begin at this offset, if it is open.

@@ -164,6 +164,11 @@ impl ModernGroup {
         });
     }
 
+    /// Whether a member may still work on voided deliveries.
+    pub(super) fn has_voided(&self, member_id: &MemberId) -> bool {
+        self.session.sharing.voided.iter().any(|it| it.member_id == *member_id)
+    }
+
     /// Whether a member must wait for voided deliveries before it gets records of a partition: for its own,
     /// because their acknowledgements would pass for those of the new ones, and with an order by key for all.
     pub(super) fn waits_for_voided(&self, partition: TopicIdPartition, taker: &Taker<'_>) -> bool {

@@ -115,6 +115,9 @@ impl ModernGroup {
         let is_member = self.member(&holder.member_id).is_some();
         let left = if is_member { request.records_max } else { 0 };
         let mut taker = Taker::new(&holder, settings, cx.now, left);
+        if settings.is_ordered {
+            self.renew_prefetched(request, &taker);
+        }
         let mut changed = Changed::new();
         let hear = |asked| self.hear(asked, request.is_repeated, &taker, &mut changed);
         let partitions = request.partitions.iter().map(hear).collect();
@@ -346,7 +349,8 @@ impl<'a> Taker<'a> {
     }
 
     fn held(&self, is_alone: bool) -> RunState {
-        RunState::Held { by: self.holder.clone(), until: self.locked_until(), is_alone }
+        let (since, until) = (self.now, self.locked_until());
+        RunState::Held { by: self.holder.clone(), since, until, is_alone }
     }
 
     pub(super) fn locked_until(&self) -> Timestamp {

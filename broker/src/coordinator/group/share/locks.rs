@@ -10,6 +10,7 @@ use vltava_protocol::ids::Timestamp;
 use vltava_storage::bugs::{Bug, planted};
 
 use super::deliver::Taker;
+use super::request::ShareRequest;
 use super::settings::ShareSettings;
 use super::{Changed, Holder, Run, RunState, block_of};
 use crate::coordinator::group::context::GroupContext;
@@ -21,6 +22,9 @@ use crate::coordinator::group::{Effect, GroupShard};
 
 /// Of how many former members the ended terms are remembered.
 const FORMER_MEMBERS_MAX: usize = 1_000;
+
+/// By how much a response of one node may overtake that of another on its way to a member.
+const OVERTAKING_MS: i64 = 1_000;
 
 /// Which records are lost.
 #[derive(Clone, Copy)]
@@ -101,6 +105,32 @@ impl ModernGroup {
     pub(super) fn renew_term(&mut self, taker: &Taker<'_>) {
         for (_, until) in self.locks().filter(|(by, _)| by.is_of_session(taker.holder)) {
             *until = taker.locked_until();
+        }
+    }
+
+    /// Gives a member more time for the records that wait behind those that it acknowledges or renews.
+    ///
+    /// Java fetches from all nodes at once, and hands out one response after the other. The application cannot
+    /// renew what it has not seen yet, and would work on it when its key has long moved on. Earlier records
+    /// get no time: the member has skipped them, or has never received them.
+    pub(super) fn renew_prefetched(&mut self, request: &ShareRequest, taker: &Taker<'_>) {
+        let member_id = &taker.holder.member_id;
+        let named = request.partitions.iter().flat_map(|asked| {
+            let partition = self.shared.get(&asked.id());
+            asked.acknowledgements.iter().filter_map(move |it| partition?.run_at(it.first))
+        });
+        let delivered = named.filter_map(|run| match &run.state {
+            RunState::Held { by, since, .. } if by.member_id == *member_id => Some(*since),
+            _ => None,
+        });
+        let Some(oldest) = delivered.min() else { return };
+        for run in self.shared.values_mut().flat_map(|partition| partition.open.values_mut()) {
+            if let RunState::Held { by, since, until, .. } = &mut run.state
+                && by.member_id == *member_id
+                && since.0 >= oldest.0 - OVERTAKING_MS
+            {
+                *until = taker.locked_until().max(*until);
+            }
         }
     }
 

@@ -62,8 +62,9 @@ pub(crate) fn encode_runs(runs: &[(i64, Run)], value: &mut BytesMut) {
                     encode_holder(ended, value);
                 }
             }
-            RunState::Held { by, until, is_alone } => {
-                value.put_i8(if *is_alone { 4 } else { 1 });
+            RunState::Held { by, since, until, is_alone } => {
+                value.put_i8(if *is_alone { 6 } else { 5 });
+                value.put_i64(since.0);
                 value.put_i64(until.0);
                 encode_holder(by, value);
             }
@@ -102,9 +103,11 @@ pub(crate) fn decode_runs(value: &mut Reader<'_>) -> Result<Vec<(i64, Run)>, Dec
                 let ended = has_ended.then(|| decode_holder(value)).transpose()?;
                 RunState::Ready { not_before, is_lost, ended }
             }
-            form @ (1 | 4) => {
-                let until = Timestamp(value.i64()?);
-                RunState::Held { by: decode_holder(value)?, until, is_alone: form == 4 }
+            // 1 and 4 are the older forms, without the time of the delivery.
+            form @ (1 | 4..=6) => {
+                let since = Timestamp(if form >= 5 { value.i64()? } else { 0 });
+                let (until, is_alone) = (Timestamp(value.i64()?), matches!(form, 4 | 6));
+                RunState::Held { by: decode_holder(value)?, since, until, is_alone }
             }
             // 2 is the older form, without a time.
             form @ (2 | 3) => {

@@ -29,6 +29,7 @@ impl ModernGroup {
     /// Limits what a member takes, if it holds a suspect or is kept free for one.
     pub(super) fn isolate(&mut self, taker: &mut Taker<'_>) {
         let (member_id, now) = (&taker.holder.member_id, taker.now);
+        taker.holds_others = self.has_voided(member_id);
         let mut runs = self.shared.values().flat_map(|partition| partition.open.values());
         if let Some(run) = runs.find(|run| run.is_held_by(member_id)) {
             taker.holds_others = true;

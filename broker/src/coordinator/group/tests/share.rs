@@ -143,8 +143,8 @@ impl History {
         answer.filter(|_| !is_lost)
     }
 
-    fn step(&mut self) {
-        self.now.0 += self.rng.random_range(10..200);
+    fn pass(&mut self, ms: i64) {
+        self.now.0 += ms;
         let now = self.now;
         for consumer in &mut self.consumers {
             // It knows how long it may hold records.
@@ -155,6 +155,11 @@ impl History {
             self.shard.on_time(self.now, &mut out);
             self.carry_out(out);
         }
+    }
+
+    fn step(&mut self) {
+        let ms = self.rng.random_range(10..200);
+        self.pass(ms);
         if !self.is_last {
             for _ in 0..self.rng.random_range(0..6) {
                 self.keys.push(self.rng.random_range(0..5));
@@ -380,6 +385,64 @@ impl Consumer {
         (self.term, self.end) = (None, None);
         self.has.clear();
     }
+}
+
+/// The first consumer, with a session for each record: as if each came from another node.
+impl History {
+    /// Returns the term of the session.
+    fn take(&mut self, offset: i64) -> u32 {
+        let ahead = Some(self.ahead(offset));
+        let answer = self.send(None, SharedPartition { ahead, ..SharedPartition::default() });
+        let acquired = Acquired { first: offset, last: offset, deliveries: 1 };
+        assert_eq!(answer.partitions[0].acquired, [acquired]);
+        answer.term
+    }
+
+    fn say(&mut self, term: u32, offset: i64, kind: i8) {
+        let word = Acknowledgement { first: offset, last: offset, types: vec![kind] };
+        let asked = SharedPartition { acknowledgements: vec![word], ..SharedPartition::default() };
+        assert!(self.send(Some(term), asked).partitions[0].is_acknowledged, "{offset}");
+    }
+
+    fn send(&mut self, term: Option<u32>, asked: SharedPartition) -> ShareAnswer {
+        let asked = SharedPartition { topic: TOPIC, log_start: Some(0), initial: Some(0), ..asked };
+        let request = ShareRequest {
+            member_id: "m0".to_owned(),
+            term,
+            records_max: asked.ahead.is_some().into(),
+            partitions: vec![asked],
+            ..ShareRequest::default()
+        };
+        match self.ask(GroupRequest::Share(Box::new((request, self.settings.clone())))) {
+            Some(GroupResponse::Share(answer)) => answer,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn prefetched_records_stay_locked_while_earlier_ones_are_worked_on() {
+    let mut history = History::new(0);
+    history.settings = ShareSettings { is_ordered: true, locks_max: 10, ..history.settings };
+    (history.is_last, history.keys) = (true, (0..4).collect());
+    history.heartbeat(0, 0);
+    // The member never receives this one.
+    history.take(0);
+    history.pass(2_000);
+    let (second, first) = (history.take(1), history.take(2));
+    history.pass(100);
+    let third = history.take(3);
+    history.take_over();
+    // Each step is within the lock time of five seconds.
+    let renew = (first, 2, Acknowledgement::RENEW);
+    for (term, offset, kind) in
+        [renew, renew, (first, 2, ACCEPT), (second, 1, ACCEPT), (third, 3, ACCEPT)]
+    {
+        history.pass(4_000);
+        history.say(term, offset, kind);
+    }
+    let open = &history.partition().unwrap().open;
+    assert!(open.len() == 1 && matches!(open[&0].state, RunState::Ready { .. }), "{open:?}");
 }
 
 #[test]
