@@ -127,8 +127,8 @@ impl Incoming {
     }
 
     /// Reads the available data once, up to the reserved memory. Must only be called while the buffer
-    /// contains no complete frame, or [is uncounted](Self::is_uncounted). Pending while there is no data or no
-    /// memory.
+    /// contains no complete frame, or [is uncounted](Self::is_uncounted). Pending while there is no data or
+    /// no memory.
     pub(super) fn poll_read<S: AsyncRead + Unpin>(
         &mut self,
         socket: &mut S,

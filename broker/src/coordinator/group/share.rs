@@ -67,8 +67,8 @@ pub enum RunState {
     /// Waits for a consumer, and for this time. `ended` is the member that lost them when its lock ran out.
     /// If they are lost, their last consumer has died with them, or had them for too long.
     Ready { not_before: Timestamp, is_lost: bool, ended: Option<Holder> },
-    /// Delivered at `since`, and locked until `until`. If it is alone, its member has no other record, so that
-    /// a loss can be blamed on it.
+    /// Delivered at `since`, and locked until `until`. If it is alone, its member has no other record, so
+    /// that a loss can be blamed on it.
     Held { by: Holder, since: Timestamp, until: Timestamp, is_alone: bool },
     SetAside {
         reason: Reason,

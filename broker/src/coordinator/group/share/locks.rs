@@ -110,9 +110,9 @@ impl ModernGroup {
 
     /// Gives a member more time for the records that wait behind those that it acknowledges or renews.
     ///
-    /// Java fetches from all nodes at once, and hands out one response after the other. The application cannot
-    /// renew what it has not seen yet, and would work on it when its key has long moved on. Earlier records
-    /// get no time: the member has skipped them, or has never received them.
+    /// Java fetches from all nodes at once, and hands out one response after the other. The application
+    /// cannot renew what it has not seen yet, and would work on it when its key has long moved on. Earlier
+    /// records get no time: the member has skipped them, or has never received them.
     pub(super) fn renew_prefetched(&mut self, request: &ShareRequest, taker: &Taker<'_>) {
         let member_id = &taker.holder.member_id;
         let named = request.partitions.iter().flat_map(|asked| {
