@@ -9,7 +9,7 @@
 //! `VLTAVA_TEST_SEED` repeats a run, `VLTAVA_FUZZ_CASES` makes it longer.
 #![allow(clippy::disallowed_methods, reason = "the kernel tells the peak of memory through files")]
 
-#[path = "../fuzz/decoders.rs"]
+#[path = "../../fuzz/decoders.rs"]
 mod decoders;
 
 use std::fmt::Write as _;

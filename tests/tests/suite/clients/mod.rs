@@ -10,19 +10,12 @@
 //! KIP-848. `http_…` tests the same records over HTTP. `NAME_transactions` commits and aborts transactions.
 //! Two rows run a node of Apache Kafka, too, and move clients and topics between both.
 
-#[path = "clients/faults.rs"]
 mod faults;
-#[path = "clients/group.rs"]
 mod group;
-#[path = "clients/http.rs"]
 mod http;
-#[path = "clients/library.rs"]
 mod library;
-#[path = "clients/member.rs"]
 mod member;
-#[path = "clients/moving.rs"]
 mod moving;
-#[path = "clients/rust_client.rs"]
 mod rust_client;
 
 use std::process::ExitCode;

@@ -1,17 +1,11 @@
 //! The contract of the command line: the ready line, errors that name their cause, clean stops, and the basic
 //! commands.
 
-#[path = "cli/commands.rs"]
 mod commands;
-#[path = "cli/configs.rs"]
 mod configs;
-#[path = "cli/groups.rs"]
 mod groups;
-#[path = "cli/mirror.rs"]
 mod mirror;
-#[path = "cli/pipelines.rs"]
 mod pipelines;
-#[path = "cli/terminal.rs"]
 mod terminal;
 
 use std::net::TcpListener;

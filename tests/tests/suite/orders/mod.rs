@@ -15,7 +15,7 @@ use serde_json::Value;
 use vltava_tests::harness::{self, Tested, http, paths, process, toolchain};
 
 #[allow(dead_code)] // The tests of the sinks share this module and use all of it.
-#[path = "../../../streams/sinks/tests/databases/server.rs"]
+#[path = "../../../../streams/sinks/tests/databases/server.rs"]
 mod server;
 
 use server::{Kind, Server};
