@@ -1,4 +1,4 @@
-//! Water levels of rivers: floods go to a topic of their own. `docs/pipelines.md` explains it.
+//! Water levels of rivers: floods go to a topic of their own. `docs/develop/pipelines.md` explains it.
 
 use vltava::{Broker, Config};
 use vltava_streams::{Json, OnFault, Reject, Topology, json, utf8};

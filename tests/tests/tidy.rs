@@ -330,7 +330,7 @@ fn only_the_broker_knows_tokio() {
 fn the_guide_shows_the_example() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ has a parent");
     let read = |path| std::fs::read_to_string(root.join(path)).expect("the tree can be read");
-    let (guide, example) = (read("docs/pipelines.md"), read("broker/examples/floods.rs"));
+    let (guide, example) = (read("docs/develop/pipelines.md"), read("broker/examples/floods.rs"));
     let parts = guide.split("```rust\n").skip(1).map(|rest| rest.split("```").next());
     let parts: Vec<&str> = parts.flatten().collect();
     assert_eq!(parts.len(), 2);
