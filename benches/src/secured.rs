@@ -203,7 +203,7 @@ impl Account {
         let mut roots = RootCertStore::empty();
         let authority = CertificateDer::from_pem_slice(read("ca.pem")?.as_bytes());
         roots.add(authority.map_err(foreign("ca.pem"))?).map_err(foreign("ca.pem"))?;
-        let tls = ClientConfig::builder_with_provider(vltava::security::tls::provider())
+        let tls = ClientConfig::builder_with_provider(vltava_node::security::tls::provider())
             .with_safe_default_protocol_versions()
             .map_err(foreign("TLS"))?
             .with_root_certificates(roots)

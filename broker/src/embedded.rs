@@ -16,8 +16,6 @@
 //! an allocator that reserves memory without committing it. A program that accepts connections from
 //! untrusted clients should use one, too.
 
-#![warn(missing_docs)]
-
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
@@ -30,22 +28,24 @@ use tempfile::TempDir;
 use tokio::runtime::{self, Runtime};
 use tokio::sync::oneshot;
 use tracing_appender::non_blocking::WorkerGuard;
+use vltava_kafka::connection::DRAIN_MS_MAX;
+use vltava_metadata::config::broker;
+use vltava_metadata::config::broker::{BrokerConfig, ClusterFlags, Flags, HostPort};
+use vltava_metadata::config::key::ConfigError;
+use vltava_metadata::config::settings::Settings;
+use vltava_metadata::config::sources::SettingsError;
+use vltava_node::Node;
+use vltava_node::security::setup;
+use vltava_node::security::setup::Setup;
+use vltava_node::stream_port::NodeLogs;
+use vltava_node::telemetry::logging;
+use vltava_node::telemetry::logging::{LogFormat, LoggingError};
 use vltava_protocol::ids::NodeId;
 use vltava_streams::log_access::LogAccess;
 use vltava_streams::{Host, Keys, Pipeline};
 
-use crate::config::broker::{self, BrokerConfig, ClusterFlags, Flags, HostPort, HttpFlags};
-use crate::config::key::ConfigError;
-use crate::config::settings::Settings;
-use crate::config::sources::SettingsError;
-use crate::connection::DRAIN_MS_MAX;
-use crate::logging::{self, LogFormat, LoggingError};
-use crate::node::Node;
 use crate::process::{self, StopSignals};
-pub use crate::rest::SEALED_BODY;
-use crate::security::setup::{self, Setup};
 use crate::start::{self, RunningNode, StartError};
-use crate::stream_port::NodeLogs;
 
 /// How long pending responses may take when a [`Broker`] is dropped.
 const DROP_PATIENCE: Duration = Duration::from_millis(200);
@@ -246,7 +246,8 @@ impl Config {
     }
 
     /// Seals values that arrive for `topic` over HTTP before they are written, so that no disk contains the
-    /// plain text. [`Keys::open`] with the purpose [`SEALED_BODY`] opens them. Only text can be sealed.
+    /// plain text. [`Keys::open`] with the purpose [`SEALED_BODY`](crate::SEALED_BODY) opens them.
+    /// Only text can be sealed.
     #[must_use]
     pub fn seal(mut self, topic: &str, keys: &Keys) -> Self {
         self.sealed.insert(topic.to_owned(), keys.clone());
@@ -321,7 +322,7 @@ impl Config {
             advertise: self.advertise.clone(),
             advertise_external: None,
             admin: self.admin.as_ref().map(address).transpose()?,
-            http: http.map(|listen| HttpFlags { listen, sealed: self.sealed.clone() }),
+            http,
             cluster: ClusterFlags { listen_peers, ..self.cluster.clone() },
         };
         let mut sets = Vec::new();
@@ -329,9 +330,8 @@ impl Config {
             let advertised = self.advertise.iter().map(|(host, _)| host.clone());
             let hosts = advertised.chain([flags.listen.ip().to_string()]).collect::<Vec<_>>();
             let setup = Setup::prepare(&data_dir.join(setup::DIR), &hosts);
-            sets = setup
-                .map_err(BrokerError::SetUp)?
-                .sets(flags.listen, &[flags.admin, flags.http.as_ref().map(|http| http.listen)]);
+            sets =
+                setup.map_err(BrokerError::SetUp)?.sets(flags.listen, &[flags.admin, flags.http]);
         }
         sets.extend_from_slice(&self.sets);
         let settings = Settings::collect(None, [], &sets)?.settings;
@@ -564,7 +564,7 @@ fn set_up(config: &Config) -> Result<Started, BrokerError> {
     }
     let runtime =
         builder.thread_name("vltava-worker").enable_all().build().map_err(BrokerError::SetUp)?;
-    let running = runtime.block_on(start::start(values))?;
+    let running = runtime.block_on(start::start(values, config.sealed.clone()))?;
     // A node of a cluster can do little until most other nodes are up.
     if let Err(error) = runtime.block_on(running.registered()) {
         runtime.block_on(running.shutdown());

@@ -1,46 +1,17 @@
-//! A broker: one node of a cluster. `ARCHITECTURE.md` lists these modules from the ground up.
+//! A Kafka-compatible broker inside your program: start a [`Broker`] with a [`Config`], connect Kafka clients
+//! to it, and run pipelines of `vltava-streams` in it.
+//!
+//! This crate assembles a node from the crates in its folder. `ARCHITECTURE.md` describes them.
 
-pub mod access;
-pub mod admin;
-pub mod advertised;
-pub mod cleaner;
-pub mod clock;
-pub mod config;
-pub mod connection;
-pub mod connection_limit;
-pub mod console;
-pub mod context;
-pub mod controller;
-pub mod coordinator;
-pub mod embedded;
-pub mod fetch_sessions;
-pub mod handlers;
-pub mod http;
-pub mod leader_balance;
-pub mod log_dir;
-pub mod logging;
-pub mod login;
-pub mod metadata;
-pub mod metrics;
-pub mod node;
-#[cfg(feature = "otlp")]
-pub mod otlp;
-pub mod partition;
-pub mod partitions;
-pub mod peer_handlers;
-pub mod peers;
-pub mod pipelines;
+#![warn(missing_docs)]
+
+mod embedded;
+mod peer_handlers;
+// For the binary `vltava`, which reads its configuration from flags and files.
+#[doc(hidden)]
 pub mod process;
-pub mod replay;
-pub mod request_memory;
-pub mod rest;
-pub mod scrubber;
-pub mod security;
-pub mod server;
-pub mod share_sessions;
-pub mod shell;
+#[doc(hidden)]
 pub mod start;
-pub mod stream_port;
-pub mod threads;
 
 pub use embedded::{Broker, BrokerError, Config};
+pub use vltava_web::rest::SEALED_BODY;

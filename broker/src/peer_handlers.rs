@@ -14,35 +14,32 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::NodeId;
-use vltava_replication::replica::message::PeerMessage;
-use vltava_storage::log::Durability;
-
-use crate::access::Access;
-use crate::access::append::append_request;
-use crate::access::read::ReadRecords;
-use crate::access::share::ShareRecords;
-use crate::access::transaction::VerifyTransaction;
-use crate::console::Console;
-use crate::console::queries;
-use crate::controller::ControlError;
-use crate::coordinator::transaction::hanging::KnowTransactions;
-use crate::coordinator::transaction::markers::WriteMarkers;
-use crate::node::Node;
-use crate::partitions::Partitions;
-use crate::peers::appends::{Append, Appending, Refused};
-use crate::peers::hello::NodeIdentity;
-use crate::peers::listener::PeerService;
-use crate::peers::request::{
+use vltava_metadata::security::Caller;
+use vltava_node::Node;
+use vltava_node::access::Access;
+use vltava_node::access::append::append_request;
+use vltava_node::access::read::ReadRecords;
+use vltava_node::access::share::ShareRecords;
+use vltava_node::access::transaction::VerifyTransaction;
+use vltava_node::coordinator::hanging::KnowTransactions;
+use vltava_node::coordinator::markers::WriteMarkers;
+use vltava_node::partitions::Partitions;
+use vltava_node::peers::appends::{Append, Appending, Refused};
+use vltava_node::peers::hello::NodeIdentity;
+use vltava_node::peers::listener::PeerService;
+use vltava_node::peers::request::{
     AppendMetadata, Call, CommitPipelineOffsets, DescribeNode, DescribePipeline, DiscardMetadata,
     Heartbeat, JoinCluster, Lags, LogEnds, PassOverMetadata, PeerApi, PeerRefusal, PeerRequest,
     PipelineOffsets, QueryPipeline, RecoverAlone, ReportCompaction, ResumePipeline,
     TransferLeadership,
 };
-use crate::peers::{Peers, membership};
-use crate::security::Caller;
-use crate::stream_port::partition_access::append_for;
+use vltava_node::peers::{Peers, membership};
+use vltava_node::stream_port::partition_access::append_for;
+use vltava_protocol::ErrorCode;
+use vltava_protocol::ids::NodeId;
+use vltava_replication::replica::message::PeerMessage;
+use vltava_storage::log::Durability;
+use vltava_web::console::{Console, queries};
 
 mod append_metadata;
 mod commit_pipeline_offsets;
@@ -149,7 +146,7 @@ static HANDLERS: &[Handler] = &[
 
 /// Provides this node's services to other nodes.
 #[derive(Debug)]
-pub struct PeerHandlers {
+pub(crate) struct PeerHandlers {
     partitions: Arc<Partitions>,
     peers: Arc<Peers>,
     /// The address for other nodes; empty if this node does not listen for them.
@@ -171,7 +168,7 @@ struct PeerContext<'a> {
 
 impl PeerHandlers {
     /// Creates the handlers of a node that has not found its cluster yet.
-    pub fn new(
+    pub(crate) fn new(
         partitions: &Arc<Partitions>,
         peers: &Arc<Peers>,
         address: &str,
@@ -187,7 +184,7 @@ impl PeerHandlers {
     }
 
     /// Enables all requests. Must only be called once.
-    pub fn serve(&self, node: &Arc<Node>, console: &Arc<Console>) {
+    pub(crate) fn serve(&self, node: &Arc<Node>, console: &Arc<Console>) {
         let is_first = self.running.set((node.clone(), console.clone())).is_ok();
         debug_assert!(is_first);
     }
@@ -291,12 +288,6 @@ impl PeerService for PeerHandlers {
 
     fn on_node_back(&self, node: NodeId) {
         self.partitions.on_node_back(node);
-    }
-}
-
-impl From<ControlError> for PeerRefusal {
-    fn from(error: ControlError) -> Self {
-        Self::new(error.code(), error.to_string())
     }
 }
 

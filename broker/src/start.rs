@@ -21,48 +21,50 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
+use vltava_coordinator::group::{GroupConfig, GroupShard};
+use vltava_coordinator::transaction::TransactionShard;
+use vltava_kafka::connection::DRAIN_MS_MAX;
+use vltava_kafka::handlers;
+use vltava_kafka::server::Server;
+use vltava_metadata::config::broker::{BrokerConfig, Flags};
+use vltava_metadata::config::listeners::Listener;
+use vltava_metadata::decide::ControlError;
+use vltava_metadata::image::{BrokerInfo, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use vltava_metadata::live_config::LiveConfig;
+use vltava_metadata::security::Policy;
+use vltava_node::Node;
+use vltava_node::access::Access;
+use vltava_node::background::cleaner::Cleaner;
+use vltava_node::background::scrubber::Scrubber;
+use vltava_node::background::threads::{Housekeeper, Threads};
+use vltava_node::clock::Clock;
+use vltava_node::controller::Controller;
+use vltava_node::controller::follower::{FollowError, Follower, Following};
+use vltava_node::coordinator::markers::MarkerWriter;
+use vltava_node::coordinator::runtime::CoordinatorRuntime;
+use vltava_node::log_dir::{LogDir, LogDirConfig, LogDirError, OpenError, OpenedLogDir};
+use vltava_node::partition::{Partition, Waiter};
+use vltava_node::partitions::Partitions;
+use vltava_node::peers::Peers;
+use vltava_node::peers::listener::PeerListener;
+use vltava_node::peers::tls::NodeTlsError;
+use vltava_node::pipelines::Pipelines;
+use vltava_node::security::tls::{TlsError, TlsFiles};
+use vltava_node::telemetry::metrics::Metrics;
 use vltava_protocol::ids::NodeId;
 use vltava_storage::disk::Disk;
 use vltava_storage::disk::mapped::{DirLock, LockError, MappedDisk};
 use vltava_streams::Runtime;
+use vltava_web::console::Console;
+use vltava_web::console::watch::Watch;
+use vltava_web::http::HttpServer;
+use vltava_web::http::login::HttpLogin;
+use vltava_web::{admin, rest};
+
+pub use vltava_web::rest::SealedTopics;
 
 use self::founding::{Cluster, Outcast};
 use self::obstacles::Obstacle;
-use crate::access::Access;
-use crate::admin;
-use crate::cleaner::Cleaner;
-use crate::clock::Clock;
-use crate::config::broker::{BrokerConfig, Flags};
-use crate::config::listeners::Listener;
-use crate::connection::DRAIN_MS_MAX;
-use crate::console::Console;
-use crate::console::watch::Watch;
-use crate::controller::follower::{FollowError, Follower, Following};
-use crate::controller::{ControlError, Controller};
-use crate::coordinator::group::{GroupConfig, GroupShard};
-use crate::coordinator::runtime::CoordinatorRuntime;
-use crate::coordinator::transaction::TransactionShard;
-use crate::coordinator::transaction::markers::MarkerWriter;
-use crate::handlers;
-use crate::http::HttpServer;
-use crate::log_dir::{LogDir, LogDirConfig, LogDirError, OpenError, OpenedLogDir};
-use crate::login::http::HttpLogin;
-use crate::metadata::image::{BrokerInfo, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
-use crate::metadata::live_config::LiveConfig;
-use crate::metrics::Metrics;
-use crate::node::Node;
-use crate::partition::{Partition, Waiter};
-use crate::partitions::Partitions;
-use crate::peers::Peers;
-use crate::peers::listener::PeerListener;
-use crate::peers::tls::NodeTlsError;
-use crate::pipelines::Pipelines;
-use crate::rest;
-use crate::scrubber::Scrubber;
-use crate::security::Policy;
-use crate::security::tls::{TlsError, TlsFiles};
-use crate::server::Server;
-use crate::threads::{Housekeeper, Threads};
 
 mod cluster;
 mod first_user;
@@ -211,19 +213,21 @@ pub struct RunningNode {
 /// crate that awaits it.
 pub fn start(
     config: BrokerConfig,
+    sealed: SealedTopics,
 ) -> Pin<Box<dyn Future<Output = Result<RunningNode, StartError>>>> {
-    Box::pin(start_node(config))
+    Box::pin(start_node(config, sealed))
 }
 
-async fn start_node(config: BrokerConfig) -> Result<RunningNode, StartError> {
+async fn start_node(config: BrokerConfig, sealed: SealedTopics) -> Result<RunningNode, StartError> {
     let config = Arc::new(config);
     let flags = &config.flags;
     let policy = Policy::of(&config);
     let listeners = listeners::bind(&config, &policy)?;
     let tls = listeners::certificate(&config, &listeners)?;
-    let http = flags.http.as_ref().map(|http| http.listen);
-    let pages =
-        (flags.admin.map(listeners::listen).transpose()?, http.map(listeners::listen).transpose()?);
+    let pages = (
+        flags.admin.map(listeners::listen).transpose()?,
+        flags.http.map(listeners::listen).transpose()?,
+    );
     let peer_address = cluster::address(flags)?;
     cluster::check_links(&config, &policy, peer_address)?;
     let peer_listener = peer_address.map(listeners::listen).transpose()?;
@@ -272,7 +276,7 @@ async fn start_node(config: BrokerConfig) -> Result<RunningNode, StartError> {
     });
     let node = Arc::new(Node {
         #[cfg(feature = "otlp")]
-        otlp: crate::otlp::Otlp::start(flags.node_id, &metrics, &clock),
+        otlp: vltava_node::telemetry::otlp::Otlp::start(flags.node_id, &metrics, &clock),
         node_id: flags.node_id,
         controller,
         groups,
@@ -301,7 +305,7 @@ async fn start_node(config: BrokerConfig) -> Result<RunningNode, StartError> {
     let keepers = keepers(&node, &console);
     throttle(&node);
     let servers = listeners::serve(listeners, tls.as_ref(), &node).map_err(StartError::Thread)?;
-    let (admin, rest) = serve_pages(pages, &node, &console, &login, tls.as_ref())?;
+    let (admin, rest) = serve_pages(pages, &node, &console, &login, tls.as_ref(), sealed)?;
     Ok(RunningNode {
         node,
         servers,
@@ -354,13 +358,19 @@ fn serve_pages(
     console: &Arc<Console>,
     login: &HttpLogin,
     tls: Option<&Arc<TlsFiles>>,
+    sealed: SealedTopics,
 ) -> Result<Pages, StartError> {
     let tls = tls.filter(|_| node.config.http_ssl_enable);
     let operators =
         |listener| admin::start(listener, node, console.pages(), login.clone(), tls.cloned());
     let admin = admin.map(operators).transpose().map_err(StartError::Thread)?;
     let rest = http.map(|listener| {
-        rest::start(listener, Access::new(node.clone(), listeners::stranger()), tls.cloned())
+        rest::start(
+            listener,
+            Access::new(node.clone(), listeners::stranger()),
+            tls.cloned(),
+            sealed,
+        )
     });
     Ok((admin, rest.transpose().map_err(StartError::Thread)?))
 }

@@ -15,6 +15,8 @@ macro_rules! quantity {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(serde::Serialize, serde::Deserialize)]
+        #[serde(transparent)]
         pub struct $name(pub $inner);
 
         impl fmt::Display for $name {
@@ -237,6 +239,10 @@ pub struct TopicName(Arc<str>);
 
 /// The name of Kafka's metadata log. Here it is not a topic, and no topic may have this name.
 pub const METADATA_TOPIC: &str = "__cluster_metadata";
+/// The prefix of the topics in which pipelines keep their state. They belong to the stream runtime.
+pub const CHANGELOG_PREFIX: &str = "__streams.";
+/// The prefix of the topics through which pipelines repartition. They belong to the stream runtime.
+pub const REPARTITION_PREFIX: &str = "__repartition.";
 /// Longest legal topic name in bytes: a file name minus room for `-<partition>` (`Topic.java`).
 pub const TOPIC_NAME_BYTES_MAX: usize = 249;
 

@@ -13,6 +13,7 @@ pub mod frame;
 pub mod ids;
 pub mod messages;
 pub mod no_effect;
+pub mod properties;
 pub mod record;
 pub mod scram;
 

@@ -106,12 +106,10 @@ pub use pattern::{
     step,
 };
 pub use record::{RawRecord, Record};
-pub use repartition::REPARTITION_PREFIX;
 pub use runtime::pipeline::{Host, Pipeline, PipelineWatch, RunError};
 pub use runtime::query::{Answered, Kept, QueryError, ROWS_MAX, StoreReader};
 pub use runtime::status::{Missing, NodeStatus, PipelineStatus, Quantiles, TaskInfo};
 pub use runtime::{Runtime, RuntimeConfig, TaskBudget};
-pub use state::changelog::CHANGELOG_PREFIX;
 pub use state::output::OutputBatch;
 pub use task::StreamTask;
 pub use task::chain::Chain;

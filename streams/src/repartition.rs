@@ -18,16 +18,15 @@
 
 use std::time::{Duration, Instant};
 
-use vltava_protocol::ids::{Offset, ProducerId, Timestamp, TopicName, TopicPartition};
+use vltava_protocol::ids::{
+    Offset, ProducerId, REPARTITION_PREFIX, Timestamp, TopicName, TopicPartition,
+};
 use vltava_protocol::record::record::Header;
 
 use crate::record::RawRecord;
 use crate::state::changelog::MetadataRow;
 use crate::state::output::PARTITION_BITS;
 use crate::state::store::StateStore;
-
-/// The prefix of these topics. They belong to the runtime.
-pub const REPARTITION_PREFIX: &str = "__repartition.";
 
 /// The header of a watermark, which has neither key nor value.
 const WATERMARK: &[u8] = b"vltava.time";

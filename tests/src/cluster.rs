@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use vltava::metadata::image::{IDS_SKIPPED, PartitionImage};
+use vltava_metadata::image::{IDS_SKIPPED, PartitionImage};
 use vltava_protocol::ids;
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::ReplicaId;

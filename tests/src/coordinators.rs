@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
-use vltava::coordinator::companions::Companions;
-use vltava::coordinator::shard::{CoordinatorShard, Token};
-use vltava::coordinator::snapshot::Snapshot;
-use vltava::coordinator::state::{CoordinatorState, Log, Replies};
-use vltava::coordinator::sweep::SweepStep;
-use vltava::replay::{self, ReplayError};
+use vltava_coordinator::companions::Companions;
+use vltava_coordinator::replay;
+use vltava_coordinator::replay::ReplayError;
+use vltava_coordinator::shard::{CoordinatorShard, Token};
+use vltava_coordinator::snapshot::Snapshot;
+use vltava_coordinator::state::{CoordinatorState, Log, Replies};
+use vltava_coordinator::sweep::SweepStep;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
 use vltava_protocol::record::validate::Validated;
@@ -22,13 +23,12 @@ use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::Durability;
 use vltava_storage::read_view::ReadView;
 
+use self::faults::{NODES, REPLICAS};
 use crate::checker::Violation;
 use crate::cluster::GroupId;
 use crate::coverage::Coverage;
 use crate::network::{NodeId, Time};
 use crate::world::{Setup, World};
-
-use self::faults::{NODES, REPLICAS};
 
 pub(crate) mod faults;
 

@@ -17,13 +17,13 @@ use std::sync::Arc;
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use vltava::coordinator::shard::{CoordinatorShard, Token};
-use vltava::coordinator::transaction::TransactionShard;
-use vltava::coordinator::transaction::records::{
+use vltava_coordinator::replay::Replayed;
+use vltava_coordinator::shard::{CoordinatorShard, Token};
+use vltava_coordinator::transaction::TransactionShard;
+use vltava_coordinator::transaction::records::{
     TransactionMetadata, TransactionRecord, TransactionState,
 };
-use vltava::coordinator::transaction::request::{TransactionRequest, TransactionResponse};
-use vltava::replay::Replayed;
+use vltava_coordinator::transaction::request::{TransactionRequest, TransactionResponse};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, ProducerEpoch, ProducerId, Timestamp};
 use vltava_replication::replica::AppendInfo;

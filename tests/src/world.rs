@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use vltava::log_dir::LogDir;
+use vltava_node::log_dir::LogDir;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_replication::codec::{EpochFilter, PeerFrame, decode, encode};
 use vltava_replication::replica::compaction::CompactedReplicas;

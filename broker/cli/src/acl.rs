@@ -7,13 +7,13 @@ use std::sync::Arc;
 use clap::{Args, Subcommand};
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use vltava::security::acl::{
+use vltava_client::admin::Resource;
+use vltava_client::{Client, ClientError, Versions, text};
+use vltava_metadata::security::acl::{
     AclBinding, AclRules, CLUSTER_NAME, PatternType, Permission, ResourceType, Verdict, WILDCARD,
     command,
 };
-use vltava::security::{Caller, Operation, Principal};
-use vltava_client::admin::Resource;
-use vltava_client::{Client, ClientError, Versions, text};
+use vltava_metadata::security::{Caller, Operation, Principal};
 use vltava_protocol::messages::create_acls_request::AclCreation;
 use vltava_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use vltava_protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest};

@@ -10,8 +10,8 @@ use clap::Args;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
-
-use vltava::security::setup::{self, Setup};
+use vltava_node::security::setup;
+use vltava_node::security::setup::Setup;
 
 use super::serve::instructions;
 use super::{CommandError, output};

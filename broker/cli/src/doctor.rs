@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use vltava::console::answers::Overview;
-use vltava::console::findings::{Finding, Level};
+use vltava_findings::answers::Overview;
+use vltava_findings::rules::{Finding, Level};
 
 use super::{CommandError, output};
 use crate::admin::{get, read};

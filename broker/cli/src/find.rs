@@ -5,9 +5,10 @@ use std::time::Duration;
 use clap::Args;
 use serde::Deserialize;
 use serde_json::Value;
+use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
 
-use super::{CommandError, output, when};
+use super::{CommandError, output};
 use crate::admin::{get, percent_encoded, read};
 
 /// How long each request searches.
@@ -101,7 +102,7 @@ pub async fn run(args: FindArgs) -> Result<(), CommandError> {
             Some(reached_ms) if found.ended == "time" && printed < args.limit => {
                 eprintln!(
                     "Searched {searched} records, back to {}.",
-                    when::show(Timestamp(reached_ms))
+                    time::show(Timestamp(reached_ms))
                 );
                 to = format!("&to={reached_ms}");
             }
@@ -134,7 +135,7 @@ fn print(record: &Value, is_json: bool) -> Result<(), CommandError> {
     let (key, value) = (text("key"), text("value"));
     // Such a record reaches only consumers that read uncommitted transactions.
     let note = record["transaction"].as_str().map(|it| format!(" ({it})")).unwrap_or_default();
-    output::line(&format!("{} {place} {key} {value}{note}", when::show(time)))
+    output::line(&format!("{} {place} {key} {value}{note}", time::show(time)))
 }
 
 /// `90s`, `30m`, `2h`, `7d`, or ISO 8601, in milliseconds.
@@ -145,7 +146,7 @@ fn since(text: &str) -> Result<i64, String> {
         number.checked_mul(*ms)
     });
     short
-        .map_or_else(|| when::duration_ms(text), Ok)
+        .map_or_else(|| time::duration_ms(text), Ok)
         .map_err(|_| "expected a duration such as 90s, 30m, 2h or 7d".to_owned())
 }
 

@@ -33,8 +33,6 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
-
-pub use vltava::clock::when;
 use vltava_client::security::ClientSecurity;
 use vltava_client::{Client, ClientError};
 

@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
+use vltava_metadata::time;
 use vltava_streams::{Missing, PipelineStatus};
 
-use super::{CommandError, output, when};
+use super::{CommandError, output};
 use crate::admin::{get, percent_encoded, post, read};
 
 mod reset;
@@ -250,7 +251,7 @@ fn describe(
         ];
         for (missing, how) in missing {
             let Some(Missing { records, ago_ms }) = missing else { continue };
-            let ago = when::show_ms(i64::try_from(ago_ms).unwrap_or(i64::MAX));
+            let ago = time::show_ms(i64::try_from(ago_ms).unwrap_or(i64::MAX));
             output::line(&format!(
                 "{}-{}: up to {records} records {how}, most recently {ago} ago",
                 task.topic, task.partition

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use serde_json::json;
 use tokio::sync::mpsc;
-use vltava::clock::Clock;
 use vltava_client::{ClientError, ClusterTopic, Outgoing, partition_of_key};
+use vltava_node::clock::Clock;
 use vltava_protocol::ids::PartitionIndex;
 use vltava_protocol::record::compression::Codec;
 

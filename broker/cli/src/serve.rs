@@ -4,7 +4,6 @@
 //! line on standard output means that clients can connect; scripts may wait for it. A signal shuts the broker
 //! down cleanly, with exit status 0 ([`process`]).
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -13,17 +12,19 @@ use std::time::Instant;
 
 use clap::Args;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use vltava::clock::CLOCK_AHEAD_VARIABLE;
-use vltava::config::BrokerConfig;
-use vltava::config::broker::{BROKER_KEYS, ClusterFlags, Flags, HostPort, HttpFlags, address};
-use vltava::config::settings::Settings;
-use vltava::config::sources::{Collected, SettingsFile};
-use vltava::log_dir::BOOT_ID_VARIABLE;
-use vltava::logging::{self, LogFormat};
-use vltava::metadata::version::NEWEST_VARIABLE;
 use vltava::process::{self, StopSignals};
-use vltava::security::setup::{self, Setup};
-use vltava::start::{self, StartError};
+use vltava::start::{self, SealedTopics, StartError};
+use vltava_metadata::config::BrokerConfig;
+use vltava_metadata::config::broker::{BROKER_KEYS, ClusterFlags, Flags, HostPort, address};
+use vltava_metadata::config::settings::Settings;
+use vltava_metadata::config::sources::{Collected, SettingsFile};
+use vltava_metadata::version::NEWEST_VARIABLE;
+use vltava_node::clock::CLOCK_AHEAD_VARIABLE;
+use vltava_node::log_dir::BOOT_ID_VARIABLE;
+use vltava_node::security::setup;
+use vltava_node::security::setup::Setup;
+use vltava_node::telemetry::logging;
+use vltava_node::telemetry::logging::LogFormat;
 use vltava_protocol::ids::NodeId;
 use vltava_streams::Keys;
 
@@ -122,6 +123,7 @@ pub fn run(args: &ServeArgs) -> Result<(), CommandError> {
     let begun = Instant::now();
     let setup = secure(args)?;
     let (config, ignored) = configuration(args, setup.as_ref())?;
+    let sealed = sealed_topics(args)?;
     let format = if args.log_json { LogFormat::Json } else { LogFormat::Text };
     let _lines = logging::init(&args.log_level, format)
         .map_err(|error| CommandError::Argument(error.to_string()))?;
@@ -134,7 +136,7 @@ pub fn run(args: &ServeArgs) -> Result<(), CommandError> {
         .build()
         .map_err(|error| CommandError::Io { what: "runtime".to_owned(), error })?;
     let serve: Pin<Box<dyn Future<Output = _>>> =
-        Box::pin(serve(config, begun, args.until_stdin_ends, setup));
+        Box::pin(serve(config, sealed, begun, args.until_stdin_ends, setup));
     let done = runtime.block_on(serve);
     // A thread may still read standard input.
     runtime.shutdown_background();
@@ -154,6 +156,7 @@ fn take_descriptors() {
 
 async fn serve(
     config: BrokerConfig,
+    sealed: SealedTopics,
     begun: Instant,
     until_stdin_ends: bool,
     setup: Option<Setup>,
@@ -165,7 +168,7 @@ async fn serve(
     let data_dir = config.flags.data_dir.display().to_string();
     let node_id = config.flags.node_id;
     let running = tokio::select! {
-        started = start::start(config) => started.map_err(refused)?,
+        started = start::start(config, sealed) => started.map_err(refused)?,
         // The start may wait for other nodes.
         _ = signals.next() => return Ok(()),
     };
@@ -275,12 +278,6 @@ fn configuration(
     let sets: Vec<String> = secured.chain(args.sets.iter().cloned()).collect();
     let Collected { settings, ignored } =
         Settings::collect(file, environment, &sets).map_err(|error| refuse(&error))?;
-    let mut sealed = BTreeMap::new();
-    if let Some(path) = &args.http_keys {
-        let keys = Keys::from_file(path);
-        let keys = keys.map_err(|error| refuse(&format!("{}: {error}", path.display())))?;
-        sealed = args.http_sealed.iter().map(|topic| (topic.clone(), keys.clone())).collect();
-    }
     let flags = Flags {
         node_id: NodeId(args.node_id),
         data_dir: args.data_dir.clone(),
@@ -288,7 +285,7 @@ fn configuration(
         advertise: args.advertise.clone(),
         advertise_external: args.advertise_external.clone(),
         admin: args.admin.0,
-        http: args.http.0.map(|listen| HttpFlags { listen, sealed }),
+        http: args.http.0,
         cluster: ClusterFlags {
             peers: args.peers.iter().cloned().collect(),
             join: args.join.clone(),
@@ -341,6 +338,14 @@ fn long_help() -> String {
         let _ = write!(help, "\n  {name}  [{default}]  {allowed}\n      {text}\n");
     }
     help
+}
+
+/// The topics of `--http-sealed`, with the keys of `--http-keys`.
+fn sealed_topics(args: &ServeArgs) -> Result<SealedTopics, CommandError> {
+    let Some(path) = &args.http_keys else { return Ok(SealedTopics::new()) };
+    let keys = Keys::from_file(path)
+        .map_err(|error| CommandError::Argument(format!("{}: {error}", path.display())))?;
+    Ok(args.http_sealed.iter().map(|topic| (topic.clone(), keys.clone())).collect())
 }
 
 #[cfg(test)]

@@ -6,9 +6,10 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use vltava_client::transaction::{TransactionDescription, TransactionListing};
 use vltava_client::{Client, ClientError};
+use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
 
-use super::{ClientArgs, CommandError, output, sift, when};
+use super::{ClientArgs, CommandError, output, sift};
 
 /// `vltava txn`.
 #[derive(Debug, Subcommand)]
@@ -89,7 +90,7 @@ async fn list(args: ListArgs) -> Result<(), CommandError> {
         vec![
             one.id.clone(),
             one.state.clone(),
-            started.map_or_else(|| "-".to_owned(), when::show),
+            started.map_or_else(|| "-".to_owned(), time::show),
             one.producer_id.to_string(),
             one.coordinator.to_string(),
         ]
@@ -137,12 +138,12 @@ fn as_json(one: &TransactionDescription) -> Value {
 fn show(one: &TransactionDescription) -> Result<(), CommandError> {
     output::line(&format!("{}: {}", one.id, one.state))?;
     if let Some(started) = one.started {
-        let ends = when::show(Timestamp(started.0.saturating_add(i64::from(one.timeout_ms))));
+        let ends = time::show(Timestamp(started.0.saturating_add(i64::from(one.timeout_ms))));
         let ends = match ending(&one.state) {
             Some(how) => format!("being {how}: some of its partitions have no marker yet"),
             None => format!("aborted at {ends} by its timeout"),
         };
-        output::line(&format!("  open since {}, {ends}", when::show(started)))?;
+        output::line(&format!("  open since {}, {ends}", time::show(started)))?;
     }
     output::line(&format!("  producer {}, epoch {}", one.producer_id, one.producer_epoch))?;
     for (topic, indexes) in &one.partitions {

@@ -6,9 +6,9 @@ use std::io::{BufRead, IsTerminal, Write};
 use clap::{Args, Subcommand};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde_json::json;
-use vltava::security::credentials::{ITERATIONS, SALT_BYTES};
 use vltava_client::security::random;
 use vltava_client::{ClientError, Versions, text};
+use vltava_metadata::security::credentials::{ITERATIONS, SALT_BYTES};
 use vltava_protocol::messages::alter_user_scram_credentials_request::{
     ScramCredentialDeletion, ScramCredentialUpsertion,
 };

@@ -14,7 +14,6 @@ pub mod coordinator;
 pub mod group;
 pub mod http;
 mod producer;
-pub mod properties;
 pub mod security;
 pub mod stream;
 pub mod transaction;

@@ -27,9 +27,8 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
 };
 use tokio_rustls::TlsConnector;
+use vltava_protocol::properties;
 use vltava_protocol::scram::{ScramMechanism, are_equal, xor};
-
-use super::properties;
 
 /// The SCRAM iterations that a broker may request. With fewer, the password would be easy to guess;
 /// more would take too long.

@@ -4,6 +4,8 @@ use bytes::Bytes;
 use tokio::time::timeout;
 use vltava_client::security::ClientSecurity;
 use vltava_client::{Client, LATEST, Outgoing, Versions, admin, text};
+use vltava_metadata::decide::NewTopic;
+use vltava_node::partition::admission::Writer;
 use vltava_protocol::ids::{
     Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp,
 };
@@ -12,11 +14,9 @@ use vltava_protocol::messages::produce_request::{PartitionProduceData, TopicProd
 use vltava_protocol::record::Codec;
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::validate::Validated;
+use vltava_web::admin::health::health_problems;
 
 use super::*;
-use crate::admin::health::health_problems;
-use crate::controller::decide::NewTopic;
-use crate::partition::admission::Writer;
 
 /// Longer than anything here takes on a machine at work.
 const LIMIT: Duration = Duration::from_mins(1);

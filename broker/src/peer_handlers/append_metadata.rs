@@ -1,9 +1,9 @@
 //! Appends metadata records that another node has decided on. This node must lead the metadata log.
 
+use vltava_node::peers::request::{AppendMetadata, MetadataAppend, PeerRefusal};
 use vltava_protocol::ids::Offset;
 
 use super::PeerContext;
-use crate::peers::request::{AppendMetadata, MetadataAppend, PeerRefusal};
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

@@ -1,8 +1,9 @@
 //! Commits the offsets of a pipeline whose group this node coordinates.
 
+use vltava_node::peers::request::{CommitPipelineOffsets, PeerRefusal};
+use vltava_node::stream_port::offsets;
+
 use super::PeerContext;
-use crate::peers::request::{CommitPipelineOffsets, PeerRefusal};
-use crate::stream_port::offsets;
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

@@ -1,8 +1,9 @@
 //! Runs a query for the console of another node.
 
+use vltava_node::peers::request::PeerRefusal;
+use vltava_web::console::queries::ConsoleQuery;
+
 use super::PeerContext;
-use crate::console::queries::ConsoleQuery;
-use crate::peers::request::PeerRefusal;
 
 pub(super) async fn handle<Q: ConsoleQuery>(
     cx: PeerContext<'_>,

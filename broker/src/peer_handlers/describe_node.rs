@@ -1,7 +1,8 @@
 //! Describes this node and its cluster to nodes that are looking for their cluster.
 
+use vltava_node::peers::request::{DescribeNode, NodeDescription, PeerRefusal};
+
 use super::PeerContext;
-use crate::peers::request::{DescribeNode, NodeDescription, PeerRefusal};
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

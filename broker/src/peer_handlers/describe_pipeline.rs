@@ -1,9 +1,9 @@
 //! Whether a pipeline runs on this node.
 
+use vltava_node::peers::request::{DescribePipeline, PeerRefusal, PipelineState};
 use vltava_streams::Pipeline;
 
 use super::PeerContext;
-use crate::peers::request::{DescribePipeline, PeerRefusal, PipelineState};
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

@@ -1,10 +1,10 @@
 //! Gives up this node's replica of the metadata, if the sender has continued without it.
 
+use vltava_node::peers::membership;
+use vltava_node::peers::request::{DiscardMetadata, PeerRefusal};
 use vltava_protocol::ErrorCode;
 
 use super::PeerContext;
-use crate::peers::membership;
-use crate::peers::request::{DiscardMetadata, PeerRefusal};
 
 pub(super) async fn handle(cx: PeerContext<'_>, _: DiscardMetadata) -> Result<(), PeerRefusal> {
     let node = cx.node()?;

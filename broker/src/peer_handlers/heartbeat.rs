@@ -1,10 +1,10 @@
 //! Receives the state of another node, which sends it every few seconds.
 
+use vltava_node::peers::request::{Heartbeat, HeartbeatResponse, PeerRefusal};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::NodeId;
 
 use super::PeerContext;
-use crate::peers::request::{Heartbeat, HeartbeatResponse, PeerRefusal};
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

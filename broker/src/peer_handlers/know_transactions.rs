@@ -1,8 +1,9 @@
 //! Says which transactions the coordinators on this node know.
 
+use vltava_node::coordinator::hanging::{KnowTransactions, know};
+use vltava_node::peers::request::PeerRefusal;
+
 use super::PeerContext;
-use crate::coordinator::transaction::hanging::{KnowTransactions, know};
-use crate::peers::request::PeerRefusal;
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

@@ -1,8 +1,9 @@
 //! Returns the lag of committed offsets, for partitions with a replica on this node.
 
+use vltava_node::access::lag;
+use vltava_node::peers::request::{Lag, Lags, PeerRefusal};
+
 use super::PeerContext;
-use crate::access::lag;
-use crate::peers::request::{Lag, Lags, PeerRefusal};
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

@@ -1,7 +1,8 @@
 //! Returns the ends of this node's logs, for an unclean election.
 
+use vltava_node::peers::request::{LogEnds, PeerRefusal};
+
 use super::PeerContext;
-use crate::peers::request::{LogEnds, PeerRefusal};
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

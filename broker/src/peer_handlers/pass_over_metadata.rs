@@ -1,9 +1,9 @@
 //! Makes all nodes skip a metadata record that they cannot apply.
 
+use vltava_node::peers::request::{PassOverMetadata, PeerRefusal};
 use vltava_protocol::ids::Offset;
 
 use super::PeerContext;
-use crate::peers::request::{PassOverMetadata, PeerRefusal};
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

@@ -1,8 +1,9 @@
 //! Returns the committed offsets of a pipeline whose group this node coordinates.
 
+use vltava_node::peers::request::{PeerRefusal, PipelineOffsets, ReadUpTo};
+use vltava_node::stream_port::offsets;
+
 use super::PeerContext;
-use crate::peers::request::{PeerRefusal, PipelineOffsets, ReadUpTo};
-use crate::stream_port::offsets;
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

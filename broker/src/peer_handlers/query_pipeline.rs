@@ -1,9 +1,9 @@
 //! Queries the state of a pipeline's task on this node.
 
 use serde_json::value::RawValue;
+use vltava_node::peers::request::{PeerRefusal, QueryPipeline};
 
 use super::PeerContext;
-use crate::peers::request::{PeerRefusal, QueryPipeline};
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

@@ -1,12 +1,12 @@
 //! Reads committed records of a partition that this node leads.
 
+use vltava_metadata::security::Operation;
+use vltava_node::access::read::{ReadRecords, RecordsRead};
+use vltava_node::peers::request::PeerRefusal;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::PartitionIndex;
 
 use super::PeerContext;
-use crate::access::read::{ReadRecords, RecordsRead};
-use crate::peers::request::PeerRefusal;
-use crate::security::Operation;
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

@@ -1,7 +1,8 @@
 //! Makes replicas on this node continue without the others, after an unclean election.
 
+use vltava_node::peers::request::{PeerRefusal, RecoverAlone};
+
 use super::PeerContext;
-use crate::peers::request::{PeerRefusal, RecoverAlone};
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

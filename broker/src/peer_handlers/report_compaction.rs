@@ -1,9 +1,9 @@
 //! Receives from a follower's node how far its replicas have compacted their logs.
 
+use vltava_node::peers::request::{PeerRefusal, ReportCompaction};
 use vltava_protocol::ids::Offset;
 
 use super::PeerContext;
-use crate::peers::request::{PeerRefusal, ReportCompaction};
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

@@ -1,7 +1,8 @@
 //! Restarts the stopped tasks of a pipeline.
 
+use vltava_node::peers::request::{PeerRefusal, ResumePipeline};
+
 use super::PeerContext;
-use crate::peers::request::{PeerRefusal, ResumePipeline};
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

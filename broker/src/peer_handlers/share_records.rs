@@ -1,10 +1,11 @@
 //! Gives records to a member of a share group that this node coordinates.
 
+use vltava_coordinator::group::share::request::ShareAnswer;
+use vltava_metadata::security::Operation;
+use vltava_node::access::share::ShareRecords;
+use vltava_node::peers::request::PeerRefusal;
+
 use super::PeerContext;
-use crate::access::share::ShareRecords;
-use crate::coordinator::group::share::request::ShareAnswer;
-use crate::peers::request::PeerRefusal;
-use crate::security::Operation;
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

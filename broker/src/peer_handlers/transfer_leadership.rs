@@ -1,9 +1,9 @@
 //! Transfers the leadership of a partition, which this node leads, to another replica.
 
+use vltava_node::peers::request::{PeerRefusal, TransferLeadership};
 use vltava_protocol::ids::NodeId;
 
 use super::PeerContext;
-use crate::peers::request::{PeerRefusal, TransferLeadership};
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

@@ -1,9 +1,10 @@
 //! Checks whether partitions belong to an open transaction that this node coordinates.
 
+use vltava_metadata::security::Operation;
+use vltava_node::access::transaction::{VerifiedTransaction, VerifyTransaction};
+use vltava_node::peers::request::PeerRefusal;
+
 use super::PeerContext;
-use crate::access::transaction::{VerifiedTransaction, VerifyTransaction};
-use crate::peers::request::PeerRefusal;
-use crate::security::Operation;
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

@@ -1,8 +1,9 @@
 //! Writes the markers of a transaction to partitions that this node leads.
 
+use vltava_node::coordinator::markers::WriteMarkers;
+use vltava_node::peers::request::PeerRefusal;
+
 use super::PeerContext;
-use crate::coordinator::transaction::markers::WriteMarkers;
-use crate::peers::request::PeerRefusal;
 
 pub(super) async fn handle(
     cx: PeerContext<'_>,

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use vltava_client::security::{ClientSecurity, random};
+use vltava_metadata::decide::security::CredentialChanges;
+use vltava_metadata::security::credentials::{ITERATIONS, SALT_BYTES, ScramCredential, Secret};
+use vltava_node::Node;
 use vltava_protocol::scram::ScramMechanism;
 
 use super::StartError;
-use crate::controller::security::CredentialChanges;
-use crate::node::Node;
-use crate::security::credentials::{ITERATIONS, SALT_BYTES, ScramCredential, Secret};
 
 /// Creates the user of `cluster.first.user.file`, if the cluster has no user.
 pub(super) async fn create(node: &Arc<Node>) -> Result<(), StartError> {

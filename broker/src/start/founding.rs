@@ -11,17 +11,17 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
+use vltava_metadata::config::broker::ClusterFlags;
+use vltava_node::log_dir::LogDir;
+use vltava_node::peers::Peers;
+use vltava_node::peers::membership::{members_known_at, own_replica};
+use vltava_node::peers::request::{DescribeNode, JoinCluster, NodeDescription, PeerError};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, TopicId};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::{MetadataReplica, NodeState};
 
 use super::StartError;
-use crate::config::broker::ClusterFlags;
-use crate::log_dir::LogDir;
-use crate::peers::Peers;
-use crate::peers::membership::{members_known_at, own_replica};
-use crate::peers::request::{DescribeNode, JoinCluster, NodeDescription, PeerError};
 
 /// The pause between two rounds of requests to the other nodes.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);

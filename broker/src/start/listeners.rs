@@ -10,22 +10,23 @@ use std::time::Duration;
 use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
+use vltava_kafka::connection::ConnectionConfig;
+use vltava_kafka::context::Shared;
+use vltava_kafka::context::shared_metrics::SharedMetrics;
+use vltava_kafka::router::router;
+use vltava_kafka::server;
+use vltava_kafka::server::{Limits, ListenerSecurity, Server};
+use vltava_metadata::ClusterVersion;
+use vltava_metadata::config::BrokerConfig;
+use vltava_metadata::config::listeners::Listener;
+use vltava_metadata::image::BrokerInfo;
+use vltava_metadata::security::{Caller, Policy, Principal};
+use vltava_node::Node;
+use vltava_node::access::Access;
+use vltava_node::limits::request_memory::RequestMemory;
+use vltava_node::security::tls::TlsFiles;
 
 use super::{StartError, cluster};
-use crate::access::Access;
-use crate::admin::node_metrics;
-use crate::config::BrokerConfig;
-use crate::config::listeners::Listener;
-use crate::connection::ConnectionConfig;
-use crate::context::Shared;
-use crate::handlers;
-use crate::metadata::ClusterVersion;
-use crate::metadata::image::BrokerInfo;
-use crate::node::Node;
-use crate::request_memory::RequestMemory;
-use crate::security::tls::TlsFiles;
-use crate::security::{Caller, Policy, Principal};
-use crate::server::{self, Limits, ListenerSecurity, Server};
 
 /// A listener and its bound socket.
 pub(super) type Bound = (TcpListener, Arc<Listener>);
@@ -69,7 +70,7 @@ fn check_anonymous(
     let kafka = kafka.map(|(_, it)| (it.name.as_str(), it.listen));
     let flags = &config.flags;
     let admin = flags.admin.map(|address| ("--admin", address));
-    let http = flags.http.as_ref().map(|http| ("--http", http.listen));
+    let http = flags.http.map(|http| ("--http", http));
     let mut open = kafka.chain(admin).chain(http).filter(|(_, it)| !it.ip().is_loopback());
     if let Some((name, _)) = open.next()
         && policy.super_users.contains(Principal::Anonymous.name())
@@ -126,7 +127,8 @@ pub(super) fn serve(
         ..Shared::new(settings, seed)
     };
     let shared = Arc::new(shared);
-    node_metrics::gather_shared(node, connection.memory.clone(), shared.clone());
+    node.metrics
+        .gather(SharedMetrics { memory: connection.memory.clone(), shared: shared.clone() });
     let descriptors = connections_by_descriptors() / listeners.len();
     let of_users = shared.clone();
     node.follower.subscribe(move |before, image| {
@@ -152,7 +154,7 @@ pub(super) fn serve(
     let start = |(socket, listener): Bound| {
         let tls = tls.cloned().filter(|_| listener.is_encrypted);
         let security = ListenerSecurity { tls, needs_login: listener.needs_login };
-        let service = handlers::router(access.clone(), shared.clone(), listener.clone());
+        let service = router(access.clone(), shared.clone(), listener.clone());
         let server = Server::start(socket, limited.clone(), connection.clone(), security, service)?;
         Ok((listener, server))
     };

@@ -5,10 +5,9 @@ use std::fs::read_dir;
 use std::path::{Path, PathBuf};
 
 use rustix::process::{Resource, getrlimit};
+use vltava_metadata::config::topic::TopicConfig;
 use vltava_storage::disk::mapped::MappedDisk;
 use vltava_storage::paths::WAL_DIR;
-
-use crate::config::topic::TopicConfig;
 
 /// The file in which Kafka stores the ids of a node and its cluster.
 const KAFKA_FILE: &str = "meta.properties";

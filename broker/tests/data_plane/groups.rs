@@ -4,8 +4,8 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use uuid::Uuid;
-use vltava::admin::report::GroupReport;
-use vltava::coordinator::group::GroupShard;
+use vltava_coordinator::group::GroupShard;
+use vltava_findings::group_report::GroupReport;
 use vltava_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use vltava_protocol::messages::leave_group_request::MemberIdentity;
 use vltava_protocol::messages::offset_commit_request::{

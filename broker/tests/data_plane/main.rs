@@ -6,6 +6,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod admission;
+mod controller;
+mod coordinator_runtime;
 mod fetch;
 mod groups;
 mod node;

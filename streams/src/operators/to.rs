@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use vltava_protocol::ids::REPARTITION_PREFIX;
+
 use super::{Function, Next, Operator};
 use crate::format::Format;
 use crate::record::Record;
-use crate::repartition::{REPARTITION_PREFIX, read_watermark};
+use crate::repartition::read_watermark;
 use crate::task::chain::Chain;
 use crate::task::outputs::{OutputId, Outputs};
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};

@@ -12,7 +12,8 @@ use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{
-    LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicName, TopicPartition,
+    CHANGELOG_PREFIX, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicName,
+    TopicPartition,
 };
 
 use super::checker::Checker;
@@ -21,7 +22,6 @@ use crate::log_access::{
     AppendError, Committed, LogAccess, PartitionAccess, Pending, Position, Role, Ticket, Topic,
     TopicIdPartition, View, Watch,
 };
-use crate::state::changelog::CHANGELOG_PREFIX;
 
 /// The wall clock at the start of a history.
 pub(super) const BEGUN_MS: i64 = 1_700_000_000_000;

@@ -19,7 +19,8 @@
 
 use bytes::Bytes;
 use vltava_protocol::ids::{
-    LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicName, TopicPartition,
+    CHANGELOG_PREFIX, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicName,
+    TopicPartition,
 };
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
@@ -31,9 +32,6 @@ use crate::log_access::Position;
 use crate::state::output::Output;
 use crate::state::store::StateStore;
 use crate::state::timers::{PARKED, TIMER};
-
-/// The prefix of changelog topics. They belong to the runtime.
-pub const CHANGELOG_PREFIX: &str = "__streams.";
 
 const OWN: u8 = 0;
 const STORE: u8 = 1;

@@ -12,9 +12,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use vltava_protocol::ids::REPARTITION_PREFIX;
 use vltava_protocol::record::partitioner::{librdkafka_partition_of_key, partition_of_key};
 
-use crate::repartition::REPARTITION_PREFIX;
 use crate::task::processor::{Meter, ProcessorNode};
 
 /// Operators with state that does not depend on a record's key.

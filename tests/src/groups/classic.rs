@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 use rand::RngExt;
-use vltava::coordinator::group::classic::assignment;
-use vltava::coordinator::group::ids::MemberId;
-use vltava::coordinator::group::request::{
+use vltava_coordinator::group::classic::assignment;
+use vltava_coordinator::group::ids::MemberId;
+use vltava_coordinator::group::request::{
     Client as Sender, HeartbeatRequest, JoinRequest, LeavingMember, Protocol, SyncRequest,
 };
-use vltava::coordinator::group::response::JoinedMember;
-use vltava::coordinator::group::{GroupRequest, GroupResponse};
-use vltava::metadata::MetadataImage;
+use vltava_coordinator::group::response::JoinedMember;
+use vltava_coordinator::group::{GroupRequest, GroupResponse};
+use vltava_metadata::MetadataImage;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::Timestamp;
 

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vltava::coordinator::group::ids::{GroupId, MemberId, Text};
-use vltava::coordinator::group::request::{
+use vltava_coordinator::group::ids::{GroupId, MemberId, Text};
+use vltava_coordinator::group::request::{
     ByTopic, OffsetCommitRequest, OffsetFetchRequest, OffsetToCommit,
 };
-use vltava::coordinator::group::response::FetchedOffset;
-use vltava::coordinator::group::{GroupRequest, GroupShard};
+use vltava_coordinator::group::response::FetchedOffset;
+use vltava_coordinator::group::{GroupRequest, GroupShard};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicName};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
-use vltava::coordinator::group::ids::MemberId;
-use vltava::coordinator::group::{GroupRequest, GroupResponse, Token};
+use vltava_coordinator::group::ids::MemberId;
+use vltava_coordinator::group::{GroupRequest, GroupResponse, Token};
 use vltava_protocol::ids::Timestamp;
 use vltava_storage::ids::ReplicaId;
 

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rand::RngExt;
-use vltava::coordinator::group::ids::MemberId;
-use vltava::coordinator::group::modern::Kind;
-use vltava::coordinator::group::modern::heartbeat::{LEAVE, ModernHeartbeat};
-use vltava::coordinator::group::request::Client as Sender;
-use vltava::coordinator::group::response::{HeartbeatResponse, Rejection};
-use vltava::coordinator::group::{GroupRequest, GroupResponse};
-use vltava::metadata::MetadataImage;
+use vltava_coordinator::group::ids::MemberId;
+use vltava_coordinator::group::modern::Kind;
+use vltava_coordinator::group::modern::heartbeat::{LEAVE, ModernHeartbeat};
+use vltava_coordinator::group::request::Client as Sender;
+use vltava_coordinator::group::response::{HeartbeatResponse, Rejection};
+use vltava_coordinator::group::{GroupRequest, GroupResponse};
+use vltava_metadata::MetadataImage;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicName};
 

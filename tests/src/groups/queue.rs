@@ -7,17 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rand::RngExt;
-use vltava::coordinator::group::modern::Kind;
-use vltava::coordinator::group::modern::heartbeat::{LEAVE, ModernHeartbeat};
-use vltava::coordinator::group::request::Client as Sender;
-use vltava::coordinator::group::response::Rejection;
-use vltava::coordinator::group::share::request::{
+use vltava_coordinator::group::modern::Kind;
+use vltava_coordinator::group::modern::heartbeat::{LEAVE, ModernHeartbeat};
+use vltava_coordinator::group::request::Client as Sender;
+use vltava_coordinator::group::response::Rejection;
+use vltava_coordinator::group::share::request::{
     Acknowledgement, Ahead, NewRecords, ShareAnswer, ShareRequest, SharedPartition,
 };
-use vltava::coordinator::group::share::settings::ShareSettings;
-use vltava::coordinator::group::share::{RunState, SharePartition};
-use vltava::coordinator::group::{Group, GroupRequest, GroupResponse, GroupShard};
-use vltava::metadata::MetadataImage;
+use vltava_coordinator::group::share::settings::ShareSettings;
+use vltava_coordinator::group::share::{RunState, SharePartition};
+use vltava_coordinator::group::{Group, GroupRequest, GroupResponse, GroupShard};
+use vltava_metadata::MetadataImage;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicName};
 

@@ -1,9 +1,9 @@
 //! A producer that commits the offset of one partition in transactions, and the markers that end them.
 
 use rand::RngExt;
-use vltava::coordinator::group::request::{EndedTransaction, TransactionalCommit};
-use vltava::coordinator::group::response::FetchedOffset;
-use vltava::coordinator::group::{GroupRequest, GroupResponse};
+use vltava_coordinator::group::request::{EndedTransaction, TransactionalCommit};
+use vltava_coordinator::group::response::FetchedOffset;
+use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{ProducerId, Timestamp};
 use vltava_protocol::record::TransactionResult;

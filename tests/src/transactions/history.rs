@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vltava::coordinator::transaction::request::MarkersToWrite;
+use vltava_coordinator::transaction::request::MarkersToWrite;
 use vltava_protocol::ids::{ProducerId, Timestamp};
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches};
 use vltava_protocol::record::record::Records;

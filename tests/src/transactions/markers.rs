@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
-use vltava::coordinator::transaction::records::TransactionalId;
-use vltava::coordinator::transaction::request::MarkersToWrite;
+use vltava_coordinator::transaction::records::TransactionalId;
+use vltava_coordinator::transaction::request::MarkersToWrite;
 use vltava_protocol::ids::{LeaderEpoch, Timestamp};
 use vltava_replication::replica::{AppendInfo, TransactionEnd};
 use vltava_storage::ids::ReplicaId;

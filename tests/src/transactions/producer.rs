@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
-use vltava::coordinator::shard::Token;
-use vltava::coordinator::transaction::records::TransactionPartition;
-use vltava::coordinator::transaction::request::{
+use vltava_coordinator::shard::Token;
+use vltava_coordinator::transaction::records::TransactionPartition;
+use vltava_coordinator::transaction::request::{
     EndRequest, InitRequest, Producer as Identity, TransactionRequest, TransactionResponse,
 };
 use vltava_protocol::ErrorCode;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rand::RngExt;
-use vltava::log_dir::{LogDir, LogDirConfig, LogDirError, OpenError};
+use vltava_node::log_dir::{LogDir, LogDirConfig, LogDirError, OpenError};
 use vltava_protocol::ids::{self, PartitionIndex, TopicId};
 use vltava_replication::codec::EpochFilter;
 use vltava_replication::replica::Replica;

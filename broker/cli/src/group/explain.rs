@@ -10,16 +10,17 @@ mod protocol;
 use std::time::Duration;
 
 use clap::Args;
+use findings::{Findings, MemberLag};
 use serde_json::Value;
-use vltava::admin::report::{
+use vltava_client::ClientError;
+use vltava_findings::group_report::{
     GroupReport, MemberReport, RebalanceReport, SharedReport, TopicReport,
 };
-use vltava_client::ClientError;
+use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
 
 use super::position::or_dash;
-use crate::{ClientArgs, CommandError, output, when};
-use findings::{Findings, MemberLag};
+use crate::{ClientArgs, CommandError, output};
 
 /// Of a member with more partitions, only their number is shown.
 const PARTITIONS_SHOWN: usize = 12;
@@ -157,7 +158,7 @@ fn print_members(
             or_dash(member(&lag.member_id).map(partitions).filter(|it| !it.is_empty())),
             // Nobody knows what a group has read that has never committed an offset.
             or_dash((!report.offsets.is_empty()).then_some(lag.lag_records)),
-            or_dash(lag.lag_ms.map(when::show_ms)),
+            or_dash(lag.lag_ms.map(time::show_ms)),
             or_dash(has_history.then_some(lag.waited_for)),
             or_dash(has_history.then_some(lag.disturbed)),
         ]
@@ -203,12 +204,12 @@ fn print_rebalances(rebalances: &[RebalanceReport]) -> Result<(), CommandError> 
         let unfinished = if age == 0 { "in progress" } else { "-" };
         let reason = rebalance.reason.as_deref().filter(|reason| !reason.is_empty());
         vec![
-            when::show(Timestamp(rebalance.at_ms)),
+            time::show(Timestamp(rebalance.at_ms)),
             rebalance.generation.map_or_else(|| unfinished.to_owned(), |one| one.to_string()),
             rebalance.cause.clone(),
             rebalance.member_id.clone(),
             rebalance.client_host.clone(),
-            or_dash(rebalance.took_ms.map(when::show_ms)),
+            or_dash(rebalance.took_ms.map(time::show_ms)),
             or_dash(rebalance.slowest_member.as_ref()),
             reason.unwrap_or("-").to_owned(),
         ]

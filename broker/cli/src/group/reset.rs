@@ -9,19 +9,20 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
 use serde_json::json;
-use vltava::clock::Clock;
 use vltava_client::admin::Resource;
 use vltava_client::group::protocol::Partitions;
 use vltava_client::group::share::SHARE;
 use vltava_client::group::{Committed, Offsets};
 use vltava_client::{Client, ClientError, EARLIEST, LATEST};
+use vltava_metadata::time;
+use vltava_node::clock::Clock;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
 
 use super::position::{or_dash, topics_of};
 use super::scope::{Scope, resolve};
 use super::with_advice;
 use crate::progress::Progress;
-use crate::{ClientArgs, CommandError, output, when};
+use crate::{ClientArgs, CommandError, output};
 
 const PARTITIONS_PER_REQUEST: usize = 1_000;
 
@@ -81,10 +82,10 @@ pub(crate) struct TargetArgs {
     #[arg(long, value_name = "N", group = "target", allow_negative_numbers = true)]
     shift_by: Option<i64>,
     /// Start with the first record at or after this time.
-    #[arg(long, value_name = "YYYY-MM-DDThh:mm:ss", group = "target", value_parser = when::datetime)]
+    #[arg(long, value_name = "YYYY-MM-DDThh:mm:ss", group = "target", value_parser = time::datetime)]
     to_datetime: Option<Timestamp>,
     /// Start with the first record of this last period, such as PT1H30M.
-    #[arg(long, value_name = "PnDTnHnMnS", group = "target", value_parser = when::duration_ms)]
+    #[arg(long, value_name = "PnDTnHnMnS", group = "target", value_parser = time::duration_ms)]
     by_duration: Option<i64>,
 }
 

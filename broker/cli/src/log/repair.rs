@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
-use vltava::metadata::image::keeps_metadata;
+use vltava_metadata::image::keeps_metadata;
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::batch::{split_batches, verify_crc};
 use vltava_storage::disk::Disk;

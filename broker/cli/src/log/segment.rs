@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use vltava::metadata::records::MetadataRecord;
+use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, verify_crc};
 use vltava_protocol::record::compression::{Codec, decompress};

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use vltava::console::mirror::{is_of_mirror, mirror_group_of};
 use vltava_client::group::Committed;
 use vltava_client::{Client, ClientError};
+use vltava_findings::mirror::{is_of_mirror, mirror_group_of};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
 

@@ -12,10 +12,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use owner::Owner;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
-use vltava::console::mirror::GROUP;
 use vltava_client::{Client, ClientError, EARLIEST, LATEST};
+use vltava_findings::mirror::GROUP;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, TopicId};
 use vltava_protocol::record::batch::{Attributes, BatchHeader, TimestampType};
@@ -26,7 +27,6 @@ use super::Clusters;
 use super::copy::{CommittedBatches, committed, payload, records_from};
 use super::topics::{Copy, Refusal};
 use crate::CommandError;
-use owner::Owner;
 
 mod owner;
 mod translate;

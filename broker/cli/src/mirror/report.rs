@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use vltava::console::mirror::{GROUP, MirrorState};
 use vltava_client::{Client, ClientError};
+use vltava_findings::mirror::{GROUP, MirrorState};
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
 
 use super::LOOK_EVERY;

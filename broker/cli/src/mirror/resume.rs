@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vltava::clock::Clock;
-use vltava::console::mirror::{GROUP, MirrorState};
 use vltava_client::{Client, ClientError, ClusterTopic, EARLIEST, LATEST};
+use vltava_findings::mirror::{GROUP, MirrorState};
+use vltava_metadata::time;
+use vltava_node::clock::Clock;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
 
-use super::super::when;
 use super::Clusters;
 use super::copy::{committed, records_from};
 use super::progress::TopicProgress;
@@ -101,7 +101,7 @@ fn stale(clusters: &Clusters, copy: &Copy, state: &MirrorState, is_behind: bool)
     let kept_ms = copy.setting("delete.retention.ms")?;
     let away_ms = Clock::default().now().0 - state.at_ms;
     (copy.is_compacted && is_behind && away_ms > kept_ms).then(|| {
-        let since = when::show(Timestamp(state.at_ms));
+        let since = time::show(Timestamp(state.at_ms));
         format!(
             "{name} is compacted, and was not copied since {since}. The tombstones of keys that were deleted \
              meanwhile may be gone, so the copy would keep these keys. To copy the topic again, delete the \

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use vltava::config::topic::topic_key;
 use vltava_client::admin::{ConfigChange, ConfigEntry, Resource};
 use vltava_client::{Client, ClientError, ClusterTopic};
+use vltava_metadata::config::topic::topic_key;
 
 /// These decide which records a topic keeps and takes. They are copied even if they are the defaults of the
 /// source: its broker may have others than the target.

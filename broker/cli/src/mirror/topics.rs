@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use vltava::clock::Clock;
 use vltava_client::admin::{ConfigEntry, NewTopic};
 use vltava_client::{Client, ClientError, ClusterPartition, ClusterTopic};
+use vltava_node::clock::Clock;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex};
 

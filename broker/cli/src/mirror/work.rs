@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
-use vltava::clock::Clock;
 use vltava_client::{Client, ClientError, ClusterTopic};
+use vltava_node::clock::Clock;
 use vltava_protocol::ids::Offset;
 
 use super::progress::{Problem, Progress, TopicProgress};

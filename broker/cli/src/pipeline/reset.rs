@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use clap::{ArgGroup, Args};
 use serde::Deserialize;
-use vltava::metadata::image::TopicKind;
 use vltava_client::admin::Resource;
 use vltava_client::{Client, ClientError, ClusterTopic, LATEST};
+use vltava_metadata::image::TopicKind;
 use vltava_protocol::ErrorCode;
 use vltava_streams::PipelineStatus;
 

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use serde_json::json;
-use vltava::metadata::image::TopicKind;
+use vltava_metadata::image::TopicKind;
 
 use super::TOPICS_PER_REQUEST;
 use crate::progress::Progress;

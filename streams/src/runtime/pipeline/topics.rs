@@ -6,12 +6,12 @@
 use std::time::{Duration, Instant};
 
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
+use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, PartitionIndex, TopicName, TopicPartition};
 
 use super::{ASK_AGAIN, Pipeline, RunError, Shared, wait};
 use crate::log_access::{LogAccess, Topic, TopicIdPartition};
 use crate::repartition::is_repartition;
-use crate::state::changelog::{self, CHANGELOG_PREFIX};
+use crate::state::changelog;
 use crate::topology::Program;
 
 /// How long it tries to create a topic.

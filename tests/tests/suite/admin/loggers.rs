@@ -99,12 +99,12 @@ fn a_changed_level_shows_in_the_lines(broker: &Broker) -> Tested {
     };
     create(&mut client)?;
     assert!(!broker.stderr_tail().contains(line), "lines of this level are not written yet");
-    ask::set(&mut client, LOGGERS, &node, "vltava::partition", "DEBUG")?;
+    ask::set(&mut client, LOGGERS, &node, "vltava_node::partition", "DEBUG")?;
     create(&mut client)?;
     ask::until("a line of partitions", || Ok(broker.stderr_tail().contains(line)))?;
-    let gone = [("vltava::partition", DELETE, None)];
+    let gone = [("vltava_node::partition", DELETE, None)];
     assert_eq!(alter(&mut client, LOGGERS, &node, &gone)?, fine());
-    let level = ask::value(&mut client, LOGGERS, &node, "vltava::partition")?;
+    let level = ask::value(&mut client, LOGGERS, &node, "vltava_node::partition")?;
     assert_eq!(level, ask::value(&mut client, LOGGERS, &node, "root")?);
     Ok(())
 }

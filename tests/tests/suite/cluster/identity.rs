@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
-use vltava::peers::request::PeerApi;
+use vltava_node::peers::request::PeerApi;
 use vltava_protocol::ErrorCode;
 use vltava_tests::harness::broker::stable_port;
 use vltava_tests::harness::{

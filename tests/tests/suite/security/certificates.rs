@@ -4,7 +4,7 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use vltava::security::setup::Setup;
+use vltava_node::security::setup::Setup;
 use vltava_tests::harness::{Broker, BrokerOptions, RawClient, Tested, process, requests};
 
 use super::BINARY;

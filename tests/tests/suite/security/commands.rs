@@ -105,7 +105,8 @@ pub(crate) fn secrets(broker: &Broker) -> Tested {
     assert!(secrets.len() >= SECRET_FILES.len(), "each file has one");
     let salted = ScramMechanism::Sha256.salted_password(PASSWORD, b"salt", 4096);
     let server_key = ScramMechanism::Sha256.server_key(&salted);
-    secrets.push(serde_json::to_string(&vltava::security::credentials::Secret(server_key))?);
+    secrets
+        .push(serde_json::to_string(&vltava_metadata::security::credentials::Secret(server_key))?);
     super::new_user(broker)?;
 
     let mut client = RawClient::connect(broker.bootstrap())?;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use vltava::admin::report::{ErrorReport, GroupReport};
 use vltava_client::group::GroupDescription;
 use vltava_client::{Client, ClientError};
+use vltava_findings::group_report::{ErrorReport, GroupReport};
 
 use super::foreign;
 use crate::CommandError;

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use vltava::admin::report::{
+use vltava_client::group::share::SHARE;
+use vltava_findings::group_report::{
     BacklogReport, GroupReport, HeldReport, RebalanceReport, SharedReport,
 };
-use vltava_client::group::share::SHARE;
-
-use crate::when;
+use vltava_metadata::time;
 
 /// The lag of one member, and its part in rebalances.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -77,7 +76,7 @@ impl Findings {
         let mut sentences = Vec::new();
         if report.lag_records > 0 {
             let time = if report.lag_ms > 0 {
-                format!(", and the oldest unread one is {} old", when::show_ms(report.lag_ms))
+                format!(", and the oldest unread one is {} old", time::show_ms(report.lag_ms))
             } else {
                 String::new()
             };
@@ -133,12 +132,12 @@ fn why_waiting(shared: &SharedReport) -> impl Iterator<Item = String> {
         )
     });
     let delayed = shared.next_due_in_ms.map(|ms| {
-        format!("{delayed} record(s) are delayed, the next one for {}", when::show_ms(ms))
+        format!("{delayed} record(s) are delayed, the next one for {}", time::show_ms(ms))
     });
     let held = shared.first_held.as_ref().map(|HeldReport { offset, member_id, locked_ms }| {
         format!(
             "offset {offset} is held by {member_id}, whose lock ends in {}",
-            when::show_ms(*locked_ms)
+            time::show_ms(*locked_ms)
         )
     });
     let reasons =
@@ -153,7 +152,7 @@ fn is_rebalancing(report: &GroupReport) -> bool {
 
 /// How long a rebalance has lasted, and which members it waits for, as far as known.
 fn awaited(report: &GroupReport) -> String {
-    let since = report.rebalancing_ms.map(|ms| format!(" for {}", when::show_ms(ms)));
+    let since = report.rebalancing_ms.map(|ms| format!(" for {}", time::show_ms(ms)));
     let mut missing = report.members.iter().filter(|member| member.is_awaited);
     let who = missing.next().map(|first| match missing.count() {
         0 => format!(", waiting for {}", first.member_id),
@@ -180,7 +179,7 @@ fn disturber(rebalances: &[RebalanceReport]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use vltava::admin::report::{MemberReport, OffsetReport, TopicReport};
+    use vltava_findings::group_report::{MemberReport, OffsetReport, TopicReport};
 
     use super::*;
 

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use vltava::admin::report::{
-    CoordinatorReport, GroupReport, MemberReport, OffsetReport, TopicReport,
-};
-use vltava::clock::Clock;
 use vltava_client::group::{GroupDescription, GroupMember};
 use vltava_client::{Client, ClusterTopic};
+use vltava_findings::group_report::{
+    CoordinatorReport, GroupReport, MemberReport, OffsetReport, TopicReport,
+};
+use vltava_node::clock::Clock;
 use vltava_protocol::ids::Timestamp;
 
 use crate::CommandError;

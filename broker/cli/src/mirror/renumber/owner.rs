@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use vltava::console::mirror::{GROUP, mirror_group_of};
 use vltava_client::security::random;
 use vltava_client::{Client, ClientError};
+use vltava_findings::mirror::{GROUP, mirror_group_of};
 use vltava_protocol::ids::{Offset, PartitionIndex};
 
 use crate::CommandError;

@@ -1,0 +1,414 @@
+//! Consumer groups: their members and their committed offsets.
+//!
+//! [`GroupShard`] is the coordinator of the groups that hash to one partition of `__consumer_offsets`. It is
+//! a plain deterministic state machine without log, socket or clock. The caller passes in requests, the time
+//! and commits, and carries out the [`Effect`]s in order.
+//!
+//! Every replica of the partition has a shard and applies committed records to it; only the leader's shard
+//! handles requests. What survives a failover is in the records ([`records`]): committed offsets, and each
+//! group as of its last completed rebalance. Sessions, parked requests and a rebalance in progress exist only
+//! on the leader and are lost with the leadership. The members then find the new leader and continue.
+//!
+//! Two rules keep the answers correct. Uncommitted state is never shown: reads use the committed part, and
+//! the answer to a change is sent once its records are committed. Decisions see everything decided before
+//! them: they use the appended part as well.
+//!
+//! There are two families of groups. In a [classic] group, one of the members computes the assignment; in
+//! a [modern] one, the coordinator does. The semantics are those of Kafka's `GroupMetadataManager` and
+//! `OffsetMetadataManager`.
+
+pub mod classic;
+pub mod config;
+mod context;
+mod describe;
+mod expiry;
+pub mod history;
+pub mod ids;
+pub mod modern;
+mod offsets;
+pub mod records;
+mod refusal;
+pub mod request;
+pub mod response;
+pub mod share;
+mod store;
+pub mod summary;
+mod timers;
+mod transactions;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{Rng, SeedableRng};
+use vltava_metadata::MetadataImage;
+use vltava_protocol::ErrorCode;
+use vltava_protocol::ids::{Timestamp, TopicId, TopicName};
+use vltava_storage::bugs::{Bug, planted};
+
+use self::classic::ClassicGroup;
+pub use self::config::GroupConfig;
+use self::context::GroupContext;
+use self::history::Cause;
+use self::ids::{GroupId, MemberId};
+use self::modern::ModernGroup;
+use self::records::OffsetKey;
+pub use self::records::{GroupRecord, OF_PIPELINE};
+pub use self::request::GroupRequest;
+pub use self::response::GroupResponse;
+use self::store::{AfterCommit, GroupStore, ParkedRequest};
+use self::summary::Counters;
+use self::timers::{Timer, Timers};
+use self::transactions::EndedTransactions;
+pub use super::shard::{CoordinatorShard, Token};
+pub use super::timeline_map::Seq;
+pub use super::wire::DecodeError;
+use crate::replay::Replayed;
+
+/// An action that the shard asks for. Actions are carried out in order.
+pub type Effect = super::shard::Effect<GroupRecord, GroupResponse>;
+
+/// The coordinator of the groups of one partition.
+#[derive(Debug)]
+pub struct GroupShard {
+    config: GroupConfig,
+    rng: ChaCha8Rng,
+    leading: bool,
+    store: GroupStore,
+    /// Only on a leader: every group that has metadata, offsets or members.
+    groups: BTreeMap<GroupId, Group>,
+    timers: Timers,
+    /// The last group that was checked for expired offsets, while a check is in progress.
+    expiry_cursor: Option<GroupId>,
+    /// Whether the clock may be wrong.
+    is_clock_doubted: bool,
+    counters: Counters,
+    ended: EndedTransactions,
+    /// The newest metadata that a request brought along.
+    metadata: Arc<MetadataImage>,
+}
+
+/// A group, by the protocol that its members speak. Code that depends on the protocol matches on this, so
+/// that the compiler finds all such places when a variant is added.
+#[derive(Clone, Debug)]
+pub enum Group {
+    Classic(ClassicGroup),
+    Modern(ModernGroup),
+}
+
+impl GroupShard {
+    /// An empty shard on a follower. `seed` is for the member ids that it generates. It must be random, or
+    /// two leaders could generate the same id.
+    pub fn new(config: GroupConfig, seed: u64) -> Self {
+        Self {
+            config,
+            rng: ChaCha8Rng::seed_from_u64(seed),
+            leading: false,
+            store: GroupStore::default(),
+            groups: BTreeMap::new(),
+            timers: Timers::default(),
+            expiry_cursor: None,
+            is_clock_doubted: false,
+            counters: Counters::default(),
+            ended: EndedTransactions::default(),
+            metadata: Arc::default(),
+        }
+    }
+
+    /// Applies a committed record.
+    fn apply_committed(&mut self, record: GroupRecord) {
+        assert!(!self.leading, "a leader applies its own appends");
+        match record {
+            GroupRecord::Offset(key, value) => self.store.offsets.apply_committed(key, value),
+            GroupRecord::Group(group_id, value) => {
+                if value.is_none() && planted(Bug::TombstoneOfOtherKind) {
+                    let offsets = self.store.offsets_of(&group_id).map(|(key, _)| key.clone());
+                    for key in offsets.collect::<Vec<_>>() {
+                        self.store.offsets.apply_committed(key, None);
+                    }
+                }
+                self.store.metadata.apply_committed(group_id, value);
+            }
+            GroupRecord::Pending(key, Some(pending)) if planted(Bug::PendingOffsetLoaded) => {
+                let key = OffsetKey { group_id: key.group_id, tp: key.tp };
+                self.store.offsets.apply_committed(key, Some(pending.offset));
+            }
+            GroupRecord::Pending(key, value) => self.store.pending.apply_committed(key, value),
+            GroupRecord::Modern(key, value) => self.store.modern.apply_committed(key, value),
+        }
+    }
+
+    /// The committed state, as records. Applied to an empty shard, they recreate it.
+    pub fn iter_committed(&self) -> impl Iterator<Item = GroupRecord> {
+        let groups = self.store.metadata.iter_committed();
+        let groups = groups.map(|(id, value)| GroupRecord::Group(id.clone(), Some(value.clone())));
+        let offsets = self.store.offsets.iter_committed();
+        let offsets =
+            offsets.map(|(key, value)| GroupRecord::Offset(key.clone(), Some(value.clone())));
+        let pending = self.store.pending.iter_committed();
+        let pending =
+            pending.map(|(key, value)| GroupRecord::Pending(key.clone(), Some(value.clone())));
+        let modern = self.store.modern.iter_committed();
+        let modern =
+            modern.map(|(key, value)| GroupRecord::Modern(key.clone(), Some(value.clone())));
+        groups.chain(offsets).chain(pending).chain(modern)
+    }
+
+    /// Keeps the newest metadata.
+    fn learn(&mut self, metadata: &Arc<MetadataImage>) {
+        if metadata.applied > self.metadata.applied {
+            self.metadata = Arc::clone(metadata);
+        }
+    }
+
+    /// A random id for a member.
+    fn random_id(&mut self) -> MemberId {
+        let mut bytes = [0; 16];
+        self.rng.fill_bytes(&mut bytes);
+        uuid::Builder::from_random_bytes(bytes).into_uuid().hyphenated().to_string().into()
+    }
+
+    /// Whether a pipeline commits its offsets as this group.
+    fn is_of_pipeline(&self, group_id: &GroupId) -> bool {
+        self.store.offsets_of(group_id).any(|(_, offset)| &*offset.metadata == OF_PIPELINE)
+    }
+
+    /// The groups, and what one of them has access to in one step.
+    fn parts<'a>(
+        &'a mut self,
+        now: Timestamp,
+        out: &'a mut Vec<Effect>,
+    ) -> (&'a mut BTreeMap<GroupId, Group>, GroupContext<'a>) {
+        let cx = GroupContext {
+            config: &self.config,
+            store: &mut self.store,
+            timers: &mut self.timers,
+            counters: &mut self.counters,
+            now,
+            out,
+        };
+        (&mut self.groups, cx)
+    }
+
+    /// Runs `act` on a classic group, if it exists.
+    fn with_classic(
+        &mut self,
+        group_id: &str,
+        now: Timestamp,
+        out: &mut Vec<Effect>,
+        act: impl FnOnce(&mut ClassicGroup, &mut GroupContext<'_>),
+    ) {
+        let (groups, mut cx) = self.parts(now, out);
+        if let Some(Group::Classic(group)) = groups.get_mut(group_id) {
+            act(group, &mut cx);
+        }
+    }
+
+    /// Runs `act` on a modern group, if it exists.
+    fn with_modern(
+        &mut self,
+        group_id: &str,
+        now: Timestamp,
+        out: &mut Vec<Effect>,
+        act: impl FnOnce(&mut ModernGroup, &mut GroupContext<'_>),
+    ) {
+        let (groups, mut cx) = self.parts(now, out);
+        if let Some(Group::Modern(group)) = groups.get_mut(group_id) {
+            act(group, &mut cx);
+        }
+    }
+}
+
+impl CoordinatorShard for GroupShard {
+    type Request = (GroupId, GroupRequest);
+    type Response = GroupResponse;
+    type Record = GroupRecord;
+    type Work = Infallible;
+
+    fn encode(record: &GroupRecord) -> (Bytes, Option<Bytes>) {
+        record.encode()
+    }
+
+    fn replay(&mut self, replayed: Replayed<'_>) {
+        let Replayed::Record { key: Some(key), value, .. } = replayed else { return };
+        match GroupRecord::decode(key, value) {
+            Ok(Some(record)) => self.apply_committed(record),
+            // A record of a newer version.
+            Ok(None) => {}
+            Err(error) => tracing::warn!(%error, "a record of a group is passed over"),
+        }
+    }
+
+    /// Groups resume as of their last completed rebalance, with new sessions for their members.
+    fn on_elected(&mut self, now: Timestamp, out: &mut Vec<Effect>) {
+        assert!(!self.leading, "leads already");
+        self.leading = true;
+        self.schedule_expiry(now);
+        for group_id in self.store.committed_groups() {
+            self.restore(&group_id, now, out);
+        }
+    }
+
+    fn on_lost(&mut self, out: &mut Vec<Effect>) {
+        self.leading = false;
+        self.store.lose(out);
+        self.groups.clear();
+        self.timers.clear();
+        self.expiry_cursor = None;
+    }
+
+    fn handle(
+        &mut self,
+        token: Token,
+        (id, request): (GroupId, GroupRequest),
+        now: Timestamp,
+        out: &mut Vec<Effect>,
+    ) {
+        let response = match request.check(&id) {
+            _ if !self.leading => Err(ErrorCode::NotCoordinator),
+            Err(code) => Err(code),
+            Ok(()) => match request {
+                GroupRequest::Join(request) => Ok(self.join(token, &id, &request, now, out)),
+                GroupRequest::Sync(request) => self.sync(token, &id, request, now, out),
+                GroupRequest::Heartbeat(request) => self.heartbeat(&id, &request, now).map(Some),
+                GroupRequest::ModernHeartbeat(request) => {
+                    Ok(self.modern_heartbeat(token, &id, *request, now, out))
+                }
+                GroupRequest::Leave(members) => Ok(self.leave(token, &id, &members, now, out)),
+                GroupRequest::OffsetCommit(request) => self.commit(token, &id, request, now, out),
+                GroupRequest::OffsetFetch(request) => self.fetch(token, &id, &request, out),
+                GroupRequest::CommitInTransaction(request) => {
+                    self.commit_in_transaction(token, &id, request, now, out)
+                }
+                GroupRequest::EndTransaction(ended) => {
+                    self.end_transaction(token, ended, out);
+                    Ok(None)
+                }
+                GroupRequest::Describe { knows_group_id_not_found } => {
+                    Ok(Some(self.describe(&id, knows_group_id_not_found)))
+                }
+                GroupRequest::Share(request) => {
+                    self.share(token, &id, (&request.0, &request.1), now, out)
+                }
+                GroupRequest::ChangeShared(change) => {
+                    self.change_shared(token, &id, &change, now, out)
+                }
+                GroupRequest::DescribeShared => self.describe_shared(&id),
+                GroupRequest::DescribeModern(kind) => Ok(Some(self.describe_modern(&id, kind))),
+                GroupRequest::Delete => self.delete(token, &id, out),
+                GroupRequest::OffsetDelete(topics) => self.delete_offsets(token, &id, &topics, out),
+            },
+        };
+        let response = response.unwrap_or_else(|code| Some(GroupResponse::Failed(code)));
+        if let Some(response) = response {
+            out.push(Effect::Reply { token, response });
+        }
+    }
+
+    /// Called in the order of the appends, but not necessarily for each of them.
+    fn on_committed(&mut self, seq: Seq, now: Timestamp, out: &mut Vec<Effect>) {
+        if !self.leading {
+            return;
+        }
+        while let Some(after) = self.store.commit(seq) {
+            match after {
+                AfterCommit::Reply(token, response) => self.store.reply(token, response, out),
+                AfterCommit::Created(_) => {}
+                AfterCommit::Assigned { group_id, generation, assignments } => {
+                    self.with_classic(&group_id, now, out, |group, cx| {
+                        group.assigned(generation, &assignments, cx);
+                    });
+                }
+                AfterCommit::StaticReplaced {
+                    group_id,
+                    member_id,
+                    leader,
+                    can_skip_assignment,
+                    ..
+                } => {
+                    self.with_classic(&group_id, now, out, |group, cx| {
+                        group.static_replaced(&member_id, leader, can_skip_assignment, cx);
+                    });
+                }
+            }
+        }
+    }
+
+    fn on_refused(&mut self, seq: Seq, code: ErrorCode, now: Timestamp, out: &mut Vec<Effect>) {
+        if !self.leading {
+            return;
+        }
+        let (taken_back, hanging) = self.store.refuse(seq);
+        for group_id in taken_back {
+            self.restore(&group_id, now, out);
+        }
+        for after in hanging {
+            self.refused(after, code, now, out);
+        }
+    }
+
+    fn on_topics_deleted(&mut self, topics: &BTreeMap<TopicName, TopicId>, out: &mut Vec<Effect>) {
+        if self.leading {
+            self.delete_offsets_of(topics, out);
+            self.delete_shared_of(topics, out);
+        }
+    }
+
+    fn doubt_clock(&mut self, is_doubted: bool) {
+        self.is_clock_doubted = is_doubted;
+    }
+
+    fn on_time(&mut self, now: Timestamp, out: &mut Vec<Effect>) {
+        while let Some(timer) = self.timers.take_due(now) {
+            match timer {
+                Timer::Session(group_id, member_id) => {
+                    self.modern_session_timer(&group_id, &member_id, now, out);
+                    self.with_classic(&group_id, now, out, |group, cx| {
+                        group.session_timer(&member_id, cx);
+                    });
+                }
+                Timer::Join(group_id) => {
+                    self.with_classic(&group_id, now, out, ClassicGroup::join_timer);
+                }
+                Timer::Sync(group_id) => {
+                    self.with_classic(&group_id, now, out, ClassicGroup::sync_timer);
+                }
+                Timer::Rebalance(group_id, member_id) => {
+                    self.fence(&group_id, &member_id, Cause::RevocationTimedOut, now, out);
+                }
+                Timer::Lock(group_id) => self.lock_timer(&group_id, now, out),
+                Timer::Expiry if self.is_clock_doubted => self.schedule_expiry(now),
+                Timer::Expiry => {
+                    // Checks some of the groups and sets the timer again, so that requests are not held up.
+                    self.expire_offsets(now, out);
+                    return;
+                }
+            }
+        }
+    }
+
+    fn next_deadline(&self) -> Option<Timestamp> {
+        self.timers.next()
+    }
+
+    /// The member stays in the group, and its request still counts.
+    fn cancel(&mut self, token: Token) {
+        let Some(
+            ParkedRequest::Join(group_id, member_id) | ParkedRequest::Sync(group_id, member_id),
+        ) = self.store.cancel(token)
+        else {
+            return;
+        };
+        if let Some(Group::Classic(group)) = self.groups.get_mut(&group_id)
+            && let Some(member) = group.member_mut(&member_id)
+        {
+            let waiting = [&mut member.join, &mut member.sync].into_iter().flatten();
+            waiting.for_each(|waiting| waiting.forget(token));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,520 @@
+//! The records of modern groups, in Kafka's format.
+//!
+//! | part | consumer group | share group |
+//! | --- | --- | --- |
+//! | [`Part::Epoch`] | `ConsumerGroupMetadata` (3) | `ShareGroupMetadata` (11) |
+//! | [`Part::Member`] | `ConsumerGroupMemberMetadata` (5) | `ShareGroupMemberMetadata` (10) |
+//! | [`Part::TargetEpoch`] | `ConsumerGroupTargetAssignmentMetadata` (6) | 12 |
+//! | [`Part::Target`] | `ConsumerGroupTargetAssignmentMember` (7) | 13 |
+//! | [`Part::Current`] | `ConsumerGroupCurrentMemberAssignment` (8) | 14 |
+//! | [`Part::Pattern`] | `ConsumerGroupRegularExpression` (16) | |
+//! | [`Part::Share`], [`Part::ShareSettings`] | | 1001 and 1002, types of our own |
+//!
+//! All values have version 0, which is flexible. Kafka's subscription metadata (4 and 9) is not written;
+//! Kafka itself has replaced it by a hash since 4.1.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId, TopicName};
+
+use super::Kind;
+use super::assignment::{Assigned, Assignment, MemberAssignment, MemberState, TopicIdPartition};
+use crate::group::ids::{GroupId, InstanceId, MemberId, Text};
+use crate::group::request::{Client, Protocol};
+use crate::group::share::Run;
+use crate::group::share::records::{
+    SHARE_KEY, SHARE_SETTINGS_KEY, ShareKey, decode_runs, encode_runs,
+};
+use crate::group::share::settings::ShareSettings;
+use crate::wire::{
+    DecodeError, Reader, put_compact_bytes, put_compact_length, put_compact_text,
+    put_nullable_compact_text, put_tag, put_text,
+};
+
+/// The key of a record. Ordered by group first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ModernKey {
+    pub group_id: GroupId,
+    pub kind: Kind,
+    pub part: Part,
+}
+
+/// What a record describes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Part {
+    /// The group's epoch.
+    Epoch,
+    /// The topics of a regular expression.
+    Pattern(Text),
+    /// A member and its subscription.
+    Member(MemberId),
+    /// The epoch of the target assignment. Written after all of its parts.
+    TargetEpoch,
+    /// A member's part of the target assignment.
+    Target(MemberId),
+    /// What a member has now.
+    Current(MemberId),
+    /// The records of a partition that a share group works on.
+    Share(ShareKey),
+    /// The settings that apply to those records.
+    ShareSettings,
+}
+
+/// The value of a record, of the kind that its [`Part`] names. Cheap to clone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ModernValue {
+    /// For [`Part::Epoch`] and [`Part::TargetEpoch`].
+    Epoch(i32),
+    Pattern(Arc<ResolvedPattern>),
+    Member(Arc<Subscription>),
+    Target(Arc<Assignment>),
+    Current(Arc<MemberAssignment>),
+    /// For [`ShareKey::END`].
+    ShareEnd(i64),
+    /// For a block of offsets.
+    ShareRuns(Arc<Vec<(i64, Run)>>),
+    ShareSettings(Arc<ShareSettings>),
+}
+
+/// The topics that a regular expression matches.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ResolvedPattern {
+    pub topics: BTreeSet<TopicName>,
+    /// The time at which they were found.
+    pub timestamp: Timestamp,
+}
+
+/// A member, and the topics that it reads.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Subscription {
+    /// `group.instance.id` of a static member.
+    pub instance_id: Option<InstanceId>,
+    pub rack: Option<Text>,
+    pub client: Client,
+    pub topics: BTreeSet<TopicName>,
+    /// A regular expression for more topics.
+    pub pattern: Option<Text>,
+    /// How long the member may take to give up partitions.
+    pub rebalance_timeout_ms: i32,
+    /// The assignor that the member prefers.
+    pub assignor: Option<Text>,
+    /// Set if the member speaks the classic protocol.
+    pub classic: Option<ClassicProtocol>,
+}
+
+/// How a member speaks the classic protocol in a consumer group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClassicProtocol {
+    pub session_timeout_ms: i32,
+    /// The protocols that the member supports, in order of preference.
+    pub protocols: Vec<Protocol>,
+}
+
+/// Adds the last byte of a struct without tagged fields.
+fn end(value: &mut BytesMut) {
+    value.put_u8(0);
+}
+
+impl ModernKey {
+    /// Smaller than every other key of the group.
+    pub fn first_of(group_id: &GroupId) -> Self {
+        Self { group_id: group_id.clone(), kind: Kind::Consumer, part: Part::Epoch }
+    }
+
+    /// The type of the record.
+    fn code(&self) -> i16 {
+        match (self.kind, &self.part) {
+            (Kind::Consumer, Part::Epoch) => 3,
+            (Kind::Consumer, Part::Member(_)) => 5,
+            (Kind::Consumer, Part::TargetEpoch) => 6,
+            (Kind::Consumer, Part::Target(_)) => 7,
+            (Kind::Consumer, Part::Current(_)) => 8,
+            (Kind::Share, Part::Member(_)) => 10,
+            (Kind::Share, Part::Epoch) => 11,
+            (Kind::Share, Part::TargetEpoch) => 12,
+            (Kind::Share, Part::Target(_)) => 13,
+            (Kind::Share, Part::Current(_)) => 14,
+            (_, Part::Pattern(_)) => 16,
+            (_, Part::Share(_)) => SHARE_KEY,
+            (_, Part::ShareSettings) => SHARE_SETTINGS_KEY,
+        }
+    }
+
+    pub fn encode(&self, key: &mut BytesMut) {
+        key.put_i16(self.code());
+        put_text(key, &self.group_id);
+        match &self.part {
+            Part::Epoch | Part::TargetEpoch | Part::ShareSettings => {}
+            Part::Pattern(pattern) => put_text(key, pattern),
+            Part::Member(id) | Part::Target(id) | Part::Current(id) => put_text(key, id),
+            Part::Share(share) => share.encode(key),
+        }
+    }
+
+    /// Reads the rest of a key of this type. `None` if the type belongs to something else.
+    pub(crate) fn decode(code: i16, key: &mut Reader<'_>) -> Result<Option<Self>, DecodeError> {
+        let kind = match code {
+            3 | 5..=8 | 16 => Kind::Consumer,
+            10..=14 | SHARE_KEY | SHARE_SETTINGS_KEY => Kind::Share,
+            _ => return Ok(None),
+        };
+        let group_id = key.text()?.into();
+        let part = match code {
+            3 | 11 => Part::Epoch,
+            6 | 12 => Part::TargetEpoch,
+            16 => Part::Pattern(key.text()?.into()),
+            SHARE_KEY => Part::Share(ShareKey::decode(key)?),
+            SHARE_SETTINGS_KEY => Part::ShareSettings,
+            5 | 10 => Part::Member(key.text()?.into()),
+            7 | 13 => Part::Target(key.text()?.into()),
+            _ => Part::Current(key.text()?.into()),
+        };
+        Ok(Some(Self { group_id, kind, part }))
+    }
+
+    /// Reads the value of a record with this key.
+    pub(crate) fn decode_value(&self, value: &[u8]) -> Result<ModernValue, DecodeError> {
+        let mut value = Reader::new(value);
+        value.version(0)?;
+        value.flexible = true;
+        let decoded = match &self.part {
+            Part::Epoch | Part::TargetEpoch => ModernValue::Epoch(value.i32()?),
+            Part::Pattern(_) => {
+                ModernValue::Pattern(Arc::new(ResolvedPattern::decode(&mut value)?))
+            }
+            Part::Member(_) => {
+                ModernValue::Member(Arc::new(Subscription::decode(self.kind, &mut value)?))
+            }
+            Part::Target(_) => {
+                let partitions = read_partitions(&mut value)?.into_keys().collect();
+                ModernValue::Target(Arc::new(partitions))
+            }
+            Part::Current(_) => {
+                ModernValue::Current(Arc::new(MemberAssignment::decode(self.kind, &mut value)?))
+            }
+            Part::Share(ShareKey { block: ShareKey::END, .. }) => {
+                ModernValue::ShareEnd(value.i64()?)
+            }
+            Part::Share(_) => ModernValue::ShareRuns(Arc::new(decode_runs(&mut value)?)),
+            Part::ShareSettings => {
+                let settings = serde_json::from_slice(value.bytes()?).map_err(|_| DecodeError)?;
+                ModernValue::ShareSettings(Arc::new(settings))
+            }
+        };
+        if !matches!(self.part, Part::Member(_)) {
+            value.tags(|_, _| Ok(()))?;
+        }
+        Ok(decoded)
+    }
+}
+
+impl ModernValue {
+    /// The approximate size, in bytes.
+    pub fn bytes(&self) -> usize {
+        const PARTITION: usize = 8;
+        match self {
+            Self::Epoch(_) | Self::ShareEnd(_) => 8,
+            Self::Pattern(pattern) => pattern.topics.iter().map(|topic| topic.len() + 2).sum(),
+            Self::Member(member) => {
+                let topics = member.topics.iter().map(|topic| topic.len() + 2).sum::<usize>();
+                let classic = member.classic.iter().flat_map(|classic| &classic.protocols);
+                topics + classic.map(|protocol| protocol.metadata.len() + 64).sum::<usize>()
+            }
+            Self::Target(partitions) => PARTITION * partitions.len(),
+            Self::Current(current) => {
+                2 * PARTITION * (current.assigned.len() + current.revoking.len())
+            }
+            Self::ShareRuns(runs) => 100 * runs.len(),
+            Self::ShareSettings(_) => 256,
+        }
+    }
+
+    pub fn encode(&self, kind: Kind) -> Bytes {
+        let mut value = BytesMut::with_capacity(64 + self.bytes());
+        value.put_i16(0);
+        match self {
+            Self::Epoch(epoch) => value.put_i32(*epoch),
+            Self::Pattern(pattern) => pattern.encode(&mut value),
+            Self::Member(member) => {
+                member.encode(kind, &mut value);
+                return value.freeze();
+            }
+            Self::Target(partitions) => {
+                put_partitions(&mut value, partitions.iter().map(|partition| (partition, None)));
+            }
+            Self::Current(current) => current.encode(kind, &mut value),
+            Self::ShareEnd(end) => value.put_i64(*end),
+            Self::ShareRuns(runs) => encode_runs(runs, &mut value),
+            Self::ShareSettings(settings) => {
+                let settings = serde_json::to_vec(&**settings).expect("numbers and texts are JSON");
+                put_compact_bytes(&mut value, &settings);
+            }
+        }
+        end(&mut value);
+        value.freeze()
+    }
+}
+
+impl ResolvedPattern {
+    fn encode(&self, value: &mut BytesMut) {
+        put_topics(value, &self.topics);
+        // Kafka stores the version of its metadata. Here it is not needed: a new coordinator matches again.
+        value.put_i64(0);
+        value.put_i64(self.timestamp.0);
+    }
+
+    fn decode(value: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let topics = read_topics(value)?;
+        value.i64()?;
+        Ok(Self { topics, timestamp: Timestamp(value.i64()?) })
+    }
+}
+
+/// The tag of a member's classic protocol.
+const CLASSIC_TAG: u32 = 0;
+
+impl Subscription {
+    fn encode(&self, kind: Kind, value: &mut BytesMut) {
+        if kind == Kind::Consumer {
+            put_nullable_compact_text(value, self.instance_id.as_deref());
+        }
+        put_nullable_compact_text(value, self.rack.as_deref());
+        put_compact_text(value, &self.client.id);
+        put_compact_text(value, &self.client.host);
+        put_topics(value, &self.topics);
+        if kind == Kind::Share {
+            return end(value);
+        }
+        put_nullable_compact_text(value, self.pattern.as_deref());
+        value.put_i32(self.rebalance_timeout_ms);
+        put_nullable_compact_text(value, self.assignor.as_deref());
+        let Some(classic) = &self.classic else { return end(value) };
+        let mut field = BytesMut::new();
+        // A nullable struct begins with a byte that tells whether it is there.
+        field.put_i8(1);
+        field.put_i32(classic.session_timeout_ms);
+        put_compact_length(&mut field, classic.protocols.len());
+        for protocol in &classic.protocols {
+            put_compact_text(&mut field, &protocol.name);
+            put_compact_bytes(&mut field, &protocol.metadata);
+            end(&mut field);
+        }
+        end(&mut field);
+        value.put_u8(1);
+        put_tag(value, CLASSIC_TAG, &field);
+    }
+
+    fn decode(kind: Kind, value: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let is_consumer = kind == Kind::Consumer;
+        let instance_id = if is_consumer { value.nullable_text()?.map(Into::into) } else { None };
+        let rack = value.nullable_text()?.map(Into::into);
+        let client = Client { id: value.text()?.into(), host: value.text()?.into() };
+        let topics = read_topics(value)?;
+        let mut member = Self { instance_id, rack, client, topics, ..Self::default() };
+        if is_consumer {
+            member.pattern = value.nullable_text()?.map(Into::into);
+            member.rebalance_timeout_ms = value.i32()?;
+            member.assignor = value.nullable_text()?.map(Into::into);
+        }
+        value.tags(|tag, bytes| {
+            if tag == CLASSIC_TAG && is_consumer {
+                member.classic = ClassicProtocol::decode(bytes)?;
+            }
+            Ok(())
+        })?;
+        Ok(member)
+    }
+}
+
+impl ClassicProtocol {
+    fn decode(bytes: &[u8]) -> Result<Option<Self>, DecodeError> {
+        let mut value = Reader::new(bytes);
+        value.flexible = true;
+        if value.i8()? < 0 {
+            return Ok(None);
+        }
+        let session_timeout_ms = value.i32()?;
+        let mut protocols = Vec::new();
+        for _ in 0..value.array_length()? {
+            let name = value.text()?.into();
+            let metadata = Bytes::copy_from_slice(value.bytes()?);
+            protocols.push(Protocol { name, metadata });
+            value.tags(|_, _| Ok(()))?;
+        }
+        Ok(Some(Self { session_timeout_ms, protocols }))
+    }
+}
+
+impl MemberAssignment {
+    fn encode(&self, kind: Kind, value: &mut BytesMut) {
+        value.put_i32(self.epoch);
+        value.put_i32(self.previous_epoch);
+        value.put_i8(self.state.code());
+        let epochs = |(partition, epoch)| (partition, Some(epoch));
+        if kind == Kind::Share {
+            put_partitions(value, self.assigned.keys().map(|partition| (partition, None)));
+            return;
+        }
+        put_partitions(value, self.assigned.iter().map(epochs));
+        put_partitions(value, self.revoking.iter().map(epochs));
+    }
+
+    fn decode(kind: Kind, value: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            epoch: value.i32()?,
+            previous_epoch: value.i32()?,
+            state: MemberState::from_code(value.i8()?),
+            assigned: read_partitions(value)?,
+            revoking: match kind {
+                Kind::Consumer => read_partitions(value)?,
+                Kind::Share => Assigned::new(),
+            },
+        })
+    }
+}
+
+fn put_topics(value: &mut BytesMut, topics: &BTreeSet<TopicName>) {
+    put_compact_length(value, topics.len());
+    for topic in topics {
+        put_compact_text(value, topic);
+    }
+}
+
+fn read_topics(value: &mut Reader<'_>) -> Result<BTreeSet<TopicName>, DecodeError> {
+    let count = value.array_length()?;
+    (0..count).map(|_| value.text().map(TopicName::new)).collect()
+}
+
+/// The tag of the epochs in which partitions were assigned.
+const EPOCHS_TAG: u32 = 0;
+
+/// Writes partitions by topic, each with the epoch in which it was assigned, if that is known.
+fn put_partitions<'a>(
+    value: &mut BytesMut,
+    partitions: impl Iterator<Item = (&'a TopicIdPartition, Option<&'a i32>)>,
+) {
+    let mut topics: BTreeMap<TopicId, (Vec<i32>, Vec<i32>)> = BTreeMap::new();
+    for ((topic, partition), epoch) in partitions {
+        let (indexes, epochs) = topics.entry(*topic).or_default();
+        indexes.push(partition.0);
+        epochs.extend(epoch);
+    }
+    put_compact_length(value, topics.len());
+    for (topic, (indexes, epochs)) in topics {
+        value.put_slice(topic.0.as_bytes());
+        put_numbers(value, &indexes);
+        if epochs.is_empty() {
+            end(value);
+            continue;
+        }
+        let mut field = BytesMut::new();
+        put_numbers(&mut field, &epochs);
+        value.put_u8(1);
+        put_tag(value, EPOCHS_TAG, &field);
+    }
+}
+
+fn read_partitions(value: &mut Reader<'_>) -> Result<Assigned, DecodeError> {
+    let mut partitions = Assigned::new();
+    for _ in 0..value.array_length()? {
+        let topic = TopicId(value.uuid()?);
+        let indexes = read_numbers(value)?;
+        let mut epochs = Vec::new();
+        value.tags(|tag, bytes| {
+            if tag == EPOCHS_TAG {
+                let mut field = Reader::new(bytes);
+                field.flexible = true;
+                epochs = read_numbers(&mut field)?;
+            }
+            Ok(())
+        })?;
+        for (at, index) in indexes.into_iter().enumerate() {
+            let epoch = epochs.get(at).copied().unwrap_or_default();
+            partitions.insert((topic, PartitionIndex(index)), epoch);
+        }
+    }
+    Ok(partitions)
+}
+
+fn put_numbers(value: &mut BytesMut, numbers: &[i32]) {
+    put_compact_length(value, numbers.len());
+    for number in numbers {
+        value.put_i32(*number);
+    }
+}
+
+fn read_numbers(value: &mut Reader<'_>) -> Result<Vec<i32>, DecodeError> {
+    let count = value.array_length()?;
+    (0..count).map(|_| value.i32()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn round_trip(kind: Kind, part: Part, value: ModernValue) {
+        let key = ModernKey { group_id: "g".into(), kind, part };
+        let mut bytes = BytesMut::new();
+        key.encode(&mut bytes);
+        let mut reader = Reader::new(&bytes);
+        let code = reader.i16().unwrap();
+        assert_eq!(ModernKey::decode(code, &mut reader), Ok(Some(key.clone())));
+        let encoded = value.encode(kind);
+        assert_eq!(key.decode_value(&encoded), Ok(value), "{key:?}");
+        for length in 0..encoded.len() {
+            assert!(key.decode_value(&encoded[..length]).is_err(), "{key:?} cut to {length}");
+        }
+    }
+
+    #[test]
+    fn records_are_read_as_written() {
+        let topic = TopicId(uuid::Uuid::from_u128(7));
+        let partitions = |indexes: &[i32]| -> Assigned {
+            indexes.iter().map(|index| ((topic, PartitionIndex(*index)), index + 1)).collect()
+        };
+        let subscription = Subscription {
+            rack: Some("r".into()),
+            client: Client { id: "c".into(), host: "/127.0.0.1".into() },
+            topics: [TopicName::new("a"), TopicName::new("b")].into(),
+            ..Subscription::default()
+        };
+        let classic = ClassicProtocol {
+            session_timeout_ms: 9,
+            protocols: vec![Protocol { name: "range".into(), metadata: Bytes::from_static(b"x") }],
+        };
+        let of_consumer = Subscription {
+            instance_id: Some("i".into()),
+            pattern: Some("a.*".into()),
+            rebalance_timeout_ms: 5,
+            assignor: Some("uniform".into()),
+            classic: Some(classic),
+            ..subscription.clone()
+        };
+        let current = MemberAssignment {
+            epoch: 3,
+            previous_epoch: 2,
+            state: MemberState::UnrevokedPartitions,
+            assigned: partitions(&[1, 3]),
+            revoking: partitions(&[2]),
+        };
+        let pattern =
+            ResolvedPattern { topics: [TopicName::new("a")].into(), timestamp: Timestamp(5) };
+        let member = || MemberId::from("m");
+        let target = Arc::new(partitions(&[0, 1]).into_keys().collect());
+        for (kind, subscription) in [(Kind::Consumer, of_consumer), (Kind::Share, subscription)] {
+            round_trip(kind, Part::Epoch, ModernValue::Epoch(4));
+            round_trip(kind, Part::TargetEpoch, ModernValue::Epoch(4));
+            round_trip(kind, Part::Target(member()), ModernValue::Target(Arc::clone(&target)));
+            round_trip(kind, Part::Member(member()), ModernValue::Member(Arc::new(subscription)));
+        }
+        round_trip(
+            Kind::Consumer,
+            Part::Current(member()),
+            ModernValue::Current(Arc::new(current)),
+        );
+        let pattern = ModernValue::Pattern(Arc::new(pattern));
+        round_trip(Kind::Consumer, Part::Pattern("a.*".into()), pattern);
+    }
+}

@@ -1,0 +1,129 @@
+//! `CoordinatorState` on an in-memory log.
+
+use super::*;
+use crate::shard::toy;
+use crate::shard::toy::{Ask, Toy};
+
+#[derive(Default)]
+struct ListLog {
+    batches: Vec<Validated>,
+    refuses: Option<ErrorCode>,
+}
+
+impl Log for ListLog {
+    fn append(
+        &mut self,
+        _: LeaderEpoch,
+        batch: &Validated,
+        _: Timestamp,
+    ) -> Result<Offset, ErrorCode> {
+        if let Some(code) = self.refuses {
+            return Err(code);
+        }
+        self.batches.push(batch.clone());
+        Ok(Offset(self.batches.len() as i64))
+    }
+}
+
+const NOW: Timestamp = Timestamp(1000);
+
+fn leading(log: &mut ListLog) -> CoordinatorState<Toy> {
+    let mut state = CoordinatorState::new(Toy::default());
+    state.on_elected(LeaderEpoch(3), NOW, log, &mut Vec::new());
+    state
+}
+
+fn put(
+    state: &mut CoordinatorState<Toy>,
+    token: u64,
+    text: &str,
+    log: &mut ListLog,
+) -> Replies<Toy> {
+    let mut replies = Vec::new();
+    state.handle(Token(token), Ask::Put("k", text.into()), NOW, log, &mut replies);
+    replies
+}
+
+#[test]
+fn an_answer_leaves_when_its_append_is_committed() {
+    let mut log = ListLog::default();
+    let mut state = leading(&mut log);
+    assert!(put(&mut state, 1, "a", &mut log).is_empty());
+    assert!(put(&mut state, 2, "b", &mut log).is_empty());
+    assert_eq!((state.applied(), log.batches.len()), (Offset(0), 2));
+    let mut replies = Vec::new();
+    state.on_committed(NOW, &mut log, &mut replies);
+    assert_eq!(replies, [(Token(1), Ok(Some("a".into())))]);
+    assert_eq!((state.applied(), &*state.shard().committed["k"]), (Offset(1), "a"));
+}
+
+#[test]
+fn a_refused_append_is_answered_at_once() {
+    let mut log = ListLog::default();
+    let mut state = leading(&mut log);
+    put(&mut state, 1, "a", &mut log);
+    log.refuses = Some(ErrorCode::MessageTooLarge);
+    let replies = put(&mut state, 2, "b", &mut log);
+    assert_eq!(replies, [(Token(2), Err(ErrorCode::MessageTooLarge))]);
+    let mut replies = Vec::new();
+    state.on_committed(NOW, &mut log, &mut replies);
+    assert_eq!(replies.len(), 1, "the one before it is not touched");
+}
+
+#[test]
+fn nothing_is_appended_behind_a_refused_append() {
+    let mut log = ListLog { refuses: Some(ErrorCode::KafkaStorageError), ..ListLog::default() };
+    let mut state = leading(&mut log);
+    let mut replies = Vec::new();
+    let twice = Ask::PutTwice("k", ["a".into(), "b".into()]);
+    state.handle(Token(1), twice, NOW, &mut log, &mut replies);
+    assert_eq!(replies.len(), 2, "both were taken back");
+    assert!(log.batches.is_empty());
+    log.refuses = None;
+    put(&mut state, 2, "c", &mut log);
+    replies.clear();
+    state.on_committed(NOW, &mut log, &mut replies);
+    assert_eq!(replies, [(Token(2), Ok(Some("c".into())))]);
+}
+
+#[test]
+fn a_lost_leadership_leaves_a_follower_at_what_was_committed() {
+    let mut log = ListLog::default();
+    let mut state = leading(&mut log);
+    for (token, text) in [(1, "a"), (2, "b"), (3, "c")] {
+        put(&mut state, token, text, &mut log);
+    }
+    state.on_committed(NOW, &mut log, &mut Vec::new());
+    let mut replies = Vec::new();
+    state.on_lost(&mut replies);
+    let lost: Vec<_> = replies.iter().map(|(token, answer)| (token.0, answer.clone())).collect();
+    let elsewhere = Err(ErrorCode::NotCoordinator);
+    assert_eq!(lost, [(2, elsewhere.clone()), (3, elsewhere)]);
+    assert_eq!((state.epoch(), state.applied()), (None, Offset(1)));
+    state.on_lost(&mut replies);
+    assert_eq!(replies.len(), 2, "it is lost once");
+
+    // What another leader wrote in their place.
+    state.replay(toy::record(b"k", b"other"));
+    state.advance(Offset(2));
+    state.on_elected(LeaderEpoch(5), NOW, &mut log, &mut replies);
+    assert_eq!(&*state.shard().committed["k"], "other");
+    assert_eq!((state.shard().elections, state.epoch()), (2, Some(LeaderEpoch(5))));
+}
+
+#[test]
+fn only_a_leader_has_deadlines() {
+    let mut log = ListLog::default();
+    let mut state = leading(&mut log);
+    let mut replies = Vec::new();
+    let wait = Ask::Wait(Some(Timestamp(2000)));
+    state.handle(Token(1), wait, NOW, &mut log, &mut replies);
+    assert_eq!(state.next_deadline(), Some(Timestamp(2000)));
+    state.on_time(Timestamp(1999), &mut log, &mut replies);
+    assert!(replies.is_empty());
+    state.on_time(Timestamp(2000), &mut log, &mut replies);
+    assert_eq!(replies, [(Token(1), Ok(None))]);
+    state.handle(Token(2), Ask::Wait(Some(Timestamp(3000))), NOW, &mut log, &mut replies);
+    state.on_lost(&mut replies);
+    assert_eq!(state.next_deadline(), None);
+}

@@ -1,0 +1,243 @@
+//! Combines the figures of all nodes for the console and the commands, and limits them to what is shown.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::figures::{
+    ClientFigures, GroupFigures, NodeFigures, PipelineFigures, PipelineNode, rounded,
+};
+use crate::figures::all_clients;
+use crate::group_report::GroupReport;
+use crate::rules::{About, Commands, FINDINGS_MAX, Finding, LATE_MS, Level, Step, findings};
+
+/// Groups on the first page: those with the greatest lag.
+const GROUPS_SHOWN: usize = 50;
+
+/// `GET /console/api/overview`, and what `vltava doctor` reads.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Overview {
+    /// At most [`FINDINGS_MAX`], the most urgent first.
+    pub findings: Vec<Finding>,
+    /// The number of findings that are not shown.
+    pub more_findings: usize,
+    /// Those with the greatest lag.
+    pub groups: Vec<GroupRow>,
+    pub groups_total: usize,
+    pub groups_late: usize,
+    pub topics: usize,
+    pub partitions: usize,
+    pub nodes: usize,
+    /// Nodes that are up but did not respond, so that their figures are missing.
+    pub unheard: Vec<i32>,
+    /// The time over which rates were measured; 0 for the first request.
+    pub measured_ms: i64,
+    pub records_in_per_s: f64,
+    pub bytes_in_per_s: f64,
+    pub bytes_out_per_s: f64,
+    pub history_in: Vec<f64>,
+    pub connections: i64,
+    /// On the node with the least.
+    pub free_bytes: u64,
+    /// That node.
+    pub fullest: i32,
+    /// For the disk that is full first.
+    pub full_in_ms: Option<i64>,
+}
+
+/// A group in a list.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GroupRow {
+    #[serde(flatten)]
+    pub figures: GroupFigures,
+    /// How much its lag grows each minute; negative if it catches up, none if unknown.
+    pub growth_ms_per_min: Option<i64>,
+    /// `act`, `watch` or `fine`.
+    pub urgency: String,
+}
+
+/// The figures of all nodes, with their findings.
+pub struct Cluster {
+    pub nodes: Vec<NodeFigures>,
+    pub findings: Vec<Finding>,
+}
+
+impl Cluster {
+    pub fn new(nodes: Vec<NodeFigures>, gone: &[i32], commands: &Commands) -> Self {
+        let findings = findings(&nodes, gone, commands);
+        Self { nodes, findings }
+    }
+
+    /// All groups except those of pipelines, the greatest lag first.
+    pub fn groups(&self) -> Vec<GroupRow> {
+        let groups = self.nodes.iter().flat_map(|node| &node.groups);
+        let groups = groups.filter(|group| group.state != "Pipeline");
+        let mut rows: Vec<_> = groups.map(|group| self.row(group)).collect();
+        rows.sort_by(|a, b| {
+            let key = |row: &GroupRow| lateness(row.figures.lag_ms);
+            (key(b), &a.figures.name).cmp(&(key(a), &b.figures.name))
+        });
+        rows
+    }
+
+    fn row(&self, group: &GroupFigures) -> GroupRow {
+        let about = self.about(&About::Group(group.name.clone()));
+        let urgency = match about.iter().map(|finding| finding.level).min() {
+            Some(Level::Now | Level::Soon) => "act",
+            Some(Level::Watch) => "watch",
+            None if group.lag_ms > LATE_MS => "watch",
+            None => "fine",
+        };
+        GroupRow {
+            figures: group.clone(),
+            growth_ms_per_min: growth_ms_per_min(group),
+            urgency: urgency.to_owned(),
+        }
+    }
+
+    /// About nodes and clients, or the whole cluster.
+    pub fn about_cluster(&self) -> Vec<&Finding> {
+        let is_it = |finding: &&Finding| {
+            matches!(finding.about, About::Cluster | About::Node(_) | About::Client(_))
+        };
+        self.findings.iter().filter(is_it).collect()
+    }
+
+    /// About a topic, or a client that writes to it.
+    pub fn about_topic(&self, name: &str, writers: &[String]) -> Vec<&Finding> {
+        let is_it = |finding: &&Finding| match &finding.about {
+            About::Topic(topic) => topic == name,
+            About::Client(id) => writers.contains(id),
+            _ => false,
+        };
+        self.findings.iter().filter(is_it).collect()
+    }
+
+    pub fn about(&self, about: &About) -> Vec<&Finding> {
+        self.findings.iter().filter(|finding| finding.about == *about).collect()
+    }
+
+    /// The pipelines of all nodes. Each node does a part of the work.
+    pub fn pipelines(&self) -> Vec<PipelineFigures> {
+        let mut all: BTreeMap<&str, PipelineFigures> = BTreeMap::new();
+        for part in self.nodes.iter().flat_map(|node| &node.pipelines) {
+            match all.get_mut(&*part.name) {
+                Some(whole) => add(whole, part),
+                None => drop(all.insert(&part.name, part.clone())),
+            }
+        }
+        all.into_values().collect()
+    }
+
+    pub fn clients(&self) -> Vec<ClientFigures> {
+        all_clients(&self.nodes)
+    }
+
+    pub fn overview(self, topics: usize, partitions: usize, unheard: Vec<i32>) -> Overview {
+        let mut groups = self.groups();
+        let sum = |of: fn(&NodeFigures) -> f64| rounded(self.nodes.iter().map(of).sum());
+        let fullest = self.nodes.iter().min_by_key(|node| node.disk.free_bytes);
+        // The newest points of all nodes are from about the same time.
+        let points = self.nodes.iter().map(|node| node.history_in.len()).min().unwrap_or(0);
+        let point = |back: usize| {
+            let of = |node: &NodeFigures| node.history_in[node.history_in.len() - back];
+            rounded(self.nodes.iter().map(of).sum())
+        };
+        let groups_late = groups.iter().filter(|group| group.figures.lag_ms > LATE_MS).count();
+        let groups_total = groups.len();
+        groups.truncate(GROUPS_SHOWN);
+        Overview {
+            more_findings: self.findings.len().saturating_sub(FINDINGS_MAX),
+            groups,
+            groups_total,
+            groups_late,
+            topics,
+            partitions,
+            nodes: self.nodes.len(),
+            unheard,
+            measured_ms: self.nodes.iter().map(|node| node.measured_ms).min().unwrap_or(0),
+            records_in_per_s: sum(|node| node.records_in_per_s),
+            bytes_in_per_s: sum(|node| node.bytes_in_per_s),
+            bytes_out_per_s: sum(|node| node.bytes_out_per_s),
+            history_in: (1..=points).rev().map(point).collect(),
+            connections: self.nodes.iter().map(|node| node.connections).sum(),
+            free_bytes: fullest.map_or(0, |node| node.disk.free_bytes),
+            fullest: fullest.map_or(0, |node| node.node),
+            full_in_ms: self.nodes.iter().filter_map(|node| node.disk.full_in_ms).min(),
+            findings: self.findings.into_iter().take(FINDINGS_MAX).collect(),
+        }
+    }
+}
+
+/// A coarse key to sort by lag, so that rows do not swap on small changes.
+fn lateness(lag_ms: i64) -> i64 {
+    if lag_ms < LATE_MS { 0 } else { (4.0 * (lag_ms as f64).log2()).round() as i64 }
+}
+
+/// How much the lag of a group grows each minute; negative if it catches up.
+fn growth_ms_per_min(group: &GroupFigures) -> Option<i64> {
+    const MINUTE_MS: f64 = 60_000.0;
+    if group.measured_ms == 0 || group.lag_records == 0 {
+        return None;
+    }
+    // A group that reads half of what is written falls half a minute further behind each minute.
+    let share = match (group.records_per_s, group.arriving_per_s) {
+        (0.0, _) => 0.0,
+        (_, 0.0) => 2.0,
+        (read, written) => (read / written).min(2.0),
+    };
+    Some((MINUTE_MS * (1.0 - share)) as i64)
+}
+
+/// Adds the part of another node to a pipeline.
+fn add(whole: &mut PipelineFigures, part: &PipelineFigures) {
+    whole.stopped = whole.stopped.take().or_else(|| part.stopped.clone());
+    if part.state != "running" {
+        whole.state.clone_from(&part.state);
+    }
+    whole.lag_records += part.lag_records;
+    whole.lag_ms = whole.lag_ms.max(part.lag_ms);
+    whole.records_per_s += part.records_per_s;
+    whole.rejects_per_s += part.rejects_per_s;
+    whole.busy_share += part.busy_share;
+    whole.kept_bytes = whole.kept_bytes.max(part.kept_bytes);
+    whole.deleted_unread += part.deleted_unread;
+    whole.lost_after_reading += part.lost_after_reading;
+    whole.writes.extend(part.writes.iter().cloned());
+    whole.writes.sort_unstable();
+    whole.writes.dedup();
+    whole.scattered.extend(part.scattered.iter().cloned());
+    whole.scattered.sort_unstable();
+    whole.scattered.dedup();
+    whole.p50_us = whole.p50_us.max(part.p50_us);
+    whole.p99_us = whole.p99_us.max(part.p99_us);
+    if whole.reasons.is_empty() {
+        whole.reasons.clone_from(&part.reasons);
+    }
+    for (whole, part) in whole.nodes.iter_mut().zip(&part.nodes) {
+        let PipelineNode { records_per_s, rejects_per_s, .. } = part;
+        whole.records_per_s += records_per_s;
+        whole.rejects_per_s += rejects_per_s;
+    }
+}
+
+/// Commands for a group.
+pub fn group_steps(commands: &Commands, report: &GroupReport) -> Vec<Step> {
+    let group = &report.group;
+    let step = |text: &str, what: &str| Step::new(text, commands.about(what, group));
+    let mut steps = Vec::new();
+    if report.shared.iter().any(|partition| partition.set_aside > 0) {
+        steps.push(step("Deliver the records again that were set aside:", "group redrive"));
+    }
+    if report.members.is_empty() {
+        let reset = "group reset-offsets --all-topics --to-latest";
+        steps.push(step("Skip all unread records (add --execute to apply):", reset));
+        steps.push(step("Delete the group:", "group delete"));
+    } else if report.shared.is_empty() {
+        let explain = "To see why it rebalances, and which member is slow:";
+        steps.push(step(explain, "group explain"));
+    }
+    steps
+}

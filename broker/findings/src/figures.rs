@@ -1,0 +1,327 @@
+//! The figures of a node. Findings are computed from them, and nodes exchange them, so that every node can
+//! show the whole cluster.
+//!
+//! Nodes of different versions exchange them as JSON: fields are only added, and each may be missing. `_ms`
+//! are milliseconds, for points in time since the Unix epoch. `_per_s` are means over
+//! [`NodeFigures::measured_ms`].
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::health::HealthProblem;
+
+/// One node.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeFigures {
+    pub node: i32,
+    pub now_ms: i64,
+    /// The time over which rates were measured; 0 for the first sample, which has none.
+    pub measured_ms: i64,
+    pub problems: Vec<HealthProblem>,
+    pub records_in_per_s: f64,
+    pub bytes_in_per_s: f64,
+    pub bytes_out_per_s: f64,
+    /// Records a second over the last minutes, if the console was open, the oldest first.
+    pub history_in: Vec<f64>,
+    pub connections: i64,
+    pub disk: DiskFigures,
+    /// The number of replicas on each node that are not in sync, for partitions led here.
+    pub behind: BTreeMap<i32, u64>,
+    /// Partitions of the cluster without a leader, as far as this node knows.
+    pub leaderless: u64,
+    /// Partitions led here, and replicas stored here.
+    pub leads: u64,
+    pub replicas: u64,
+    /// Partitions led here that are moving to other nodes.
+    pub moving: u64,
+    /// Groups that are coordinated here; of many, those with the greatest lag.
+    pub groups: Vec<GroupFigures>,
+    pub pipelines: Vec<PipelineFigures>,
+    /// The clients with the most traffic.
+    pub clients: Vec<ClientFigures>,
+    /// Topics in which one partition has far more than its share.
+    pub uneven: Vec<UnevenTopic>,
+    /// Transactions that this node coordinates and that have been open for long, the oldest first.
+    pub transactions: Vec<TransactionFigures>,
+}
+
+/// The disk of a node.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DiskFigures {
+    /// The data directory.
+    pub path: String,
+    pub free_bytes: u64,
+    pub total_bytes: u64,
+    /// When it will be full at the current growth; none if retention prevents that.
+    pub full_in_ms: Option<i64>,
+    /// The largest topics, and how they could shrink.
+    pub reliefs: Vec<Relief>,
+}
+
+/// How a topic could shrink.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Relief {
+    pub topic: String,
+    /// Its size on this disk.
+    pub bytes: u64,
+    /// A shorter `retention.ms`, and how much it would free here; none if that is little.
+    pub shorter: Option<(i64, u64)>,
+}
+
+/// One consumer group, or the offsets of a pipeline.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GroupFigures {
+    pub name: String,
+    /// Kafka's name of the state, or `Pipeline`.
+    pub state: String,
+    pub members: u64,
+    /// Whether it never had members: its consumers choose their partitions themselves.
+    pub is_unmanaged: bool,
+    /// Partitions for which it has committed offsets.
+    pub partitions: u64,
+    /// Some of their topics.
+    pub topics: Vec<String>,
+    pub lag_records: i64,
+    /// The age of the oldest record that it has not read.
+    pub lag_ms: i64,
+    /// The time over which the two rates were measured; 0 if they are unknown.
+    pub measured_ms: i64,
+    pub records_per_s: f64,
+    pub arriving_per_s: f64,
+    /// The time since its last commit.
+    pub silent_ms: i64,
+    /// Records that were deleted before it read them.
+    pub lost: Option<Loss>,
+    /// Unread records that retention deletes next.
+    pub losing: Option<Loss>,
+    /// The client that causes the most rebalances.
+    pub restless: Option<Restless>,
+    /// Members that are there, but do not go on; the one with the most unread records first.
+    pub hung: Vec<HungMember>,
+    /// One of its clients, if it has committed nothing at all, with the sums of the whole group.
+    pub uncommitted: Option<HungMember>,
+    /// One client id of each service, if the names of its members look like several.
+    pub services: Vec<String>,
+    /// Records that a share group has set aside within the last day.
+    pub set_aside: i64,
+}
+
+/// A member of a group that has unread records, and has committed nothing for long.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HungMember {
+    pub client_id: String,
+    pub partitions: u64,
+    pub lag_records: i64,
+    pub silent_ms: i64,
+    /// Whether the group commits more often as a rule.
+    pub is_unusual: bool,
+}
+
+/// A record.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Place {
+    pub topic: String,
+    pub partition: i32,
+    pub offset: i64,
+}
+
+/// Records that a group misses.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Loss {
+    pub topic: String,
+    pub records: i64,
+    /// When the first of them are deleted.
+    pub in_ms: i64,
+    /// The current `retention.ms` of the topic.
+    pub retention_ms: i64,
+}
+
+/// The rebalances of the last minutes that one client caused.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Restless {
+    pub client_id: String,
+    pub times: u64,
+    /// Members with its id on the same host. They cannot be told apart.
+    pub replicas: u64,
+    /// How long the members waited in all recent rebalances.
+    pub waited_ms: i64,
+    /// Where it starts each time, if it has made no progress since the first of them.
+    pub fails_at: Option<Place>,
+}
+
+/// One pipeline on one node.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PipelineFigures {
+    pub name: String,
+    /// `running`, `paused`, `stopped` or `stuck`.
+    pub state: String,
+    /// Why it has stopped, if it has.
+    pub stopped: Option<String>,
+    /// Consumers are members of its group, so it cannot commit offsets.
+    pub group_taken: bool,
+    pub lag_records: i64,
+    pub lag_ms: i64,
+    pub records_per_s: f64,
+    /// Records that were rejected or failed.
+    pub rejects_per_s: f64,
+    /// The topic that keeps them, if there is one.
+    pub dead_letter_topic: Option<String>,
+    /// The reasons of the newest ones, with their counts, the most frequent first.
+    pub reasons: Vec<(String, u64)>,
+    /// Latency from input to committed output.
+    pub p50_us: u64,
+    pub p99_us: u64,
+    /// The share of a core that its operators use.
+    pub busy_share: f64,
+    /// The size of its changelogs.
+    pub kept_bytes: u64,
+    /// Records that were deleted before it read them, and records that a log lost afterwards, if found
+    /// within the last day.
+    pub deleted_unread: u64,
+    pub lost_after_reading: u64,
+    /// Operators that need equal keys in one partition, and find them in several.
+    pub scattered: Vec<String>,
+    /// In the order in which they were made.
+    pub nodes: Vec<PipelineNode>,
+    pub reads: Vec<String>,
+    pub writes: Vec<String>,
+}
+
+/// One node of a pipeline's topology.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PipelineNode {
+    pub name: String,
+    pub operator: String,
+    pub input: Option<String>,
+    pub topic: Option<String>,
+    pub records_per_s: f64,
+    pub rejects_per_s: f64,
+}
+
+/// One client id on one node.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClientFigures {
+    pub client_id: String,
+    /// The user of its latest connection; `ANONYMOUS` without a login.
+    pub user: String,
+    /// The software and address of its latest connection.
+    pub software: String,
+    pub address: String,
+    pub connections: u64,
+    /// New connections.
+    pub connects_per_s: f64,
+    pub bytes_in_per_s: f64,
+    pub bytes_out_per_s: f64,
+    /// Topics that it wrote to in the last minutes.
+    pub writes: Vec<String>,
+    /// Records that were refused in the last minutes.
+    pub refused: Option<RefusedFigures>,
+    /// Records that are no JSON, in a topic where the others are.
+    pub foreign: Option<ForeignRecords>,
+    pub wrong_times: Option<WrongTimes>,
+}
+
+/// Records of a client that have another format than the rest of their topic.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ForeignRecords {
+    /// The share of the client's records in this topic.
+    pub share: f64,
+    /// The time since the first one.
+    pub since_ms: i64,
+    /// The last one.
+    pub example: Place,
+}
+
+/// A topic to which a client writes records whose timestamps are wrong, all in the same way.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WrongTimes {
+    pub topic: String,
+    /// How old records are when they come; negative if they are from the future.
+    pub age_ms: i64,
+    /// They are in seconds instead of milliseconds.
+    pub are_seconds: bool,
+}
+
+/// Records of a producer that were refused, and would be again.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RefusedFigures {
+    pub topic: String,
+    /// Kafka's code of the error.
+    pub code: i16,
+    pub batches: u64,
+    /// How far their timestamps were ahead.
+    pub ahead_ms: i64,
+}
+
+/// A transaction that has been open for long. Readers of committed records wait for it.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TransactionFigures {
+    pub transactional_id: String,
+    pub producer_id: i64,
+    /// Whether its end is decided, but not yet written to all partitions.
+    pub is_ending: bool,
+    pub open_ms: i64,
+    /// Time until its timeout aborts it.
+    pub left_ms: i64,
+    pub topics: Vec<String>,
+}
+
+/// A topic whose records are unevenly spread.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UnevenTopic {
+    pub topic: String,
+    /// The largest partition, and its share of all records.
+    pub partition: i32,
+    pub share: f64,
+    pub partitions: u64,
+    /// The most frequent key in its newest records, and its share of them. Only for those who may read them.
+    pub key: Option<(String, f64)>,
+}
+
+/// Rounds to two digits after the point.
+pub fn rounded(value: f64) -> f64 {
+    (value * 100.0).round() / 100.0
+}
+
+/// The clients of all nodes, the busiest first. One may be connected to several.
+pub fn all_clients(nodes: &[NodeFigures]) -> Vec<ClientFigures> {
+    let mut all: BTreeMap<&str, ClientFigures> = BTreeMap::new();
+    for part in nodes.iter().flat_map(|node| &node.clients) {
+        let Some(whole) = all.get_mut(&*part.client_id) else {
+            all.insert(&part.client_id, part.clone());
+            continue;
+        };
+        whole.connections += part.connections;
+        whole.connects_per_s = rounded(whole.connects_per_s + part.connects_per_s);
+        whole.bytes_in_per_s = rounded(whole.bytes_in_per_s + part.bytes_in_per_s);
+        whole.bytes_out_per_s = rounded(whole.bytes_out_per_s + part.bytes_out_per_s);
+        whole.writes.extend(part.writes.iter().cloned());
+        whole.writes.sort_unstable();
+        whole.writes.dedup();
+        whole.refused = whole.refused.take().or_else(|| part.refused.clone());
+        whole.foreign = whole.foreign.take().or_else(|| part.foreign.clone());
+        whole.wrong_times = whole.wrong_times.take().or_else(|| part.wrong_times.clone());
+    }
+    let mut all: Vec<_> = all.into_values().collect();
+    // Coarse, so that rows do not swap all the time.
+    all.sort_by_key(|it| Reverse((it.bytes_in_per_s + it.bytes_out_per_s + 1.0).log10() as u32));
+    all
+}

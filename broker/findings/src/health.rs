@@ -1,0 +1,50 @@
+//! The problems that a node reports about itself, on `/health` and in its figures.
+
+use serde::{Deserialize, Serialize};
+
+/// A problem.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct HealthProblem {
+    pub kind: ProblemKind,
+    /// The description, in one line.
+    pub line: String,
+}
+
+/// The kind of a problem, which decides what to recommend.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ProblemKind {
+    /// The node cannot apply the cluster's metadata.
+    Metadata,
+    /// Other nodes reject this one.
+    Refused,
+    /// Too many nodes are down.
+    NodesMissing,
+    /// The disk is full.
+    DiskFull,
+    /// The disk returns errors.
+    DiskFailed,
+    /// Data on the disk is damaged.
+    Damage,
+    /// Partitions are out of service until a restart.
+    OutOfService,
+    /// Consumer groups or transactions are unavailable.
+    Groups,
+    /// Retries of old batches may be duplicated.
+    ProducersLost,
+    /// The node is close to its partition limit.
+    Crowded,
+    /// Some nodes do not use TLS for their links.
+    OpenLinks,
+    /// Reported by a newer node.
+    #[serde(other)]
+    Other,
+}
+
+impl ProblemKind {
+    /// Whether the node still serves clients. A load balancer should keep using it, and a restart would not
+    /// help.
+    pub fn is_warning(self) -> bool {
+        matches!(self, Self::ProducersLost | Self::Crowded | Self::OpenLinks)
+    }
+}

@@ -1,0 +1,140 @@
+//! What a running `vltava mirror` tells about the topics that it copies to this cluster. It is a client like
+//! any other, so it leaves that as metadata of committed offsets.
+
+use serde::{Deserialize, Serialize};
+
+use crate::words::{name, plural, span};
+
+/// The group of `vltava mirror`. It reads nothing, so it has no progress.
+pub const GROUP: &str = "vltava-mirror";
+
+/// The group in which a mirror notes what it has committed for another group.
+pub fn mirror_group_of(group: &str) -> String {
+    format!("{GROUP}/{group}")
+}
+
+/// Whether a group is one of a mirror.
+pub fn is_of_mirror(group: &str) -> bool {
+    group.strip_prefix(GROUP).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// A mirror reports every few seconds.
+const SILENT_MS: i64 = 30_000;
+
+/// The metadata of the offset of partition 0 of each topic.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MirrorState {
+    /// The brokers of the other cluster.
+    pub from: String,
+    /// The id of the original topic. If it was deleted and created again, the copy is of no use.
+    pub topic: String,
+    /// When the topic was copied last.
+    pub at_ms: i64,
+    /// The number of records of this topic that are not copied yet.
+    pub behind: i64,
+    /// The number of groups in the other cluster that read topics of this mirror.
+    pub groups: usize,
+    /// How many of them have read further than the copy is.
+    pub waiting: usize,
+    /// How many of them have members or positions of their own here.
+    pub switched: usize,
+    /// Why this topic, or a part of it, is not copied.
+    pub problem: String,
+}
+
+/// The last report on a topic.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MirrorReport {
+    pub state: MirrorState,
+    /// How old it is.
+    pub silent_ms: i64,
+}
+
+/// What is missing before clients can switch to this cluster.
+pub fn explain(report: &MirrorReport) -> Vec<String> {
+    let state = &report.state;
+    let MirrorState { from, behind, groups, waiting, switched, .. } = state;
+    let from = name(from);
+    if report.silent_ms > SILENT_MS {
+        let since = span(report.silent_ms);
+        return vec![format!(
+            "The mirror from {from} stopped {since} ago. If you have not moved all clients yet, start it again."
+        )];
+    }
+    if !state.problem.is_empty() {
+        return vec![format!("The mirror from {from} has a problem: {}.", state.problem)];
+    }
+    let records = |count: i64| plural(count, "record");
+    let mut said = vec![match behind {
+        0 => format!("A mirror copies this topic from {from}. It is in sync."),
+        _ => format!("A mirror copies this topic from {from}. It is {} behind.", records(*behind)),
+    }];
+    let of_groups = |count: usize| plural(i64::try_from(count).unwrap_or(i64::MAX), "group");
+    if *waiting > 0 {
+        said.push(format!(
+            "Do not switch consumers yet: the copy has not reached the positions of {}.",
+            of_groups(*waiting)
+        ));
+    } else if *groups > *switched {
+        said.push(format!(
+            "The positions of {} are here: consumers that switch go on where they were.",
+            of_groups(*groups - *switched)
+        ));
+    }
+    if *switched > 0 {
+        said.push(format!("Already switched: {}.", of_groups(*switched)));
+    }
+    said
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mirror_tells_when_to_switch() {
+        let state = MirrorState {
+            topic: "id".into(),
+            at_ms: 0,
+            from: "kafka:9092".into(),
+            behind: 1,
+            groups: 3,
+            waiting: 1,
+            switched: 0,
+            problem: String::new(),
+        };
+        let report = |state: &MirrorState, silent_ms| {
+            explain(&MirrorReport { state: state.clone(), silent_ms })
+        };
+        assert_eq!(
+            report(&state, 0),
+            [
+                "A mirror copies this topic from kafka:9092. It is 1 record behind.",
+                "Do not switch consumers yet: the copy has not reached the positions of 1 group."
+            ]
+        );
+        let state = MirrorState { behind: 0, waiting: 0, switched: 1, ..state };
+        assert_eq!(
+            report(&state, 0),
+            [
+                "A mirror copies this topic from kafka:9092. It is in sync.",
+                "The positions of 2 groups are here: consumers that switch go on where they were.",
+                "Already switched: 1 group."
+            ]
+        );
+        let failing = MirrorState { problem: "orders-0: TIMED_OUT".into(), ..state.clone() };
+        assert_eq!(
+            report(&failing, 0),
+            ["The mirror from kafka:9092 has a problem: orders-0: TIMED_OUT."]
+        );
+        assert_eq!(
+            report(&state, 120_000),
+            [
+                "The mirror from kafka:9092 stopped 2 min ago. If you have not moved all clients yet, start it \
+                 again."
+            ]
+        );
+    }
+}

@@ -1,0 +1,118 @@
+//! Formats numbers and names for sentences. Names and records are untrusted, and must not contain control
+//! characters there.
+
+use vltava_metadata::shell::is_hidden;
+
+const SECOND_MS: i64 = 1_000;
+const MINUTE_MS: i64 = 60 * SECOND_MS;
+const HOUR_MS: i64 = 60 * MINUTE_MS;
+const DAY_MS: i64 = 24 * HOUR_MS;
+/// The most characters of an untrusted text in a sentence.
+const QUOTED_CHARS_MAX: usize = 80;
+
+/// A duration: `41 s`, `6 min`, `3 h`, `12 days`.
+pub fn span(ms: i64) -> String {
+    let rounded = |unit: i64| (ms + unit / 2) / unit;
+    match ms {
+        ..SECOND_MS => format!("{} ms", ms.max(0)),
+        SECOND_MS..MINUTE_MS => format!("{} s", ms / SECOND_MS),
+        MINUTE_MS..HOUR_MS => format!("{} min", ms / MINUTE_MS),
+        HOUR_MS..DAY_MS => format!("{} h", rounded(HOUR_MS)),
+        _ => plural(rounded(DAY_MS), "day"),
+    }
+}
+
+/// A number with thousands separators: `70,223`.
+pub fn count(number: i64) -> String {
+    let digits = number.unsigned_abs().to_string();
+    let mut text = String::from(if number < 0 { "-" } else { "" });
+    for (at, digit) in digits.chars().enumerate() {
+        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// `1 record`, `2 records`.
+pub fn plural(number: i64, one: &str) -> String {
+    format!("{} {one}{}", count(number), if number == 1 { "" } else { "s" })
+}
+
+/// `a`, `a and b`, `a, b and 3 more`.
+pub fn list<T: AsRef<str>>(items: &[T]) -> String {
+    let named: Vec<String> = items.iter().map(|item| name(item.as_ref())).collect();
+    match &named[..] {
+        [] => "nothing".to_owned(),
+        [only] => only.clone(),
+        [first, second] => format!("{first} and {second}"),
+        [first, second, third] => format!("{first}, {second} and {third}"),
+        [first, second, rest @ ..] => format!("{first}, {second} and {} more", rest.len()),
+    }
+}
+
+/// Bytes in decimal units, like the sizes of disks: `1.2 GB`.
+pub fn bytes(bytes: u64) -> String {
+    let (unit, size) = match bytes {
+        ..1_000 => return format!("{bytes} B"),
+        1_000..1_000_000 => ("kB", 1e3),
+        1_000_000..1_000_000_000 => ("MB", 1e6),
+        1_000_000_000..1_000_000_000_000 => ("GB", 1e9),
+        _ => ("TB", 1e12),
+    };
+    let value = bytes as f64 / size;
+    if value < 9.95 { format!("{value:.1} {unit}") } else { format!("{value:.0} {unit}") }
+}
+
+/// An untrusted text for a sentence: short, on one line, and without hidden characters.
+pub fn name(text: &str) -> String {
+    let mut shown: String = text
+        .chars()
+        .map(|c| if is_hidden(c) { '\u{fffd}' } else { c })
+        .take(QUOTED_CHARS_MAX)
+        .collect();
+    if text.chars().nth(QUOTED_CHARS_MAX).is_some() {
+        shown.push('…');
+    }
+    shown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn figures_are_said_as_people_do() {
+        for (ms, said) in [
+            (-5, "0 ms"),
+            (999, "999 ms"),
+            (59_999, "59 s"),
+            (3_599_999, "59 min"),
+            (7_199_999, "2 h"),
+            (86_400_000, "1 day"),
+            (10 * 86_400_000 - 1, "10 days"),
+        ] {
+            assert_eq!(span(ms), said);
+        }
+        assert_eq!(
+            (count(999), count(1_000), count(-1_234_567)),
+            ("999".into(), "1,000".into(), "-1,234,567".into())
+        );
+        assert_eq!(
+            (bytes(999), bytes(1_500), bytes(78_400_000_000)),
+            ("999 B".into(), "1.5 kB".into(), "78 GB".into())
+        );
+        assert_eq!(
+            (plural(1, "record"), plural(0, "record")),
+            ("1 record".into(), "0 records".into())
+        );
+        assert_eq!(list(&["a", "b", "c", "d"]), "a, b and 2 more");
+    }
+
+    #[test]
+    fn names_hide_nothing_in_a_sentence() {
+        assert_eq!(name("a\u{1b}[31mb\nc\u{202e}d"), "a\u{fffd}[31mb\u{fffd}c\u{fffd}d");
+        assert_eq!(name(&"x".repeat(500)).chars().count(), QUOTED_CHARS_MAX + 1);
+    }
+}

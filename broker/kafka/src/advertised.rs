@@ -1,0 +1,165 @@
+//! Where a client is told to find this node.
+//!
+//! A client goes on with the address in our answers, not with the one it was given: it must be one
+//! that this very client can reach. The first that applies:
+//!
+//! 1. `--advertise`, for every client.
+//! 2. `--advertise-external`, for a client outside our networks. Behind a port that a container
+//!    publishes nobody knows the container's own address; the image sets `localhost:9092`.
+//! 3. The address that the client reached us at: right for each of our names and networks.
+//!
+//! What comes through a published port is from outside. It shows as a client behind our gateway, as
+//! the gateway (a virtual machine's host), or as ourselves (Podman without root).
+//! Other nodes are found where they say themselves.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use vltava_metadata::config::broker::{Flags, HostPort};
+
+/// Where the client at `peer`, which reached us at `local`, is told to find this node.
+pub fn advertised(flags: &Flags, peer: SocketAddr, local: SocketAddr) -> HostPort {
+    match (&flags.advertise, &flags.advertise_external) {
+        (Some(all), _) => all.clone(),
+        (None, Some(external)) if is_outside(peer.ip(), local.ip()) => external.clone(),
+        (None, _) => (local.ip().to_canonical().to_string(), local.port()),
+    }
+}
+
+fn is_outside(peer: IpAddr, local: IpAddr) -> bool {
+    let peer = peer.to_canonical();
+    !peer.is_loopback() && (peer == local.to_canonical() || Networks::read().is_outside(peer))
+}
+
+/// The networks that this machine, or container, is on. IPv4 is written as IPv6 maps it.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Networks {
+    /// Network and mask.
+    connected: Vec<(u128, u128)>,
+    gateways: Vec<u128>,
+}
+
+impl Networks {
+    /// What the kernel says now: a container may join a network while it runs.
+    fn read() -> Self {
+        let table = |path| std::fs::read_to_string(path).unwrap_or_default();
+        Self::parse(&table("/proc/net/route"), &table("/proc/net/ipv6_route"))
+    }
+
+    fn parse(ipv4: &str, ipv6: &str) -> Self {
+        let mut networks = Self::default();
+        for row in ipv4.lines() {
+            // Interface, destination, gateway, four more, mask: each the integer that the bytes of
+            // the address are on this machine.
+            let mut columns = row.split_ascii_whitespace().map(|column| {
+                let raw = u32::from_str_radix(column, 16).ok()?;
+                Some(u32::from(Ipv4Addr::from(raw.to_ne_bytes())))
+            });
+            if let (Some(Some(network)), Some(Some(gateway)), Some(Some(mask))) =
+                (columns.nth(1), columns.next(), columns.nth(4))
+            {
+                let mapped = |address| Ipv4Addr::from_bits(address).to_ipv6_mapped().to_bits();
+                let gateway = if gateway == 0 { 0 } else { mapped(gateway) };
+                let mask = if mask == 0 { 0 } else { !0 << 32 | u128::from(mask) };
+                networks.add(mapped(network), mask, gateway);
+            }
+        }
+        for row in ipv6.lines() {
+            // Destination, length of its prefix, source, length of its prefix, gateway.
+            let mut columns =
+                row.split_ascii_whitespace().map(|column| u128::from_str_radix(column, 16).ok());
+            if let (Some(Some(network)), Some(Some(prefix)), Some(Some(gateway))) =
+                (columns.next(), columns.next(), columns.nth(2))
+            {
+                let mask = !(!0_u128).checked_shr(prefix as u32).unwrap_or(0);
+                networks.add(network, mask, gateway);
+            }
+        }
+        networks
+    }
+
+    fn add(&mut self, network: u128, mask: u128, gateway: u128) {
+        if gateway != 0 {
+            self.gateways.push(gateway);
+        } else if mask != 0 {
+            // A default route without a gateway leads to everybody, not to neighbors.
+            self.connected.push((network, mask));
+        }
+    }
+
+    fn is_outside(&self, peer: IpAddr) -> bool {
+        let peer = match peer.to_canonical() {
+            IpAddr::V4(peer) => peer.to_ipv6_mapped().to_bits(),
+            IpAddr::V6(peer) => peer.to_bits(),
+        };
+        let is_neighbor = self.connected.iter().any(|&(network, mask)| peer & mask == network);
+        !is_neighbor || self.gateways.contains(&peer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_metadata::config::broker::ClusterFlags;
+
+    use super::*;
+
+    /// A container on two of Docker's networks, the first of which has IPv6, too.
+    const IPV4: &str = "\
+Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT
+eth0\t00000000\t010012AC\t0003\t0\t0\t0\t00000000\t0\t0\t0
+eth0\t000012AC\t00000000\t0001\t0\t0\t0\t0000FFFF\t0\t0\t0
+eth1\t0001A8C0\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0
+";
+    const IPV6: &str = "\
+fd000000000000000000000000000000 40 00000000000000000000000000000000 00 \
+00000000000000000000000000000000 00000100 00000001 00000000 00000001     eth0
+00000000000000000000000000000000 00 00000000000000000000000000000000 00 \
+fd000000000000000000000000000001 00000400 00000001 00000000 00000003     eth0
+00000000000000000000000000000000 00 00000000000000000000000000000000 00 \
+00000000000000000000000000000000 ffffffff 00000001 00000000 00200200       lo
+";
+
+    #[test]
+    fn outside_are_gateways_and_all_behind_them() {
+        let networks = Networks::parse(IPV4, IPV6);
+        for (peer, expected) in [
+            ("172.18.0.3", false),
+            ("::ffff:172.18.0.3", false),
+            ("192.168.1.9", false),
+            ("fd00::3", false),
+            ("172.18.0.1", true),
+            ("192.168.65.1", true),
+            ("203.0.113.7", true),
+            ("fd00::1", true),
+            ("2001:db8::1", true),
+        ] {
+            assert_eq!(networks.is_outside(peer.parse().unwrap()), expected, "{peer}");
+        }
+    }
+
+    #[test]
+    fn the_first_that_applies() {
+        let mut flags = Flags {
+            node_id: vltava_protocol::ids::NodeId(1),
+            data_dir: "data".into(),
+            listen: "[::]:9092".parse().unwrap(),
+            advertise: None,
+            advertise_external: None,
+            admin: None,
+            http: None,
+            cluster: ClusterFlags::default(),
+        };
+        // An address for documentation is on no machine's networks.
+        let (near, far) = ("[::1]:5".parse().unwrap(), "203.0.113.7:5".parse().unwrap());
+        let local = "[::ffff:172.18.0.2]:9092".parse().unwrap();
+        let own = ("172.18.0.2".to_owned(), 9092);
+        assert_eq!(advertised(&flags, far, local), own);
+        flags.advertise_external = Some(("localhost".into(), 19092));
+        assert_eq!(advertised(&flags, far, local), ("localhost".into(), 19092));
+        assert_eq!(advertised(&flags, near, local), own);
+        let ourselves = "172.18.0.2:5".parse().unwrap();
+        assert_eq!(advertised(&flags, ourselves, local), ("localhost".into(), 19092));
+        flags.advertise = Some(("broker.example".into(), 9092));
+        assert_eq!(advertised(&flags, near, local), ("broker.example".into(), 9092));
+        assert_eq!(advertised(&flags, far, local), ("broker.example".into(), 9092));
+    }
+}

@@ -1,0 +1,541 @@
+//! One client connection: starts requests in order, and sends their responses in the same order.
+//!
+//! ```text
+//!            decode           ordered half            rest, one at a time at the head
+//! socket ─▶ buffer ─▶ [starting: 0..1] ─▶ [waiting: 0..=PIPELINE_MAX] ─▶ [outgoing] ─▶ socket
+//! ```
+//!
+//! * A request starts only after the previous one has fixed its order: a Produce once its batches are in
+//!   the log, a Fetch once its session is open. The rest of these requests (waiting for the quorum, long
+//!   polling) overlaps with later ones, as does that of OffsetCommit, JoinGroup and SyncGroup. Every other
+//!   request starts when all earlier ones are complete.
+//! * Responses are sent in request order. Only the head of `waiting` is polled: later requests could not be
+//!   answered earlier, and make progress without being polled.
+//! * Memory is bounded. Frames stay in the buffer until their requests may start, so the connection stops
+//!   reading from a client that does not read its responses. Large frames use memory that all connections
+//!   share ([`vltava_node::limits::request_memory`]).
+//! * A connection whose requests are always ready yields its worker after a time slice.
+//! * A request must arrive completely within a time limit after its first byte, or the connection closes.
+//!   The limit does not apply while the connection is not reading. A large request must arrive faster while
+//!   others wait for memory.
+//! * A request that panics or cannot be answered closes only this connection, after the earlier responses.
+//! * A started request is polled until its order is fixed, and an exclusive one until it completes, even if
+//!   the client disconnects. It is only interrupted if the process ends, a shutdown times out, or the
+//!   client's login is revoked.
+//!
+//! Requests are handled by a [`Service`], so this module depends on the frame format, but not on any
+//! API. All state belongs to the single task of the connection and ends with it, so there are no locks
+//! and no channels.
+
+use std::any::Any;
+use std::collections::VecDeque;
+use std::future::{Future, poll_fn};
+use std::io::{self, IoSlice};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use vltava_node::limits::request_memory::{Held, RequestMemory};
+use vltava_node::telemetry::metrics::{ConnectionMetrics, Histogram};
+use vltava_protocol::messages::ResponseFrame;
+
+pub use self::alarm::Alarm;
+use self::incoming::{Frame, Incoming, Read};
+use self::outgoing::{Next, Outgoing, Waiting};
+pub use self::outgoing::{OUTGOING_BYTES_MAX, Part};
+pub use self::socket::Socket;
+use self::timers::{Expired, Timers};
+pub(crate) use self::unix::do_not_pace;
+
+mod alarm;
+mod incoming;
+mod outgoing;
+mod socket;
+mod timers;
+/// Platform-specific socket operations. `linux.rs` has the same items as `unix.rs`, but faster.
+#[cfg_attr(all(target_os = "linux", not(feature = "portable")), path = "connection/linux.rs")]
+mod unix;
+
+/// The maximum number of started requests that wait for their responses.
+pub const PIPELINE_MAX: usize = 64;
+/// How long a connection may keep its worker while requests are ready.
+const SLICE: Duration = Duration::from_micros(500);
+/// The maximum number of slices in one `writev`. Linux allows far more (`IOV_MAX`), but that gains nothing.
+const WRITE_SLICES_MAX: usize = 64;
+/// How long a connection may take to answer the started requests at shutdown.
+pub const DRAIN_MS_MAX: u64 = 5_000;
+
+/// A boxed future of a connection's task.
+pub type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// Answers the requests of a connection.
+pub trait Service: Send + 'static {
+    /// Starts the request in `frame` (header and body, without the length). Returns `None` if the request
+    /// must wait until all earlier ones are complete; the connection then tries again. If `idle` is set,
+    /// they are, and the request must start.
+    fn begin(&mut self, frame: &Bytes, idle: bool) -> Option<Boxed<Stage>>;
+
+    /// The maximum size of a request with this API key, if it is lower than the connection's own limit.
+    fn request_bytes_max(&self, _api_key: i16) -> usize {
+        usize::MAX
+    }
+
+    /// Whether the request that began last must hear of the client's end before its order is fixed. Otherwise
+    /// nothing is read until then.
+    fn watches_client(&self) -> bool {
+        false
+    }
+
+    /// Called when the client has closed its side and will send nothing more. Requests that wait for other
+    /// clients may give up, but those that are almost complete are still answered.
+    fn client_ended(&mut self) {}
+}
+
+/// The progress of a started request.
+pub enum Stage {
+    Done(Reply),
+    /// Its order is fixed. The next request may start while the rest of this one is pending.
+    Ordered(Boxed<Reply>),
+}
+
+/// The result of a request.
+pub enum Reply {
+    Frame(ResponseFrame<Part>),
+    /// The last response. The connection closes once it is sent, for this reason.
+    Last(ResponseFrame<Part>, CloseCause),
+    /// No response, as for a Produce with acks 0.
+    Silent,
+    /// No response. The connection closes after the earlier responses, for this reason.
+    Close(CloseCause),
+}
+
+/// Why the server closes a connection.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CloseCause {
+    /// The length prefix is outside the bounds.
+    #[error("bad frame: {0}")]
+    Frame(String),
+    /// The request header cannot be read, or its API key or version is not supported.
+    #[error("bad request header: {0}")]
+    Header(String),
+    /// The request body cannot be read.
+    #[error("malformed request: {0}")]
+    Malformed(String),
+    /// A response could not be encoded, which is a bug.
+    #[error("{0}")]
+    Encode(String),
+    /// A request did not arrive completely in time.
+    #[error("a request was received too slowly")]
+    Slow,
+    /// A Produce with acks 0 failed. Closing the connection is the only way to signal that.
+    #[error("produce without acknowledgment failed: {0}")]
+    Unacknowledged(String),
+    /// The client failed to log in, or its user was changed.
+    #[error("{0}")]
+    Login(String),
+    /// A handler panicked, which is a bug.
+    #[error("request panicked: {0}")]
+    Panicked(String),
+}
+
+/// How a connection ended.
+#[derive(Debug)]
+pub enum Ended {
+    /// The client closed it.
+    ByClient,
+    /// No data was transferred for `connections.max.idle.ms`.
+    Idle,
+    /// The server shuts down.
+    Shutdown,
+    /// The server closed it.
+    Closed(CloseCause),
+    /// The socket failed.
+    Failed(io::Error),
+}
+
+/// The settings and the shared resources of a connection.
+#[derive(Clone, Debug)]
+pub struct ConnectionConfig {
+    /// `socket.request.max.bytes`: the maximum size of a request.
+    pub request_bytes_max: usize,
+    /// `connections.max.idle.ms`; `None` keeps idle connections.
+    pub idle_max: Option<Duration>,
+    /// `socket.request.receive.timeout.ms`; `None` means no limit.
+    pub receive_max: Option<Duration>,
+    /// The memory that large requests share.
+    pub memory: RequestMemory,
+    /// The metrics of all connections.
+    pub metrics: ConnectionMetrics,
+}
+
+/// One connection over a stream `S`: a socket, or a pipe in tests.
+pub struct Connection<S, V> {
+    socket: S,
+    service: V,
+    incoming: Incoming,
+    /// A complete frame whose request must wait until all earlier ones are complete.
+    parked: Option<Frame>,
+    starting: Option<Starting>,
+    waiting: VecDeque<Waiting>,
+    /// Bytes of the responses in `waiting`.
+    waiting_bytes: usize,
+    outgoing: Outgoing,
+    /// Whether the socket has sent all data that it accepted. With TLS, it may hold some back.
+    is_flushed: bool,
+    queue_time: Histogram,
+    /// When data last arrived, which completed all frames that have not started yet.
+    arrived: Instant,
+    /// Whether more requests may start. Not after one that closes the connection, nor during a shutdown.
+    accepting: bool,
+    /// Set when no further requests are answered. The result of the current one is then dropped.
+    abandoned: bool,
+    /// Set when nothing more is read: how the connection ends once all started requests are answered.
+    ending: Option<Ended>,
+    timers: Timers,
+    shutdown: Boxed<()>,
+}
+
+/// A request whose order is not fixed yet, and the memory reserved for its frame.
+struct Starting {
+    stage: Boxed<Stage>,
+    _held: Held,
+}
+
+impl<S, V> Connection<S, V>
+where
+    S: Socket,
+    V: Service,
+{
+    /// A connection that serves `socket` until it ends or `shutdown` completes.
+    pub fn new(
+        socket: S,
+        service: V,
+        config: &ConnectionConfig,
+        shutdown: impl Future<Output = ()> + Send + 'static,
+    ) -> Self {
+        Self {
+            socket,
+            service,
+            incoming: Incoming::new(config.request_bytes_max, config.memory.clone()),
+            parked: None,
+            starting: None,
+            waiting: VecDeque::new(),
+            waiting_bytes: 0,
+            outgoing: Outgoing::new(config.metrics.unread_bytes.clone()),
+            is_flushed: true,
+            queue_time: config.metrics.queue_time.clone(),
+            arrived: Instant::now(),
+            accepting: true,
+            abandoned: false,
+            ending: None,
+            timers: Timers::new(config.idle_max, config.receive_max),
+            shutdown: Box::pin(shutdown),
+        }
+    }
+
+    /// Serves the connection until it ends. Dropping the future closes the connection immediately: appended
+    /// batches remain, but unsent responses are lost, and the current request is interrupted.
+    pub async fn serve(mut self) -> Ended {
+        let told = poll_fn(|cx| self.poll_until_told(cx)).await;
+        if !matches!(told, Ended::Shutdown) {
+            return told;
+        }
+        // Start no more requests, and answer those in progress within the time limit.
+        self.accepting = false;
+        self.ending = Some(Ended::Shutdown);
+        let drained = poll_fn(|cx| self.poll_serve(cx));
+        let limit = Duration::from_millis(DRAIN_MS_MAX);
+        tokio::time::timeout(limit, drained).await.unwrap_or(Ended::Shutdown)
+    }
+
+    fn poll_until_told(&mut self, cx: &mut Context<'_>) -> Poll<Ended> {
+        if self.shutdown.as_mut().poll(cx).is_ready() {
+            return Poll::Ready(Ended::Shutdown);
+        }
+        self.poll_serve(cx)
+    }
+
+    /// Repeats all steps while any makes progress, but yields to other tasks after a time slice.
+    fn poll_serve(&mut self, cx: &mut Context<'_>) -> Poll<Ended> {
+        let slice = Instant::now() + SLICE;
+        loop {
+            let mut moved = self.poll_begin(cx, slice);
+            moved |= self.poll_waiting(cx);
+            moved |= self.poll_write(cx).unwrap_or_else(|error| {
+                self.lose(error);
+                true
+            });
+            moved |= self.poll_read(cx);
+            if !moved {
+                break;
+            }
+            if Instant::now() >= slice {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+        }
+        // There was no progress, so the buffer contains no frame whose request could start.
+        if self.is_quiet()
+            && let Some(ended) = self.ending.take()
+        {
+            return Poll::Ready(ended);
+        }
+        self.poll_timers(cx)
+    }
+
+    /// Whether no request is in progress and all responses are sent.
+    fn is_quiet(&self) -> bool {
+        self.starting.is_none()
+            && self.waiting.is_empty()
+            && self.outgoing.bytes == 0
+            && self.is_flushed
+    }
+
+    /// Polls the request whose order is not fixed yet, and starts the ones after it, until `slice` ends.
+    fn poll_begin(&mut self, cx: &mut Context<'_>, slice: Instant) -> bool {
+        let mut moved = false;
+        loop {
+            if let Some(starting) = self.starting.as_mut() {
+                match guarded(|| starting.stage.as_mut().poll(cx)) {
+                    Ok(Poll::Pending) => return moved,
+                    Ok(Poll::Ready(_)) if self.abandoned => self.starting = None,
+                    Ok(Poll::Ready(Stage::Done(Reply::Close(cause)))) => {
+                        self.starting = None;
+                        self.close_in_order(cause);
+                    }
+                    Ok(Poll::Ready(Stage::Done(reply))) if self.waiting.is_empty() => {
+                        self.starting = None;
+                        self.finish(reply);
+                    }
+                    Ok(Poll::Ready(Stage::Done(reply))) => {
+                        self.starting = None;
+                        self.wait(Waiting::Ready(reply));
+                    }
+                    Ok(Poll::Ready(Stage::Ordered(rest))) => {
+                        self.starting = None;
+                        self.wait(Waiting::Rest(rest));
+                    }
+                    Err(panic) => {
+                        self.starting = None;
+                        self.close_in_order(CloseCause::Panicked(panic));
+                    }
+                }
+                moved = true;
+            }
+            if self.is_full() || (moved && Instant::now() >= slice) {
+                return moved;
+            }
+            let Some(frame) = self.next_frame() else {
+                return moved;
+            };
+            let idle = self.waiting.is_empty();
+            match guarded(|| self.service.begin(&frame.bytes, idle)) {
+                Ok(Some(stage)) => {
+                    self.queue_time.observe(self.arrived.elapsed());
+                    self.starting = Some(Starting { stage, _held: frame.held });
+                }
+                Ok(None) => {
+                    assert!(!idle, "an idle connection's request begins");
+                    self.parked = Some(frame);
+                    return moved;
+                }
+                Err(panic) => self.close_in_order(CloseCause::Panicked(panic)),
+            }
+            moved = true;
+        }
+    }
+
+    /// The next frame, if it is complete.
+    fn next_frame(&mut self) -> Option<Frame> {
+        if !self.accepting {
+            return None;
+        }
+        if let Some(frame) = self.parked.take() {
+            return Some(frame);
+        }
+        let service = &self.service;
+        match self.incoming.next(|api_key| service.request_bytes_max(api_key)) {
+            Ok(None) => None,
+            Ok(frame) => {
+                self.timers.receiving(false);
+                frame
+            }
+            Err(error) => {
+                self.close_in_order(CloseCause::Frame(error.to_string()));
+                None
+            }
+        }
+    }
+
+    /// Whether the maximum number of requests or response bytes is pending.
+    fn is_full(&self) -> bool {
+        self.waiting.len() >= PIPELINE_MAX
+            || self.outgoing.bytes + self.waiting_bytes >= OUTGOING_BYTES_MAX
+    }
+
+    /// Queues a started request until it is its turn to be answered.
+    fn wait(&mut self, waiting: Waiting) {
+        self.waiting_bytes += waiting.bytes();
+        self.waiting.push_back(waiting);
+    }
+
+    /// Completes the waiting requests in order.
+    fn poll_waiting(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut moved = false;
+        while !self.outgoing.is_full()
+            && let Some(head) = self.waiting.pop_front()
+        {
+            self.waiting_bytes -= head.bytes();
+            let reply = match head {
+                Waiting::Ready(reply) => reply,
+                Waiting::Rest(mut rest) => match guarded(|| rest.as_mut().poll(cx)) {
+                    Ok(Poll::Pending) => {
+                        self.waiting.push_front(Waiting::Rest(rest));
+                        break;
+                    }
+                    Ok(Poll::Ready(reply)) => reply,
+                    Err(panic) => Reply::Close(CloseCause::Panicked(panic)),
+                },
+            };
+            self.finish(reply);
+            moved = true;
+        }
+        moved
+    }
+
+    /// Handles the result of the oldest request.
+    fn finish(&mut self, reply: Reply) {
+        match reply {
+            Reply::Frame(frame) => self.outgoing.push(frame),
+            Reply::Silent => {}
+            Reply::Last(frame, cause) => {
+                self.outgoing.push(frame);
+                self.abandon(Ended::Closed(cause));
+            }
+            Reply::Close(cause) => {
+                // Later requests are not answered. Earlier responses are already queued.
+                self.abandon(Ended::Closed(cause));
+            }
+        }
+    }
+
+    /// Closes the connection after the responses to all earlier requests. No further request starts.
+    fn close_in_order(&mut self, cause: CloseCause) {
+        self.accepting = false;
+        self.wait(Waiting::Ready(Reply::Close(cause)));
+    }
+
+    /// Ends the connection without answering any further request. The current request continues until its
+    /// order is fixed, so a disconnect never interrupts a handler halfway through a change.
+    fn abandon(&mut self, ended: Ended) {
+        self.accepting = false;
+        self.abandoned = true;
+        self.waiting.clear();
+        self.waiting_bytes = 0;
+        self.ending = Some(ended);
+    }
+
+    /// Handles a failed socket: discards all responses, since they can no longer be sent.
+    fn lose(&mut self, error: io::Error) {
+        self.outgoing.clear();
+        self.is_flushed = true;
+        self.service.client_ended();
+        self.abandon(Ended::Failed(error));
+    }
+
+    /// Writes pending responses: many with one system call, and large sequences of batches directly
+    /// from their files.
+    fn poll_write(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
+        let mut moved = false;
+        while self.outgoing.bytes > 0 {
+            let mut slices = [IoSlice::new(&[]); WRITE_SLICES_MAX];
+            let sent = match self.outgoing.next(&mut slices) {
+                Next::Memory(count, more) => self.socket.poll_send(cx, &slices[..count], more)?,
+                Next::File(batches, sent) => self.socket.poll_send_file(cx, batches, sent)?,
+            };
+            let written = match sent {
+                Poll::Pending => return Ok(moved),
+                Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Poll::Ready(written) => written,
+            };
+            self.outgoing.advance(written);
+            self.is_flushed = false;
+            self.timers.touch();
+            moved = true;
+        }
+        if !self.is_flushed {
+            self.is_flushed = Pin::new(&mut self.socket).poll_flush(cx)?.is_ready();
+        }
+        Ok(moved)
+    }
+
+    /// Reads the available data, up to the free memory, unless the buffer already contains a frame
+    /// that could start. Behind a request that watches the client, it reads on to find the end.
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> bool {
+        let has_use = match self.starting {
+            None => !self.incoming.is_ready(),
+            Some(_) => self.service.watches_client() && self.incoming.is_uncounted(),
+        };
+        let wanted = has_use
+            && self.ending.is_none()
+            && self.accepting
+            && self.parked.is_none()
+            && !self.is_full();
+        if !wanted {
+            self.timers.receiving(false);
+            return false;
+        }
+        let read = self.incoming.poll_read(&mut self.socket, cx);
+        self.timers.receiving(self.starting.is_none() && self.incoming.awaits_client());
+        if let Some(every) = self.incoming.look_every() {
+            self.timers.watch(every);
+        }
+        match read {
+            Poll::Pending => return false,
+            Poll::Ready(Ok(Read::End)) => {
+                self.ending = Some(Ended::ByClient);
+                self.service.client_ended();
+            }
+            Poll::Ready(Ok(Read::Some)) => {
+                self.arrived = Instant::now();
+                self.timers.touch();
+            }
+            Poll::Ready(Err(error)) => self.lose(error),
+        }
+        true
+    }
+
+    /// Returns `Ready` when the connection has timed out: no data was transferred for too long and no
+    /// request is in progress, or a request arrives too slowly.
+    ///
+    /// Unsent responses do not keep a connection open. Neither do waiting requests once the client
+    /// has closed its side: it may be dead, and a long poll would occupy the connection for as
+    /// long as it asked.
+    fn poll_timers(&mut self, cx: &mut Context<'_>) -> Poll<Ended> {
+        let awaited = self.ending.is_none() && !self.waiting.is_empty();
+        let busy = self.starting.is_some() || awaited;
+        let incoming = &mut self.incoming;
+        self.timers.poll(cx, busy, || incoming.is_too_slow()).map(|expired| match expired {
+            Expired::Idle => Ended::Idle,
+            Expired::Receiving => Ended::Closed(CloseCause::Slow),
+        })
+    }
+}
+
+/// Runs part of a request, and returns a panic as text. This is safe for state shared with other
+/// connections: its locks do not poison, and its critical sections do not panic halfway. (An assertion that
+/// fails there stops the partition's group, not the node.)
+fn guarded<T>(piece: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(piece)).map_err(|payload| panic_text(payload.as_ref()))
+}
+
+fn panic_text(payload: &(dyn Any + Send)) -> String {
+    let text = payload.downcast_ref::<&str>().copied();
+    let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
+    text.unwrap_or("of unknown kind").to_owned()
+}
+
+#[cfg(test)]
+mod tests;

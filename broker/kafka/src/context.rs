@@ -1,0 +1,240 @@
+//! What a handler sees of the request, the connection and the broker.
+//!
+//! Handlers use only this, `Partition` and wire types. They see no sockets, locks or
+//! files, and nothing of Raft.
+
+use std::net::SocketAddr;
+use std::ops::Deref;
+use std::sync::Arc;
+#[cfg(feature = "otlp")]
+use std::sync::OnceLock;
+
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use vltava_metadata::config::BrokerConfig;
+use vltava_node::access::{Access, Endpoint};
+use vltava_node::controller::producer_ids::ProducerIds;
+use vltava_node::security::login::Login;
+use vltava_node::telemetry::metrics::ApiMetrics;
+use vltava_node::telemetry::metrics::clients::ClientTraffic;
+#[cfg(feature = "otlp")]
+use vltava_node::telemetry::otlp::AnsweredRequest;
+#[cfg(feature = "otlp")]
+use vltava_node::telemetry::otlp::Otlp;
+#[cfg(feature = "otlp")]
+use vltava_node::telemetry::otlp::TraceParent;
+use vltava_protocol::api::ApiKey;
+use vltava_protocol::error_code::ErrorCode;
+#[cfg(feature = "otlp")]
+use vltava_protocol::ids::TopicPartition;
+use vltava_protocol::messages::{
+    Encodable, EncodeError, HeaderVersion, ResponseFrame, StrBytes, encode_response,
+};
+#[cfg(feature = "otlp")]
+use vltava_protocol::record::validate::Validated;
+
+use self::shared_answer::SharedAnswer;
+use crate::connection::{Alarm, CloseCause, Part, Reply};
+use crate::server::{ClientConnection, Shutdown};
+use crate::sessions::fetch::FetchSessions;
+use crate::sessions::logins::Sessions;
+use crate::sessions::share::ShareSessions;
+
+pub mod shared_answer;
+pub mod shared_metrics;
+
+/// Greater than one, because some of these requests wait for others.
+const LONG_REQUESTS_PER_CORE: usize = 4;
+
+/// State that all connections of a node share, in addition to the node itself.
+#[derive(Debug)]
+pub struct Shared {
+    /// The incremental fetch sessions.
+    pub fetch_sessions: FetchSessions,
+    /// The sessions of the members of share groups.
+    pub share_sessions: ShareSessions,
+    /// The unused producer ids of the current block.
+    pub producer_ids: ProducerIds,
+    /// One permit per core, held by CPU-bound work on the blocking pool whose cost a client controls.
+    pub cores: Arc<Semaphore>,
+    /// Held by each long request that runs on the blocking pool.
+    pub long_requests: Arc<Semaphore>,
+    /// Held while a password is checked, so that clients without a login cannot slow down the others.
+    pub password_checks: Arc<Semaphore>,
+    pub sessions: Sessions,
+    /// The latest Metadata response with all topics. It depends on the version and on the address at which
+    /// the client reaches this node.
+    pub all_topics: SharedAnswer<(i16, Option<Endpoint>)>,
+    #[cfg(feature = "otlp")]
+    pub otlp: Otlp,
+}
+
+impl Shared {
+    /// Creates the state at the start of the node. `seed` is for the ids of fetch sessions.
+    pub fn new(config: &BrokerConfig, seed: u64) -> Self {
+        let slots = config.max_incremental_fetch_session_cache_slots;
+        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+        Self {
+            fetch_sessions: FetchSessions::new(usize::try_from(slots).unwrap_or(0), seed),
+            share_sessions: ShareSessions::default(),
+            producer_ids: ProducerIds::default(),
+            cores: Arc::new(Semaphore::new(cores)),
+            long_requests: Arc::new(Semaphore::new(LONG_REQUESTS_PER_CORE * cores)),
+            password_checks: Arc::new(Semaphore::new(cores.div_ceil(2))),
+            sessions: Sessions::default(),
+            all_topics: SharedAnswer::default(),
+            #[cfg(feature = "otlp")]
+            otlp: Otlp::default(),
+        }
+    }
+}
+
+/// What a handler returns.
+pub trait Answer {
+    fn into_reply(self, cx: &RequestContext) -> Reply;
+}
+
+impl<R: Encodable + HeaderVersion> Answer for R {
+    fn into_reply(self, cx: &RequestContext) -> Reply {
+        cx.reply(&self)
+    }
+}
+
+impl Answer for Reply {
+    fn into_reply(self, _: &RequestContext) -> Reply {
+        self
+    }
+}
+
+/// A request, and everything that its handler needs to process it.
+#[derive(Clone, Debug)]
+pub struct RequestContext {
+    /// The node, as the client may use it.
+    pub access: Access,
+    /// The state shared by all connections.
+    pub shared: Arc<Shared>,
+    pub api: ApiKey,
+    /// Its wire key.
+    pub api_key: i16,
+    /// A version that the handler serves.
+    pub api_version: i16,
+    /// Repeated in the response.
+    pub correlation_id: i32,
+    /// The id that the client gives itself. It is a copy: a slice would keep the whole request in memory.
+    pub client_id: Option<StrBytes>,
+    /// The number of the connection, counted since the start of the process.
+    pub connection: u64,
+    /// The client of the connection, through which handlers with long waits notice
+    /// that it has disconnected.
+    pub client: Arc<ClientConnection>,
+    /// The connection's login, if its listener requires one.
+    pub login: Option<Arc<Login>>,
+    /// The client's address.
+    pub peer: SocketAddr,
+    /// Completes when the server shuts down. For handlers that wait for a long time.
+    pub shutdown: Shutdown,
+    /// A single permit for the connection, so that requests of a fetch session are
+    /// processed one after another.
+    pub session_turn: Arc<Semaphore>,
+    /// The timer that all waiting requests of the connection share.
+    pub alarm: Arc<Alarm>,
+    /// The client's traffic metrics.
+    pub traffic: Arc<ClientTraffic>,
+    /// When processing of the request began.
+    pub begun: Instant,
+    /// The trace that the request belongs to.
+    #[cfg(feature = "otlp")]
+    pub trace_parent: OnceLock<TraceParent>,
+}
+
+impl Deref for RequestContext {
+    type Target = Access;
+
+    fn deref(&self) -> &Access {
+        &self.access
+    }
+}
+
+impl RequestContext {
+    /// Replaces the alarm, for a request that does not run in the connection's task: an
+    /// alarm wakes only one task.
+    #[must_use]
+    pub fn with_own_alarm(self) -> Self {
+        Self { alarm: Arc::default(), ..self }
+    }
+
+    /// The counters of this API.
+    pub fn api_metrics(&self) -> &ApiMetrics {
+        self.access.metrics().api(self.api_key)
+    }
+
+    /// Counts an error code of the response. `ErrorCode::None` is not counted.
+    pub fn count(&self, code: ErrorCode) {
+        self.api_metrics().error(code);
+    }
+
+    /// The version with the same body as this request's. The generated code does not support all versions
+    /// that the broker serves.
+    pub fn body_version(&self) -> i16 {
+        match self.api {
+            // 11 only adds a special timestamp (KIP-1023).
+            ApiKey::ListOffsets => self.api_version.min(10),
+            // 1 only adds to the response (KIP-1226).
+            ApiKey::DescribeShareGroupOffsets => 0,
+            _ => self.api_version,
+        }
+    }
+
+    /// Encodes a response in this request's version.
+    pub fn reply<R: Encodable + HeaderVersion>(&self, response: &R) -> Reply {
+        let version = self.body_version();
+        let frame = encode_response(self.correlation_id, self.api, version, response);
+        self.reply_encoded(frame.map(ResponseFrame::into_frame_of))
+    }
+
+    /// Returns the reply for a response that is already encoded.
+    pub fn reply_encoded(&self, frame: Result<ResponseFrame<Part>, EncodeError>) -> Reply {
+        self.note_answer();
+        match frame {
+            Ok(frame) => {
+                self.traffic.sent(frame.bytes());
+                if self.login.as_ref().is_some_and(|login| login.has_failed()) {
+                    return Reply::Last(
+                        frame,
+                        CloseCause::Login("the login has failed".to_owned()),
+                    );
+                }
+                Reply::Frame(frame)
+            }
+            Err(error) => Reply::Close(CloseCause::Encode(error.to_string())),
+        }
+    }
+
+    /// Returns the reply for a request that wants no response.
+    pub fn silence(&self) -> Reply {
+        self.note_answer();
+        Reply::Silent
+    }
+
+    fn note_answer(&self) {
+        self.api_metrics().answered(self.begun.elapsed());
+        #[cfg(feature = "otlp")]
+        self.shared.otlp.answered(&AnsweredRequest {
+            api: self.api,
+            client_id: self.client_id.as_deref().unwrap_or_default(),
+            address: self.peer.ip(),
+            took: self.begun.elapsed(),
+            parent: self.trace_parent.get(),
+        });
+    }
+
+    /// Makes the request a part of the trace of its records, if they have one.
+    #[cfg(feature = "otlp")]
+    pub fn trace(&self, tp: &TopicPartition, written: &Validated) {
+        if self.trace_parent.get().is_none()
+            && let Some(parent) = self.shared.otlp.trace_parent(tp, written)
+        {
+            self.trace_parent.get_or_init(|| parent);
+        }
+    }
+}

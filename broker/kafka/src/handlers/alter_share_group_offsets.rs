@@ -1,0 +1,98 @@
+//! `AlterShareGroupOffsets` (key 91), version 0: where a share group without members begins.
+//!
+//! With tagged fields of our own, it also resets a group that has members, or delivers records again that
+//! were set aside.
+
+use vltava_coordinator::group::share::administer::SharedChange;
+use vltava_coordinator::group::{GroupRequest, GroupResponse};
+use vltava_metadata::security::Operation;
+use vltava_protocol::api::{Api, ApiKey};
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::PartitionIndex;
+use vltava_protocol::messages::alter_share_group_offsets_response::{
+    AlterShareGroupOffsetsResponsePartition, AlterShareGroupOffsetsResponseTopic,
+};
+use vltava_protocol::messages::extensions::{REDRIVE_TAG, RESTART_MEMBERS_TAG};
+use vltava_protocol::messages::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
+
+use super::groups::{answer, failure, text};
+use crate::context::RequestContext;
+
+/// Key and versions.
+pub const API: Api = Api::new(ApiKey::AlterShareGroupOffsets, 0..=0);
+
+pub async fn handle(
+    cx: &RequestContext,
+    request: AlterShareGroupOffsetsRequest,
+) -> AlterShareGroupOffsetsResponse {
+    alter(cx, &request).await.unwrap_or_else(|code| {
+        cx.count(code);
+        AlterShareGroupOffsetsResponse::default()
+            .with_error_code(code.code())
+            .with_error_message(Some(text(&code.to_string())))
+    })
+}
+
+async fn alter(
+    cx: &RequestContext,
+    request: &AlterShareGroupOffsetsRequest,
+) -> Result<AlterShareGroupOffsetsResponse, ErrorCode> {
+    let group = cx.group(Operation::Read, &request.group_id)?;
+    group.check_modern()?;
+    if request.group_id.is_empty() {
+        return Err(ErrorCode::InvalidGroupId);
+    }
+    let (mut offsets, mut topics) = (Vec::new(), Vec::new());
+    {
+        let metadata = cx.metadata();
+        for topic in &request.topics {
+            let known = metadata.topic(Operation::Read, topic.topic_name.as_str());
+            let partitions = topic.partitions.iter().map(|partition| {
+                let index = PartitionIndex(partition.partition_index);
+                let code = match &known {
+                    Ok(known) if known.partition(index).is_none() => {
+                        ErrorCode::UnknownTopicOrPartition
+                    }
+                    Ok(known) => {
+                        offsets.push(((known.id, index), partition.start_offset));
+                        ErrorCode::None
+                    }
+                    Err(code) => *code,
+                };
+                AlterShareGroupOffsetsResponsePartition::default()
+                    .with_partition_index(index.0)
+                    .with_error_code(code.code())
+            });
+            let partitions = partitions.collect();
+            topics.push(
+                AlterShareGroupOffsetsResponseTopic::default()
+                    .with_topic_name(text(&topic.topic_name).into())
+                    .with_topic_id(known.as_ref().map_or(uuid::Uuid::nil(), |known| known.id.0))
+                    .with_partitions(partitions),
+            );
+        }
+    }
+    if offsets.is_empty() && !topics.is_empty() {
+        // Nothing is left to change.
+        return Ok(AlterShareGroupOffsetsResponse::default().with_responses(topics));
+    }
+    let is_redrive = request.unknown_tagged_fields.contains_key(&REDRIVE_TAG);
+    let change = if is_redrive {
+        SharedChange::Redrive(offsets)
+    } else if request.unknown_tagged_fields.contains_key(&RESTART_MEMBERS_TAG) {
+        SharedChange::Restart(offsets)
+    } else {
+        SharedChange::Reset(offsets)
+    };
+    match answer(group.ask(GroupRequest::ChangeShared(change))).await {
+        GroupResponse::SharedChanged(count) => {
+            let mut response = AlterShareGroupOffsetsResponse::default().with_responses(topics);
+            if is_redrive {
+                let count = bytes::Bytes::copy_from_slice(&count.to_be_bytes());
+                response.unknown_tagged_fields.insert(REDRIVE_TAG, count);
+            }
+            Ok(response)
+        }
+        other => Err(failure(&other)),
+    }
+}

@@ -1,0 +1,177 @@
+//! `ApiVersions` (key 18), versions 0-4: the APIs that this broker serves, from the table of handlers.
+//!
+//! An unsupported version gets a version 0 response with `UNSUPPORTED_VERSION` and the supported range
+//! (KIP-511). From version 3, the client sends the name and version of its software (`INVALID_REQUEST` if
+//! they are malformed), and the response includes features (KIP-584): the `metadata.version` of Kafka whose
+//! behavior is implemented, the version of this cluster, and that of transactions. Unlike in Kafka 4.3,
+//! version 5 (KIP-1242) is not supported.
+//!
+//! The APIs of client metrics are listed only if somebody has subscribed to some, as in Kafka without a
+//! receiver for them. Otherwise each client would ask for subscriptions, and librdkafka would log that.
+
+use vltava_metadata::ClusterVersion;
+use vltava_protocol::api::{Api, ApiKey};
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::Offset;
+use vltava_protocol::messages::api_versions_response::{
+    ApiVersion, FinalizedFeatureKey, SupportedFeatureKey,
+};
+use vltava_protocol::messages::{
+    ApiVersionsRequest, ApiVersionsResponse, StrBytes, encode_response,
+};
+
+use super::HANDLERS;
+use super::telemetry::Subscription;
+use crate::connection::{CloseCause, Reply};
+use crate::context::RequestContext;
+
+pub const API: Api = Api::new(ApiKey::ApiVersions, 0..=4);
+
+/// First version with the client's name and features.
+const NAMED_FROM: i16 = 3;
+/// The stored software name and version of a client are truncated to this length.
+const SOFTWARE_CHARS_MAX: usize = 80;
+/// The epoch of the finalized features if there are none yet.
+const FEATURES_EPOCH_UNKNOWN: i64 = -1;
+/// The feature by which tools recognize a cluster's version, and its level in Kafka 4.3.
+const METADATA_VERSION: (&str, i16) = ("metadata.version", 30);
+/// The feature by which clients start a new epoch with each transaction (KIP-890), and its level.
+const TRANSACTION_VERSION: (&str, i16) = ("transaction.version", 2);
+/// The feature for the [`ClusterVersion`].
+const CLUSTER_VERSION: &str = "vltava.version";
+
+pub async fn handle(cx: &RequestContext, request: ApiVersionsRequest) -> ApiVersionsResponse {
+    let named = is_software_name(&request.client_software_name)
+        && is_software_name(&request.client_software_version);
+    if cx.api_version >= NAMED_FROM && !named {
+        cx.count(ErrorCode::InvalidRequest);
+        return ApiVersionsResponse::default()
+            .with_error_code(ErrorCode::InvalidRequest.code())
+            .with_finalized_features_epoch(FEATURES_EPOCH_UNKNOWN);
+    }
+    if cx.api_version >= NAMED_FROM {
+        let (name, version) = (&request.client_software_name, &request.client_software_version);
+        let software = format!("{name} {version}").chars().take(SOFTWARE_CHARS_MAX).collect();
+        cx.traffic.introduced(software, cx.peer.ip().to_string());
+    }
+    let has_telemetry = Subscription::any(cx);
+    let is_telemetry =
+        |key| matches!(key, ApiKey::GetTelemetrySubscriptions | ApiKey::PushTelemetry);
+    let apis = HANDLERS.iter().map(|handler| handler.api);
+    let apis = apis.filter(|api| has_telemetry || !is_telemetry(api.key));
+    let response = ApiVersionsResponse::default().with_api_keys(apis.map(advertised).collect());
+    with_features(response, cx.metadata().version())
+}
+
+fn with_features(
+    response: ApiVersionsResponse,
+    version: Option<(ClusterVersion, Offset)>,
+) -> ApiVersionsResponse {
+    let supported = |name, min, max| {
+        let feature = SupportedFeatureKey::default().with_name(StrBytes::from_static_str(name));
+        feature.with_min_version(min).with_max_version(max)
+    };
+    let finalized = |name, level| {
+        let feature = FinalizedFeatureKey::default().with_name(StrBytes::from_static_str(name));
+        feature.with_min_version_level(level).with_max_version_level(level)
+    };
+    let (metadata_version, level) = METADATA_VERSION;
+    let (transaction_version, transactions) = TRANSACTION_VERSION;
+    let (oldest, newest) = (ClusterVersion::FIRST.0 as i16, ClusterVersion::newest().0 as i16);
+    let response = response.with_supported_features(vec![
+        supported(metadata_version, level, level),
+        supported(transaction_version, transactions, transactions),
+        supported(CLUSTER_VERSION, oldest, newest),
+    ]);
+    let Some((version, applied)) = version else {
+        return response.with_finalized_features_epoch(FEATURES_EPOCH_UNKNOWN);
+    };
+    let mut features =
+        vec![finalized(metadata_version, level), finalized(CLUSTER_VERSION, version.0 as i16)];
+    if version >= ClusterVersion::TRANSACTIONS {
+        features.push(finalized(transaction_version, transactions));
+    }
+    response.with_finalized_features_epoch(applied.0).with_finalized_features(features)
+}
+
+/// The response to an unsupported version.
+pub fn unsupported(correlation_id: i32) -> Reply {
+    let response = ApiVersionsResponse::default()
+        .with_error_code(ErrorCode::UnsupportedVersion.code())
+        .with_api_keys(vec![advertised(API)]);
+    match encode_response(correlation_id, ApiKey::ApiVersions, 0, &response) {
+        Ok(frame) => Reply::Frame(frame.into_frame_of()),
+        Err(error) => Reply::Close(CloseCause::Encode(error.to_string())),
+    }
+}
+
+fn advertised(api: Api) -> ApiVersion {
+    ApiVersion::default()
+        .with_api_key(api.key as i16)
+        .with_min_version(api.advertised_min)
+        .with_max_version(api.max)
+}
+
+/// `[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?` (`ApiVersionsRequest.isValid`).
+fn is_software_name(name: &str) -> bool {
+    let ends = |at: Option<&u8>| at.is_some_and(u8::is_ascii_alphanumeric);
+    let bytes = name.as_bytes();
+    ends(bytes.first())
+        && ends(bytes.last())
+        && bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.'))
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_protocol::messages::ResponsePart;
+
+    use super::*;
+
+    #[test]
+    fn software_names() {
+        for (name, good) in [
+            ("librdkafka", true),
+            ("apache-kafka-java", true),
+            ("4.1.0", true),
+            ("a", true),
+            ("", false),
+            ("-a", false),
+            ("a.", false),
+            ("a b", false),
+            ("ä", false),
+        ] {
+            assert_eq!(is_software_name(name), good, "{name:?}");
+        }
+    }
+
+    #[test]
+    fn an_unknown_version_learns_our_range() {
+        let Reply::Frame(frame) = unsupported(7) else { panic!("closed") };
+        // length, correlation id, error 35, one key: 18, 0, 4; no throttle time in version 0
+        let expected = [0, 0, 0, 16, 0, 0, 0, 7, 0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4];
+        let parts: Vec<_> = frame.parts().iter().filter_map(ResponsePart::in_memory).collect();
+        assert_eq!(parts, [&expected[..]]);
+    }
+
+    #[test]
+    fn features_are_finalized_once_there_is_a_cluster() {
+        let before = with_features(ApiVersionsResponse::default(), None);
+        assert_eq!((before.finalized_features_epoch, before.finalized_features.len()), (-1, 0));
+        let version = Some((ClusterVersion::TRANSACTIONS, Offset(7)));
+        let response = with_features(ApiVersionsResponse::default(), version);
+        assert_eq!(response.finalized_features_epoch, 7);
+        for supported in &response.supported_features {
+            let is_it = |feature: &&FinalizedFeatureKey| feature.name == supported.name;
+            let finalized = response.finalized_features.iter().find(is_it).unwrap();
+            let levels = supported.min_version..=supported.max_version;
+            assert!(levels.contains(&finalized.max_version_level), "{:?}", supported.name);
+        }
+    }
+
+    #[test]
+    fn produce_is_advertised_from_zero() {
+        let all: Vec<ApiVersion> = HANDLERS.iter().map(|h| advertised(h.api)).collect();
+        let produce = all.iter().find(|api| api.api_key == 0).unwrap();
+        assert_eq!((produce.min_version, produce.max_version), (0, 13));
+    }
+}

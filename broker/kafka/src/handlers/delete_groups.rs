@@ -1,0 +1,37 @@
+//! `DeleteGroups` (key 42), versions 0-2: deletes groups without members, and their offsets (KIP-229).
+
+use std::collections::HashSet;
+
+use vltava_coordinator::group::{GroupRequest, GroupResponse};
+use vltava_metadata::security::Operation;
+use vltava_protocol::api::{Api, ApiKey};
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::messages::delete_groups_response::DeletableGroupResult;
+use vltava_protocol::messages::{DeleteGroupsRequest, DeleteGroupsResponse};
+
+use super::groups::{answer, failure, text};
+use crate::context::RequestContext;
+
+/// Key and versions.
+pub const API: Api = Api::new(ApiKey::DeleteGroups, 0..=2);
+
+/// Each group succeeds or fails on its own. A group that is named twice is deleted once.
+pub async fn handle(cx: &RequestContext, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
+    let mut seen = HashSet::new();
+    let mut results = Vec::with_capacity(request.groups_names.len());
+    for group_id in request.groups_names.iter().filter(|group_id| seen.insert(*group_id)) {
+        let group = cx.group(Operation::Delete, group_id);
+        let response = group.and_then(|group| group.ask(GroupRequest::Delete));
+        let code = match answer(response).await {
+            GroupResponse::Delete => ErrorCode::None,
+            other => failure(&other),
+        };
+        cx.count(code);
+        results.push(
+            DeletableGroupResult::default()
+                .with_group_id(text(group_id).into())
+                .with_error_code(code.code()),
+        );
+    }
+    DeleteGroupsResponse::default().with_results(results)
+}

@@ -1,0 +1,59 @@
+//! `DeleteShareGroupOffsets` (key 92), version 0: a share group without members forgets topics.
+
+use vltava_coordinator::group::share::administer::SharedChange;
+use vltava_coordinator::group::{GroupRequest, GroupResponse};
+use vltava_metadata::security::Operation;
+use vltava_protocol::api::{Api, ApiKey};
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::messages::delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic;
+use vltava_protocol::messages::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
+
+use super::groups::{answer, failure, text};
+use crate::context::RequestContext;
+
+/// Key and versions.
+pub const API: Api = Api::new(ApiKey::DeleteShareGroupOffsets, 0..=0);
+
+pub async fn handle(
+    cx: &RequestContext,
+    request: DeleteShareGroupOffsetsRequest,
+) -> DeleteShareGroupOffsetsResponse {
+    delete(cx, &request).await.unwrap_or_else(|code| {
+        cx.count(code);
+        let message = match code {
+            ErrorCode::GroupIdNotFound => format!("Group {} not found.", *request.group_id),
+            code => code.to_string(),
+        };
+        DeleteShareGroupOffsetsResponse::default()
+            .with_error_code(code.code())
+            .with_error_message(Some(text(&message)))
+    })
+}
+
+async fn delete(
+    cx: &RequestContext,
+    request: &DeleteShareGroupOffsetsRequest,
+) -> Result<DeleteShareGroupOffsetsResponse, ErrorCode> {
+    let group = cx.group(Operation::Delete, &request.group_id)?;
+    let mut ids = Vec::new();
+    let topics = request.topics.iter().map(|topic| {
+        let known = cx.metadata().topic(Operation::Read, topic.topic_name.as_str()).cloned();
+        ids.extend(known.iter().map(|known| known.id));
+        let code = known.as_ref().err().copied().unwrap_or(ErrorCode::None);
+        DeleteShareGroupOffsetsResponseTopic::default()
+            .with_topic_name(text(&topic.topic_name).into())
+            .with_topic_id(known.as_ref().map_or(uuid::Uuid::nil(), |known| known.id.0))
+            .with_error_code(code.code())
+    });
+    let topics: Vec<_> = topics.collect();
+    if ids.is_empty() && !topics.is_empty() {
+        // Nothing is left to delete.
+        return Ok(DeleteShareGroupOffsetsResponse::default().with_responses(topics));
+    }
+    match answer(group.ask(GroupRequest::ChangeShared(SharedChange::Delete(ids)))).await {
+        GroupResponse::SharedChanged(_) => {
+            Ok(DeleteShareGroupOffsetsResponse::default().with_responses(topics))
+        }
+        other => Err(failure(&other)),
+    }
+}

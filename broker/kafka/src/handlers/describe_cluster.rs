@@ -1,0 +1,77 @@
+//! `DescribeCluster` (key 60), versions 0-2: the brokers and the controller.
+//!
+//! This listener only describes brokers. A request for controllers is `MISMATCHED_ENDPOINT_TYPE`, as in
+//! Kafka, and an unknown type is `UNSUPPORTED_ENDPOINT_TYPE`.
+
+use vltava_metadata::security::Resource;
+use vltava_node::access::Endpoint;
+use vltava_protocol::ErrorCode;
+use vltava_protocol::api::{Api, ApiKey};
+use vltava_protocol::ids::NodeId;
+use vltava_protocol::messages::describe_cluster_response::DescribeClusterBroker;
+use vltava_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse, StrBytes};
+
+use super::metadata::controller;
+use crate::context::RequestContext;
+
+/// Key and versions.
+pub const API: Api = Api::new(ApiKey::DescribeCluster, 0..=2);
+
+/// The endpoint type of brokers.
+const BROKERS: i8 = 1;
+/// The endpoint type of controllers.
+const CONTROLLERS: i8 = 2;
+
+pub async fn handle(
+    cx: &RequestContext,
+    request: DescribeClusterRequest,
+) -> DescribeClusterResponse {
+    if let Some((code, message)) = refusal(request.endpoint_type) {
+        cx.count(code);
+        return DescribeClusterResponse::default()
+            .with_error_code(code.code())
+            .with_error_message(Some(StrBytes::from_static_str(message)));
+    }
+    let metadata = cx.living_metadata();
+    let broker = |&id: &NodeId| {
+        let Endpoint { host, port, rack } = cx.endpoint(id)?;
+        let broker = DescribeClusterBroker::default()
+            .with_broker_id(id.0.into())
+            .with_host(StrBytes::from_string(host))
+            .with_port(port.into())
+            .with_rack(rack.map(StrBytes::from_string));
+        Some(broker)
+    };
+    let mut response = DescribeClusterResponse::default()
+        .with_cluster_id(StrBytes::from_string(metadata.cluster_id().to_owned()))
+        .with_controller_id(controller(cx).into())
+        .with_brokers(metadata.brokers().keys().filter_map(broker).collect());
+    if request.include_cluster_authorized_operations {
+        response.cluster_authorized_operations = metadata.operations(Resource::Cluster);
+    }
+    response
+}
+
+fn refusal(endpoint_type: i8) -> Option<(ErrorCode, &'static str)> {
+    match endpoint_type {
+        BROKERS => None,
+        CONTROLLERS => Some((
+            ErrorCode::MismatchedEndpointType,
+            "The request was sent to an endpoint of type BROKER, but we wanted an endpoint of type CONTROLLER",
+        )),
+        _ => Some((ErrorCode::UnsupportedEndpointType, "unknown kind of endpoint")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn controllers_are_not_described_here() {
+        let code = |kind| refusal(kind).map(|(code, _)| code);
+        assert_eq!(code(BROKERS), None);
+        assert_eq!(code(CONTROLLERS), Some(ErrorCode::MismatchedEndpointType));
+        assert_eq!(code(3), Some(ErrorCode::UnsupportedEndpointType));
+    }
+}

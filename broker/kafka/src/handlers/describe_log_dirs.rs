@@ -1,0 +1,108 @@
+//! `DescribeLogDirs` (key 35), versions 1-4: the contents and size of the data directory.
+//!
+//! There is one directory. A request without topics (null) means all partitions on this node; partitions that
+//! are not here are omitted without an error (`ReplicaManager.describeLogDirs`). There are never future
+//! replicas, and the offset lag is always 0. From version 4, the response includes the total and usable space
+//! of the file system. The usable space is 0 while the disk is so full that only the broker's own writes are
+//! allowed.
+//!
+//! Unlike in Kafka 4.3, version 5 is not supported. It reports directories that accept no new replicas.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use vltava_metadata::security::Operation;
+use vltava_protocol::ErrorCode;
+use vltava_protocol::api::{Api, ApiKey};
+use vltava_protocol::ids::{PartitionIndex, TopicName};
+use vltava_protocol::messages::describe_log_dirs_response::{
+    DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
+};
+use vltava_protocol::messages::{
+    DescribeLogDirsRequest, DescribeLogDirsResponse, StrBytes, TopicName as WireName,
+};
+
+use super::blocking;
+use crate::context::RequestContext;
+
+/// Key and versions.
+pub const API: Api = Api::new(ApiKey::DescribeLogDirs, 1..=4);
+
+pub async fn handle(
+    cx: &RequestContext,
+    request: DescribeLogDirsRequest,
+) -> DescribeLogDirsResponse {
+    let cluster = match cx.cluster(Operation::Describe) {
+        Ok(cluster) => cluster,
+        Err(code) => {
+            cx.count(code);
+            return DescribeLogDirsResponse::default().with_error_code(code.code());
+        }
+    };
+    let dir = std::path::absolute(&cx.config().flags.data_dir)
+        .unwrap_or_else(|_| cx.config().flags.data_dir.clone());
+    let result = DescribeLogDirsResult::default()
+        .with_log_dir(StrBytes::from_string(dir.display().to_string()));
+    if cluster.is_disk_failed() {
+        cx.count(ErrorCode::KafkaStorageError);
+        let failed = result.with_error_code(ErrorCode::KafkaStorageError.code());
+        return DescribeLogDirsResponse::default().with_results(vec![failed]);
+    }
+    let mut result = result.with_topics(topics(cx, &request));
+    if cx.api_version >= 4 {
+        let (total, free) = blocking(move || space(&dir)).await;
+        let usable = if cluster.is_disk_full() { 0 } else { free };
+        result = result.with_total_bytes(total).with_usable_bytes(usable);
+    }
+    DescribeLogDirsResponse::default().with_results(vec![result])
+}
+
+fn topics(cx: &RequestContext, request: &DescribeLogDirsRequest) -> Vec<DescribeLogDirsTopic> {
+    let mut sizes: BTreeMap<TopicName, BTreeMap<PartitionIndex, u64>> = BTreeMap::new();
+    let mut add = |partition: &vltava_node::partition::Partition| {
+        let tp = partition.tp();
+        let partitions = sizes.entry(tp.topic.clone()).or_default();
+        partitions.insert(tp.partition, partition.view().size_bytes());
+    };
+    if let Some(asked) = &request.topics {
+        for topic in asked {
+            let Ok(found) = cx.topic(Operation::Describe, &**topic.topic) else { continue };
+            let local = |&index: &i32| found.partition(PartitionIndex(index)).ok();
+            topic.partitions.iter().filter_map(local).for_each(|partition| add(&partition));
+        }
+    } else {
+        cx.local(Operation::Describe).iter().for_each(|partition| add(partition));
+    }
+    let partition = |(index, size): (PartitionIndex, u64)| {
+        DescribeLogDirsPartition::default()
+            .with_partition_index(index.0)
+            .with_partition_size(i64::try_from(size).unwrap_or(i64::MAX))
+    };
+    let topic = |(name, partitions): (TopicName, BTreeMap<_, _>)| {
+        DescribeLogDirsTopic::default()
+            .with_name(WireName::from(&name))
+            .with_partitions(partitions.into_iter().map(partition).collect())
+    };
+    sizes.into_iter().map(topic).collect()
+}
+
+/// The total and usable bytes of the directory's file system; −1 if unknown.
+fn space(dir: &Path) -> (i64, i64) {
+    let Ok(stat) = rustix::fs::statvfs(dir) else { return (-1, -1) };
+    let bytes = |blocks: u64| {
+        i64::try_from(u128::from(blocks) * u128::from(stat.f_frsize)).unwrap_or(i64::MAX)
+    };
+    (bytes(stat.f_blocks), bytes(stat.f_bavail))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_system_has_room_for_less_than_it_holds() {
+        let (total, usable) = space(&std::env::temp_dir());
+        assert!(0 <= usable && usable <= total && total > 0, "{usable} of {total}");
+        assert_eq!(space(Path::new("/no/such/directory")), (-1, -1));
+    }
+}

@@ -1,0 +1,102 @@
+//! `DescribeProducers` (key 61), version 0: the active idempotent producers of partitions (KIP-664).
+//!
+//! Only the leader answers. The epoch, the last sequence number and the time of the last batch are those used
+//! to validate sequence numbers. A producer is listed until it expires. The coordinator epoch is that of the
+//! last transaction, and the start offset that of the open one, or −1. An invalid topic name or an unknown
+//! topic is an error for all its partitions, and the name is checked first
+//! (`KafkaApis.handleDescribeProducersRequest`).
+//!
+//! Unlike in Kafka 4.3, a partition that is requested twice is returned once. Its number takes four bytes in
+//! the request, but a line per producer in the response.
+
+use std::collections::HashSet;
+
+use vltava_metadata::decide::ControlError;
+use vltava_metadata::security::Operation;
+use vltava_protocol::ErrorCode;
+use vltava_protocol::api::{Api, ApiKey};
+use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicName};
+use vltava_protocol::messages::describe_producers_request::TopicRequest;
+use vltava_protocol::messages::describe_producers_response::{
+    PartitionResponse, ProducerState, TopicResponse,
+};
+use vltava_protocol::messages::{DescribeProducersRequest, DescribeProducersResponse, StrBytes};
+use vltava_storage::producers;
+
+use crate::context::RequestContext;
+
+/// Key and versions.
+pub const API: Api = Api::new(ApiKey::DescribeProducers, 0..=0);
+
+/// The producer has not ended a transaction.
+const NO_COORDINATOR: i32 = -1;
+
+pub async fn handle(
+    cx: &RequestContext,
+    request: DescribeProducersRequest,
+) -> DescribeProducersResponse {
+    let mut seen = HashSet::new();
+    let topics = request.topics.iter().map(|topic| {
+        let fresh = |index: &&i32| seen.insert((&*topic.name, **index));
+        let partitions = topic.partition_indexes.iter().filter(fresh).copied().collect();
+        answer_topic(cx, topic, partitions)
+    });
+    let topics = topics.collect();
+    DescribeProducersResponse::default().with_topics(topics)
+}
+
+fn answer_topic(cx: &RequestContext, asked: &TopicRequest, partitions: Vec<i32>) -> TopicResponse {
+    let name = asked.name.as_str();
+    let refusal = match (cx.metadata().topic(Operation::Read, name), TopicName::validate(name)) {
+        (Ok(_), _) => None,
+        (Err(ErrorCode::UnknownTopicOrPartition), Err(error)) => {
+            Some(ControlError::name(name, error))
+        }
+        (Err(ErrorCode::UnknownTopicOrPartition), Ok(())) => {
+            Some(ControlError::UnknownName(name.to_owned()))
+        }
+        (Err(code), _) => Some(ControlError::Denied(code)),
+    };
+    let answer = |index: i32| {
+        let answer =
+            PartitionResponse::default().with_partition_index(index).with_error_message(None);
+        if let Some(refusal) = &refusal {
+            cx.count(refusal.code());
+            return answer
+                .with_error_code(refusal.code().code())
+                .with_error_message(Some(StrBytes::from_string(refusal.to_string())));
+        }
+        match producers(cx, name, PartitionIndex(index)) {
+            Ok(producers) => {
+                answer.with_active_producers(producers.iter().map(on_the_wire).collect())
+            }
+            Err(code) => {
+                cx.count(code);
+                answer.with_error_code(code.code())
+            }
+        }
+    };
+    TopicResponse::default()
+        .with_name(asked.name.clone())
+        .with_partitions(partitions.into_iter().map(answer).collect())
+}
+
+fn producers(
+    cx: &RequestContext,
+    topic: &str,
+    partition: PartitionIndex,
+) -> Result<Vec<producers::ProducerState>, ErrorCode> {
+    let partition = cx.topic(Operation::Read, topic)?.partition(partition)?;
+    partition.leadership().check(LeaderEpoch::NONE)?;
+    Ok(partition.producers())
+}
+
+fn on_the_wire(state: &producers::ProducerState) -> ProducerState {
+    ProducerState::default()
+        .with_producer_id(state.producer.into())
+        .with_producer_epoch(state.epoch.0.into())
+        .with_last_sequence(state.last_sequence.0)
+        .with_last_timestamp(state.last_timestamp.0)
+        .with_coordinator_epoch(state.ended.map_or(NO_COORDINATOR, |it| it.coordinator_epoch))
+        .with_current_txn_start_offset(state.transaction.unwrap_or(Offset::NONE).0)
+}

@@ -1,0 +1,120 @@
+//! `DescribeShareGroupOffsets` (key 90), versions 0-1: where share groups are. The start offset of a
+//! partition is the first that is not done, or -1 if the group has not read the partition yet. Its lag is the
+//! number of offsets from there on that are not done (KIP-1226).
+
+use std::collections::BTreeMap;
+
+use vltava_coordinator::group::modern::assignment::TopicIdPartition;
+use vltava_coordinator::group::share::administer::SharedOffset;
+use vltava_coordinator::group::{GroupRequest, GroupResponse};
+use vltava_metadata::security::Operation;
+use vltava_protocol::api::{Api, ApiKey};
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{Offset, PartitionIndex, TopicId, TopicPartition};
+use vltava_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
+use vltava_protocol::messages::describe_share_group_offsets_response::{
+    DescribeShareGroupOffsetsResponseGroup, DescribeShareGroupOffsetsResponsePartition,
+    DescribeShareGroupOffsetsResponseTopic,
+};
+use vltava_protocol::messages::share::{encode_share_offsets, with_lag};
+use vltava_protocol::messages::{
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, ResponseFrame,
+};
+
+use super::blocking;
+use super::groups::{answer, failure, text};
+use crate::connection::Reply;
+use crate::context::RequestContext;
+
+/// Key and versions.
+pub const API: Api = Api::new(ApiKey::DescribeShareGroupOffsets, 0..=1);
+
+pub async fn handle(cx: &RequestContext, request: DescribeShareGroupOffsetsRequest) -> Reply {
+    let mut groups = Vec::with_capacity(request.groups.len());
+    for group in &request.groups {
+        let described = describe(cx, group).await.unwrap_or_else(|code| {
+            cx.count(code);
+            DescribeShareGroupOffsetsResponseGroup::default()
+                .with_error_code(code.code())
+                .with_error_message(Some(text(&code.to_string())))
+        });
+        groups.push(described.with_group_id(text(&group.group_id).into()));
+    }
+    let response = DescribeShareGroupOffsetsResponse::default().with_groups(groups);
+    let frame = encode_share_offsets(cx.correlation_id, cx.api_version, &response);
+    cx.reply_encoded(frame.map(ResponseFrame::into_frame_of))
+}
+
+async fn describe(
+    cx: &RequestContext,
+    group: &DescribeShareGroupOffsetsRequestGroup,
+) -> Result<DescribeShareGroupOffsetsResponseGroup, ErrorCode> {
+    let coordinated = cx.group(Operation::Describe, &group.group_id)?;
+    let offsets = match answer(coordinated.ask(GroupRequest::DescribeShared)).await {
+        GroupResponse::SharedOffsets(offsets) => offsets,
+        // Has read nothing.
+        GroupResponse::Failed(ErrorCode::GroupIdNotFound) => Vec::new(),
+        other => return Err(failure(&other)),
+    };
+    let progress = measure(cx, offsets).await;
+    let metadata = cx.metadata();
+    let partition = |id: TopicIdPartition| {
+        let (start, lag) = progress.get(&id).copied().unwrap_or((-1, -1));
+        let partition = DescribeShareGroupOffsetsResponsePartition::default()
+            .with_partition_index(id.1.0)
+            .with_start_offset(start);
+        with_lag(partition, lag)
+    };
+    let topic = |name: &str, id: TopicId, partitions| {
+        DescribeShareGroupOffsetsResponseTopic::default()
+            .with_topic_name(text(name).into())
+            .with_topic_id(id.0)
+            .with_partitions(partitions)
+    };
+    let mut topics: Vec<DescribeShareGroupOffsetsResponseTopic> = Vec::new();
+    match &group.topics {
+        Some(asked) => {
+            for it in asked {
+                let known = metadata.topic(Operation::Describe, it.topic_name.as_str());
+                let (id, code) = match known {
+                    Ok(known) => (known.id, ErrorCode::None),
+                    Err(code) => (TopicId::ZERO, code),
+                };
+                let partitions = it.partitions.iter().map(|index| {
+                    partition((id, PartitionIndex(*index))).with_error_code(code.code())
+                });
+                topics.push(topic(&it.topic_name, id, partitions.collect()));
+            }
+        }
+        None => {
+            for &(id, index) in progress.keys() {
+                let Ok(known) = metadata.topic(Operation::Describe, id) else { continue };
+                match topics.last_mut().filter(|last| last.topic_id == id.0) {
+                    Some(last) => last.partitions.push(partition((id, index))),
+                    None => topics.push(topic(&known.name, id, vec![partition((id, index))])),
+                }
+            }
+        }
+    }
+    Ok(DescribeShareGroupOffsetsResponseGroup::default().with_topics(topics))
+}
+
+/// The start offset and the lag of each partition that the client may see. An unknown lag is -1.
+async fn measure(
+    cx: &RequestContext,
+    offsets: Vec<SharedOffset>,
+) -> BTreeMap<TopicIdPartition, (i64, i64)> {
+    let position = |offset: SharedOffset| {
+        let (topic, partition) = offset.partition;
+        let topic = cx.metadata().topic(Operation::Describe, topic).ok()?.name.clone();
+        Some((offset, (TopicPartition { topic, partition }, Offset(offset.start))))
+    };
+    let (offsets, positions): (Vec<_>, Vec<_>) = offsets.into_iter().filter_map(position).unzip();
+    let access = cx.access.clone();
+    let behind = blocking(move || access.records_after(&positions)).await;
+    let progress = offsets.into_iter().zip(behind).map(|(offset, behind)| {
+        let lag = behind.map_or(-1, |records| (records - offset.done_ahead).max(0));
+        (offset.partition, (offset.start, lag))
+    });
+    progress.collect()
+}

@@ -1,0 +1,294 @@
+//! `ElectLeaders` (key 43), versions 0-2: preferred and unclean leader election (KIP-460).
+//!
+//! Election type 0 makes the preferred replica the leader. Type 1 is an unclean election: a partition that
+//! finds no leader by itself continues with its remaining replicas, even if they lack records. Other types
+//! are `INVALID_REQUEST`. `ELECTION_NOT_NEEDED` means that the partition already has the requested leader;
+//! such partitions are omitted if the request was for all partitions. If no suitable replica is available,
+//! the error is `PREFERRED_LEADER_NOT_AVAILABLE` for type 0 and `ELIGIBLE_LEADERS_NOT_AVAILABLE` for type 1
+//! (`ReplicationControlManager.electLeader`). A request without a positive timeout gets `REQUEST_TIMED_OUT`.
+//!
+//! Two unclean elections do not exist in Kafka. For partition 0 of `__cluster_metadata`, the cluster itself
+//! continues with the metadata of this node, if the metadata has no leader. For `__cluster_metadata@N`, all
+//! nodes skip the metadata record at offset N, if that record has stopped them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use vltava_metadata::MetadataImage;
+use vltava_metadata::image::TopicImage;
+use vltava_metadata::security::{Operation, Resource};
+use vltava_node::controller::unclean::PartitionKey;
+use vltava_protocol::ErrorCode;
+use vltava_protocol::api::{Api, ApiKey};
+use vltava_protocol::ids::{METADATA_TOPIC, NodeId, Offset, PartitionIndex};
+use vltava_protocol::messages::elect_leaders_request::TopicPartitions;
+use vltava_protocol::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
+use vltava_protocol::messages::{
+    ElectLeadersRequest, ElectLeadersResponse, StrBytes, TopicName as WireName,
+};
+
+use crate::context::RequestContext;
+
+/// Key and versions.
+pub const API: Api = Api::new(ApiKey::ElectLeaders, 0..=2);
+
+/// Elect the preferred replica.
+const PREFERRED: i8 = 0;
+/// Elect any replica.
+const UNCLEAN: i8 = 1;
+
+/// How long partitions may take to find a leader by themselves before an unclean election, and to report the
+/// new leader after it.
+const ELECTION_MAX: Duration = Duration::from_secs(5);
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// An error code and its message.
+type Verdict = (ErrorCode, Option<String>);
+
+/// The requested election.
+struct Election {
+    kind: i8,
+    /// The error, if the whole request fails.
+    refusal: Option<Verdict>,
+    /// The partitions that an unclean election has recovered.
+    recovered: BTreeSet<PartitionKey>,
+}
+
+pub async fn handle(cx: &RequestContext, request: ElectLeadersRequest) -> ElectLeadersResponse {
+    let kind = request.election_type;
+    let mut refusal = if let Err(code) = cx.cluster(Operation::Alter) {
+        Some((code, None))
+    } else if request.timeout_ms <= 0 {
+        Some((ErrorCode::RequestTimedOut, None))
+    } else if !matches!(kind, PREFERRED | UNCLEAN) {
+        Some((ErrorCode::InvalidRequest, Some(format!("Unknown election type {kind}"))))
+    } else {
+        None
+    };
+    let mut recovered = BTreeSet::new();
+    if refusal.is_none() && kind == UNCLEAN {
+        match elect_unclean(cx, &request).await {
+            Ok(elected) => recovered = elected,
+            Err(error) => refusal = Some(error),
+        }
+    }
+    let election = Election { kind, refusal, recovered };
+    let top = election.refusal.as_ref().map_or(ErrorCode::None, |(code, _)| *code);
+    cx.count(top);
+    let mut results = Vec::new();
+    match &request.topic_partitions {
+        Some(topics) => {
+            for topic in topics {
+                results.push(answer_topic(cx, topic, &election).await);
+            }
+        }
+        None if election.refusal.is_some() => {}
+        None => {
+            let metadata = cx.metadata();
+            let image = metadata.image(Operation::Alter, Resource::Cluster);
+            for topic in image.into_iter().flat_map(MetadataImage::topics) {
+                results.push(whole(cx, topic, &election).await);
+            }
+        }
+    }
+    let response = ElectLeadersResponse::default().with_replica_election_results(results);
+    if cx.api_version >= 1 { response.with_error_code(top.code()) } else { response }
+}
+
+/// Runs an unclean election for the requested partitions that find no leader by themselves. Returns those
+/// that have one afterwards.
+async fn elect_unclean(
+    cx: &RequestContext,
+    request: &ElectLeadersRequest,
+) -> Result<BTreeSet<PartitionKey>, Verdict> {
+    let metadata = cx.metadata();
+    let image = metadata.image(Operation::Alter, Resource::Cluster).map_err(|code| (code, None))?;
+    let is_asked = |topic: &TopicImage, index: i32| {
+        request.topic_partitions.as_ref().is_none_or(|asked| {
+            let mut asked = asked.iter().filter(|asked| *asked.topic == *topic.name);
+            asked.any(|asked| asked.partitions.contains(&index))
+        })
+    };
+    let partitions = image.topics().flat_map(|topic| {
+        let indexes = (0..topic.partitions.len() as i32).filter(|index| is_asked(topic, *index));
+        indexes.map(|index| (topic.clone(), PartitionIndex(index)))
+    });
+    let is_led = |(topic, index): &(Arc<TopicImage>, PartitionIndex)| {
+        cx.leadership(topic, *index).leader.is_some()
+    };
+    let mut leaderless: Vec<_> = partitions.filter(|partition| !is_led(partition)).collect();
+    await_leaders(&leaderless, is_led).await;
+    leaderless.retain(|partition| !is_led(partition));
+    if leaderless.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let keys: Vec<_> = leaderless.iter().map(|(topic, index)| (topic.id, *index)).collect();
+    let elected = cx.elect_unclean(&keys).await;
+    elected.map_err(|error| (error.code(), Some(error.to_string())))?;
+    await_leaders(&leaderless, is_led).await;
+    let led = leaderless.iter().filter(|partition| is_led(partition));
+    Ok(led.map(|(topic, index)| (topic.id, *index)).collect())
+}
+
+async fn recover_metadata(cx: &RequestContext) -> Verdict {
+    // A leader that has lost its followers takes a while to notice.
+    tokio::time::sleep(ELECTION_MAX).await;
+    let leader = cx.controller_id();
+    if leader.is_some_and(|leader| cx.is_alive(leader)) {
+        return (ErrorCode::ElectionNotNeeded, None);
+    }
+    match cx.recover_metadata().await {
+        Ok(()) => (ErrorCode::None, None),
+        Err(error) => (error.code(), Some(error.to_string())),
+    }
+}
+
+/// The result for a name that is not a topic: skips a metadata record if `offset` is given.
+async fn pass_over(cx: &RequestContext, name: &str, offset: Option<Offset>) -> Verdict {
+    let Some(offset) = offset else {
+        let unknown = format!("No such topic as {name}");
+        return (ErrorCode::UnknownTopicOrPartition, Some(unknown));
+    };
+    match cx.pass_over_metadata(offset).await {
+        Ok(()) => (ErrorCode::None, None),
+        Err(error) => (error.code(), Some(error.to_string())),
+    }
+}
+
+/// The offset of the metadata record to skip, if that is the request.
+fn passed_over(asked: &TopicPartitions) -> Option<Offset> {
+    let offset = asked.topic.strip_prefix(METADATA_TOPIC)?.strip_prefix('@')?;
+    offset.parse().ok().map(Offset)
+}
+
+async fn await_leaders<T>(partitions: &[T], is_led: impl Fn(&T) -> bool) {
+    let end = Instant::now() + ELECTION_MAX;
+    while !partitions.iter().all(&is_led) && Instant::now() < end {
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// The results for the requested partitions of a topic.
+async fn answer_topic(
+    cx: &RequestContext,
+    asked: &TopicPartitions,
+    election: &Election,
+) -> ReplicaElectionResult {
+    let metadata = cx.metadata();
+    let image = metadata.image(Operation::Alter, Resource::Cluster).ok();
+    let topic = image.and_then(|image| image.topic(&asked.topic));
+    let mut results = Vec::with_capacity(asked.partitions.len());
+    for &index in &asked.partitions {
+        let verdict = match (&election.refusal, topic) {
+            (Some(refusal), _) => refusal.clone(),
+            (None, None)
+                if election.kind == UNCLEAN && *asked.topic == *METADATA_TOPIC && index == 0 =>
+            {
+                recover_metadata(cx).await
+            }
+            (None, None) => {
+                let passed = passed_over(asked).filter(|_| election.kind == UNCLEAN);
+                pass_over(cx, &asked.topic, passed).await
+            }
+            (None, Some(topic)) => elect(cx, topic, index, election).await,
+        };
+        cx.count(verdict.0);
+        results.push(on_the_wire(index, verdict));
+    }
+    ReplicaElectionResult::default().with_topic(asked.topic.clone()).with_partition_result(results)
+}
+
+/// The results for all partitions of a topic, without those that need no election.
+async fn whole(
+    cx: &RequestContext,
+    topic: &TopicImage,
+    election: &Election,
+) -> ReplicaElectionResult {
+    let mut results = Vec::new();
+    for index in 0..topic.partitions.len() as i32 {
+        let verdict = elect(cx, topic, index, election).await;
+        if verdict.0 != ErrorCode::ElectionNotNeeded {
+            results.push(on_the_wire(index, verdict));
+        }
+    }
+    ReplicaElectionResult::default()
+        .with_topic(WireName::from(&topic.name))
+        .with_partition_result(results)
+}
+
+async fn elect(
+    cx: &RequestContext,
+    topic: &TopicImage,
+    index: i32,
+    election: &Election,
+) -> Verdict {
+    let Some(partition) = topic.partition(PartitionIndex(index)) else {
+        let unknown = format!("No such partition as {}-{index}", topic.name);
+        return (ErrorCode::UnknownTopicOrPartition, Some(unknown));
+    };
+    if election.recovered.contains(&(topic.id, PartitionIndex(index))) {
+        return (ErrorCode::None, None);
+    }
+    let kind = election.kind;
+    let leader = cx.leadership(topic, PartitionIndex(index)).leader;
+    let preferred = partition.replicas.first().map(|&(_, node)| node);
+    if kind == PREFERRED
+        && let Some(preferred) =
+            preferred.filter(|preferred| leader.is_some_and(|it| it != *preferred))
+        && cx.transfer_leadership(topic, PartitionIndex(index), preferred).await
+    {
+        return (ErrorCode::None, None);
+    }
+    verdict(leader, preferred, kind)
+}
+
+/// Kafka's result for this leader, if no election takes place.
+fn verdict(leader: Option<NodeId>, preferred: Option<NodeId>, kind: i8) -> Verdict {
+    let (code, text) = match (leader, kind) {
+        (Some(leader), PREFERRED) if Some(leader) != preferred => {
+            (ErrorCode::PreferredLeaderNotAvailable, "The preferred leader was not available.")
+        }
+        (Some(_), _) => {
+            (ErrorCode::ElectionNotNeeded, "Leader election not needed for topic partition.")
+        }
+        (None, PREFERRED) => {
+            (ErrorCode::PreferredLeaderNotAvailable, "The preferred leader was not available.")
+        }
+        (None, _) => (
+            ErrorCode::EligibleLeadersNotAvailable,
+            "Eligible topic partition leaders are not available.",
+        ),
+    };
+    (code, Some(text.to_owned()))
+}
+
+fn on_the_wire(index: i32, (code, text): Verdict) -> PartitionResult {
+    PartitionResult::default()
+        .with_partition_id(index)
+        .with_error_code(code.code())
+        .with_error_message(text.map(StrBytes::from_string))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_leads_decides() {
+        use ErrorCode::{
+            ElectionNotNeeded, EligibleLeadersNotAvailable, PreferredLeaderNotAvailable,
+        };
+        let (one, two) = (Some(NodeId(1)), Some(NodeId(2)));
+        for (leader, kind, expected) in [
+            (one, PREFERRED, ElectionNotNeeded),
+            (one, UNCLEAN, ElectionNotNeeded),
+            (two, PREFERRED, PreferredLeaderNotAvailable),
+            (two, UNCLEAN, ElectionNotNeeded),
+            (None, PREFERRED, PreferredLeaderNotAvailable),
+            (None, UNCLEAN, EligibleLeadersNotAvailable),
+        ] {
+            assert_eq!(verdict(leader, one, kind).0, expected, "{leader:?} {kind}");
+        }
+    }
+}

@@ -1,0 +1,323 @@
+//! `Fetch` (key 1), versions 4-18: whole batches, as map slices, in one vectored write.
+//!
+//! ```text
+//! session → read every partition, in order, within the budget
+//!         → enough, an error, or no wait wanted?  answer
+//!         → else wait until any of them advances, up to max_wait_ms; read again; …
+//! ```
+//!
+//! **Order.** The place of a request is fixed when its session is opened, so the next request may start while
+//! this one waits. The exception is another request of a session on the same connection: it starts once this
+//! one is answered, as all requests do in Kafka. Otherwise, its epoch would be ahead of the one that this
+//! response belongs to.
+//!
+//! **Reads.** Consumers read up to the high watermark or the last stable offset. Records are not parsed.
+//! Slices that are neither recent nor in the page cache are loaded on the blocking pool before they are
+//! written to a socket. An error of any partition ends the wait.
+//!
+//! **Replicas.** The leader serves all consumers, and followers serve those that support it. A consumer that
+//! sends its rack is directed to a replica there (KIP-392). Replication does not use this API, so a request
+//! that claims to come from a replica is rejected like one without authorization in Kafka.
+//!
+//! **Versions.** Sessions ([`crate::sessions::fetch`]) exist from version 7, topic ids replace names from
+//! version 13.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+use vltava_metadata::security::Operation;
+use vltava_node::partition::{Partition, Waiter};
+use vltava_protocol::api::{Api, ApiKey};
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicName};
+use vltava_protocol::messages::FetchRequest;
+use vltava_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
+
+use self::read::{Budget, Isolation, PartitionRead, Reader};
+use super::{INLINE_BYTES_MAX, blocking, decode, run_cpu_bound};
+use crate::connection::{Reply, Stage};
+use crate::context::RequestContext;
+use crate::sessions::fetch::{
+    EPOCH_INITIAL, FetchContext, PartitionFetch, PartitionKey, SESSION_NONE, TopicKey,
+};
+
+mod read;
+mod respond;
+
+/// Key and versions.
+pub const API: Api = Api::new(ApiKey::Fetch, 4..=18);
+
+/// First version with sessions.
+const SESSIONS_FROM: i16 = 7;
+/// First version that names topics by id.
+const TOPIC_IDS_FROM: i16 = 13;
+/// First version that supports reading from followers and sends the client's rack.
+const RACK_FROM: i16 = 11;
+/// First version with the replica id in a tagged field.
+const REPLICA_STATE_FROM: i16 = 15;
+
+/// Opens the session and reads. Returns once the request's place in the order is fixed.
+pub async fn start(cx: RequestContext, body: Bytes) -> Stage {
+    match begin(cx, body).await {
+        Err(reply) => Stage::Done(reply),
+        Ok(Begun { fetch, reads, is_enough }) => Stage::Ordered(Box::pin(async move {
+            let reads = if is_enough { reads } else { fetch.permitted(fetch.wait().await) };
+            let reads = warmed(reads).await;
+            fetch.answer(reads)
+        })),
+    }
+}
+
+/// A request that could not be answered at once.
+struct Begun {
+    fetch: Fetch,
+    reads: Vec<PartitionRead>,
+    is_enough: bool,
+}
+
+/// Decodes the request and reads its partitions. Returns the reply as `Err` if the request can be answered at
+/// once.
+async fn begin(cx: RequestContext, body: Bytes) -> Result<Begun, Reply> {
+    if body.len() <= INLINE_BYTES_MAX {
+        let request = decode(&cx, body)?;
+        let turn = turn_of(&cx, &request).await;
+        return look(cx, &request, turn);
+    }
+    let shared = Arc::clone(&cx.shared);
+    let decoding = move || decode(&cx, body).map(|request: FetchRequest| (cx, request));
+    let (cx, request) = run_cpu_bound(&shared.cores, decoding).await?;
+    let turn = turn_of(&cx, &request).await;
+    run_cpu_bound(&shared.cores, move || look(cx, &request, turn)).await
+}
+
+/// Waits until earlier session requests of the connection are answered. `None` for a request without a
+/// session.
+async fn turn_of(cx: &RequestContext, request: &FetchRequest) -> Option<OwnedSemaphorePermit> {
+    let has_session = cx.api_version >= SESSIONS_FROM
+        && request.session_id != SESSION_NONE
+        && request.session_epoch > EPOCH_INITIAL;
+    if !has_session {
+        return None;
+    }
+    let turn = Arc::clone(&cx.session_turn);
+    Some(turn.acquire_owned().await.expect("it is never closed"))
+}
+
+fn look(
+    cx: RequestContext,
+    request: &FetchRequest,
+    turn: Option<OwnedSemaphorePermit>,
+) -> Result<Begun, Reply> {
+    let fetch = Fetch::open(cx, request, turn)?;
+    let reads = fetch.read();
+    let is_enough = fetch.is_enough(&reads);
+    if is_enough && reads.iter().all(PartitionRead::is_at_hand) {
+        return Err(fetch.answer(reads));
+    }
+    Ok(Begun { fetch, reads, is_enough })
+}
+
+/// A request in progress.
+struct Fetch {
+    cx: RequestContext,
+    context: FetchContext,
+    /// The partitions of the context, in order, or the error if one cannot be served.
+    targets: Vec<Result<Arc<Partition>, ErrorCode>>,
+    isolation: Isolation,
+    rack: Option<String>,
+    max_bytes: usize,
+    min_bytes: usize,
+    deadline: Option<Instant>,
+    /// Held by a session request until it is answered.
+    _turn: Option<OwnedSemaphorePermit>,
+}
+
+impl Fetch {
+    /// Opens the session. Returns the reply as `Err` if the whole request fails.
+    fn open(
+        cx: RequestContext,
+        request: &FetchRequest,
+        turn: Option<OwnedSemaphorePermit>,
+    ) -> Result<Self, Reply> {
+        if is_from_replica(request, cx.api_version) {
+            return Err(respond::refuse_partitions(
+                &cx,
+                request,
+                ErrorCode::TopicAuthorizationFailed,
+            ));
+        }
+        let by_id = cx.api_version >= TOPIC_IDS_FROM;
+        let session = if cx.api_version >= SESSIONS_FROM {
+            (request.session_id, request.session_epoch)
+        } else {
+            (0, -1)
+        };
+        let named = request.topics.iter().flat_map(|topic| wants(topic, by_id)).collect();
+        let forgotten: Vec<_> =
+            request.forgotten_topics_data.iter().flat_map(|topic| keys(topic, by_id)).collect();
+        let now = cx.clock().now();
+        let sessions = &cx.shared.fetch_sessions;
+        let context = sessions
+            .open(now, &cx.caller().principal, session, by_id, named, &forgotten)
+            .map_err(|code| respond::refuse(&cx, code))?;
+        let targets = context.partitions().iter().map(|fetch| find(&cx, &fetch.key)).collect();
+        let size = |bytes: i32| usize::try_from(bytes).unwrap_or(0);
+        let max_bytes = size(request.max_bytes.min(cx.config().fetch_max_bytes));
+        let wait = u64::try_from(request.max_wait_ms).unwrap_or(0);
+        Ok(Self {
+            context,
+            targets,
+            isolation: Isolation::from_wire(request.isolation_level),
+            rack: Some(request.rack_id.to_string())
+                .filter(|rack| cx.api_version >= RACK_FROM && !rack.is_empty()),
+            max_bytes,
+            min_bytes: size(request.min_bytes).min(max_bytes),
+            deadline: (wait > 0).then(|| cx.begun + Duration::from_millis(wait)),
+            _turn: turn,
+            cx,
+        })
+    }
+
+    /// Reads all partitions, within the size limit of the response.
+    fn read(&self) -> Vec<PartitionRead> {
+        let mut budget = Budget::new(self.max_bytes);
+        let reader = Reader {
+            access: &self.cx,
+            knows_followers: self.cx.api_version >= RACK_FROM,
+            rack: self.rack.as_deref(),
+        };
+        let pairs = self.context.partitions().iter().zip(&self.targets);
+        pairs
+            .map(|(fetch, target)| match target {
+                Ok(partition) => read::read(partition, fetch, &reader, self.isolation, &mut budget),
+                Err(code) => PartitionRead::failed(*code),
+            })
+            .collect()
+    }
+
+    /// Whether to answer now (`ReplicaManager.fetchMessages`).
+    fn is_enough(&self, reads: &[PartitionRead]) -> bool {
+        if self.deadline.is_none() || reads.is_empty() || reads.iter().any(PartitionRead::is_told) {
+            return true;
+        }
+        let bytes: usize = reads.iter().map(|read| read.bytes).sum();
+        if bytes >= self.min_bytes {
+            return true;
+        }
+        // All available bytes count, even if only some whole batches fit into the response.
+        bytes > 0 && self.available(reads) >= self.min_bytes
+    }
+
+    fn available(&self, reads: &[PartitionRead]) -> usize {
+        let pairs = self.context.partitions().iter().zip(&self.targets).zip(reads);
+        pairs
+            .map(|((fetch, target), read)| match target {
+                // Counts even if the budget was used up: the client gets it with its next request.
+                Ok(partition) if !read.is_told() => {
+                    read::available(partition, fetch, self.isolation)
+                }
+                _ => 0,
+            })
+            .sum()
+    }
+
+    /// Waits until there is enough data, the client's timeout expires or the server shuts down.
+    async fn wait(&self) -> Vec<PartitionRead> {
+        let waiter = Waiter::new();
+        for partition in self.targets.iter().flatten() {
+            partition.watch(&waiter);
+        }
+        let Some(deadline) = self.deadline else { return self.read() };
+        let mut ending = std::pin::pin!(self.cx.shutdown.requested());
+        loop {
+            // The waiter was registered before this read, so a later change is not missed.
+            let reads = self.read();
+            if self.is_enough(&reads) {
+                return reads;
+            }
+            tokio::select! {
+                () = waiter.notified() => {}
+                () = self.cx.alarm.at(deadline) => return self.read(),
+                () = &mut ending => return reads,
+            }
+        }
+    }
+
+    /// Rights may have been taken away while the client waited.
+    fn permitted(&self, mut reads: Vec<PartitionRead>) -> Vec<PartitionRead> {
+        if self.cx.has_authorizer() {
+            for (read, fetch) in reads.iter_mut().zip(self.context.partitions()) {
+                if let Err(code) = find(&self.cx, &fetch.key) {
+                    *read = PartitionRead::failed(code);
+                }
+            }
+        }
+        reads
+    }
+
+    fn answer(self, mut reads: Vec<PartitionRead>) -> Reply {
+        for read in reads.iter_mut().filter(|read| read.is_behind) {
+            // The consumer then asks the leader. `OFFSET_OUT_OF_RANGE` would make some consumers reset their
+            // offset.
+            *read = PartitionRead::failed(ErrorCode::OffsetNotAvailable);
+        }
+        // `_turn` is released when this function returns, after the reply is built.
+        let Self { cx, context, targets, _turn, .. } = self;
+        respond::reply(&cx, context, &targets, reads)
+    }
+}
+
+/// Loads slices that are not in memory, on the blocking pool.
+async fn warmed(mut reads: Vec<PartitionRead>) -> Vec<PartitionRead> {
+    if reads.iter().all(PartitionRead::is_at_hand) {
+        return reads;
+    }
+    blocking(move || {
+        reads.iter_mut().for_each(PartitionRead::warm);
+        reads
+    })
+    .await
+}
+
+fn is_from_replica(request: &FetchRequest, version: i16) -> bool {
+    let replica = if version >= REPLICA_STATE_FROM {
+        request.replica_state.replica_id
+    } else {
+        request.replica_id
+    };
+    replica.0 >= 0
+}
+
+fn find(cx: &RequestContext, key: &PartitionKey) -> Result<Arc<Partition>, ErrorCode> {
+    let topic = match &key.topic {
+        TopicKey::Name(name) => cx.topic(Operation::Read, &**name),
+        TopicKey::Id(id) => cx.topic(Operation::Read, *id),
+    };
+    topic?.partition(key.partition)
+}
+
+fn topic_key(name: &vltava_protocol::messages::TopicName, id: uuid::Uuid, by_id: bool) -> TopicKey {
+    if by_id { TopicKey::Id(TopicId(id)) } else { TopicKey::Name(TopicName::new(name)) }
+}
+
+fn wants(topic: &FetchTopic, by_id: bool) -> impl Iterator<Item = PartitionFetch> {
+    let key = topic_key(&topic.topic, topic.topic_id, by_id);
+    topic.partitions.iter().map(move |partition: &FetchPartition| PartitionFetch {
+        key: PartitionKey { topic: key.clone(), partition: PartitionIndex(partition.partition) },
+        fetch_offset: Offset(partition.fetch_offset),
+        current_leader_epoch: LeaderEpoch(partition.current_leader_epoch),
+        last_fetched_epoch: LeaderEpoch(partition.last_fetched_epoch),
+        max_bytes: partition.partition_max_bytes,
+    })
+}
+
+fn keys(topic: &ForgottenTopic, by_id: bool) -> impl Iterator<Item = PartitionKey> {
+    let key = topic_key(&topic.topic, topic.topic_id, by_id);
+    topic.partitions.iter().map(move |partition| PartitionKey {
+        topic: key.clone(),
+        partition: PartitionIndex(*partition),
+    })
+}

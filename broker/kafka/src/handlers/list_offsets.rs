@@ -1,0 +1,294 @@
+//! `ListOffsets` (key 2), versions 1-11: offsets by time.
+//!
+//! Special timestamps: −1 is the end of the readable log (high watermark or last stable offset), −2 and −4
+//! are the log start, −3 is the record with the greatest timestamp (version 7). −5 and −6 refer to tiered
+//! storage, which does not exist here, so the offset is −1 (versions 9 and 11). Any other negative timestamp,
+//! or one that the version does not support, is `UNSUPPORTED_VERSION`. A partition that is requested twice is
+//! `INVALID_REQUEST`.
+//!
+//! A new leader does not know the high watermark until it has committed an entry of its own epoch. It waits
+//! briefly for that commit, which takes one disk write after a topic is created. Then the error is
+//! `OFFSET_NOT_AVAILABLE`, or `LEADER_NOT_AVAILABLE` before version 5.
+//!
+//! Searches by timestamp may read cold segments and decompress a batch, so they run on the blocking pool.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tracing::warn;
+use vltava_metadata::security::Operation;
+use vltava_node::partition::{Leadership, Partition, Waiter};
+use vltava_protocol::api::{Api, ApiKey};
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
+use vltava_protocol::messages::list_offsets_request::ListOffsetsPartition;
+use vltava_protocol::messages::list_offsets_response::{
+    ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
+};
+use vltava_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
+use vltava_protocol::record::BatchHeader;
+use vltava_storage::log::ReadError;
+use vltava_storage::read_view::ReadView;
+
+use super::{blocking, run_cpu_bound};
+use crate::context::RequestContext;
+
+/// Key and versions. Version 11 has the same body as version 10.
+pub const API: Api = Api::new(ApiKey::ListOffsets, 1..=11);
+
+const READ_COMMITTED: i8 = 1;
+/// How long a new leader waits for the first commit of its epoch before it returns an error. Clients retry
+/// after about the same time.
+const CONFIRM_MS_MAX: u64 = 500;
+
+/// What to look up in a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wanted {
+    Latest,
+    Earliest,
+    MaxTimestamp,
+    /// An offset in tiered storage.
+    Tiered,
+    At(Timestamp),
+}
+
+/// An offset with its timestamp (or −1) and its leader epoch.
+type ListedOffset = (Offset, Timestamp, LeaderEpoch);
+
+const NO_OFFSET: ListedOffset = (Offset::NONE, Timestamp::NONE, LeaderEpoch::NONE);
+
+/// A lookup whose partition exists.
+struct Question {
+    partition: Arc<Partition>,
+    wanted: Wanted,
+    believed: LeaderEpoch,
+}
+
+/// A lookup that this leader may answer, with the view of the log to search.
+struct Search {
+    view: ReadView,
+    wanted: Wanted,
+    /// Results at or after this offset are hidden.
+    limit: Offset,
+    leadership: Leadership,
+}
+
+pub async fn handle(cx: &RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse {
+    let mut times_named: HashMap<(&str, i32), usize> = HashMap::new();
+    for topic in &request.topics {
+        for asked in &topic.partitions {
+            *times_named.entry((&topic.name, asked.partition_index)).or_default() += 1;
+        }
+    }
+    let read_committed = request.isolation_level == READ_COMMITTED;
+    let mut questions = Vec::new();
+    for topic in &request.topics {
+        for asked in &topic.partitions {
+            let name: &str = &topic.name;
+            questions.push(if times_named[&(name, asked.partition_index)] > 1 {
+                Err(ErrorCode::InvalidRequest)
+            } else {
+                find(cx, &topic.name, asked)
+            });
+        }
+    }
+    wait_for_confirmation(&questions).await;
+    let searches = questions
+        .into_iter()
+        .map(|question| question.and_then(|question| question.prepare(read_committed)));
+    let answers = run(cx, searches.collect()).await;
+    let mut answers = answers.into_iter();
+    let topics = request.topics.iter().map(|topic| {
+        let partitions = topic.partitions.iter().map(|asked| {
+            let answer = answers.next().expect("an answer for each partition");
+            respond(cx, asked, answer)
+        });
+        ListOffsetsTopicResponse::default()
+            .with_partitions(partitions.collect())
+            .with_name(topic.name.clone())
+    });
+    ListOffsetsResponse::default().with_topics(topics.collect())
+}
+
+fn respond(
+    cx: &RequestContext,
+    asked: &ListOffsetsPartition,
+    answer: Result<ListedOffset, ErrorCode>,
+) -> ListOffsetsPartitionResponse {
+    let code = match answer {
+        Err(ErrorCode::OffsetNotAvailable) if cx.api_version < 5 => ErrorCode::LeaderNotAvailable,
+        Err(code) => code,
+        Ok(_) => ErrorCode::None,
+    };
+    cx.count(code);
+    let (offset, timestamp, epoch) = answer.unwrap_or(NO_OFFSET);
+    let response = ListOffsetsPartitionResponse::default()
+        .with_partition_index(asked.partition_index)
+        .with_error_code(code.code())
+        .with_timestamp(timestamp.0)
+        .with_offset(offset.0);
+    if cx.api_version >= 4 { response.with_leader_epoch(epoch.0) } else { response }
+}
+
+/// The meaning of a timestamp in a version.
+fn wanted(timestamp: i64, version: i16) -> Result<Wanted, ErrorCode> {
+    let (wanted, from) = match timestamp {
+        -1 => (Wanted::Latest, 1),
+        -2 => (Wanted::Earliest, 1),
+        -3 => (Wanted::MaxTimestamp, 7),
+        // Without tiered storage, the local log is the whole log.
+        -4 => (Wanted::Earliest, 8),
+        -5 => (Wanted::Tiered, 9),
+        -6 => (Wanted::Tiered, 11),
+        0.. => (Wanted::At(Timestamp(timestamp)), 1),
+        _ => return Err(ErrorCode::UnsupportedVersion),
+    };
+    if version >= from { Ok(wanted) } else { Err(ErrorCode::UnsupportedVersion) }
+}
+
+fn find(
+    cx: &RequestContext,
+    topic: &str,
+    asked: &ListOffsetsPartition,
+) -> Result<Question, ErrorCode> {
+    let topic = cx.topic(Operation::Describe, topic)?;
+    let wanted = wanted(asked.timestamp, cx.api_version)?;
+    let partition = topic.partition(PartitionIndex(asked.partition_index))?;
+    let believed = if cx.api_version >= 4 { asked.current_leader_epoch } else { -1 };
+    Ok(Question { partition, wanted, believed: LeaderEpoch(believed) })
+}
+
+/// Waits until all leaders are confirmed, for a bounded time.
+async fn wait_for_confirmation(questions: &[Result<Question, ErrorCode>]) {
+    let is_new = |question: &Question| {
+        let leadership = question.partition.leadership();
+        leadership.is_leader && !leadership.confirmed
+    };
+    if !questions.iter().flatten().any(is_new) {
+        return;
+    }
+    let waiter = Waiter::new();
+    for question in questions.iter().flatten() {
+        question.partition.watch(&waiter);
+    }
+    let confirmed = async {
+        while questions.iter().flatten().any(is_new) {
+            waiter.notified().await;
+        }
+    };
+    // After a timeout, the partitions that are still unconfirmed return an error.
+    let _ = timeout(Duration::from_millis(CONFIRM_MS_MAX), confirmed).await;
+}
+
+impl Question {
+    fn prepare(&self, read_committed: bool) -> Result<Search, ErrorCode> {
+        let leadership = self.partition.leadership();
+        leadership.check(self.believed)?;
+        let view = self.partition.view();
+        let limit = if read_committed { view.last_stable_offset } else { view.high_watermark };
+        Ok(Search { view, wanted: self.wanted, limit, leadership })
+    }
+}
+
+/// Runs the searches at once if none needs the disk, otherwise all of them on the blocking pool.
+async fn run(
+    cx: &RequestContext,
+    searches: Vec<Result<Search, ErrorCode>>,
+) -> Vec<Result<ListedOffset, ErrorCode>> {
+    let needs_disk = searches.iter().flatten().any(Search::needs_disk);
+    let inflates = searches.iter().flatten().any(Search::inflates);
+    let answer_all = move || {
+        let answer = |search: Result<Search, ErrorCode>| search.and_then(|search| search.answer());
+        searches.into_iter().map(answer).collect()
+    };
+    if inflates {
+        run_cpu_bound(&cx.shared.cores, answer_all).await
+    } else if needs_disk {
+        blocking(answer_all).await
+    } else {
+        answer_all()
+    }
+}
+
+impl Search {
+    fn needs_disk(&self) -> bool {
+        !matches!(self.wanted, Wanted::Latest | Wanted::Tiered)
+    }
+
+    /// Whether the search may have to decompress a batch.
+    fn inflates(&self) -> bool {
+        matches!(self.wanted, Wanted::MaxTimestamp | Wanted::At(_))
+    }
+
+    fn answer(&self) -> Result<ListedOffset, ErrorCode> {
+        match self.wanted {
+            Wanted::Latest if !self.leadership.confirmed => Err(ErrorCode::OffsetNotAvailable),
+            Wanted::Latest => Ok((self.limit, Timestamp::NONE, self.leadership.epoch)),
+            Wanted::Tiered => Ok(NO_OFFSET),
+            Wanted::Earliest => self.earliest().map_err(|error| failed(&error)),
+            Wanted::MaxTimestamp => self.visible(self.view.max_timestamp()),
+            Wanted::At(timestamp) => self.visible(self.view.offset_for_timestamp(timestamp)),
+        }
+    }
+
+    /// The log start, with the epoch of the batch there; for an empty log, the leader's epoch.
+    fn earliest(&self) -> Result<ListedOffset, ReadError> {
+        let start = self.view.log_start_offset;
+        let first = self.view.read(start, self.view.high_watermark, 0, true)?;
+        let epoch = match first.first() {
+            Some(slice) => BatchHeader::parse(&slice.bytes()?)
+                .map_or(LeaderEpoch::NONE, |header| header.leader_epoch),
+            None => self.leadership.epoch,
+        };
+        Ok((start, Timestamp::NONE, epoch))
+    }
+
+    /// Hides offsets that a consumer may not read yet. An unconfirmed leader cannot tell whether there are
+    /// any, so it returns an error.
+    fn visible(
+        &self,
+        found: Result<Option<ListedOffset>, ReadError>,
+    ) -> Result<ListedOffset, ErrorCode> {
+        match found {
+            Ok(Some(found)) if found.0 < self.limit => Ok(found),
+            Ok(_) if !self.leadership.confirmed => Err(ErrorCode::OffsetNotAvailable),
+            Ok(_) => Ok(NO_OFFSET),
+            Err(error) => Err(failed(&error)),
+        }
+    }
+}
+
+fn failed(error: &ReadError) -> ErrorCode {
+    warn!(%error, "offsets cannot be listed");
+    ErrorCode::KafkaStorageError
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_by_version() {
+        let unsupported = Err(ErrorCode::UnsupportedVersion);
+        for (timestamp, version, expected) in [
+            (-1, 1, Ok(Wanted::Latest)),
+            (-2, 1, Ok(Wanted::Earliest)),
+            (-3, 6, unsupported),
+            (-3, 7, Ok(Wanted::MaxTimestamp)),
+            (-4, 7, unsupported),
+            (-4, 8, Ok(Wanted::Earliest)),
+            (-5, 8, unsupported),
+            (-5, 9, Ok(Wanted::Tiered)),
+            (-6, 10, unsupported),
+            (-6, 11, Ok(Wanted::Tiered)),
+            (-7, 11, unsupported),
+            (i64::MIN, 11, unsupported),
+            (0, 1, Ok(Wanted::At(Timestamp(0)))),
+            (i64::MAX, 1, Ok(Wanted::At(Timestamp(i64::MAX)))),
+        ] {
+            assert_eq!(wanted(timestamp, version), expected, "{timestamp} v{version}");
+        }
+    }
+}

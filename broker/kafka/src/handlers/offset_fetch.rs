@@ -1,0 +1,190 @@
+//! `OffsetFetch` (key 9), versions 1-10: the committed offsets of groups.
+//!
+//! A request names one group up to version 7, and many from version 8. From version 2, it may ask for all
+//! offsets of a group, and the response has an error code for the group; version 1 repeats that code for
+//! every partition. Topic ids replace names from version 10. A partition without an offset, or of a topic
+//! that does not exist, has offset -1 and no error (`KafkaApis.fetchOffsetsForGroup`).
+
+use vltava_coordinator::group::request::{ByTopic, OffsetFetchRequest};
+use vltava_coordinator::group::response::FetchedOffset;
+use vltava_coordinator::group::{GroupRequest, GroupResponse};
+use vltava_metadata::security::Operation;
+use vltava_protocol::api::{Api, ApiKey};
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{PartitionIndex, TopicId, TopicName};
+use vltava_protocol::messages::OffsetFetchResponse;
+use vltava_protocol::messages::by_topic_id::{AnyOffsetFetch, TOPIC_IDS_FROM};
+use vltava_protocol::messages::offset_fetch_request::{
+    OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
+};
+use vltava_protocol::messages::offset_fetch_response::{
+    OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
+    OffsetFetchResponseTopic, OffsetFetchResponseTopics,
+};
+
+use super::groups::{answer, failure, text};
+use crate::context::RequestContext;
+
+/// Key and versions.
+pub const API: Api = Api::new(ApiKey::OffsetFetch, 1..=10);
+
+/// First version with an error code for the group, and with requests for all offsets.
+const GROUP_ERROR_FROM: i16 = 2;
+/// First version with several groups in a request.
+const BATCHED_FROM: i16 = 8;
+
+pub async fn handle(cx: &RequestContext, request: AnyOffsetFetch) -> OffsetFetchResponse {
+    let AnyOffsetFetch(request) = request;
+    let stable = request.require_stable;
+    if cx.api_version < BATCHED_FROM {
+        let topic = |topic: OffsetFetchRequestTopic| {
+            OffsetFetchRequestTopics::default()
+                .with_name(topic.name)
+                .with_partition_indexes(topic.partition_indexes)
+        };
+        let topics = request.topics.map(|topics| topics.into_iter().map(topic).collect());
+        let group =
+            OffsetFetchRequestGroup::default().with_group_id(request.group_id).with_topics(topics);
+        return single(fetch(cx, &group, stable).await, cx.api_version);
+    }
+    let mut groups = Vec::with_capacity(request.groups.len());
+    for group in &request.groups {
+        groups.push(fetch(cx, group, stable).await);
+    }
+    OffsetFetchResponse::default().with_groups(groups)
+}
+
+/// One group's offsets, in the format of the newest versions.
+async fn fetch(
+    cx: &RequestContext,
+    group: &OffsetFetchRequestGroup,
+    require_stable: bool,
+) -> OffsetFetchResponseGroup {
+    let by_id = cx.api_version >= TOPIC_IDS_FROM;
+    let metadata = cx.metadata();
+    // The offsets of a deleted topic can still be found by its name, but not by its id.
+    let name_of = |topic: &OffsetFetchRequestTopics| {
+        if by_id {
+            let known = metadata.topic(Operation::Describe, TopicId(topic.topic_id))?;
+            Ok(known.name.clone())
+        } else {
+            cx.topic(Operation::Describe, topic.name.as_str())?;
+            Ok(TopicName::from(&topic.name))
+        }
+    };
+    let known = group.topics.as_ref().map(|topics| {
+        let topics = topics.iter().filter_map(|topic| {
+            let partitions = topic.partition_indexes.iter();
+            Some(ByTopic {
+                name: name_of(topic).ok()?,
+                topic_id: TopicId(topic.topic_id),
+                partitions: partitions.map(|&index| (PartitionIndex(index), ())).collect(),
+            })
+        });
+        topics.collect()
+    });
+    let member = group.member_id.as_ref().map(|id| (id.as_str().into(), group.member_epoch));
+    let fetch = OffsetFetchRequest { topics: known, require_stable, member };
+    let response = cx.group(Operation::Describe, &group.group_id);
+    let response = response.and_then(|group| group.ask(GroupRequest::OffsetFetch(fetch)));
+    let fetched = match answer(response).await {
+        GroupResponse::OffsetFetch(fetched) => fetched,
+        other => return refuse(cx, group, failure(&other)),
+    };
+    let mut topics = Vec::with_capacity(fetched.len());
+    match &group.topics {
+        Some(asked) => {
+            let mut fetched = fetched.into_iter();
+            for topic in asked {
+                let found = name_of(topic)
+                    .and_then(|_| fetched.next().ok_or(ErrorCode::UnknownServerError));
+                topics.push(match found {
+                    Ok(found) => encode(&found, topic.topic_id),
+                    Err(code) => unknown(cx, topic, code),
+                });
+            }
+        }
+        None => topics.extend(fetched.iter().filter_map(|found| {
+            match metadata.topic(Operation::Describe, found.name.as_str()) {
+                Ok(topic) if by_id => Some(encode(found, topic.id.0)),
+                Ok(_) => Some(encode(found, uuid::Uuid::nil())),
+                Err(ErrorCode::UnknownTopicOrPartition) if !by_id => {
+                    Some(encode(found, uuid::Uuid::nil()))
+                }
+                Err(_) => None,
+            }
+        })),
+    }
+    OffsetFetchResponseGroup::default()
+        .with_group_id(text(&group.group_id).into())
+        .with_topics(topics)
+}
+
+/// An error for a group. It includes the partitions only in version 1, which has no error code for the group.
+fn refuse(
+    cx: &RequestContext,
+    group: &OffsetFetchRequestGroup,
+    code: ErrorCode,
+) -> OffsetFetchResponseGroup {
+    cx.count(code);
+    let response = OffsetFetchResponseGroup::default()
+        .with_group_id(text(&group.group_id).into())
+        .with_error_code(code.code());
+    if cx.api_version >= GROUP_ERROR_FROM {
+        return response;
+    }
+    let topics = group.topics.iter().flatten().map(|topic| unknown(cx, topic, code));
+    response.with_topics(topics.collect())
+}
+
+fn unknown(
+    cx: &RequestContext,
+    topic: &OffsetFetchRequestTopics,
+    code: ErrorCode,
+) -> OffsetFetchResponseTopics {
+    cx.count(code);
+    let partitions = topic
+        .partition_indexes
+        .iter()
+        .map(|&index| partition(index, &FetchedOffset::none()).with_error_code(code.code()));
+    OffsetFetchResponseTopics::default()
+        .with_name(text(&topic.name).into())
+        .with_topic_id(topic.topic_id)
+        .with_partitions(partitions.collect())
+}
+
+fn encode(found: &ByTopic<FetchedOffset>, id: uuid::Uuid) -> OffsetFetchResponseTopics {
+    let partitions = found.partitions.iter();
+    OffsetFetchResponseTopics::default()
+        .with_name((&found.name).into())
+        .with_topic_id(id)
+        .with_partitions(partitions.map(|(index, offset)| partition(index.0, offset)).collect())
+}
+
+fn partition(index: i32, offset: &FetchedOffset) -> OffsetFetchResponsePartitions {
+    OffsetFetchResponsePartitions::default()
+        .with_partition_index(index)
+        .with_committed_offset(offset.offset.0)
+        .with_committed_leader_epoch(offset.leader_epoch.0)
+        .with_metadata(Some(text(&offset.metadata)))
+        .with_error_code(offset.error.code())
+}
+
+/// Converts to the format of the versions with one group.
+fn single(group: OffsetFetchResponseGroup, version: i16) -> OffsetFetchResponse {
+    let topics = group.topics.into_iter().map(|topic| {
+        let partitions = topic.partitions.into_iter().map(|partition| {
+            OffsetFetchResponsePartition::default()
+                .with_partition_index(partition.partition_index)
+                .with_committed_offset(partition.committed_offset)
+                .with_committed_leader_epoch(partition.committed_leader_epoch)
+                .with_metadata(partition.metadata)
+                .with_error_code(partition.error_code)
+        });
+        OffsetFetchResponseTopic::default()
+            .with_name(topic.name)
+            .with_partitions(partitions.collect())
+    });
+    let response = OffsetFetchResponse::default().with_topics(topics.collect());
+    if version >= GROUP_ERROR_FROM { response.with_error_code(group.error_code) } else { response }
+}

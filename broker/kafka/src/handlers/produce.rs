@@ -1,0 +1,292 @@
+//! `Produce` (key 0), versions 3-13. It is advertised from version 0, because librdkafka expects 0 to be in
+//! the range (KAFKA-18659), but a request below version 3 closes the connection.
+//!
+//! ```text
+//! records of a transaction:      verify                               one question for all partitions
+//! for each partition, in order:  admit → validate → room → append     order fixed: next request
+//! then:                          wait for all commits, or the timeout                 response
+//! ```
+//!
+//! **Validation.** Each partition gets one batch. All records are validated, without holding a lock. A
+//! compressed batch that is large, or turns out to be, is validated on the blocking pool, with no more at a
+//! time than there are cores.
+//!
+//! **Acks.** With acks 0 there is no response, so an error can only be reported by closing the connection.
+//! The commits are awaited nevertheless, and later requests of the connection are answered after them. With
+//! acks 1, the batch must be on the leader's disk, as far as the topic's durability requires; for a single
+//! replica, that is the commit.
+//!
+//! **Versions.** `NOT_LEADER_OR_FOLLOWER` includes the current leader from version 10 (KIP-951). Topic ids
+//! replace names from version 13.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use tracing::debug;
+use vltava_metadata::security::{Operation, TopicKey};
+use vltava_node::partition::Partition;
+use vltava_node::partition::admission::{Acks, Appended, Writer};
+use vltava_node::telemetry::metrics::written::WrittenBatch;
+use vltava_protocol::api::{Api, ApiKey};
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId};
+use vltava_protocol::messages::ProduceRequest;
+use vltava_protocol::messages::produce::count_entries;
+use vltava_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use vltava_protocol::record::BatchHeader;
+use vltava_protocol::record::validate::Rejected;
+
+use super::{decode, run_cpu_bound, run_on_blocking_pool, unshared};
+use crate::connection::{Alarm, CloseCause, Reply, Stage};
+use crate::context::RequestContext;
+
+mod respond;
+mod verify;
+
+use self::verify::Verification;
+
+/// Key and versions.
+pub const API: Api = Api::new(ApiKey::Produce, 3..=13).advertised_from(0);
+
+/// The maximum number of topics and partitions in a request, and the number above which it is not processed
+/// on a worker thread.
+const ENTRIES_MAX: usize = 100_000;
+const INLINE_ENTRIES_MAX: usize = 1000;
+/// The client id that may write to internal topics (`AdminUtils.ADMIN_CLIENT_ID`).
+const ADMIN_CLIENT_ID: &str = "__admin_client";
+/// First version that names topics by id.
+const TOPIC_IDS_FROM: i16 = 13;
+
+/// One partition of the request, and its result.
+struct Entry {
+    index: i32,
+    /// `None` if this node has no replica.
+    partition: Option<Arc<Partition>>,
+    outcome: Result<Appended, Refusal>,
+}
+
+/// The reason why nothing was appended, or why the commit is uncertain.
+#[derive(Debug, PartialEq, Eq)]
+struct Refusal {
+    code: ErrorCode,
+    message: Option<Cow<'static, str>>,
+    record_errors: Vec<(i32, Option<Cow<'static, str>>)>,
+}
+
+impl From<ErrorCode> for Refusal {
+    fn from(code: ErrorCode) -> Self {
+        Self { code, message: None, record_errors: Vec::new() }
+    }
+}
+
+impl From<Rejected> for Refusal {
+    fn from(rejected: Rejected) -> Self {
+        let Rejected { code, message, record_errors } = rejected;
+        Self { code, message: Some(message), record_errors }
+    }
+}
+
+/// Appends the batches. Returns once their order is fixed.
+pub async fn start(cx: RequestContext, body: Bytes) -> Stage {
+    let entries = count_entries(&body, cx.body_version(), ENTRIES_MAX + 1);
+    if entries > ENTRIES_MAX {
+        let cause = format!("Produce of more than {ENTRIES_MAX} topics and partitions");
+        return Stage::Done(Reply::Close(CloseCause::Malformed(cause)));
+    }
+    let (shared, is_long) = (Arc::clone(&cx.shared), entries > INLINE_ENTRIES_MAX);
+    let cx = if is_long { cx.with_own_alarm() } else { cx };
+    let work = async move {
+        match decode(&cx, body) {
+            Ok(request) => append_all(cx, request).await,
+            Err(close) => Stage::Done(close),
+        }
+    };
+    if is_long { run_on_blocking_pool(shared, Box::pin(work)).await } else { work.await }
+}
+
+async fn append_all(cx: RequestContext, request: ProduceRequest) -> Stage {
+    let wait = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
+    let deadline = cx.begun + wait;
+    let acks = Acks::try_from(request.acks).map_err(|_| ErrorCode::InvalidRequiredAcks);
+    let verification = Verification::of(&cx, &request).await;
+    let mut topics = Vec::with_capacity(request.topic_data.len());
+    for topic in request.topic_data {
+        let mut entries = Vec::with_capacity(topic.partition_data.len());
+        for data in &topic.partition_data {
+            let index = data.index;
+            let (partition, outcome) =
+                append_to_partition(&cx, &topic, data, (acks, &verification), deadline).await;
+            entries.push(Entry { index, partition, outcome });
+        }
+        topics.push((topic.name, topic.topic_id, entries));
+    }
+    match acks {
+        Ok(Acks::None) => match refusal_of(&cx, &topics) {
+            Some(close) => Stage::Done(close),
+            None => Stage::Ordered(Box::pin(async move {
+                await_commits(&mut topics, &cx.alarm, deadline).await;
+                cx.silence()
+            })),
+        },
+        Ok(Acks::Leader | Acks::All) => {
+            // The batches are appended, so the frame can be freed while the commits are awaited.
+            for (name, _, _) in &mut topics {
+                *name = unshared(name).into();
+            }
+            Stage::Ordered(Box::pin(async move {
+                await_commits(&mut topics, &cx.alarm, deadline).await;
+                respond::reply(&cx, topics)
+            }))
+        }
+        Err(_) => Stage::Done(respond::reply(&cx, topics)),
+    }
+}
+
+type Topics = Vec<(vltava_protocol::messages::TopicName, uuid::Uuid, Vec<Entry>)>;
+
+/// With acks 0, closes the connection if any partition failed, since there is no response.
+fn refusal_of(cx: &RequestContext, topics: &Topics) -> Option<Reply> {
+    for (name, _, entries) in topics {
+        for entry in entries {
+            if let Err(refusal) = &entry.outcome {
+                cx.count(refusal.code);
+                let (index, code) = (entry.index, refusal.code.name());
+                let cause = format!("{}-{index}: {code}", &**name);
+                return Some(Reply::Close(CloseCause::Unacknowledged(cause)));
+            }
+        }
+    }
+    None
+}
+
+/// Finds the partition and appends to it.
+async fn append_to_partition(
+    cx: &RequestContext,
+    topic: &TopicProduceData,
+    data: &PartitionProduceData,
+    (acks, verification): (Result<Acks, ErrorCode>, &Verification),
+    deadline: Instant,
+) -> (Option<Arc<Partition>>, Result<Appended, Refusal>) {
+    let (index, name) = (PartitionIndex(data.index), topic.name.clone());
+    let topic = cx.topic(Operation::Write, topic_key(topic, cx.api_version));
+    let found = topic.and_then(|topic| acks.and_then(|acks| Ok((topic.partition(index)?, acks))));
+    match found {
+        Ok((partition, acks)) => {
+            let records = data.records.clone().unwrap_or_default();
+            let outcome = append(cx, &partition, records, (acks, verification), deadline).await;
+            if let Err(refusal) = &outcome {
+                note_refusal(cx, &partition.tp().topic, data, refusal.code);
+            }
+            (Some(partition), outcome)
+        }
+        Err(code) => {
+            note_refusal(cx, &name, data, code);
+            (None, Err(code.into()))
+        }
+    }
+}
+
+/// Notes records that the client would send in vain again, for the console.
+fn note_refusal(cx: &RequestContext, topic: &str, data: &PartitionProduceData, code: ErrorCode) {
+    let is_lasting = matches!(
+        code,
+        ErrorCode::InvalidTimestamp
+            | ErrorCode::CorruptMessage
+            | ErrorCode::InvalidRecord
+            | ErrorCode::MessageTooLarge
+            | ErrorCode::TopicAuthorizationFailed
+    );
+    if is_lasting {
+        let header = data.records.as_ref().and_then(|records| BatchHeader::parse(records).ok());
+        let now = cx.clock().now().0;
+        let ahead_ms = header.map_or(0, |header| header.max_timestamp.0.saturating_sub(now));
+        cx.traffic.refused(topic, code, ahead_ms, cx.clock().steady());
+    }
+}
+
+fn topic_key(topic: &TopicProduceData, version: i16) -> TopicKey<'_> {
+    if version >= TOPIC_IDS_FROM {
+        TopicKey::Id(TopicId(topic.topic_id))
+    } else {
+        TopicKey::Name(&topic.name)
+    }
+}
+
+async fn append(
+    cx: &RequestContext,
+    partition: &Partition,
+    records: Bytes,
+    (acks, verification): (Acks, &Verification),
+    deadline: Instant,
+) -> Result<Appended, Refusal> {
+    if let Verification::Mirror(allowed) = verification {
+        (*allowed)?;
+        return append_mirrored(cx, partition, records, deadline).await;
+    }
+    let is_admin = cx.client_id.as_deref() == Some(ADMIN_CLIENT_ID);
+    let writer = Writer::Client { produce_version: cx.api_version, acks, is_admin };
+    let mut admission = partition.admit(writer)?;
+    let now = cx.clock().now();
+    let validated = match admission.validate_inline(&records, now) {
+        Some(judged) => judged?,
+        None => run_cpu_bound(&cx.shared.cores, move || admission.validate(&records, now)).await?,
+    };
+    admission.transaction = verification.check(partition, &validated.header)?;
+    // Nothing is appended yet, so a client that times out can retry safely.
+    let room = cx.alarm.before(deadline, partition.room(validated.batch.len())).await;
+    room.ok_or(ErrorCode::RequestTimedOut)?;
+    let appended = partition.append(&admission, &validated, cx.clock().steady());
+    let appended = appended.map_err(|refused| {
+        debug!(partition = %partition.tp(), code = refused.code().name(), "append refused");
+        Refusal::from(refused.code())
+    })?;
+    let by_producer =
+        appended.log_append_time == Timestamp::NONE && validated.header.max_timestamp.0 >= 0;
+    let written = WrittenBatch {
+        tp: partition.tp(),
+        offset: appended.base_offset,
+        records: validated.header.record_count,
+        timestamp: by_producer.then_some(validated.header.max_timestamp),
+        now,
+    };
+    cx.traffic.wrote(written, cx.clock().steady());
+    #[cfg(feature = "otlp")]
+    cx.trace(partition.tp(), &validated);
+    Ok(appended)
+}
+
+/// Appends batches of a mirror, each at its own offset. The response is for the last one.
+async fn append_mirrored(
+    cx: &RequestContext,
+    partition: &Partition,
+    records: Bytes,
+    deadline: Instant,
+) -> Result<Appended, Refusal> {
+    let admission = partition.admit(Writer::Mirror)?;
+    let room = cx.alarm.before(deadline, partition.room(records.len())).await;
+    room.ok_or(ErrorCode::RequestTimedOut)?;
+    let validated = move || admission.validate_mirrored(&records);
+    let batches = run_cpu_bound(&cx.shared.cores, validated).await?;
+    let mut last = Err(ErrorCode::InvalidRecord.into());
+    for batch in &batches {
+        let appended = partition.append(&admission, batch, cx.clock().steady());
+        last = Ok(appended.map_err(|refused| Refusal::from(refused.code()))?);
+    }
+    last
+}
+
+/// Waits for the commits of all entries, up to the client's timeout.
+async fn await_commits(topics: &mut Topics, alarm: &Alarm, deadline: Instant) {
+    for entry in topics.iter_mut().flat_map(|(_, _, entries)| entries) {
+        let Ok(appended) = &mut entry.outcome else { continue };
+        let code = match alarm.before(deadline, &mut appended.ack).await {
+            Some(Ok(())) => continue,
+            Some(Err(code)) => code,
+            None => ErrorCode::RequestTimedOut,
+        };
+        entry.outcome = Err(code.into());
+    }
+}

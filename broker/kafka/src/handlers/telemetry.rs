@@ -1,0 +1,75 @@
+//! The subscriptions to client metrics (KIP-714), and which of them concern a client.
+//!
+//! A subscription is a resource of the type `client-metrics` with the keys `metrics`, `interval.ms` and
+//! `match`, as `kafka-client-metrics.sh` or `kafka-configs.sh` sets them (`ClientMetricsManager`).
+
+use regex::Regex;
+use uuid::Uuid;
+use vltava_metadata::config::resource::ResourceKind;
+use vltava_protocol::record::batch::crc32c;
+
+use crate::context::RequestContext;
+
+/// The interval of clients without a subscription: they ask again.
+const INTERVAL_MS: i32 = 300_000;
+
+/// What one client must push. Without metrics, nothing.
+pub(super) struct Subscription {
+    /// Changes with the rest.
+    pub(super) id: i32,
+    pub(super) interval_ms: i32,
+    /// Prefixes of names; `*` for all.
+    pub(super) metrics: Vec<String>,
+}
+
+impl Subscription {
+    /// Whether there are any, for whatever client.
+    pub(super) fn any(cx: &RequestContext) -> bool {
+        let image = cx.access.login_metadata();
+        image.resource_configs.iter().any(|((kind, _), _)| *kind == ResourceKind::ClientMetrics)
+    }
+
+    /// The sum of all subscriptions that match the client.
+    pub(super) fn of(cx: &RequestContext, instance: Uuid) -> Self {
+        let image = cx.access.login_metadata();
+        let (mut metrics, mut interval_ms) = (Vec::new(), INTERVAL_MS);
+        for ((kind, _), config) in image.resource_configs.iter() {
+            let list = |key: &str| config.get(key).map_or("", String::as_str).split(',');
+            let mut patterns = list("match").map(str::trim).filter(|it| !it.is_empty());
+            if *kind != ResourceKind::ClientMetrics || !patterns.all(|it| matches(cx, instance, it))
+            {
+                continue;
+            }
+            let named = list("metrics").map(str::trim).filter(|it| !it.is_empty());
+            metrics.extend(named.map(str::to_owned));
+            let interval = config.get("interval.ms").and_then(|text| text.parse().ok());
+            interval_ms = interval_ms.min(interval.unwrap_or(INTERVAL_MS));
+        }
+        if metrics.iter().any(|name| name == "*") {
+            // Clients take it for a name if it is not alone.
+            metrics = vec!["*".to_owned()];
+        }
+        metrics.sort_unstable();
+        metrics.dedup();
+        let text = format!("{metrics:?} {interval_ms}");
+        let id = crc32c(text.as_bytes()).cast_signed();
+        Self { id, interval_ms, metrics }
+    }
+}
+
+/// Whether a client has an attribute that matches: `client_software_name=apache-kafka-.*`.
+fn matches(cx: &RequestContext, instance: Uuid, condition: &str) -> bool {
+    let Some((attribute, pattern)) = condition.split_once('=') else { return false };
+    let nature = cx.traffic.nature();
+    let (software, version) = nature.software.split_once(' ').unwrap_or((&nature.software, ""));
+    let value = match attribute.trim() {
+        "client_instance_id" => instance.to_string(),
+        "client_id" => cx.client_id.as_deref().unwrap_or("").to_owned(),
+        "client_software_name" => software.to_owned(),
+        "client_software_version" => version.to_owned(),
+        "client_source_address" => cx.peer.ip().to_string(),
+        "client_source_port" => cx.peer.port().to_string(),
+        _ => return false,
+    };
+    Regex::new(&format!("^(?:{})$", pattern.trim())).is_ok_and(|pattern| pattern.is_match(&value))
+}

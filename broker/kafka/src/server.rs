@@ -1,0 +1,436 @@
+//! The Kafka listener: accepts connections, limits their number, and closes them at shutdown.
+//!
+//! One task accepts connections, and owns and joins the tasks that serve them. The [`Service`] of each
+//! connection is created by a function that is passed in, so this module does not depend on any handler. If
+//! file descriptors run out, accepting pauses, while existing connections continue.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::watch;
+use tokio::task::{Id, JoinHandle, JoinSet};
+use tracing::{debug, error, info, warn};
+use vltava_metadata::config::value::ConnectionsPerIp;
+use vltava_node::limits::connections::{ConnectionLimit, SlotGuard};
+use vltava_node::security::tls::TlsFiles;
+use vltava_node::telemetry::metrics::ConnectionMetrics;
+
+use crate::connection::{CloseCause, Connection, ConnectionConfig, Ended, Service, do_not_pace};
+
+/// Connections the kernel completes before they are accepted.
+const BACKLOG: u32 = 1024;
+/// The pause after an accept has failed for lack of file descriptors or memory.
+const ACCEPT_PAUSE_MS: u64 = 100;
+/// Extra time before connections are aborted at shutdown. Each one limits its own drain, but one
+/// that hangs cannot.
+const DRAIN_GRACE: Duration = Duration::from_millis(100);
+/// How long a client may take for the TLS handshake and the login.
+const LOGIN_MAX: Duration = Duration::from_secs(10);
+/// The maximum number of clients that are logging in at the same time.
+const STRANGERS_MAX: usize = 10_000;
+/// The maximum length of a client id in log lines, in characters.
+const CLIENT_ID_CHARS_MAX: usize = 100;
+
+/// The limits on the number of connections.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Limits {
+    /// `max.connections`: further ones are not accepted yet (`ConnectionQuotas.waitForConnectionSlot`).
+    pub connections_max: usize,
+    /// `max.connections.per.ip`: further ones are closed immediately.
+    pub connections_per_ip_max: usize,
+    /// `max.connections.per.ip.overrides`.
+    pub overrides: ConnectionsPerIp,
+}
+
+impl Limits {
+    fn of(&self, ip: IpAddr) -> usize {
+        // An IPv4 client may appear with an IPv6 address if the listener is bound to all addresses.
+        self.overrides.of(ip.to_canonical()).unwrap_or(self.connections_per_ip_max)
+    }
+}
+
+/// The client of a connection, for log lines and handlers.
+#[derive(Debug)]
+pub struct ClientConnection {
+    /// The number of the connection, counted per listener since its start.
+    pub connection: u64,
+    /// The client's address.
+    pub addr: SocketAddr,
+    /// The local address that the client connected to.
+    pub local: SocketAddr,
+    client_id: OnceLock<Box<str>>,
+    /// Whether the client has logged in.
+    logged_in: watch::Sender<bool>,
+    /// Whether the login was revoked.
+    revoked: watch::Sender<bool>,
+    /// Whether the client has closed its side.
+    ended: watch::Sender<bool>,
+}
+
+/// Signals the server's shutdown to requests in progress. Clones are cheap.
+#[derive(Clone, Debug)]
+pub struct Shutdown(watch::Receiver<Option<Duration>>);
+
+/// What a listener requires of its clients.
+#[derive(Clone, Debug, Default)]
+pub struct ListenerSecurity {
+    /// The certificate, if the listener uses TLS.
+    pub tls: Option<Arc<TlsFiles>>,
+    pub needs_login: bool,
+}
+
+/// A running listener. Dropping it aborts its connections; [`Self::shutdown_within`] lets them finish.
+#[derive(Debug)]
+pub struct Server {
+    addr: SocketAddr,
+    /// Starts the shutdown, and says how long the connections may take for it.
+    end: watch::Sender<Option<Duration>>,
+    accepting: JoinHandle<()>,
+}
+
+/// Binds `addr` early, so that a port in use is detected before anything else starts. Port 0
+/// selects a free port.
+pub fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    // Connections of an earlier process in TIME_WAIT must not block the port.
+    socket.set_reuseaddr(true)?;
+    socket.bind(addr)?;
+    socket.listen(BACKLOG)
+}
+
+impl ClientConnection {
+    /// A client whose id is not known yet.
+    pub fn new(connection: u64, addr: SocketAddr, local: SocketAddr) -> Self {
+        Self {
+            connection,
+            addr,
+            local,
+            client_id: OnceLock::new(),
+            logged_in: watch::Sender::new(false),
+            revoked: watch::Sender::new(false),
+            ended: watch::Sender::new(false),
+        }
+    }
+
+    /// Marks the client as logged in.
+    pub fn log_in(&self) {
+        self.logged_in.send_replace(true);
+    }
+
+    /// Completes when the client has logged in.
+    async fn logged_in(&self) {
+        // Cannot fail, because `self` owns the sender.
+        let _ = self.logged_in.subscribe().wait_for(|logged_in| *logged_in).await;
+    }
+
+    /// Closes the connection, because its user was deleted or has a new password.
+    pub fn revoke(&self) {
+        self.revoked.send_replace(true);
+    }
+
+    /// Completes when the login is revoked.
+    async fn revoked(&self) {
+        // Cannot fail, because `self` owns the sender.
+        let _ = self.revoked.subscribe().wait_for(|revoked| *revoked).await;
+    }
+
+    /// Stores the client id of the first request that has one.
+    pub fn introduce(&self, client_id: &str) {
+        if self.client_id.get().is_none() {
+            let shown: String = client_id.chars().take(CLIENT_ID_CHARS_MAX).collect();
+            let _ = self.client_id.set(shown.into());
+        }
+    }
+
+    /// Notes that the client has closed its side.
+    pub fn end(&self) {
+        self.ended.send_replace(true);
+    }
+
+    /// Completes when the client has closed its side.
+    pub async fn ended(&self) {
+        // Cannot fail, because `self` owns the sender.
+        let _ = self.ended.subscribe().wait_for(|ended| *ended).await;
+    }
+
+    /// Whether [`Self::ended`] would complete at once.
+    pub fn has_ended(&self) -> bool {
+        *self.ended.borrow()
+    }
+
+    /// The client id; empty if unknown.
+    pub fn client_id(&self) -> &str {
+        self.client_id.get().map_or("", |id| id)
+    }
+}
+
+impl Shutdown {
+    /// Completes when the server shuts down or is dropped.
+    pub async fn requested(&self) {
+        let mut told = self.0.clone();
+        // An error means that the sender was dropped, which is a shutdown, too.
+        let _ = told.wait_for(Option::is_some).await;
+    }
+
+    /// Whether [`Self::requested`] would complete at once.
+    pub fn is_requested(&self) -> bool {
+        self.0.borrow().is_some() || self.0.has_changed().is_err()
+    }
+
+    /// How long the connections may take to end; zero if the server was dropped.
+    fn patience(&self) -> Duration {
+        self.0.borrow().unwrap_or_default()
+    }
+}
+
+impl Server {
+    /// Serves `listener`. `make` creates the service of each connection. If the limits are lowered later,
+    /// existing connections stay open.
+    pub fn start<V: Service>(
+        listener: TcpListener,
+        limits: watch::Receiver<Limits>,
+        connection: ConnectionConfig,
+        security: ListenerSecurity,
+        make: impl Fn(Arc<ClientConnection>, Shutdown) -> V + Send + 'static,
+    ) -> io::Result<Self> {
+        let addr = listener.local_addr()?;
+        let (end, told) = watch::channel(None);
+        let shutdown = Shutdown(told);
+        let acceptor = Acceptor {
+            limits,
+            metrics: connection.metrics.clone(),
+            connection,
+            security,
+            strangers: ConnectionLimit::default(),
+            shutdown: shutdown.clone(),
+            connections: JoinSet::new(),
+            addresses: HashMap::new(),
+            per_ip: HashMap::new(),
+            accepted: 0,
+        };
+        let accepting = tokio::spawn(acceptor.run(listener, make));
+        Ok(Self { addr, end, accepting })
+    }
+
+    /// The bound address, with the actual port.
+    pub fn addr(&self) -> SocketAddr {
+        self.addr
+    }
+
+    /// Stops accepting connections and reading requests. Requests in progress are answered, if they
+    /// complete within `patience` and [`DRAIN_MS_MAX`](crate::connection::DRAIN_MS_MAX). Returns when all
+    /// connections are closed.
+    pub async fn shutdown_within(self, patience: Duration) {
+        let _ = self.end.send(Some(patience));
+        if let Err(failure) = self.accepting.await {
+            error!(%failure, "the accepting task failed");
+        }
+    }
+}
+
+/// The state of the accepting task.
+struct Acceptor {
+    limits: watch::Receiver<Limits>,
+    connection: ConnectionConfig,
+    security: ListenerSecurity,
+    /// Connections that still have to log in, by client address.
+    strangers: ConnectionLimit<IpAddr>,
+    metrics: ConnectionMetrics,
+    shutdown: Shutdown,
+    connections: JoinSet<()>,
+    addresses: HashMap<Id, IpAddr>,
+    per_ip: HashMap<IpAddr, usize>,
+    accepted: u64,
+}
+
+impl Acceptor {
+    async fn run<V: Service>(
+        mut self,
+        listener: TcpListener,
+        make: impl Fn(Arc<ClientConnection>, Shutdown) -> V + Send,
+    ) {
+        let shutdown = self.shutdown.clone();
+        let mut told = std::pin::pin!(shutdown.requested());
+        loop {
+            let has_room = self.connections.len() < self.limits.borrow().connections_max;
+            tokio::select! {
+                () = &mut told => break,
+                Some(ended) = self.connections.join_next_with_id() => {
+                    self.forget(ended.map_or_else(|failed| failed.id(), |(id, ())| id));
+                }
+                () = changed(&mut self.limits) => {}
+                accepted = listener.accept(), if has_room => match accepted {
+                    Ok((socket, addr)) => self.admit(socket, addr, &make),
+                    Err(error) => pause_after(&error).await,
+                },
+            }
+        }
+        drop(listener);
+        info!(connections = self.connections.len(), "draining client connections");
+        let drained = async { while self.connections.join_next().await.is_some() {} };
+        let limit = shutdown.patience() + DRAIN_GRACE;
+        if tokio::time::timeout(limit, drained).await.is_err() {
+            warn!("client connections did not drain in time");
+            self.connections.shutdown().await;
+        }
+    }
+
+    fn admit<V: Service>(
+        &mut self,
+        socket: TcpStream,
+        addr: SocketAddr,
+        make: &impl Fn(Arc<ClientConnection>, Shutdown) -> V,
+    ) {
+        let of_ip = self.per_ip.get(&addr.ip()).copied().unwrap_or(0);
+        if of_ip >= self.limits.borrow().of(addr.ip()) {
+            self.metrics.refused.inc();
+            debug!(peer = %addr, "connection refused: too many of this address");
+            return;
+        }
+        let local = match set_up(&socket, addr) {
+            Ok(local) => local,
+            Err(error) => {
+                debug!(peer = %addr, %error, "connection gone before it was served");
+                return;
+            }
+        };
+        let Ok(stranger) = self.admit_stranger(addr.ip()) else {
+            self.metrics.refused.inc();
+            debug!(peer = %addr, "connection refused: too many are logging in");
+            return;
+        };
+        self.accepted += 1;
+        self.metrics.accepted.inc();
+        self.metrics.open.inc();
+        let peer = Arc::new(ClientConnection::new(self.accepted, addr, local));
+        let service = make(Arc::clone(&peer), self.shutdown.clone());
+        let shutdown = self.shutdown.clone();
+        let told = async move { shutdown.requested().await };
+        let config = self.connection.clone();
+        let tls = self.security.tls.as_ref().map(|files| files.acceptor());
+        let connections_max = self.limits.borrow().connections_max;
+        if self.connections.len() + 1 == connections_max {
+            warn!(connections = connections_max, "max.connections reached: more wait");
+        }
+        let metrics = self.metrics.clone();
+        let task = self.connections.spawn(async move {
+            let serving = async {
+                let Some(tls) = tls else {
+                    return Connection::new(socket, service, &config, told).serve().await;
+                };
+                match tokio::time::timeout(LOGIN_MAX, tls.accept(socket)).await {
+                    // Boxed, so that connections without TLS need no memory for it.
+                    Ok(Ok(stream)) => {
+                        Box::pin(Connection::new(stream, service, &config, told).serve()).await
+                    }
+                    Ok(Err(error)) => Ended::Failed(error),
+                    Err(_) => Ended::Closed(CloseCause::Login("no TLS in time".to_owned())),
+                }
+            };
+            let ended = tokio::select! {
+                ended = serving => ended,
+                cause = overstayed(&peer, stranger) => {
+                    Ended::Closed(CloseCause::Login(cause.to_owned()))
+                }
+            };
+            report(&peer, &ended, &metrics);
+        });
+        self.addresses.insert(task.id(), addr.ip());
+        *self.per_ip.entry(addr.ip()).or_default() += 1;
+    }
+
+    /// Reserves a slot for a client that must log in. Such clients have a quarter of all connections, and
+    /// one address has at most half of these. If no slot is free, the address with the most slots loses its
+    /// longest idle connection.
+    fn admit_stranger(&self, ip: IpAddr) -> Result<Option<SlotGuard<IpAddr>>, TooManyStrangers> {
+        if !self.security.needs_login {
+            return Ok(None);
+        }
+        let most = (self.limits.borrow().connections_max / 4).clamp(2, STRANGERS_MAX);
+        let is_same: &dyn Fn(&IpAddr) -> bool = &|other| *other == ip;
+        let admitted = self.strangers.admit(ip, &[(is_same, most / 2), (&|_| true, most)]);
+        admitted.map(Some).ok_or(TooManyStrangers)
+    }
+
+    fn forget(&mut self, connection: Id) {
+        self.metrics.open.dec();
+        let ip = self.addresses.remove(&connection).expect("every task was entered");
+        let count = self.per_ip.get_mut(&ip).expect("an address is counted while it has a task");
+        *count -= 1;
+        if *count == 0 {
+            self.per_ip.remove(&ip);
+        }
+    }
+}
+
+/// There is no slot for another client that must log in.
+struct TooManyStrangers;
+
+/// Completes when the connection must be closed: the client takes too long to log in, others need its slot,
+/// or its login was revoked. Returns the reason.
+async fn overstayed(peer: &ClientConnection, stranger: Option<SlotGuard<IpAddr>>) -> &'static str {
+    if let Some(stranger) = stranger {
+        tokio::select! {
+            () = peer.logged_in() => {}
+            () = stranger.slot().evicted() => return "too many clients are logging in",
+            () = tokio::time::sleep(LOGIN_MAX) => return "no login in time",
+        }
+    }
+    peer.revoked().await;
+    "the user was deleted, or has another password"
+}
+
+/// Configures an accepted socket, and returns its local address.
+fn set_up(socket: &TcpStream, peer: SocketAddr) -> io::Result<SocketAddr> {
+    socket.set_nodelay(true)?;
+    if peer.ip().to_canonical().is_loopback() {
+        do_not_pace(socket);
+    }
+    socket.local_addr()
+}
+
+/// Completes when the limits change; never, if the sender was dropped. Cancel-safe.
+async fn changed(limits: &mut watch::Receiver<Limits>) {
+    if limits.changed().await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}
+
+fn report(peer: &ClientConnection, ended: &Ended, metrics: &ConnectionMetrics) {
+    let (addr, client_id) = (peer.addr, peer.client_id());
+    match ended {
+        Ended::Closed(cause) => {
+            metrics.closed_for_cause.inc();
+            warn!(peer = %addr, client_id, %cause, "connection closed");
+        }
+        Ended::Failed(error) => debug!(peer = %addr, client_id, %error, "connection failed"),
+        Ended::Idle => {
+            metrics.closed_idle.inc();
+            debug!(peer = %addr, client_id, "connection closed: idle");
+        }
+        Ended::ByClient | Ended::Shutdown => debug!(peer = %addr, client_id, "connection ended"),
+    }
+}
+
+/// Pauses after a failed accept, so that other connections can end. An error of a single connection
+/// needs no pause.
+async fn pause_after(error: &io::Error) {
+    let of_one = [
+        io::ErrorKind::ConnectionAborted,
+        io::ErrorKind::ConnectionReset,
+        io::ErrorKind::Interrupted,
+    ];
+    if of_one.contains(&error.kind()) {
+        debug!(%error, "connection gone before it was accepted");
+        return;
+    }
+    warn!(%error, "cannot accept connections, trying again");
+    tokio::time::sleep(Duration::from_millis(ACCEPT_PAUSE_MS)).await;
+}
+
+#[cfg(test)]
+mod tests;

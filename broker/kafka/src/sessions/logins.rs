@@ -1,0 +1,36 @@
+//! The connections of authenticated users. A connection is closed as soon as its user is deleted or
+//! gets another password.
+
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use vltava_metadata::MetadataImage;
+use vltava_node::security::login::LoggedIn;
+
+use crate::server::ClientConnection;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Sessions(Mutex<Vec<(LoggedIn, Weak<ClientConnection>)>>);
+
+impl Sessions {
+    pub fn add(&self, logged_in: LoggedIn, connection: &Arc<ClientConnection>) {
+        let mut sessions = self.0.lock();
+        if sessions.len() == sessions.capacity() {
+            sessions.retain(|(_, connection)| connection.strong_count() > 0);
+        }
+        sessions.push((logged_in, Arc::downgrade(connection)));
+    }
+
+    /// Closes the connections of users that were deleted or changed since the login.
+    pub fn follow(&self, image: &MetadataImage) {
+        self.0.lock().retain(|(logged_in, connection)| {
+            let Some(connection) = connection.upgrade() else { return false };
+            let is_valid = logged_in.is_valid(image);
+            if !is_valid {
+                connection.revoke();
+            }
+            is_valid
+        });
+    }
+}

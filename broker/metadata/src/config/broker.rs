@@ -1,0 +1,622 @@
+//! The broker's own configuration: the table of its keys, and their values in one run.
+//!
+//! The table contains the keys that are used here, and those that are accepted but have no effect. Types,
+//! defaults and bounds are those of Kafka unless noted otherwise. Settings of the process (addresses,
+//! directory, node id) come from flags of `vltava serve`. They are also listed under Kafka's names,
+//! read-only, for tools that look for them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::path::PathBuf;
+
+use vltava_protocol::ids::NodeId;
+use vltava_protocol::record::batch::TimestampType;
+use vltava_storage::log::Durability;
+
+use super::key::{Bound, ConfigError, ConfigKey, Synonym, Unit, key, unset};
+use super::no_effect::{
+    ALL_AT_ONCE, ALL_PROTOCOLS, BUFFERS, CLEANS, CORES, FIXED, GROWS, MAJORITY, NO_JITTER,
+    NO_TIERS, ON_CHANGE, ON_TIME, PEM_ONLY, SENT, SYNCED, VERIFIED, VOTES,
+};
+use super::settings::Settings;
+use super::value::{CleanupPolicy, CompressionType, ConnectionsPerIp};
+
+/// The host and the port that clients connect to.
+pub type HostPort = (String, u16);
+
+/// Parses an address to listen on. Resolves a name.
+pub fn address(text: &str) -> Result<SocketAddr, String> {
+    let mut addresses = text.to_socket_addrs().map_err(|error| error.to_string())?;
+    addresses.next().ok_or_else(|| "no address of that name".to_owned())
+}
+
+/// The values of the flags of `vltava serve`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Flags {
+    /// This node's id, 0 or more.
+    pub node_id: NodeId,
+    /// The directory for all data of the node.
+    pub data_dir: PathBuf,
+    /// The address for Kafka clients; port 0 takes a free one.
+    pub listen: SocketAddr,
+    /// The address that clients get, if it is not the one that they already use.
+    pub advertise: Option<HostPort>,
+    /// The address that clients outside our networks get, if `advertise` is not set.
+    pub advertise_external: Option<HostPort>,
+    /// The address of the admin HTTP listener; `None` disables it.
+    pub admin: Option<SocketAddr>,
+    /// The address of the listener for records over HTTP; `None` disables it.
+    pub http: Option<SocketAddr>,
+    /// How the node finds the others of its cluster.
+    pub cluster: ClusterFlags,
+}
+
+/// How a node finds the others of its cluster. By default, it is the only one.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ClusterFlags {
+    /// The nodes that found a cluster together, including this one, and their addresses for
+    /// each other (`HOST:PORT`).
+    pub peers: BTreeMap<NodeId, String>,
+    /// The address of a node in the running cluster that this node should join.
+    pub join: Option<String>,
+    /// The address to listen on for other nodes, if it differs from this node's address in `peers`.
+    pub listen_peers: Option<SocketAddr>,
+}
+
+const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
+const POLICIES: &[&str] = &["compact", "delete"];
+const TIMESTAMPS: &[&str] = &["CreateTime", "LogAppendTime"];
+const DURABILITIES: &[&str] = &["fsync", "page-cache"];
+const PROTOCOLS: &[&str] = &["classic", "consumer", "share", "streams"];
+const MIGRATIONS: &[&str] = &["disabled", "downgrade", "upgrade", "bidirectional"];
+
+const AUTHORIZERS: &[&str] = &["", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"];
+const MECHANISMS: &[&str] = &["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"];
+const PROTOCOL_MAP: &str =
+    "SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT";
+
+const ROLL: &[Synonym] = &[Synonym { name: "log.roll.hours", unit: Unit::Hours }];
+const JITTER: &[Synonym] = &[Synonym { name: "log.roll.jitter.hours", unit: Unit::Hours }];
+const FLUSH: &[Synonym] = &[Synonym { name: "log.flush.scheduler.interval.ms", unit: Unit::Same }];
+const RETENTION: &[Synonym] = &[
+    Synonym { name: "log.retention.minutes", unit: Unit::Minutes },
+    Synonym { name: "log.retention.hours", unit: Unit::Hours },
+];
+
+config_table! {
+    /// The values of one run: the flags, and each key of the table under its own name.
+    pub struct BrokerConfig, table BROKER_KEYS;
+
+    plain {
+        /// The values of the flags.
+        flags: Flags,
+        /// The keys that were set by file, environment or `--set`, and those that flags set.
+        settings: Settings,
+    }
+
+    /// The addresses that clients are told to connect to, by listener, such as
+    /// `SASL_SSL://broker.example:9093`. A listener without one tells them the address that they already use.
+    advertised_listeners: Option<Vec<String>> = unset("advertised.listeners");
+    /// Whether everybody may use topics, groups and transactional ids for which there is no rule. The cluster
+    /// itself needs rules in any case.
+    allow_everyone_if_no_acl_found: bool = key("allow.everyone.if.no.acl.found", "false");
+    /// Whether rules decide what clients may do (`vltava acl`): Kafka's `StandardAuthorizer`, or nothing.
+    authorizer_class_name: String =
+        key("authorizer.class.name", "").bound(Bound::OneOf(AUTHORIZERS));
+    /// Whether the rules refuse nothing, and the log says what they would refuse. Not a key of Kafka's.
+    authorizer_dry_run: bool = key("authorizer.dry.run", "false");
+    /// Whether a client creates a missing topic by using it.
+    auto_create_topics_enable: bool = key("auto.create.topics.enable", "true");
+    /// Threads for background work.
+    _: i32 = key("background.threads", "10").cluster_wide().no_effect(CORES);
+    /// The id of this node. Set by --node-id.
+    _: i32 = key("broker.id", "1").flag("--node-id");
+    /// The failure domain of this node. Replicas of a partition are spread over racks.
+    broker_rack: Option<String> = unset("broker.rack");
+    /// Whether partitions move automatically from nodes with many to nodes with few. Not a key of Kafka's.
+    cluster_balance_enable: bool = key("cluster.balance.enable", "true").cluster_wide();
+    /// The ids of drained nodes: partitions move away from them. Not a key of Kafka's.
+    cluster_drain_nodes: Vec<String> = key("cluster.drain.nodes", "").cluster_wide();
+    /// A file with client settings (`vltava --command-config`), whose user and password a new cluster gets as
+    /// its first user. Ignored once there is a user. Not a key of Kafka's.
+    cluster_first_user_file: Option<String> = unset("cluster.first.user.file");
+    /// A file with the secret of the cluster, at least 32 bytes and the same on all nodes. With it, nodes
+    /// prove themselves to each other and encrypt what they send. Not a key of Kafka's.
+    cluster_secret_file: Option<String> = unset("cluster.secret.file");
+    /// Whether a node with a secret also talks to nodes without one: for the time in which the nodes of a
+    /// running cluster get it. Not a key of Kafka's.
+    cluster_tls_optional: bool = key("cluster.tls.optional", "false");
+    /// The level of gzip when compression.type is gzip; -1 is the codec's own default.
+    _: i32 = key("compression.gzip.level", "-1").bound(Bound::GzipLevel).cluster_wide();
+    /// The level of lz4 when compression.type is lz4.
+    _: i32 = key("compression.lz4.level", "9").between(1, 17).cluster_wide();
+    /// How batches are stored: as the producer compressed them, or always with one codec.
+    _: CompressionType =
+        key("compression.type", "producer").bound(Bound::OneOf(CODECS)).cluster_wide();
+    /// The level of zstd when compression.type is zstd.
+    _: i32 = key("compression.zstd.level", "3").between(-131_072, 22).cluster_wide();
+    /// A connection that sends nothing for this long is closed.
+    connections_max_idle_ms: i64 = key("connections.max.idle.ms", "600000");
+    /// Whether the console shows records even if other machines can reach the admin listener and nobody has
+    /// to log in. Not a key of Kafka's.
+    console_records_public: bool = key("console.records.public", "false");
+    /// Replicas per partition of new topics, unless their creation says otherwise. If this is not set, a
+    /// cluster makes one per node, up to 3.
+    default_replication_factor: i32 = key("default.replication.factor", "1").at_least(1);
+    /// Whether clients may delete topics.
+    delete_topic_enable: bool = key("delete.topic.enable", "true");
+    /// The most bytes that a Fetch response holds, whatever the client asks for.
+    fetch_max_bytes: i32 = key("fetch.max.bytes", "57671680").at_least(1024);
+    /// A file with the URL of a webhook that gets findings, for Slack, PagerDuty or Alertmanager. A second
+    /// line has PagerDuty's routing key. Not a key of Kafka's.
+    findings_webhook_file: Option<String> = unset("findings.webhook.file");
+    /// The shortest time between two assignments of a consumer group.
+    group_consumer_assignment_interval_ms: i32 =
+        key("group.consumer.assignment.interval.ms", "1000").at_least(0).cluster_wide();
+    /// The assignors offered to consumer groups; the first is the default.
+    group_consumer_assignors: Vec<String> = key("group.consumer.assignors", "uniform,range");
+    /// The heartbeat interval of members of a consumer group. It is shorter while the group changes.
+    group_consumer_heartbeat_interval_ms: i32 =
+        key("group.consumer.heartbeat.interval.ms", "5000").at_least(1);
+    /// The longest heartbeat interval that a consumer group may ask for.
+    group_consumer_max_heartbeat_interval_ms: i32 =
+        key("group.consumer.max.heartbeat.interval.ms", "15000").at_least(1);
+    /// The longest session timeout that a consumer group may ask for.
+    group_consumer_max_session_timeout_ms: i32 =
+        key("group.consumer.max.session.timeout.ms", "60000").at_least(1);
+    /// The most members of a consumer group.
+    group_consumer_max_size: i32 = key("group.consumer.max.size", "2147483647").at_least(1);
+    /// Which way a group may change between the classic and the consumer protocol while it has
+    /// members.
+    group_consumer_migration_policy: String =
+        key("group.consumer.migration.policy", "bidirectional").bound(Bound::OneOf(MIGRATIONS));
+    /// The shortest heartbeat interval that a consumer group may ask for.
+    group_consumer_min_heartbeat_interval_ms: i32 =
+        key("group.consumer.min.heartbeat.interval.ms", "5000").at_least(1);
+    /// The shortest session timeout that a consumer group may ask for.
+    group_consumer_min_session_timeout_ms: i32 =
+        key("group.consumer.min.session.timeout.ms", "45000").at_least(1);
+    /// How often subscriptions by pattern are matched against the topics again.
+    _: i32 = key("group.consumer.regex.refresh.interval.ms", "600000")
+        .at_least(10_000)
+        .internal()
+        .no_effect(ON_CHANGE);
+    /// The session timeout of members of a consumer group.
+    group_consumer_session_timeout_ms: i32 =
+        key("group.consumer.session.timeout.ms", "45000").at_least(1);
+    /// The supported group protocols.
+    _: Vec<String> = key("group.coordinator.rebalance.protocols", "classic,consumer,streams")
+        .bound(Bound::Each(PROTOCOLS))
+        .no_effect(ALL_PROTOCOLS);
+    /// How long a new classic group waits for more members before its first rebalance.
+    group_initial_rebalance_delay_ms: i32 = key("group.initial.rebalance.delay.ms", "3000");
+    /// The longest session timeout that a member of a classic group may ask for.
+    group_max_session_timeout_ms: i32 = key("group.max.session.timeout.ms", "1800000");
+    /// The most members of a classic group.
+    group_max_size: i32 = key("group.max.size", "2147483647").at_least(1);
+    /// The most groups with metrics of their own; those of the others are summed up. Not a key of Kafka's.
+    group_metrics_max: i32 = key("group.metrics.max", "100").at_least(0);
+    /// The shortest session timeout that a member of a classic group may ask for.
+    group_min_session_timeout_ms: i32 = key("group.min.session.timeout.ms", "6000");
+    /// The heartbeat interval of members of a share group.
+    group_share_heartbeat_interval_ms: i32 =
+        key("group.share.heartbeat.interval.ms", "5000").at_least(1);
+    /// The most members of a share group.
+    group_share_max_size: i32 = key("group.share.max.size", "200").between(1, 1000);
+    /// The session timeout of members of a share group.
+    group_share_session_timeout_ms: i32 =
+        key("group.share.session.timeout.ms", "45000").at_least(1);
+    /// Whether the admin listener and the REST API use TLS, with the certificate of `ssl.keystore.location`.
+    /// Not a key of Kafka's.
+    http_ssl_enable: bool = key("http.ssl.enable", "false");
+    /// The most bytes per second that are sent to each node with new replicas. Kafka has no limit by default.
+    leader_replication_throttled_rate: i64 =
+        key("leader.replication.throttled.rate", "104857600").at_least(1).cluster_wide();
+    /// The protocol of each listener, by its name: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL.
+    listener_security_protocol_map: Vec<String> =
+        key("listener.security.protocol.map", PROTOCOL_MAP);
+    /// The listeners for clients, such as `PLAINTEXT://127.0.0.1:9092,SASL_SSL://0.0.0.0:9093`. If it is set,
+    /// --listen has no effect.
+    listeners: Vec<String> = key("listeners", "PLAINTEXT://127.0.0.1:9092");
+    /// The pause of the cleaner before it looks for the next logs to compact.
+    log_cleaner_backoff_ms: i64 = key("log.cleaner.backoff.ms", "15000").at_least(0);
+    /// The memory for the keys of the log that is being compacted.
+    log_cleaner_dedupe_buffer_size: i64 =
+        key("log.cleaner.dedupe.buffer.size", "134217728").at_least(1 << 20);
+    /// How long the cleaner keeps tombstones, after all replicas have compacted the records before them.
+    _: i64 = key("log.cleaner.delete.retention.ms", "86400000")
+        .at_least(0)
+        .cluster_wide();
+    /// Whether compacted topics are compacted.
+    _: bool = key("log.cleaner.enable", "true").no_effect(CLEANS);
+    /// How full the buffer of a compaction may become.
+    _: f64 = key("log.cleaner.io.buffer.load.factor", "0.9").cluster_wide().no_effect(CLEANS);
+    /// The buffers with which compaction reads and writes.
+    _: i32 = key("log.cleaner.io.buffer.size", "524288").cluster_wide().no_effect(CLEANS);
+    /// The most bytes that the cleaner reads and writes in a second.
+    log_cleaner_io_max_bytes_per_second: f64 =
+        key("log.cleaner.io.max.bytes.per.second", "1.7976931348623157E308");
+    /// A record is compacted at the latest after this time.
+    _: i64 = key("log.cleaner.max.compaction.lag.ms", "9223372036854775807")
+        .at_least(1)
+        .cluster_wide();
+    /// The share of a log that must be dirty before it is compacted.
+    _: f64 = key("log.cleaner.min.cleanable.ratio", "0.5")
+        .bound(Bound::Fraction)
+        .cluster_wide();
+    /// A record is not compacted before this time has passed.
+    _: i64 = key("log.cleaner.min.compaction.lag.ms", "0")
+        .at_least(0)
+        .cluster_wide();
+    /// Threads for compaction.
+    _: i32 = key("log.cleaner.threads", "1").cluster_wide().no_effect(CLEANS);
+    /// What happens to old segments: delete, compact, both, or nothing if empty.
+    _: CleanupPolicy = key("log.cleanup.policy", "delete")
+        .bound(Bound::Each(POLICIES))
+        .cluster_wide();
+    /// The directory of all data. Set by --data-dir.
+    _: Option<Vec<String>> = unset("log.dirs").flag("--data-dir");
+    /// When a record is acknowledged: once a majority of the replicas has it on disk (fsync) or in memory
+    /// (page-cache). Not a key of Kafka's.
+    _: Durability = key("log.durability", "fsync").bound(Bound::OneOf(DURABILITIES)).cluster_wide();
+    /// A log is synced after this many records.
+    _: i64 = key("log.flush.interval.messages", "9223372036854775807")
+        .at_least(1)
+        .cluster_wide()
+        .no_effect(SYNCED);
+    /// A log is synced after this time.
+    _: Option<i64> =
+        unset("log.flush.interval.ms").at_least(0).synonyms(FLUSH).cluster_wide().no_effect(SYNCED);
+    /// How often to check for logs to sync.
+    _: i64 =
+        key("log.flush.scheduler.interval.ms", "9223372036854775807").at_least(0).no_effect(SYNCED);
+    /// The distance between two index entries, in bytes of the log.
+    _: i32 = key("log.index.interval.bytes", "4096").at_least(0).cluster_wide();
+    /// The most bytes of the index of one segment.
+    _: i32 =
+        key("log.index.size.max.bytes", "10485760").at_least(4).cluster_wide().no_effect(GROWS);
+    /// The size of a partition that stays on the local disk; -2 is the whole retained log.
+    _: i64 = key("log.local.retention.bytes", "-2").at_least(-2).cluster_wide().no_effect(NO_TIERS);
+    /// How long a segment stays on the local disk; -2 is as long as it is retained.
+    _: i64 = key("log.local.retention.ms", "-2").at_least(-2).cluster_wide().no_effect(NO_TIERS);
+    /// How far a record's timestamp may be ahead of the broker's clock.
+    _: i64 = key("log.message.timestamp.after.max.ms", "3600000").at_least(0).cluster_wide();
+    /// How far a record's timestamp may be behind the broker's clock.
+    _: i64 = key("log.message.timestamp.before.max.ms", "9223372036854775807")
+        .at_least(0)
+        .cluster_wide();
+    /// Whether the timestamp of a record is its creation time or its append time.
+    _: TimestampType = key("log.message.timestamp.type", "CreateTime")
+        .bound(Bound::OneOf(TIMESTAMPS))
+        .cluster_wide();
+    /// Whether segment files are preallocated.
+    _: bool = key("log.preallocate", "false").cluster_wide().no_effect(GROWS);
+    /// The size of a partition above which its oldest segments are deleted; -1 is no limit.
+    _: i64 = key("log.retention.bytes", "-1").at_least(-1).cluster_wide();
+    /// How often to check for segments to delete.
+    log_retention_check_interval_ms: i64 =
+        key("log.retention.check.interval.ms", "300000").at_least(1);
+    /// How long records are retained, in hours.
+    _: i32 = key("log.retention.hours", "168").at_least(-1);
+    /// How long records are retained, in minutes.
+    _: Option<i32> = unset("log.retention.minutes").at_least(-1);
+    /// How long records are retained; -1 is no limit.
+    _: Option<i64> = unset("log.retention.ms").at_least(-1).synonyms(RETENTION).cluster_wide();
+    /// The age at which a segment is closed, in hours.
+    _: i32 = key("log.roll.hours", "168").at_least(1);
+    /// The most that is randomly subtracted from log.roll.hours.
+    _: i32 = key("log.roll.jitter.hours", "0").at_least(0).no_effect(NO_JITTER);
+    /// The most that is randomly subtracted from log.roll.ms.
+    _: Option<i64> = unset("log.roll.jitter.ms")
+        .at_least(0)
+        .synonyms(JITTER)
+        .cluster_wide()
+        .no_effect(NO_JITTER);
+    /// The age at which a segment is closed.
+    _: Option<i64> = unset("log.roll.ms").at_least(1).synonyms(ROLL).cluster_wide();
+    /// How often all records on the disk are read and checked. Not a key of Kafka's.
+    log_scrub_interval_ms: i64 = key("log.scrub.interval.ms", "604800000").at_least(1);
+    /// The size at which a segment is closed.
+    _: i32 = key("log.segment.bytes", "1073741824").at_least(1 << 20).cluster_wide();
+    /// How long files of deleted segments are kept.
+    _: i64 = key("log.segment.delete.delay.ms", "60000")
+        .at_least(0)
+        .cluster_wide()
+        .no_effect(ALL_AT_ONCE);
+    /// The most connections. Further ones wait until others are closed.
+    max_connections: i32 = key("max.connections", "2147483647").at_least(0).cluster_wide();
+    /// The most connections from one address. Further ones are closed.
+    max_connections_per_ip: i32 =
+        key("max.connections.per.ip", "2147483647").at_least(0).cluster_wide();
+    /// Overrides of `max.connections.per.ip` for some addresses, such as `127.0.0.1:200,[::1]:200`. Names are
+    /// not resolved.
+    max_connections_per_ip_overrides: ConnectionsPerIp =
+        key("max.connections.per.ip.overrides", "").bound(Bound::ConnectionsPerIp).cluster_wide();
+    /// The most Fetch sessions that are kept.
+    max_incremental_fetch_session_cache_slots: i32 =
+        key("max.incremental.fetch.session.cache.slots", "1000").at_least(0);
+    /// The most partitions that one response of DescribeTopicPartitions lists.
+    max_request_partition_size_limit: i32 =
+        key("max.request.partition.size.limit", "2000").at_least(1);
+    /// The most bytes of a batch, compressed.
+    _: i32 = key("message.max.bytes", "1048588").at_least(0).cluster_wide();
+    /// The replicas that must be in sync for acks=all. It also needs a majority of the replicas.
+    _: i32 = key("min.insync.replicas", "1").at_least(1).cluster_wide();
+    /// The id of this node. Set by --node-id.
+    _: i32 = unset("node.id").flag("--node-id");
+    /// Threads for requests.
+    _: i32 = key("num.io.threads", "8").cluster_wide().no_effect(CORES);
+    /// Threads for connections.
+    _: i32 = key("num.network.threads", "3").cluster_wide().no_effect(CORES);
+    /// Partitions of new topics, unless their creation says otherwise.
+    num_partitions: i32 = key("num.partitions", "1").at_least(1);
+    /// Threads that read logs at the start.
+    _: i32 = key("num.recovery.threads.per.data.dir", "2").cluster_wide().no_effect(CORES);
+    /// Threads that copy records from other nodes.
+    _: i32 = key("num.replica.fetchers", "1").cluster_wide().no_effect(SENT);
+    /// The most bytes of the metadata of a committed offset.
+    offset_metadata_max_bytes: i32 = key("offset.metadata.max.bytes", "4096");
+    /// How long a commit of offsets waits for replication.
+    offsets_commit_timeout_ms: i32 = key("offsets.commit.timeout.ms", "5000").at_least(1);
+    /// How much of the committed offsets is read at once.
+    _: i32 = key("offsets.load.buffer.size", "5242880").no_effect(BUFFERS);
+    /// How often to check for expired offsets.
+    offsets_retention_check_interval_ms: i64 =
+        key("offsets.retention.check.interval.ms", "600000").at_least(1);
+    /// How long the offsets of an empty group are kept.
+    offsets_retention_minutes: i32 = key("offsets.retention.minutes", "10080").at_least(1);
+    /// Partitions of `__consumer_offsets` at its creation.
+    offsets_topic_num_partitions: i32 = key("offsets.topic.num.partitions", "50").at_least(1);
+    /// Replicas of `__consumer_offsets` at its creation, or one per node if there are fewer nodes.
+    offsets_topic_replication_factor: i16 =
+        key("offsets.topic.replication.factor", "3").at_least(1);
+    /// The segment size of `__consumer_offsets`. Small, because only whole segments are deleted.
+    offsets_topic_segment_bytes: i32 =
+        key("offsets.topic.segment.bytes", "4194304").at_least(1);
+    /// After this time without writes, an idempotent producer is forgotten.
+    producer_id_expiration_ms: i32 =
+        key("producer.id.expiration.ms", "86400000").at_least(1).cluster_wide();
+    /// The memory for requests of all connections together. Each connection may use another 64 KiB. -1 is
+    /// 256 MiB.
+    queued_max_request_bytes: i64 = key("queued.max.request.bytes", "-1");
+    /// How many requests may wait for threads.
+    _: i32 = key("queued.max.requests", "500").no_effect(BUFFERS);
+    /// How much a replica fetches of a partition at once.
+    _: i32 = key("replica.fetch.max.bytes", "1048576").no_effect(SENT);
+    /// How long a replica waits for new records.
+    _: i32 = key("replica.fetch.wait.max.ms", "500").no_effect(SENT);
+    /// After how long a replica that lags is not in sync any more.
+    _: i64 = key("replica.lag.time.max.ms", "30000").no_effect(SENT);
+    /// The timeout of requests between replicas.
+    _: i32 = key("replica.socket.timeout.ms", "30000").no_effect(SENT);
+    /// How clients may log in, on listeners that require it. Unless this is set, PLAIN is offered only on
+    /// encrypted listeners and on those of this machine.
+    sasl_enabled_mechanisms: Vec<String> =
+        key("sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512,PLAIN")
+            .bound(Bound::Each(MECHANISMS));
+    /// The most connections that wait to be accepted.
+    _: i32 = key("socket.listen.backlog.size", "50").at_least(1).no_effect(FIXED);
+    /// The receive buffer of connections.
+    _: i32 = key("socket.receive.buffer.bytes", "102400").no_effect(BUFFERS);
+    /// The most bytes of a request.
+    socket_request_max_bytes: i32 = key("socket.request.max.bytes", "104857600").at_least(1);
+    /// How long a client may take to send a request before its connection is closed. Time in which the broker
+    /// does not read does not count. -1 is no limit. Not a key of Kafka's.
+    socket_request_receive_timeout_ms: i64 =
+        key("socket.request.receive.timeout.ms", "60000").at_least(-1);
+    /// The send buffer of connections.
+    _: i32 = key("socket.send.buffer.bytes", "102400").no_effect(BUFFERS);
+    /// PEM files with the certificate chain of this broker and its private key, in one file or several. They
+    /// are read again when they change.
+    ssl_keystore_location: Option<Vec<String>> = unset("ssl.keystore.location");
+    /// The format of these files.
+    _: String = key("ssl.keystore.type", "PEM").bound(Bound::OneOf(&["PEM"])).no_effect(PEM_ONLY);
+    /// The share of a core that each pipeline thread may use, in percent, even if the core is otherwise
+    /// idle. Not a key of Kafka's.
+    streams_cpu_percent: i32 = key("streams.cpu.percent", "100").between(1, 100);
+    /// The niceness of pipeline threads. Higher values give the broker more priority. Not a key of Kafka's.
+    streams_niceness: i32 = key("streams.niceness", "5").between(0, 19);
+    /// The memory for the state of all pipelines. Beyond that, the tasks with the most state move it to
+    /// disk. Not a key of Kafka's.
+    streams_state_memory_bytes: i64 =
+        key("streams.state.memory.bytes", "1073741824").at_least(0);
+    /// The most bytes that a pipeline task reads from the log at a time, but at least one batch. Not a key of
+    /// Kafka's.
+    streams_task_pinned_bytes: i32 = key("streams.task.pinned.bytes", "1048576").at_least(1);
+    /// The most uncommitted bytes of a pipeline task. Beyond that, it stops reading. Not a key of Kafka's.
+    streams_task_uncommitted_bytes: i32 =
+        key("streams.task.uncommitted.bytes", "8388608").at_least(1);
+    /// The number of pipeline threads; by default, one per core. Not a key of Kafka's.
+    streams_threads: Option<i32> = unset("streams.threads").between(1, 1024);
+    /// Principals that may do everything, separated by semicolons, such as `User:admin`.
+    super_users: String = key("super.users", "");
+    /// How often to check for transactions that timed out.
+    _: i32 = key("transaction.abort.timed.out.transaction.cleanup.interval.ms", "10000")
+        .at_least(1)
+        .no_effect(ON_TIME);
+    /// The longest timeout that a producer may set for its transactions.
+    transaction_max_timeout_ms: i32 = key("transaction.max.timeout.ms", "900000").at_least(1);
+    /// Whether records of a transaction are only taken if their partition belongs to it.
+    _: bool = key("transaction.partition.verification.enable", "true").cluster_wide().no_effect(VERIFIED);
+    /// How often to look for expired transactional ids.
+    _: i32 = key("transaction.remove.expired.transaction.cleanup.interval.ms", "3600000").no_effect(ON_TIME);
+    /// How much of the transactions is read at once.
+    _: i32 = key("transaction.state.log.load.buffer.size", "5242880").no_effect(BUFFERS);
+    /// The replicas that must be in sync to change the state of a transaction.
+    _: i32 = key("transaction.state.log.min.isr", "2").at_least(1).no_effect(MAJORITY);
+    /// Partitions of `__transaction_state` at its creation.
+    transaction_state_log_num_partitions: i32 =
+        key("transaction.state.log.num.partitions", "50").at_least(1);
+    /// Replicas of `__transaction_state` at its creation, or one per node if there are fewer nodes.
+    transaction_state_log_replication_factor: i16 =
+        key("transaction.state.log.replication.factor", "3").at_least(1);
+    /// The segment size of `__transaction_state`. Small, because only whole segments are deleted.
+    transaction_state_log_segment_bytes: i32 =
+        key("transaction.state.log.segment.bytes", "4194304").at_least(1);
+    /// After this time without use, a transactional id is forgotten.
+    transactional_id_expiration_ms: i32 =
+        key("transactional.id.expiration.ms", "604800000").at_least(1);
+    /// Whether an out-of-sync replica may become leader.
+    _: bool = key("unclean.leader.election.enable", "false").cluster_wide().no_effect(VOTES);
+}
+
+/// Pairs of keys. The first value must not be greater than the second one (`KafkaConfig.validateValues`).
+const ORDERED: [(&str, &str); 6] = [
+    ("log.cleaner.min.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"),
+    ("group.min.session.timeout.ms", "group.max.session.timeout.ms"),
+    ("group.consumer.min.session.timeout.ms", "group.consumer.session.timeout.ms"),
+    ("group.consumer.session.timeout.ms", "group.consumer.max.session.timeout.ms"),
+    ("group.consumer.min.heartbeat.interval.ms", "group.consumer.heartbeat.interval.ms"),
+    ("group.consumer.heartbeat.interval.ms", "group.consumer.max.heartbeat.interval.ms"),
+];
+
+impl BrokerConfig {
+    /// Creates the configuration at the start.
+    pub fn new(flags: Flags, mut settings: Settings) -> Result<Self, ConfigError> {
+        add_flags(&mut settings, &flags);
+        let lookup_from = settings.clone();
+        let config = Self::checked(flags, settings, |key| {
+            lookup_from.get(key.name).or(key.default).map(str::to_owned)
+        })?;
+        config.listeners()?;
+        config.super_user_names()?;
+        Ok(config)
+    }
+
+    /// The nodes that must hold no partitions.
+    pub fn drained_nodes(&self) -> BTreeSet<NodeId> {
+        self.cluster_drain_nodes.iter().filter_map(|id| id.parse().ok()).map(NodeId).collect()
+    }
+
+    /// Checks the values against each other.
+    pub(super) fn checked(
+        flags: Flags,
+        settings: Settings,
+        lookup: impl Fn(&'static ConfigKey) -> Option<String>,
+    ) -> Result<Self, ConfigError> {
+        let number = |name| -> i64 {
+            let text = broker_key(name).and_then(&lookup).expect("it has a row and a default");
+            text.parse().expect("it is a number")
+        };
+        for (name, other) in ORDERED {
+            let (value, other_value) = (number(name), number(other));
+            if value > other_value {
+                let (value, other_value) = (value.to_string(), other_value.to_string());
+                return Err(ConfigError::Conflict {
+                    scope: "broker",
+                    name,
+                    value,
+                    other,
+                    other_value,
+                });
+            }
+        }
+        Ok(Self::read(flags, settings, lookup))
+    }
+
+    /// The names in `super.users`, which are separated by semicolons.
+    pub fn super_user_names(&self) -> Result<BTreeSet<String>, ConfigError> {
+        let users = self.super_users.split(';').map(str::trim).filter(|user| !user.is_empty());
+        let name = |user: &str| {
+            let name = user.strip_prefix("User:").filter(|name| !name.is_empty());
+            name.map(str::to_owned).ok_or_else(|| ConfigError::Value {
+                name: "super.users",
+                value: user.to_owned(),
+                rule: "expected User:NAME".to_owned(),
+            })
+        };
+        users.map(name).collect()
+    }
+}
+
+/// Adds the flags under Kafka's names for them.
+fn add_flags(settings: &mut Settings, flags: &Flags) {
+    let id = flags.node_id.0.to_string();
+    settings.insert("node.id", id.clone());
+    settings.insert("broker.id", id);
+    settings.insert("log.dirs", flags.data_dir.display().to_string());
+    if settings.get("listeners").is_none() {
+        settings.insert("listeners", format!("PLAINTEXT://{}", flags.listen));
+        if let Some((host, port)) = &flags.advertise
+            && settings.get("advertised.listeners").is_none()
+        {
+            settings.insert("advertised.listeners", format!("PLAINTEXT://{host}:{port}"));
+        }
+    }
+}
+
+/// The row of a broker's key.
+pub fn broker_key(name: &str) -> Option<&'static ConfigKey> {
+    let at = BROKER_KEYS.binary_search_by(|key| key.name.cmp(name)).ok()?;
+    Some(&BROKER_KEYS[at])
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    fn config(sets: &[&str]) -> Result<BrokerConfig, String> {
+        let sets: Vec<String> = sets.iter().map(|&set| set.to_owned()).collect();
+        let settings = Settings::collect(None, [], &sets).map_err(|error| error.to_string())?;
+        BrokerConfig::new(flags(), settings.settings).map_err(|error| error.to_string())
+    }
+
+    pub(in crate::config) fn flags() -> Flags {
+        Flags {
+            node_id: NodeId(7),
+            data_dir: "data".into(),
+            listen: "127.0.0.1:0".parse().unwrap(),
+            advertise: Some(("broker.example".into(), 19092)),
+            advertise_external: None,
+            admin: None,
+            http: None,
+            cluster: ClusterFlags::default(),
+        }
+    }
+
+    #[test]
+    fn the_table_is_sorted_and_documented() {
+        for pair in BROKER_KEYS.windows(2) {
+            assert!(pair[0].name < pair[1].name, "{} before {}", pair[0].name, pair[1].name);
+        }
+        for key in BROKER_KEYS {
+            assert!(key.doc.len() > 20 && key.doc.ends_with('.'), "{}: {:?}", key.name, key.doc);
+            if let Some(default) = key.default {
+                assert_eq!(key.normalize(default).as_deref(), Ok(default), "{}", key.name);
+            }
+            for synonym in key.synonyms {
+                assert!(broker_key(synonym.name).is_some(), "{}", synonym.name);
+            }
+        }
+    }
+
+    #[test]
+    fn defaults_and_settings_become_fields() {
+        let config = config(&["num.partitions=4", "broker.rack=left bank"]).unwrap();
+        assert_eq!(config.num_partitions, 4);
+        assert_eq!(config.broker_rack.as_deref(), Some("left bank"));
+        assert_eq!(config.fetch_max_bytes, 57_671_680);
+        assert_eq!(config.streams_threads, None);
+    }
+
+    #[test]
+    fn flags_show_under_kafka_s_names() {
+        let config = config(&[]).unwrap();
+        for (name, value) in [
+            ("node.id", "7"),
+            ("broker.id", "7"),
+            ("listeners", "PLAINTEXT://127.0.0.1:0"),
+            ("advertised.listeners", "PLAINTEXT://broker.example:19092"),
+        ] {
+            assert_eq!(config.settings.get(name), Some(value));
+        }
+    }
+
+    #[test]
+    fn contradictions_are_refused() {
+        let error = config(&["group.min.session.timeout.ms=2000000"]).unwrap_err();
+        assert!(error.contains("group.max.session.timeout.ms (1800000)"), "{error}");
+        let error = config(&["node.id=3"]).unwrap_err();
+        assert!(error.contains("node.id") && error.contains("--node-id"), "{error}");
+    }
+}

@@ -1,0 +1,223 @@
+//! Validation of records before they are appended to the metadata log. Every node applies them, so a record
+//! that contradicts the metadata would stop all nodes. Therefore the leader of group 0 checks all records
+//! first, no matter which node they come from.
+
+use std::collections::BTreeSet;
+
+use vltava_protocol::ids::{METADATA_TOPIC, NodeId, PartitionIndex, TopicId, TopicName};
+use vltava_storage::ids::ReplicaId;
+use vltava_storage::node::MetadataReplica;
+
+use super::{PARTITIONS_PER_REQUEST_MAX, PRODUCER_ID_BLOCK};
+use crate::image::{Contradiction, PartitionImage};
+use crate::records::MetadataRecord;
+use crate::{ClusterVersion, MetadataImage};
+
+/// The maximum number of new replica ids in one record. An id far ahead would use up all the ones before it.
+const NEW_IDS_MAX: u64 = 100 * PARTITIONS_PER_REQUEST_MAX as u64;
+
+/// The reason why records are rejected.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Unfit {
+    #[error(transparent)]
+    Contradiction(#[from] Contradiction),
+    #[error("{name:?} ({id}) is no topic")]
+    Topic { name: String, id: TopicId },
+    #[error("a partition of topic {0} has no replica, or two on one node")]
+    Replicas(TopicId),
+    #[error("replica {1} of topic {0} has an id that is taken, or far from the next one")]
+    ReplicaId(TopicId, u64),
+    #[error("topic {0} gets a replica on node {1}, which is unknown")]
+    NoNode(TopicId, i32),
+    #[error("who keeps the metadata: {0}")]
+    Controllers(&'static str),
+    #[error("producer ids up to {0} are handed out at once")]
+    ProducerIds(i64),
+    #[error("a record is passed over by `vltava cluster recover` alone")]
+    PassedOver,
+    #[error("version {0} of the cluster is newer than this node")]
+    Version(ClusterVersion),
+    #[error("only the node that leads group 0 writes a snapshot of the metadata")]
+    Snapshot,
+}
+
+/// Checks that these records can be applied to `image`, one after the other.
+pub fn check(image: &MetadataImage, records: &[MetadataRecord]) -> Result<(), Unfit> {
+    let mut image = image.clone();
+    for record in records {
+        check_one(&image, record)?;
+        image.apply(image.applied, record.clone())?;
+    }
+    Ok(())
+}
+
+fn check_one(image: &MetadataImage, record: &MetadataRecord) -> Result<(), Unfit> {
+    match record {
+        MetadataRecord::Topic { name, id, partitions, .. } => {
+            let is_name = TopicName::validate(name).is_ok() && name != METADATA_TOPIC;
+            if !is_name || *id == TopicId::ZERO || partitions.is_empty() {
+                return Err(Unfit::Topic { name: name.clone(), id: *id });
+            }
+            check_replicas(image, *id, partitions.iter().map(|replicas| (None, &replicas[..])))
+        }
+        MetadataRecord::Partitions { id, added } => {
+            check_replicas(image, *id, added.iter().map(|replicas| (None, &replicas[..])))
+        }
+        MetadataRecord::Replicas { id, partition, replicas, target, .. } => {
+            let is_replica = |id: &u64| replicas.iter().any(|(replica, _)| replica == id);
+            if target.is_empty() || !target.iter().all(is_replica) {
+                return Err(Unfit::Replicas(*id));
+            }
+            let topic = image.topic_by_id(*id);
+            let known = topic.and_then(|topic| topic.partition(PartitionIndex(*partition)));
+            check_replicas(image, *id, std::iter::once((known, &replicas[..])))
+        }
+        MetadataRecord::Controllers { members, voters } => check_members(image, members, voters),
+        MetadataRecord::ProducerIds { next }
+            if next.saturating_sub(image.next_producer_id) > PRODUCER_ID_BLOCK =>
+        {
+            Err(Unfit::ProducerIds(*next))
+        }
+        MetadataRecord::PassedOver { .. } => Err(Unfit::PassedOver),
+        MetadataRecord::Version { version } if *version > ClusterVersion::newest() => {
+            Err(Unfit::Version(*version))
+        }
+        MetadataRecord::TopicState { .. } | MetadataRecord::Counters(_) => Err(Unfit::Snapshot),
+        _ => Ok(()),
+    }
+}
+
+/// Checks the replicas of partitions. New replicas need unused ids and existing nodes.
+fn check_replicas<'a>(
+    image: &MetadataImage,
+    topic: TopicId,
+    partitions: impl Iterator<Item = (Option<&'a PartitionImage>, &'a [(u64, i32)])>,
+) -> Result<(), Unfit> {
+    let free = image.next_replica_id..image.next_replica_id.saturating_add(NEW_IDS_MAX);
+    let mut taken = BTreeSet::new();
+    for (known, replicas) in partitions {
+        let nodes: BTreeSet<_> = replicas.iter().map(|(_, node)| node).collect();
+        if replicas.is_empty() || nodes.len() < replicas.len() {
+            return Err(Unfit::Replicas(topic));
+        }
+        for &(replica, node) in replicas {
+            let host = known.and_then(|known| known.node_of(ReplicaId(replica)));
+            if host == Some(NodeId(node)) {
+                continue;
+            }
+            if host.is_some() || !free.contains(&replica) || !taken.insert(replica) {
+                return Err(Unfit::ReplicaId(topic, replica));
+            }
+            if !image.brokers.contains_key(&NodeId(node)) {
+                return Err(Unfit::NoNode(topic, node));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn check_members(
+    image: &MetadataImage,
+    members: &[MetadataReplica],
+    voters: &[ReplicaId],
+) -> Result<(), Unfit> {
+    let nodes: BTreeSet<_> = members.iter().map(|member| member.node).collect();
+    let replicas: BTreeSet<_> = members.iter().map(|member| member.replica).collect();
+    if nodes.len() < members.len() || replicas.len() < members.len() {
+        return Err(Unfit::Controllers("a node or a replica is there twice"));
+    }
+    if voters.is_empty() || !voters.iter().all(|voter| replicas.contains(voter)) {
+        return Err(Unfit::Controllers("nobody votes, or somebody who is none of them"));
+    }
+    let free = image.next_controller_id..image.next_controller_id.saturating_add(NEW_IDS_MAX);
+    for member in members {
+        let mut known = image.controllers.members.iter();
+        let known = known.find(|known| known.replica == member.replica);
+        if known.map_or(!free.contains(&member.replica.0), |known| known.node != member.node) {
+            return Err(Unfit::Controllers("a replica has an id that is taken, or far ahead"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    fn id(bits: u128) -> TopicId {
+        TopicId::from_bits(bits)
+    }
+
+    fn topic(bits: u128, replicas: &[(u64, i32)]) -> MetadataRecord {
+        let (name, partitions) = (format!("t{bits}"), vec![replicas.to_vec()]);
+        MetadataRecord::Topic { name, id: id(bits), partitions, config: BTreeMap::default() }
+    }
+
+    fn members(replicas: &[(u64, i32)], voters: &[u64]) -> MetadataRecord {
+        let member = |&(replica, node): &(u64, i32)| MetadataReplica {
+            replica: ReplicaId(replica),
+            node,
+            directory_id: "i".into(),
+            address: "h:1".into(),
+            key: String::new(),
+            leaves: false,
+        };
+        let members = replicas.iter().map(member).collect();
+        let voters = voters.iter().copied().map(ReplicaId).collect();
+        MetadataRecord::Controllers { members, voters }
+    }
+
+    fn image() -> MetadataImage {
+        let mut image = MetadataImage::default();
+        let broker = |node| {
+            let (host, port, rack, version) = ("h".into(), 1, None, ClusterVersion::FIRST);
+            MetadataRecord::Broker {
+                node,
+                host,
+                port,
+                rack,
+                version,
+                listeners: std::collections::BTreeMap::new(),
+            }
+        };
+        let records =
+            [members(&[(1, 1), (2, 2)], &[1]), broker(1), broker(2), topic(1, &[(1000, 1)])];
+        check(&image, &records).unwrap();
+        for record in records {
+            image.apply(image.applied, record).unwrap();
+        }
+        image
+    }
+
+    #[test]
+    fn what_would_stop_every_node_is_not_appended() {
+        let replicas = |replicas: &[(u64, i32)], target: &[u64]| MetadataRecord::Replicas {
+            id: id(1),
+            partition: 0,
+            replicas: replicas.to_vec(),
+            target: target.to_vec(),
+            is_anew: false,
+            replication_factor: None,
+        };
+        for (record, expected) in [
+            (MetadataRecord::TopicDeleted { id: id(9) }, "does not exist"),
+            (topic(1, &[(1001, 1)]), "twice"),
+            (topic(2, &[(1000, 1)]), "taken"),
+            (topic(2, &[(u64::MAX, 1)]), "far"),
+            (topic(2, &[(1001, 7)]), "node 7"),
+            (topic(2, &[]), "no replica"),
+            (replicas(&[(1000, 2)], &[1000]), "taken"),
+            (replicas(&[(1000, 1)], &[]), "no replica"),
+            (members(&[], &[]), "nobody votes"),
+            (members(&[(1, 2)], &[1]), "taken"),
+            (MetadataRecord::ProducerIds { next: i64::MAX }, "at once"),
+        ] {
+            let refused = check(&image(), std::slice::from_ref(&record)).unwrap_err().to_string();
+            assert!(refused.contains(expected), "{record:?}: {refused}");
+        }
+        let moved = replicas(&[(1000, 1), (1001, 2)], &[1001]);
+        check(&image(), &[moved, topic(2, &[(1002, 1), (1003, 2)])]).unwrap();
+    }
+}

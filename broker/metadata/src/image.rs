@@ -1,0 +1,619 @@
+//! The metadata image: the result of applying group 0's records in order.
+//!
+//! Readers hold an `Arc` of one image and see a consistent state of the cluster. Applying a record copies
+//! only the affected shard of the map, so a new image per commit is cheap.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use vltava_protocol::ids::{
+    CHANGELOG_PREFIX, LeaderEpoch, NodeId, Offset, PartitionIndex, REPARTITION_PREFIX, TopicId,
+    TopicName,
+};
+use vltava_storage::bugs::{Bug, planted};
+use vltava_storage::ids::{LogIndex, ReplicaId};
+use vltava_storage::node::MetadataReplica;
+use vltava_storage::state::{LogStart, Membership, ReplicaState, VoteState};
+
+use super::records::MetadataRecord;
+use super::sharded::ShardedMap;
+use super::version::ClusterVersion;
+use crate::config::broker::HostPort;
+use crate::config::layers::{Layers, Overrides};
+use crate::config::resource::{self, ResourceKind};
+use crate::config::settings::Settings;
+use crate::security::acl::{AclBinding, AclRules};
+use crate::security::credentials::{Secret, User};
+
+/// The topic of committed offsets and group metadata.
+pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
+pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
+
+mod ids;
+
+pub use ids::{FIRST_REPLICA_ID, IDS_SKIPPED, keeps_metadata};
+
+/// The purpose of a topic.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TopicKind {
+    /// Data of clients.
+    Data,
+    /// [`OFFSETS_TOPIC`].
+    Offsets,
+    /// [`TRANSACTIONS_TOPIC`].
+    Transactions,
+    /// Records that the tasks of a pipeline exchange. The name starts with [`REPARTITION_PREFIX`].
+    Repartition,
+    /// The state of a pipeline's tasks. The name starts with [`CHANGELOG_PREFIX`].
+    Changelog,
+}
+
+impl TopicKind {
+    /// The kind of a topic with this name.
+    pub fn of(name: &str) -> Self {
+        match name {
+            OFFSETS_TOPIC => Self::Offsets,
+            TRANSACTIONS_TOPIC => Self::Transactions,
+            _ if name.starts_with(CHANGELOG_PREFIX) => Self::Changelog,
+            _ if name.starts_with(REPARTITION_PREFIX) => Self::Repartition,
+            _ => Self::Data,
+        }
+    }
+
+    /// Whether such a topic is internal to the broker (`Topic.isInternal`).
+    pub fn is_internal(self) -> bool {
+        self != Self::Data
+    }
+}
+
+/// A node of the cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BrokerInfo {
+    /// The address for clients.
+    pub host: String,
+    pub port: u16,
+    /// Its failure domain.
+    pub rack: Option<String>,
+    /// The newest cluster version that the node supports.
+    pub version: ClusterVersion,
+    /// Where clients reach each of its listeners, by name, if it has several.
+    pub listeners: BTreeMap<String, HostPort>,
+}
+
+/// Group 0 itself: a replica on each node, so that all have its log.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Controllers {
+    pub members: Vec<MetadataReplica>,
+    /// The other members are observers, which replicate the log without a vote.
+    pub voters: Vec<ReplicaId>,
+}
+
+impl Controllers {
+    /// The nodes without the cluster's secret, if others have it. Their links do not use TLS.
+    pub fn without_secret(&self) -> Vec<NodeId> {
+        let (open, closed): (Vec<_>, Vec<_>) =
+            self.members.iter().partition(|member| member.key.is_empty());
+        if closed.is_empty() {
+            return Vec::new();
+        }
+        open.iter().map(|member| NodeId(member.node)).collect()
+    }
+
+    /// Group 0 in the form of any other partition. The founders are omitted, since they are stored by the
+    /// nodes themselves.
+    pub fn partition(&self) -> PartitionImage {
+        let replicas = self.members.iter().map(|it| (it.replica, NodeId(it.node)));
+        let replicas: Vec<_> = replicas.collect();
+        let ids = replicas.iter().map(|(replica, _)| *replica);
+        let observers = ids.filter(|replica| !self.voters.contains(replica)).collect();
+        let (founders, adding) = (Vec::new(), Vec::new());
+        let (target, replication_factor) = (self.voters.clone(), self.voters.len());
+        let image = PartitionImage::new(replicas);
+        PartitionImage { founders, target, observers, adding, replication_factor, ..image }
+    }
+
+    /// The id of a node's data directory.
+    pub fn directory_id(&self, node: NodeId) -> Option<&str> {
+        let member = self.members.iter().find(|member| member.node == node.0);
+        member.map(|member| member.directory_id.as_str())
+    }
+}
+
+/// One partition of a topic.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PartitionImage {
+    /// The replicas that started the group, from the record that created the partition. They only change if
+    /// all data is lost and the group restarts.
+    pub founders: Vec<ReplicaId>,
+    /// All current replicas and their nodes.
+    pub replicas: Vec<(ReplicaId, NodeId)>,
+    /// The replicas that remain after the current move, the preferred leader first.
+    pub target: Vec<ReplicaId>,
+    /// Replicas without a vote; only group 0 has them.
+    pub observers: Vec<ReplicaId>,
+    /// The replicas that the current move has added.
+    pub adding: Vec<ReplicaId>,
+    /// The desired number of replicas. There are fewer while too few nodes can take one.
+    pub replication_factor: usize,
+    /// How often all data was lost and the group restarted with new founders.
+    pub losses: u16,
+}
+
+/// The founders of a group start after a virtual entry with this index and epoch. So every later replica,
+/// which starts without it, needs a snapshot, and gets the membership with it.
+const VIRTUAL_INDEX: LogIndex = LogIndex(1);
+const VIRTUAL_EPOCH: LeaderEpoch = LeaderEpoch(1);
+/// The epoch of a restarted group is higher by this much, because clients and nodes trust the newest epoch.
+/// An unclean recovery adds less each time.
+const EPOCHS_AHEAD: i32 = 100_000;
+/// Keeps epochs within their range.
+const LOSSES_MAX: u16 = 20_000;
+
+impl PartitionImage {
+    /// A new partition with these replicas.
+    pub fn new(replicas: Vec<(ReplicaId, NodeId)>) -> Self {
+        let ids: Vec<_> = replicas.iter().map(|(replica, _)| *replica).collect();
+        let (observers, adding, replication_factor) = (Vec::new(), Vec::new(), ids.len());
+        let founders = ids.clone();
+        Self { founders, replicas, target: ids, observers, adding, replication_factor, losses: 0 }
+    }
+
+    /// A new partition with the replicas that a record names.
+    fn of(replicas: Vec<(u64, i32)>) -> Self {
+        let replicas = replicas.into_iter();
+        let replicas = replicas.map(|(replica, node)| (ReplicaId(replica), NodeId(node)));
+        let mut replicas: Vec<_> = replicas.collect();
+        // The decoder allocates more than the few entries of a partition.
+        replicas.shrink_to_fit();
+        Self::new(replicas)
+    }
+
+    /// The initial state of a replica. A founder is a voter. Any other replica starts without state and waits
+    /// for a snapshot, so that it cannot vote before it knows the group.
+    pub fn first_state(&self, replica: ReplicaId) -> ReplicaState {
+        if !self.founders.contains(&replica) && !planted(Bug::FounderForgotten) {
+            return ReplicaState {
+                log_start: LogStart { first_index: VIRTUAL_INDEX, ..LogStart::default() },
+                ..ReplicaState::default()
+            };
+        }
+        let voters = if planted(Bug::FounderForgotten) { &self.target } else { &self.founders };
+        let membership = Membership { voters: voters.clone(), ..Membership::default() };
+        let epoch =
+            LeaderEpoch(VIRTUAL_EPOCH.0 + EPOCHS_AHEAD * i32::from(self.losses.min(LOSSES_MAX)));
+        ReplicaState {
+            vote: VoteState { term: epoch.0 as u64, vote: 0, commit: VIRTUAL_INDEX },
+            log_start: LogStart {
+                first_index: VIRTUAL_INDEX.next(),
+                epoch_before: epoch,
+                offset: Offset::ZERO,
+            },
+            memberships: vec![(VIRTUAL_INDEX, membership)],
+            ..ReplicaState::default()
+        }
+    }
+
+    /// Whether the partition is moving to other nodes.
+    pub fn is_moving(&self) -> bool {
+        !self.adding.is_empty() || self.replicas.len() > self.target.len()
+    }
+
+    /// The replica on a node.
+    pub fn replica_on(&self, node: NodeId) -> Option<ReplicaId> {
+        self.replicas.iter().find(|(_, host)| *host == node).map(|(replica, _)| *replica)
+    }
+
+    /// The node of a replica.
+    pub fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
+        self.replicas.iter().find(|(id, _)| *id == replica).map(|(_, node)| *node)
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TopicImage {
+    pub name: TopicName,
+    pub id: TopicId,
+    pub partitions: Vec<PartitionImage>,
+    /// The configuration of this topic alone, normalized.
+    pub config: Overrides,
+}
+
+impl TopicImage {
+    pub fn kind(&self) -> TopicKind {
+        TopicKind::of(&self.name)
+    }
+
+    pub fn partition(&self, index: PartitionIndex) -> Option<&PartitionImage> {
+        self.partitions.get(usize::try_from(index.0).ok()?)
+    }
+}
+
+/// The reason why a record cannot be applied: the log contradicts itself. The node must stop.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Contradiction {
+    /// The name or id of a new topic is already in use.
+    #[error("topic {name} ({id}) is created twice")]
+    TopicExists { name: String, id: TopicId },
+    /// The topic to change or delete does not exist.
+    #[error("topic {0} is changed, but does not exist")]
+    NoTopic(TopicId),
+    /// The partition to change does not exist.
+    #[error("partition {1} of topic {0} is changed, but does not exist")]
+    NoPartition(TopicId, i32),
+    /// The cluster's id changes.
+    #[error("the cluster is {had}, and becomes {got}")]
+    ClusterId {
+        /// The current id.
+        had: String,
+        /// The id in the record.
+        got: String,
+    },
+    /// The cluster's version is lowered.
+    #[error("the cluster has version {had}, and gets {got}")]
+    Version { had: ClusterVersion, got: ClusterVersion },
+    /// Producer ids are allocated again.
+    #[error("producer ids were handed out up to {had}, and are again from {got}")]
+    ProducerIds {
+        /// The first free id.
+        had: i64,
+        /// The first free id according to the record.
+        got: i64,
+    },
+}
+
+/// The cluster's metadata at one point in time.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MetadataImage {
+    /// The cluster's id; empty before the first record.
+    pub cluster_id: String,
+    /// The version that all nodes support.
+    pub version: ClusterVersion,
+    pub brokers: Arc<BTreeMap<NodeId, BrokerInfo>>,
+    pub controllers: Arc<Controllers>,
+    /// The next free replica id of group 0.
+    pub next_controller_id: u64,
+    /// The next free replica id of all other partitions.
+    pub next_replica_id: u64,
+    /// The next free producer id.
+    pub next_producer_id: i64,
+    /// The dynamic configuration of single brokers, normalized.
+    pub broker_configs: Arc<BTreeMap<NodeId, Overrides>>,
+    /// The dynamic configuration of all brokers, normalized.
+    pub cluster_config: Arc<Overrides>,
+    /// The configuration of groups and client metrics subscriptions, normalized.
+    pub resource_configs: Arc<BTreeMap<(ResourceKind, String), Overrides>>,
+    /// The users that can log in. If the credentials of a user change, so does the `Arc`.
+    pub users: Arc<BTreeMap<String, Arc<User>>>,
+    /// The secret from which the salts of unknown users are derived; empty before the first user.
+    pub login_secret: Secret,
+    pub acls: Arc<AclRules>,
+    /// The offset after the last record that was applied.
+    pub applied: Offset,
+    /// Replica ids that were skipped after a loss. It is unknown whether they were assigned.
+    pub(super) unknown_ids: Arc<Vec<Range<u64>>>,
+    topics: ShardedMap<TopicName, Arc<TopicImage>>,
+    ids: ShardedMap<TopicId, TopicName>,
+    /// Topics with `.` or `_` in their names, by the name with `_` for both.
+    folded: ShardedMap<TopicName, TopicName>,
+    partitions: usize,
+}
+
+impl Default for MetadataImage {
+    fn default() -> Self {
+        Self {
+            cluster_id: String::new(),
+            version: ClusterVersion::FIRST,
+            brokers: Arc::default(),
+            controllers: Arc::default(),
+            next_controller_id: 1,
+            next_replica_id: FIRST_REPLICA_ID,
+            next_producer_id: 0,
+            broker_configs: Arc::default(),
+            cluster_config: Arc::default(),
+            resource_configs: Arc::default(),
+            users: Arc::default(),
+            login_secret: Secret::default(),
+            acls: Arc::default(),
+            applied: Offset::ZERO,
+            unknown_ids: Arc::default(),
+            topics: ShardedMap::default(),
+            ids: ShardedMap::default(),
+            folded: ShardedMap::default(),
+            partitions: 0,
+        }
+    }
+}
+
+impl MetadataImage {
+    /// The names of the paused pipelines.
+    pub fn paused_pipelines(&self) -> BTreeSet<String> {
+        let paused = self.resource_configs.iter().filter(|((kind, _), config)| {
+            let paused = config.get(resource::PAUSED);
+            *kind == ResourceKind::Group && paused.is_some_and(|paused| paused == "true")
+        });
+        paused.map(|((_, name), _)| name.clone()).collect()
+    }
+
+    pub fn topic(&self, name: &str) -> Option<&Arc<TopicImage>> {
+        self.topics.get(name)
+    }
+
+    pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<TopicImage>> {
+        self.topic(self.ids.get(&id)?)
+    }
+
+    /// All topics, in an order that depends only on their names.
+    pub fn topics(&self) -> impl Iterator<Item = &Arc<TopicImage>> {
+        self.topics.values()
+    }
+
+    /// The topics that `other` does not have, or has in another state. With an older image, these are the new
+    /// and changed ones; with a newer one, those that were deleted or changed since. The cost depends on the
+    /// difference, not on the number of topics: creating one of 10,000 topics checks about forty others.
+    pub fn topics_unlike<'a>(
+        &'a self,
+        other: &'a Self,
+    ) -> impl Iterator<Item = &'a Arc<TopicImage>> {
+        let is_unlike = |topic: &&Arc<TopicImage>| {
+            other.topic(&topic.name).is_none_or(|known| !Arc::ptr_eq(known, topic))
+        };
+        self.topics.unshared_values(&other.topics).filter(is_unlike)
+    }
+
+    /// The topics that are deleted in a newer image. A topic that was created again counts as another one.
+    pub fn topics_gone_in<'a>(
+        &'a self,
+        newer: &'a Self,
+    ) -> impl Iterator<Item = &'a Arc<TopicImage>> {
+        self.topics_unlike(newer).filter(|topic| newer.topic_by_id(topic.id).is_none())
+    }
+
+    pub fn topic_count(&self) -> usize {
+        self.topics.len()
+    }
+
+    /// The number of partitions of all topics.
+    pub fn partition_count(&self) -> usize {
+        self.partitions
+    }
+
+    /// Another topic whose name is the same in metrics, where `_` replaces `.`.
+    pub fn colliding(&self, name: &str) -> Option<&TopicName> {
+        self.folded.get(fold(name).as_str()).filter(|other| ***other != *name)
+    }
+
+    /// The layers of configuration above the defaults, for a node that was started with these settings.
+    pub fn layers<'a>(&'a self, node: NodeId, settings: &'a Settings) -> Layers<'a> {
+        Layers {
+            broker: self.broker_configs.get(&node),
+            cluster: Some(&self.cluster_config),
+            settings,
+        }
+    }
+
+    /// Applies the record at `offset`, which must not be below [`applied`](Self::applied). Offsets may have
+    /// gaps.
+    pub fn apply(&mut self, offset: Offset, record: MetadataRecord) -> Result<(), Contradiction> {
+        self.reach(offset);
+        match record {
+            MetadataRecord::Cluster { id } => self.name_cluster(id)?,
+            MetadataRecord::Version { version } => {
+                let had = self.version;
+                if version < had {
+                    return Err(Contradiction::Version { had, got: version });
+                }
+                self.version = version;
+            }
+            MetadataRecord::Broker { node, host, port, rack, version, listeners } => {
+                let info = BrokerInfo { host, port, rack, version, listeners };
+                Arc::make_mut(&mut self.brokers).insert(NodeId(node), info);
+            }
+            MetadataRecord::BrokerRemoved { node } => {
+                Arc::make_mut(&mut self.brokers).remove(&NodeId(node));
+            }
+            MetadataRecord::Topic { name, id, partitions, config } => {
+                let partitions = partitions.into_iter().map(PartitionImage::of).collect();
+                self.add_topic(TopicImage { name: name.into(), id, partitions, config })?;
+            }
+            MetadataRecord::TopicState { name, id, partitions, config } => {
+                let partitions = partitions.into_iter().map(PartitionImage::from).collect();
+                self.set_topic(TopicImage { name: name.into(), id, partitions, config })?;
+            }
+            MetadataRecord::Counters(counters) => self.set_counters(counters),
+            MetadataRecord::Partitions { id, added } => self.add_partitions(id, added)?,
+            MetadataRecord::Controllers { members, voters } => {
+                self.set_controllers(Controllers { members, voters });
+            }
+            MetadataRecord::Replicas {
+                id,
+                partition,
+                replicas,
+                target,
+                is_anew,
+                replication_factor,
+            } => {
+                let topic = self.topic_by_id(id).ok_or(Contradiction::NoTopic(id))?;
+                let mut topic = TopicImage::clone(topic);
+                let place = usize::try_from(partition).ok();
+                let place = place.and_then(|place| topic.partitions.get_mut(place));
+                let place = place.ok_or(Contradiction::NoPartition(id, partition))?;
+                let target: Vec<_> = target.into_iter().map(ReplicaId).collect();
+                let founders =
+                    if is_anew { target.clone() } else { std::mem::take(&mut place.founders) };
+                let mut moved = PartitionImage { founders, target, ..PartitionImage::of(replicas) };
+                moved.replication_factor =
+                    replication_factor.map_or(place.replication_factor, usize::from);
+                moved.losses = place.losses.saturating_add(u16::from(is_anew));
+                let ids = moved.replicas.iter().map(|(replica, _)| *replica);
+                moved.adding = ids.filter(|replica| place.node_of(*replica).is_none()).collect();
+                *place = moved;
+                let moved = place.clone();
+                self.take_replica_ids(&[moved]);
+                self.topics.insert(topic.name.clone(), Arc::new(topic));
+            }
+            MetadataRecord::TopicConfig { id, config } => {
+                let topic = self.topic_by_id(id).ok_or(Contradiction::NoTopic(id))?;
+                let topic = TopicImage { config, ..TopicImage::clone(topic) };
+                self.topics.insert(topic.name.clone(), Arc::new(topic));
+            }
+            MetadataRecord::TopicDeleted { id } => self.remove_topic(id)?,
+            MetadataRecord::BrokerConfig { node: Some(node), config } => {
+                Arc::make_mut(&mut self.broker_configs).insert(NodeId(node), config);
+            }
+            MetadataRecord::BrokerConfig { node: None, config } => {
+                self.cluster_config = Arc::new(config);
+            }
+            MetadataRecord::ResourceConfig { kind, name, config } => {
+                self.set_resource_config((kind, name), config);
+            }
+            MetadataRecord::User { name, credentials } => self.set_user(name, User { credentials }),
+            MetadataRecord::LoginSecret(secret) => self.login_secret = secret,
+            MetadataRecord::Acls { removed, added } => self.change_acls(&removed, added),
+            // The follower looks for these records before it applies the log.
+            MetadataRecord::PassedOver { .. } => {}
+            MetadataRecord::ProducerIds { next } => {
+                let had = self.next_producer_id;
+                if next <= had {
+                    return Err(Contradiction::ProducerIds { had, got: next });
+                }
+                self.next_producer_id = next;
+            }
+        }
+        self.applied = offset.next();
+        Ok(())
+    }
+
+    /// Adds partitions to the end of a topic.
+    fn add_partitions(
+        &mut self,
+        id: TopicId,
+        added: Vec<Vec<(u64, i32)>>,
+    ) -> Result<(), Contradiction> {
+        let topic = self.topic_by_id(id).ok_or(Contradiction::NoTopic(id))?;
+        let mut topic = TopicImage::clone(topic);
+        let had = topic.partitions.len();
+        topic.partitions.extend(added.into_iter().map(PartitionImage::of));
+        let wanted = topic.partitions.first().map_or(1, |first| first.replication_factor);
+        for added in &mut topic.partitions[had..] {
+            added.replication_factor = wanted.max(added.replication_factor);
+        }
+        self.take_replica_ids(&topic.partitions[had..]);
+        self.partitions += topic.partitions.len() - had;
+        self.topics.insert(topic.name.clone(), Arc::new(topic));
+        Ok(())
+    }
+
+    fn change_acls(&mut self, removed: &[AclBinding], added: Vec<AclBinding>) {
+        let acls = Arc::make_mut(&mut self.acls);
+        for rule in removed {
+            acls.remove(rule);
+        }
+        for rule in added {
+            acls.insert(rule);
+        }
+    }
+
+    fn set_resource_config(&mut self, resource: (ResourceKind, String), config: Overrides) {
+        let resources = Arc::make_mut(&mut self.resource_configs);
+        if config.is_empty() {
+            resources.remove(&resource);
+        } else {
+            resources.insert(resource, config);
+        }
+    }
+
+    /// Adds, changes or deletes a user. An unchanged one keeps its `Arc`, so that it does not look changed.
+    fn set_user(&mut self, name: String, user: User) {
+        if self.users.get(&name).is_some_and(|known| **known == user) {
+            return;
+        }
+        let users = Arc::make_mut(&mut self.users);
+        if user.credentials.is_empty() {
+            users.remove(&name);
+        } else {
+            users.insert(name, Arc::new(user));
+        }
+    }
+
+    fn set_controllers(&mut self, controllers: Controllers) {
+        let newest = controllers.members.iter().map(|member| member.replica).max();
+        self.take_controller_ids(newest.unwrap_or_default());
+        let before = std::mem::replace(&mut self.controllers, Arc::new(controllers));
+        for member in &before.members {
+            let now = self.controllers.directory_id(NodeId(member.node));
+            if now.is_some_and(|now| now != member.directory_id) {
+                self.replace_replicas(NodeId(member.node));
+            }
+        }
+    }
+
+    /// Replaces all replicas of a node that has lost its disk. If there was no other replica, the data is
+    /// lost, and the new replica restarts the group.
+    fn replace_replicas(&mut self, node: NodeId) {
+        let has_replica = |topic: &&Arc<TopicImage>| {
+            topic.partitions.iter().any(|partition| partition.replica_on(node).is_some())
+        };
+        let topics: Vec<_> = self.topics().filter(has_replica).cloned().collect();
+        for topic in topics {
+            let mut topic = TopicImage::clone(&topic);
+            for partition in &mut topic.partitions {
+                let Some(lost) = partition.replica_on(node) else { continue };
+                let new = ReplicaId(self.next_replica_id);
+                self.next_replica_id += 1;
+                for (replica, _) in &mut partition.replicas {
+                    *replica = if *replica == lost { new } else { *replica };
+                }
+                for replica in &mut partition.target {
+                    *replica = if *replica == lost { new } else { *replica };
+                }
+                if partition.replicas.len() == 1 {
+                    partition.founders = vec![new];
+                    partition.losses = partition.losses.saturating_add(1);
+                }
+            }
+            self.topics.insert(topic.name.clone(), Arc::new(topic));
+        }
+    }
+
+    fn name_cluster(&mut self, id: String) -> Result<(), Contradiction> {
+        if self.cluster_id.is_empty() {
+            self.cluster_id = id;
+        } else if self.cluster_id != id {
+            return Err(Contradiction::ClusterId { had: self.cluster_id.clone(), got: id });
+        }
+        Ok(())
+    }
+
+    pub(super) fn add_topic(&mut self, topic: TopicImage) -> Result<(), Contradiction> {
+        if self.topic(&topic.name).is_some() || self.ids.get(&topic.id).is_some() {
+            let name = topic.name.to_string();
+            return Err(Contradiction::TopicExists { name, id: topic.id });
+        }
+        self.take_replica_ids(&topic.partitions);
+        let name = topic.name.clone();
+        if name.contains(['.', '_']) {
+            self.folded.insert(fold(&name).into(), name.clone());
+        }
+        self.partitions += topic.partitions.len();
+        self.ids.insert(topic.id, name.clone());
+        self.topics.insert(name, Arc::new(topic));
+        Ok(())
+    }
+
+    pub(super) fn remove_topic(&mut self, id: TopicId) -> Result<(), Contradiction> {
+        let topic = self.topic_by_id(id).cloned().ok_or(Contradiction::NoTopic(id))?;
+        self.partitions -= topic.partitions.len();
+        self.folded.remove(fold(&topic.name).as_str());
+        self.ids.remove(&id);
+        self.topics.remove(&*topic.name);
+        Ok(())
+    }
+}
+
+fn fold(name: &str) -> String {
+    name.replace('.', "_")
+}
+
+#[cfg(test)]
+mod tests;

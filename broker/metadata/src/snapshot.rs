@@ -1,0 +1,252 @@
+//! Snapshots of the metadata as records, which a starting node reads instead of the whole history.
+//!
+//! A snapshot is not a file. It is appended to group 0's log, whose start then moves to it. For a node that
+//! is up to date, its records change nothing.
+
+use std::sync::Arc;
+
+use vltava_protocol::ids::NodeId;
+use vltava_storage::ids::ReplicaId;
+
+use super::MetadataImage;
+use super::image::{Contradiction, PartitionImage, TopicImage};
+use super::records::{Counters, MetadataRecord, PartitionState};
+
+/// The maximum number of ACL rules in one record of a snapshot.
+const ACLS_PER_RECORD_MAX: usize = 1_000;
+
+impl MetadataImage {
+    /// The approximate number of records in [`MetadataImage::snapshot`].
+    pub fn snapshot_len(&self) -> usize {
+        self.topic_count() + self.brokers.len() + self.resource_configs.len() + self.users.len()
+    }
+
+    /// The records that turn an empty image into this one.
+    pub fn snapshot(&self) -> impl Iterator<Item = MetadataRecord> {
+        let first = [
+            // Must come first, because the log's new start offset does not reveal earlier losses.
+            MetadataRecord::Counters(Counters {
+                next_controller: self.next_controller_id,
+                next_replica: self.next_replica_id,
+                next_producer: self.next_producer_id,
+                unknown_replicas: self.unknown_ids.iter().map(|ids| (ids.start, ids.end)).collect(),
+            }),
+            MetadataRecord::Cluster { id: self.cluster_id.clone() },
+            MetadataRecord::Version { version: self.version },
+        ];
+        let brokers = self.brokers.iter().map(|(node, info)| MetadataRecord::Broker {
+            node: node.0,
+            host: info.host.clone(),
+            port: info.port,
+            rack: info.rack.clone(),
+            version: info.version,
+            listeners: info.listeners.clone(),
+        });
+        let controllers = MetadataRecord::Controllers {
+            members: self.controllers.members.clone(),
+            voters: self.controllers.voters.clone(),
+        };
+        let topics = self.topics().map(|topic| MetadataRecord::TopicState {
+            name: topic.name.to_string(),
+            id: topic.id,
+            partitions: topic.partitions.iter().map(PartitionState::from).collect(),
+            config: topic.config.clone(),
+        });
+        let cluster = (!self.cluster_config.is_empty()).then_some((None, &*self.cluster_config));
+        let brokers_set = self.broker_configs.iter().map(|(node, config)| (Some(node.0), config));
+        let configs = cluster.into_iter().chain(brokers_set);
+        let configs = configs
+            .map(|(node, config)| MetadataRecord::BrokerConfig { node, config: config.clone() });
+        let resources = self.resource_configs.iter().map(|((kind, name), config)| {
+            let (name, config) = (name.clone(), config.clone());
+            MetadataRecord::ResourceConfig { kind: *kind, name, config }
+        });
+        let has_secret = !self.login_secret.0.is_empty();
+        let secret =
+            has_secret.then(|| MetadataRecord::LoginSecret(self.login_secret.clone())).into_iter();
+        let users = self.users.iter().map(|(name, user)| MetadataRecord::User {
+            name: name.clone(),
+            credentials: user.credentials.clone(),
+        });
+        let rules: Vec<_> = self.acls.iter().cloned().collect();
+        let acls = rules
+            .chunks(ACLS_PER_RECORD_MAX)
+            .map(|added| MetadataRecord::Acls { removed: Vec::new(), added: added.to_vec() })
+            .collect::<Vec<_>>();
+        let access = secret.chain(users).chain(acls);
+        let last = topics.chain(configs).chain(resources).chain(access);
+        first.into_iter().chain(brokers).chain([controllers]).chain(last)
+    }
+
+    pub(super) fn set_counters(&mut self, counters: Counters) {
+        self.next_controller_id = counters.next_controller;
+        self.next_replica_id = counters.next_replica;
+        self.next_producer_id = counters.next_producer;
+        let unknown = counters.unknown_replicas.into_iter().map(|(start, end)| start..end);
+        self.unknown_ids = Arc::new(unknown.collect());
+    }
+
+    /// Adds or replaces a topic. An unchanged one keeps its `Arc`, so that it does not look changed.
+    pub(super) fn set_topic(&mut self, topic: TopicImage) -> Result<(), Contradiction> {
+        match self.topic_by_id(topic.id) {
+            Some(known) if **known == topic => Ok(()),
+            Some(_) => {
+                self.remove_topic(topic.id)?;
+                self.add_topic(topic)
+            }
+            None => self.add_topic(topic),
+        }
+    }
+}
+
+impl From<&PartitionImage> for PartitionState {
+    fn from(image: &PartitionImage) -> Self {
+        let ids = |replicas: &[ReplicaId]| replicas.iter().map(|replica| replica.0).collect();
+        Self {
+            founders: ids(&image.founders),
+            replicas: image.replicas.iter().map(|(replica, node)| (replica.0, node.0)).collect(),
+            target: ids(&image.target),
+            adding: ids(&image.adding),
+            replication_factor: image.replication_factor as u16,
+            losses: image.losses,
+        }
+    }
+}
+
+impl From<PartitionState> for PartitionImage {
+    fn from(state: PartitionState) -> Self {
+        let ids = |replicas: Vec<u64>| replicas.into_iter().map(ReplicaId).collect();
+        let replicas = state.replicas.into_iter();
+        Self {
+            founders: ids(state.founders),
+            replicas: replicas.map(|(replica, node)| (ReplicaId(replica), NodeId(node))).collect(),
+            target: ids(state.target),
+            observers: Vec::new(),
+            adding: ids(state.adding),
+            replication_factor: state.replication_factor.into(),
+            losses: state.losses,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_protocol::ids::{Offset, TopicId};
+    use vltava_protocol::scram::ScramMechanism;
+    use vltava_storage::log::next_after_loss;
+
+    use super::*;
+    use crate::ClusterVersion;
+    use crate::config::resource::ResourceKind;
+    use crate::security::Operation;
+    use crate::security::acl::{AclBinding, PatternType, Permission, ResourceType};
+    use crate::security::credentials::{ScramCredential, Secret};
+
+    fn image() -> MetadataImage {
+        let mut image = MetadataImage::default();
+        let id = |n| TopicId(uuid::Uuid::from_u128(n));
+        let config: std::collections::BTreeMap<_, _> = [("a".to_owned(), "b".to_owned())].into();
+        let topic = |name: &str, n, replicas: &[u64]| MetadataRecord::Topic {
+            name: name.into(),
+            id: id(n),
+            partitions: replicas.iter().map(|it| vec![(*it, 1), (it + 1, 2)]).collect(),
+            config: config.clone(),
+        };
+        let broker = |node| MetadataRecord::Broker {
+            node,
+            host: "h".into(),
+            port: 1,
+            rack: Some("r".into()),
+            version: ClusterVersion::newest(),
+            listeners: [("TLS".to_owned(), ("h".to_owned(), 2))].into(),
+        };
+        let moved = MetadataRecord::Replicas {
+            id: id(1),
+            partition: 1,
+            replicas: vec![(1002, 1), (1003, 2), (1010, 3)],
+            target: vec![1010, 1003],
+            is_anew: false,
+            replication_factor: None,
+        };
+        let lost = MetadataRecord::Replicas {
+            id: id(1),
+            partition: 0,
+            replicas: vec![(1011, 3)],
+            target: vec![1011],
+            is_anew: true,
+            replication_factor: Some(2),
+        };
+        let resource = MetadataRecord::ResourceConfig {
+            kind: ResourceKind::Group,
+            name: "g".into(),
+            config: config.clone(),
+        };
+        let user = |name: &str| {
+            let mechanism = ScramMechanism::Sha256;
+            let credential = ScramCredential::new(mechanism, b"salted", vec![1], 4096);
+            let credentials = [(mechanism, credential)].into();
+            MetadataRecord::User { name: name.into(), credentials }
+        };
+        let rule = |name: &str| AclBinding {
+            resource: ResourceType::Topic,
+            pattern: PatternType::Prefixed,
+            name: name.into(),
+            principal: "User:ada".into(),
+            host: "*".into(),
+            operation: Operation::Read,
+            permission: Permission::Allow,
+        };
+        for record in [
+            MetadataRecord::Cluster { id: "c".into() },
+            broker(1),
+            broker(2),
+            broker(3),
+            MetadataRecord::BrokerRemoved { node: 2 },
+            topic("a.b", 1, &[1000, 1002]),
+            topic("gone", 2, &[1004]),
+            moved,
+            lost,
+            MetadataRecord::TopicDeleted { id: id(2) },
+            MetadataRecord::BrokerConfig { node: None, config: config.clone() },
+            MetadataRecord::BrokerConfig { node: Some(3), config: config.clone() },
+            resource,
+            MetadataRecord::LoginSecret(Secret(vec![1])),
+            user("ada"),
+            user("gone"),
+            MetadataRecord::User { name: "gone".into(), credentials: [].into() },
+            MetadataRecord::Acls { removed: Vec::new(), added: vec![rule("a"), rule("b")] },
+            MetadataRecord::Acls { removed: vec![rule("a")], added: vec![rule("c")] },
+            MetadataRecord::ProducerIds { next: 1000 },
+        ] {
+            image.apply(image.applied, record).unwrap();
+        }
+        image.reach(next_after_loss(image.applied));
+        image.apply(image.applied, topic("later", 3, &[image.next_replica_id])).unwrap();
+        image
+    }
+
+    #[test]
+    fn it_makes_the_same_image() {
+        let image = image();
+        let mut again = MetadataImage::default();
+        for (offset, record) in (image.applied.0..).zip(image.snapshot()) {
+            let written = MetadataRecord::decode(&record.encode()).unwrap().unwrap();
+            again.apply(Offset(offset), written).unwrap();
+        }
+        again.applied = image.applied;
+        assert_eq!(again, image);
+    }
+
+    #[test]
+    fn it_changes_nothing_for_those_who_have_followed() {
+        let mut image = image();
+        let before = image.clone();
+        for record in before.snapshot() {
+            image.apply(image.applied, record).unwrap();
+        }
+        assert_eq!(image.topics_unlike(&before).count(), 0);
+        assert!(image.topics().zip(before.topics()).all(|(now, then)| Arc::ptr_eq(now, then)));
+        image.applied = before.applied;
+        assert_eq!(image, before);
+    }
+}

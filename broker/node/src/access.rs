@@ -1,0 +1,683 @@
+//! The authorization layer: everything that acts on behalf of a principal (a client's request, the console,
+//! a pipeline) reaches topics, groups and the cluster through it.
+//!
+//! Every lookup names its operation, and every change checks the caller's right itself. Rights are checked
+//! before anything else, so that a forbidden resource looks the same whether it exists or not.
+//!
+//! **Invariant:** handlers have no other access to the node.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use vltava_client::security::random;
+use vltava_coordinator::group::request::ListFilter;
+use vltava_coordinator::group::response::ListedGroup;
+use vltava_coordinator::group::{GroupRequest, GroupShard};
+use vltava_coordinator::transaction::records::TransactionPartition;
+use vltava_metadata::MetadataImage;
+use vltava_metadata::config::BrokerConfig;
+use vltava_metadata::config::broker::HostPort;
+use vltava_metadata::config::resource::ResourceKind;
+use vltava_metadata::config::topic::TopicConfig;
+use vltava_metadata::decide::configs::{ConfigChange, ConfigTarget};
+use vltava_metadata::decide::security::{AclFilter, CredentialChanges};
+use vltava_metadata::decide::{
+    ControlError, CreatedTopic, MorePartitions, NewTopic, Reassignment, TopicRef,
+};
+use vltava_metadata::image::{BrokerInfo, Controllers, OFFSETS_TOPIC, TopicImage};
+use vltava_metadata::security::acl::AclBinding;
+use vltava_metadata::security::credentials::Secret;
+use vltava_metadata::security::{Caller, Operation, Resource, TopicKey};
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId, TopicName};
+use vltava_replication::leaders::Leader;
+use vltava_storage::log::Durability;
+
+pub use self::metadata::Metadata;
+use crate::Node;
+use crate::clock::Clock;
+use crate::controller::Controller;
+use crate::controller::unclean::PartitionKey;
+use crate::coordinator::context::Response;
+use crate::partition::{Leadership, Partition};
+use crate::peers::request::TransferLeadership;
+use crate::telemetry::metrics::Metrics;
+
+pub mod append;
+pub mod lag;
+mod metadata;
+pub mod read;
+pub mod share;
+pub mod transaction;
+
+/// How long a leadership transfer may take, and how often to check whether it is complete.
+const TRANSFER_MAX: Duration = Duration::from_secs(2);
+const TRANSFER_LOOK: Duration = Duration::from_millis(10);
+
+/// This node, as one caller may use it. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Access {
+    node: Arc<Node>,
+    caller: Caller,
+    /// The address at which this client reaches this node, if it is not the default one.
+    advertised: Option<Arc<HostPort>>,
+    /// The listener that the client uses, if the nodes have several.
+    listener: Option<Arc<str>>,
+}
+
+/// A topic on which the caller may perform the operation that it named. The topic need not exist.
+#[derive(Clone, Copy, Debug)]
+pub struct Topic<'a> {
+    node: &'a Node,
+    caller: &'a Caller,
+    key: TopicKey<'a>,
+}
+
+/// A group on which the caller may perform the operation that it named. The group need not exist.
+#[derive(Clone, Copy, Debug)]
+pub struct Group<'a> {
+    access: &'a Access,
+    id: &'a str,
+}
+
+/// The state of the cluster and of this node.
+#[derive(Clone, Copy, Debug)]
+pub struct Cluster<'a> {
+    node: &'a Node,
+}
+
+/// The leader of a partition, for a client that asked another node (KIP-951).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaderHint {
+    /// The leader, or −1 if it is unknown.
+    pub leader: NodeId,
+    pub epoch: LeaderEpoch,
+    /// Where clients reach the leader, if known.
+    pub endpoint: Option<Endpoint>,
+}
+
+/// Where clients reach a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Endpoint {
+    pub host: String,
+    pub port: u16,
+    pub rack: Option<String>,
+}
+
+impl Access {
+    pub fn new(node: Arc<Node>, caller: Caller) -> Self {
+        Self { node, caller, advertised: None, listener: None }
+    }
+
+    /// The same access, for a client that reaches this node at `address`,
+    /// through the listener of this name.
+    #[must_use]
+    pub fn advertising(&self, address: HostPort, listener: Option<Arc<str>>) -> Self {
+        Self { advertised: Some(Arc::new(address)), listener, ..self.clone() }
+    }
+
+    /// The same access for another caller, for example after a login.
+    #[must_use]
+    pub fn acting_as(&self, caller: Caller) -> Self {
+        Self { caller, ..self.clone() }
+    }
+
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ErrorCode> {
+        if self.node.policy.is_enforced {
+            self.metadata().check(operation, resource)
+        } else {
+            Ok(())
+        }
+    }
+
+    pub fn topic<'a>(
+        &'a self,
+        operation: Operation,
+        topic: impl Into<TopicKey<'a>>,
+    ) -> Result<Topic<'a>, ErrorCode> {
+        let key = topic.into();
+        self.check(operation, Resource::Topic(key))?;
+        Ok(Topic { node: &self.node, caller: &self.caller, key })
+    }
+
+    pub fn group<'a>(&'a self, operation: Operation, id: &'a str) -> Result<Group<'a>, ErrorCode> {
+        self.check(operation, Resource::Group(id))?;
+        Ok(Group { access: self, id })
+    }
+
+    /// The groups that this node coordinates. Errors: `COORDINATOR_LOAD_IN_PROGRESS`,
+    /// `COORDINATOR_NOT_AVAILABLE`.
+    pub fn list_groups(&self, filter: &ListFilter) -> Result<Vec<ListedGroup>, ErrorCode> {
+        let metadata = self.metadata();
+        let sees_all = metadata.may(Operation::Describe, Resource::Cluster);
+        let is_seen = |group: &ListedGroup| {
+            sees_all || metadata.may(Operation::Describe, Resource::Group(&group.group_id))
+        };
+        let mut groups = Vec::new();
+        for context in self.node.groups.contexts() {
+            match context.look(|shard| shard.list(filter)) {
+                Ok(listed) => groups.extend(listed.into_iter().filter(is_seen)),
+                // Another node lists them.
+                Err(ErrorCode::NotCoordinator) => {}
+                Err(code) => return Err(code),
+            }
+        }
+        Ok(groups)
+    }
+
+    pub fn cluster(&self, operation: Operation) -> Result<Cluster<'_>, ErrorCode> {
+        self.check(operation, Resource::Cluster)?;
+        Ok(Cluster { node: &self.node })
+    }
+
+    /// The newest metadata.
+    pub fn metadata(&self) -> Metadata<'_> {
+        Metadata::new(self.node.follower.image(), &self.caller, &self.node.policy)
+    }
+
+    /// The newest metadata as clients see it: without the nodes that are down.
+    pub fn living_metadata(&self) -> Metadata<'_> {
+        self.metadata().with_nodes(|node| self.is_alive(node))
+    }
+
+    /// The partitions with a replica on this node, if the principal has the right to their topics.
+    pub fn local(&self, operation: Operation) -> Vec<Arc<Partition>> {
+        let (mut local, metadata) = (self.node.partitions.all(), self.metadata());
+        local.retain(|partition| {
+            let topic = Resource::Topic(TopicKey::Name(&partition.tp().topic));
+            // Group 0 does not belong to a topic.
+            partition.topic_id() != TopicId::ZERO && metadata.may(operation, topic)
+        });
+        local
+    }
+
+    /// Waits until newer metadata makes `is_true` return true.
+    pub async fn until(&self, is_true: impl Fn() -> bool) {
+        self.node.follower.until(is_true).await;
+    }
+
+    /// The leader of a partition, as far as this node knows.
+    pub fn leadership(&self, topic: &TopicImage, index: PartitionIndex) -> Leadership {
+        let local = self.node.partitions.get_by_id(topic.id, index);
+        let local = local.map(|local| local.leadership());
+        if let Some(local) = local.filter(|local| local.leader.is_some() || local.is_offline) {
+            return local;
+        }
+        match self.node.peers.leaders.get(topic.id, index) {
+            Some(Leader { node, epoch, .. }) if self.is_alive(node) => {
+                Leadership { leader: Some(node), epoch, ..Leadership::UNKNOWN }
+            }
+            _ => Leadership { epoch: LeaderEpoch::NONE, ..Leadership::UNKNOWN },
+        }
+    }
+
+    /// The leader of a partition and its in-sync replicas, as far as they are known.
+    pub fn replication(
+        &self,
+        topic: &TopicImage,
+        index: PartitionIndex,
+    ) -> (Leadership, Option<Arc<[NodeId]>>) {
+        let known = self.node.peers.leaders.get(topic.id, index);
+        (self.leadership(topic, index), known.map(|leader| leader.in_sync))
+    }
+
+    /// The node that leads group 0, as far as this one knows. Requires no
+    /// right, because all clients need it.
+    pub fn controller_id(&self) -> Option<NodeId> {
+        self.controller().group_zero().leadership().leader
+    }
+
+    /// Whether a node is alive, as far as this one can tell.
+    pub fn is_alive(&self, node: NodeId) -> bool {
+        self.node.peers.is_alive(node)
+    }
+
+    /// Whether clients get the address of a node. They still do for a while after it was last alive.
+    pub fn is_listed(&self, node: NodeId) -> bool {
+        self.node.peers.is_listed(node)
+    }
+
+    /// Transfers the leadership of a partition to the replica on `to`. Returns whether it leads now.
+    pub async fn transfer_leadership(
+        &self,
+        topic: &TopicImage,
+        index: PartitionIndex,
+        to: NodeId,
+    ) -> bool {
+        let leader = self.leadership(topic, index).leader;
+        let may = self.check(Operation::Alter, Resource::Cluster);
+        let is_begun = if may.is_err() || !self.node.peers.has_space(to) {
+            false
+        } else if leader == Some(self.node.node_id) {
+            let partition = self.node.partitions.get_by_id(topic.id, index);
+            partition.is_some_and(|partition| partition.transfer_leadership(|node| node == to))
+        } else if let Some(leader) = leader {
+            let request = TransferLeadership { partition: (topic.id, index).into(), to: to.0 };
+            let begun = self.node.peers.ask_as(self.caller.clone(), leader, &request).await;
+            begun.unwrap_or_default()
+        } else {
+            false
+        };
+        let is_transferred = async {
+            while self.leadership(topic, index).leader != Some(to) {
+                tokio::time::sleep(TRANSFER_LOOK).await;
+            }
+        };
+        is_begun && tokio::time::timeout(TRANSFER_MAX, is_transferred).await.is_ok()
+    }
+
+    /// Elects leaders for partitions that have lost most of their replicas.
+    /// Acknowledged records can be lost.
+    pub async fn elect_unclean(&self, partitions: &[PartitionKey]) -> Result<(), ControlError> {
+        self.check(Operation::Alter, Resource::Cluster).map_err(ControlError::Denied)?;
+        self.controller().elect_unclean(partitions).await
+    }
+
+    /// Recovers the cluster's metadata from this node's copy. What only other nodes had is lost.
+    pub async fn recover_metadata(&self) -> Result<(), ControlError> {
+        self.check(Operation::Alter, Resource::Cluster).map_err(ControlError::Denied)?;
+        self.controller().recover_metadata().await
+    }
+
+    /// Makes all nodes skip a metadata record that they cannot apply.
+    pub async fn pass_over_metadata(&self, offset: Offset) -> Result<(), ControlError> {
+        self.check(Operation::Alter, Resource::Cluster).map_err(ControlError::Denied)?;
+        self.controller().pass_over(offset).await
+    }
+
+    /// An in-sync replica in the client's rack, unless this node, the leader, is in that rack itself
+    /// (KIP-392, `RackAwareReplicaSelector`).
+    pub fn preferred_read_replica(&self, partition: &Partition, rack: &str) -> Option<NodeId> {
+        if self.node.config.broker_rack.as_deref() == Some(rack) {
+            return None;
+        }
+        let image = self.node.follower.image();
+        let is_near = |node: &NodeId| {
+            let info = image.brokers.get(node);
+            info.is_some_and(|info| info.rack.as_deref() == Some(rack)) && self.is_alive(*node)
+        };
+        partition.in_sync_nodes().into_iter().find(is_near)
+    }
+
+    /// The leader of a partition, for a client that asked the wrong node (KIP-951).
+    pub fn leader_hint(&self, partition: &Partition) -> LeaderHint {
+        let Leadership { leader, epoch, .. } = partition.leadership();
+        let endpoint = leader.and_then(|leader| self.endpoint(leader));
+        LeaderHint { leader: leader.unwrap_or(NodeId(-1)), epoch, endpoint }
+    }
+
+    /// The address at which the caller reaches a node of the cluster.
+    pub fn endpoint(&self, id: NodeId) -> Option<Endpoint> {
+        let image = self.node.follower.image();
+        let BrokerInfo { host, port, rack, listeners, .. } = image.brokers.get(&id)?;
+        let (host, port) = match (&self.advertised, &self.listener) {
+            (Some(own), _) if id == self.node.node_id => HostPort::clone(own),
+            (_, Some(name)) if !listeners.is_empty() => listeners.get(&**name)?.clone(),
+            _ => (host.clone(), *port),
+        };
+        Some(Endpoint { host, port, rack: rack.clone() })
+    }
+
+    /// Creates topics, each on its own. With `validate_only`, returns the same
+    /// results without creating anything.
+    pub async fn create_topics(
+        self,
+        topics: Vec<NewTopic>,
+        validate_only: bool,
+    ) -> Vec<Result<CreatedTopic, ControlError>> {
+        let may = |topic: &NewTopic| self.check_creation(&topic.name);
+        let create = |topics| self.controller().create_topics(topics, validate_only);
+        change_each(topics, may, create).await
+    }
+
+    /// Creates topics automatically. It is not an error if a topic already exists.
+    pub async fn auto_create_topics(&self, names: Vec<String>) -> Vec<Result<(), ControlError>> {
+        change_each(
+            names,
+            |name| self.check_creation(name),
+            async |names: Vec<String>| self.controller().auto_create(&names).await,
+        )
+        .await
+    }
+
+    /// Checks the right to create this topic, or any topic of the cluster.
+    fn check_creation(&self, topic: &str) -> Result<(), ErrorCode> {
+        if self.metadata().may(Operation::Create, Resource::Cluster) {
+            return Ok(());
+        }
+        self.check(Operation::Create, Resource::Topic(TopicKey::Name(topic)))
+    }
+
+    /// Creates `__consumer_offsets` or `__transaction_state`, if it does not exist.
+    pub async fn ensure_coordinators_topic(&self, name: &str) -> Result<(), ControlError> {
+        if self.node.follower.image().topic(name).is_some() {
+            return Ok(());
+        }
+        let created = self.controller().auto_create(&[name.to_owned()]).await;
+        created.into_iter().collect()
+    }
+
+    /// The node that leads a partition of a coordinators' topic, and where clients reach it.
+    fn coordinator_at(
+        &self,
+        topic: &str,
+        index: Option<PartitionIndex>,
+    ) -> Result<(NodeId, Endpoint), ErrorCode> {
+        let unavailable = ErrorCode::CoordinatorNotAvailable;
+        let index = index.ok_or(unavailable)?;
+        let topic = self.node.follower.image().topic(topic).cloned().ok_or(unavailable)?;
+        let leader = self.leadership(&topic, index).leader.ok_or(unavailable)?;
+        Ok((leader, self.endpoint(leader).ok_or(unavailable)?))
+    }
+
+    pub async fn delete_topics(
+        self,
+        topics: Vec<TopicRef>,
+    ) -> Vec<Result<(TopicName, TopicId), ControlError>> {
+        let may = |topic: &TopicRef| {
+            let key = match topic {
+                TopicRef::Name(name) => TopicKey::Name(name),
+                TopicRef::Id(id) => TopicKey::Id(*id),
+            };
+            self.check(Operation::Delete, Resource::Topic(key))
+        };
+        change_each(topics, may, |topics| self.controller().delete_topics(topics)).await
+    }
+
+    /// Adds partitions to topics, each on its own.
+    pub async fn create_partitions(
+        self,
+        topics: Vec<MorePartitions>,
+        validate_only: bool,
+    ) -> Vec<Result<(), ControlError>> {
+        let may = |topic: &MorePartitions| {
+            self.check(Operation::Alter, Resource::Topic(TopicKey::Name(&topic.topic)))
+        };
+        let create = |topics| self.controller().create_partitions(topics, validate_only);
+        change_each(topics, may, create).await
+    }
+
+    /// Starts to move partitions to other nodes, each on its own. Does not wait until they have moved.
+    pub async fn reassign(self, wanted: Vec<Reassignment>) -> Vec<Result<(), ControlError>> {
+        let may = |_: &Reassignment| self.check(Operation::Alter, Resource::Cluster);
+        change_each(wanted, may, |wanted| self.controller().reassign(wanted)).await
+    }
+
+    /// Removes a node from the cluster. It must not have any replicas left.
+    pub async fn unregister(self, node: NodeId) -> Result<(), ControlError> {
+        self.check(Operation::Alter, Resource::Cluster).map_err(ControlError::Denied)?;
+        self.controller().unregister(node).await
+    }
+
+    /// Changes the configuration of topics, brokers and other resources, each on its own.
+    pub async fn alter_configs(
+        self,
+        changes: Vec<ConfigChange>,
+        validate_only: bool,
+    ) -> Vec<Result<(), ControlError>> {
+        let may = |change: &ConfigChange| {
+            let resource = match &change.target {
+                ConfigTarget::Topic(name) => Resource::Topic(TopicKey::Name(name)),
+                ConfigTarget::Resource(ResourceKind::Group, name) => Resource::Group(name),
+                ConfigTarget::Broker(_)
+                | ConfigTarget::Resource(ResourceKind::ClientMetrics, _) => Resource::Cluster,
+            };
+            self.check(Operation::AlterConfigs, resource)?;
+            // The node writes dead letters with its own rights, on behalf of whoever names their topic.
+            let Some(topic) = change.dead_letter_topic() else { return Ok(()) };
+            if self.controller().image().topic(topic).is_none() {
+                self.check(Operation::Create, Resource::Topic(TopicKey::Name(topic)))?;
+            }
+            self.check(Operation::Write, Resource::Topic(TopicKey::Name(topic)))
+        };
+        let alter = |changes| self.controller().alter_configs(changes, validate_only);
+        change_each(changes, may, alter).await
+    }
+
+    /// Whether the caller may do everything.
+    pub fn is_unlimited(&self) -> bool {
+        self.node.policy.is_unlimited(&self.caller)
+    }
+
+    /// Whether an authorizer is configured.
+    pub fn has_authorizer(&self) -> bool {
+        self.node.policy.is_enforced
+    }
+
+    /// Whether a request without the necessary right is refused: not without an
+    /// authorizer, and not in a dry run.
+    pub fn refuses(&self) -> bool {
+        self.node.policy.is_enforced && !self.node.policy.is_dry_run
+    }
+
+    /// The metadata for a login. Requires no right, because nobody has one before the login.
+    pub fn login_metadata(&self) -> Arc<MetadataImage> {
+        self.node.follower.image()
+    }
+
+    /// Checks the right to change users and ACL rules. A dry run, which allows everything else, does not
+    /// allow this: the changes would outlast it.
+    fn check_security(&self) -> Result<(), ErrorCode> {
+        if !self.node.policy.is_enforced {
+            return Ok(());
+        }
+        self.metadata().check_firmly(Operation::Alter, Resource::Cluster)
+    }
+
+    /// Adds ACL rules.
+    pub async fn create_acls(self, rules: Vec<AclBinding>) -> Result<(), ControlError> {
+        self.check_security().map_err(ControlError::Denied)?;
+        self.controller().create_acls(rules).await
+    }
+
+    /// Removes the ACL rules that match any of the filters. Returns the removed rules of each filter.
+    pub async fn delete_acls(
+        self,
+        filters: Vec<AclFilter>,
+    ) -> Result<Vec<Vec<AclBinding>>, ControlError> {
+        self.check_security().map_err(ControlError::Denied)?;
+        self.controller().delete_acls(filters).await
+    }
+
+    /// Changes the credentials of users, each on its own.
+    pub async fn alter_users(
+        self,
+        changes: Vec<(String, CredentialChanges)>,
+    ) -> Vec<Result<(), ControlError>> {
+        let may = |_: &(String, CredentialChanges)| self.check_security();
+        let (secret, super_users) =
+            (Secret(random::<32>().to_vec()), &self.node.policy.super_users);
+        let alter = |changes| self.controller().alter_users(changes, secret, super_users);
+        change_each(changes, may, alter).await
+    }
+
+    /// Checks the right to a producer id: `WRITE` on any topic, or `IDEMPOTENT_WRITE` on the
+    /// cluster, which older clients need.
+    pub fn check_idempotent_write(&self) -> Result<(), ErrorCode> {
+        if self.metadata().may(Operation::Write, Resource::AnyTopic) {
+            return Ok(());
+        }
+        self.check(Operation::IdempotentWrite, Resource::Cluster)
+    }
+
+    /// Reserves a block of producer ids for this node.
+    pub async fn allocate_producer_ids(&self) -> Result<Range<i64>, ControlError> {
+        self.check_idempotent_write().map_err(ControlError::Denied)?;
+        self.controller().allocate_producer_ids().await
+    }
+
+    /// Waits until the disk has room for `bytes` more of the cluster's own topics, which are always
+    /// synced.
+    pub async fn internal_append_room(&self, bytes: usize) {
+        let quota = &self.node.partitions.log_dir().append_quota;
+        quota.available(bytes, Durability::Fsync).await;
+    }
+
+    /// Whether the disk has room for `bytes` more of what is synced.
+    pub fn has_append_room(&self, bytes: usize) -> bool {
+        self.node.partitions.log_dir().append_quota.has(bytes, Durability::Fsync)
+    }
+
+    fn controller(&self) -> &Arc<Controller> {
+        &self.node.controller
+    }
+
+    /// The broker's configuration at its start.
+    pub fn config(&self) -> &BrokerConfig {
+        &self.node.config
+    }
+
+    pub fn clock(&self) -> &Clock {
+        &self.node.clock
+    }
+
+    pub fn node_id(&self) -> NodeId {
+        self.node.node_id
+    }
+
+    pub fn metrics(&self) -> &Metrics {
+        &self.node.metrics
+    }
+}
+
+/// Makes the changes that `may` allows. The results are in the order of
+/// `items`; the other changes get an error.
+async fn change_each<T, R>(
+    items: Vec<T>,
+    may: impl Fn(&T) -> Result<(), ErrorCode>,
+    change: impl AsyncFnOnce(Vec<T>) -> Vec<Result<R, ControlError>>,
+) -> Vec<Result<R, ControlError>> {
+    let verdicts: Vec<_> = items.iter().map(may).collect();
+    let allowed = items.into_iter().zip(&verdicts).filter(|(_, verdict)| verdict.is_ok());
+    let mut results = change(allowed.map(|(item, _)| item).collect()).await.into_iter();
+    let result = |verdict: Result<(), ErrorCode>| match verdict {
+        Ok(()) => results.next().expect("each change has a result"),
+        Err(code) => Err(ControlError::Denied(code)),
+    };
+    verdicts.into_iter().map(result).collect()
+}
+
+impl Topic<'_> {
+    /// The topic's metadata. Errors: `UNKNOWN_TOPIC_OR_PARTITION`, `UNKNOWN_TOPIC_ID`.
+    pub fn image(&self) -> Result<Arc<TopicImage>, ErrorCode> {
+        let image = self.node.follower.image();
+        let (topic, unknown) = match self.key {
+            TopicKey::Name(name) => (image.topic(name), ErrorCode::UnknownTopicOrPartition),
+            TopicKey::Id(id) => (image.topic_by_id(id), ErrorCode::UnknownTopicId),
+        };
+        topic.cloned().ok_or(unknown)
+    }
+
+    /// The configuration in force.
+    pub fn config(&self) -> Result<TopicConfig, ErrorCode> {
+        Ok(self.node.partitions.effective(&self.node.follower.image(), &*self.image()?))
+    }
+
+    /// The local replica of a partition.
+    pub fn partition(&self, index: PartitionIndex) -> Result<Arc<Partition>, ErrorCode> {
+        let local = match self.key {
+            TopicKey::Name(name) => self.node.partitions.get(name, index),
+            TopicKey::Id(id) => self.node.partitions.get_by_id(id, index),
+        };
+        if let Some(partition) = local {
+            return Ok(partition);
+        }
+        // Its replicas are on other nodes, or it does not exist.
+        Err(match self.image()?.partition(index) {
+            Some(_) => ErrorCode::NotLeaderOrFollower,
+            None => ErrorCode::UnknownTopicOrPartition,
+        })
+    }
+}
+
+impl Group<'_> {
+    /// Sends a request to the group's coordinator. When this returns, the decision is made; the response
+    /// may come later. While a pipeline runs, only the pipeline itself can change its offsets: others get
+    /// the same errors as for a group with members. Errors: `NOT_COORDINATOR`,
+    /// `COORDINATOR_LOAD_IN_PROGRESS`, `COORDINATOR_NOT_AVAILABLE`.
+    pub fn ask(&self, request: GroupRequest) -> Result<Response<GroupShard>, ErrorCode> {
+        self.ask_in(None, request)
+    }
+
+    /// Like [`ask`](Self::ask), but only if this node has coordinated the group without interruption since it
+    /// had this [epoch](Self::epoch).
+    pub fn ask_in(
+        &self,
+        epoch: Option<LeaderEpoch>,
+        request: GroupRequest,
+    ) -> Result<Response<GroupShard>, ErrorCode> {
+        let refusal = match &request {
+            GroupRequest::OffsetCommit(commit) if commit.generation < 0 => {
+                Some(ErrorCode::UnknownMemberId)
+            }
+            GroupRequest::CommitInTransaction(_) => Some(ErrorCode::UnknownMemberId),
+            GroupRequest::OffsetDelete(_) => Some(ErrorCode::GroupSubscribedToTopic),
+            GroupRequest::Delete => Some(ErrorCode::NonEmptyGroup),
+            _ => None,
+        };
+        if let Some(code) = refusal
+            && !self.access.caller.is_system()
+            && self.access.node.pipelines.is_running(self.id)
+        {
+            return Err(code);
+        }
+        self.access.node.groups.context_of(self.id)?.ask_in(epoch, (self.id.into(), request))
+    }
+
+    /// The newest metadata, for a coordinator that computes assignments.
+    pub fn metadata(&self) -> Arc<MetadataImage> {
+        self.access.node.follower.image()
+    }
+
+    /// The epoch in which this node coordinates the group. Errors: those of [`ask`](Self::ask).
+    pub fn epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
+        self.access.node.groups.context_of(self.id)?.epoch()
+    }
+
+    /// The partition of `__consumer_offsets` that has the group's offsets.
+    pub fn offsets_partition(&self) -> Result<TransactionPartition, ErrorCode> {
+        let unavailable = ErrorCode::CoordinatorNotAvailable;
+        let partition = self.access.node.groups.partition_of(self.id).ok_or(unavailable)?;
+        let image = self.access.node.follower.image();
+        let topic = image.topic(OFFSETS_TOPIC).ok_or(unavailable)?;
+        Ok(TransactionPartition { topic: topic.name.clone(), id: topic.id, partition })
+    }
+
+    /// The node that coordinates it, and where clients reach that node.
+    pub fn coordinator(&self) -> Result<(NodeId, Endpoint), ErrorCode> {
+        let index = self.access.node.groups.partition_of(self.id);
+        self.access.coordinator_at(OFFSETS_TOPIC, index)
+    }
+}
+
+impl<'a> Cluster<'a> {
+    /// The log of group 0, which holds the cluster's metadata.
+    pub fn group_zero(&self) -> &'a Arc<Partition> {
+        self.node.controller.group_zero()
+    }
+
+    /// The replicas of group 0.
+    pub fn controllers(&self) -> Arc<Controllers> {
+        self.node.follower.image().controllers.clone()
+    }
+
+    /// The nodes whose clocks differ from most others'.
+    pub fn wrong_clocks(&self) -> Vec<NodeId> {
+        self.node.peers.wrong_clocks()
+    }
+
+    /// Whether this node's disk is out of service.
+    pub fn is_disk_failed(&self) -> bool {
+        self.node.partitions.is_disk_failed()
+    }
+
+    /// Whether this node's disk is too full for more records.
+    pub fn is_disk_full(&self) -> bool {
+        self.node.partitions.log_dir().disk.is_short()
+    }
+}

@@ -1,0 +1,185 @@
+//! Appends batches from HTTP requests, on whichever node leads the partition.
+//!
+//! A batch is retried if it cannot have reached the log. After an unknown outcome, it is retried only if
+//! its producer id [belongs to a request](ProducerId::is_request), because the log then drops duplicates.
+//! Otherwise the error says that the outcome is unknown.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout_at};
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, ProducerId, TopicId};
+use vltava_protocol::record::BatchHeader;
+
+use super::Topic;
+use crate::Node;
+use crate::partition::Partition;
+use crate::partition::admission::Writer;
+use crate::peers::appends::{Append, Appending, Refused};
+
+/// The pause between two attempts, and between two checks whether the leader is still alive.
+const PAUSE: Duration = Duration::from_millis(100);
+/// How long a batch from another node may wait for its commit here. The other node does not wait longer.
+const COMMIT_MAX: Duration = Duration::from_mins(1);
+/// Codes on the wire: the batch was not appended, or its outcome is unknown.
+const UNTOUCHED: u8 = 1;
+const UNKNOWN: u8 = 2;
+
+/// Why a batch is not known to be committed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NotCommitted {
+    pub code: ErrorCode,
+    /// The batch may be in the log nevertheless.
+    pub is_unknown: bool,
+}
+
+impl From<ErrorCode> for NotCommitted {
+    fn from(code: ErrorCode) -> Self {
+        Self { code, is_unknown: false }
+    }
+}
+
+impl NotCommitted {
+    fn unknown(code: ErrorCode) -> Self {
+        Self { code, is_unknown: true }
+    }
+}
+
+impl Topic<'_> {
+    /// Appends a batch and waits until it is committed, at most until `deadline`. Returns the offset
+    /// of its first record.
+    pub async fn append(
+        &self,
+        index: PartitionIndex,
+        batch: &Bytes,
+        deadline: Instant,
+    ) -> Result<Offset, NotCommitted> {
+        let producer = BatchHeader::parse(batch).map_or(ProducerId::NONE, |it| it.producer_id);
+        loop {
+            let appended = self.append_once(index, batch, deadline).await;
+            let Err(NotCommitted { code, is_unknown }) = appended else { return appended };
+            let may_go_on = code == ErrorCode::NotLeaderOrFollower
+                && (!is_unknown || producer.is_request())
+                && Instant::now() + PAUSE < deadline;
+            if !may_go_on {
+                return appended;
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn append_once(
+        &self,
+        index: PartitionIndex,
+        batch: &Bytes,
+        deadline: Instant,
+    ) -> Result<Offset, NotCommitted> {
+        let topic = self.image()?;
+        topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+        let local = self.node.partitions.get_by_id(topic.id, index);
+        if let Some(local) = local.filter(|local| local.leadership().is_leader) {
+            return append_here(self.node, &local, batch, deadline).await;
+        }
+        let leader = leader_elsewhere(self.node, topic.id, index);
+        let leader = leader.ok_or(ErrorCode::NotLeaderOrFollower)?;
+        let answer = self.node.peers.append_alone(leader, (topic.id, index), batch.clone());
+        let is_gone = async {
+            while leader_elsewhere(self.node, topic.id, index) == Some(leader) {
+                sleep(PAUSE).await;
+            }
+        };
+        tokio::select! {
+            answer = answer => match answer {
+                Ok(result) => result.map_err(of_the_wire),
+                Err(_) => Err(NotCommitted::unknown(ErrorCode::NotLeaderOrFollower)),
+            },
+            () = is_gone => Err(NotCommitted::unknown(ErrorCode::NotLeaderOrFollower)),
+            () = tokio::time::sleep_until(deadline) => {
+                Err(NotCommitted::unknown(ErrorCode::RequestTimedOut))
+            }
+        }
+    }
+}
+
+/// The leader of a partition, if it is another node and alive.
+fn leader_elsewhere(node: &Node, topic: TopicId, index: PartitionIndex) -> Option<NodeId> {
+    let leader = node.peers.leaders.get(topic, index)?.node;
+    (leader != node.node_id && node.peers.is_alive(leader)).then_some(leader)
+}
+
+/// Appends a batch that another node has sent to this one.
+pub fn append_request(node: Arc<Node>, append: Append) -> Appending {
+    Box::pin(async move {
+        let Append { topic, partition, batch, .. } = append;
+        let local = node.partitions.get_by_id(topic, partition);
+        let local = local.ok_or_else(|| on_the_wire(ErrorCode::NotLeaderOrFollower.into()))?;
+        let deadline = Instant::now() + COMMIT_MAX;
+        append_here(&node, &local, &batch, deadline).await.map_err(on_the_wire)
+    })
+}
+
+async fn append_here(
+    node: &Node,
+    partition: &Partition,
+    batch: &Bytes,
+    deadline: Instant,
+) -> Result<Offset, NotCommitted> {
+    if !partition.leadership().is_leader {
+        // This includes a failed disk: another node is about to become the leader.
+        return Err(ErrorCode::NotLeaderOrFollower.into());
+    }
+    let admission = partition.admit(Writer::Http)?;
+    let now = node.clock.now();
+    let validated = if let Some(judged) = admission.validate_inline(batch, now) {
+        judged
+    } else {
+        let batch = batch.clone();
+        let judged = spawn_blocking(move || admission.validate(&batch, now)).await;
+        judged.expect("validation does not panic")
+    };
+    let validated = validated.map_err(|rejected| rejected.code)?;
+    let room = timeout_at(deadline, partition.room(validated.batch.len())).await;
+    room.map_err(|_| ErrorCode::RequestTimedOut)?;
+    let appended = partition.append(&admission, &validated, node.clock.steady());
+    let appended = appended.map_err(|refused| refused.code())?;
+    match timeout_at(deadline, appended.ack).await {
+        Ok(Ok(())) => Ok(appended.base_offset),
+        Ok(Err(code)) => Err(NotCommitted::unknown(code)),
+        Err(_) => Err(NotCommitted::unknown(ErrorCode::RequestTimedOut)),
+    }
+}
+
+fn on_the_wire(NotCommitted { code, is_unknown }: NotCommitted) -> Refused {
+    let value = code.code().into();
+    Refused { code: if is_unknown { UNKNOWN } else { UNTOUCHED }, value }
+}
+
+fn of_the_wire(Refused { code, value }: Refused) -> NotCommitted {
+    let known = i16::try_from(value).ok().and_then(ErrorCode::from_code);
+    match code {
+        UNTOUCHED => known.unwrap_or(ErrorCode::UnknownServerError).into(),
+        UNKNOWN => NotCommitted::unknown(known.unwrap_or(ErrorCode::UnknownServerError)),
+        // The node is starting.
+        _ => ErrorCode::NotLeaderOrFollower.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_survive_the_way() {
+        let starting = Refused { code: u8::MAX, value: 0 };
+        assert_eq!(of_the_wire(starting), ErrorCode::NotLeaderOrFollower.into());
+        for refused in [
+            NotCommitted::from(ErrorCode::MessageTooLarge),
+            NotCommitted::unknown(ErrorCode::RequestTimedOut),
+        ] {
+            assert_eq!(of_the_wire(on_the_wire(refused)), refused);
+        }
+    }
+}

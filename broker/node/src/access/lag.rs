@@ -1,0 +1,154 @@
+//! The lag of committed offsets: in records, in time, and in records that retention deletes unread.
+//!
+//! A node measures the partitions of which it has a replica, and asks the leaders of the others. This reads
+//! files and waits for other nodes, so it must run on a thread that may block.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::task::JoinSet;
+use vltava_coordinator::replay::{ReplayError, payload};
+use vltava_metadata::config::topic::TopicConfig;
+use vltava_metadata::security::Operation;
+use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, Timestamp, TopicName, TopicPartition};
+use vltava_protocol::record::batch::{TimestampType, split_batches};
+use vltava_protocol::record::record::Records;
+use vltava_storage::read_view::ReadView;
+
+use super::Access;
+use crate::Node;
+pub use crate::peers::request::Lag;
+use crate::peers::request::Lags;
+
+/// The maximum number of positions in one request. With the longest topic names, that is half a megabyte.
+const ASKED_MAX: usize = 2_000;
+
+impl Access {
+    /// How many records follow each of these positions; `None` if the partition is unavailable, or the
+    /// principal may not describe its topic.
+    pub fn records_after(&self, positions: &[(TopicPartition, Offset)]) -> Vec<Option<i64>> {
+        let lags = lags(&self.node, positions, false).into_iter().zip(positions);
+        let may_see =
+            |tp: &TopicPartition| self.topic(Operation::Describe, tp.topic.as_str()).is_ok();
+        lags.map(|(lag, (tp, _))| Some(lag.filter(|_| may_see(tp))?.records)).collect()
+    }
+}
+
+/// Returns the lags of these positions, in order; `None` if the partition is unavailable. Without
+/// times, no file is read.
+pub fn lags(
+    node: &Node,
+    positions: &[(TopicPartition, Offset)],
+    with_times: bool,
+) -> Vec<Option<Lag>> {
+    let mut elsewhere: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+    let mut lags = Vec::with_capacity(positions.len());
+    let image = node.follower.image();
+    for (at, (tp, offset)) in positions.iter().enumerate() {
+        let leader =
+            image.topic(&tp.topic).and_then(|it| node.peers.leaders.get(it.id, tp.partition));
+        let leader = leader.map(|leader| leader.node);
+        let other = leader.filter(|it| *it != node.node_id && node.peers.is_alive(*it));
+        // Only the leader knows when records came.
+        let lag = lag_here(node, tp, *offset, with_times && other.is_none());
+        if let Some(other) = other.filter(|_| with_times || lag.is_none()) {
+            elsewhere.entry(other).or_default().push(at);
+        }
+        lags.push(lag);
+    }
+    if elsewhere.is_empty() {
+        return lags;
+    }
+    let answers = node.peers.runtime().block_on(async {
+        let mut asked = JoinSet::new();
+        for (leader, places) in elsewhere {
+            for places in places.chunks(ASKED_MAX) {
+                let (peers, places) = (Arc::clone(&node.peers), places.to_vec());
+                let position = |at: &usize| {
+                    let (tp, offset) = &positions[*at];
+                    (tp.topic.to_string(), tp.partition.0, offset.0)
+                };
+                let request = Lags { of: places.iter().map(position).collect(), with_times };
+                asked.spawn(async move { (places, peers.ask(leader, &request).await) });
+            }
+        }
+        asked.join_all().await
+    });
+    for (places, answer) in answers {
+        // Other pages show which nodes do not answer.
+        for (at, lag) in places.into_iter().zip(answer.into_iter().flatten()) {
+            lags[at] = lag.or(lags[at]);
+        }
+    }
+    lags
+}
+
+/// Returns the lags that another node has requested, in the order of the request.
+pub fn lags_here(node: &Node, request: &Lags) -> Vec<Option<Lag>> {
+    let lag = |(topic, partition, offset): &(String, i32, i64)| {
+        let (topic, partition) = (TopicName::new(topic), PartitionIndex(*partition));
+        lag_here(node, &TopicPartition { topic, partition }, Offset(*offset), request.with_times)
+    };
+    request.of.iter().take(ASKED_MAX).map(lag).collect()
+}
+
+/// The lag of a position; `None` without a local replica.
+fn lag_here(node: &Node, tp: &TopicPartition, offset: Offset, with_time: bool) -> Option<Lag> {
+    let partition = node.partitions.get(&tp.topic, tp.partition)?;
+    let (view, now) = (partition.view(), node.clock.now());
+    let mut lag = in_records(&view, offset, &partition.config(), now);
+    if with_time {
+        let stay = partition.stay(offset).filter(|_| lag.records > 0);
+        lag.ms = age(&view, offset, now).map(|age| stay.map_or(age, |stay| stay.waited(age)));
+    }
+    Some(lag)
+}
+
+fn in_records(view: &ReadView, offset: Offset, config: &TopicConfig, now: Timestamp) -> Lag {
+    let end_offset = view.high_watermark;
+    let unread = view.pieces().find(|piece| piece.end_offset > offset);
+    let deletes = config.retention_ms >= 0 && config.cleanup_policy.delete;
+    let next = unread.filter(|piece| deletes && piece.max_timestamp.0 >= 0);
+    Lag {
+        end_offset: end_offset.0,
+        records: (end_offset - offset).max(0),
+        readable: (view.last_stable_offset - offset).max(0),
+        ms: None,
+        lost: (view.log_start_offset - offset).max(0),
+        going: next.map(|piece| {
+            let goes_at = piece.max_timestamp.0.saturating_add(config.retention_ms);
+            (piece.end_offset - offset.max(piece.base_offset), goes_at - now.0)
+        }),
+        retention_ms: config.retention_ms,
+    }
+}
+
+/// The age of the record at `offset`.
+fn age(view: &ReadView, offset: Offset, now: Timestamp) -> Option<i64> {
+    if offset >= view.high_watermark {
+        return Some(0);
+    }
+    let timestamp = timestamp_at(view, offset).ok().flatten();
+    let timestamp = timestamp.filter(|&timestamp| timestamp != Timestamp::NONE)?;
+    Some((now.0 - timestamp.0).max(0))
+}
+
+/// The time of the first record at or after `offset`.
+fn timestamp_at(view: &ReadView, offset: Offset) -> Result<Option<Timestamp>, ReplayError> {
+    let from = offset.max(view.log_start_offset);
+    let slices = view.read(from, view.high_watermark, 1, true)?;
+    let Some(slice) = slices.first() else { return Ok(None) };
+    if !slice.is_recent() {
+        slice.prefault()?;
+    }
+    let Some(batch) = split_batches(&slice.bytes()?).next() else { return Ok(None) };
+    let (header, batch) = batch?;
+    if header.attributes.timestamp_type() == TimestampType::LogAppendTime {
+        return Ok(Some(header.max_timestamp));
+    }
+    let mut inflated = Vec::new();
+    let payload = payload(&header, &batch, &mut inflated)?;
+    let mut records = Records::new(payload, header.record_count).map_while(Result::ok);
+    let record = records.find(|record| header.base_offset + i64::from(record.offset_delta) >= from);
+    Ok(record.map(|record| header.timestamp_of(record.timestamp_delta)))
+}

@@ -1,0 +1,185 @@
+//! The cluster's metadata, as far as a principal may see it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use vltava_metadata::image::{BrokerInfo, TopicImage};
+use vltava_metadata::security::acl::{CLUSTER_NAME, ResourceType, Verdict, command};
+use vltava_metadata::security::{Caller, Operation, Policy, Principal, Resource, TopicKey};
+use vltava_metadata::{ClusterVersion, MetadataImage};
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{NodeId, Offset};
+
+/// One version of the metadata. Every access names an operation, except to what a client
+/// needs to find the cluster's nodes.
+#[derive(Debug)]
+pub struct Metadata<'a> {
+    image: Arc<MetadataImage>,
+    caller: &'a Caller,
+    policy: &'a Policy,
+}
+
+impl<'a> Metadata<'a> {
+    pub fn new(image: Arc<MetadataImage>, caller: &'a Caller, policy: &'a Policy) -> Self {
+        Self { image, caller, policy }
+    }
+
+    /// Checks a right. A refusal is logged with the command that grants it.
+    pub fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ErrorCode> {
+        let checked = self.check_firmly(operation, resource);
+        if self.policy.is_dry_run { Ok(()) } else { checked }
+    }
+
+    /// Like [`Metadata::check`], but also refuses in a dry run.
+    pub(super) fn check_firmly(
+        &self,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Result<(), ErrorCode> {
+        if self.policy.is_unlimited(self.caller) || self.decide(operation, resource) {
+            return Ok(());
+        }
+        let Some((kind, name)) = self.name_of(resource) else {
+            return Err(ErrorCode::UnknownTopicId);
+        };
+        if self.policy.refusals.are_many() {
+            return Err(resource.denied());
+        }
+        let Caller { principal, host } = self.caller;
+        let grant = command::grant(&principal.to_string(), operation, kind, name);
+        let Some(times) = self.policy.refusals.count(&grant) else { return Err(resource.denied()) };
+        let verdict = if self.policy.is_dry_run { "would be denied" } else { "denied" };
+        if *principal == Principal::Anonymous {
+            let wants = command::right(operation, kind, name);
+            tracing::info!(%host, times, %wants, "{verdict}: the client has not logged in");
+        } else {
+            // With `Display`: `Debug` would quote the shell command a second time.
+            tracing::info!(%principal, %host, times, %grant, "{verdict}");
+        }
+        Err(resource.denied())
+    }
+
+    /// Like [`Metadata::check`], but logs nothing. For entries that are left out of a list.
+    pub fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.policy.is_unlimited(self.caller)
+            || self.policy.is_dry_run
+            || self.decide(operation, resource)
+    }
+
+    fn decide(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        let acls = &self.image.acls;
+        if resource == Resource::AnyTopic {
+            return acls.allows_any(self.caller, operation, ResourceType::Topic);
+        }
+        let Some((kind, name)) = self.name_of(resource) else { return false };
+        match acls.decide(self.caller, operation, kind, name) {
+            Verdict::Allowed(_) => true,
+            Verdict::Denied(_) | Verdict::Unmatched => false,
+            Verdict::NoRule => self.policy.allows_without_acl && kind != ResourceType::Cluster,
+        }
+    }
+
+    /// The type and the name of a resource. `None` if no topic has the id.
+    fn name_of<'r>(&'r self, resource: Resource<'r>) -> Option<(ResourceType, &'r str)> {
+        Some(match resource {
+            Resource::Cluster => (ResourceType::Cluster, CLUSTER_NAME),
+            Resource::Topic(TopicKey::Name(name)) => (ResourceType::Topic, name),
+            Resource::Topic(TopicKey::Id(id)) => {
+                (ResourceType::Topic, self.image.topic_by_id(id)?.name.as_str())
+            }
+            Resource::AnyTopic => (ResourceType::Topic, ""),
+            Resource::Group(name) => (ResourceType::Group, name),
+            Resource::TransactionalId(name) => (ResourceType::TransactionalId, name),
+        })
+    }
+
+    /// The operations that the caller has the right to, as a bit field by their codes (KIP-430).
+    pub fn operations(&self, resource: Resource<'_>) -> i32 {
+        let kind = self.name_of(resource).map_or(ResourceType::Topic, |(kind, _)| kind);
+        let allowed = kind.operations().iter().filter(|it| self.may(**it, resource));
+        allowed.map(|operation| 1 << *operation as i8).sum()
+    }
+
+    /// Looks up a topic. Without the right, the error is the same whether the topic exists or not. Other
+    /// errors: `UNKNOWN_TOPIC_OR_PARTITION`, `UNKNOWN_TOPIC_ID`.
+    pub fn topic<'k>(
+        &self,
+        operation: Operation,
+        topic: impl Into<TopicKey<'k>>,
+    ) -> Result<&Arc<TopicImage>, ErrorCode> {
+        let key = topic.into();
+        self.check(operation, Resource::Topic(key))?;
+        match key {
+            TopicKey::Name(name) => {
+                self.image.topic(name).ok_or(ErrorCode::UnknownTopicOrPartition)
+            }
+            TopicKey::Id(id) => self.image.topic_by_id(id).ok_or(ErrorCode::UnknownTopicId),
+        }
+    }
+
+    /// A topic that the caller may describe. Nothing is logged.
+    pub fn visible_topic(&self, name: &str) -> Option<&Arc<TopicImage>> {
+        let may = self.may(Operation::Describe, Resource::Topic(name.into()));
+        self.image.topic(name).filter(|_| may)
+    }
+
+    /// Whether there is no topic of this name, and the caller may know that.
+    pub fn is_missing(&self, name: &str) -> bool {
+        self.image.topic(name).is_none()
+            && self.may(Operation::Describe, Resource::Topic(name.into()))
+    }
+
+    /// Whether the caller has a right to every topic.
+    pub fn may_all_topics(&self, operation: Operation) -> bool {
+        self.topics(operation).count() == self.image.topics().count()
+    }
+
+    /// All topics that the principal has the right to, in an order that depends on their names alone.
+    pub fn topics(&self, operation: Operation) -> impl Iterator<Item = &Arc<TopicImage>> {
+        let may = move |topic: &&Arc<TopicImage>| {
+            self.may(operation, Resource::Topic(TopicKey::Name(&topic.name)))
+        };
+        self.image.topics().filter(may)
+    }
+
+    /// The whole image, for a response about this resource.
+    pub fn image(
+        &self,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Result<&MetadataImage, ErrorCode> {
+        self.check(operation, resource)?;
+        Ok(&self.image)
+    }
+
+    /// The nodes of the cluster, and where clients reach them.
+    pub fn brokers(&self) -> &BTreeMap<NodeId, BrokerInfo> {
+        &self.image.brokers
+    }
+
+    /// The number of partitions of all topics.
+    pub fn partition_count(&self) -> usize {
+        self.image.partition_count()
+    }
+
+    /// Empty until there is a cluster.
+    pub fn cluster_id(&self) -> &str {
+        &self.image.cluster_id
+    }
+
+    /// The version that all nodes support, and the offset up to which the metadata is applied.
+    /// `None` until there is a cluster.
+    pub fn version(&self) -> Option<(ClusterVersion, Offset)> {
+        let MetadataImage { cluster_id, version, applied, .. } = &*self.image;
+        (!cluster_id.is_empty()).then_some((*version, *applied))
+    }
+
+    /// Removes the nodes for which `is_there` is false.
+    pub(super) fn with_nodes(mut self, is_there: impl Fn(NodeId) -> bool) -> Self {
+        if !self.image.brokers.keys().all(|node| is_there(*node)) {
+            let brokers = &mut Arc::make_mut(&mut self.image).brokers;
+            Arc::make_mut(brokers).retain(|node, _| is_there(*node));
+        }
+        self
+    }
+}

@@ -1,0 +1,217 @@
+//! Reads committed records of a partition, here or from the node that leads it.
+//!
+//! Any replica can return the records that it has. Only a replica that follows a leader can tell that there
+//! are no more, and only the leader can tell that an offset is beyond the end. If the replica on this node
+//! cannot tell, or there is none, the read goes to the leader, on behalf of the same principal.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout_at};
+use vltava_client::{EARLIEST, LATEST, StartOffset};
+use vltava_metadata::records::topic_id;
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
+use vltava_storage::read_view::ReadView;
+
+use super::Topic;
+use crate::partition::committed::read_committed;
+use crate::partition::{Leadership, Partition, Waiter};
+use crate::peers::hello::Purpose;
+use crate::peers::request::{PeerApi, PeerError, PeerRequest};
+
+/// How many bytes are read at once; a single batch may be longer.
+pub const LOG_BYTES_MAX: usize = 1 << 20;
+/// How long another node may take, in addition to the time that it waits for records.
+const ELSEWHERE_MAX: Duration = Duration::from_secs(10);
+
+/// Reads the records of a partition that the receiver leads.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReadRecords {
+    #[serde(with = "topic_id")]
+    pub topic: TopicId,
+    pub partition: i32,
+    /// An offset, or, as in ListOffsets, -2 for the first record and -1 for the end.
+    from: i64,
+    wait_ms: u64,
+}
+
+/// The result of a read.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RecordsRead {
+    /// The offset that was asked for.
+    pub from: i64,
+    pub log_start_offset: i64,
+    pub high_watermark: i64,
+    /// The offset is before the log's start or beyond its end.
+    pub is_out_of_range: bool,
+    /// Whole batches; the first may begin before `from`.
+    #[serde(with = "base64")]
+    pub batches: Vec<Bytes>,
+}
+
+impl PeerRequest for ReadRecords {
+    const API: PeerApi = PeerApi::ReadRecords;
+    const PURPOSE: Purpose = Purpose::Reads;
+    type Response = RecordsRead;
+
+    fn timeout(&self) -> Duration {
+        ELSEWHERE_MAX + self.wait()
+    }
+}
+
+impl ReadRecords {
+    pub fn start(&self) -> StartOffset {
+        match self.from {
+            EARLIEST => StartOffset::Earliest,
+            LATEST => StartOffset::Latest,
+            offset => StartOffset::At(Offset(offset)),
+        }
+    }
+
+    pub fn wait(&self) -> Duration {
+        Duration::from_millis(self.wait_ms)
+    }
+}
+
+impl Topic<'_> {
+    /// Reads from an offset on. If there is no record yet, waits for one, at most for `wait`.
+    pub async fn read(
+        &self,
+        index: PartitionIndex,
+        from: StartOffset,
+        wait: Duration,
+    ) -> Result<RecordsRead, ErrorCode> {
+        let begun = Instant::now();
+        if let Some(read) = self.read_here(index, from, wait).await? {
+            return Ok(read);
+        }
+        let (node, topic) = (self.node, self.image()?.id);
+        let leader = node.peers.leaders.get(topic, index).map(|leader| leader.node);
+        let leader = leader.filter(|it| *it != node.node_id && node.peers.is_alive(*it));
+        let leader = leader.ok_or(ErrorCode::LeaderNotAvailable)?;
+        let wait = wait.saturating_sub(begun.elapsed());
+        let request = ReadRecords {
+            topic,
+            partition: index.0,
+            from: match from {
+                StartOffset::Earliest => EARLIEST,
+                StartOffset::Latest => LATEST,
+                StartOffset::At(offset) => offset.0,
+            },
+            wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
+        };
+        let read = node.peers.ask_as(self.caller.clone(), leader, &request).await;
+        read.map_err(|error| match error {
+            PeerError::Refused(refusal) => refusal.code(),
+            PeerError::Unanswered(error) => {
+                tracing::debug!(%topic, %index, %leader, %error, "cannot read from the leader");
+                ErrorCode::LeaderNotAvailable
+            }
+        })
+    }
+
+    /// Reads from the replica on this node. Returns `None` if it cannot tell, or if there is none.
+    pub async fn read_here(
+        &self,
+        index: PartitionIndex,
+        from: StartOffset,
+        wait: Duration,
+    ) -> Result<Option<RecordsRead>, ErrorCode> {
+        let partition = match self.partition(index) {
+            Err(ErrorCode::NotLeaderOrFollower) => return Ok(None),
+            found => found?,
+        };
+        if matches!(from, StartOffset::Latest) && !partition.leadership().is_leader {
+            // A replica that is still catching up does not know the end of the log.
+            return Ok(None);
+        }
+        let (deadline, waiter) = (Instant::now() + wait, Waiter::new());
+        partition.watch(&waiter);
+        let view = partition.view();
+        let from = match from {
+            StartOffset::Earliest => view.log_start_offset,
+            StartOffset::Latest => view.last_stable_offset,
+            StartOffset::At(offset) => offset,
+        };
+        loop {
+            let view = partition.view();
+            let read = RecordsRead {
+                from: from.0,
+                log_start_offset: view.log_start_offset.0,
+                high_watermark: view.last_stable_offset.0,
+                is_out_of_range: false,
+                batches: Vec::new(),
+            };
+            let Leadership { leader, is_leader, is_offline, .. } = partition.leadership();
+            let is_beyond = from > view.log_end_offset;
+            if from < view.log_start_offset || is_beyond && is_leader {
+                return Ok(Some(RecordsRead { is_out_of_range: true, ..read }));
+            }
+            if from < view.last_stable_offset {
+                let batches = batches(&partition, view, from).await?;
+                return Ok(Some(RecordsRead { batches, ..read }));
+            }
+            if is_beyond || !is_leader && (is_offline || leader.is_none()) {
+                return Ok(None);
+            }
+            if timeout_at(deadline, waiter.notified()).await.is_err() {
+                // The topic may have been deleted meanwhile.
+                return self.image().map(|_| Some(read));
+            }
+        }
+    }
+}
+
+/// Returns the batches from an offset on, as slices of the log's memory-mapped files.
+async fn batches(
+    partition: &Partition,
+    view: ReadView,
+    from: Offset,
+) -> Result<Vec<Bytes>, ErrorCode> {
+    let reading = tokio::task::spawn_blocking(move || read_committed(&view, from, LOG_BYTES_MAX));
+    reading.await.expect("reading does not panic").map_err(|error| {
+        tracing::warn!(partition = %partition.tp(), %error, "cannot read records");
+        ErrorCode::KafkaStorageError
+    })
+}
+
+/// Encodes all batches as one string.
+mod base64 {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
+    use bytes::Bytes;
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(batches: &[Bytes], to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&STANDARD.encode(batches.concat()))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Bytes>, D::Error> {
+        let text = String::deserialize(from)?;
+        let bytes = STANDARD.decode(text).map_err(D::Error::custom)?;
+        Ok(if bytes.is_empty() { Vec::new() } else { vec![bytes.into()] })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_arrive_in_one_piece() {
+        let read = |batches: &[&'static [u8]]| RecordsRead {
+            from: 1,
+            log_start_offset: 0,
+            high_watermark: 3,
+            is_out_of_range: false,
+            batches: batches.iter().copied().map(Bytes::from_static).collect(),
+        };
+        for (sent, arrives) in [(&[&b"ab"[..], b"\xff"][..], &[&b"ab\xff"[..]][..]), (&[], &[])] {
+            let text = serde_json::to_string(&read(sent)).unwrap();
+            assert_eq!(serde_json::from_str::<RecordsRead>(&text).unwrap(), read(arrives));
+        }
+    }
+}

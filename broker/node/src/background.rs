@@ -1,0 +1,6 @@
+//! Work that a node does without a request.
+
+pub mod cleaner;
+pub mod leader_balance;
+pub mod scrubber;
+pub mod threads;

@@ -1,0 +1,192 @@
+//! Compacts the logs of topics with `cleanup.policy=compact`, like Kafka's `LogCleaner`.
+//!
+//! Each node compacts its own replicas, one at a time, and the one with the largest share of new records
+//! first. Followers tell the leader how far they are, because tombstones may only be removed once all
+//! replicas have removed the records before them.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use vltava_metadata::ClusterVersion;
+use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, Timestamp};
+use vltava_storage::compaction::{CompactionError, KEY_BYTES, Pace};
+use vltava_storage::ids::ReplicaId;
+use vltava_storage::log::{CompactionState, ReadError};
+
+use super::scrubber::on_damage;
+use crate::Node;
+use crate::partition::Partition;
+use crate::peers::request::ReportCompaction;
+
+/// See the module. Dropping this ends the current compaction.
+#[derive(Debug)]
+pub struct Cleaner {
+    task: tokio::task::JoinHandle<()>,
+    is_ended: Arc<AtomicBool>,
+}
+
+impl Cleaner {
+    /// Starts the cleaner. It looks for dirty logs every `log.cleaner.backoff.ms`.
+    pub fn start(node: &Arc<Node>) -> Self {
+        let is_ended = Arc::new(AtomicBool::new(false));
+        let cleaning =
+            Cleaning { node: node.clone(), is_ended: is_ended.clone(), reported: HashMap::new() };
+        Self { task: tokio::spawn(cleaning.run()), is_ended }
+    }
+}
+
+impl Drop for Cleaner {
+    fn drop(&mut self) {
+        self.is_ended.store(true, Ordering::Relaxed);
+        self.task.abort();
+    }
+}
+
+struct Cleaning {
+    node: Arc<Node>,
+    is_ended: Arc<AtomicBool>,
+    /// What the leaders know: for each local replica, the leader's epoch and the end of the compacted part.
+    reported: HashMap<ReplicaId, (LeaderEpoch, Offset)>,
+}
+
+impl Cleaning {
+    async fn run(mut self) {
+        let backoff = Duration::from_millis(self.node.config.log_cleaner_backoff_ms.unsigned_abs());
+        loop {
+            tokio::time::sleep(backoff).await;
+            // A node with an earlier build could not read the logs.
+            if self.node.follower.image().version >= ClusterVersion::COMPACTION {
+                self.pass().await;
+            }
+        }
+    }
+
+    async fn pass(&mut self) {
+        let partitions = self.node.partitions.all().into_iter();
+        let partitions: Vec<_> = partitions.filter(|partition| partition.is_compacted()).collect();
+        let mut done = BTreeSet::new();
+        while let Some(partition) = self.dirtiest(&partitions, &done) {
+            done.insert(partition.replica_id());
+            self.compact(partition.clone()).await;
+            // At once, so that the disk needs room for only one partition twice.
+            partition.release_compacted(self.node.clock.steady());
+        }
+        let steady = self.node.clock.steady();
+        let mut reports: BTreeMap<NodeId, Vec<(Arc<Partition>, Offset)>> = BTreeMap::new();
+        for partition in &partitions {
+            partition.release_compacted(steady);
+            let Some(state) = partition.compaction_state(self.node.clock.now()) else { continue };
+            if let Some(offset) = partition.drop_tombstones(&state, steady) {
+                tracing::debug!(partition = %partition.tp(), %offset, "tombstones may be removed");
+            }
+            let leadership = partition.leadership();
+            let known = (leadership.epoch, state.end);
+            if let Some(leader) = leadership.leader.filter(|_| !leadership.is_leader)
+                && (state.end > Offset::ZERO || self.reported.contains_key(&partition.replica_id()))
+                && self.reported.get(&partition.replica_id()) != Some(&known)
+            {
+                reports.entry(leader).or_default().push((partition.clone(), state.end));
+            }
+        }
+        for (leader, reports) in reports {
+            self.report(leader, reports).await;
+        }
+        self.reported.retain(|replica, _| self.node.partitions.by_replica(*replica).is_some());
+    }
+
+    /// The partition whose log has the largest share of new records, of those that are due.
+    fn dirtiest(
+        &self,
+        partitions: &[Arc<Partition>],
+        done: &BTreeSet<ReplicaId>,
+    ) -> Option<Arc<Partition>> {
+        let now = self.node.clock.now();
+        let others = partitions.iter().filter(|it| !done.contains(&it.replica_id()));
+        let dirty = others.filter_map(|partition| {
+            let state = partition.compaction_state(now)?;
+            Some((dirt(&state, partition, now)?, partition))
+        });
+        dirty.max_by(|(a, _), (b, _)| a.total_cmp(b)).map(|(_, partition)| partition.clone())
+    }
+
+    async fn compact(&self, partition: Arc<Partition>) {
+        let (node, is_ended) = (self.node.clone(), self.is_ended.clone());
+        let tp = partition.tp().clone();
+        let work = tokio::task::spawn_blocking(move || {
+            let (now, steady) = (node.clock.now(), node.clock.steady());
+            let keys_max = node.config.log_cleaner_dedupe_buffer_size as usize / KEY_BYTES;
+            let bytes_per_second = node.config.log_cleaner_io_max_bytes_per_second;
+            let mut pace = Throttle { bytes_per_second, is_ended, begun: Instant::now(), bytes: 0 };
+            let began = Instant::now();
+            match partition.compact(now, steady, keys_max, &mut pace) {
+                Ok(Some(done)) => tracing::info!(
+                    partition = %partition.tp(), read = done.read_bytes, written = done.written_bytes,
+                    took = ?began.elapsed(), "the log is compacted"
+                ),
+                Ok(None) | Err(CompactionError::Ended) => {}
+                Err(CompactionError::Read(damage @ ReadError::Damaged { .. })) => {
+                    on_damage(&node, &partition, &damage.to_string());
+                }
+                // Its topic was deleted.
+                Err(_) if node.partitions.by_replica(partition.replica_id()).is_none() => {}
+                // A full disk, for example. The log goes on, and the next pass tries again.
+                Err(error) => {
+                    tracing::warn!(partition = %partition.tp(), %error, "the log cannot be compacted yet");
+                }
+            }
+        });
+        if let Err(failure) = work.await {
+            tracing::error!(partition = %tp, %failure, "the compaction failed");
+        }
+    }
+
+    /// Tells a leader how far these replicas have compacted their logs.
+    async fn report(&mut self, leader: NodeId, reports: Vec<(Arc<Partition>, Offset)>) {
+        let id = |partition: &Partition| (partition.topic_id(), partition.tp().partition).into();
+        let of = reports.iter().map(|(partition, end)| (id(partition), end.0)).collect();
+        let replicas = reports.iter().map(|(partition, _)| partition.replica_id()).collect();
+        let epochs: Vec<_> = reports.iter().map(|(it, _)| it.leadership().epoch).collect();
+        // The next pass repeats what was not taken.
+        let report = ReportCompaction { of, replicas };
+        let Ok(taken) = self.node.peers.ask(leader, &report).await else { return };
+        for (((partition, end), epoch), is_taken) in reports.iter().zip(epochs).zip(taken) {
+            if is_taken {
+                self.reported.insert(partition.replica_id(), (epoch, *end));
+            }
+        }
+    }
+}
+
+/// How urgently a log must be compacted; `None` if it need not be (`LogCleanerManager`).
+fn dirt(state: &CompactionState, partition: &Partition, now: Timestamp) -> Option<f64> {
+    let config = partition.config();
+    let total = (state.clean_bytes + state.dirty_bytes) as f64;
+    let share = if state.dirty_bytes == 0 { 0.0 } else { state.dirty_bytes as f64 / total };
+    let is_overdue = state.dirty_bytes > 0
+        && state.dirty_since.0 >= 0
+        && now.0.saturating_sub(state.dirty_since.0) > config.max_compaction_lag_ms;
+    let dirt = share.max(state.removable);
+    (is_overdue || dirt > config.min_cleanable_dirty_ratio).then_some(dirt)
+}
+
+/// Keeps a compaction below `log.cleaner.io.max.bytes.per.second`, and ends it when the node stops.
+struct Throttle {
+    bytes_per_second: f64,
+    is_ended: Arc<AtomicBool>,
+    begun: Instant,
+    bytes: u64,
+}
+
+impl Pace for Throttle {
+    fn spend(&mut self, bytes: u64) -> bool {
+        self.bytes += bytes;
+        let due = Duration::try_from_secs_f64(self.bytes as f64 / self.bytes_per_second);
+        let ahead = due.unwrap_or_default().saturating_sub(self.begun.elapsed());
+        if ahead > Duration::from_millis(10) {
+            std::thread::sleep(ahead.min(Duration::from_secs(1)));
+        }
+        !self.is_ended.load(Ordering::Relaxed)
+    }
+}

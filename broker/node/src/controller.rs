@@ -1,0 +1,630 @@
+//! The controller: decides on changes of the cluster's metadata, and appends them to group 0.
+//!
+//! Changes run one after the other under an async mutex: this is the control plane, clear before fast. Each
+//! is decided on an image that includes everything appended before it, so decisions are never rolled back.
+//!
+//! Every node decides on its own changes. If another node leads group 0, that one appends the records, unless
+//! others came first: then this node applies those and decides again.
+//!
+//! **Invariant:** a request is answered only after its records are committed and applied to the local
+//! partitions.
+//!
+//! A change that was appended takes effect even if its caller is gone.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use vltava_metadata::MetadataImage;
+use vltava_metadata::config::BrokerConfig;
+use vltava_metadata::config::no_effect_log::NoEffectLog;
+use vltava_metadata::config::topic::topic_key;
+use vltava_metadata::decide::configs::ConfigChange;
+use vltava_metadata::decide::security::{AclFilter, CredentialChanges};
+use vltava_metadata::decide::{
+    self, ControlError, CreatedTopic, Decision, MorePartitions, NewTopic, Reassignment, TopicRef,
+    check, configs, security,
+};
+use vltava_metadata::image::{BrokerInfo, TopicKind};
+use vltava_metadata::records::MetadataRecord;
+use vltava_metadata::security::acl::AclBinding;
+use vltava_metadata::security::credentials::Secret;
+use vltava_protocol::ErrorCode;
+use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicId, TopicName};
+use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
+use vltava_protocol::record::compression::Codec;
+use vltava_protocol::record::validate::Validated;
+use vltava_storage::node::MetadataReplica;
+
+use self::follower::Follower;
+use crate::clock::Clock;
+use crate::partition::admission::Writer;
+use crate::partition::{AckFuture, Leadership, Partition, Waiter};
+use crate::partitions::Partitions;
+use crate::peers::Peers;
+use crate::peers::hello::NodeIdentity;
+use crate::peers::request::{AppendMetadata, MetadataAppend, PassOverMetadata, PeerError};
+
+pub mod follower;
+pub mod producer_ids;
+mod reconcile;
+pub mod unclean;
+
+/// How long a change waits for the leaders of new partitions. After that, it succeeds without them.
+const LEADER_WAIT: Duration = Duration::from_secs(5);
+/// How long a change waits for a leader of group 0, and the pause between attempts.
+const CONTROLLER_WAIT: Duration = Duration::from_secs(5);
+const CONTROLLER_PAUSE: Duration = Duration::from_millis(50);
+/// How long a node must be gone before another machine may take its id: longer than a restart takes.
+const KEEPS_ID: Duration = Duration::from_mins(1);
+
+/// See the module.
+#[derive(Debug)]
+pub struct Controller {
+    group_zero: Arc<Partition>,
+    follower: Arc<Follower>,
+    partitions: Arc<Partitions>,
+    peers: Arc<Peers>,
+    clock: Arc<Clock>,
+    config: Arc<BrokerConfig>,
+    pub no_effect: NoEffectLog,
+    /// Locked during a change, including its awaits.
+    deciding: tokio::sync::Mutex<()>,
+    /// Locked by the leader of group 0 while it appends records, whichever node they come from.
+    appending: tokio::sync::Mutex<()>,
+}
+
+/// The records of a change, and the result of each of its items.
+type Decided<T> = (Vec<MetadataRecord>, Vec<Result<T, ControlError>>);
+
+impl Controller {
+    /// Creates the controller, and logs the start-up settings that have no effect.
+    pub fn new(
+        group_zero: Arc<Partition>,
+        follower: Arc<Follower>,
+        partitions: Arc<Partitions>,
+        peers: Arc<Peers>,
+        clock: Arc<Clock>,
+        config: Arc<BrokerConfig>,
+    ) -> Self {
+        let no_effect = NoEffectLog::of_start(&config.settings);
+        Self {
+            group_zero,
+            follower,
+            partitions,
+            peers,
+            clock,
+            config,
+            no_effect,
+            deciding: tokio::sync::Mutex::default(),
+            appending: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// The log of group 0.
+    pub fn group_zero(&self) -> &Arc<Partition> {
+        &self.group_zero
+    }
+
+    /// The newest image.
+    pub fn image(&self) -> Arc<MetadataImage> {
+        self.follower.image()
+    }
+
+    /// Creates topics, each on its own. With `validate_only`, returns the same results without
+    /// creating anything.
+    pub async fn create_topics(
+        &self,
+        topics: Vec<NewTopic>,
+        validate_only: bool,
+    ) -> Vec<Result<CreatedTopic, ControlError>> {
+        let decide = |image: &MetadataImage| {
+            self.with_living(image, |image| {
+                decide::create_topics(image, &topics, &self.config, &mut random_id)
+            })
+        };
+        if validate_only {
+            return answers_only(decide(&self.image()));
+        }
+        let results = match self.change(decide).await {
+            Ok(results) => results,
+            Err(error) => return topics.iter().map(|_| Err(error.clone())).collect(),
+        };
+        let deadline = Instant::now() + LEADER_WAIT;
+        for (topic, result) in topics.iter().zip(&results) {
+            let Ok(created) = result else { continue };
+            if created.replication_factor == 2 {
+                let text = "with two replicas, a topic takes no records while one is down";
+                tracing::warn!(topic = topic.name, "{text}");
+            }
+            // The configuration of an internal topic was not set by a user.
+            if !TopicKind::of(&topic.name).is_internal() {
+                for (name, value) in &created.config {
+                    self.no_effect.on_set(name, topic_key(name), value);
+                }
+            }
+            self.partitions
+                .await_leaders(created.id, deadline.duration_since(Instant::now()))
+                .await;
+        }
+        results
+    }
+
+    /// Decides where to place new partitions: on available nodes and, if these are too few, on as few
+    /// others as possible, which create their replicas when they return.
+    fn with_living<T>(
+        &self,
+        image: &MetadataImage,
+        decide: impl Fn(&MetadataImage) -> Vec<Decision<T>>,
+    ) -> Vec<Decision<T>> {
+        let receivers = self.balance(image).receivers;
+        let others = image.brokers.keys().filter(|node| !receivers.contains(node));
+        let mut left_out: Vec<_> = others.copied().collect();
+        loop {
+            let mut known = image.clone();
+            if !left_out.is_empty() {
+                Arc::make_mut(&mut known.brokers).retain(|node, _| !left_out.contains(node));
+            }
+            let decided = decide(&known);
+            if left_out.pop().is_none() || decided.iter().all(Result::is_ok) {
+                return decided;
+            }
+        }
+    }
+
+    /// Creates topics automatically. It is not an error if a topic already exists.
+    pub async fn auto_create(&self, names: &[String]) -> Vec<Result<(), ControlError>> {
+        let image = self.image();
+        let topics = names.iter().map(|name| decide::automatic(&image, name, &self.config));
+        let results = self.create_topics(topics.collect(), false).await;
+        let exists = |result| match result {
+            Ok(_) | Err(ControlError::Exists(_)) => Ok(()),
+            Err(error) => Err(error),
+        };
+        results.into_iter().map(exists).collect()
+    }
+
+    /// Adds partitions to topics, each on its own.
+    pub async fn create_partitions(
+        &self,
+        topics: Vec<MorePartitions>,
+        validate_only: bool,
+    ) -> Vec<Result<(), ControlError>> {
+        let decide = |image: &MetadataImage| {
+            self.with_living(image, |image| decide::create_partitions(image, &topics))
+        };
+        if validate_only {
+            return forget_ids(answers_only(decide(&self.image())));
+        }
+        let results = match self.change(decide).await {
+            Ok(results) => results,
+            Err(error) => return topics.iter().map(|_| Err(error.clone())).collect(),
+        };
+        let deadline = Instant::now() + LEADER_WAIT;
+        for grown in results.iter().flatten() {
+            self.partitions.await_leaders(*grown, deadline.duration_since(Instant::now())).await;
+        }
+        forget_ids(results)
+    }
+
+    /// Changes the configuration of topics, brokers and other resources, each on its own.
+    pub async fn alter_configs(
+        &self,
+        changes: Vec<ConfigChange>,
+        validate_only: bool,
+    ) -> Vec<Result<(), ControlError>> {
+        let decide = |image: &MetadataImage| {
+            changes.iter().map(|change| configs::alter(image, change, &self.config)).collect()
+        };
+        if validate_only {
+            return answers_only(decide(&self.image()));
+        }
+        let results = match self.change(decide).await {
+            Ok(results) => results,
+            Err(error) => return changes.iter().map(|_| Err(error.clone())).collect(),
+        };
+        let image = self.image();
+        for (change, _) in changes.iter().zip(&results).filter(|(_, result)| result.is_ok()) {
+            configs::log_no_effect(&self.no_effect, &image, change);
+        }
+        results
+    }
+
+    /// Deletes topics, each on its own.
+    pub async fn delete_topics(
+        &self,
+        topics: Vec<TopicRef>,
+    ) -> Vec<Result<(TopicName, TopicId), ControlError>> {
+        let decide = |image: &MetadataImage| decide::delete_topics(image, &topics, &self.config);
+        match self.change(decide).await {
+            Ok(results) => results,
+            Err(error) => topics.iter().map(|_| Err(error.clone())).collect(),
+        }
+    }
+
+    /// Adds ACL rules.
+    pub async fn create_acls(&self, rules: Vec<AclBinding>) -> Result<(), ControlError> {
+        self.change(|image| vec![security::create_acls(image, &rules)]).await?.into_iter().collect()
+    }
+
+    /// Removes the ACL rules that match any of the filters. Returns the removed rules of each filter.
+    pub async fn delete_acls(
+        &self,
+        filters: Vec<AclFilter>,
+    ) -> Result<Vec<Vec<AclBinding>>, ControlError> {
+        let deleted = self.change(|image| vec![security::delete_acls(image, &filters)]).await?;
+        deleted.into_iter().next().expect("one decision has one result")
+    }
+
+    /// Creates a user, unless the cluster already has one.
+    pub async fn create_first_user(
+        &self,
+        name: String,
+        credentials: CredentialChanges,
+        secret: Secret,
+    ) -> Result<(), ControlError> {
+        let changes = [(name, credentials)];
+        let decide = |image: &MetadataImage| {
+            let is_first = image.users.is_empty();
+            if is_first {
+                security::alter_users(image, &changes, &secret, &BTreeSet::new())
+            } else {
+                Vec::new()
+            }
+        };
+        self.change(decide).await?.into_iter().collect()
+    }
+
+    /// Changes the credentials of users, each on its own. If the cluster has no login secret yet,
+    /// `secret` is used.
+    pub async fn alter_users(
+        &self,
+        changes: Vec<(String, CredentialChanges)>,
+        secret: Secret,
+        super_users: &BTreeSet<String>,
+    ) -> Vec<Result<(), ControlError>> {
+        let decide =
+            |image: &MetadataImage| security::alter_users(image, &changes, &secret, super_users);
+        match self.change(decide).await {
+            // If the login secret is new, the result for it comes first.
+            Ok(mut results) => results.split_off(results.len() - changes.len()),
+            Err(error) => changes.iter().map(|_| Err(error.clone())).collect(),
+        }
+    }
+
+    /// Reserves a block of producer ids for this node.
+    pub async fn allocate_producer_ids(&self) -> Result<Range<i64>, ControlError> {
+        let results = self.change(|image| vec![decide::allocate_producer_ids(image)]).await?;
+        results.into_iter().next().expect("one decision has one result")
+    }
+
+    /// Starts to move partitions to other nodes, each on its own. Does not wait until they have moved.
+    pub async fn reassign(&self, wanted: Vec<Reassignment>) -> Vec<Result<(), ControlError>> {
+        match self.change(|image| decide::reassign(image, &wanted)).await {
+            Ok(results) => results,
+            Err(error) => wanted.iter().map(|_| Err(error.clone())).collect(),
+        }
+    }
+
+    /// Removes a node from the cluster.
+    pub async fn unregister(&self, node: NodeId) -> Result<(), ControlError> {
+        self.change(|image| decide::unregister(image, node)).await?.into_iter().collect()
+    }
+
+    /// Registers this node with the cluster. If the metadata is still empty, this also sets the cluster's
+    /// id and its controllers.
+    pub async fn register(
+        &self,
+        cluster_id: &str,
+        controllers: &[MetadataReplica],
+        info: &BrokerInfo,
+    ) -> Result<(), ControlError> {
+        let own = self.peers.own();
+        let mut controllers = controllers.to_vec();
+        for member in controllers.iter_mut().filter(|it| it.directory_id == own.directory_id) {
+            member.key = own.key.clone().unwrap_or_default();
+        }
+        let decide = |image: &MetadataImage| {
+            let records = decide::register(image, cluster_id, &controllers, own.node_id(), info);
+            records.map_or_else(
+                |refusal| vec![Err(refusal)],
+                |records| records.into_iter().map(|record| Ok((Some(record), ()))).collect(),
+            )
+        };
+        self.change(decide).await?.into_iter().collect()
+    }
+
+    /// Admits a node to the cluster, and returns all replicas of the metadata, including that of the node.
+    /// A node that `has_lost` its replica gets a new one.
+    pub async fn admit(
+        &self,
+        joining: &NodeIdentity,
+        address: &str,
+        has_lost: bool,
+    ) -> Result<Vec<MetadataReplica>, ControlError> {
+        let (node, directory_id) = (joining.node_id(), joining.directory_id.as_str());
+        let is_another =
+            |it: &MetadataReplica| it.directory_id != directory_id || !joining.has_key(&it.key);
+        let decide = |image: &MetadataImage| {
+            let mut members = image.controllers.members.iter();
+            if let Some(known) = members.find(|it| it.node == node.0 && is_another(it)) {
+                let had = known.address.clone();
+                if self.peers.is_alive(node) {
+                    return vec![Err(ControlError::IdTaken(node, had))];
+                }
+                // At the same address, it is the same node with another disk.
+                if had != address && self.peers.gone_for(node) < KEEPS_ID {
+                    return vec![Err(ControlError::IdKept(node, had))];
+                }
+            }
+            vec![decide::admit(image, node, directory_id, address, has_lost)]
+        };
+        let members = self.change(decide).await?;
+        members.into_iter().next().expect("one decision has one result")
+    }
+
+    /// Makes one change: decides on the newest image, appends the records, and waits until they are committed
+    /// and applied here.
+    async fn change<T>(
+        &self,
+        decide: impl Fn(&MetadataImage) -> Vec<Decision<T>>,
+    ) -> Result<Vec<Result<T, ControlError>>, ControlError> {
+        let _deciding = self.deciding.lock().await;
+        let deadline = Instant::now() + CONTROLLER_WAIT;
+        loop {
+            let tried = match self.group_zero.leadership() {
+                leadership if leadership.is_leader => self.change_here(&decide).await,
+                Leadership { leader: Some(leader), .. } => self.change_on(leader, &decide).await,
+                _ => Err(ControlError::Log(ErrorCode::NotController)),
+            };
+            match tried {
+                Ok(Some(results)) => return Ok(results),
+                Ok(None) => {}
+                // A leader is about to be elected.
+                Err(ControlError::Log(ErrorCode::NotController)) if Instant::now() < deadline => {
+                    tokio::time::sleep(CONTROLLER_PAUSE).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Makes a change on this node, which leads group 0.
+    async fn change_here<T>(
+        &self,
+        decide: impl Fn(&MetadataImage) -> Vec<Decision<T>>,
+    ) -> Result<Option<Vec<Result<T, ControlError>>>, ControlError> {
+        let _appending = self.appending.lock().await;
+        let epoch = self.wait_until_applied().await?;
+        let (records, answers) = decided(&self.image(), decide);
+        self.append_all(epoch, &records).await?;
+        self.wait_for_image().await?;
+        Ok(Some(answers))
+    }
+
+    /// Makes a change through the leader of group 0. Returns `None` if other changes came first, after they
+    /// are applied on this node.
+    async fn change_on<T>(
+        &self,
+        leader: NodeId,
+        decide: impl Fn(&MetadataImage) -> Vec<Decision<T>>,
+    ) -> Result<Option<Vec<Result<T, ControlError>>>, ControlError> {
+        let image = self.image();
+        let (records, answers) = decided(&image, decide);
+        let request = AppendMetadata { at: image.applied.0, records };
+        let (end, answers) = match self.peers.ask(leader, &request).await {
+            Ok(MetadataAppend::Appended { end }) => (end, Some(answers)),
+            Ok(MetadataAppend::Behind { end }) => (end, None),
+            Err(PeerError::Refused(refusal)) => return Err(ControlError::Log(refusal.code())),
+            // The records may have been appended. If so, the client's retry finds the result.
+            Err(PeerError::Unanswered(error)) if error.kind() == ErrorKind::TimedOut => {
+                return Err(ControlError::Log(ErrorCode::RequestTimedOut));
+            }
+            Err(error) => {
+                tracing::debug!(%leader, %error, "cannot reach the leader of the metadata");
+                return Err(ControlError::Log(ErrorCode::NotController));
+            }
+        };
+        let reached = self.follower.reached(Offset(end)).await;
+        reached.map_err(|error| ControlError::Follow(error.to_string()))?;
+        Ok(answers)
+    }
+
+    /// An image that includes everything that was committed before this call.
+    pub async fn newest_image(&self) -> Result<Arc<MetadataImage>, ControlError> {
+        // A change without records only confirms that the image is the newest one.
+        self.change(|_| vec![Ok((None, ()))]).await?;
+        Ok(self.image())
+    }
+
+    /// Appends records that another node has decided on, unless the metadata log has grown
+    /// beyond `at` since.
+    pub async fn append_at(
+        &self,
+        at: Offset,
+        records: &[MetadataRecord],
+    ) -> Result<MetadataAppend, ControlError> {
+        let _appending = self.appending.lock().await;
+        let epoch = self.wait_until_applied().await?;
+        let end = self.group_zero.view().high_watermark;
+        if end != at {
+            return Ok(MetadataAppend::Behind { end: end.0 });
+        }
+        self.append_all(epoch, records).await?;
+        Ok(MetadataAppend::Appended { end: self.group_zero.view().high_watermark.0 })
+    }
+
+    /// Makes all nodes skip the metadata record at `offset`, which this node failed to apply. Nodes that
+    /// have stopped there continue after a restart.
+    pub async fn pass_over(&self, offset: Offset) -> Result<(), ControlError> {
+        match self.follower.failure() {
+            Some(failure) if failure.is_passable_at(offset) => {}
+            Some(failure) => return Err(ControlError::Follow(failure.to_string())),
+            None => {
+                let refused = "this node applies the cluster's metadata: no record stops it";
+                return Err(ControlError::Request(refused.to_owned()));
+            }
+        }
+        let leadership = self.group_zero.leadership();
+        if leadership.is_leader {
+            let _appending = self.appending.lock().await;
+            let epoch = self.wait_until_committed().await?;
+            let record = MetadataRecord::PassedOver { offset: offset.0 };
+            return self.append(epoch, &record).await?.await.map_err(refusal);
+        }
+        let leader = leadership.leader.ok_or(ControlError::Log(ErrorCode::NotController))?;
+        let passed = self.peers.ask(leader, &PassOverMetadata { offset: offset.0 }).await;
+        passed.map_err(|error| match error {
+            PeerError::Refused(refusal) => {
+                ControlError::Request(format!("node {leader}: {refusal}"))
+            }
+            PeerError::Unanswered(_) => ControlError::Log(ErrorCode::NotController),
+        })
+    }
+
+    /// Appends records, and waits until they are committed.
+    pub async fn append_all(
+        &self,
+        epoch: LeaderEpoch,
+        records: &[MetadataRecord],
+    ) -> Result<(), ControlError> {
+        let image = self.image();
+        if let Err(reason) = check::check(&image, records) {
+            tracing::error!(%reason, "a change of the metadata is refused: no node could apply it");
+            return Err(ControlError::Unfit(reason.to_string()));
+        }
+        let version = image.version;
+        let mut acks = Vec::with_capacity(records.len());
+        for record in records {
+            // A node that does not support this record would stop.
+            assert!(record.since() <= version, "{record:?} at {version}");
+            acks.push(self.append(epoch, record).await?);
+        }
+        for ack in acks {
+            ack.await.map_err(refusal)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the whole log is committed and applied to the image. Returns the epoch in which
+    /// this node leads.
+    async fn wait_until_applied(&self) -> Result<LeaderEpoch, ControlError> {
+        let epoch = self.wait_until_committed().await?;
+        self.wait_for_image().await?;
+        Ok(epoch)
+    }
+
+    /// Waits until everything in the log is committed.
+    async fn wait_until_committed(&self) -> Result<LeaderEpoch, ControlError> {
+        let waiter = Waiter::new();
+        self.group_zero.watch(&waiter);
+        loop {
+            let leadership = self.group_zero.leadership();
+            if !leadership.is_leader {
+                return Err(ControlError::Log(ErrorCode::NotController));
+            }
+            let view = self.group_zero.view();
+            // A new leader does not know yet which part of its log is committed.
+            if leadership.confirmed && view.high_watermark == view.log_end_offset {
+                return Ok(leadership.epoch);
+            }
+            waiter.notified().await;
+        }
+    }
+
+    /// Waits until the image includes all committed records.
+    async fn wait_for_image(&self) -> Result<(), ControlError> {
+        let reached = self.follower.reached(self.group_zero.view().high_watermark).await;
+        reached.map_err(|error| ControlError::Follow(error.to_string()))
+    }
+
+    /// Appends one record as its own batch, unless a new epoch has begun since the change was decided. When
+    /// this returns, the record is in the log, in order.
+    pub async fn append(
+        &self,
+        epoch: LeaderEpoch,
+        record: &MetadataRecord,
+    ) -> Result<AckFuture, ControlError> {
+        self.append_batch(epoch, std::slice::from_ref(record)).await
+    }
+
+    async fn append_batch(
+        &self,
+        epoch: LeaderEpoch,
+        records: &[MetadataRecord],
+    ) -> Result<AckFuture, ControlError> {
+        let now = self.clock.now();
+        let batch = batch_of(records, now);
+        self.group_zero.room(batch.batch.len()).await;
+        let admission = self.group_zero.admit(Writer::Coordinator(epoch)).map_err(refusal)?;
+        let appended = self.group_zero.append(&admission, &batch, now);
+        appended.map(|appended| appended.ack).map_err(|refused| refusal(refused.code()))
+    }
+}
+
+/// Decides on a change, based on this image.
+fn decided<T>(
+    image: &MetadataImage,
+    decide: impl Fn(&MetadataImage) -> Vec<Decision<T>>,
+) -> Decided<T> {
+    let mut records = Vec::new();
+    let answer = |decision: Decision<T>| {
+        decision.map(|(record, answer)| {
+            records.extend(record);
+            answer
+        })
+    };
+    let answers = decide(image).into_iter().map(answer).collect();
+    (records, answers)
+}
+
+/// The results without the records, for a request that only validates.
+fn answers_only<T>(decisions: Vec<Decision<T>>) -> Vec<Result<T, ControlError>> {
+    decisions.into_iter().map(|decision| decision.map(|(_, answer)| answer)).collect()
+}
+
+fn forget_ids(results: Vec<Result<TopicId, ControlError>>) -> Vec<Result<(), ControlError>> {
+    results.into_iter().map(|result| result.map(|_| ())).collect()
+}
+
+/// Converts an error of group 0's log to that of the controller.
+fn refusal(code: ErrorCode) -> ControlError {
+    ControlError::Log(match code {
+        ErrorCode::NotLeaderOrFollower => ErrorCode::NotController,
+        other => other,
+    })
+}
+
+/// A random topic id. It never starts with `-`, so that it can be an argument on a command line
+/// (`Uuid.randomUuid`).
+fn random_id() -> TopicId {
+    loop {
+        let id = TopicId(uuid::Uuid::new_v4());
+        if !id.to_string().starts_with('-') {
+            return id;
+        }
+    }
+}
+
+/// Encodes records as one batch.
+fn batch_of(records: &[MetadataRecord], now: Timestamp) -> Validated {
+    let mut builder = BatchBuilder::new(Codec::None, None);
+    for record in records {
+        builder.append(now, None, Some(&record.encode()), &[]);
+    }
+    Validated::own(builder.build(&BatchFields::default()).expect("nothing is compressed"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn random_ids_can_stand_on_a_command_line() {
+        for _ in 0..1000 {
+            assert!(!random_id().to_string().starts_with('-'));
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! Applies the committed log of group 0 on every node.
+//!
+//! ```text
+//! group 0 ──▶ committed records ──▶ image, published ──▶ subscribers, one by one ──▶ reached
+//! ```
+//!
+//! A log that this build cannot read stops the follower, not the node. The node stays reachable and reports
+//! the cause on `/health`, but serves no partitions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use vltava_coordinator::replay;
+use vltava_coordinator::replay::{ReplayError, Replayed};
+use vltava_metadata::MetadataImage;
+use vltava_metadata::image::Contradiction;
+use vltava_metadata::records::{MetadataRecord, RecordError};
+use vltava_protocol::ids::Offset;
+use vltava_storage::read_view::ReadView;
+
+use crate::partition::{Partition, Waiter};
+
+/// The pause before a failed read is retried.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Occurs in every `PassedOver` record.
+const PASSED_OVER: &[u8] = b"PassedOver";
+/// How long a starting node that fails on a record waits for more of the log to be committed. A later
+/// record may mark the failing one as skipped.
+const MORE_WAIT: Duration = Duration::from_secs(10);
+
+/// The reason why a node cannot follow the cluster's metadata.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum FollowError {
+    #[error("metadata log: {0}")]
+    Replay(Arc<ReplayError>),
+    /// This build cannot read the record, or must not ignore it.
+    #[error("metadata log at offset {0}: {1}")]
+    Record(Offset, RecordError),
+    #[error(
+        "metadata log at offset {0}: {1}. `vltava cluster recover --skip-metadata {0}` has all nodes pass over \
+         that record"
+    )]
+    Contradiction(Offset, Contradiction),
+    /// This node had already applied a record that the others have skipped.
+    #[error("the cluster has passed over metadata that is in force here: start the node again")]
+    PassedOver,
+    /// A subscriber panicked.
+    #[error("{0}")]
+    Panic(String),
+}
+
+impl FollowError {
+    /// Whether a retry is pointless.
+    pub fn is_final(&self) -> bool {
+        matches!(self, Self::Record(..) | Self::Contradiction(..) | Self::PassedOver)
+    }
+
+    /// Whether an operator may have all nodes skip the record at `offset`. Records of a newer version must
+    /// not be skipped.
+    pub fn is_passable_at(&self, offset: Offset) -> bool {
+        match self {
+            Self::Contradiction(at, _) | Self::Record(at, RecordError::Json(_)) => *at == offset,
+            _ => false,
+        }
+    }
+}
+
+impl From<ReplayError> for FollowError {
+    fn from(error: ReplayError) -> Self {
+        Self::Replay(Arc::new(error))
+    }
+}
+
+/// See the module.
+pub struct Follower {
+    group_zero: Arc<Partition>,
+    /// The newest image.
+    image: RwLock<Arc<MetadataImage>>,
+    /// The last image that all subscribers have applied. Locked while they apply one; never across an await.
+    followed: Mutex<Arc<MetadataImage>>,
+    subscribers: RwLock<Vec<Subscriber>>,
+    progress: watch::Sender<Progress>,
+}
+
+type Subscriber = Box<dyn Fn(&MetadataImage, &MetadataImage) + Send + Sync>;
+
+#[derive(Clone, Debug)]
+struct Progress {
+    /// All subscribers have applied the log up to this offset.
+    reached: Offset,
+    failure: Option<FollowError>,
+}
+
+/// The follower's task. Dropping this aborts it.
+#[derive(Debug)]
+pub struct Following(JoinHandle<()>);
+
+impl Drop for Following {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl Follower {
+    pub fn new(group_zero: Arc<Partition>) -> Self {
+        let progress = Progress { reached: Offset::ZERO, failure: None };
+        Self {
+            group_zero,
+            image: RwLock::default(),
+            followed: Mutex::default(),
+            subscribers: RwLock::default(),
+            progress: watch::Sender::new(progress),
+        }
+    }
+
+    /// Starts the follower's task, which calls `on_stop` if it stops for good.
+    pub fn start(self: &Arc<Self>, on_stop: impl FnOnce() + Send + 'static) -> Following {
+        let follower = self.clone();
+        Following(tokio::spawn(async move {
+            follower.run().await;
+            on_stop();
+        }))
+    }
+
+    /// The newest image.
+    pub fn image(&self) -> Arc<MetadataImage> {
+        self.image.read().clone()
+    }
+
+    /// Calls `react` with the previous and the new image at each change: after earlier subscribers, and
+    /// before the change is answered. It is also called right away, with an empty previous image, so that
+    /// nothing is missed.
+    pub fn subscribe(
+        &self,
+        react: impl Fn(&MetadataImage, &MetadataImage) + Send + Sync + 'static,
+    ) {
+        let followed = self.followed.lock();
+        react(&MetadataImage::default(), &followed);
+        self.subscribers.write().push(Box::new(react));
+    }
+
+    /// Calls all subscribers again with the current image, to retry what failed before. Opens files, so do
+    /// not call it on an async worker.
+    pub fn repeat(&self) {
+        let followed = self.followed.lock();
+        self.tell(&followed, &followed);
+    }
+
+    /// Waits until all subscribers have applied the log up to `offset`.
+    pub async fn reached(&self, offset: Offset) -> Result<(), FollowError> {
+        let mut progress = self.progress.subscribe();
+        let is_over = |now: &Progress| now.reached >= offset || now.failure.is_some();
+        let now = progress.wait_for(is_over).await.expect("the sender is in self");
+        match &now.failure {
+            Some(failure) if now.reached < offset => Err(failure.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits until a condition holds that only a newer image can change.
+    pub async fn until(&self, is_true: impl Fn() -> bool) {
+        let mut progress = self.progress.subscribe();
+        progress.wait_for(|_| is_true()).await.expect("the sender is in self");
+    }
+
+    /// The error that currently keeps this node from following the log.
+    pub fn failure(&self) -> Option<FollowError> {
+        self.progress.borrow().failure.clone()
+    }
+
+    async fn run(self: Arc<Self>) {
+        let given_up = Instant::now() + MORE_WAIT;
+        let waiter = Waiter::new();
+        self.group_zero.watch(&waiter);
+        loop {
+            if self.group_zero.view().high_watermark > self.progress.borrow().reached {
+                // This reads files and may open ten thousand partitions, which must not block a worker.
+                let follower = self.clone();
+                let start = self.group_zero.view().log_start_offset;
+                let advanced = tokio::task::spawn_blocking(move || follower.advance()).await;
+                let result = advanced.unwrap_or_else(|p| Err(FollowError::Panic(p.to_string())));
+                let failure = result.err();
+                let view = self.group_zero.view();
+                if failure.is_some() && view.log_start_offset > start {
+                    // The leader has sent a snapshot, and what was being read is deleted.
+                    continue;
+                }
+                if failure.as_ref().is_some_and(FollowError::is_final)
+                    && view.high_watermark < view.log_end_offset
+                    && Instant::now() < given_up
+                {
+                    let _ = tokio::time::timeout(RETRY_AFTER, waiter.notified()).await;
+                    continue;
+                }
+                self.progress.send_modify(|progress| progress.failure.clone_from(&failure));
+                if let Some(failure) = failure {
+                    tracing::error!(%failure, "the cluster's metadata cannot be followed");
+                    if failure.is_final() {
+                        return;
+                    }
+                    let _ = tokio::time::timeout(RETRY_AFTER, waiter.notified()).await;
+                    continue;
+                }
+            }
+            waiter.notified().await;
+        }
+    }
+
+    /// Applies the committed records and calls the subscribers. Records before an error take effect.
+    fn advance(&self) -> Result<(), FollowError> {
+        let mut followed = self.followed.lock();
+        let mut image = MetadataImage::clone(&self.image());
+        let view = self.group_zero.view();
+        let is_behind_snapshot = image.applied < view.log_start_offset;
+        if is_behind_snapshot {
+            // The records in between are deleted, and the log starts with a snapshot.
+            image = MetadataImage::default();
+        }
+        let from = image.applied;
+        let replayed = passed_over(&view, from).and_then(|passed| {
+            replay::visit(&view, from, |offset, replayed| {
+                let is_passed = passed.contains(&offset);
+                if is_passed { Ok(()) } else { apply(&mut image, offset, replayed) }
+            })
+        });
+        if replayed.is_ok() {
+            image.reach(view.high_watermark);
+        } else if is_behind_snapshot {
+            // Topics missing from a partial snapshot would look deleted.
+            return replayed;
+        }
+        let image = Arc::new(image);
+        *self.image.write() = image.clone();
+        self.tell(&followed, &image);
+        self.progress.send_modify(|progress| progress.reached = image.applied);
+        *followed = image;
+        replayed
+    }
+
+    fn tell(&self, before: &MetadataImage, now: &MetadataImage) {
+        self.subscribers.read().iter().for_each(|react| react(before, now));
+    }
+}
+
+/// The records from `from` on that must be skipped. The records that say so come later in the log.
+fn passed_over(view: &ReadView, from: Offset) -> Result<BTreeSet<Offset>, FollowError> {
+    let mut passed = BTreeSet::new();
+    replay::visit(view, from, |_, replayed| {
+        let Replayed::Record { value: Some(value), .. } = replayed else { return Ok(()) };
+        // Avoids parsing most records twice.
+        let may_be = value.windows(PASSED_OVER.len()).any(|part| part == PASSED_OVER);
+        if may_be
+            && let Ok(Some(MetadataRecord::PassedOver { offset })) = MetadataRecord::decode(value)
+        {
+            if offset < from.0 {
+                return Err(FollowError::PassedOver);
+            }
+            passed.insert(Offset(offset));
+        }
+        Ok(())
+    })?;
+    Ok(passed)
+}
+
+fn apply(
+    image: &mut MetadataImage,
+    offset: Offset,
+    replayed: Replayed<'_>,
+) -> Result<(), FollowError> {
+    let Replayed::Record { value, .. } = replayed else { return Ok(()) };
+    let record = MetadataRecord::decode(value.unwrap_or_default())
+        .map_err(|error| FollowError::Record(offset, error))?;
+    match record {
+        Some(record) => image
+            .apply(offset, record)
+            .map_err(|contradiction| FollowError::Contradiction(offset, contradiction)),
+        // A newer record that this build may ignore.
+        None => Ok(()),
+    }
+}
+
+impl std::fmt::Debug for Follower {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Follower")
+            .field("progress", &*self.progress.borrow())
+            .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(value: &[u8]) -> Replayed<'_> {
+        let producer = vltava_protocol::ids::ProducerId::NONE;
+        Replayed::Record { producer, key: None, value: Some(value) }
+    }
+
+    #[test]
+    fn what_cannot_be_applied_is_named_with_its_offset() {
+        let mut image = MetadataImage::default();
+        let known = MetadataRecord::ProducerIds { next: 1000 }.encode();
+        apply(&mut image, Offset(0), record(&known)).unwrap();
+        let skipped = br#"{"v":9,"may_skip":true,"record":{"Later":{}}}"#;
+        apply(&mut image, Offset(1), record(skipped)).unwrap();
+        for (value, expected) in [
+            (&known[..], "at offset 2: producer ids"),
+            (br#"{"v":9,"record":{"Later":{}}}"#, "at offset 2: it needs version 9"),
+        ] {
+            let error = apply(&mut image, Offset(2), record(value)).unwrap_err();
+            assert!(error.to_string().contains(expected), "{error}");
+            assert!(error.is_final());
+        }
+    }
+}

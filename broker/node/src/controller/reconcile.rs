@@ -1,0 +1,202 @@
+//! Reconciliation: brings the cluster to the state that its metadata wants. It begins and finishes moves of
+//! partitions, replaces damaged replicas, and raises the cluster's version.
+//!
+//! Every node reconciles the partitions that it leads or holds; the leader of group 0 does the rest.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use vltava_metadata::decide::{Balance, ControlError, Damaged};
+use vltava_metadata::image::PartitionImage;
+use vltava_metadata::{MetadataImage, decide};
+use vltava_protocol::ErrorCode;
+use vltava_protocol::ids::{NodeId, PartitionIndex};
+use vltava_storage::ids::ReplicaId;
+
+use super::{Controller, refusal};
+
+/// The metadata log is cut once it has this many records, and several times as many as its snapshot.
+const SNAPSHOT_AFTER_MIN: usize = 10_000;
+const SNAPSHOT_AFTER_TIMES: usize = 4;
+/// How many records of a snapshot are written as one batch.
+const SNAPSHOT_BATCH: usize = 100;
+
+/// How long a majority of the replicas of moved partitions may take to persist the new membership.
+const REMEMBER_MAX: Duration = Duration::from_secs(5);
+
+impl Controller {
+    /// Makes one pass. Call this every few seconds.
+    pub async fn reconcile(&self) {
+        let image = self.image();
+        self.end_moves(&image).await;
+        self.replace_damaged(&image).await;
+        let leads = self.group_zero.leadership().is_leader;
+        if !leads {
+            return;
+        }
+        if image.controllers.members.iter().any(|member| member.leaves)
+            && self.group_zero.is_as_targeted(&image.controllers.partition())
+            && let Err(error) = self.change(|now| decide::forget_leaving(now, &image)).await
+        {
+            tracing::warn!(%error, "a node cannot be forgotten yet");
+        }
+        if decide::raise_version(&image).iter().flatten().any(|(record, ())| record.is_some()) {
+            let raised = self.change(decide::raise_version).await;
+            tracing::info!(?raised, "every node understands a newer version of the cluster");
+        }
+        let view = self.group_zero.view();
+        let records = (view.high_watermark.0 - view.log_start_offset.0) as usize;
+        if records > SNAPSHOT_AFTER_MIN.max(SNAPSHOT_AFTER_TIMES * image.snapshot_len()) {
+            match self.cut_log().await {
+                Ok(()) => tracing::info!(records, "a snapshot takes the place of the metadata log"),
+                Err(error) => tracing::warn!(%error, "the metadata log cannot be cut yet"),
+            }
+        }
+        let moves = decide::moves(&image, &self.balance(&image));
+        if !moves.is_empty() {
+            tracing::info!(partitions = moves.len(), "moving partitions to other nodes");
+            self.reassign(moves).await;
+        }
+    }
+
+    /// Writes a snapshot of the metadata to the end of its log, and deletes everything before it. An
+    /// interrupted snapshot leaves records that change nothing.
+    pub async fn cut_log(&self) -> Result<(), ControlError> {
+        let _appending = self.appending.lock().await;
+        let epoch = self.wait_until_applied().await?;
+        let (image, start) = (self.image(), self.group_zero.view().high_watermark);
+        let records: Vec<_> = image.snapshot().collect();
+        let mut written = Vec::new();
+        for batch in records.chunks(SNAPSHOT_BATCH) {
+            written.push(self.append_batch(epoch, batch).await?);
+        }
+        for written in written {
+            written.await.map_err(refusal)?;
+        }
+        let (_, cut) = self.group_zero.delete_records(start).map_err(refusal)?;
+        cut.await.map_err(refusal)?;
+        self.wait_for_image().await
+    }
+
+    /// The nodes that may receive partitions, and those that must lose theirs.
+    pub(super) fn balance(&self, image: &MetadataImage) -> Balance {
+        let layers = image.layers(self.config.flags.node_id, &self.config.settings);
+        // Contradictory settings are reported where they are used.
+        let live = self.config.effective(&layers).ok();
+        let config = live.as_ref().unwrap_or(&self.config);
+        let drained = config.drained_nodes();
+        let nodes = image.brokers.keys().copied();
+        let alive: BTreeSet<_> = nodes.filter(|node| self.peers.is_alive(*node)).collect();
+        let may_receive = |node: &&NodeId| !drained.contains(node) && self.peers.has_space(**node);
+        let offsets_factor = config.offsets_topic_replication_factor.unsigned_abs().into();
+        Balance {
+            receivers: alive.iter().filter(may_receive).copied().collect(),
+            evens_out: config.cluster_balance_enable,
+            alive,
+            drained,
+            offsets_factor,
+        }
+    }
+
+    /// Finishes the moves of partitions that this node leads and whose new replicas are in sync. The last of
+    /// two replicas becomes the only voter if the other is gone for good.
+    async fn end_moves(&self, image: &MetadataImage) {
+        let mut arrived = Vec::new();
+        for topic in image.topics() {
+            for (index, partition) in (0..).zip(&topic.partitions) {
+                let index = PartitionIndex(index);
+                if partition.target.len() != 2 && !partition.is_moving() {
+                    continue;
+                }
+                let Some(local) = self.partitions.get_by_id(topic.id, index) else { continue };
+                if partition.target.len() == 2 {
+                    // A replica that is newer than this image is unknown to it, but may be alive.
+                    let was_given =
+                        |id: ReplicaId| id.0 < image.next_replica_id && !image.has_forgotten(id);
+                    local.drop_lost_voter(|id| was_given(id) && partition.node_of(id).is_none());
+                }
+                if partition.is_moving()
+                    && local.is_as_targeted(partition)
+                    // A record committed after the membership change proves that a majority
+                    // has persisted it.
+                    && let Ok(remembered) = local.confirm_members()
+                {
+                    let moved = (topic.name.to_string(), index, partition.clone());
+                    arrived.push((moved, remembered));
+                }
+            }
+        }
+        let moved = done_in_time(arrived).await;
+        if !moved.is_empty() {
+            let done = self.change(|image| decide::finish(image, &moved)).await;
+            tracing::info!(partitions = moved.len(), ?done, "partitions have moved");
+        }
+    }
+
+    /// Replaces damaged replicas by new ones, where the group works without them.
+    async fn replace_damaged(&self, image: &MetadataImage) {
+        let mut damaged = self.partitions.damaged();
+        damaged.retain(|(topic, index, replica)| {
+            let partition = image.topic_by_id(*topic).and_then(|topic| topic.partition(*index));
+            partition.is_some_and(|it| self.others_have_it((*topic, *index, *replica), it))
+        });
+        if damaged.is_empty() {
+            return;
+        }
+        match self.change(|image| decide::replace(image, &damaged)).await {
+            Ok(_) => {
+                tracing::warn!(
+                    replicas = damaged.len(),
+                    "damaged replicas are replaced: the leaders fill new ones"
+                );
+                self.partitions.metrics().replicas_replaced.inc_by(damaged.len() as u64);
+            }
+            Err(error) => tracing::warn!(%error, "damaged replicas cannot be replaced yet"),
+        }
+    }
+
+    /// Whether this replica can be replaced without losing data, because another node leads. Of two replicas,
+    /// neither can lead alone, but each has everything that was acknowledged.
+    fn others_have_it(&self, damaged: Damaged, partition: &PartitionImage) -> bool {
+        let (topic, index, replica) = damaged;
+        let own = self.peers.own_id();
+        let is_other = |node: NodeId| node != own && self.peers.is_alive(node);
+        let leader = self.peers.leaders.get(topic, index);
+        let is_pair = partition.target.len() == 2 && partition.replicas.len() == 2;
+        partition.node_of(replica) == Some(own)
+            && (leader.is_some_and(|leader| is_other(leader.node))
+                || is_pair && partition.replicas.iter().any(|(_, node)| is_other(*node)))
+    }
+}
+
+/// Returns the items whose futures complete in time. One that never completes, because disks are full, does
+/// not delay the others.
+async fn done_in_time<T>(waiting: Vec<(T, impl Future<Output = Result<(), ErrorCode>>)>) -> Vec<T> {
+    let deadline = Instant::now() + REMEMBER_MAX;
+    let mut done = Vec::new();
+    for (one, doing) in waiting {
+        if matches!(tokio::time::timeout_at(deadline, doing).await, Ok(Ok(()))) {
+            done.push(one);
+        }
+    }
+    done
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn what_is_never_done_holds_up_nothing() {
+        let (_never, waits) = oneshot::channel::<()>();
+        let (done, is_done) = oneshot::channel();
+        done.send(()).unwrap();
+        let waiting = [(1, waits), (2, is_done)].into_iter().map(|(one, answer)| {
+            (one, async { answer.await.map_err(|_| ErrorCode::NotLeaderOrFollower) })
+        });
+        assert_eq!(done_in_time(waiting.collect()).await, [2]);
+    }
+}

@@ -1,0 +1,211 @@
+//! Unclean elections (KIP-460), for partitions that have lost most of their replicas for good.
+//!
+//! Raft elects no leader without a majority, so acknowledged records are given up only if an operator says
+//! so. Then the replica with the longest log that can be reached leads. New replicas on the same nodes
+//! replace all others, and the leader fills them. An old replica that comes back has no vote.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use vltava_metadata::decide;
+use vltava_metadata::decide::ControlError;
+use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
+use vltava_replication::replica::vote_suspension::LogEnd;
+use vltava_storage::ids::{LogIndex, ReplicaId};
+
+use super::Controller;
+use crate::peers::request::{DiscardMetadata, LogEnds, PartitionId, RecoverAlone};
+
+/// How long the new leaders may take to apply the metadata that makes them the only replicas.
+const FOLLOW_MAX: Duration = Duration::from_secs(10);
+const FOLLOW_PAUSE: Duration = Duration::from_millis(50);
+
+/// A partition: its topic's id, and its index.
+pub type PartitionKey = (TopicId, PartitionIndex);
+
+/// The key that stands for the log of group 0.
+const METADATA: PartitionKey = (TopicId::ZERO, PartitionIndex(0));
+
+/// The replica chosen to lead a partition.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct UncleanLeader {
+    end: LogEnd,
+    replica: ReplicaId,
+    node: NodeId,
+}
+
+impl Controller {
+    /// Elects the replica with the longest log for each of these partitions, which have no leader. A
+    /// partition starts empty if all its replicas can be reached, but none has any records.
+    pub async fn elect_unclean(&self, partitions: &[PartitionKey]) -> Result<(), ControlError> {
+        let (leaders, lost) = self.choose_leaders(partitions).await;
+        if !lost.is_empty() {
+            tracing::error!(
+                ?lost,
+                "no replica of these partitions has records left: they start empty"
+            );
+            self.change(|image| decide::begin_anew(image, &lost)).await?;
+        }
+        if leaders.is_empty() {
+            return Ok(());
+        }
+        let image = self.image();
+        let mut given_up = Vec::new();
+        for ((topic, index), leader) in &leaders {
+            let partition = image.topic_by_id(*topic).and_then(|topic| topic.partition(*index));
+            let replicas = partition.into_iter().flat_map(|partition| &partition.replicas);
+            let others = replicas.filter(|(replica, _)| *replica != leader.replica);
+            given_up.extend(others.map(|(replica, _)| (*topic, *index, *replica)));
+        }
+        tracing::warn!(
+            ?leaders,
+            "unclean election by an operator: what only other replicas had is lost"
+        );
+        self.change(|image| decide::replace(image, &given_up)).await?;
+        let mut waiting: BTreeMap<NodeId, Vec<PartitionKey>> = BTreeMap::new();
+        for (key, leader) in leaders {
+            waiting.entry(leader.node).or_default().push(key);
+        }
+        let deadline = Instant::now() + FOLLOW_MAX;
+        while !waiting.is_empty() && Instant::now() < deadline {
+            for (node, keys) in &mut waiting {
+                let begun = self.ask_to_recover(*node, keys).await;
+                let mut begun = begun.into_iter();
+                keys.retain(|_| begun.next() != Some(true));
+            }
+            waiting.retain(|_, keys| !keys.is_empty());
+            tokio::time::sleep(FOLLOW_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Recovers the cluster's metadata from this node's copy. Fails if another live node has a longer one.
+    pub async fn recover_metadata(&self) -> Result<(), ControlError> {
+        let own = self.peers.own_id();
+        let members = &self.image().controllers.members;
+        let others = members.iter().map(|member| NodeId(member.node));
+        let others: Vec<_> = others.filter(|it| *it != own && self.peers.is_alive(*it)).collect();
+        let end = self.log_ends(&[METADATA]);
+        for node in &others {
+            let ends = self.peers.ask(*node, &LogEnds { of: vec![METADATA.into()] }).await;
+            if ends.is_ok_and(|ends| ends > end) {
+                return Err(ControlError::KnowsLess(*node));
+            }
+        }
+        let replica = self.group_zero.replica_id();
+        let deadline = Instant::now() + FOLLOW_MAX;
+        while !self.group_zero.recover_unclean(|other| other != replica) {
+            if Instant::now() >= deadline {
+                return Err(ControlError::TimedOut);
+            }
+            tokio::time::sleep(FOLLOW_PAUSE).await;
+        }
+        self.change(|image| decide::recover(image, own)).await?;
+        for node in others {
+            if let Err(error) = self.peers.ask(node, &DiscardMetadata).await {
+                tracing::warn!(%node, %error, "the node must be restarted");
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes this node's replica of the metadata out of service, because another node has recovered the
+    /// metadata without it.
+    pub fn lose_metadata(&self) {
+        self.group_zero
+            .on_damage("the metadata was recovered from another node, without this replica");
+    }
+
+    /// Returns, for each partition, the replica with the longest log among those that can be reached. Also
+    /// returns the partitions whose replicas can all be reached, but have no entries.
+    async fn choose_leaders(
+        &self,
+        partitions: &[PartitionKey],
+    ) -> (BTreeMap<PartitionKey, UncleanLeader>, Vec<PartitionKey>) {
+        let image = self.image();
+        let mut found: BTreeMap<PartitionKey, Vec<UncleanLeader>> = BTreeMap::new();
+        for node in image.brokers.keys().copied() {
+            for ((topic, index), end) in
+                partitions.iter().zip(self.log_ends_on(node, partitions).await)
+            {
+                let partition = image.topic_by_id(*topic).and_then(|topic| topic.partition(*index));
+                let replica = partition.and_then(|partition| partition.replica_on(node));
+                let (Some(replica), Some((term, last))) = (replica, end) else { continue };
+                let end = LogEnd { term, index: LogIndex(last) };
+                found.entry((*topic, *index)).or_default().push(UncleanLeader {
+                    end,
+                    replica,
+                    node,
+                });
+            }
+        }
+        let (mut leaders, mut lost) = (BTreeMap::new(), Vec::new());
+        for (key, found) in found {
+            let partition = image.topic_by_id(key.0).and_then(|topic| topic.partition(key.1));
+            let replicas = partition.map_or(0, |partition| partition.replicas.len());
+            match found.iter().max() {
+                Some(best) if best.end.index > LogIndex(0) => _ = leaders.insert(key, *best),
+                Some(_) if found.len() == replicas => lost.push(key),
+                _ => {}
+            }
+        }
+        (leaders, lost)
+    }
+
+    /// The ends of a node's logs; empty if it does not answer.
+    async fn log_ends_on(
+        &self,
+        node: NodeId,
+        partitions: &[PartitionKey],
+    ) -> Vec<Option<(u64, u64)>> {
+        if node == self.peers.own_id() {
+            return self.log_ends(partitions);
+        }
+        if !self.peers.is_alive(node) {
+            return Vec::new();
+        }
+        let ends = self.peers.ask(node, &LogEnds { of: named(partitions) }).await;
+        ends.unwrap_or_else(|error| {
+            tracing::warn!(%node, %error, "cannot ask the node for its logs");
+            Vec::new()
+        })
+    }
+
+    async fn ask_to_recover(&self, node: NodeId, partitions: &[PartitionKey]) -> Vec<bool> {
+        if node == self.peers.own_id() {
+            return self.recover_unclean(partitions);
+        }
+        let request = RecoverAlone { partitions: named(partitions) };
+        self.peers.ask(node, &request).await.unwrap_or_default()
+    }
+
+    /// Term and index of the last entry of each partition here, zeros if it is empty; `None` if no replica is
+    /// in service.
+    pub fn log_ends(&self, partitions: &[PartitionKey]) -> Vec<Option<(u64, u64)>> {
+        let end = |key: &PartitionKey| {
+            let (topic, index) = *key;
+            let topics = || self.partitions.get_by_id(topic, index);
+            let local = if *key == METADATA { Some(self.group_zero.clone()) } else { topics() };
+            let end = local?.raft_log_end()?;
+            Some((end.term, end.index.0))
+        };
+        partitions.iter().map(end).collect()
+    }
+
+    /// Recovers these partitions from the replicas on this node. Returns for each whether the recovery has
+    /// started, which requires that the metadata on this node already excludes the other replicas.
+    pub fn recover_unclean(&self, partitions: &[PartitionKey]) -> Vec<bool> {
+        let image = self.image();
+        let go_on = |(topic, index): &PartitionKey| {
+            let partition = image.topic_by_id(*topic)?.partition(*index)?;
+            let is_gone =
+                |id: ReplicaId| id.0 < image.next_replica_id && partition.node_of(id).is_none();
+            Some(self.partitions.get_by_id(*topic, *index)?.recover_unclean(is_gone))
+        };
+        partitions.iter().map(|key| go_on(key).unwrap_or_default()).collect()
+    }
+}
+
+fn named(partitions: &[PartitionKey]) -> Vec<PartitionId> {
+    partitions.iter().copied().map(PartitionId::from).collect()
+}

@@ -1,0 +1,553 @@
+//! The coordinator of one partition on this node: its state behind a lock, the parked requests, and the task
+//! that applies committed records.
+//!
+//! ```text
+//! ask ──────────▶ ┌── lock ───────────────────────────┐
+//!                 │ state decides, appends, in order   │ ──▶ answered at once, or parked
+//! task ───────▶ └───────────────────────────────────┘
+//!   woken by the partition (commit, leadership), by the shard's next deadline
+//!   a follower replays what is committed, in pieces, on the blocking pool
+//! ```
+//!
+//! This lock is taken before the partition's, and never held across an await or a file read. Appends happen
+//! under it, so records are in the order of the decisions.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use vltava_coordinator::replay;
+use vltava_coordinator::replay::{ReplayError, Replayed};
+use vltava_coordinator::shard::{CoordinatorShard, Token};
+use vltava_coordinator::snapshot::{Snapshot, Snapshots};
+use vltava_coordinator::state::{CoordinatorState, Log, Replies};
+use vltava_coordinator::sweep::SweepStep;
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerId, Timestamp, TopicId, TopicName};
+use vltava_protocol::record::validate::Validated;
+
+use super::runtime::CoordinatorMetrics;
+use crate::clock::Clock;
+use crate::partition::admission::Writer;
+use crate::partition::{AckFuture, Leadership, Partition, Waiter};
+
+/// The pause before loading is retried after a failure.
+const LOAD_AGAIN_MS: i64 = 5_000;
+
+/// The log keeps at least this many records.
+const LOG_RECORDS_MIN: i64 = 2_000;
+
+/// Builds a shard that has applied nothing.
+pub type MakeShard<S> = Arc<dyn Fn() -> S + Send + Sync>;
+
+/// Starts the work that a shard asks for. It must not block.
+pub type Worker<S> =
+    Arc<dyn Fn(Arc<CoordinatorContext<S>>, <S as CoordinatorShard>::Work) + Send + Sync>;
+
+/// See the module.
+pub struct CoordinatorContext<S: CoordinatorShard> {
+    partition: Arc<Partition>,
+    make: MakeShard<S>,
+    worker: Worker<S>,
+    clock: Arc<Clock>,
+    metrics: CoordinatorMetrics,
+    snapshots: Snapshots,
+    /// Wakes the task when the partition has changed, or when a deadline is earlier than its current one.
+    waiter: Arc<Waiter>,
+    inner: Mutex<Inner<S>>,
+}
+
+struct Inner<S: CoordinatorShard> {
+    state: CoordinatorState<S>,
+    /// The acks of the uncommitted appends, oldest first.
+    acks: VecDeque<AckFuture>,
+    parked: HashMap<Token, oneshot::Sender<S::Response>>,
+    replies: Replies<S>,
+    next_token: u64,
+    /// The deadline that the task sleeps until.
+    due: Option<Timestamp>,
+    broken: Option<Broken>,
+    is_closed: bool,
+}
+
+/// A failed attempt to load the log.
+struct Broken {
+    /// The leader epoch of the partition at that time.
+    epoch: LeaderEpoch,
+    /// The time of the next attempt.
+    again: Timestamp,
+    failure: String,
+}
+
+/// The response to a request, now or later.
+pub enum Response<S: CoordinatorShard> {
+    /// The response did not have to wait for a commit or for other members.
+    Ready(S::Response),
+    Deferred(DeferredResponse<S>),
+}
+
+/// Resolves to the answer, or to an error. Dropping it cancels the request.
+pub struct DeferredResponse<S: CoordinatorShard> {
+    context: Arc<CoordinatorContext<S>>,
+    token: Token,
+    answer: Option<oneshot::Receiver<S::Response>>,
+}
+
+/// The next step of the task.
+enum Turn {
+    /// Sleep until woken, or until this deadline.
+    Wait(Option<Timestamp>),
+    /// Replay from this offset.
+    Replay(Offset),
+    /// Stop the task.
+    Close,
+}
+
+impl<S: CoordinatorShard> CoordinatorContext<S> {
+    /// A follower that has applied nothing. The caller must spawn [`run`](Self::run).
+    pub fn new(
+        partition: Arc<Partition>,
+        make: MakeShard<S>,
+        worker: Worker<S>,
+        clock: Arc<Clock>,
+        metrics: CoordinatorMetrics,
+        snapshots: Snapshots,
+    ) -> Arc<Self> {
+        let waiter = Waiter::new();
+        partition.watch(&waiter);
+        let inner = Inner {
+            state: CoordinatorState::new(make()),
+            acks: VecDeque::new(),
+            parked: HashMap::new(),
+            replies: Vec::new(),
+            next_token: 0,
+            due: None,
+            broken: None,
+            is_closed: false,
+        };
+        Arc::new(Self {
+            partition,
+            make,
+            worker,
+            clock,
+            metrics,
+            snapshots,
+            waiter,
+            inner: Mutex::new(inner),
+        })
+    }
+
+    /// The partition that the shard lives on.
+    pub fn partition(&self) -> &Arc<Partition> {
+        &self.partition
+    }
+
+    /// The snapshots of its committed state.
+    pub fn snapshots(&self) -> &Snapshots {
+        &self.snapshots
+    }
+
+    /// Sends a request to the shard. When this returns, the request is decided and its records have their
+    /// place in the log; the answer may come later. Errors: `NOT_COORDINATOR`,
+    /// `COORDINATOR_LOAD_IN_PROGRESS`, `COORDINATOR_NOT_AVAILABLE`.
+    pub fn ask(self: &Arc<Self>, request: S::Request) -> Result<Response<S>, ErrorCode> {
+        self.ask_in(None, request)
+    }
+
+    /// Like [`ask`](Self::ask), but only if the shard has led without interruption since it had this
+    /// [epoch](Self::epoch).
+    pub fn ask_in(
+        self: &Arc<Self>,
+        epoch: Option<LeaderEpoch>,
+        request: S::Request,
+    ) -> Result<Response<S>, ErrorCode> {
+        let now = self.clock.steady();
+        let mut guard = self.inner.lock();
+        let inner = &mut *guard;
+        self.check(inner)?;
+        if epoch.is_some_and(|epoch| inner.state.epoch() != Some(epoch)) {
+            return Err(ErrorCode::NotCoordinator);
+        }
+        inner.next_token += 1;
+        let token = Token(inner.next_token);
+        let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };
+        inner.state.handle(token, request, now, &mut log, &mut inner.replies);
+        self.start_work(inner);
+        self.schedule(inner);
+        if let Some(response) = inner.deliver(Some(token)) {
+            return Ok(Response::Ready(response));
+        }
+        let (sender, receiver) = oneshot::channel();
+        inner.parked.insert(token, sender);
+        Ok(Response::Deferred(DeferredResponse {
+            context: self.clone(),
+            token,
+            answer: Some(receiver),
+        }))
+    }
+
+    /// Removes the offsets of deleted topics, if the shard leads. A shard that is still loading keeps them
+    /// until they expire, as in Kafka.
+    pub fn on_topics_deleted(&self, topics: &BTreeMap<TopicName, TopicId>) {
+        let now = self.clock.steady();
+        let mut guard = self.inner.lock();
+        let inner = &mut *guard;
+        if self.check(inner).is_ok() {
+            let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };
+            inner.state.on_topics_deleted(topics, now, &mut log, &mut inner.replies);
+            self.schedule(inner);
+            inner.deliver(None);
+        }
+    }
+
+    /// Runs `look` on the shard, if it leads. The lock is held meanwhile, so `look` must be short. Errors:
+    /// those of [`ask`](Self::ask).
+    pub fn look<T>(&self, look: impl FnOnce(&S) -> T) -> Result<T, ErrorCode> {
+        let inner = self.inner.lock();
+        self.check(&inner)?;
+        Ok(look(inner.state.shard()))
+    }
+
+    /// The epoch in which the shard leads. Errors: those of [`ask`](Self::ask).
+    pub fn epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
+        let inner = self.inner.lock();
+        self.check(&inner)?;
+        inner.state.epoch().ok_or(ErrorCode::NotCoordinator)
+    }
+
+    /// Why the log cannot be loaded, if requests are refused because of that.
+    pub fn failure(&self) -> Option<String> {
+        self.inner.lock().broken.as_ref().map(|broken| broken.failure.clone())
+    }
+
+    /// Whether this node answers requests.
+    pub fn is_leading(&self) -> bool {
+        self.check(&self.inner.lock()).is_ok()
+    }
+
+    /// Stops the task. Parked requests get `NOT_COORDINATOR`.
+    pub fn close(&self) {
+        self.inner.lock().is_closed = true;
+        self.waiter.notify();
+    }
+
+    /// Writes a snapshot of the committed state if enough records followed the last one. Does file I/O: call
+    /// it on a thread that may block.
+    pub fn housekeep(&self) {
+        let view = self.partition.view();
+        if let Err(error) = self.snapshots.renew(&view) {
+            let partition = self.partition.tp();
+            tracing::warn!(%partition, %error, "the coordinator's snapshot was not written");
+        }
+    }
+
+    /// Applies committed records and runs timers, until [`CoordinatorContext::close`].
+    pub async fn run(self: Arc<Self>) {
+        let mut led_since = None;
+        loop {
+            match self.turn(&mut led_since) {
+                Turn::Close => return,
+                Turn::Replay(from) => self.replay_committed(from).await,
+                Turn::Wait(None) => self.waiter.notified().await,
+                Turn::Wait(Some(due)) => {
+                    // Whether it timed out or was woken, the next turn handles it.
+                    let pause = tokio::time::timeout(self.clock.until(due), self.waiter.notified());
+                    let _ = pause.await;
+                }
+            }
+        }
+    }
+
+    fn check(&self, inner: &Inner<S>) -> Result<(), ErrorCode> {
+        let leadership = self.partition.leadership();
+        if inner.is_closed || !leadership.is_leader {
+            return Err(ErrorCode::NotCoordinator);
+        }
+        match inner.state.epoch() {
+            Some(epoch) if epoch == leadership.epoch => Ok(()),
+            _ if inner.broken.as_ref().is_some_and(|it| it.epoch == leadership.epoch) => {
+                Err(ErrorCode::CoordinatorNotAvailable)
+            }
+            _ => Err(ErrorCode::CoordinatorLoadInProgress),
+        }
+    }
+
+    fn start_work(self: &Arc<Self>, inner: &mut Inner<S>) {
+        for work in inner.state.take_work() {
+            (self.worker)(self.clone(), work);
+        }
+    }
+
+    /// Wakes the task if the next deadline is earlier than the one it sleeps until. If a deadline has moved
+    /// further away, the task wakes too early, finds nothing to do and sleeps again.
+    fn schedule(&self, inner: &mut Inner<S>) {
+        let next = inner.state.next_deadline();
+        if let Some(next) = next
+            && inner.due.is_none_or(|due| next < due)
+        {
+            inner.due = Some(next);
+            self.waiter.notify();
+        }
+    }
+
+    /// Handles everything that may have changed since the last turn.
+    fn turn(self: &Arc<Self>, led_since: &mut Option<Instant>) -> Turn {
+        let now = self.clock.steady();
+        let mut guard = self.inner.lock();
+        let inner = &mut *guard;
+        self.drain_committed(inner, now);
+        if inner.is_closed {
+            inner.depose();
+            return Turn::Close;
+        }
+        let leadership = self.partition.leadership();
+        if let Some(epoch) = inner.state.epoch()
+            && !(leadership.is_leader && leadership.epoch == epoch)
+        {
+            inner.depose();
+        }
+        if inner.state.epoch().is_none() {
+            inner.due = None;
+            if let Some(turn) = self.approach(inner, leadership, led_since, now) {
+                return turn;
+            }
+        } else if inner.due.is_some_and(|due| due <= now) {
+            let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };
+            inner.state.doubt_clock(self.clock.is_steady_doubted());
+            inner.state.on_time(now, &mut log, &mut inner.replies);
+        }
+        inner.deliver(None);
+        self.start_work(inner);
+        self.sweep(inner, now);
+        inner.due = inner.state.next_deadline();
+        Turn::Wait(inner.due)
+    }
+
+    /// Keeps the log short.
+    fn sweep(self: &Arc<Self>, inner: &mut Inner<S>, now: Timestamp) {
+        let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };
+        let log_start = self.partition.view().log_start_offset;
+        match inner.state.sweep(log_start, LOG_RECORDS_MIN, now, &mut log) {
+            None => {}
+            Some(SweepStep::ReadRows(until)) => {
+                let context = self.clone();
+                tokio::task::spawn_blocking(move || context.read_rows(until));
+            }
+            Some(SweepStep::MoveLogStart(offset)) => {
+                if let Err(code) = self.partition.delete_records(offset) {
+                    tracing::debug!(partition = %self.partition.tp(), ?code, "the log stays long");
+                }
+            }
+        }
+    }
+
+    fn read_rows(&self, until: Offset) {
+        let view = self.partition.view();
+        let compacted = Snapshot::compact(&view, self.snapshots.newest(&view));
+        if let Err(error) = &compacted {
+            tracing::warn!(partition = %self.partition.tp(), %error, "the log cannot be shortened");
+        }
+        let rows = compacted.ok().map(|compacted| compacted.entries);
+        self.inner.lock().state.on_rows(until, rows);
+        self.waiter.notify();
+    }
+
+    /// A follower's turn: replays what is committed, then takes over if this node leads the partition.
+    /// Returns `None` once it leads.
+    fn approach(
+        &self,
+        inner: &mut Inner<S>,
+        leadership: Leadership,
+        led_since: &mut Option<Instant>,
+        now: Timestamp,
+    ) -> Option<Turn> {
+        if leadership.is_leader {
+            led_since.get_or_insert_with(Instant::now);
+        } else {
+            *led_since = None;
+        }
+        if let Some(broken) = &inner.broken
+            && broken.epoch == leadership.epoch
+            && now < broken.again
+        {
+            return Some(Turn::Wait(Some(broken.again)));
+        }
+        // Read after the leadership: if that is confirmed, this high watermark covers all records of former
+        // leaders.
+        if self.partition.view().high_watermark > inner.state.applied() {
+            return Some(Turn::Replay(inner.state.applied()));
+        }
+        if !leadership.is_leader || !leadership.confirmed {
+            return Some(Turn::Wait(None));
+        }
+        inner.broken = None;
+        let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };
+        inner.state.on_elected(leadership.epoch, now, &mut log, &mut inner.replies);
+        let took = led_since.take().map_or(Duration::ZERO, |since| since.elapsed());
+        self.metrics.load_duration.observe(took);
+        tracing::debug!(partition = %self.partition.tp(), ?took, "the coordinator is loaded");
+        None
+    }
+
+    /// Reports committed appends to the state. The partition completes them before it wakes the task, so none
+    /// is missed.
+    fn drain_committed(&self, inner: &mut Inner<S>, now: Timestamp) {
+        while let Some(ack) = inner.acks.front_mut() {
+            let Some(outcome) = ack.outcome() else { return };
+            inner.acks.pop_front();
+            if outcome.is_err() {
+                inner.depose();
+                return;
+            }
+            let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };
+            inner.state.on_committed(now, &mut log, &mut inner.replies);
+            inner.deliver(None);
+        }
+    }
+
+    /// Replays up to the high watermark.
+    async fn replay_committed(self: &Arc<Self>, from: Offset) {
+        let context = self.clone();
+        let followed = tokio::task::spawn_blocking(move || context.replay(from)).await;
+        let failure = match followed {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => error.to_string(),
+            Err(panic) => panic.to_string(),
+        };
+        let partition = self.partition.tp();
+        tracing::error!(%partition, failure, "the coordinator cannot be loaded yet");
+        let epoch = self.partition.leadership().epoch;
+        let again = Timestamp(self.clock.steady().0 + LOAD_AGAIN_MS);
+        self.inner.lock().broken = Some(Broken { epoch, again, failure });
+    }
+
+    fn replay(&self, from: Offset) -> Result<(), ReplayError> {
+        let view = self.partition.view();
+        let mut at = from;
+        if from < view.log_start_offset {
+            // Tombstones since then may be gone.
+            self.inner.lock().state = CoordinatorState::new((self.make)());
+            at = Offset::ZERO;
+        }
+        if at == Offset::ZERO
+            && let Some(snapshot) = self.snapshots.newest(&view)
+        {
+            for (key, value) in &snapshot.entries {
+                let (producer, key, value) = (ProducerId::NONE, Some(&key[..]), Some(&value[..]));
+                self.inner.lock().state.replay(Replayed::Record { producer, key, value });
+            }
+            at = snapshot.offset;
+            let mut inner = self.inner.lock();
+            inner.state.advance(at);
+            inner.state.expect_live(snapshot.entries.len());
+        }
+        replay::visit::<ReplayError>(&view, at, |offset, replayed| {
+            let mut inner = self.inner.lock();
+            inner.state.replay(replayed);
+            inner.state.advance(offset.next());
+            Ok(())
+        })?;
+        // Deleted records are not visited.
+        self.inner.lock().state.advance(view.high_watermark);
+        Ok(())
+    }
+
+    fn cancel(&self, token: Token) {
+        let mut inner = self.inner.lock();
+        if inner.parked.remove(&token).is_some() {
+            inner.state.cancel(token);
+        }
+    }
+}
+
+impl<S: CoordinatorShard> Inner<S> {
+    /// Sends all answers but the one to `own`, which it returns.
+    fn deliver(&mut self, own: Option<Token>) -> Option<S::Response> {
+        let mut answer = None;
+        for (token, response) in self.replies.drain(..) {
+            if Some(token) == own {
+                answer = Some(response);
+            } else if let Some(sender) = self.parked.remove(&token) {
+                // The client may be gone.
+                let _ = sender.send(response);
+            }
+        }
+        answer
+    }
+
+    fn depose(&mut self) {
+        self.acks.clear();
+        self.state.on_lost(&mut self.replies);
+        self.deliver(None);
+        // Dropping the sender fails the requests that the shard did not answer.
+        self.parked.clear();
+    }
+}
+
+impl<S: CoordinatorShard> Response<S> {
+    /// Waits for the answer.
+    pub async fn answer(self) -> Result<S::Response, ErrorCode> {
+        match self {
+            Self::Ready(response) => Ok(response),
+            Self::Deferred(deferred) => deferred.await,
+        }
+    }
+}
+
+impl<S: CoordinatorShard> Future for DeferredResponse<S> {
+    type Output = Result<S::Response, ErrorCode>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let receiver = self.answer.as_mut().expect("it is not polled after it resolved");
+        let Poll::Ready(answer) = Pin::new(receiver).poll(cx) else { return Poll::Pending };
+        self.answer = None;
+        Poll::Ready(answer.map_err(|_| ErrorCode::NotCoordinator))
+    }
+}
+
+impl<S: CoordinatorShard> Drop for DeferredResponse<S> {
+    fn drop(&mut self) {
+        if self.answer.is_some() {
+            self.context.cancel(self.token);
+        }
+    }
+}
+
+impl<S: CoordinatorShard> std::fmt::Debug for CoordinatorContext<S> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CoordinatorContext")
+            .field("partition", &self.partition)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Appends to the partition on behalf of the state.
+struct ContextLog<'a> {
+    partition: &'a Partition,
+    acks: &'a mut VecDeque<AckFuture>,
+}
+
+impl Log for ContextLog<'_> {
+    fn append(
+        &mut self,
+        epoch: LeaderEpoch,
+        batch: &Validated,
+        now: Timestamp,
+    ) -> Result<Offset, ErrorCode> {
+        let admission = self.partition.admit(Writer::Coordinator(epoch))?;
+        let bytes_max = admission.rules.max_message_bytes;
+        if batch.batch.len() > usize::try_from(bytes_max).unwrap_or(0) {
+            return Err(ErrorCode::MessageTooLarge);
+        }
+        let appended = self.partition.append(&admission, batch, now);
+        let appended = appended.map_err(|refused| refused.code())?;
+        self.acks.push_back(appended.ack);
+        Ok(appended.base_offset + i64::from(batch.header.record_count))
+    }
+}

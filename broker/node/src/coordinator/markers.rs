@@ -1,0 +1,269 @@
+//! Writes the markers of decided transactions, on whichever nodes lead their partitions.
+//!
+//! ```text
+//! shard ── MarkersToWrite ──▶ MarkerWriter ──▶ leaders of the partitions, one request per node
+//!   ▲                              │ again until all have it
+//!   └────────── Complete ──────────┘
+//! ```
+//!
+//! A partition of `__consumer_offsets` gets no marker in its log. Its coordinator commits or drops the
+//! offsets of the transaction instead.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
+use vltava_coordinator::group::ids::GroupId;
+use vltava_coordinator::group::request::EndedTransaction;
+use vltava_coordinator::group::{GroupRequest, GroupResponse, GroupShard};
+use vltava_coordinator::transaction::TransactionShard;
+use vltava_coordinator::transaction::records::TransactionPartition;
+use vltava_coordinator::transaction::request::{MarkersToWrite, TransactionRequest};
+use vltava_metadata::image::TopicKind;
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{
+    LeaderEpoch, NodeId, PartitionIndex, ProducerEpoch, ProducerId, Timestamp, TopicId,
+};
+use vltava_protocol::record::TransactionResult;
+use vltava_replication::replica::TransactionEnd;
+
+use crate::clock::Clock;
+use crate::controller::Controller;
+use crate::coordinator::context::{CoordinatorContext, Worker};
+use crate::coordinator::runtime::CoordinatorRuntime;
+use crate::partitions::Partitions;
+use crate::peers::Peers;
+use crate::peers::request::{PartitionId, PeerApi, PeerRequest};
+
+/// The pause before markers are sent again; it doubles up to the maximum.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// How long another node may take. Its partitions may wait for other replicas.
+const WRITE_MAX: Duration = Duration::from_secs(10);
+
+/// Write these markers to partitions that the receiver leads. The response: whether each is committed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WriteMarkers {
+    pub markers: Vec<Marker>,
+}
+
+/// The end of a producer's transaction in one partition.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Marker {
+    partition: PartitionId,
+    producer_id: i64,
+    producer_epoch: i16,
+    /// The start of the transaction.
+    started: i64,
+    is_commit: bool,
+    /// The leader epoch of the transaction's coordinator.
+    coordinator_epoch: i32,
+}
+
+impl PeerRequest for WriteMarkers {
+    const API: PeerApi = PeerApi::WriteMarkers;
+    type Response = Vec<bool>;
+
+    fn timeout(&self) -> Duration {
+        WRITE_MAX
+    }
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct MarkerWriter {
+    pub partitions: Arc<Partitions>,
+    pub peers: Arc<Peers>,
+    pub controller: Arc<Controller>,
+    pub groups: Arc<CoordinatorRuntime<GroupShard>>,
+    pub clock: Arc<Clock>,
+}
+
+impl MarkerWriter {
+    /// The worker for the coordinators of transactions. To be called on a tokio runtime.
+    pub fn worker(self: &Arc<Self>) -> Worker<TransactionShard> {
+        let (writer, runtime) = (self.clone(), Handle::current());
+        Arc::new(move |context, markers| {
+            drop(runtime.spawn(writer.clone().write(context, markers)));
+        })
+    }
+
+    /// Writes the markers of one transaction. Ends early if another node has become its coordinator.
+    async fn write(
+        self: Arc<Self>,
+        context: Arc<CoordinatorContext<TransactionShard>>,
+        work: MarkersToWrite,
+    ) {
+        let mut left = work.partitions.clone();
+        let mut pause = PAUSE_MIN;
+        loop {
+            let Ok(epoch) = context.epoch() else { return };
+            left = self.write_once(&work, epoch, left).await;
+            if left.is_empty() {
+                break;
+            }
+            tracing::debug!(id = %work.id, partitions = left.len(), "markers are sent again");
+            tokio::time::sleep(pause).await;
+            pause = PAUSE_MAX.min(pause * 2);
+            left = self.without_deleted(left).await;
+        }
+        let complete = TransactionRequest::Complete { started: work.started };
+        if let Ok(response) = context.ask((work.id, complete)) {
+            // If the log refuses the record, the shard asks for the markers again.
+            let _ = response.answer().await;
+        }
+    }
+
+    /// Sends the markers to the current leaders. Returns the partitions that do not have them yet.
+    async fn write_once(
+        self: &Arc<Self>,
+        work: &MarkersToWrite,
+        epoch: LeaderEpoch,
+        partitions: Vec<TransactionPartition>,
+    ) -> Vec<TransactionPartition> {
+        let mut by_leader: BTreeMap<Option<NodeId>, Vec<TransactionPartition>> = BTreeMap::new();
+        for partition in partitions {
+            let leader = self.leader_of(partition.id, partition.partition);
+            by_leader.entry(leader).or_default().push(partition);
+        }
+        let mut left = by_leader.remove(&None).unwrap_or_default();
+        let mut writing = JoinSet::new();
+        for (leader, partitions) in by_leader {
+            let marker = |partition: &TransactionPartition| Marker {
+                partition: (partition.id, partition.partition).into(),
+                producer_id: work.producer.id.0,
+                producer_epoch: work.producer.epoch.0,
+                started: work.started.0,
+                is_commit: work.result == TransactionResult::Commit,
+                coordinator_epoch: epoch.0,
+            };
+            let request = WriteMarkers { markers: partitions.iter().map(marker).collect() };
+            let (writer, leader) = (self.clone(), leader.expect("the others are left"));
+            writing.spawn(async move {
+                let written = writer.write_on(leader, request).await;
+                let partitions = partitions.into_iter().zip(written);
+                partitions.filter(|(_, is_written)| !is_written).map(|(it, _)| it).collect()
+            });
+        }
+        left.extend(writing.join_all().await.into_iter().flat_map(|left: Vec<_>| left));
+        left
+    }
+
+    /// The living node that leads a partition.
+    pub(super) fn leader_of(&self, topic: TopicId, index: PartitionIndex) -> Option<NodeId> {
+        let local = self.partitions.get_by_id(topic, index);
+        if local.is_some_and(|local| local.leadership().is_leader) {
+            return Some(self.peers.own_id());
+        }
+        let leader = self.peers.leaders.get(topic, index).map(|leader| leader.node);
+        leader.filter(|leader| *leader != self.peers.own_id() && self.peers.is_alive(*leader))
+    }
+
+    /// Whether each marker is written.
+    async fn write_on(self: &Arc<Self>, leader: NodeId, request: WriteMarkers) -> Vec<bool> {
+        if leader == self.peers.own_id() {
+            return self.write_here(request.markers).await;
+        }
+        let count = request.markers.len();
+        self.peers.ask(leader, &request).await.unwrap_or_else(|error| {
+            tracing::debug!(%leader, %error, "a node did not take markers");
+            vec![false; count]
+        })
+    }
+
+    /// Writes markers to partitions that this node leads. Returns whether each of them is committed.
+    pub async fn write_here(&self, markers: Vec<Marker>) -> Vec<bool> {
+        // All are appended before any commit is awaited, so that they share a flush round.
+        let begun: Vec<_> = markers.iter().map(|marker| self.begin(marker)).collect();
+        let mut written = Vec::with_capacity(begun.len());
+        for marker in begun {
+            let result = match marker {
+                Ok(marker) => marker.await,
+                Err(code) => Err(code),
+            };
+            if let Err(code) = result {
+                tracing::debug!(code = code.name(), "a marker is not written yet");
+            }
+            written.push(result.is_ok());
+        }
+        written
+    }
+
+    fn begin(
+        &self,
+        marker: &Marker,
+    ) -> Result<impl Future<Output = Result<(), ErrorCode>> + use<>, ErrorCode> {
+        let (topic, index) = marker.partition.into();
+        let result =
+            if marker.is_commit { TransactionResult::Commit } else { TransactionResult::Abort };
+        self.end(
+            topic,
+            index,
+            &TransactionEnd {
+                producer: ProducerId(marker.producer_id),
+                epoch: ProducerEpoch(marker.producer_epoch),
+                result,
+                started: Some(Timestamp(marker.started)),
+                coordinator_epoch: marker.coordinator_epoch,
+                first_offset: None,
+            },
+        )
+    }
+
+    /// Ends a producer's transaction in a partition that this node leads. The future resolves when that is
+    /// committed.
+    pub fn end(
+        &self,
+        topic: TopicId,
+        index: PartitionIndex,
+        end: &TransactionEnd,
+    ) -> Result<impl Future<Output = Result<(), ErrorCode>> + use<>, ErrorCode> {
+        let partition = self.partitions.get_by_id(topic, index);
+        let partition = partition.ok_or(ErrorCode::NotLeaderOrFollower)?;
+        let (mut in_log, mut of_groups) = (None, None);
+        if TopicKind::of(&partition.tp().topic) == TopicKind::Offsets {
+            let TransactionEnd { producer, started, result, .. } = *end;
+            let ended = EndedTransaction { producer, started, result, last_order: None };
+            let context = self.groups.context_at(index)?;
+            let request = (GroupId::default(), GroupRequest::EndTransaction(ended));
+            of_groups = Some(context.ask(request)?);
+        } else {
+            in_log = Some(partition.end_transaction(end, self.clock.steady())?);
+        }
+        Ok(async move {
+            if let Some(response) = of_groups {
+                return match response.answer().await? {
+                    GroupResponse::Failed(code) => Err(code),
+                    _ => Ok(()),
+                };
+            }
+            match in_log {
+                Some(ack) => ack.await,
+                None => Ok(()),
+            }
+        })
+    }
+
+    /// Removes partitions of deleted topics, which need no marker.
+    async fn without_deleted(
+        &self,
+        mut partitions: Vec<TransactionPartition>,
+    ) -> Vec<TransactionPartition> {
+        let image = self.controller.image();
+        let exists = |partition: &TransactionPartition| {
+            let topic = image.topic_by_id(partition.id);
+            topic.is_some_and(|topic| topic.partition(partition.partition).is_some())
+        };
+        if partitions.iter().all(exists) {
+            return partitions;
+        }
+        // This node may not have applied the creation of the topic yet.
+        let Ok(image) = self.controller.newest_image().await else { return partitions };
+        partitions.retain(|partition| image.topic_by_id(partition.id).is_some());
+        partitions
+    }
+}

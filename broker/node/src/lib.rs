@@ -1,0 +1,65 @@
+//! A running node: its partitions, its links to other nodes, its controller and its coordinators. This crate
+//! gives the pure crates (`replication`, `metadata`, `coordinator`, `streams`) their disks, sockets, clocks
+//! and threads. `ARCHITECTURE.md` lists its modules from the ground up.
+//!
+//! **Invariant:** requests reach a [`Node`] only through [`access`], which checks every right.
+
+use std::sync::Arc;
+
+use vltava_coordinator::group::GroupShard;
+use vltava_coordinator::transaction::TransactionShard;
+use vltava_metadata::config::broker::BrokerConfig;
+use vltava_metadata::live_config::LiveConfig;
+use vltava_metadata::security::Policy;
+use vltava_protocol::ids::NodeId;
+
+use crate::clock::Clock;
+use crate::controller::Controller;
+use crate::controller::follower::Follower;
+use crate::coordinator::markers::MarkerWriter;
+use crate::coordinator::runtime::CoordinatorRuntime;
+use crate::partitions::Partitions;
+use crate::peers::Peers;
+use crate::pipelines::Pipelines;
+use crate::telemetry::metrics::Metrics;
+
+pub mod access;
+pub mod background;
+pub mod clock;
+pub mod controller;
+pub mod coordinator;
+pub mod limits;
+pub mod log_dir;
+pub mod partition;
+pub mod partitions;
+pub mod peers;
+pub mod pipelines;
+pub mod security;
+pub mod stream_port;
+pub mod telemetry;
+
+/// The parts of a running node in one value. It has no logic of its own: `vltava` creates it at the start,
+/// and [`access`] controls the use of it.
+#[derive(Debug)]
+pub struct Node {
+    /// The configuration at the start.
+    pub config: Arc<BrokerConfig>,
+    /// The configuration with the changes made at run time.
+    pub live_config: Arc<LiveConfig>,
+    pub clock: Arc<Clock>,
+    pub metrics: Arc<Metrics>,
+    pub partitions: Arc<Partitions>,
+    pub peers: Arc<Peers>,
+    pub follower: Arc<Follower>,
+    pub controller: Arc<Controller>,
+    pub groups: Arc<CoordinatorRuntime<GroupShard>>,
+    pub transactions: Arc<CoordinatorRuntime<TransactionShard>>,
+    pub markers: Arc<MarkerWriter>,
+    pub pipelines: Arc<Pipelines>,
+    /// How this node authorizes callers.
+    pub policy: Policy,
+    pub cluster_id: String,
+    pub node_id: NodeId,
+    #[cfg(feature = "otlp")]
+    pub otlp: crate::telemetry::otlp::Otlp,
+}

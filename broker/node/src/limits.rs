@@ -1,0 +1,4 @@
+//! Limits on what all connections of a node may use together.
+
+pub mod connections;
+pub mod request_memory;

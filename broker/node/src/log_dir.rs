@@ -1,0 +1,448 @@
+//! One disk of this node: its write-ahead files, the state found by recovery, and the quota for appends. All
+//! access to open or delete the files of a replica goes through this module.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, Timestamp, TopicId};
+use vltava_storage::disk::{self, Disk};
+use vltava_storage::flush::FlushItem;
+use vltava_storage::flusher::{FlushQueue, Flusher};
+use vltava_storage::ids::{FileId, Place, ReplicaId, SegmentId};
+use vltava_storage::log::{LogConfig, LogError, PartitionLog};
+use vltava_storage::node::{MetadataReplica, NodeState};
+use vltava_storage::paths::replica_dir;
+use vltava_storage::read_view::ReadView;
+use vltava_storage::recovery::{RecoverError, RecoveryReport};
+use vltava_storage::state::{LostTail, ReplicaState};
+use vltava_storage::wal::{self, WalConfig, WalError};
+
+pub mod append_quota;
+
+use vltava_metadata::image::{PartitionImage, keeps_metadata};
+
+use self::append_quota::AppendQuota;
+
+/// Replaces the kernel's boot id in tests of power failures.
+pub const BOOT_ID_VARIABLE: &str = "VLTAVA_BOOT_ID";
+
+/// The minimum interval at which the epoch of a directory rises, by restarts and while a broker runs.
+const EPOCH_MS_MIN: u64 = 250;
+
+/// The reason why this node cannot use a directory. Nothing was written.
+#[derive(Debug, thiserror::Error)]
+pub enum LogDirError {
+    #[error("cannot recover the write-ahead files: {0}")]
+    Wal(#[from] WalError),
+    #[error("the data directory belongs to node {found}, not to node {configured}")]
+    OtherNode { found: i32, configured: i32 },
+}
+
+/// The reason why the log of a replica could not be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    #[error(transparent)]
+    Create(#[from] LogError),
+    #[error(transparent)]
+    Recover(#[from] RecoverError),
+    /// The metadata assigns the replica's id to another partition than the one on disk.
+    #[error(
+        "the log here is of partition {1} of topic {0}, which the cluster's metadata does not know"
+    )]
+    OtherPartition(TopicId, PartitionIndex),
+}
+
+/// The parameters for opening a node's directory.
+#[derive(Clone, Debug)]
+pub struct LogDirConfig {
+    pub node_id: NodeId,
+    /// Changes when the operating system reboots, which loses the page cache.
+    pub boot_id: String,
+    /// The id for a new directory.
+    pub directory_id: String,
+    pub wal: WalConfig,
+}
+
+impl LogDirConfig {
+    pub fn new(node_id: NodeId) -> Self {
+        let (salt, _) = uuid::Uuid::new_v4().as_u64_pair();
+        Self {
+            node_id,
+            boot_id: boot_id(),
+            directory_id: TopicId(uuid::Uuid::new_v4()).to_string(),
+            wal: WalConfig { salt, ..WalConfig::default() },
+        }
+    }
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct LogDir {
+    pub disk: Arc<dyn Disk>,
+    /// The queue to the disk's flusher.
+    pub queue: Arc<FlushQueue>,
+    pub append_quota: Arc<AppendQuota>,
+    /// The error that currently keeps data from becoming durable, if any.
+    pub flush_failure: Mutex<Option<String>>,
+    /// Single replicas that had lost the state of their producers when they were opened.
+    pub lost_producers: Mutex<BTreeSet<ReplicaId>>,
+    boot_id: String,
+    /// The durable value of [`NodeState::directory_epoch`].
+    saved_epoch: AtomicU64,
+    /// The state that was last passed to the flusher.
+    node: Mutex<NodeState>,
+    recovered: Mutex<Recovered>,
+}
+
+/// The replicas that recovery found on the disk and that are not open yet.
+#[derive(Debug, Default)]
+struct Recovered {
+    replicas: BTreeMap<ReplicaId, ReplicaState>,
+    /// The durable length of each segment.
+    durable: BTreeMap<FileId, u64>,
+    /// The operating system has crashed since the last run, and the logs had not been closed.
+    lost_memory: bool,
+    /// The current boot id was passed to the flusher.
+    is_boot_saved: bool,
+}
+
+/// A directory after the recovery of its write-ahead files.
+#[derive(Debug)]
+pub struct OpenedLogDir {
+    pub log_dir: Arc<LogDir>,
+    pub flusher: Flusher,
+}
+
+impl LogDir {
+    /// Recovers the write-ahead files of `disk`.
+    pub fn open(disk: Arc<dyn Disk>, config: LogDirConfig) -> Result<OpenedLogDir, LogDirError> {
+        let LogDirConfig { node_id, boot_id, directory_id, wal } = config;
+        let recovered = wal::recover(disk.clone(), wal)?;
+        let former = recovered.node.clone().unwrap_or_default();
+        let is_new = former.cluster_id.is_empty() && recovered.replicas.is_empty();
+        if !is_new && former.node_id != node_id.0 && !former.cluster_id.is_empty() {
+            let (found, configured) = (former.node_id, node_id.0);
+            return Err(LogDirError::OtherNode { found, configured });
+        }
+        let lost_memory = !is_new && !former.clean && former.boot_id != boot_id;
+        if lost_memory {
+            tracing::warn!("the operating system stopped without the broker being stopped first");
+        }
+        // The old boot id stays until every page-cache replica that may have lost its tail is durably marked.
+        // Otherwise, a second crash would hide the first.
+        let mut node = NodeState {
+            node_id: node_id.0,
+            boot_id: if lost_memory { former.boot_id.clone() } else { boot_id.clone() },
+            clean: false,
+            directory_epoch: former.directory_epoch + 1,
+            ..former
+        };
+        if node.directory_id.is_empty() {
+            node.directory_id = directory_id;
+        }
+        let queue = Arc::new(FlushQueue::default());
+        let log_dir = Arc::new(Self {
+            disk: disk.clone(),
+            queue: queue.clone(),
+            append_quota: AppendQuota::new(disk.clone(), queue.clone()),
+            flush_failure: Mutex::default(),
+            lost_producers: Mutex::default(),
+            boot_id,
+            saved_epoch: AtomicU64::new(0),
+            node: Mutex::new(node),
+            recovered: Mutex::new(Recovered {
+                replicas: recovered.replicas.clone(),
+                durable: recovered.durable.clone(),
+                lost_memory,
+                is_boot_saved: false,
+            }),
+        });
+        log_dir.change_node(|_| {});
+        let flusher = Flusher::new(recovered, disk, queue);
+        Ok(OpenedLogDir { log_dir, flusher })
+    }
+
+    /// The state of the node as saved in this directory.
+    pub fn node(&self) -> NodeState {
+        self.node.lock().clone()
+    }
+
+    /// Saves the cluster that the directory belongs to, and the replicas of its metadata.
+    pub fn save_cluster(
+        &self,
+        cluster_id: &str,
+        controllers: Vec<MetadataReplica>,
+        is_founder: bool,
+    ) {
+        self.change_node(|node| {
+            cluster_id.clone_into(&mut node.cluster_id);
+            node.controllers = controllers;
+            node.is_founder = is_founder;
+        });
+    }
+
+    /// Saves the replicas of the metadata if they have changed.
+    pub fn save_controllers(&self, controllers: Vec<MetadataReplica>) {
+        if self.node.lock().controllers != controllers {
+            self.change_node(|node| {
+                let is_member = |it: &String| controllers.iter().any(|one| one.directory_id == *it);
+                node.peer_epochs.retain(|directory_id, _| is_member(directory_id));
+                node.peer_epochs_at.retain(|directory_id, _| is_member(directory_id));
+                node.controllers = controllers;
+            });
+        }
+    }
+
+    /// Marks the local replica of the metadata as lost. When this node next looks for the cluster, it asks
+    /// the other nodes for a new one.
+    pub fn lose_controller(&self) {
+        self.change_node(|node| {
+            let is_own = |it: &&mut MetadataReplica| it.directory_id == node.directory_id;
+            if let Some(own) = node.controllers.iter_mut().find(is_own) {
+                own.replica = MetadataReplica::LOST;
+            }
+        });
+    }
+
+    /// Deletes the files of lost replicas of the metadata.
+    pub fn delete_lost_controller(&self, present: ReplicaId) {
+        let is_lost = |it: &ReplicaId| keeps_metadata(*it) && *it != present;
+        let lost: Vec<_> = self.recovered.lock().replicas.keys().copied().filter(is_lost).collect();
+        for replica in lost {
+            self.delete(replica);
+        }
+    }
+
+    /// Checks and saves the epoch of a peer's directory. Returns `false` if the directory has reported a
+    /// higher epoch before, to this process or an earlier one, which means that it is an older copy. An epoch
+    /// that is too high to have been reached since the last report is not saved, because a single wrong
+    /// number would exclude the node for good.
+    pub fn admit_epoch(&self, directory_id: &str, epoch: u64, now: Timestamp) -> bool {
+        let (newest, since) = {
+            let node = self.node.lock();
+            let newest = node.peer_epochs.get(directory_id).copied().unwrap_or_default();
+            (newest, node.peer_epochs_at.get(directory_id).copied())
+        };
+        if epoch <= newest {
+            return epoch == newest;
+        }
+        // If the clock was ahead at the last report, the elapsed time is unknown.
+        let since = since.filter(|since| *since <= now);
+        let elapsed_ms = since.map_or(i64::MAX, |since| now.0.saturating_sub(since.0));
+        if (epoch - newest - 1).saturating_mul(EPOCH_MS_MIN) > elapsed_ms.unsigned_abs() {
+            tracing::warn!(directory_id, epoch, newest, "ignoring an epoch that is too high");
+            return true;
+        }
+        // Persisted together with this node's own epoch, every few seconds, in a single row for all peers.
+        let mut node = self.node.lock();
+        node.peer_epochs.insert(directory_id.to_owned(), epoch);
+        node.peer_epochs_at.insert(directory_id.to_owned(), now);
+        true
+    }
+
+    /// Raises the epoch of this directory.
+    pub fn raise_epoch(&self) {
+        self.change_node(|node| node.directory_epoch += 1);
+    }
+
+    /// The durable epoch of this directory. The next start begins above it.
+    pub fn saved_epoch(&self) -> u64 {
+        self.saved_epoch.load(Ordering::Relaxed)
+    }
+
+    /// Notes that this state is durable.
+    pub fn on_saved(&self, node: &NodeState) {
+        self.saved_epoch.store(node.directory_epoch, Ordering::Relaxed);
+    }
+
+    /// Marks this directory as an older copy of the node's data, so that it can never join the cluster again.
+    pub fn forfeit(&self) {
+        if !self.node.lock().directory_id.is_empty() {
+            self.change_node(|node| node.directory_id.clear());
+        }
+    }
+
+    /// Saves the metadata offset on which the deletion of replicas is based. No later start acts on older
+    /// metadata.
+    pub fn save_followed(&self, followed: Offset) {
+        self.change_node(|node| node.followed = followed.max(node.followed));
+    }
+
+    fn change_node(&self, change: impl FnOnce(&mut NodeState)) {
+        let mut node = self.node.lock();
+        change(&mut node);
+        // Under the lock, so that the newest state is pushed last.
+        self.queue.push(vec![FlushItem::Node(node.clone())]);
+    }
+
+    /// Saves the current boot id, once every replica that recovery found is open or deleted. A replica that
+    /// could not be opened could not be marked either, so the next start must know that it may have lost its
+    /// tail.
+    pub fn save_boot(&self) {
+        let is_due = {
+            let recovered = &mut *self.recovered.lock();
+            let is_due = recovered.replicas.is_empty() && !recovered.is_boot_saved;
+            recovered.is_boot_saved |= is_due;
+            is_due
+        };
+        if is_due {
+            self.change_node(|node| node.boot_id.clone_from(&self.boot_id));
+        }
+    }
+
+    /// Opens the log of a replica of `partition`, or creates it according to `image`. Can be retried after an
+    /// error.
+    pub fn open_log(
+        &self,
+        replica: ReplicaId,
+        partition: (TopicId, PartitionIndex),
+        image: &PartitionImage,
+        config: LogConfig,
+    ) -> Result<(PartitionLog, RecoveryReport), OpenError> {
+        // The recovered state is kept until the log is open, so that an existing replica is never created
+        // again.
+        let found = self.recovered.lock().replicas.get(&replica).cloned();
+        let Some(state) = found else {
+            let partition = Some(partition);
+            let first = ReplicaState { partition, ..image.first_state(replica) };
+            let mut log = PartitionLog::create(self.disk.clone(), replica, config, first)?;
+            // Skips the offsets that the lost log may have assigned. All founders do the same.
+            for _ in 0..if image.founders.contains(&replica) { image.losses } else { 0 } {
+                let skipped = log.skip_offsets();
+                skipped.map_err(|error| LogError::Io(std::io::Error::other(error)))?;
+            }
+            return Ok((log, RecoveryReport::default()));
+        };
+        if let Some((topic, index)) = state.partition.filter(|known| *known != partition) {
+            return Err(OpenError::OtherPartition(topic, index));
+        }
+        let has_others = image.replicas.len() > 1;
+        let opened = self.recover_log(replica, config, state, has_others)?;
+        let mut recovered = self.recovered.lock();
+        recovered.replicas.remove(&replica);
+        if recovered.replicas.is_empty() {
+            // It has an entry per segment, and is no longer needed.
+            recovered.durable = BTreeMap::new();
+        }
+        drop(recovered);
+        Ok(opened)
+    }
+
+    fn recover_log(
+        &self,
+        replica: ReplicaId,
+        config: LogConfig,
+        state: ReplicaState,
+        has_others: bool,
+    ) -> Result<(PartitionLog, RecoveryReport), OpenError> {
+        let durable = self.durable(replica);
+        let known = LostTail::of(&state);
+        let (mut log, report) =
+            PartitionLog::recover(self.disk.clone(), replica, config, state, &durable)?;
+        if report.lost_producers {
+            if has_others {
+                return Err(RecoverError::ProducersLost.into());
+            }
+            log.accept_lost_producers().map_err(RecoverError::Io)?;
+            tracing::error!(
+                %replica,
+                "what was known of the producers of deleted records is damaged or missing, and there is no \
+                 other replica: what they had sent before and send again may be there twice"
+            );
+            self.lost_producers.lock().insert(replica);
+        }
+        if report.torn_bytes > 0 || report.lost_commit.is_some() || report.lost_end.is_some() {
+            tracing::warn!(%replica, ?report, "the log was cut by a crash");
+        }
+        // The page cache is also lost if the kernel could not write it. The log then ends before its last
+        // known end.
+        let has_lost = self.recovered.lock().lost_memory
+            || report.lost_commit.is_some()
+            || report.lost_end.is_some();
+        if report.was_unsynced && has_lost {
+            log.suspend_vote(Some(known));
+        }
+        Ok((log, report))
+    }
+
+    /// The readable part of a log that is damaged at this place.
+    pub fn view_damaged(
+        &self,
+        replica: ReplicaId,
+        config: LogConfig,
+        damage: Place,
+    ) -> Result<ReadView, RecoverError> {
+        let state = self.recovered.lock().replicas.get(&replica).cloned().unwrap_or_default();
+        let durable = self.durable(replica);
+        ReadView::before_damage(self.disk.clone(), replica, config, state, &durable, damage)
+    }
+
+    /// The durable length of each segment of a replica, according to recovery.
+    fn durable(&self, replica: ReplicaId) -> BTreeMap<SegmentId, u64> {
+        wal::durable_of(&self.recovered.lock().durable, replica)
+    }
+
+    /// Deletes the recovered replicas that were deleted, according to `is_deleted` and the metadata up to
+    /// `followed`.
+    pub fn delete_found(&self, followed: Offset, is_deleted: impl Fn(ReplicaId) -> bool) {
+        let deleted: Vec<_> = {
+            let recovered = &mut *self.recovered.lock();
+            let gone = recovered.replicas.extract_if(.., |replica, _| is_deleted(*replica));
+            gone.map(|(replica, _)| replica).collect()
+        };
+        if !deleted.is_empty() {
+            self.save_followed(followed);
+        }
+        for replica in deleted {
+            tracing::info!(%replica, "deleting the replica of a topic that is gone");
+            self.delete(replica);
+        }
+    }
+
+    /// Sets aside the recovered replicas that only lost metadata knew. Their files are kept.
+    pub fn set_aside_found(&self, is_forgotten: impl Fn(ReplicaId) -> bool) {
+        let recovered = &mut *self.recovered.lock();
+        for (replica, state) in recovered.replicas.extract_if(.., |id, _| is_forgotten(*id)) {
+            let (topic, partition) = state.partition.unwrap_or_default();
+            tracing::warn!(
+                %replica, %topic, %partition, dir = %replica_dir(replica).display(),
+                "the cluster's metadata has lost the topic of this replica: its files stay, unused"
+            );
+        }
+    }
+
+    /// Deletes a replica with all its files.
+    pub fn delete(&self, replica: ReplicaId) {
+        self.recovered.lock().replicas.remove(&replica);
+        self.queue.push(vec![FlushItem::Forget { replica, dir: replica_dir(replica) }]);
+    }
+}
+
+/// The kernel's boot id. It changes at each reboot, which also empties the page cache.
+fn boot_id() -> String {
+    let known = std::env::var(BOOT_ID_VARIABLE).ok().or_else(disk::boot_id);
+    // A system without a boot id may have rebooted, so the id is assumed to be new.
+    known.unwrap_or_else(|| uuid::Uuid::new_v4().to_string()).trim().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_storage::disk::mapped::MappedDisk;
+
+    use super::*;
+
+    #[test]
+    fn older_copies_are_known_after_the_clock_was_set_back() {
+        const DAY: i64 = 86_400_000;
+        let dir = tempfile::tempdir().unwrap();
+        let disk = MappedDisk::open(dir.path()).unwrap();
+        let log_dir = LogDir::open(disk, LogDirConfig::new(NodeId(1))).unwrap().log_dir;
+        assert!(log_dir.admit_epoch("other", 100, Timestamp(9 * DAY)));
+        assert!(log_dir.admit_epoch("other", 200, Timestamp(DAY)));
+        assert!(!log_dir.admit_epoch("other", 150, Timestamp(DAY)));
+        assert!(log_dir.admit_epoch("other", 900, Timestamp(DAY + 1)), "it cannot be so high");
+        assert!(log_dir.admit_epoch("other", 201, Timestamp(DAY + 1)), "that was forgotten");
+    }
+}

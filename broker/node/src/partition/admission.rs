@@ -1,0 +1,298 @@
+//! The only way to append batches to a partition.
+//!
+//! ```text
+//! admit              the kind of topic, the leader, the in-sync replicas      no batch needed
+//! validate           every record, under the topic's rules                    outside of any lock
+//! Partition::room    backpressure if the disk is behind                       await, or refuse
+//! append             producer, epoch, log                                     under the partition's lock
+//! ```
+//!
+//! Callers differ in how they wait between the steps: a request awaits the blocking pool and the disk,
+//! a stream thread cannot.
+
+use std::cell::RefCell;
+
+use bytes::Bytes;
+use vltava_metadata::image::TopicKind;
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
+use vltava_protocol::record::batch::split_batches;
+use vltava_protocol::record::plain::validate_plain;
+use vltava_protocol::record::validate::{Rejected, Scratch, Validated, ValidationRules, validate};
+use vltava_protocol::record::{BatchHeader, Codec};
+use vltava_replication::replica::{AppendRefused, Conditions};
+
+use super::{AckFuture, Partition, position, wait};
+
+/// Larger compressed batches are not validated on a worker thread. Decompressing them takes long, while a hop
+/// to the blocking pool costs only tens of microseconds.
+const INLINE_BYTES_MAX: usize = 64 << 10;
+/// The same limit for the decompressed size. The length of a batch does not reveal it: a small one may
+/// contain a hundred megabytes of zeros. About a millisecond with the slowest codec.
+const INLINE_INFLATED_BYTES_MAX: usize = 512 << 10;
+/// The highest zstd level that compresses a small batch in well under a millisecond; also its default.
+const INLINE_ZSTD_LEVEL_MAX: i32 = 3;
+/// The Produce version whose rules apply to the broker's own writers: the newest.
+const PRODUCE_VERSION: i16 = 13;
+/// The first Produce version of clients that get a new epoch for each transaction (KIP-890).
+const EPOCH_PER_TRANSACTION_FROM: i16 = 12;
+
+/// The origin of a batch. It determines which topics accept the batch, and under which rules.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Writer {
+    /// A Produce request. An admin client may write to internal topics, as in Kafka.
+    Client { produce_version: i16, acks: Acks, is_admin: bool },
+    /// A request over HTTP.
+    Http,
+    /// A mirror of another cluster. Its batches keep their offsets.
+    Mirror,
+    /// A task of a pipeline. With an epoch, the batch is only appended while this node leads in that epoch.
+    Task(Option<LeaderEpoch>),
+    /// The coordinator whose state is in this partition, with its leader epoch. For group 0, this is the
+    /// controller.
+    Coordinator(LeaderEpoch),
+}
+
+/// When a producer gets its response (`acks` of a Produce request).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Acks {
+    /// Never: 0.
+    None,
+    /// When the leader has written the batch: 1.
+    Leader,
+    /// When the batch is committed and on `min.insync.replicas` replicas: -1.
+    All,
+}
+
+impl TryFrom<i16> for Acks {
+    type Error = ErrorCode;
+
+    fn try_from(acks: i16) -> Result<Self, ErrorCode> {
+        match acks {
+            0 => Ok(Self::None),
+            1 => Ok(Self::Leader),
+            -1 => Ok(Self::All),
+            _ => Err(ErrorCode::InvalidRequiredAcks),
+        }
+    }
+}
+
+/// The conditions under which a partition accepts batches of one writer.
+#[derive(Clone, Copy, Debug)]
+pub struct Admission {
+    writer: Writer,
+    kind: TopicKind,
+    /// The topic's rules for this writer.
+    pub rules: ValidationRules,
+    /// The start of the transaction that the batch belongs to, if its coordinator was asked.
+    pub transaction: Option<Timestamp>,
+    /// How many replicas must have a batch before it is acknowledged. It is always at least a majority.
+    min_insync_replicas: usize,
+}
+
+/// A batch that is in the log, but may not be committed yet.
+#[derive(Debug)]
+pub struct Appended {
+    /// The offset of its first record.
+    pub base_offset: Offset,
+    /// The broker's time if the topic uses log append time, otherwise [`Timestamp::NONE`].
+    pub log_append_time: Timestamp,
+    pub log_start_offset: Offset,
+    /// Resolves when the batch is committed.
+    pub ack: AckFuture,
+}
+
+impl Partition {
+    /// Makes all checks that do not need the batch. Errors: `INVALID_TOPIC_EXCEPTION`,
+    /// `NOT_LEADER_OR_FOLLOWER`, `KAFKA_STORAGE_ERROR`, `NOT_ENOUGH_REPLICAS`.
+    pub fn admit(&self, writer: Writer) -> Result<Admission, ErrorCode> {
+        let kind = TopicKind::of(&self.identity.tp.topic);
+        if !writer.may_write(kind) {
+            return Err(ErrorCode::InvalidTopicException);
+        }
+        let leadership = self.leadership();
+        leadership.check(LeaderEpoch::NONE)?;
+        let config = self.config.read();
+        let min_insync_replicas = match writer {
+            Writer::Client { acks: Acks::None | Acks::Leader, .. } => 1,
+            // As in Kafka (`Partition.effectiveMinIsr`), a topic with fewer replicas needs all of them.
+            _ => (config.min_insync_replicas.unsigned_abs() as usize).min(self.replica_count()),
+        };
+        // The broker's own writers wait until enough replicas are back.
+        let is_refused_early =
+            matches!(writer, Writer::Client { acks: Acks::All, .. } | Writer::Http);
+        if is_refused_early && !leadership.is_offline && self.in_sync_count() < min_insync_replicas
+        {
+            return Err(ErrorCode::NotEnoughReplicas);
+        }
+        let produce_version = match writer {
+            Writer::Client { produce_version, .. } => produce_version,
+            _ => PRODUCE_VERSION,
+        };
+        let rules = config.validation_rules(produce_version);
+        Ok(Admission { writer, kind, rules, transaction: None, min_insync_replicas })
+    }
+
+    /// Appends a batch. When this returns, the batch has its place in the log; [`Appended::ack`] reports
+    /// whether it is committed. A retry of a batch that is already in the log gets the original's offset and
+    /// waits for the original's commit.
+    pub fn append(
+        &self,
+        admission: &Admission,
+        batch: &Validated,
+        now: Timestamp,
+    ) -> Result<Appended, AppendRefused> {
+        if self.append_quota.is_exhausted() && !self.is_internal() {
+            return Err(AppendRefused::DiskFull);
+        }
+        let only_in = match admission.writer {
+            Writer::Client { .. } | Writer::Http | Writer::Mirror => None,
+            Writer::Task(epoch) => epoch,
+            Writer::Coordinator(epoch) => Some(epoch),
+        };
+        let is_mirror = admission.writer == Writer::Mirror;
+        let at = is_mirror.then_some(batch.header.base_offset);
+        let has_epoch_per_transaction = matches!(
+            admission.writer,
+            Writer::Client { produce_version: EPOCH_PER_TRANSACTION_FROM.., .. }
+        );
+        let transaction = admission.transaction;
+        let conditions = Conditions { only_in, transaction, has_epoch_per_transaction, at };
+        let appended = self.drive(|replica, output| {
+            let info = replica.append(conditions, &batch.batch, &batch.header, now, output)?;
+            let log_append_time =
+                if info.is_duplicate { info.timestamp } else { batch.log_append_time };
+            Ok::<_, AppendRefused>(Appended {
+                base_offset: info.base_offset,
+                log_append_time,
+                log_start_offset: position(replica).1,
+                ack: wait(replica, &info, admission.min_insync_replicas),
+            })
+        })?;
+        self.traffic.appended(batch.batch.len(), batch.header.record_count);
+        Ok(appended)
+    }
+}
+
+impl Writer {
+    fn may_write(self, kind: TopicKind) -> bool {
+        match (self, kind) {
+            (Self::Coordinator(_), _)
+            | (_, TopicKind::Data)
+            | (Self::Task(_), TopicKind::Repartition) => true,
+            (Self::Client { is_admin, .. }, _) => is_admin,
+            // Only the task that owns the changelog has an epoch.
+            (Self::Task(epoch), TopicKind::Changelog) => epoch.is_some(),
+            _ => false,
+        }
+    }
+}
+
+impl Admission {
+    /// Validates a batch, however long that takes.
+    pub fn validate(&self, records: &Bytes, now: Timestamp) -> Result<Validated, Rejected> {
+        self.check_producer(checked(records, now, &self.rules)?)
+    }
+
+    /// Validates a batch, or returns `None` if that would take more than about a millisecond. The caller then
+    /// uses the blocking pool.
+    pub fn validate_inline(
+        &self,
+        records: &Bytes,
+        now: Timestamp,
+    ) -> Option<Result<Validated, Rejected>> {
+        if is_slow(records, &self.rules) {
+            return None;
+        }
+        let judged = checked_inline(records, now, &self.rules)?;
+        Some(judged.and_then(|batch| self.check_producer(batch)))
+    }
+
+    /// Validates the batches of a mirror, however long that takes.
+    pub fn validate_mirrored(&self, records: &Bytes) -> Result<Vec<Validated>, Rejected> {
+        let batch = |batch: Result<(BatchHeader, Bytes), _>| match batch {
+            Ok((header, batch)) => {
+                let (bytes_max, limit) = (self.rules.segment_bytes, self.rules.inflated_bytes_max);
+                validate_plain(&header, &batch, bytes_max, limit)
+            }
+            Err(_) => Err(Rejected {
+                code: ErrorCode::CorruptMessage,
+                message: "not a record batch".into(),
+                record_errors: Vec::new(),
+            }),
+        };
+        split_batches(records).map(batch).collect()
+    }
+
+    /// Rejects transactional batches of other writers than clients, and producer ids that are reserved for
+    /// tasks or HTTP requests.
+    fn check_producer(&self, batch: Validated) -> Result<Validated, Rejected> {
+        let producer = batch.header.producer_id;
+        let is_foreign = match self.writer {
+            Writer::Client { .. } => producer.is_task() || producer.is_request(),
+            Writer::Task(_) => self.kind == TopicKind::Repartition && !producer.is_task(),
+            Writer::Http | Writer::Mirror | Writer::Coordinator(_) => false,
+        };
+        let may_be_transactional =
+            matches!(self.writer, Writer::Client { .. }) && self.kind == TopicKind::Data;
+        let (code, message) = if batch.header.attributes.is_transactional() && !may_be_transactional
+        {
+            (ErrorCode::InvalidTxnState, "this topic takes no transactional records")
+        } else if is_foreign {
+            (
+                ErrorCode::InvalidProducerIdMapping,
+                "this producer id belongs to another kind of writer",
+            )
+        } else {
+            return Ok(batch);
+        };
+        Err(Rejected { code, message: message.into(), record_errors: Vec::new() })
+    }
+}
+
+/// Whether the length of a batch or the topic's compression alone shows that validation takes long.
+fn is_slow(records: &Bytes, rules: &ValidationRules) -> bool {
+    // A batch without a readable header is rejected at once.
+    let Ok(header) = BatchHeader::parse(records) else { return false };
+    let codec = header.attributes.codec();
+    match rules.compression {
+        Some((target, level)) if codec != Some(target) => {
+            let is_slow_target = match target {
+                Codec::Gzip => true,
+                Codec::Zstd => level.is_some_and(|level| level > INLINE_ZSTD_LEVEL_MAX),
+                Codec::None | Codec::Snappy | Codec::Lz4 => false,
+            };
+            is_slow_target || records.len() > INLINE_BYTES_MAX
+        }
+        _ => codec != Some(Codec::None) && records.len() > INLINE_BYTES_MAX,
+    }
+}
+
+/// Validates a batch, or returns `None` if its decompressed size is too large for a worker thread.
+fn checked_inline(
+    records: &Bytes,
+    now: Timestamp,
+    rules: &ValidationRules,
+) -> Option<Result<Validated, Rejected>> {
+    let limit = rules.inflated_bytes_max.min(INLINE_INFLATED_BYTES_MAX);
+    let judged = checked(records, now, &ValidationRules { inflated_bytes_max: limit, ..*rules });
+    // A batch that is too large for its topic has the same code. Validating that one again is fast.
+    let may_be_the_limit = limit < rules.inflated_bytes_max
+        && matches!(&judged, Err(rejected) if rejected.code == ErrorCode::MessageTooLarge);
+    (!may_be_the_limit).then_some(judged)
+}
+
+fn checked(
+    records: &Bytes,
+    now: Timestamp,
+    rules: &ValidationRules,
+) -> Result<Validated, Rejected> {
+    thread_local! {
+        /// Decompression buffers of this thread; validation does not await.
+        static SCRATCH: RefCell<Scratch> = RefCell::default();
+    }
+    SCRATCH.with_borrow_mut(|scratch| validate(records, now, rules, scratch))
+}
+
+#[cfg(test)]
+mod tests;

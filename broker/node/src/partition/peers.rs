@@ -1,0 +1,212 @@
+//! The other replicas of a partition: messages to them, which of them are in sync, and leadership transfers.
+
+use std::time::Duration;
+
+use vltava_metadata::image::PartitionImage;
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{NodeId, Offset, TopicId};
+use vltava_protocol::record::batch::BatchHeader;
+use vltava_replication::in_sync::InSync;
+use vltava_replication::replica::Replica;
+use vltava_replication::replica::message::{PeerBody, PeerMessage};
+use vltava_replication::replica::raft_node::{ColdRead, RaftNode};
+use vltava_replication::replica::vote_suspension::LogEnd;
+use vltava_storage::ids::{LogIndex, ReplicaId};
+
+use super::{AckFuture, Partition, wait};
+
+/// How many bytes of a log are read ahead for a follower that is far behind.
+const COLD_READ_BYTES: u64 = 1 << 20;
+/// The size of a page. Reading one byte loads the whole page.
+const PAGE_BYTES: usize = 4096;
+/// How long a node leads before it transfers the leadership to the preferred replica. A node that keeps
+/// failing must not interrupt clients each time.
+const LEADS_MIN: Duration = Duration::from_secs(30);
+
+impl Partition {
+    /// Handles the failure of a node. If it was the leader, the first live replica in the order of preference
+    /// starts an election at once, and the others a little later, without waiting for Raft's election
+    /// timeout.
+    pub fn on_node_gone(&self, node: NodeId) {
+        let (gone, rank) = {
+            let assignment = self.assignment.read();
+            let Some((gone, _)) = assignment.iter().find(|(_, host)| *host == node) else { return };
+            let alive = assignment.iter().filter(|(_, host)| self.peers.is_alive(*host));
+            let (ready, full): (Vec<_>, Vec<_>) =
+                alive.partition(|(_, host)| self.peers.has_space(*host));
+            let mut order = ready.into_iter().chain(full);
+            (*gone, order.position(|(it, _)| it == self.identity.replica))
+        };
+        let rank = rank.unwrap_or_default() as u32;
+        self.drive(|replica, output| replica.on_peer_gone(gone, rank, output));
+    }
+
+    /// Handles the return of a node. It may have restarted and not know the leader.
+    pub fn on_node_back(&self, node: NodeId) {
+        if self.leadership().is_leader
+            && self.assignment.read().iter().any(|(_, host)| *host == node)
+        {
+            self.drive(Replica::on_peer_back);
+        }
+    }
+
+    /// Lets the last one of two replicas lead alone if the metadata says that the other is gone for good.
+    pub fn drop_lost_voter(&self, is_gone: impl Fn(ReplicaId) -> bool) {
+        if self.leadership().leader.is_none() {
+            self.drive(|replica, output| replica.drop_lost_voter(is_gone, output));
+        }
+    }
+
+    /// The term and index of the last entry, if this replica is in service. A new replica is empty until the
+    /// leader has filled it.
+    pub fn raft_log_end(&self) -> Option<LogEnd> {
+        let replica = self.replica.lock();
+        replica.group().map(|_| replica.log_end())
+    }
+
+    /// Unclean recovery: an operator has given up the other replicas. See [`Replica::recover_unclean`].
+    pub fn recover_unclean(&self, is_gone: impl Fn(ReplicaId) -> bool) -> bool {
+        self.drive(|replica, output| replica.recover_unclean(is_gone, output))
+    }
+
+    /// Announces to all nodes that this one leads.
+    pub(super) fn announce(&self, in_sync: &InSync) {
+        if self.topic_id() != TopicId::ZERO {
+            let (partition, own) = (self.identity.tp.partition, self.peers.own_id());
+            self.peers.announce(&in_sync.announcement(self.topic_id(), partition, own));
+        }
+    }
+
+    /// Whether this node leads, and the group has exactly the members that `image` specifies. False until
+    /// this partition has applied that image, as it may still be moving to an older target.
+    pub fn is_as_targeted(&self, image: &PartitionImage) -> bool {
+        let replica = self.replica.lock();
+        replica.leading().is_some()
+            && replica.target() == image.target
+            && replica.is_as_targeted()
+            && replica.is_membership_durable()
+            && **self.assignment.read() == *image.replicas
+    }
+
+    /// Resolves when a majority has persisted the current membership.
+    pub fn confirm_members(&self) -> Result<AckFuture, ErrorCode> {
+        let start = self.view().log_start_offset;
+        self.drive(|replica, output| match replica.propose_log_start(start, output) {
+            Ok(info) => Ok(wait(replica, &info, 1)),
+            Err(refused) => Err(refused.code()),
+        })
+    }
+
+    /// The current voters, as known to this replica.
+    pub fn voters(&self) -> Vec<ReplicaId> {
+        let replica = self.replica.lock();
+        replica.group().map_or_else(Vec::new, |group| group.membership().voters.clone())
+    }
+
+    /// The end offset of each replica's log, if this leader knows it. Reads the log.
+    pub fn replica_ends(&self) -> Vec<(ReplicaId, Option<Offset>)> {
+        let matched = self.replica.lock().group().map_or_else(Vec::new, RaftNode::matched);
+        let view = self.view();
+        let end = |index: LogIndex| {
+            if index > view.committed {
+                return Some(view.log_end_offset);
+            }
+            let (_, _, batch) = view.batches(index..index.next(), 1).ok()?.into_iter().next()?;
+            BatchHeader::parse(&batch).ok().map(|header| header.end_offset())
+        };
+        matched.into_iter().map(|(replica, index)| (replica, end(index))).collect()
+    }
+
+    /// The nodes with in-sync replicas; empty unless this node leads.
+    pub fn in_sync_nodes(&self) -> Vec<NodeId> {
+        self.in_sync.lock().as_ref().map_or_else(Vec::new, |in_sync| in_sync.nodes.clone())
+    }
+
+    /// The number of replicas.
+    pub fn replica_count(&self) -> usize {
+        self.assignment.read().len()
+    }
+
+    /// The number of in-sync replicas including this one, if this node leads.
+    pub fn in_sync_count(&self) -> usize {
+        self.in_sync.lock().as_ref().map_or(1, |in_sync| in_sync.nodes.len())
+    }
+
+    /// The preferred leader, if it is in sync and this node has led in its place for some time.
+    pub fn preferred_transferee(&self) -> Option<NodeId> {
+        let in_sync = self.in_sync.lock();
+        let in_sync =
+            in_sync.as_ref().filter(|_| self.leads_since.lock().elapsed() >= LEADS_MIN)?;
+        let preferred = self.assignment.read().first().map(|(_, node)| *node)?;
+        let can_lead = preferred != self.peers.own_id() && in_sync.nodes.contains(&preferred);
+        can_lead.then_some(preferred)
+    }
+
+    /// Starts to transfer the leadership to the first other replica that is in sync and on a node that may
+    /// lead. Returns whether there is one.
+    pub fn transfer_leadership(&self, may_lead: impl Fn(NodeId) -> bool) -> bool {
+        let transferee = {
+            let in_sync = self.in_sync.lock();
+            let Some(in_sync) = &*in_sync else { return false };
+            let own = self.peers.own_id();
+            let is_candidate =
+                |node: NodeId| node != own && in_sync.nodes.contains(&node) && may_lead(node);
+            let assignment = self.assignment.read();
+            let candidates = assignment.iter().filter(|(_, node)| is_candidate(*node));
+            let transferee = candidates.min_by_key(|(_, node)| !self.peers.has_space(*node));
+            transferee.map(|(replica, _)| *replica)
+        };
+        let Some(transferee) = transferee else { return false };
+        self.drive(|replica, output| replica.transfer_to(transferee, output));
+        true
+    }
+
+    /// Passes messages to the links. Returns the replicas whose entries could not be sent, so that Raft sends
+    /// them again.
+    pub(super) fn send(&self, messages: Vec<PeerMessage>) -> Vec<ReplicaId> {
+        if messages.is_empty() {
+            return Vec::new();
+        }
+        let assignment = self.assignment.read();
+        let newcomer = *self.newcomer.lock();
+        let mut lost = Vec::new();
+        for message in messages {
+            let to = message.to;
+            let has_entries =
+                matches!(&message.body, PeerBody::Append { entries, .. } if !entries.is_empty());
+            let mut known = assignment.iter().chain(&newcomer);
+            let host = known.find(|(replica, _)| *replica == to).map(|(_, node)| *node);
+            let is_sent = host.is_some_and(|host| self.peers.send(host, message));
+            if !is_sent && has_entries && !lost.contains(&to) {
+                lost.push(to);
+            }
+        }
+        lost
+    }
+
+    /// Reads entries for followers that are not in memory, on the blocking pool.
+    pub(super) fn read_cold(&self, reads: Vec<ColdRead>) {
+        let Some(own) = self.own.upgrade() else { return };
+        self.peers.runtime().spawn_blocking(move || {
+            let view = own.view();
+            for read in &reads {
+                let range = read.range.start..read.range.end.min(view.committed.next());
+                let batches = if range.is_empty() {
+                    Ok(Vec::new())
+                } else {
+                    view.batches(range, COLD_READ_BYTES)
+                };
+                match batches {
+                    Ok(batches) => {
+                        let pages = batches.iter().flat_map(|(.., batch)| batch.chunks(PAGE_BYTES));
+                        std::hint::black_box(pages.fold(0, |sum, page| sum ^ page[0]));
+                    }
+                    Err(error) => {
+                        tracing::warn!(partition = %own.identity.tp, %error, "cannot read for a follower");
+                    }
+                }
+            }
+            own.drive(|replica, output| replica.on_read(reads, output));
+        });
+    }
+}

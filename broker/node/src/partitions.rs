@@ -1,0 +1,662 @@
+//! The partitions with a replica on this node, as assigned by the cluster's metadata.
+//!
+//! **Invariant:** only committed metadata creates or deletes a replica.
+//!
+//! Any other replica in the directory is left over from a deletion that a crash interrupted, and is removed.
+//! A replica that cannot be opened because of a lack of file descriptors or space is retried. If it is
+//! damaged and the only one, its intact part can be read.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, RwLock};
+use vltava_metadata::MetadataImage;
+use vltava_metadata::config::broker::BrokerConfig;
+use vltava_metadata::config::layers::Overrides;
+use vltava_metadata::config::topic::TopicConfig;
+use vltava_metadata::image::{PartitionImage, TopicImage, TopicKind};
+use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp, TopicId, TopicName, TopicPartition};
+use vltava_replication::replica::Replica;
+use vltava_replication::replica::raft_node::GroupConfig;
+use vltava_storage::disk::LogsMax;
+use vltava_storage::ids::{Place, ReplicaId};
+use vltava_storage::log::Durability;
+use vltava_storage::recovery::RecoverError;
+
+use crate::clock::JumpWatch;
+use crate::log_dir::{LogDir, OpenError};
+use crate::partition::{Identity, Partition, Sender, Waiter};
+use crate::peers::Peers;
+use crate::telemetry::metrics::RaftMetrics;
+
+/// How many partitions transfer their leadership at the same time.
+const TRANSFER_AT_ONCE: usize = 50;
+/// The time limits for one such batch, and for all partitions together.
+const TRANSFER_PATIENCE: Duration = Duration::from_millis(500);
+const TRANSFER_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+struct Registry {
+    topics: HashMap<TopicName, LocalReplicas>,
+    names: HashMap<TopicId, TopicName>,
+    replicas: HashMap<ReplicaId, Arc<Partition>>,
+}
+
+/// The partitions of a topic, by index; `None` if this node has no replica.
+type LocalReplicas = Vec<Option<Arc<Partition>>>;
+
+/// The partitions of this node.
+pub struct Partitions {
+    node: NodeId,
+    config: Arc<BrokerConfig>,
+    log_dir: Arc<LogDir>,
+    peers: Arc<Peers>,
+    registry: RwLock<Registry>,
+    metrics: RaftMetrics,
+    /// The settings from which the topics' configurations were last computed, to detect changes.
+    layers: Mutex<Option<Layers>>,
+    /// How long idle producers are kept.
+    producer_expiration_ms: AtomicI64,
+    jumps: Mutex<JumpWatch>,
+    /// Replicas that could not be opened.
+    unopened: Mutex<BTreeMap<ReplicaId, Unopened>>,
+    /// Whether the warning about too many partitions was logged.
+    is_crowded: AtomicBool,
+}
+
+/// A replica that could not be opened, and the error.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Unopened {
+    topic_id: TopicId,
+    pub tp: TopicPartition,
+    pub error: String,
+    is_damaged: bool,
+}
+
+/// The run-time configuration that all topics inherit.
+#[derive(PartialEq)]
+struct Layers {
+    cluster: Arc<Overrides>,
+    brokers: Arc<BTreeMap<NodeId, Overrides>>,
+}
+
+impl Partitions {
+    pub fn new(
+        node: NodeId,
+        config: Arc<BrokerConfig>,
+        log_dir: Arc<LogDir>,
+        peers: Arc<Peers>,
+        metrics: RaftMetrics,
+    ) -> Self {
+        let (registry, layers) = (RwLock::default(), Mutex::new(None));
+        let producer_expiration_ms = AtomicI64::new(config.producer_id_expiration_ms.into());
+        Self {
+            node,
+            config,
+            log_dir,
+            peers,
+            registry,
+            metrics,
+            layers,
+            producer_expiration_ms,
+            jumps: Mutex::default(),
+            unopened: Mutex::default(),
+            is_crowded: AtomicBool::new(false),
+        }
+    }
+
+    /// A partition by its topic's name.
+    pub fn get(&self, topic: &str, partition: PartitionIndex) -> Option<Arc<Partition>> {
+        let registry = self.registry.read();
+        nth(registry.topics.get(topic)?, partition)
+    }
+
+    /// A partition by its topic's id.
+    pub fn get_by_id(&self, id: TopicId, partition: PartitionIndex) -> Option<Arc<Partition>> {
+        let registry = self.registry.read();
+        nth(registry.topics.get(registry.names.get(&id)?)?, partition)
+    }
+
+    pub fn metrics(&self) -> &RaftMetrics {
+        &self.metrics
+    }
+
+    /// The disk of these partitions.
+    pub fn log_dir(&self) -> &Arc<LogDir> {
+        &self.log_dir
+    }
+
+    pub fn all(&self) -> Vec<Arc<Partition>> {
+        self.registry.read().replicas.values().cloned().collect()
+    }
+
+    /// Waits until the local replicas of a topic know their leader, so that its creator can use it at once;
+    /// at most for `patience`.
+    pub async fn await_leaders(&self, topic: TopicId, patience: Duration) {
+        let partitions: Vec<_> = {
+            let registry = self.registry.read();
+            let replicas = registry.names.get(&topic).and_then(|name| registry.topics.get(name));
+            replicas.into_iter().flatten().flatten().cloned().collect()
+        };
+        leaders_known(&partitions, patience).await;
+    }
+
+    /// As [`Partitions::await_leaders`], for all local replicas.
+    pub async fn await_all_leaders(&self, patience: Duration) {
+        leaders_known(&self.all(), patience).await;
+    }
+
+    /// The partitions whose replicas need the current tick.
+    pub fn due_for_tick(&self) -> Vec<Arc<Partition>> {
+        let registry = self.registry.read();
+        let partitions = registry.replicas.values();
+        partitions.filter(|partition| partition.is_tick_due()).cloned().collect()
+    }
+
+    /// The partition of a local replica, including group 0.
+    pub fn by_replica(&self, replica: ReplicaId) -> Option<Arc<Partition>> {
+        self.registry.read().replicas.get(&replica).cloned()
+    }
+
+    /// Registers a partition that does not belong to a topic: group 0.
+    pub fn insert_group(&self, partition: Arc<Partition>) {
+        self.registry.write().replicas.insert(partition.replica_id(), partition);
+    }
+
+    /// Handles the failure of another node: the partitions that it led need a new leader.
+    pub fn on_node_gone(&self, node: NodeId) {
+        tracing::warn!(%node, "the node is gone");
+        for partition in self.all() {
+            partition.on_node_gone(node);
+        }
+    }
+
+    /// Handles the first appearance or the return of another node.
+    pub fn on_node_back(&self, node: NodeId) {
+        for partition in self.all() {
+            partition.on_node_back(node);
+        }
+    }
+
+    /// Treats nodes that have been silent for some time as gone.
+    pub fn look_for_silent_nodes(&self) {
+        self.peers.judge_clock();
+        for node in self.peers.take_silent() {
+            self.on_node_gone(node);
+        }
+    }
+
+    /// Records whether a node's disk is full.
+    pub fn note_space(&self, node: NodeId, is_full: bool) {
+        self.peers.note_space(node, is_full);
+    }
+
+    /// Transfers the leadership of all local partitions to in-sync replicas on nodes that may lead. Used when
+    /// this node shuts down or its disk is full.
+    pub async fn transfer_leadership(&self, may_lead: impl Fn(NodeId) -> bool) {
+        let led: Vec<_> = self.all().into_iter().filter(|it| it.leadership().is_leader).collect();
+        Self::transfer_each(&led, |partition| partition.transfer_leadership(&may_lead)).await;
+    }
+
+    /// Transfers the leadership of these partitions, some at a time. `begin` returns whether a replica can
+    /// take over.
+    pub async fn transfer_each(led: &[Arc<Partition>], begin: impl Fn(&Partition) -> bool) {
+        let deadline = Instant::now() + TRANSFER_MAX;
+        for some in led.chunks(TRANSFER_AT_ONCE) {
+            let handed: Vec<_> = some.iter().filter(|it| begin(it)).collect();
+            let waiter = Waiter::new();
+            for partition in &handed {
+                partition.watch(&waiter);
+            }
+            let all_led_elsewhere = async {
+                for partition in &handed {
+                    while partition.leadership().is_leader {
+                        waiter.notified().await;
+                    }
+                }
+            };
+            // Raft refuses records during a transfer, so one that does not succeed is soon given up.
+            let _ = tokio::time::timeout(TRANSFER_PATIENCE, all_led_elsewhere).await;
+            if Instant::now() >= deadline {
+                return;
+            }
+        }
+    }
+
+    /// Applies the assignment of a group that belongs to no topic.
+    pub fn apply_group_image(
+        &self,
+        group: &Partition,
+        image: &PartitionImage,
+        config: Arc<TopicConfig>,
+    ) {
+        group.apply_image(image, config, self.producer_expiration_ms());
+    }
+
+    /// Creates and deletes local replicas so that they match `image`, and applies changed configurations.
+    /// `before` is the image that they currently match. A replica that cannot be opened is skipped and
+    /// retried with the next call, while the node serves the others.
+    pub fn reconcile(&self, before: &MetadataImage, image: &MetadataImage) {
+        self.delete_absent(before, image);
+        let layers =
+            Layers { cluster: image.cluster_config.clone(), brokers: image.broker_configs.clone() };
+        let inherited_changed = {
+            let mut seen = self.layers.lock();
+            let changed = seen.as_ref() != Some(&layers);
+            let is_first = seen.replace(layers).is_none();
+            if changed {
+                self.reconfigure(image);
+            }
+            changed && !is_first
+        };
+        let mut changed: Vec<_> = if inherited_changed {
+            image.topics().cloned().collect()
+        } else {
+            image.topics_unlike(before).cloned().collect()
+        };
+        let mut unopened: BTreeSet<_> =
+            self.unopened.lock().values().map(|it| it.topic_id).collect();
+        if !unopened.is_empty() {
+            for topic in &changed {
+                unopened.remove(&topic.id);
+            }
+            changed.extend(unopened.into_iter().filter_map(|id| image.topic_by_id(id)).cloned());
+        }
+        for topic in self.open_missing(image, &changed) {
+            let was = before.topic_by_id(topic.topic.id).filter(|_| !inherited_changed);
+            self.adopt(topic, was);
+        }
+        let crowded = self.crowded();
+        if let (Some(line), false) = (&crowded, self.is_crowded.load(Ordering::Relaxed)) {
+            tracing::warn!("{line}");
+        }
+        self.is_crowded.store(crowded.is_some(), Ordering::Relaxed);
+        if !image.cluster_id.is_empty() {
+            self.log_dir.delete_found(image.applied, |replica| image.has_deleted(replica));
+            self.log_dir.set_aside_found(|replica| image.has_forgotten(replica));
+            self.log_dir.save_boot();
+        }
+    }
+
+    /// A warning if this node has almost as many partitions as the limit on open files allows. Above that,
+    /// files are constantly closed and reopened, and elections are slow.
+    pub fn crowded(&self) -> Option<String> {
+        let LogsMax { logs, limit } = self.log_dir.disk.room()?;
+        let partitions = self.registry.read().replicas.len();
+        (partitions >= logs / 10 * 9).then(|| {
+            format!(
+                "{partitions} partitions live here, and there is room for {logs}: raise the limit \
+                 that `{limit}` shows before there are more"
+            )
+        })
+    }
+
+    /// The replicas that are assigned to this node but could not be opened.
+    pub fn unopened(&self) -> Vec<Unopened> {
+        self.unopened.lock().values().cloned().collect()
+    }
+
+    /// Local replicas that are damaged or have diverged from their group.
+    pub fn damaged(&self) -> Vec<(TopicId, PartitionIndex, ReplicaId)> {
+        let unopened = self.unopened.lock();
+        let closed = unopened.iter().filter(|(_, it)| it.is_damaged);
+        let mut damaged: Vec<_> =
+            closed.map(|(replica, it)| (it.topic_id, it.tp.partition, *replica)).collect();
+        drop(unopened);
+        if !self.is_disk_failed() {
+            let fenced = self.all().into_iter().filter(|it| it.leadership().is_offline);
+            damaged.extend(fenced.map(|it| (it.topic_id(), it.tp().partition, it.replica_id())));
+        }
+        damaged
+    }
+
+    /// Opens the local replicas of changed topics that are not open yet. Uses all cores, because there may be
+    /// thousands after a crash.
+    fn open_missing(&self, image: &MetadataImage, changed: &[Arc<TopicImage>]) -> Vec<Opened> {
+        let next = AtomicUsize::new(0);
+        let opened = Mutex::new(Vec::with_capacity(changed.len()));
+        let work = || {
+            while let Some(topic) = changed.get(next.fetch_add(1, Ordering::Relaxed)) {
+                let topic = self.open_topic(image, topic);
+                opened.lock().push(topic);
+            }
+        };
+        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+        if changed.len() < 2 * cores {
+            work();
+        } else {
+            std::thread::scope(|scope| {
+                for _ in 0..cores {
+                    scope.spawn(work);
+                }
+            });
+        }
+        opened.into_inner()
+    }
+
+    fn open_topic(&self, image: &MetadataImage, topic: &Arc<TopicImage>) -> Opened {
+        let config = Arc::new(self.effective(image, topic));
+        let mut partitions = Vec::new();
+        for (index, partition) in topic.partitions.iter().enumerate() {
+            let Some(replica) = partition.replica_on(self.node) else { continue };
+            if self.by_replica(replica).is_some() {
+                continue;
+            }
+            let identity = Identity {
+                tp: TopicPartition {
+                    topic: topic.name.clone(),
+                    partition: PartitionIndex(index as i32),
+                },
+                topic_id: topic.id,
+                replica,
+            };
+            let tp = identity.tp.clone();
+            let opened = match self.open(identity.clone(), partition, &config) {
+                Err(OpenError::Recover(damage @ RecoverError::Damaged { .. })) => {
+                    self.open_damaged(identity, partition, &config, damage)
+                }
+                opened => opened,
+            };
+            self.note_opened(replica, topic.id, tp, opened.as_ref().err());
+            partitions.extend(opened.ok());
+        }
+        Opened { topic: topic.clone(), config, partitions }
+    }
+
+    /// Records a replica that cannot be opened, and logs the error once.
+    fn note_opened(
+        &self,
+        replica: ReplicaId,
+        topic_id: TopicId,
+        tp: TopicPartition,
+        error: Option<&OpenError>,
+    ) {
+        let mut unopened = self.unopened.lock();
+        let known = unopened.remove(&replica);
+        let Some(error) = error else {
+            if known.is_some() {
+                tracing::info!(partition = %tp, %replica, "the replica is open now");
+            }
+            return;
+        };
+        let is_damaged = matches!(
+            error,
+            OpenError::Recover(RecoverError::Damaged { .. } | RecoverError::ProducersLost)
+                | OpenError::OtherPartition(..)
+        );
+        let missing = Unopened { topic_id, tp, error: error.to_string(), is_damaged };
+        if known.as_ref() != Some(&missing) {
+            tracing::error!(
+                partition = %missing.tp, %replica, %error,
+                "the replica cannot be opened, and is out of service"
+            );
+            self.metrics.groups_fenced.inc();
+        }
+        unopened.insert(replica, missing);
+    }
+
+    /// Opens the intact part of a damaged replica, if there is no other replica to repair it from.
+    fn open_damaged(
+        &self,
+        identity: Identity,
+        image: &PartitionImage,
+        config: &Arc<TopicConfig>,
+        damage: RecoverError,
+    ) -> Result<Arc<Partition>, OpenError> {
+        let RecoverError::Damaged { segment, position, .. } = damage else {
+            return Err(damage.into());
+        };
+        if image.replicas.len() > 1 || TopicKind::of(&identity.tp.topic).is_internal() {
+            return Err(damage.into());
+        }
+        let (id, place) = (identity.replica, Place { segment, position });
+        let log_config = config.log_config(self.producer_expiration_ms());
+        let intact = self.log_dir.view_damaged(id, log_config, place)?;
+        tracing::error!(
+            partition = %identity.tp, replica = %id, %damage, from = %intact.log_end_offset,
+            "the log is damaged: it is read-only, and ends at this offset"
+        );
+        let queue = self.log_dir.queue.clone();
+        let replica = Replica::damaged(id, damage.to_string(), intact, queue);
+        Ok(self.partition(identity, image, config, replica))
+    }
+
+    /// Opens a local replica. It joins its group with [`Partition::start`].
+    pub fn open(
+        &self,
+        identity: Identity,
+        image: &PartitionImage,
+        config: &Arc<TopicConfig>,
+    ) -> Result<Arc<Partition>, OpenError> {
+        let log_config = config.log_config(self.producer_expiration_ms());
+        let partition = (identity.topic_id, identity.tp.partition);
+        let (log, _) = self.log_dir.open_log(identity.replica, partition, image, log_config)?;
+        let (seed, _) = uuid::Uuid::new_v4().as_u64_pair();
+        let group = GroupConfig { seed, ..GroupConfig::default() };
+        let queue = self.log_dir.queue.clone();
+        let mut replica = Replica::new(log, config.durability, group, queue);
+        replica.set_target(&image.target, &image.observers, log_config);
+        let is_there = |node| self.peers.is_alive(node);
+        let first = image.target.iter().find(|it| image.node_of(**it).is_some_and(is_there));
+        if first == Some(&identity.replica) {
+            replica.lead_first();
+        }
+        Ok(self.partition(identity, image, config, replica))
+    }
+
+    fn partition(
+        &self,
+        identity: Identity,
+        image: &PartitionImage,
+        config: &Arc<TopicConfig>,
+        replica: Replica<Sender>,
+    ) -> Arc<Partition> {
+        Partition::new(
+            identity,
+            &image.replicas,
+            self.peers.clone(),
+            config.clone(),
+            replica,
+            self.log_dir.append_quota.clone(),
+            self.metrics.clone(),
+        )
+    }
+
+    /// Registers newly opened replicas, and applies what has changed since `was` to the existing ones.
+    fn adopt(&self, opened: Opened, was: Option<&Arc<TopicImage>>) {
+        let Opened { topic, config, partitions } = opened;
+        let mut registry = self.registry.write();
+        let count = topic.partitions.len();
+        let replicas = registry.topics.entry(topic.name.clone()).or_default();
+        replicas.resize(count, None);
+        let was = was.filter(|was| was.config == topic.config);
+        let was = |index: usize| was.and_then(|was| was.partitions.get(index));
+        for (index, (partition, image)) in replicas.iter().zip(&topic.partitions).enumerate() {
+            if let Some(partition) = partition
+                && was(index) != Some(image)
+            {
+                partition.apply_image(image, config.clone(), self.producer_expiration_ms());
+            }
+        }
+        for partition in &partitions {
+            let index = partition.tp().partition.0 as usize;
+            replicas[index] = Some(partition.clone());
+        }
+        registry.names.insert(topic.id, topic.name.clone());
+        for partition in &partitions {
+            registry.replicas.insert(partition.replica_id(), partition.clone());
+        }
+        drop(registry);
+        for partition in partitions {
+            partition.start();
+        }
+    }
+
+    /// Local replicas that the newer image has moved to other nodes.
+    fn left_here(
+        &self,
+        before: &MetadataImage,
+        image: &MetadataImage,
+    ) -> Vec<(TopicName, usize, ReplicaId)> {
+        let mut left = Vec::new();
+        for topic in before.topics_unlike(image) {
+            let Some(now) = image.topic_by_id(topic.id) else { continue };
+            for (index, (before, now)) in topic.partitions.iter().zip(&now.partitions).enumerate() {
+                let replica = before.replica_on(self.node);
+                if let Some(replica) = replica.filter(|it| now.node_of(*it).is_none()) {
+                    left.push((topic.name.clone(), index, replica));
+                }
+            }
+        }
+        left
+    }
+
+    fn delete_absent(&self, before: &MetadataImage, image: &MetadataImage) {
+        let left: Vec<_> = self.left_here(before, image);
+        if !left.is_empty() || before.topics_gone_in(image).next().is_some() {
+            self.log_dir.save_followed(image.applied);
+        }
+        for (topic, index, replica) in left {
+            tracing::info!(%topic, partition = index, %replica, "the replica is deleted: the partition has moved to other nodes");
+            let mut registry = self.registry.write();
+            if let Some(place) = registry.topics.get_mut(&topic).and_then(|it| it.get_mut(index)) {
+                *place = None;
+            }
+            let partition = registry.replicas.remove(&replica);
+            drop(registry);
+            if let Some(partition) = partition {
+                partition.retire();
+            }
+            self.unopened.lock().remove(&replica);
+            self.log_dir.delete(replica);
+        }
+        for topic in before.topics_gone_in(image) {
+            self.peers.leaders.forget(topic.id);
+            let mut registry = self.registry.write();
+            registry.topics.remove(&topic.name);
+            registry.names.remove(&topic.id);
+            for replica in topic.partitions.iter().filter_map(|it| it.replica_on(self.node)) {
+                if let Some(partition) = registry.replicas.remove(&replica) {
+                    partition.retire();
+                }
+                self.unopened.lock().remove(&replica);
+                self.log_dir.delete(replica);
+            }
+        }
+    }
+
+    /// Takes the replicas of all topics out of service, because this node's metadata may be wrong.
+    pub fn stop_serving(&self) {
+        for partition in self.all() {
+            if partition.topic_id() != TopicId::ZERO {
+                partition.retire();
+            }
+        }
+    }
+
+    /// The effective configuration of a topic. Internal topics always use fsync, whatever is configured, so
+    /// that no acknowledged commit of a group is lost.
+    pub fn effective(&self, image: &MetadataImage, topic: &TopicImage) -> TopicConfig {
+        let layers = image.layers(self.node, &self.config.settings);
+        let mut config = TopicConfig::effective(&topic.config, &layers);
+        if topic.kind().is_internal() {
+            config.durability = Durability::Fsync;
+        }
+        config
+    }
+
+    fn producer_expiration_ms(&self) -> i64 {
+        self.producer_expiration_ms.load(Ordering::Relaxed)
+    }
+
+    /// Applies the broker's settings that no topic inherits.
+    fn reconfigure(&self, image: &MetadataImage) {
+        // Contradictory settings are reported where the whole configuration is combined.
+        if let Ok(config) = self.config.effective(&image.layers(self.node, &self.config.settings)) {
+            let expiration_ms = config.producer_id_expiration_ms.into();
+            self.producer_expiration_ms.store(expiration_ms, Ordering::Relaxed);
+        }
+    }
+
+    /// Applies retention, based on the wall clock `now`, and removes expired producers, based on the `steady`
+    /// clock, on all local partitions.
+    pub fn housekeep(&self, now: Timestamp, steady: Timestamp) {
+        self.peers.judge_clock();
+        let is_clock_settled = self.jumps.lock().is_settled(now, steady);
+        // At time 0, no record is old enough to be deleted. Retention by size still applies.
+        let is_right = is_clock_settled && !self.peers.is_clock_doubted();
+        let now = if is_right { now } else { Timestamp(0) };
+        for partition in self.all() {
+            partition.expire_producers(steady);
+            partition.save_applied();
+            if let Some(offset) = partition.apply_retention(now) {
+                tracing::info!(partition = %partition.tp(), %offset, "retention moves the log start");
+            }
+        }
+    }
+
+    /// Whether the disk has failed and is out of service.
+    pub fn is_disk_failed(&self) -> bool {
+        self.log_dir.queue.is_poisoned()
+    }
+
+    /// Takes all partitions out of service, because their disk has failed.
+    pub fn on_disk_failed(&self) {
+        for partition in self.all() {
+            partition.on_disk_failed();
+        }
+    }
+
+    /// Closes all logs. Returns whether the next start will find them complete: a log that could not be
+    /// closed, or was out of service, may have lost what was only in memory.
+    pub fn close(&self) -> bool {
+        let closed: Vec<_> = self.all().iter().map(|partition| partition.close()).collect();
+        closed.into_iter().all(|is_whole| is_whole)
+    }
+}
+
+/// A topic whose missing replicas are open.
+struct Opened {
+    topic: Arc<TopicImage>,
+    config: Arc<TopicConfig>,
+    partitions: Vec<Arc<Partition>>,
+}
+
+fn nth(replicas: &LocalReplicas, partition: PartitionIndex) -> Option<Arc<Partition>> {
+    replicas.get(usize::try_from(partition.0).ok()?)?.clone()
+}
+
+impl std::fmt::Debug for Partitions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let registry = self.registry.read();
+        f.debug_struct("Partitions")
+            .field("node", &self.node)
+            .field("topics", &registry.topics.len())
+            .field("replicas", &registry.replicas.len())
+            .finish_non_exhaustive()
+    }
+}
+
+/// Waits until these partitions know their leader, at most for `patience`.
+async fn leaders_known(partitions: &[Arc<Partition>], patience: Duration) {
+    let waiter = Waiter::new();
+    for partition in partitions {
+        partition.watch(&waiter);
+    }
+    let is_settled = |partition: &Partition| {
+        let leadership = partition.leadership();
+        let is_led_elsewhere = leadership.leader.is_some() && !leadership.is_leader;
+        leadership.is_offline || leadership.confirmed || is_led_elsewhere
+    };
+    let all = async {
+        for partition in partitions {
+            while !is_settled(partition) {
+                waiter.notified().await;
+            }
+        }
+    };
+    // After a timeout, clients retry by themselves.
+    let _ = tokio::time::timeout(patience, all).await;
+}

@@ -1,0 +1,570 @@
+//! The connections to the other nodes, for replication and for requests.
+//!
+//! ```text
+//! Partition ─ message ─> Outbox ──> link ══ TCP ══> listener ──> PeerService ──> Partition::step
+//! console, HTTP, … ─ Peers::ask ────────── TCP ══> listener ──> PeerService ──> peer_handlers
+//! ```
+//!
+//! Each node connects to every other one, once per [`Lane`], and these links carry frames in one direction
+//! only. So votes never wait behind data, and two nodes never have to agree on which of two connections to
+//! keep. If there is no room or no connection, a message is dropped: replication repeats it. With a secret,
+//! all connections use mutual TLS ([`tls`]).
+//!
+//! **Invariant:** a message meant for one broker epoch of a node never reaches its next one. An outbox is
+//! empty when its connection begins.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, RwLock};
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinHandle;
+use vltava_client::stream::Stream;
+use vltava_metadata::security::Caller;
+use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp, TopicId};
+use vltava_replication::leaders::{Leader, LeaderTable, NOBODY};
+use vltava_replication::replica::message::PeerMessage;
+use vltava_storage::ids::ReplicaId;
+use vltava_storage::node::MetadataReplica;
+use vltava_streams::CrashNotes;
+
+use self::appends::Appends;
+use self::hello::{Hello, NodeIdentity, Purpose, Refusal};
+use self::outbox::{Lane, Outbox};
+use self::request::{Call, Heartbeat, HeartbeatResponse, PeerError, PeerRefusal, PeerRequest};
+use self::tls::NodeTls;
+use crate::clock::Clock;
+
+pub mod appends;
+mod clocks;
+pub mod directory_key;
+pub mod hello;
+mod intake;
+mod link;
+pub mod listener;
+pub mod membership;
+pub mod outbox;
+pub mod request;
+pub mod tls;
+
+/// A node that sends nothing for this long counts as down. It sends something every `PING_EVERY`.
+pub const SILENT_MAX: Duration = Duration::from_secs(1);
+
+/// Clients still get the address of a node for this long after its last message, as in Kafka until its
+/// session ends (`broker.session.timeout.ms`): librdkafka takes a second longer to find the next leader if
+/// the last one is missing from the list.
+const LISTED_MAX: Duration = Duration::from_secs(9);
+
+/// The caller of requests that a node sends for its own purposes.
+const OWN: Caller = Caller::system("node");
+
+/// See the module.
+#[derive(Debug)]
+pub struct Peers {
+    own_id: NodeId,
+    own: RwLock<NodeIdentity>,
+    nodes: RwLock<BTreeMap<NodeId, Peer>>,
+    /// The leaders of all partitions.
+    pub leaders: LeaderTable,
+    /// Records at which pipelines have crashed other nodes. Received before anything else from a node.
+    pub crashes: Arc<CrashNotes>,
+    appends: Appends,
+    /// Nodes whose disks are full, possibly including this one. They should not lead any partition.
+    full: RwLock<BTreeSet<NodeId>>,
+    /// The maximum rate at which logs are copied to one node with new replicas, in bytes per second.
+    chunk_rate: AtomicU64,
+    /// Whether this node runs on an older copy of its data, and must not take part any more.
+    is_old_copy: watch::Sender<bool>,
+    /// Mutual authentication between nodes, if the cluster has a secret.
+    tls: Option<NodeTls>,
+    clock: Arc<Clock>,
+    /// Whether a wrong clock has been logged.
+    is_clock_off: AtomicBool,
+    runtime: Handle,
+}
+
+/// Another node.
+#[derive(Debug)]
+struct Peer {
+    /// Whether this node's metadata contains it. Otherwise, other nodes have confirmed that it is a member,
+    /// and it stays as long as it is connected.
+    is_named: bool,
+    address: watch::Sender<String>,
+    /// By lane.
+    outboxes: [Arc<Outbox>; 3],
+    links: Vec<JoinHandle<()>>,
+    heard: Mutex<Option<Heard>>,
+    /// The directory id and the broker epoch of the node's last known process.
+    process: Mutex<Option<(String, u64)>>,
+    /// The reason why it refuses this node, if it does.
+    refusal: Mutex<Option<String>>,
+    /// How far its clock is ahead of this node's steady one.
+    clock_ahead_ms: Mutex<Option<i64>>,
+    /// Permits for connections that carry requests, and for those that carry reads.
+    requests: Arc<Semaphore>,
+    reads: Arc<Semaphore>,
+}
+
+/// Who is expected to answer at an address.
+#[derive(Clone, Copy, Debug)]
+enum Expected {
+    Anybody,
+    Member,
+    Node(NodeId),
+}
+
+/// The last sign of life of another node.
+#[derive(Clone, Copy, Debug)]
+struct Heard {
+    at: Instant,
+    broker_epoch: u64,
+    /// The node was found to be down since then.
+    is_gone: bool,
+}
+
+impl Heard {
+    fn is_there(&self) -> bool {
+        !self.is_gone && self.at.elapsed() < SILENT_MAX
+    }
+}
+
+impl Drop for Peer {
+    fn drop(&mut self) {
+        self.links.iter().for_each(JoinHandle::abort);
+    }
+}
+
+impl Peers {
+    /// Starts without any other nodes. To be called on a tokio runtime, where the links will run.
+    pub fn new(
+        own: NodeIdentity,
+        clock: Arc<Clock>,
+        crashes: Arc<CrashNotes>,
+        tls: Option<NodeTls>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            own_id: own.node_id(),
+            own: RwLock::new(own),
+            nodes: RwLock::default(),
+            leaders: LeaderTable::default(),
+            crashes,
+            appends: Appends::default(),
+            full: RwLock::default(),
+            chunk_rate: AtomicU64::new(u64::MAX),
+            is_old_copy: watch::Sender::new(false),
+            tls,
+            clock,
+            is_clock_off: AtomicBool::new(false),
+            runtime: Handle::current(),
+        })
+    }
+
+    /// The identity that this node sends to others.
+    pub fn own(&self) -> NodeIdentity {
+        self.own.read().clone()
+    }
+
+    pub fn own_id(&self) -> NodeId {
+        self.own_id
+    }
+
+    /// Sets the id of the cluster, once it is known.
+    pub fn join_cluster(&self, cluster_id: &str) {
+        cluster_id.clone_into(&mut self.own.write().cluster_id);
+    }
+
+    /// Sets the address at which others reach this node.
+    pub fn listens_at(&self, address: &str) {
+        address.clone_into(&mut self.own.write().address);
+    }
+
+    /// Handles the connection of a member. If it was restarted, it does not lead anything yet, and its
+    /// address may be newer than the metadata. A member that is not in this node's metadata gets links,
+    /// too: it may lead group 0, and be the only one that can send the newest metadata.
+    fn meet(self: &Arc<Self>, member: &NodeIdentity) {
+        let node = member.node_id();
+        if node != self.own_id && !self.nodes.read().contains_key(&node) {
+            let mut nodes = self.nodes.write();
+            if !*self.is_old_copy.borrow() {
+                nodes.entry(node).or_insert_with(|| self.connect(node, &member.address));
+            }
+        }
+        if let Some(tls) = &self.tls {
+            tls.known_keys.meet(member);
+        }
+        let nodes = self.nodes.read();
+        let Some(peer) = nodes.get(&node) else { return };
+        self.crashes.hear(node, &member.crashes);
+        let process = (member.directory_id.clone(), member.broker_epoch);
+        if peer.process.lock().replace(process.clone()).is_some_and(|before| before != process) {
+            self.leaders.depose(node);
+        }
+        if !member.address.is_empty() {
+            peer.address.send_if_modified(|known| {
+                let has_moved = *known != member.address;
+                member.address.clone_into(known);
+                has_moved
+            });
+        }
+    }
+
+    /// Limits the rate at which logs are copied to new replicas, per node.
+    pub fn throttle_chunks(&self, bytes_per_second: u64) {
+        self.chunk_rate.store(bytes_per_second.max(1), Ordering::Relaxed);
+    }
+
+    /// The pause after a chunk of this size.
+    fn pause_after(&self, bytes: usize) -> Duration {
+        Duration::from_secs_f64(bytes as f64 / self.chunk_rate.load(Ordering::Relaxed) as f64)
+    }
+
+    /// The time of the wall clock.
+    pub fn now(&self) -> Timestamp {
+        self.clock.now()
+    }
+
+    /// The runtime on which this node's tasks run.
+    pub fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+
+    /// Expects the members of the cluster to have these keys.
+    pub fn learn_keys(&self, members: &[MetadataReplica]) {
+        if let Some(tls) = &self.tls {
+            tls.known_keys.learn(members);
+        }
+    }
+
+    /// Whether a node has the key of its data directory. `None` if the directory is unknown here, or nodes
+    /// prove nothing.
+    fn has_its_key(&self, node: &NodeIdentity) -> Option<bool> {
+        self.tls.as_ref()?.known_keys.check(node)
+    }
+
+    /// Checks who has answered.
+    fn check(&self, found: &NodeIdentity, expected: Expected) -> io::Result<()> {
+        let node = found.node;
+        if matches!(expected, Expected::Node(expected) if expected != found.node_id()) {
+            return Err(io::Error::other(format!("node {node} answers there")));
+        }
+        match (expected, self.has_its_key(found)) {
+            (_, Some(false)) => Err(io::Error::other(format!(
+                "the node {node} there does not have the key of its data directory"
+            ))),
+            (Expected::Member | Expected::Node(_), None) if found.key.is_some() => {
+                Err(io::Error::other(format!("the node {node} there is not one of the cluster")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Connects to whoever is `expected` at an address.
+    async fn dial(
+        &self,
+        address: &str,
+        expected: Expected,
+        purpose: Purpose,
+    ) -> io::Result<Stream> {
+        let hello = Hello::new(self.own(), purpose);
+        let (stream, found) = hello::dial(address, &hello, self.tls.as_ref()).await?;
+        self.check(&found, expected).map(|()| stream)
+    }
+
+    /// Connects to the nodes at these addresses, and closes the links to all others, except to new members
+    /// that are not in the metadata yet.
+    pub fn set_addresses(self: &Arc<Self>, addresses: &BTreeMap<NodeId, String>) {
+        let mut nodes = self.nodes.write();
+        if *self.is_old_copy.borrow() {
+            return;
+        }
+        let is_new =
+            |peer: &Peer| !peer.is_named && peer.heard.lock().is_some_and(|heard| heard.is_there());
+        nodes.retain(|node, peer| addresses.contains_key(node) || is_new(peer));
+        for (node, address) in addresses.iter().filter(|(node, _)| **node != self.own_id) {
+            let peer = nodes.entry(*node).or_insert_with(|| self.connect(*node, address));
+            peer.is_named = true;
+            peer.address.send_if_modified(|known| {
+                let has_moved = known != address;
+                address.clone_into(known);
+                has_moved
+            });
+        }
+    }
+
+    fn connect(self: &Arc<Self>, node: NodeId, address: &str) -> Peer {
+        let sender = watch::Sender::new(address.to_owned());
+        let outboxes: [Arc<Outbox>; 3] = std::array::from_fn(|_| Arc::default());
+        let link = |lane: Lane| {
+            let outbox = outboxes[lane as usize].clone();
+            let peers = Arc::downgrade(self);
+            self.runtime.spawn(link::run(peers, node, lane, outbox, sender.subscribe()))
+        };
+        let links = [Lane::Control, Lane::Data, Lane::Chunks].map(link).into();
+        Peer {
+            is_named: false,
+            links,
+            address: sender,
+            outboxes,
+            heard: Mutex::default(),
+            process: Mutex::default(),
+            refusal: Mutex::default(),
+            clock_ahead_ms: Mutex::default(),
+            requests: Arc::new(Semaphore::new(listener::REQUESTS_MAX)),
+            reads: Arc::new(Semaphore::new(listener::READS_MAX)),
+        }
+    }
+
+    /// Handles the result of a handshake. If this node runs on an older copy of its data, it closes all its
+    /// links, because nodes that do not know this might trust it.
+    fn on_answer(&self, node: NodeId, refusal: Option<&Refusal>) {
+        if refusal.is_some_and(|refusal| refusal.is_old_copy) {
+            let mut nodes = self.nodes.write();
+            if !self.is_old_copy.send_replace(true) {
+                tracing::error!(by = %node, "refused: this node runs on an older copy of its data");
+            }
+            nodes.clear();
+        } else if let Some(peer) = self.nodes.read().get(&node) {
+            *peer.refusal.lock() = refusal.map(|refusal| refusal.reason.clone());
+        }
+    }
+
+    /// Reports the current epoch of this node's directory to the others, and whether its disk is full.
+    /// Returns whether the cluster has replaced this node's `replica` of the metadata.
+    pub async fn send_heartbeats(&self, directory_epoch: u64, replica: ReplicaId) -> bool {
+        let directory_id = {
+            let mut own = self.own.write();
+            own.directory_epoch = directory_epoch;
+            own.directory_id.clone()
+        };
+        let is_full = !self.has_space(self.own_id);
+        let heartbeat = Heartbeat { directory_id, directory_epoch, replica: replica.0, is_full };
+        let others: Vec<_> = self.nodes.read().keys().copied().collect();
+        for node in others.into_iter().filter(|node| self.is_alive(*node)) {
+            match self.ask(node, &heartbeat).await {
+                Ok(HeartbeatResponse::OldCopy) => {
+                    let reason = "an older copy of the node's data".to_owned();
+                    self.on_answer(node, Some(&Refusal { reason, is_old_copy: true }));
+                }
+                Ok(HeartbeatResponse::Replaced) => return true,
+                _ => {}
+            }
+        }
+        false
+    }
+
+    /// Notes whether a node's disk is full.
+    pub fn note_space(&self, node: NodeId, is_full: bool) {
+        if self.has_space(node) == is_full {
+            let mut full = self.full.write();
+            let _ = if is_full { full.insert(node) } else { full.remove(&node) };
+        }
+    }
+
+    /// Whether a node's disk has room for records, as far as this one knows.
+    pub fn has_space(&self, node: NodeId) -> bool {
+        !self.full.read().contains(&node)
+    }
+
+    /// Completes once this node is known to run on an older copy of its data.
+    pub fn is_old_copy(&self) -> impl Future<Output = bool> + Send + use<> {
+        let mut is_old_copy = self.is_old_copy.subscribe();
+        async move { is_old_copy.wait_for(|is_old_copy| *is_old_copy).await.is_ok() }
+    }
+
+    /// The reasons why other nodes refuse this one.
+    pub fn refusals(&self) -> Vec<String> {
+        if *self.is_old_copy.borrow() {
+            return vec!["this is an older copy of the node's data: remove it".to_owned()];
+        }
+        let nodes = self.nodes.read();
+        let refusal = |(node, peer): (&NodeId, &Peer)| {
+            let reason = peer.refusal.lock().clone()?;
+            Some(format!("node {node} refuses this one: {reason}"))
+        };
+        nodes.iter().filter_map(refusal).collect()
+    }
+
+    /// Sends a message to a replica on `to`, without waiting. Returns false if there is no
+    /// room or no connection.
+    pub fn send(&self, to: NodeId, message: PeerMessage) -> bool {
+        let nodes = self.nodes.read();
+        let Some(peer) = nodes.get(&to) else { return false };
+        peer.outboxes[Lane::of(&message.body) as usize].push(message)
+    }
+
+    /// Announces to all nodes that this one leads a partition, or no longer does.
+    pub fn announce(&self, leader: &Leader) {
+        if self.leaders.hear(leader.clone()) {
+            for peer in self.nodes.read().values() {
+                peer.outboxes[Lane::Control as usize].announce([leader.clone()]);
+            }
+        }
+    }
+
+    /// Announces that this node does not lead a partition any more, if it did. Called when
+    /// the node asks for votes.
+    pub fn resign(&self, topic: TopicId, partition: PartitionIndex) {
+        if let Some(led) = self.leaders.get(topic, partition).filter(|it| it.node == self.own_id) {
+            self.announce(&Leader { node: NOBODY, version: led.version + 1, ..led });
+        }
+    }
+
+    /// Notes a sign of life of another node. Returns whether the node was not alive before.
+    fn heard(&self, node: NodeId, broker_epoch: u64) -> bool {
+        let nodes = self.nodes.read();
+        let now = Heard { at: Instant::now(), broker_epoch, is_gone: false };
+        nodes.get(&node).is_some_and(|peer| {
+            let before = peer.heard.lock().replace(now);
+            before.is_none_or(|before| before.is_gone)
+        })
+    }
+
+    fn last_heard(&self, node: NodeId) -> Option<Heard> {
+        *self.nodes.read().get(&node)?.heard.lock()
+    }
+
+    /// Whether another process, with a different broker epoch, is alive as this node.
+    fn is_taken(&self, node: NodeId, broker_epoch: u64) -> bool {
+        let is_another = |heard: Heard| heard.is_there() && heard.broker_epoch != broker_epoch;
+        self.last_heard(node).is_some_and(is_another)
+    }
+
+    /// Marks a node as down until it sends something again, because its connection has ended. Returns
+    /// whether it was alive before.
+    fn is_gone(&self, node: NodeId) -> bool {
+        let mut nodes = self.nodes.write();
+        let was_there = nodes.get(&node).is_some_and(|peer| {
+            let mut heard = peer.heard.lock();
+            heard.as_mut().is_some_and(|heard| !std::mem::replace(&mut heard.is_gone, true))
+        });
+        nodes.retain(|other, peer| *other != node || peer.is_named);
+        was_there
+    }
+
+    /// How long a node has been down, at least: this one only knows about the time since its own start.
+    pub fn gone_for(&self, node: NodeId) -> Duration {
+        self.last_heard(node).map_or_else(|| self.clock.uptime(), |heard| heard.at.elapsed())
+    }
+
+    /// Whether a node is alive, as far as this one can tell.
+    pub fn is_alive(&self, node: NodeId) -> bool {
+        node == self.own_id || self.last_heard(node).is_some_and(|heard| heard.is_there())
+    }
+
+    /// Whether all other nodes are alive.
+    pub fn are_all_alive(&self) -> bool {
+        let is_there = |peer: &Peer| peer.heard.lock().is_some_and(|heard| heard.is_there());
+        self.nodes.read().values().all(is_there)
+    }
+
+    /// Whether clients get the address of a node. They still do for a while after it was last alive.
+    pub fn is_listed(&self, node: NodeId) -> bool {
+        let is_known = || self.last_heard(node).is_some_and(|it| it.at.elapsed() < LISTED_MAX);
+        node == self.own_id || is_known()
+    }
+
+    /// Returns the nodes that have fallen silent, each only once, and marks them as down.
+    pub fn take_silent(&self) -> Vec<NodeId> {
+        let nodes = self.nodes.read();
+        let is_silent = |peer: &Peer| match &mut *peer.heard.lock() {
+            Some(heard) if !heard.is_gone && !heard.is_there() => {
+                heard.is_gone = true;
+                true
+            }
+            _ => false,
+        };
+        nodes.iter().filter(|(_, peer)| is_silent(peer)).map(|(node, _)| *node).collect()
+    }
+
+    /// Whether the sender of a hello is a known member of this node's cluster.
+    fn is_member(&self, other: &NodeIdentity) -> bool {
+        self.nodes.read().contains_key(&other.node_id())
+            && other.cluster_id == self.own.read().cluster_id
+            && (other.key.is_none() || self.has_its_key(other) == Some(true))
+    }
+
+    /// Sends a request to another node, on behalf of this one.
+    pub async fn ask<R: PeerRequest>(
+        &self,
+        node: NodeId,
+        request: &R,
+    ) -> Result<R::Response, PeerError> {
+        self.ask_as(OWN, node, request).await
+    }
+
+    /// Sends a request to another node, which authorizes it for `by`. The number of connections to each
+    /// node is limited; further requests wait.
+    pub async fn ask_as<R: PeerRequest>(
+        &self,
+        by: Caller,
+        node: NodeId,
+        request: &R,
+    ) -> Result<R::Response, PeerError> {
+        let address = self.address_of(node)?;
+        let turns = self.nodes.read().get(&node).map(|peer| match R::PURPOSE {
+            Purpose::Reads => peer.reads.clone(),
+            _ => peer.requests.clone(),
+        });
+        let turns = turns.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
+        within(request.timeout(), async {
+            let _turn = turns.acquire_owned().await.map_err(io::Error::other)?;
+            self.exchange(by, &address, Expected::Node(node), request).await
+        })
+        .await
+    }
+
+    /// Sends a request to whichever node listens at an address.
+    pub async fn ask_at<R: PeerRequest>(
+        &self,
+        address: &str,
+        request: &R,
+    ) -> Result<R::Response, PeerError> {
+        let exchange = self.exchange(OWN, address, Expected::Anybody, request);
+        within(request.timeout(), exchange).await
+    }
+
+    /// Sends a request to whichever member of the cluster listens at an address.
+    pub async fn ask_member_at<R: PeerRequest>(
+        &self,
+        address: &str,
+        request: &R,
+    ) -> Result<R::Response, PeerError> {
+        let exchange = self.exchange(OWN, address, Expected::Member, request);
+        within(request.timeout(), exchange).await
+    }
+
+    async fn exchange<R: PeerRequest>(
+        &self,
+        by: Caller,
+        address: &str,
+        expected: Expected,
+        request: &R,
+    ) -> Result<R::Response, PeerError> {
+        let call = serde_json::to_vec(&Call { by, request }).map_err(io::Error::other)?;
+        let mut stream = self.dial(address, expected, R::PURPOSE).await?;
+        hello::write_bytes(&mut stream, &[&[R::API as u8], call.as_slice()].concat()).await?;
+        let response: Result<R::Response, PeerRefusal> = hello::read(&mut stream).await?;
+        Ok(response?)
+    }
+
+    /// The address of another node.
+    fn address_of(&self, node: NodeId) -> io::Result<String> {
+        let address = self.nodes.read().get(&node).map(|peer| peer.address.borrow().clone());
+        address.ok_or_else(|| io::Error::other(format!("node {node} is unknown")))
+    }
+}
+
+async fn within<T>(
+    timeout: Duration,
+    response: impl Future<Output = Result<T, PeerError>>,
+) -> Result<T, PeerError> {
+    let response = tokio::time::timeout(timeout, response).await;
+    response.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()))
+}
+
+#[cfg(test)]
+mod tests;

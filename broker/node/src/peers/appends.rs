@@ -1,0 +1,508 @@
+//! Appends to partitions that other nodes lead: the outputs of this node's pipelines, and records
+//! that arrived over HTTP.
+//!
+//! ```text
+//! append   length u32 | id u64 | session u64 | topic u128 | partition i32 | epoch i32, -1 for any | batch
+//! answer   id u64 | code u8, 0 if it is committed | value i64, the offset of its first record then
+//! ```
+//!
+//! There is one connection to each node, opened on demand. All integers are big-endian. While
+//! appends are pending, the leader's node also sends an answer with a reserved id every second, to
+//! show that it is alive.
+//!
+//! **No append waits for a node that is silent, or that is no longer the leader.** Its
+//! outcome is then unknown.
+//!
+//! **Invariant:** the batches of an [`AppendSession`] are in the log in the order of the
+//! calls. Once a batch was refused or its outcome is unknown, no later one is appended.
+//! Records from HTTP need no session.
+
+use std::collections::{HashMap, HashSet};
+use std::convert::Infallible;
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::MissedTickBehavior;
+use uuid::Uuid;
+use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId};
+use vltava_replication::codec::FRAME_BYTES_MAX;
+use vltava_replication::leaders::{LeaderTable, NOBODY};
+
+use super::hello::Purpose;
+use super::intake::Intake;
+use super::{Expected, Peers};
+
+/// The size of an append's header, without the length.
+const HEAD_BYTES: usize = 8 + 8 + 16 + 4 + 4;
+const ANSWER_BYTES: usize = 8 + 1 + 8;
+/// The code of a committed append. All others are defined by the callers.
+const COMMITTED: u8 = 0;
+/// Takes the place of a session id for batches whose order does not matter.
+const ALONE: u64 = 0;
+/// The id of an answer that only shows that the node is alive.
+const PING: u64 = u64::MAX;
+/// The maximum size of all appends to one node that are queued or pending. Further ones are refused.
+const WAITING_BYTES_MAX: usize = 256 << 20;
+/// Each append takes at least this much of the limit, which also bounds their number.
+const APPEND_BYTES_MIN: usize = 4 << 10;
+/// The maximum number of appends per connection that wait to be committed. Beyond it, no more are read.
+const COMMITS_MAX: usize = 1 << 16;
+/// How often to check whether the node is still alive, and still the leader.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+const PING_EVERY: Duration = Duration::from_secs(1);
+/// After this much silence while appends are pending, a node is not expected to answer any more.
+const SILENT_MAX: Duration = Duration::from_secs(10);
+/// Refuses a batch because an earlier one of the session was refused, or because there is no room.
+const BEHIND: Refused = Refused { code: u8::MAX, value: 0 };
+
+/// Why a batch was not appended. The two callers define the codes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Refused {
+    /// Never 0.
+    pub code: u8,
+    pub value: i64,
+}
+
+/// A batch for a partition that the receiving node leads.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Append {
+    pub topic: TopicId,
+    pub partition: PartitionIndex,
+    /// If set, append only in this leader epoch.
+    pub epoch: Option<LeaderEpoch>,
+    pub batch: Bytes,
+    /// Whether it belongs to no [`AppendSession`].
+    pub is_alone: bool,
+}
+
+/// Resolves once the batch is committed or has failed. Returns the offset of its first record.
+pub type Appending = Pin<Box<dyn Future<Output = Result<Offset, Refused>> + Send>>;
+
+/// A sequence of batches from one writer to one partition, through the node that leads it.
+#[derive(Clone, Debug)]
+pub struct AppendSession {
+    node: NodeId,
+    topic: TopicId,
+    partition: PartitionIndex,
+    id: u64,
+    is_ended: Arc<AtomicBool>,
+}
+
+type Answer = oneshot::Sender<Result<Offset, Refused>>;
+
+struct Outgoing {
+    session: AppendSession,
+    append: Append,
+    answer: Answer,
+    /// Reserves room for its bytes until it is answered.
+    room: OwnedSemaphorePermit,
+}
+
+/// The connections for appends to other nodes.
+#[derive(Debug, Default)]
+pub(super) struct Appends {
+    sessions: AtomicU64,
+    to: Mutex<HashMap<NodeId, Sender>>,
+}
+
+#[derive(Debug)]
+struct Sender {
+    /// Never full, because its capacity matches the number of permits in `room`.
+    appends: mpsc::Sender<Outgoing>,
+    room: Arc<Semaphore>,
+}
+
+impl Peers {
+    /// Starts a session of appends to a partition that `node` leads.
+    pub fn begin_appends(
+        &self,
+        node: NodeId,
+        topic: TopicId,
+        partition: PartitionIndex,
+    ) -> AppendSession {
+        let id = ALONE + 1 + self.appends.sessions.fetch_add(1, Ordering::Relaxed);
+        AppendSession { node, topic, partition, id, is_ended: Arc::default() }
+    }
+
+    /// Appends a batch without a session. An error of the receiver means that the outcome is unknown.
+    pub fn append_alone(
+        self: &Arc<Self>,
+        node: NodeId,
+        (topic, partition): (TopicId, PartitionIndex),
+        batch: Bytes,
+    ) -> oneshot::Receiver<Result<Offset, Refused>> {
+        let alone = AppendSession { node, topic, partition, id: ALONE, is_ended: Arc::default() };
+        self.append(&alone, None, batch)
+    }
+
+    /// Appends a batch. An error of the receiver means that the outcome is unknown, and that
+    /// the session has ended.
+    pub fn append(
+        self: &Arc<Self>,
+        session: &AppendSession,
+        epoch: Option<LeaderEpoch>,
+        batch: Bytes,
+    ) -> oneshot::Receiver<Result<Offset, Refused>> {
+        let (answer, answered) = oneshot::channel();
+        let (topic, partition, is_alone) = (session.topic, session.partition, session.id == ALONE);
+        let append = Append { topic, partition, epoch, batch, is_alone };
+        let mut to = self.appends.to.lock();
+        let sender = to.entry(session.node).or_insert_with(|| {
+            let (sender, appends) = mpsc::channel(WAITING_BYTES_MAX / APPEND_BYTES_MIN);
+            self.runtime.spawn(send(Arc::downgrade(self), session.node, appends));
+            Sender { appends: sender, room: Arc::new(Semaphore::new(WAITING_BYTES_MAX)) }
+        });
+        let bytes = (HEAD_BYTES + append.batch.len()).clamp(APPEND_BYTES_MIN, WAITING_BYTES_MAX);
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let Ok(room) = sender.room.clone().try_acquire_many_owned(bytes) else {
+            session.end();
+            let _ = answer.send(Err(BEHIND));
+            return answered;
+        };
+        // The task that receives it lives as long as this node.
+        let _ =
+            sender.appends.try_send(Outgoing { session: session.clone(), append, answer, room });
+        answered
+    }
+}
+
+/// Sends the appends for one node, until this node stops.
+async fn send(peers: Weak<Peers>, node: NodeId, mut appends: mpsc::Receiver<Outgoing>) {
+    while let Some(first) = appends.recv().await {
+        let waiting = Mutex::new(Waiting::new());
+        let Some(first) = waiting.lock().add(first) else { continue };
+        let failure = tokio::select! {
+            failure = carry(&peers, node, first, &mut appends, &waiting) => failure,
+            failure = watch(&peers, node, &waiting) => failure,
+        };
+        tracing::debug!(%node, %failure, "the connection for appends has ended");
+        // End the sessions before their answers are dropped, so that no caller continues
+        // with an ended session.
+        for (session, ..) in waiting.lock().answers.values() {
+            session.end();
+        }
+    }
+}
+
+/// The pending appends of one connection.
+struct Waiting {
+    answers: HashMap<u64, (AppendSession, Answer, OwnedSemaphorePermit)>,
+    next_id: u64,
+    /// When the last answer arrived, or the first append began to wait.
+    heard: Instant,
+}
+
+impl Waiting {
+    fn new() -> Self {
+        Self { answers: HashMap::new(), next_id: 0, heard: Instant::now() }
+    }
+
+    /// Registers an append and encodes it. Returns `None` if its session has ended.
+    fn add(&mut self, outgoing: Outgoing) -> Option<[Bytes; 2]> {
+        let Outgoing { session, append, answer, room } = outgoing;
+        if session.is_ended.load(Ordering::Acquire) {
+            return None;
+        }
+        if self.answers.is_empty() {
+            self.heard = Instant::now();
+        }
+        let mut head = BytesMut::with_capacity(size_of::<u32>() + HEAD_BYTES);
+        put_append(&mut head, self.next_id, session.id, &append);
+        self.answers.insert(self.next_id, (session, answer, room));
+        self.next_id += 1;
+        Some([head.freeze(), append.batch])
+    }
+
+    /// Passes answers that have arrived on to the callers.
+    fn hear(&mut self, answers: &mut BytesMut) {
+        self.heard = Instant::now();
+        while answers.len() >= ANSWER_BYTES {
+            let (id, code, value) = (answers.get_u64(), answers.get_u8(), answers.get_i64());
+            let Some((session, answer, _)) = self.answers.remove(&id) else { continue };
+            let result =
+                if code == COMMITTED { Ok(Offset(value)) } else { Err(Refused { code, value }) };
+            if result.is_err() {
+                session.end();
+            }
+            // The caller may have been dropped.
+            let _ = answer.send(result);
+        }
+    }
+
+    /// Drops appends to partitions that another node leads by now.
+    fn give_up(&mut self, leaders: &LeaderTable) {
+        self.answers.retain(|_, (session, ..)| {
+            let leader = leaders.get(session.topic, session.partition).map(|leader| leader.node);
+            let is_led_there = leader.is_none_or(|it| it == session.node || it == NOBODY);
+            if !is_led_there {
+                session.end();
+            }
+            is_led_there
+        });
+    }
+}
+
+/// Returns once the node does not answer any more.
+async fn watch(peers: &Weak<Peers>, node: NodeId, waiting: &Mutex<Waiting>) -> io::Error {
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let Some(peers) = peers.upgrade() else { return io::ErrorKind::NotConnected.into() };
+        let mut waiting = waiting.lock();
+        waiting.give_up(&peers.leaders);
+        let is_silent = !peers.is_alive(node) || waiting.heard.elapsed() > SILENT_MAX;
+        if is_silent && !waiting.answers.is_empty() {
+            return io::ErrorKind::TimedOut.into();
+        }
+    }
+}
+
+async fn carry(
+    peers: &Weak<Peers>,
+    node: NodeId,
+    first: [Bytes; 2],
+    appends: &mut mpsc::Receiver<Outgoing>,
+    waiting: &Mutex<Waiting>,
+) -> io::Error {
+    let connected = async {
+        let peers = peers.upgrade().ok_or(io::ErrorKind::NotConnected)?;
+        peers.dial(&peers.address_of(node)?, Expected::Node(node), Purpose::Appends).await
+    };
+    let (mut reader, mut writer) = match connected.await {
+        Ok(stream) => tokio::io::split(stream),
+        Err(error) => return error,
+    };
+    let writing = async {
+        let mut next = Some(first);
+        loop {
+            for part in next.iter().flatten() {
+                writer.write_all(part).await?;
+            }
+            writer.flush().await?;
+            let outgoing = appends.recv().await.ok_or(io::ErrorKind::NotConnected)?;
+            next = waiting.lock().add(outgoing);
+        }
+    };
+    let hearing = async {
+        let mut answers = BytesMut::new();
+        while reader.read_buf(&mut answers).await? > 0 {
+            waiting.lock().hear(&mut answers);
+        }
+        Err(io::ErrorKind::UnexpectedEof.into())
+    };
+    let ended: io::Result<Infallible> = tokio::select! {
+        ended = writing => ended,
+        ended = hearing => ended,
+    };
+    let Err(error) = ended;
+    error
+}
+
+fn put_append(head: &mut BytesMut, id: u64, session: u64, append: &Append) {
+    let Append { topic, partition, epoch, batch, .. } = append;
+    head.put_u32((HEAD_BYTES + batch.len()) as u32);
+    head.put_u64(id);
+    head.put_u64(session);
+    head.put_slice(topic.0.as_bytes());
+    head.put_i32(partition.0);
+    head.put_i32(epoch.unwrap_or(LeaderEpoch::NONE).0);
+}
+
+impl AppendSession {
+    fn end(&self) {
+        self.is_ended.store(true, Ordering::Release);
+    }
+}
+
+/// Appends the batches that arrive from another node, until its connection ends.
+pub(super) async fn receive(
+    stream: impl AsyncRead + AsyncWrite,
+    mut intake: Intake,
+    append: impl Fn(Append) -> Result<Appending, Refused>,
+) -> io::Result<()> {
+    let (mut reader, mut writer) = tokio::io::split(stream);
+    let mut ended = HashSet::new();
+    // Aborted when the connection ends.
+    let mut commits: JoinSet<(u64, u64, Result<Offset, Refused>)> = JoinSet::new();
+    let mut answers = BytesMut::new();
+    let mut ping = tokio::time::interval(PING_EVERY);
+    ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            read = intake.read(&mut reader), if commits.len() < COMMITS_MAX => {
+                if read? == 0 {
+                    return Ok(());
+                }
+            }
+            Some(committed) = commits.join_next() => {
+                let (id, session, result) = committed.map_err(io::Error::other)?;
+                if result.is_err() && session != ALONE {
+                    ended.insert(session);
+                }
+                put_answer(&mut answers, id, result);
+            }
+            _ = ping.tick(), if !commits.is_empty() || !intake.buffer.is_empty() => {
+                put_answer(&mut answers, PING, Ok(Offset::ZERO));
+            }
+        }
+        while commits.len() < COMMITS_MAX
+            && let Some((id, session, one)) = take_append(&mut intake.buffer)?
+        {
+            let begun = if ended.contains(&session) { Err(BEHIND) } else { append(one) };
+            match begun {
+                Ok(appending) => {
+                    commits.spawn(async move { (id, session, appending.await) });
+                }
+                Err(refused) => {
+                    if session != ALONE {
+                        ended.insert(session);
+                    }
+                    put_answer(&mut answers, id, Err(refused));
+                }
+            }
+        }
+        writer.write_all_buf(&mut answers).await?;
+        writer.flush().await?;
+    }
+}
+
+fn put_answer(answers: &mut BytesMut, id: u64, result: Result<Offset, Refused>) {
+    let committed = |offset: Offset| Refused { code: COMMITTED, value: offset.0 };
+    let Refused { code, value } = result.map_or_else(|refused| refused, committed);
+    answers.put_u64(id);
+    answers.put_u8(code);
+    answers.put_i64(value);
+}
+
+/// Takes the next complete append from `buffer`. Returns its id, its session and the append.
+fn take_append(buffer: &mut BytesMut) -> io::Result<Option<(u64, u64, Append)>> {
+    let Some(length) = buffer.first_chunk().map(|length| u32::from_be_bytes(*length) as usize)
+    else {
+        return Ok(None);
+    };
+    if !(HEAD_BYTES..=FRAME_BYTES_MAX).contains(&length) {
+        return Err(io::Error::other(format!("an append of {length} bytes is out of bounds")));
+    }
+    if buffer.len() < size_of::<u32>() + length {
+        return Ok(None);
+    }
+    buffer.advance(size_of::<u32>());
+    let mut frame = buffer.split_to(length).freeze();
+    let (id, session) = (frame.get_u64(), frame.get_u64());
+    let topic = TopicId(Uuid::from_u128(frame.get_u128()));
+    let partition = PartitionIndex(frame.get_i32());
+    let epoch = Some(LeaderEpoch(frame.get_i32())).filter(|epoch| *epoch != LeaderEpoch::NONE);
+    let is_alone = session == ALONE;
+    Ok(Some((id, session, Append { topic, partition, epoch, batch: frame, is_alone })))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpStream;
+
+    use super::*;
+    use crate::limits::request_memory::RequestMemory;
+    use crate::peers::hello::{self, NodeIdentity};
+
+    fn append(epoch: Option<i32>, batch: &'static [u8]) -> Append {
+        let (topic, partition) = (TopicId(Uuid::from_u128(7)), PartitionIndex(3));
+        let (epoch, batch) = (epoch.map(LeaderEpoch), Bytes::from_static(batch));
+        Append { topic, partition, epoch, batch, is_alone: false }
+    }
+
+    #[test]
+    fn appends_arrive_as_they_were_sent() {
+        let mut buffer = BytesMut::new();
+        for (id, one) in [(1, append(None, b"a")), (2, append(Some(5), b"bc"))] {
+            put_append(&mut buffer, id, 9, &one);
+            buffer.put_slice(&one.batch);
+        }
+        let mut part = buffer.split_to(buffer.len() - 1);
+        assert_eq!(take_append(&mut part).unwrap(), Some((1, 9, append(None, b"a"))));
+        assert_eq!(take_append(&mut part).unwrap(), None, "the last byte is missing");
+        part.unsplit(buffer);
+        assert_eq!(take_append(&mut part).unwrap(), Some((2, 9, append(Some(5), b"bc"))));
+        assert_eq!(take_append(&mut part).unwrap(), None);
+        let mut hostile = BytesMut::from(&u32::MAX.to_be_bytes()[..]);
+        assert!(take_append(&mut hostile).is_err());
+    }
+
+    /// It takes the connection, and then stands still.
+    #[tokio::test]
+    async fn no_append_waits_for_a_silent_node() {
+        let identity = |node, address| NodeIdentity {
+            cluster_id: "c".to_owned(),
+            node,
+            directory_id: "i".to_owned(),
+            broker_epoch: 1,
+            directory_epoch: 1,
+            address,
+            crashes: Vec::new(),
+            key: None,
+        };
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let silent = identity(2, address.clone());
+        let standing = tokio::spawn(async move {
+            let mut connections = Vec::new();
+            loop {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut intake = Intake::new(RequestMemory::new(None));
+                hello::greeted(&mut stream, &mut intake).await.unwrap();
+                let welcome =
+                    hello::Answer::Welcome { node: silent.clone(), version: 1, proof: None };
+                hello::write(&mut stream, &welcome).await.unwrap();
+                connections.push(stream);
+            }
+        });
+        let peers = Peers::new(identity(1, String::new()), Arc::default(), Arc::default(), None);
+        peers.set_addresses(&[(NodeId(2), address)].into());
+        peers.heard(NodeId(2), 1);
+        let (topic, partition) = (TopicId(Uuid::from_u128(7)), PartitionIndex(3));
+        let session = peers.begin_appends(NodeId(2), topic, partition);
+        let appends = [b"one", b"two"].map(|batch| peers.append(&session, None, batch[..].into()));
+        for append in appends {
+            assert!(append.await.is_err(), "its outcome is unknown");
+        }
+        standing.abort();
+    }
+
+    #[tokio::test]
+    async fn nothing_overtakes_what_was_refused() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (server, _) = listener.accept().await.unwrap();
+        let intake = Intake::new(RequestMemory::new(None));
+        let serving = tokio::spawn(receive(server, intake, |append| match &append.batch[..] {
+            b"bad" => Err(Refused { code: 4, value: 2 }),
+            _ => Ok(Box::pin(async { Ok(Offset(5)) })),
+        }));
+        let mut sent = BytesMut::new();
+        for (id, session, batch) in
+            [(1, 1, &b"good"[..]), (2, 1, b"bad"), (3, 1, b"good"), (4, 0, b"bad"), (5, 0, b"good")]
+        {
+            let one = append(None, batch);
+            put_append(&mut sent, id, session, &one);
+            sent.put_slice(&one.batch);
+        }
+        client.write_all(&sent).await.unwrap();
+        let mut answers = HashMap::new();
+        for _ in 0..5 {
+            let id = client.read_u64().await.unwrap();
+            answers.insert(id, (client.read_u8().await.unwrap(), client.read_i64().await.unwrap()));
+        }
+        assert_eq!(
+            answers,
+            [(1, (0, 5)), (2, (4, 2)), (3, (u8::MAX, 0)), (4, (4, 2)), (5, (0, 5))].into()
+        );
+        drop(client);
+        serving.await.unwrap().unwrap();
+    }
+}

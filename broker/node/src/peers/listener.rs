@@ -1,0 +1,354 @@
+//! Accepts the connections of other nodes, checks their identity, and passes requests and
+//! messages to a [`PeerService`].
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::io::AsyncReadExt;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
+use vltava_client::stream::Stream;
+use vltava_protocol::ids::NodeId;
+use vltava_replication::codec::{EpochFilter, PeerFrame, decode};
+use vltava_replication::replica::message::PeerMessage;
+
+use super::appends::{self, Append, Appending, Refused};
+use super::directory_key::{Side, proven_key};
+use super::hello::{
+    self, Answer, HELLO_MAX, Hello, NO_CLUSTER_YET, NodeIdentity, Purpose, Refusal,
+};
+use super::intake::{Intake, READ_BYTES};
+use super::outbox::Lane;
+use super::{Peers, tls};
+use crate::limits::connections::{ActiveRequest, ConnectionLimit, Slot, SlotGuard};
+use crate::limits::request_memory::RequestMemory;
+
+/// The maximum number of connections that one member may use for requests. It has one more for each
+/// lane, and one for appends.
+pub(super) const REQUESTS_MAX: usize = 8;
+/// The same for requests that may wait for records, and must not hold up the others.
+pub(super) const READS_MAX: usize = 1024;
+/// The maximum number of connections from all others, including those that have not identified themselves
+/// yet. Half of them may come from one address.
+const STRANGERS_MAX: usize = 64;
+/// How long it may take to receive a request, and to send the response. After that,
+/// the caller has given up.
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(20);
+/// The memory that all connections share for incoming data.
+const ROOM_BYTES: usize = 128 << 20;
+/// The pause after a connection could not be accepted.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Handles messages and requests from other nodes.
+pub trait PeerService: Send + Sync + 'static {
+    /// Handles messages for replicas on this node.
+    fn on_messages(&self, from: NodeId, messages: Vec<PeerMessage>);
+
+    /// Waits until the disk has room for this many more bytes.
+    fn room(&self, bytes: usize) -> impl Future<Output = ()> + Send;
+
+    /// The maximum size of a request to an API, given by its number on the wire.
+    fn request_bytes_max(&self, api: u8) -> usize;
+
+    /// Handles a request. Returns the encoded response.
+    fn respond(
+        &self,
+        from: &NodeIdentity,
+        api: u8,
+        call: Bytes,
+    ) -> impl Future<Output = Vec<u8>> + Send;
+
+    /// Appends a batch to a partition that this node leads.
+    fn append(&self, append: Append) -> Result<Appending, Refused>;
+
+    /// Whether the cluster has a member with exactly this identity.
+    fn is_member(&self, node: &NodeIdentity) -> impl Future<Output = bool> + Send;
+
+    /// Whether a node runs on the newest copy of its data, as far as its epochs show.
+    fn is_newest(&self, node: &NodeIdentity) -> bool;
+
+    fn on_node_gone(&self, node: NodeId);
+
+    /// Called when a node is alive, for the first time or again.
+    fn on_node_back(&self, node: NodeId);
+}
+
+/// Listens until it is dropped.
+#[derive(Debug)]
+pub struct PeerListener(JoinHandle<()>);
+
+impl Drop for PeerListener {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// The owner of a connection.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum Caller {
+    /// It has not identified itself, or is not a known member of the cluster.
+    Stranger(IpAddr),
+    Member(NodeId, Purpose),
+}
+
+impl Caller {
+    /// The maximum number of its connections.
+    fn most(self) -> usize {
+        match self {
+            Self::Stranger(_) => STRANGERS_MAX / 2,
+            Self::Member(_, Purpose::Requests) => REQUESTS_MAX,
+            Self::Member(_, Purpose::Reads) => READS_MAX,
+            // If a node connects again, it has lost the previous connection.
+            Self::Member(..) => 1,
+        }
+    }
+}
+
+/// State shared by all connections.
+struct Shared<S> {
+    connections: ConnectionLimit<Caller>,
+    memory: RequestMemory,
+    peers: Arc<Peers>,
+    service: Arc<S>,
+    heard: Mutex<EpochFilter<(NodeId, String)>>,
+}
+
+impl PeerListener {
+    pub fn start(listener: TcpListener, peers: Arc<Peers>, service: Arc<impl PeerService>) -> Self {
+        let shared = Arc::new(Shared {
+            connections: ConnectionLimit::default(),
+            memory: RequestMemory::new(Some(ROOM_BYTES)),
+            peers,
+            service,
+            heard: Mutex::default(),
+        });
+        Self(tokio::spawn(async move {
+            // All connections end with this task.
+            let mut connections = tokio::task::JoinSet::new();
+            loop {
+                while connections.try_join_next().is_some() {}
+                match listener.accept().await {
+                    Ok((stream, from)) => {
+                        let shared = shared.clone();
+                        connections.spawn(async move {
+                            match serve(&shared, stream, from.ip()).await {
+                                // The data cannot be decoded: the node has another version,
+                                // or the data is damaged.
+                                Err(error) if error.kind() == io::ErrorKind::Other => {
+                                    tracing::warn!(%from, %error, "cannot read what a node sends");
+                                }
+                                Err(error) => {
+                                    tracing::debug!(%from, %error, "a node's connection ended");
+                                }
+                                Ok(()) => {}
+                            }
+                        });
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot accept a node's connection");
+                        tokio::time::sleep(ACCEPT_PAUSE).await;
+                    }
+                }
+            }
+        }))
+    }
+}
+
+impl<S: PeerService> Shared<S> {
+    /// Admits a connection, unless its kind has reached its limit and all of them are busy.
+    fn admit(&self, caller: Caller) -> io::Result<SlotGuard<Caller>> {
+        let is_same: &dyn Fn(&Caller) -> bool = &|other| *other == caller;
+        let is_stranger: &dyn Fn(&Caller) -> bool = &|other| matches!(other, Caller::Stranger(_));
+        let limits = [(is_same, caller.most()), (is_stranger, STRANGERS_MAX)];
+        let count = if is_stranger(&caller) { 2 } else { 1 };
+        let admitted = self.connections.admit(caller, &limits[..count]);
+        admitted.ok_or_else(|| io::ErrorKind::ResourceBusy.into())
+    }
+
+    /// Returns the reason why the node of a hello is refused, if there is one.
+    async fn refuse(&self, hello: &Hello) -> Option<Refusal> {
+        let node = hello.from.node;
+        if self.peers.has_its_key(&hello.from) == Some(false) {
+            let reason = format!("this node {node} does not have the key of its data directory");
+            return Some(Refusal::new(reason));
+        }
+        // Others may send requests, too: that is how they join.
+        if hello.purpose != Purpose::Requests && !self.service.is_member(&hello.from).await {
+            return Some(Refusal::new(format!("this node {node} is not one of the cluster")));
+        }
+        self.refuse_copy(hello)
+    }
+
+    /// Returns the reason why a node must not send messages to replicas, if there is one. A node that was
+    /// copied with its data is refused: neither copy knows what the other one has promised.
+    fn refuse_copy(&self, hello: &Hello) -> Option<Refusal> {
+        if !matches!(hello.purpose, Purpose::Frames(_)) {
+            return None;
+        }
+        let NodeIdentity { node, directory_id, broker_epoch, .. } = &hello.from;
+        let id = hello.from.node_id();
+        if self.peers.is_taken(id, *broker_epoch) {
+            return Some(Refusal::new(format!("another process runs as node {node}")));
+        }
+        let is_past = self.heard.lock().is_past(&(id, directory_id.clone()), *broker_epoch);
+        if !is_past && self.service.is_newest(&hello.from) {
+            return None;
+        }
+        let reason = format!(
+            "node {node} has reported a higher epoch before: unless this hello was late, it runs on an older \
+             copy of its data"
+        );
+        Some(Refusal { reason, is_old_copy: true })
+    }
+}
+
+async fn serve(
+    shared: &Shared<impl PeerService>,
+    stream: TcpStream,
+    from: IpAddr,
+) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let mut intake = Intake::new(shared.memory.clone());
+    let guard = shared.admit(Caller::Stranger(from))?;
+    let greeted = async {
+        let mut stream = tls::accept(stream, shared.peers.tls.as_ref()).await?;
+        let mut hello = hello::greeted(&mut stream, &mut intake).await?;
+        hello.from.key = proven_key(&stream, Side::Dialer, hello.proof.take());
+        io::Result::Ok((stream, hello))
+    };
+    let greeted = tokio::select! {
+        greeted = tokio::time::timeout(HELLO_MAX, greeted) => greeted,
+        () = guard.slot().evicted() => return Err(io::ErrorKind::ResourceBusy.into()),
+    };
+    let (stream, hello) = greeted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+    let mut answer = hello.judge(&shared.peers.own());
+    if let Answer::Welcome { proof, .. } = &mut answer {
+        *proof = shared.peers.tls.as_ref().and_then(|tls| tls.prove(&stream, Side::Listener));
+        answer = shared.refuse(&hello).await.map_or(answer, Answer::Refused);
+    }
+    let (node, is_welcome) = (hello.from.node_id(), matches!(answer, Answer::Welcome { .. }));
+    // Everything except requests requires a member.
+    let is_member = hello.purpose != Purpose::Requests || shared.peers.is_member(&hello.from);
+    let guard = if is_welcome && is_member {
+        drop(guard);
+        shared.admit(Caller::Member(node, hello.purpose))?
+    } else {
+        guard
+    };
+    let slot = guard.slot();
+    let served = tokio::select! {
+        served = converse(shared, stream, intake, &hello, answer, slot) => served,
+        () = slot.evicted() => Err(io::ErrorKind::ResourceBusy.into()),
+    };
+    // If the connection was replaced or refused, its end does not mean that the node is down.
+    let is_last = is_welcome && !guard.is_evicted();
+    if is_last && hello.purpose == Purpose::Frames(Lane::Control) && shared.peers.is_gone(node) {
+        shared.service.on_node_gone(node);
+    }
+    served
+}
+
+async fn converse(
+    shared: &Shared<impl PeerService>,
+    mut stream: Stream,
+    mut intake: Intake,
+    hello: &Hello,
+    answer: Answer,
+    slot: &Arc<Slot<Caller>>,
+) -> io::Result<()> {
+    hello::write(&mut stream, &answer).await?;
+    if let Answer::Refused(Refusal { reason, .. }) = answer {
+        if reason != NO_CLUSTER_YET {
+            tracing::warn!(reason, "refused a node");
+        }
+        return Ok(());
+    }
+    match hello.purpose {
+        Purpose::Requests | Purpose::Reads => loop {
+            respond(shared, &mut stream, &mut intake, hello, slot).await?;
+        },
+        Purpose::Appends => {
+            appends::receive(stream, intake, |append| shared.service.append(append)).await
+        }
+        Purpose::Frames(lane) => {
+            shared.peers.meet(&hello.from);
+            receive(shared, stream, intake, hello, lane, slot).await
+        }
+    }
+}
+
+/// Reads and answers one request.
+async fn respond(
+    shared: &Shared<impl PeerService>,
+    stream: &mut Stream,
+    intake: &mut Intake,
+    hello: &Hello,
+    slot: &Arc<Slot<Caller>>,
+) -> io::Result<()> {
+    // The first byte names the API. Until it has arrived, any size is possible.
+    let most = |beginning: &[u8]| {
+        beginning.first().map_or(usize::MAX, |api| shared.service.request_bytes_max(*api))
+    };
+    let request = tokio::time::timeout(REQUEST_TIME_MAX, intake.frame(stream, most)).await;
+    let mut request = request.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+    if request.is_empty() {
+        return Err(io::Error::other("a request of no API"));
+    }
+    let api = request.split_to(1)[0];
+    let _active = ActiveRequest::begin(slot);
+    let response = tokio::select! {
+        response = shared.service.respond(&hello.from, api, request) => response,
+        // A client that waits for a response sends nothing more, so this is the end of the connection.
+        _ = stream.read_u8(), if hello.purpose == Purpose::Reads => {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+    };
+    let written = tokio::time::timeout(REQUEST_TIME_MAX, hello::write_bytes(stream, &response));
+    written.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}
+
+/// Receives the frames of one connection, and passes on their contents.
+async fn receive(
+    shared: &Shared<impl PeerService>,
+    mut stream: Stream,
+    mut intake: Intake,
+    hello: &Hello,
+    lane: Lane,
+    slot: &Slot<Caller>,
+) -> io::Result<()> {
+    let from = (hello.from.node_id(), hello.from.directory_id.clone());
+    loop {
+        while let Some(frame) = decode(&mut intake.buffer).map_err(io::Error::other)? {
+            let PeerFrame { broker_epoch, sent_at, messages, leaders } = frame;
+            if broker_epoch != hello.from.broker_epoch
+                || !shared.heard.lock().admits(from.clone(), broker_epoch)
+            {
+                return Err(io::Error::other("a frame of an earlier broker epoch"));
+            }
+            if shared.peers.heard(from.0, broker_epoch) {
+                shared.service.on_node_back(from.0);
+            }
+            if lane == Lane::Control {
+                shared.peers.hear_clock(from.0, sent_at);
+            }
+            for leader in leaders {
+                shared.peers.leaders.hear(leader);
+            }
+            if !messages.is_empty() {
+                shared.service.on_messages(from.0, messages);
+            }
+        }
+        if lane != Lane::Control {
+            // Backpressure: do not read more than the disk can keep up with.
+            shared.service.room(READ_BYTES).await;
+        }
+        if intake.read(&mut stream).await? == 0 {
+            return Ok(());
+        }
+        slot.touch();
+    }
+}

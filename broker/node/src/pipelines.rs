@@ -1,0 +1,216 @@
+//! The registry of the pipelines that run on this node, and their threads.
+//!
+//! Pipelines belong to the program that embeds the broker. The node keeps them by name, so that operators
+//! and other nodes can reach them, and stops them before it closes its logs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::{fmt, io};
+
+use parking_lot::Mutex;
+use vltava_metadata::config::broker::BrokerConfig;
+use vltava_protocol::ids::TopicName;
+use vltava_streams::{Pipeline, PipelineWatch, Runtime, RuntimeConfig, TaskBudget};
+
+use crate::controller::follower::Follower;
+
+pub mod crash_file;
+
+/// See the module.
+pub struct Pipelines {
+    config: RuntimeConfig,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Started with the first pipeline.
+    runtime: Option<Arc<Runtime>>,
+    known: BTreeMap<String, PipelineWatch>,
+    /// The names of the pipelines that are paused in the cluster's metadata.
+    paused: BTreeSet<String>,
+    is_closed: bool,
+}
+
+impl Pipelines {
+    /// Creates an empty registry. The threads start with the first pipeline.
+    pub fn new(config: &BrokerConfig) -> Self {
+        Self { config: runtime_config(config), state: Mutex::default() }
+    }
+
+    /// The runtime of all pipelines. The first call starts it.
+    pub fn runtime(&self) -> io::Result<Arc<Runtime>> {
+        let mut state = self.state.lock();
+        if state.is_closed {
+            return Err(io::Error::other("the node ends"));
+        }
+        if let Some(runtime) = &state.runtime {
+            return Ok(runtime.clone());
+        }
+        let runtime = Arc::new(Runtime::start(self.config.clone())?);
+        state.runtime = Some(runtime.clone());
+        Ok(runtime)
+    }
+
+    /// Registers a pipeline by its name. Returns `false` if the name is taken or the node is shutting down.
+    pub fn register(&self, pipeline: &Pipeline) -> bool {
+        let mut state = self.state.lock();
+        state.known.retain(|_, known| known.upgrade().is_some());
+        if state.is_closed || state.known.contains_key(pipeline.name()) {
+            return false;
+        }
+        state.known.insert(pipeline.name().to_owned(), pipeline.watch());
+        if state.paused.contains(pipeline.name()) {
+            pipeline.pause();
+        }
+        true
+    }
+
+    /// All registered pipelines, by name.
+    pub fn all(&self) -> Vec<Pipeline> {
+        self.state.lock().known.values().filter_map(PipelineWatch::upgrade).collect()
+    }
+
+    /// The registered pipeline with this name.
+    pub fn get(&self, name: &str) -> Option<Pipeline> {
+        self.state.lock().known.get(name)?.upgrade()
+    }
+
+    /// Whether this pipeline is running, which means that it owns the offsets of its group.
+    pub fn is_running(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|pipeline| pipeline.is_running())
+    }
+
+    /// Restarts the stopped tasks of a pipeline, unless it is paused. Does not wait.
+    pub fn resume(&self, name: &str) {
+        let state = self.state.lock();
+        if let Some(pipeline) = state.known.get(name).filter(|_| !state.paused.contains(name)) {
+            pipeline.resume();
+        }
+    }
+
+    /// The running pipelines, each with the topics that this node should lead for it.
+    pub fn led_topics(&self) -> Vec<(String, Vec<TopicName>)> {
+        let running = self.all().into_iter().filter(Pipeline::is_running);
+        running.map(|pipeline| (pipeline.name().to_owned(), pipeline.led_topics())).collect()
+    }
+
+    /// Follows the cluster's metadata from now on: pauses and resumes pipelines, and notifies them of
+    /// changed topics.
+    pub fn observe(self: &Arc<Self>, follower: &Follower) {
+        let pipelines = Arc::downgrade(self);
+        follower.subscribe(move |before, image| {
+            let Some(pipelines) = pipelines.upgrade() else { return };
+            if !Arc::ptr_eq(&before.resource_configs, &image.resource_configs) {
+                pipelines.apply_paused(image.paused_pipelines());
+            }
+            pipelines.state.lock().known.values().for_each(PipelineWatch::refresh);
+        });
+    }
+
+    /// Pauses and resumes pipelines according to the metadata. Nothing else does, so that all nodes agree.
+    fn apply_paused(&self, paused: BTreeSet<String>) {
+        let mut state = self.state.lock();
+        for (name, pipeline) in &state.known {
+            match (state.paused.contains(name), paused.contains(name)) {
+                (false, true) => pipeline.pause(),
+                (true, false) => pipeline.resume(),
+                _ => {}
+            }
+        }
+        state.paused = paused;
+    }
+
+    /// Stops all pipelines: tasks finish what they have started, and their offsets are committed. Returns
+    /// the runtime; dropping it waits for closures that have not returned yet. Both block.
+    pub fn close(&self) -> Option<Arc<Runtime>> {
+        let (known, runtime) = {
+            let mut state = self.state.lock();
+            state.is_closed = true;
+            (std::mem::take(&mut state.known), state.runtime.take())
+        };
+        std::thread::scope(|scope| {
+            for pipeline in known.values() {
+                scope.spawn(|| pipeline.stop());
+            }
+        });
+        runtime
+    }
+}
+
+/// The subdirectory of the data directory for state that exceeds the pipelines' memory.
+const STATE_DIR: &str = "streams";
+
+/// The runtime's configuration, from the keys `streams.*`.
+fn runtime_config(config: &BrokerConfig) -> RuntimeConfig {
+    // The bounds of these keys exclude negative numbers.
+    let size = |value: i32| usize::try_from(value).unwrap_or(1);
+    RuntimeConfig {
+        threads: config.streams_threads.map_or_else(|| RuntimeConfig::default().threads, size),
+        niceness: config.streams_niceness,
+        cpu_share: f64::from(config.streams_cpu_percent) / 100.0,
+        budget: TaskBudget {
+            pinned_bytes: size(config.streams_task_pinned_bytes),
+            uncommitted_bytes: size(config.streams_task_uncommitted_bytes),
+        },
+        state_memory_bytes: usize::try_from(config.streams_state_memory_bytes)
+            .unwrap_or(usize::MAX),
+        state_directory: Some(config.flags.data_dir.join(STATE_DIR)),
+    }
+}
+
+impl fmt::Debug for Pipelines {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.state.lock().known.keys()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_metadata::config::broker::{ClusterFlags, Flags};
+    use vltava_metadata::config::settings::Settings;
+
+    use super::*;
+
+    fn config(sets: &[&str]) -> RuntimeConfig {
+        let sets: Vec<String> = sets.iter().map(ToString::to_string).collect();
+        let flags = Flags {
+            node_id: vltava_protocol::ids::NodeId(1),
+            data_dir: "data".into(),
+            listen: ([127, 0, 0, 1], 0).into(),
+            advertise: None,
+            advertise_external: None,
+            admin: None,
+            http: None,
+            cluster: ClusterFlags::default(),
+        };
+        let settings = Settings::collect(None, [], &sets).unwrap().settings;
+        runtime_config(&BrokerConfig::new(flags, settings).unwrap())
+    }
+
+    #[test]
+    fn threads_and_budgets_are_configured() {
+        let state_directory = Some("data/streams".into());
+        let default = RuntimeConfig { state_directory, ..RuntimeConfig::default() };
+        assert_eq!(config(&[]), default, "the defaults are the runtime's own");
+        let set = config(&[
+            "streams.threads=3",
+            "streams.niceness=0",
+            "streams.cpu.percent=25",
+            "streams.task.pinned.bytes=4096",
+            "streams.task.uncommitted.bytes=8192",
+            "streams.state.memory.bytes=4294967296",
+        ]);
+        let budget = TaskBudget { pinned_bytes: 4096, uncommitted_bytes: 8192 };
+        let state_memory_bytes = 4 << 30;
+        let expected = RuntimeConfig {
+            threads: 3,
+            niceness: 0,
+            cpu_share: 0.25,
+            budget,
+            state_memory_bytes,
+            ..default
+        };
+        assert_eq!(set, expected);
+    }
+}

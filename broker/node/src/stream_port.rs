@@ -1,0 +1,252 @@
+//! Connects the stream runtime to the broker: pipelines read local replicas, and append to leaders on any
+//! node, without a socket if the leader is local.
+//!
+//! A stream thread only blocks on reads of cold data. Everything else that takes time runs on the
+//! node's own runtime.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use vltava_metadata::decide::{ControlError, MorePartitions, NewTopic, TopicRef};
+use vltava_metadata::security::{Caller, Operation};
+use vltava_protocol::ErrorCode;
+use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp, TopicName, TopicPartition};
+use vltava_streams::CrashNotes;
+use vltava_streams::log_access::{
+    Committed, LogAccess, PartitionAccess, Position, Ticket, Topic, TopicIdPartition,
+};
+
+use self::partition_access::ClusterPartition;
+use crate::Node;
+use crate::access::Access;
+use crate::clock::Clock;
+
+pub mod offsets;
+pub mod partition_access;
+mod queries;
+
+/// The caller on whose behalf pipelines read and write.
+const PIPELINES: Caller = Caller::system("pipelines");
+
+/// The configuration of changelogs. Only the tasks themselves delete records. An entry contains everything
+/// that a step has produced, and must fit into a segment.
+const CHANGELOG_CONFIG: [(&str, &str); 8] = [
+    ("cleanup.policy", "delete"),
+    ("compression.type", "producer"),
+    ("durability", "fsync"),
+    ("max.message.bytes", "67108864"),
+    ("message.timestamp.after.max.ms", "9223372036854775807"),
+    ("retention.bytes", "-1"),
+    ("retention.ms", "-1"),
+    ("segment.bytes", "67108864"),
+];
+
+/// The logs of a node. This does not keep the node alive: once it is gone, every call fails.
+#[derive(Clone, Debug)]
+pub struct NodeLogs {
+    node: Weak<Node>,
+    clock: Arc<Clock>,
+    tasks: Handle,
+    offset_retention: Duration,
+}
+
+impl NodeLogs {
+    /// Access to the logs of `node`, whose runtime is `tasks`.
+    pub fn new(node: &Arc<Node>, tasks: Handle) -> Self {
+        let minutes = node.config.offsets_retention_minutes.unsigned_abs();
+        Self {
+            node: Arc::downgrade(node),
+            clock: node.clock.clone(),
+            tasks,
+            offset_retention: Duration::from_mins(minutes.into()),
+        }
+    }
+
+    /// Runs `work` on the node's runtime.
+    fn spawn<T, F>(&self, work: impl FnOnce(Arc<Node>) -> F) -> Answer<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, ErrorCode>> + Send + 'static,
+    {
+        match self.node.upgrade() {
+            Some(node) => Box::new(Task(self.tasks.spawn(work(node)))),
+            None => Box::new(NodeGone),
+        }
+    }
+}
+
+type Answer<T> = Box<dyn Ticket<Result<T, ErrorCode>>>;
+
+/// The result of a task on the node's runtime.
+struct Task<T>(JoinHandle<Result<T, ErrorCode>>);
+
+impl<T: Send> Ticket<Result<T, ErrorCode>> for Task<T> {
+    fn poll(&mut self, waker: &Waker) -> Poll<Result<T, ErrorCode>> {
+        let polled = Pin::new(&mut self.0).poll(&mut Context::from_waker(waker));
+        polled.map(|ended| ended.unwrap_or(Err(ErrorCode::BrokerNotAvailable)))
+    }
+}
+
+struct NodeGone;
+
+impl<T> Ticket<Result<T, ErrorCode>> for NodeGone {
+    fn poll(&mut self, _: &Waker) -> Poll<Result<T, ErrorCode>> {
+        Poll::Ready(Err(ErrorCode::BrokerNotAvailable))
+    }
+}
+
+impl LogAccess for NodeLogs {
+    fn now(&self) -> Timestamp {
+        self.clock.now()
+    }
+
+    fn topic(&self, name: &TopicName) -> Option<Topic> {
+        let node = self.node.upgrade()?;
+        let image = node.follower.image();
+        let topic = image.topic(name.as_str())?;
+        let (id, partitions) = (topic.id, topic.partitions.len() as i32);
+        let local = node.partitions.get_by_id(id, PartitionIndex(0));
+        let config = local.map_or_else(
+            || Arc::new(node.partitions.effective(&image, topic)),
+            |local| local.config(),
+        );
+        let batch_bytes_max =
+            config.max_message_bytes.min(config.segment_size()).unsigned_abs() as usize;
+        Some(Topic { id, partitions, batch_bytes_max })
+    }
+
+    fn topics(&self, prefix: &str) -> Vec<TopicName> {
+        let Some(node) = self.node.upgrade() else { return Vec::new() };
+        let image = node.follower.image();
+        let topics = image.topics().filter(|topic| topic.name.starts_with(prefix));
+        topics.map(|topic| TopicName::new(&topic.name)).collect()
+    }
+
+    fn create_topic(&self, name: &TopicName, partitions: Option<i32>) -> Answer<()> {
+        let name = name.to_string();
+        self.spawn(move |node| async move {
+            if !node.live_config.get().auto_create_topics_enable {
+                return Err(ErrorCode::UnknownTopicOrPartition);
+            }
+            let Some(partitions) = partitions else {
+                let created = access(node).auto_create_topics(vec![name]).await;
+                return created.into_iter().try_for_each(|one| one.map_err(|error| error.code()));
+            };
+            create(node, new_topic(name, partitions, &[])).await
+        })
+    }
+
+    fn create_changelog(
+        &self,
+        name: &TopicName,
+        partitions: i32,
+        beside: &TopicName,
+    ) -> Answer<()> {
+        let topic = new_topic(name.to_string(), partitions, &CHANGELOG_CONFIG);
+        let (name, beside) = (name.to_string(), Some(beside.to_string()));
+        self.spawn(move |node| async move {
+            let known = node.follower.image().topic(&name).map(|topic| topic.partitions.len());
+            match known {
+                Some(known) if known < partitions.unsigned_abs() as usize => {
+                    let (count, assignments) = (partitions, None);
+                    let more = MorePartitions { topic: name, count, assignments, beside };
+                    match access(node).create_partitions(vec![more], false).await.remove(0) {
+                        // Another node was faster.
+                        Ok(())
+                        | Err(ControlError::HasPartitions(_) | ControlError::Fewer { .. }) => {
+                            Ok(())
+                        }
+                        Err(error) => Err(error.code()),
+                    }
+                }
+                Some(_) => Ok(()),
+                None => create(node, NewTopic { beside, ..topic }).await,
+            }
+        })
+    }
+
+    fn delete_topics(&self, names: &[TopicName]) -> Answer<()> {
+        let topics = names.iter().map(|name| TopicRef::Name(name.to_string())).collect();
+        self.spawn(|node| async move {
+            let deleted = access(node).delete_topics(topics).await;
+            deleted.into_iter().try_for_each(|one| one.map(drop).map_err(|error| error.code()))
+        })
+    }
+
+    fn open(&self, tp: &TopicPartition) -> Option<Arc<dyn PartitionAccess>> {
+        let node = self.node.upgrade()?;
+        let topic = node.follower.image().topic(tp.topic.as_str())?.clone();
+        topic.partition(tp.partition)?;
+        Some(Arc::new(ClusterPartition::new(self.node.clone(), topic.id, tp.clone())))
+    }
+
+    fn committed(&self, application: &str, partitions: &[TopicIdPartition]) -> Committed {
+        let (application, partitions) = (application.to_owned(), partitions.to_vec());
+        self.spawn(|node| offsets::committed(node, application, partitions, false))
+    }
+
+    fn operator_offsets(&self, application: &str, partitions: &[TopicIdPartition]) -> Committed {
+        let (application, partitions) = (application.to_owned(), partitions.to_vec());
+        self.spawn(|node| offsets::committed(node, application, partitions, true))
+    }
+
+    fn commit(&self, application: &str, positions: &[(TopicIdPartition, Position)]) -> Answer<()> {
+        let (application, positions) = (application.to_owned(), positions.to_vec());
+        self.spawn(|node| offsets::commit(node, application, positions))
+    }
+
+    fn ask(&self, application: &str, log: &TopicPartition, question: &str) -> Answer<String> {
+        let (application, question) = (application.to_owned(), question.to_owned());
+        let log = log.clone();
+        self.spawn(|node| queries::ask(node, application, log, question))
+    }
+
+    fn leader(&self, tp: &TopicPartition) -> Option<NodeId> {
+        let access = access(self.node.upgrade()?);
+        let metadata = access.metadata();
+        let topic = metadata.topic(Operation::Describe, tp.topic.as_str()).ok()?;
+        access.leadership(topic, tp.partition).leader
+    }
+
+    fn offset_retention(&self) -> Duration {
+        self.offset_retention
+    }
+
+    fn crash_notes(&self) -> Arc<CrashNotes> {
+        self.node.upgrade().map(|node| node.peers.crashes.clone()).unwrap_or_default()
+    }
+
+    fn are_all_here(&self) -> bool {
+        self.node.upgrade().is_none_or(|node| node.peers.are_all_alive())
+    }
+}
+
+fn new_topic(name: String, partitions: i32, configs: &[(&str, &str)]) -> NewTopic {
+    let set = |(key, value): &(&str, &str)| ((*key).to_owned(), Some((*value).to_owned()));
+    NewTopic {
+        name,
+        partitions,
+        replication_factor: -1,
+        assignments: Vec::new(),
+        beside: None,
+        configs: configs.iter().map(set).collect(),
+    }
+}
+
+/// Creates a topic, unless another node was faster.
+async fn create(node: Arc<Node>, topic: NewTopic) -> Result<(), ErrorCode> {
+    match access(node).create_topics(vec![topic], false).await.remove(0) {
+        Ok(_) | Err(ControlError::Exists(_)) => Ok(()),
+        Err(error) => Err(error.code()),
+    }
+}
+
+/// Access to this node with the rights of pipelines.
+fn access(node: Arc<Node>) -> Access {
+    Access::new(node, PIPELINES)
+}

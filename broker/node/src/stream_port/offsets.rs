@@ -1,0 +1,172 @@
+//! The committed offsets of pipelines, which belong to the consumer group with the pipeline's name. If
+//! another node coordinates that group, requests are sent there.
+
+use std::sync::Arc;
+
+use vltava_coordinator::group::ids::Text;
+use vltava_coordinator::group::records::OF_PIPELINE;
+use vltava_coordinator::group::request::{
+    ByTopic, OffsetCommitRequest, OffsetFetchRequest, OffsetToCommit,
+};
+use vltava_coordinator::group::response::FetchedOffset;
+use vltava_coordinator::group::{GroupRequest, GroupResponse};
+use vltava_metadata::image::OFFSETS_TOPIC;
+use vltava_metadata::security::Operation;
+use vltava_protocol::ErrorCode;
+use vltava_protocol::ids::{
+    LeaderEpoch, NodeId, Offset, PartitionIndex, TopicName, TopicPartition,
+};
+use vltava_streams::log_access::{Position, TopicIdPartition};
+
+use super::{PIPELINES, access};
+use crate::Node;
+use crate::access::Access;
+use crate::peers::request::{
+    CommitPipelineOffsets, PeerError, PeerRequest, PipelineOffsets, ReadUpTo, SourcePartition,
+};
+
+/// Returns the committed offsets of a pipeline, in the order of `partitions`. With `by_others`, omits those
+/// that the pipeline has committed itself.
+pub(super) async fn committed(
+    node: Arc<Node>,
+    pipeline: String,
+    partitions: Vec<TopicIdPartition>,
+    by_others: bool,
+) -> Result<Vec<Option<Position>>, ErrorCode> {
+    let Some(coordinator) = elsewhere(&node, &pipeline).await? else {
+        return committed_here(&access(node), &pipeline, &partitions, by_others).await;
+    };
+    let partitions = partitions.iter().map(on_the_wire).collect();
+    let request = PipelineOffsets { pipeline, partitions, by_others };
+    let positions = ask(&node, coordinator, &request).await?;
+    Ok(positions.into_iter().map(|position| position.map(position_of)).collect())
+}
+
+/// Commits offsets of a pipeline.
+pub(super) async fn commit(
+    node: Arc<Node>,
+    pipeline: String,
+    positions: Vec<(TopicIdPartition, Position)>,
+) -> Result<(), ErrorCode> {
+    let Some(coordinator) = elsewhere(&node, &pipeline).await? else {
+        return commit_here(&access(node), &pipeline, &positions).await;
+    };
+    let positions =
+        positions.iter().map(|(partition, at)| (on_the_wire(partition), read_up_to(*at)));
+    ask(&node, coordinator, &CommitPipelineOffsets { pipeline, positions: positions.collect() })
+        .await
+}
+
+/// Returns the coordinator of a pipeline's group, if it is another node. Creates the offsets topic if it
+/// does not exist yet.
+async fn elsewhere(node: &Arc<Node>, pipeline: &str) -> Result<Option<NodeId>, ErrorCode> {
+    let access = access(node.clone());
+    access.ensure_coordinators_topic(OFFSETS_TOPIC).await.map_err(|error| error.code())?;
+    let (coordinator, _) = access.group(Operation::Describe, pipeline)?.coordinator()?;
+    Ok((coordinator != node.node_id).then_some(coordinator))
+}
+
+async fn ask<R: PeerRequest>(
+    node: &Node,
+    coordinator: NodeId,
+    request: &R,
+) -> Result<R::Response, ErrorCode> {
+    node.peers.ask_as(PIPELINES, coordinator, request).await.map_err(|error| match error {
+        PeerError::Refused(refusal) => refusal.code(),
+        PeerError::Unanswered(error) => {
+            tracing::debug!(%coordinator, %error, "cannot reach the coordinator of a pipeline's offsets");
+            ErrorCode::CoordinatorNotAvailable
+        }
+    })
+}
+
+/// Returns the committed offsets of a pipeline whose group this node coordinates.
+pub async fn committed_here(
+    access: &Access,
+    pipeline: &str,
+    partitions: &[TopicIdPartition],
+    by_others: bool,
+) -> Result<Vec<Option<Position>>, ErrorCode> {
+    let topics = partitions.iter().map(|partition| by_topic(partition, ())).collect();
+    let request = OffsetFetchRequest { topics: Some(topics), member: None, require_stable: true };
+    let group = access.group(Operation::Describe, pipeline)?;
+    let asked = group.ask(GroupRequest::OffsetFetch(request))?;
+    match asked.answer().await? {
+        GroupResponse::OffsetFetch(topics) => {
+            let fetched = topics.into_iter().flat_map(|topic| topic.partitions);
+            let position = |FetchedOffset { offset, leader_epoch, metadata, .. }: FetchedOffset| {
+                let is_meant = !by_others || &*metadata != OF_PIPELINE;
+                let position = Position { offset, leader_epoch };
+                (is_meant && offset >= Offset::ZERO).then_some(position)
+            };
+            Ok(fetched.map(|(_, fetched)| position(fetched)).collect())
+        }
+        other => Err(failure(&other)),
+    }
+}
+
+/// Commits offsets of a pipeline whose group this node coordinates.
+pub async fn commit_here(
+    access: &Access,
+    pipeline: &str,
+    positions: &[(TopicIdPartition, Position)],
+) -> Result<(), ErrorCode> {
+    let topics = positions.iter().map(|(partition, Position { offset, leader_epoch })| {
+        let (offset, leader_epoch, metadata) = (*offset, *leader_epoch, Text::from(OF_PIPELINE));
+        by_topic(partition, OffsetToCommit { offset, leader_epoch, metadata })
+    });
+    // Like a client that commits without being a member of the group.
+    let request = OffsetCommitRequest {
+        member_id: "".into(),
+        instance_id: None,
+        generation: -1,
+        retention_ms: None,
+        knows_group_id_not_found: true,
+        restarts_members: false,
+        topics: topics.collect(),
+    };
+    let group = access.group(Operation::Read, pipeline)?;
+    let asked = group.ask(GroupRequest::OffsetCommit(request))?;
+    match asked.answer().await? {
+        GroupResponse::OffsetCommit(topics) => {
+            let codes = topics.into_iter().flat_map(|topic| topic.partitions);
+            let refused = codes.map(|(_, code)| code).find(|code| *code != ErrorCode::None);
+            refused.map_or(Ok(()), Err)
+        }
+        other => Err(failure(&other)),
+    }
+}
+
+fn by_topic<T>(partition: &TopicIdPartition, value: T) -> ByTopic<T> {
+    let TopicIdPartition { topic_id, tp } = partition;
+    let partitions = vec![(tp.partition, value)];
+    ByTopic { name: tp.topic.clone(), topic_id: *topic_id, partitions }
+}
+
+fn failure(response: &GroupResponse) -> ErrorCode {
+    match response {
+        GroupResponse::Failed(code) => *code,
+        _ => ErrorCode::UnknownServerError,
+    }
+}
+
+pub fn read_up_to(Position { offset, leader_epoch }: Position) -> ReadUpTo {
+    (offset.0, leader_epoch.0)
+}
+
+pub fn position_of((offset, leader_epoch): ReadUpTo) -> Position {
+    Position { offset: Offset(offset), leader_epoch: LeaderEpoch(leader_epoch) }
+}
+
+fn on_the_wire(partition: &TopicIdPartition) -> SourcePartition {
+    let TopicIdPartition { topic_id, tp } = partition;
+    SourcePartition { topic: tp.topic.to_string(), id: *topic_id, partition: tp.partition.0 }
+}
+
+pub fn of_the_wire(partition: &SourcePartition) -> TopicIdPartition {
+    let SourcePartition { topic, id, partition } = partition;
+    TopicIdPartition {
+        topic_id: *id,
+        tp: TopicPartition::new(TopicName::new(topic), PartitionIndex(*partition)),
+    }
+}

@@ -1,0 +1,325 @@
+//! One partition as pipelines see it: read where a replica is here, written wherever it is led. Batches
+//! are validated like those of clients, by the node that leads.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock, Weak};
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use parking_lot::RwLock;
+use tokio::runtime::RuntimeFlavor;
+use tokio::sync::oneshot;
+use vltava_protocol::ErrorCode;
+use vltava_protocol::ids::{
+    LeaderEpoch, NodeId, Offset, Sequence, Timestamp, TopicId, TopicPartition,
+};
+use vltava_protocol::record::batch::BatchHeader;
+use vltava_replication::replica::AppendRefused;
+use vltava_storage::log::ReadError;
+use vltava_storage::producers::ProducerError;
+use vltava_streams::log_access::{
+    AppendError, PartitionAccess, Pending, Role, Ticket, View, Watch,
+};
+
+use crate::Node;
+use crate::partition::admission::{Appended, Writer};
+use crate::partition::committed::read_committed;
+use crate::partition::{AckFuture, Partition, Waiter};
+use crate::peers::appends::{Append, AppendSession, Appending, Refused};
+
+/// See the module.
+pub(super) struct ClusterPartition {
+    node: Weak<Node>,
+    topic_id: TopicId,
+    tp: TopicPartition,
+    /// The replica here, as it was last seen: it may go, and another one come.
+    local: RwLock<Option<Arc<Partition>>>,
+    /// Where this handle writes. When the leader changes, appends fail, and whoever wants to go on opens
+    /// another one: so no batch overtakes another.
+    way: OnceLock<Way>,
+}
+
+enum Way {
+    Here,
+    There(AppendSession),
+}
+
+impl ClusterPartition {
+    pub(super) fn new(node: Weak<Node>, topic_id: TopicId, tp: TopicPartition) -> Self {
+        Self { node, topic_id, tp, local: RwLock::default(), way: OnceLock::new() }
+    }
+
+    fn local(&self) -> Option<Arc<Partition>> {
+        if let Some(known) = self.local.read().as_ref().filter(|known| !known.is_retired()) {
+            return Some(known.clone());
+        }
+        let found = self.node.upgrade()?.partitions.get_by_id(self.topic_id, self.tp.partition);
+        self.local.write().clone_from(&found);
+        found
+    }
+
+    /// Where it is led, as far as this node knows.
+    fn way(&self, node: &Arc<Node>) -> Result<&Way, AppendError> {
+        if let Some(way) = self.way.get() {
+            return Ok(way);
+        }
+        let is_led_here = self.local().is_some_and(|local| local.leadership().is_leader);
+        let way = if is_led_here {
+            Way::Here
+        } else {
+            let leader = node.peers.leaders.get(self.topic_id, self.tp.partition);
+            let leader = leader.map(|leader| leader.node).filter(|leader| *leader != node.node_id);
+            let leader = leader.ok_or(AppendError::Elsewhere(None))?;
+            Way::There(node.peers.begin_appends(leader, self.topic_id, self.tp.partition))
+        };
+        Ok(self.way.get_or_init(|| way))
+    }
+}
+
+impl PartitionAccess for ClusterPartition {
+    fn topic_id(&self) -> TopicId {
+        self.topic_id
+    }
+
+    fn view(&self) -> View {
+        let Some(local) = self.local() else {
+            return View {
+                log_start_offset: Offset::ZERO,
+                tombstones_dropped: Offset::ZERO,
+                high_watermark: Offset::ZERO,
+                leader_epoch: LeaderEpoch::NONE,
+                role: Role::Follower,
+                is_current: false,
+            };
+        };
+        // The leadership first: what it has confirmed is in the view.
+        let (leadership, view) = (local.leadership(), local.view());
+        let is_in_touch = || {
+            let node = self.node.upgrade()?;
+            let leader = node.peers.leaders.get(self.topic_id, self.tp.partition)?;
+            // Who is behind may take what it has for all.
+            Some(leader.in_sync.contains(&node.node_id) && node.peers.is_alive(leader.node))
+        };
+        View {
+            // Records of an open transaction may follow, with older timestamps than those of later ones.
+            is_current: view.last_stable_offset == view.high_watermark
+                && (leadership.confirmed
+                    || !leadership.is_leader && is_in_touch().unwrap_or(false)),
+            log_start_offset: view.log_start_offset,
+            tombstones_dropped: view.tombstones_dropped,
+            high_watermark: view.last_stable_offset,
+            leader_epoch: leadership.epoch,
+            role: match leadership {
+                _ if leadership.is_offline => Role::Offline,
+                _ if leadership.is_leader && leadership.confirmed => Role::Leader,
+                _ => Role::Follower,
+            },
+        }
+    }
+
+    fn read(&self, from: Offset, bytes_max: usize) -> Result<Vec<Bytes>, ErrorCode> {
+        let view = self.local().ok_or(ErrorCode::NotLeaderOrFollower)?.view();
+        read_committed(&view, from, bytes_max).map_err(|error| read_code(&error))
+    }
+
+    fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> Option<Offset> {
+        let local = self.local()?;
+        // Before the question: what is committed stays as it is.
+        let committed = local.view().high_watermark;
+        let (_, end) = local.end_offset_for_epoch(epoch);
+        (Offset::ZERO..committed).contains(&end).then_some(end)
+    }
+
+    fn waits_since(&self, offset: Offset) -> Option<Timestamp> {
+        let batches = self.read(offset, 1).ok()?;
+        let written = BatchHeader::parse(batches.first()?).ok()?.base_timestamp;
+        let now = self.node.upgrade()?.clock.now();
+        let stay = self.local().and_then(|local| local.stay(offset));
+        let age = now.0 - written.0;
+        Some(Timestamp(now.0 - stay.map_or(age, |stay| stay.waited(age))))
+    }
+
+    fn append(
+        &self,
+        epoch: Option<LeaderEpoch>,
+        batch: &Bytes,
+    ) -> Result<Pending<AppendError>, AppendError> {
+        let node = self.node.upgrade().ok_or(AppendError::Elsewhere(None))?;
+        // An epoch is that of a leader here, or of none.
+        let way = if epoch.is_some() { &Way::Here } else { self.way(&node)? };
+        match way {
+            Way::Here => {
+                let local = self.local().ok_or(AppendError::Elsewhere(None))?;
+                Ok(Box::new(Commit(append_here(&node, &local, epoch, batch)?.ack)))
+            }
+            Way::There(session) => {
+                Ok(Box::new(There(node.peers.append(session, epoch, batch.clone()))))
+            }
+        }
+    }
+
+    fn delete_records(&self, before: Offset) {
+        let deleted = self.local().map(|local| local.delete_records(before));
+        if let Some(Err(code)) = deleted {
+            tracing::debug!(partition = %self.tp, ?code, "records stay for now");
+        }
+    }
+
+    fn watch(&self, waker: Waker) -> Watch {
+        let waiter = Waiter::calling(waker);
+        if let Some(local) = self.local() {
+            local.watch(&waiter);
+        }
+        Box::new(waiter)
+    }
+}
+
+/// The commit of a batch that a local leader has taken.
+struct Commit(AckFuture);
+
+impl Ticket<Result<(), AppendError>> for Commit {
+    fn poll(&mut self, waker: &Waker) -> Poll<Result<(), AppendError>> {
+        let polled = Pin::new(&mut self.0).poll(&mut Context::from_waker(waker));
+        // The leader was deposed, or its disk has failed: in both cases another one may take it.
+        polled.map_err(|_| AppendError::Elsewhere(None))
+    }
+}
+
+/// What became of a batch on another node.
+struct There(oneshot::Receiver<Result<Offset, Refused>>);
+
+impl Ticket<Result<(), AppendError>> for There {
+    fn poll(&mut self, waker: &Waker) -> Poll<Result<(), AppendError>> {
+        let polled = Pin::new(&mut self.0).poll(&mut Context::from_waker(waker));
+        polled.map(|answer| match answer {
+            Ok(result) => result.map(drop).map_err(of_the_wire),
+            Err(_) => Err(AppendError::Elsewhere(None)),
+        })
+    }
+}
+
+/// Appends what a pipeline of another node writes.
+pub fn append_for(node: &Arc<Node>, append: Append) -> Result<Appending, Refused> {
+    let Append { topic, partition, epoch, batch, .. } = append;
+    let local = node.partitions.get_by_id(topic, partition);
+    let local = local.ok_or_else(|| on_the_wire(AppendError::Elsewhere(None)))?;
+    let append = || append_here(node, &local, epoch, &batch);
+    let is_slow = local.config().recompression().is_some();
+    // Compressing takes long: the other tasks of this worker go on elsewhere.
+    let appended = match tokio::runtime::Handle::current().runtime_flavor() {
+        RuntimeFlavor::MultiThread if is_slow => tokio::task::block_in_place(append),
+        _ => append(),
+    };
+    let Appended { ack, base_offset, .. } = appended.map_err(on_the_wire)?;
+    Ok(Box::pin(async move {
+        ack.await.map_err(|_| on_the_wire(AppendError::Elsewhere(None)))?;
+        Ok(base_offset)
+    }))
+}
+
+fn append_here(
+    node: &Node,
+    partition: &Partition,
+    epoch: Option<LeaderEpoch>,
+    batch: &Bytes,
+) -> Result<Appended, AppendError> {
+    let admission = partition.admit(Writer::Task(epoch));
+    let admission = admission.map_err(|code| match code {
+        ErrorCode::InvalidTopicException => AppendError::Invalid(code),
+        _ => not_led_here(partition, epoch),
+    })?;
+    let validated = admission.validate(batch, node.clock.now());
+    let validated = validated.map_err(|rejected| AppendError::Invalid(rejected.code))?;
+    if !partition.has_room(validated.batch.len()) {
+        return Err(AppendError::Full);
+    }
+    let appended = partition.append(&admission, &validated, node.clock.steady());
+    appended.map_err(|refused| append_error(partition, epoch, &refused))
+}
+
+/// Where the partition is led instead, unless the task has lost its epoch.
+fn not_led_here(partition: &Partition, epoch: Option<LeaderEpoch>) -> AppendError {
+    let leadership = partition.leadership();
+    if epoch.is_some_and(|epoch| epoch != leadership.epoch) {
+        AppendError::Fenced
+    } else {
+        AppendError::Elsewhere(leadership.leader)
+    }
+}
+
+fn append_error(
+    partition: &Partition,
+    epoch: Option<LeaderEpoch>,
+    refused: &AppendRefused,
+) -> AppendError {
+    match refused {
+        AppendRefused::Producer(ProducerError::OutOfOrderSequence { last, .. }) => {
+            AppendError::OutOfOrder { last: *last }
+        }
+        AppendRefused::Producer(ProducerError::InvalidEpoch { .. }) => AppendError::Fenced,
+        // Tasks write no transactional batches.
+        AppendRefused::Producer(_)
+        | AppendRefused::NotInTransaction
+        | AppendRefused::OpenAtLoss
+        | AppendRefused::StaleMarker
+        | AppendRefused::StaleCoordinator
+        | AppendRefused::OtherOffset => AppendError::Invalid(refused.code()),
+        AppendRefused::Propose(_) => not_led_here(partition, epoch),
+        AppendRefused::NotServing => AppendError::Elsewhere(partition.leadership().leader),
+        AppendRefused::Log(_) | AppendRefused::FailedWrite | AppendRefused::DiskFull => {
+            AppendError::Full
+        }
+    }
+}
+
+fn on_the_wire(error: AppendError) -> Refused {
+    let (code, value) = match error {
+        AppendError::Fenced => (1, 0),
+        AppendError::OutOfOrder { last } => (2, last.0.into()),
+        AppendError::Full => (3, 0),
+        AppendError::Elsewhere(leader) => (4, leader.map_or(-1, |leader| leader.0.into())),
+        AppendError::Invalid(code) => (5, code.code().into()),
+    };
+    Refused { code, value }
+}
+
+fn of_the_wire(Refused { code, value }: Refused) -> AppendError {
+    let number = i32::try_from(value).unwrap_or(-1);
+    match code {
+        1 => AppendError::Fenced,
+        2 => AppendError::OutOfOrder { last: Sequence(number) },
+        3 => AppendError::Full,
+        5 => {
+            let code = i16::try_from(value).ok().and_then(ErrorCode::from_code);
+            AppendError::Invalid(code.unwrap_or(ErrorCode::UnknownServerError))
+        }
+        _ => AppendError::Elsewhere(Some(NodeId(number)).filter(|node| node.0 >= 0)),
+    }
+}
+
+fn read_code(error: &ReadError) -> ErrorCode {
+    match error {
+        ReadError::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange,
+        _ => ErrorCode::KafkaStorageError,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_survive_the_way() {
+        for error in [
+            AppendError::Fenced,
+            AppendError::OutOfOrder { last: Sequence(7) },
+            AppendError::Full,
+            AppendError::Elsewhere(None),
+            AppendError::Elsewhere(Some(NodeId(3))),
+            AppendError::Invalid(ErrorCode::MessageTooLarge),
+        ] {
+            assert_eq!(of_the_wire(on_the_wire(error)), error);
+        }
+    }
+}

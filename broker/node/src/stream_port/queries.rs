@@ -1,0 +1,33 @@
+//! Queries of what a pipeline keeps on another node.
+
+use std::sync::Arc;
+
+use serde_json::value::RawValue;
+use vltava_protocol::ErrorCode;
+use vltava_protocol::ids::TopicPartition;
+
+use super::PIPELINES;
+use crate::Node;
+use crate::peers::request::QueryPipeline;
+
+/// Asks the pipeline of this name on the node that leads `log`.
+pub(super) async fn ask(
+    node: Arc<Node>,
+    pipeline: String,
+    log: TopicPartition,
+    query: String,
+) -> Result<String, ErrorCode> {
+    let image = node.follower.image();
+    let topic = image.topic(log.topic.as_str()).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    let leader = node.peers.leaders.get(topic.id, log.partition);
+    let leader = leader.map(|leader| leader.node).filter(|leader| *leader != node.node_id);
+    let leader = leader.ok_or(ErrorCode::LeaderNotAvailable)?;
+    let query = RawValue::from_string(query).map_err(|_| ErrorCode::InvalidRequest)?;
+    match node.peers.ask_as(PIPELINES, leader, &QueryPipeline { pipeline, query }).await {
+        Ok(answer) => Ok(answer.ok_or(ErrorCode::NotLeaderOrFollower)?.get().to_owned()),
+        Err(error) => {
+            tracing::debug!(%leader, %error, "cannot query the pipeline on another node");
+            Err(ErrorCode::BrokerNotAvailable)
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Set-up of the log lines: level, human or JSON, always to standard error.
+//!
+//! Called once by the command line before anything else logs; [`loggers`] changes the levels later.
+//! Standard output stays free for what a command prints.
+//!
+//! One thread writes the lines. If nobody reads them and its queue is full, lines are dropped and
+//! counted, and the broker goes on.
+
+use std::io::IsTerminal;
+use std::sync::OnceLock;
+
+use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::reload;
+use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
+
+use self::repeats::Repeats;
+
+pub mod loggers;
+mod repeats;
+
+/// Lines that may wait to be written.
+const QUEUED_LINES_MAX: usize = 4_000;
+
+static DROPPED: OnceLock<ErrorCounter> = OnceLock::new();
+
+/// How log lines look.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LogFormat {
+    /// One line for people, colored on a terminal.
+    #[default]
+    Text,
+    /// One JSON object a line.
+    Json,
+}
+
+/// Why logging could not be set up.
+#[derive(Debug, thiserror::Error)]
+pub enum LoggingError {
+    /// The level is neither one of `off error warn info debug trace` nor a filter such as
+    /// `info,vltava_kafka::connection=debug`.
+    #[error("bad log level {given:?}: {cause}")]
+    BadLevel {
+        /// What was given.
+        given: String,
+        /// What is wrong with it.
+        cause: String,
+    },
+    /// Something else has set up logging in this process.
+    #[error("logging is already set up")]
+    AlreadySet(#[from] TryInitError),
+}
+
+/// Lines that were dropped since the start, because nobody took them.
+pub fn dropped_lines() -> u64 {
+    DROPPED.get().map_or(0, |dropped| dropped.dropped_lines() as u64)
+}
+
+/// Sends log lines of `level` and above to standard error. Dropping the guard writes what waits.
+pub fn init(level: &str, format: LogFormat) -> Result<WorkerGuard, LoggingError> {
+    let (filter, handle) = reload::Layer::new(parse(level)?);
+    let registry = tracing_subscriber::registry().with(filter);
+    let queue = NonBlockingBuilder::default().lossy(true).buffered_lines_limit(QUEUED_LINES_MAX);
+    let (writer, guard) = queue.thread_name("log").finish(std::io::stderr());
+    let dropped = writer.error_counter();
+    let lines = tracing_subscriber::fmt::layer().with_writer(writer);
+    match format {
+        LogFormat::Text => {
+            let color = std::io::stderr().is_terminal();
+            let lines = lines.with_ansi(color).with_target(false);
+            let lines = lines.map_event_format(|format| Repeats::new(format, false));
+            registry.with(lines).try_init()?;
+        }
+        LogFormat::Json => {
+            let lines = lines.json().flatten_event(true);
+            let lines = lines.map_event_format(|format| Repeats::new(format, true));
+            registry.with(lines).try_init()?;
+        }
+    }
+    let _ = DROPPED.set(dropped);
+    loggers::install(level, handle);
+    Ok(guard)
+}
+
+fn parse(level: &str) -> Result<Targets, LoggingError> {
+    let parts: String = level.split_whitespace().collect();
+    parts.parse::<Targets>().map_err(|cause| LoggingError::BadLevel {
+        given: level.to_owned(),
+        cause: cause.to_string(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn levels_and_filters_are_accepted_and_nonsense_is_named() {
+        for good in ["info", "off", "warn, vltava_kafka::connection=debug"] {
+            assert!(parse(good).is_ok(), "{good}");
+        }
+        let error = parse("info=what=now").unwrap_err();
+        assert!(error.to_string().contains("info=what=now"), "{error}");
+    }
+}

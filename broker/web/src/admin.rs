@@ -1,0 +1,216 @@
+//! The admin listener, for operators: `/metrics` in Prometheus' text format, `/health`, and `/pipelines`
+//! ([`pipelines`]). The console adds its own pages, and `/groups/<name>` in the format of [`report`].
+//!
+//! `/health` responds with 200 `ok` while the node serves clients, and otherwise with 503. Either way, it
+//! lists what is wrong, one problem a line.
+//!
+//! With an authorizer, all but `/health` needs a login and a right (`admin/guard.rs`).
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use tokio::net::TcpListener;
+use tracing::error;
+use vltava_findings::health::HealthProblem;
+use vltava_metadata::security::Caller;
+use vltava_node::Node;
+use vltava_node::access::Access;
+use vltava_node::security::tls::TlsFiles;
+use vltava_node::telemetry::metrics::Metrics;
+
+use self::guard::Guard;
+use crate::http::login::HttpLogin;
+use crate::http::{HttpConfig, HttpServer, HttpShutdown, ResponseMemory};
+
+pub mod explain;
+pub mod group_metrics;
+mod guard;
+pub mod health;
+pub mod node_metrics;
+pub mod pipelines;
+pub mod progress;
+
+/// Connections at a time. Few, because the broker's files need the descriptors.
+const CONNECTIONS_MAX: usize = 16;
+/// How long a request may take to send its headers, and how long a connection may be idle.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a client may read nothing of its response.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What is wrong with the node, for `/health`.
+type HealthProblems = Arc<dyn Fn() -> Vec<HealthProblem> + Send + Sync>;
+
+/// Serves the node's pages and those of the console on `listener`, which
+/// the caller has bound.
+pub fn start(
+    listener: TcpListener,
+    node: &Arc<Node>,
+    console: Router,
+    login: HttpLogin,
+    tls: Option<Arc<TlsFiles>>,
+) -> io::Result<HttpServer> {
+    node_metrics::gather(node);
+    group_metrics::gather(node);
+    pipelines::gather(node);
+    let of_pipelines = pipelines::pages(node);
+    let metrics = Arc::clone(&node.metrics);
+    let access = Access::new(node.clone(), Caller::system("console"));
+    let node = Arc::clone(node);
+    let health_problems: HealthProblems = Arc::new(move || health::health_problems(&node));
+    let guard = from_fn_with_state(Guard { access, login }, guard::guarded);
+    let pages = pages(metrics, health_problems).merge(of_pipelines).layer(guard).merge(console);
+    serve(listener, pages, tls)
+}
+
+fn serve(
+    listener: TcpListener,
+    pages: Router,
+    tls: Option<Arc<TlsFiles>>,
+) -> io::Result<HttpServer> {
+    let config = HttpConfig {
+        connections_max: CONNECTIONS_MAX,
+        header_timeout: HEADER_TIMEOUT,
+        write_timeout: WRITE_TIMEOUT,
+        urgent: Some("/health"),
+        error_response: refuse,
+        tls,
+        responses: ResponseMemory::default(),
+        shutdown: HttpShutdown::default(),
+    };
+    HttpServer::start(listener, pages.layer(from_fn(json_only)), config)
+}
+
+fn refuse(status: StatusCode, why: &'static str) -> Response {
+    (status, format!("{why}\n")).into_response()
+}
+
+/// Refuses changes that are not posted as JSON, which no form of a foreign web page can send.
+async fn json_only(request: Request, next: Next) -> Response {
+    if *request.method() == Method::POST && !is_json(request.headers()) {
+        return refuse(StatusCode::FORBIDDEN, "changes need content-type: application/json");
+    }
+    next.run(request).await
+}
+
+fn is_json(headers: &HeaderMap) -> bool {
+    let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    content_type.is_some_and(|it| it.starts_with("application/json"))
+}
+
+fn pages(metrics: Arc<Metrics>, health_problems: HealthProblems) -> Router {
+    const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+    let page = move || {
+        let metrics = Arc::clone(&metrics);
+        // Computing lag reads logs.
+        blocking(move || ([(header::CONTENT_TYPE, METRICS_TYPE)], metrics.encode()).into_response())
+    };
+    let health = move || {
+        let health_problems = Arc::clone(&health_problems);
+        async move {
+            let problems = health_problems();
+            let serves = problems.iter().all(|problem| problem.kind.is_warning());
+            let status = if serves { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+            let lines = problems.iter().map(|problem| problem.line.as_str());
+            let lines: Vec<_> = serves.then_some("ok").into_iter().chain(lines).collect();
+            (status, lines.join("\n") + "\n").into_response()
+        }
+    };
+    Router::new().route("/metrics", get(page)).route("/health", get(health))
+}
+
+/// Builds a page on a thread that may block.
+async fn blocking(page: impl FnOnce() -> Response + Send + 'static) -> Response {
+    let made = tokio::task::spawn_blocking(page).await;
+    made.unwrap_or_else(|failure| {
+        error!(%failure, "an admin page panicked");
+        StatusCode::INTERNAL_SERVER_ERROR.into_response()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use axum::routing::post;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
+    use vltava_findings::health::ProblemKind;
+
+    use super::*;
+
+    async fn ask(addr: SocketAddr, path: &str) -> String {
+        let mut socket = TcpStream::connect(addr).await.unwrap();
+        let request =
+            format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
+        socket.write_all(request.as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        socket.read_to_string(&mut answer).await.unwrap();
+        answer
+    }
+
+    async fn start(wrong: &'static [(ProblemKind, &'static str)]) -> HttpServer {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let problem =
+            |(kind, line): &(_, &str)| HealthProblem { kind: *kind, line: (*line).into() };
+        let health_problems = move || wrong.iter().map(problem).collect();
+        let pages = pages(Arc::default(), Arc::new(health_problems));
+        serve(listener, pages, None).unwrap()
+    }
+
+    #[tokio::test]
+    async fn pages_answer_until_shutdown() {
+        let server = start(&[]).await;
+        let addr = server.addr();
+        let metrics = ask(addr, "/metrics").await;
+        assert!(metrics.starts_with("HTTP/1.1 200"), "{metrics}");
+        assert!(metrics.contains("vltava_connections_open 0"), "{metrics}");
+        assert!(ask(addr, "/health").await.ends_with("ok\n"));
+        assert!(ask(addr, "/").await.starts_with("HTTP/1.1 404"));
+        server.shutdown_within(Duration::ZERO).await;
+        assert!(TcpStream::connect(addr).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn changes_are_posted_as_json() {
+        let pages = Router::new().route("/change", post(async || "done"));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = serve(listener, pages, None).unwrap();
+        for (content_type, is_served) in
+            [("application/json", true), ("text/plain", false), ("", false)]
+        {
+            let mut socket = TcpStream::connect(server.addr()).await.unwrap();
+            let request = format!(
+                "POST /change HTTP/1.1\r\nhost: localhost\r\ncontent-type: {content_type}\r\n\
+                 content-length: 0\r\nconnection: close\r\n\r\n"
+            );
+            socket.write_all(request.as_bytes()).await.unwrap();
+            let mut response = String::new();
+            socket.read_to_string(&mut response).await.unwrap();
+            assert_eq!(response.ends_with("done"), is_served, "{response}");
+        }
+        server.shutdown_within(Duration::ZERO).await;
+    }
+
+    #[tokio::test]
+    async fn health_tells_what_is_wrong() {
+        const FENCED: (ProblemKind, &str) = (ProblemKind::OutOfService, "2 partitions fenced");
+        const LOST: (ProblemKind, &str) = (ProblemKind::ProducersLost, "producers lost");
+        for (problems, status, told) in [
+            (&[FENCED, LOST][..], 503, "\n\r\n2 partitions fenced\nproducers lost\n"),
+            (&[LOST], 200, "\n\r\nok\nproducers lost\n"),
+        ] {
+            let server = start(problems).await;
+            let answer = ask(server.addr(), "/health").await;
+            assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{answer}");
+            assert!(answer.ends_with(told), "{answer}");
+            server.shutdown_within(Duration::ZERO).await;
+        }
+    }
+}

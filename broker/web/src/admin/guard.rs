@@ -1,0 +1,113 @@
+//! The rights that the pages of the admin listener need. Without an authorizer, they need none.
+//!
+//! | page | right |
+//! | --- | --- |
+//! | `/health` | none; the reasons need that of `/metrics` |
+//! | `/metrics`, `/pipelines` | describe the cluster |
+//! | `/pipelines/{name}` | describe the group of this name |
+//! | its stores | read all topics, because they hold records |
+//! | changes | alter the configuration of that group; delete it for `begin-anew` and `forget` |
+
+use axum::extract::rejection::RawPathParamsRejection;
+use axum::extract::{MatchedPath, RawPathParams, Request, State};
+use axum::http::{Method, StatusCode};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use vltava_metadata::security::acl::WILDCARD;
+use vltava_metadata::security::{Operation, Principal, Resource, TopicKey};
+use vltava_node::access::Access;
+
+use crate::http::ClientIp;
+use crate::http::login::HttpLogin;
+
+/// The parts that are needed to check requests.
+#[derive(Clone, Debug)]
+pub(super) struct Guard {
+    pub(super) access: Access,
+    pub(super) login: HttpLogin,
+}
+
+/// Processes a request only if its sender has the necessary right.
+pub(super) async fn guarded(
+    State(guard): State<Guard>,
+    route: Option<MatchedPath>,
+    names: Result<RawPathParams, RawPathParamsRejection>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if !guard.access.has_authorizer() {
+        return next.run(request).await;
+    }
+    let refuse = |status: StatusCode, why: String| (status, why + "\n").into_response();
+    let from = request.extensions().get::<ClientIp>();
+    let route = route.as_ref().map_or("", MatchedPath::as_str);
+    let name = names.ok().and_then(|names| Some(names.iter().next()?.1.to_owned()));
+    let name = name.unwrap_or_default();
+    let (operation, resource) = needed(request.method(), route, &name);
+    if route == "/health" {
+        let caller = guard.login.caller_at_once(&guard.access, request.headers(), from).await;
+        let sees_reasons = guard.access.acting_as(caller).metadata().may(operation, resource);
+        let response = next.run(request).await;
+        let status = response.status();
+        return if sees_reasons { response } else { (status, short(status)).into_response() };
+    }
+    let caller = match guard.login.caller(&guard.access, request.headers(), from).await {
+        Ok(caller) => caller,
+        Err(error) => return refuse(StatusCode::UNAUTHORIZED, error.to_string()),
+    };
+    let is_anonymous = caller.principal == Principal::Anonymous;
+    let access = guard.access.acting_as(caller);
+    let reads_all = resource != ALL_TOPICS || access.metadata().may_all_topics(operation);
+    match access.metadata().check(operation, resource) {
+        Ok(()) if reads_all => next.run(request).await,
+        _ if is_anonymous => refuse(StatusCode::UNAUTHORIZED, "this page needs a login".to_owned()),
+        Ok(()) => {
+            refuse(StatusCode::FORBIDDEN, "this page needs the right to read all topics".to_owned())
+        }
+        Err(code) => refuse(StatusCode::FORBIDDEN, format!("a right is missing: {code}")),
+    }
+}
+
+fn short(status: StatusCode) -> &'static str {
+    if status.is_success() { "ok\n" } else { "not ok\n" }
+}
+
+const ALL_TOPICS: Resource<'static> = Resource::Topic(TopicKey::Name(WILDCARD));
+
+/// The right that a request of this route needs, for the pipeline of this name.
+fn needed<'a>(method: &Method, route: &str, name: &'a str) -> (Operation, Resource<'a>) {
+    let mut parts = route.trim_start_matches('/').split('/');
+    let (room, has_name, rest) = (parts.next(), parts.next().is_some(), parts.next());
+    if room != Some("pipelines") || !has_name {
+        return (Operation::Describe, Resource::Cluster);
+    }
+    let group = Resource::Group(name);
+    match rest {
+        Some("stores") => (Operation::Read, ALL_TOPICS),
+        Some("begin-anew" | "forget") => (Operation::Delete, group),
+        _ if *method == Method::POST => (Operation::AlterConfigs, group),
+        _ => (Operation::Describe, group),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_page_needs_its_right() {
+        let cluster = Resource::Cluster;
+        let group = Resource::Group("orders");
+        for (method, route, operation, resource) in [
+            (Method::GET, "/metrics", Operation::Describe, cluster),
+            (Method::GET, "/pipelines", Operation::Describe, cluster),
+            (Method::GET, "/pipelines/{name}", Operation::Describe, group),
+            (Method::POST, "/pipelines/{name}/pause", Operation::AlterConfigs, group),
+            (Method::POST, "/pipelines/{name}/begin-anew", Operation::Delete, group),
+            (Method::POST, "/pipelines/{name}/forget/{store}", Operation::Delete, group),
+            (Method::GET, "/pipelines/{name}/stores/{store}/{key}", Operation::Read, ALL_TOPICS),
+        ] {
+            assert_eq!(needed(&method, route, "orders"), (operation, resource), "{route}");
+        }
+    }
+}

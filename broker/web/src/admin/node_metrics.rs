@@ -1,0 +1,94 @@
+//! Metrics of partitions, gathered at each scrape.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+use vltava_node::Node;
+use vltava_node::partitions::{Partitions, Unopened};
+
+/// Registers the metrics of partitions.
+pub fn gather(node: &Node) {
+    node.metrics.gather(PartitionMetrics(Arc::clone(&node.partitions)));
+}
+
+#[derive(Debug)]
+struct PartitionMetrics(Arc<Partitions>);
+
+/// Sums over the partitions of one topic.
+#[derive(Default)]
+struct TopicMetrics {
+    partitions: u64,
+    leaders: u64,
+    refusing: u64,
+    size_bytes: u64,
+    term_max: u64,
+    bytes_in: u64,
+    records_in: u64,
+    bytes_out: u64,
+}
+
+impl PartitionMetrics {
+    fn by_topic(&self) -> BTreeMap<String, TopicMetrics> {
+        let mut topics: BTreeMap<String, TopicMetrics> = BTreeMap::new();
+        for partition in self.0.all() {
+            let topic = topics.entry(partition.tp().topic.to_string()).or_default();
+            let (status, traffic) = (partition.status(), partition.traffic());
+            topic.partitions += 1;
+            topic.leaders += u64::from(partition.leadership().is_leader);
+            topic.refusing += u64::from(status.is_refusing);
+            topic.size_bytes += status.size_bytes;
+            topic.term_max = topic.term_max.max(status.term);
+            topic.bytes_in += traffic.bytes_in.load(Ordering::Relaxed);
+            topic.records_in += traffic.records_in.load(Ordering::Relaxed);
+            topic.bytes_out += traffic.bytes_out.load(Ordering::Relaxed);
+        }
+        for Unopened { tp, .. } in self.0.unopened() {
+            let topic = topics.entry(tp.topic.to_string()).or_default();
+            topic.partitions += 1;
+            topic.refusing += 1;
+        }
+        topics
+    }
+}
+
+/// Name, help, type and value of a metric.
+type Figure = (&'static str, &'static str, MetricType, fn(&TopicMetrics) -> u64);
+
+const FIGURES: &[Figure] = &[
+    ("topic_partitions", "Replicas on this node", MetricType::Gauge, |t| t.partitions),
+    ("topic_leaders", "Partitions led by this node", MetricType::Gauge, |t| t.leaders),
+    ("topic_partitions_refusing", "Partitions that refuse records", MetricType::Gauge, |t| {
+        t.refusing
+    }),
+    ("topic_size_bytes", "Bytes of batches on disk", MetricType::Gauge, |t| t.size_bytes),
+    ("topic_raft_term_max", "Highest term of a partition", MetricType::Gauge, |t| t.term_max),
+    ("topic_bytes_in", "Batch bytes appended by clients", MetricType::Counter, |t| t.bytes_in),
+    ("topic_records_in", "Records appended by clients", MetricType::Counter, |t| t.records_in),
+    ("topic_bytes_out", "Batch bytes sent to clients", MetricType::Counter, |t| t.bytes_out),
+];
+
+impl Collector for PartitionMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let topics = self.by_topic();
+        for (name, help, kind, value) in FIGURES {
+            let mut family = encoder.encode_descriptor(name, help, None, *kind)?;
+            for (topic, figures) in &topics {
+                let labels = [("topic", topic.as_str())];
+                let mut metric = family.encode_family(&labels)?;
+                let value = value(figures);
+                match kind {
+                    MetricType::Counter => {
+                        metric.encode_counter::<NoLabelSet, _, u64>(&value, None)?;
+                    }
+                    _ => metric.encode_gauge(&value)?,
+                }
+            }
+        }
+        Ok(())
+    }
+}

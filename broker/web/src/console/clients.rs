@@ -1,0 +1,79 @@
+//! The clients that are connected, and the topics that they write to. Kafka's own tools cannot show
+//! producers.
+
+use vltava_findings::figures::{ClientFigures, RefusedFigures, WrongTimes};
+use vltava_node::Node;
+use vltava_node::telemetry::metrics::clients::{ClientCounts, ClientNature, RefusedRecords};
+use vltava_protocol::ids::Timestamp;
+
+use super::formats::Formats;
+use super::samples::{Sample, Window};
+
+/// A topic is listed for this long after a client has written to it.
+const WRITES_MS: i64 = 10 * 60_000;
+/// Refused records are reported for this long.
+const REFUSED_MS: i64 = 120_000;
+/// Timestamps are wrong if they are off by more than this.
+const CLOCK_ERROR_MS: i64 = 60_000;
+/// New connections are counted over at least this time.
+const CONNECTS_MS_MIN: i64 = 30_000;
+/// Clients that are listed.
+const CLIENTS_MAX: usize = 50;
+
+/// The clients that are connected to this node, or were in the last minute, the busiest first.
+pub(super) fn figures(node: &Node, window: &Window, formats: &mut Formats) -> Vec<ClientFigures> {
+    let now = node.clock.steady();
+    let grown = |client_id: &str, of: fn(&ClientCounts) -> u64| {
+        let count = |sample: &Sample| sample.clients.get(client_id).map(of);
+        let (now, before) = (count(&window.now), count(&window.before));
+        now.unwrap_or(0).saturating_sub(before.or(now).unwrap_or(0))
+    };
+    let is_there = |id: &str, count| count > 0 || grown(id, |it| it.connections) > 0;
+    let known = node.metrics.clients.known().into_iter();
+    let connected = known.filter(|(id, count, _)| is_there(id, *count));
+    let connected: Vec<_> =
+        connected.map(|(id, count, traffic)| (id, count, traffic.nature())).collect();
+    formats.update(node, connected.iter().map(|(id, _, nature)| (&**id, nature)));
+    let figures = |(client_id, connections, nature): (String, usize, ClientNature)| {
+        let recent = nature.writes.iter().filter(|it| now.0 - it.last.0 < WRITES_MS);
+        ClientFigures {
+            bytes_in_per_s: window.per_s(grown(&client_id, |it| it.bytes_in)),
+            bytes_out_per_s: window.per_s(grown(&client_id, |it| it.bytes_out)),
+            // Each client opens some at its start.
+            connects_per_s: if window.ms() < CONNECTS_MS_MIN {
+                0.0
+            } else {
+                window.per_s(grown(&client_id, |it| it.connections))
+            },
+            connections: connections as u64,
+            writes: recent.map(|it| it.topic.to_string()).collect(),
+            foreign: formats.foreign(&client_id, &nature, now),
+            wrong_times: wrong_times(&nature, now),
+            refused: nature.refused.filter(|it| now.0 - it.last.0 < REFUSED_MS).map(|it| {
+                let RefusedRecords { topic, code, batches, ahead_ms, .. } = it;
+                RefusedFigures { topic, code: code.code(), batches, ahead_ms }
+            }),
+            software: nature.software,
+            address: nature.address,
+            user: nature.user,
+            client_id,
+        }
+    };
+    let mut clients: Vec<_> = connected.into_iter().map(figures).collect();
+    clients.sort_by(|a, b| {
+        let traffic = |it: &ClientFigures| it.bytes_in_per_s + it.bytes_out_per_s;
+        traffic(b).total_cmp(&traffic(a)).then_with(|| a.client_id.cmp(&b.client_id))
+    });
+    clients.truncate(CLIENTS_MAX);
+    clients
+}
+
+fn wrong_times(nature: &ClientNature, now: Timestamp) -> Option<WrongTimes> {
+    let recent = nature.writes.iter().filter(|it| now.0 - it.last.0 < REFUSED_MS);
+    let wrong = recent.filter_map(|it| {
+        let (age_ms, are_seconds) = (it.steady_age_ms()?, it.are_seconds);
+        let is_wrong = are_seconds || age_ms.abs() > CLOCK_ERROR_MS;
+        is_wrong.then(|| WrongTimes { topic: it.topic.to_string(), age_ms, are_seconds })
+    });
+    wrong.max_by_key(|it| (it.are_seconds, it.age_ms.abs()))
+}

@@ -1,0 +1,565 @@
+//! Searches the partitions that this node leads, for a text in any field, a key or a header, the newest
+//! records first.
+//!
+//! Each step searches the last [`STEP_BYTES`] of the partition whose unsearched part has the newest
+//! records. A batch is searched as a whole, and only parsed if it contains the text. Searching a terabyte
+//! takes many short requests, and each response says how far back it came. For a key, the partitions where
+//! producers send it are searched first.
+//!
+//! Limits: [`BUDGET_MS_MAX`] and half a core per search, [`SEARCHES_MAX`] at a time; a step of the log and an
+//! uncompressed batch in memory; [`MATCHES_MAX`] records, each truncated.
+
+mod pattern;
+
+use std::collections::BinaryHeap;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use memchr::memmem::Finder;
+use serde::{Deserialize, Serialize};
+use vltava_metadata::image::TopicKind;
+use vltava_metadata::security::Operation;
+use vltava_node::access::Access;
+use vltava_node::partition::Partition;
+use vltava_node::partition::committed::{hidden, open_transactions};
+use vltava_protocol::ids::{Offset, ProducerId, Timestamp};
+use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches};
+use vltava_protocol::record::compression::{INFLATED_BYTES_MAX, decompress};
+use vltava_protocol::record::partitioner::partition_of_key;
+use vltava_protocol::record::{Codec, Record, Records};
+use vltava_storage::read_view::ReadView;
+
+pub(super) use self::pattern::Pattern;
+
+/// Searches at a time on a node. Further ones wait.
+pub(super) const SEARCHES_MAX: usize = 2;
+/// The longest duration of a search.
+pub(super) const BUDGET_MS_MAX: u64 = 10_000;
+/// The most records in a response.
+pub(super) const MATCHES_MAX: usize = 500;
+/// How much of a partition is read in one step.
+const STEP_BYTES: u64 = 4 << 20;
+/// A larger buffer is freed after use.
+const KEPT_BYTES_MAX: usize = 4 << 20;
+/// The most bytes of a key or a header that are shown.
+const SHORT_BYTES_MAX: usize = 1 << 10;
+/// The most headers that are shown.
+const HEADERS_MAX: usize = 50;
+/// How far timestamps in a partition may be out of order.
+const DISORDER_MS: i64 = 5_000;
+
+/// A search. All given conditions must match.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Search {
+    /// A [`Pattern`] in the key, the value or a header.
+    pub(super) text: Option<String>,
+    /// The whole key.
+    pub(super) key: Option<String>,
+    /// The name of a header, or `name=value`.
+    pub(super) header: Option<String>,
+    /// All topics except internal ones if empty.
+    pub(super) topics: Vec<String>,
+    /// The range of timestamps, inclusive.
+    pub(super) from_ms: Option<i64>,
+    pub(super) to_ms: Option<i64>,
+    pub(super) limit: usize,
+    pub(super) budget_ms: u64,
+    /// The most bytes of a value that are shown.
+    pub(super) value_bytes: usize,
+}
+
+/// The result of a search, the newest records first.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SearchResult {
+    pub(super) matches: Vec<RecordView>,
+    pub(super) scanned_records: u64,
+    /// Uncompressed.
+    pub(super) scanned_bytes: u64,
+    pub(super) took_us: u64,
+    /// Everything newer than this was searched. To continue, use it as `to`.
+    pub(super) reached_ms: Option<i64>,
+    pub(super) ended: Ended,
+    /// Partitions that were not searched, because they have no leader.
+    pub(super) leaderless: u64,
+}
+
+/// Why a search ended.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Ended {
+    /// Everything was searched.
+    #[default]
+    All,
+    /// There may be older matches.
+    Limit,
+    /// The time limit was reached.
+    Time,
+}
+
+/// A record for display.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct RecordView {
+    pub(super) topic: String,
+    pub(super) partition: i32,
+    pub(super) offset: i64,
+    pub(super) time_ms: i64,
+    pub(super) key: Option<String>,
+    /// If truncated, the part around the match. Invalid UTF-8 is replaced.
+    pub(super) value: Option<String>,
+    /// The length of the whole value.
+    pub(super) value_bytes: usize,
+    pub(super) headers: Vec<(String, String)>,
+    pub(super) codec: String,
+    /// `aborted` or `undecided`, if that keeps the record from consumers with `read_committed`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) transaction: Option<String>,
+}
+
+/// The part of a partition that was not searched yet.
+struct SearchCursor {
+    partition: Arc<Partition>,
+    view: ReadView,
+    /// The producers with an open transaction, and the offsets of its first records.
+    open: Vec<(ProducerId, Offset)>,
+    start: Offset,
+    /// The end of that part.
+    left: Offset,
+    newest_ms: i64,
+}
+
+impl Ord for SearchCursor {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        let key = |place: &Self| (place.newest_ms, place.partition.replica_id());
+        key(self).cmp(&key(other))
+    }
+}
+
+impl PartialOrd for SearchCursor {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for SearchCursor {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for SearchCursor {}
+
+/// A header that records must have, with any value if there is none.
+struct WantedHeader<'a> {
+    name: Finder<'a>,
+    value: Option<&'a str>,
+}
+
+/// A search in progress.
+struct Searcher<'a> {
+    search: &'a Search,
+    text: Option<Pattern>,
+    key: Option<Finder<'a>>,
+    header: Option<WantedHeader<'a>>,
+    from_ms: i64,
+    to_ms: i64,
+    inflated: Vec<u8>,
+    found: SearchResult,
+}
+
+/// Searches the partitions that this node leads, unless `caller` goes away. Reads files, and sleeps as long
+/// as it works: for a thread that may block.
+pub(super) fn search(access: &Access, search: &Search, caller: &Weak<()>) -> SearchResult {
+    let begun = Instant::now();
+    let budget = Duration::from_millis(search.budget_ms.min(BUDGET_MS_MAX));
+    let limit = search.limit.clamp(1, MATCHES_MAX);
+    // The node that was asked has checked the text.
+    let Ok(mut searcher) = Searcher::new(search) else { return SearchResult::default() };
+    let is_likely =
+        |place: &SearchCursor| search.key.as_ref().is_some_and(|key| is_home(access, place, key));
+    let (mut likely, mut places): (BinaryHeap<_>, BinaryHeap<_>) =
+        searcher.places(access).into_iter().partition(is_likely);
+    if !likely.is_empty() {
+        searcher.go_back(&mut likely, limit, begun + budget / 2, caller);
+        places.append(&mut likely);
+    }
+    searcher.go_back(&mut places, limit, begun + budget, caller);
+    searcher.finish(limit, begun)
+}
+
+/// Whether producers of Java or librdkafka send records with this key to this partition.
+fn is_home(access: &Access, place: &SearchCursor, key: &str) -> bool {
+    let tp = place.partition.tp();
+    let metadata = access.metadata();
+    let topic = metadata.topic(Operation::Read, tp.topic.as_str());
+    let partitions = topic.map_or(1, |topic| topic.partitions.len().max(1));
+    let of_librdkafka = crc32fast::hash(key.as_bytes()) as usize % partitions;
+    tp.partition == partition_of_key(key.as_bytes(), partitions as i32)
+        || tp.partition.0 as usize == of_librdkafka
+}
+
+impl<'a> Searcher<'a> {
+    fn new(search: &'a Search) -> Result<Self, String> {
+        let text = search.text.as_deref().filter(|text| !text.is_empty());
+        let header = search.header.as_deref().map(|header| {
+            let (name, value) =
+                header.split_once('=').map_or((header, None), |(name, value)| (name, Some(value)));
+            WantedHeader { name: Finder::new(name), value }
+        });
+        Ok(Self {
+            search,
+            text: text.map(Pattern::new).transpose()?,
+            key: search.key.as_deref().map(Finder::new),
+            header,
+            from_ms: search.from_ms.unwrap_or(i64::MIN),
+            to_ms: search.to_ms.unwrap_or(i64::MAX),
+            inflated: Vec::new(),
+            found: SearchResult::default(),
+        })
+    }
+
+    /// Searches backwards until everything was searched, there are enough matches, the time is over, or the
+    /// caller has gone away.
+    fn go_back(
+        &mut self,
+        places: &mut BinaryHeap<SearchCursor>,
+        limit: usize,
+        end: Instant,
+        caller: &Weak<()>,
+    ) {
+        (self.found.ended, self.found.reached_ms) = (Ended::All, None);
+        while let Some(mut place) = places.pop() {
+            if place.newest_ms < self.from_ms {
+                return;
+            }
+            if self.has_newest(limit, place.newest_ms) {
+                self.found.ended = Ended::Limit;
+            } else if Instant::now() >= end || caller.strong_count() == 0 {
+                self.found.ended = Ended::Time;
+            }
+            if self.found.ended != Ended::All {
+                self.found.reached_ms = Some(place.newest_ms);
+                places.push(place);
+                return;
+            }
+            let begun = Instant::now();
+            if self.step(&mut place) {
+                places.push(place);
+            }
+            std::thread::sleep(begun.elapsed().min(end.saturating_duration_since(begun)));
+        }
+    }
+
+    /// The partitions that are led here and may contain matches.
+    fn places(&self, access: &Access) -> BinaryHeap<SearchCursor> {
+        let wanted = |partition: &Arc<Partition>| {
+            let topic = partition.tp().topic.as_str();
+            let is_asked = match &self.search.topics[..] {
+                [] => !TopicKind::of(topic).is_internal(),
+                topics => topics.iter().any(|asked| asked == topic),
+            };
+            is_asked && partition.leadership().is_leader
+        };
+        let partitions = access.local(Operation::Read).into_iter().filter(wanted);
+        partitions.filter_map(|partition| self.place(partition)).collect()
+    }
+
+    fn place(&self, partition: Arc<Partition>) -> Option<SearchCursor> {
+        let view = partition.view();
+        let newest_ms = view.pieces().map(|piece| piece.max_timestamp.0).max()?;
+        if newest_ms < self.from_ms {
+            return None;
+        }
+        let first_at = |ms: i64| view.offset_for_timestamp(Timestamp(ms)).ok().flatten();
+        let mut start = view.log_start_offset;
+        if self.from_ms > 0 {
+            start = first_at(self.from_ms)?.0;
+        }
+        let mut left = view.high_watermark;
+        let end_ms = self.to_ms.saturating_add(DISORDER_MS);
+        if newest_ms > end_ms
+            && let Some((offset, ..)) = first_at(end_ms)
+        {
+            left = offset;
+        }
+        let newest_ms = newest_ms.min(self.to_ms);
+        let open = open_transactions(&partition, &view);
+        (start < left).then_some(SearchCursor { partition, view, open, start, left, newest_ms })
+    }
+
+    /// Searches the next step. Whether there is more.
+    fn step(&mut self, place: &mut SearchCursor) -> bool {
+        let Some(step) = place.view.step_back(place.left, STEP_BYTES) else { return false };
+        let from = step.from.max(place.start);
+        let mut at = from;
+        while at < place.left {
+            let read = place.view.read(at, place.left, STEP_BYTES as usize, true);
+            let Ok(slices) = read else { return false };
+            let before = at;
+            let aborted = place.view.aborted(at, &slices);
+            for slice in slices {
+                let Ok(bytes) = slice.read_once() else { return false };
+                for (header, batch) in split_batches(&bytes).flatten() {
+                    at = header.end_offset();
+                    if !header.attributes.is_control() {
+                        let transaction = hidden(&header, &aborted, &place.open);
+                        self.look_into(place, from, &header, &batch, transaction);
+                    }
+                }
+            }
+            if at == before {
+                break;
+            }
+        }
+        place.left = from;
+        place.newest_ms = place.newest_ms.min(step.max_timestamp_before.0);
+        from > place.start
+    }
+
+    fn look_into(
+        &mut self,
+        place: &SearchCursor,
+        from: Offset,
+        header: &BatchHeader,
+        batch: &[u8],
+        transaction: Option<&'static str>,
+    ) {
+        if header.max_timestamp.0 < self.from_ms || header.base_timestamp.0 > self.to_ms {
+            return;
+        }
+        let payload = &batch[BATCH_HEADER_BYTES..];
+        let mut inflated = std::mem::take(&mut self.inflated);
+        let payload = match header.attributes.codec() {
+            Some(Codec::None) => Some(payload),
+            Some(codec) => {
+                inflated.clear();
+                let done = decompress(codec, payload, INFLATED_BYTES_MAX, &mut inflated);
+                done.is_ok().then_some(&inflated[..])
+            }
+            None => None,
+        };
+        if let Some(payload) = payload {
+            self.found.scanned_records += u64::from(header.record_count.unsigned_abs());
+            self.found.scanned_bytes += payload.len() as u64;
+            if self.may_hold(payload) {
+                self.take_apart(place, from, header, payload, transaction);
+            }
+        }
+        if inflated.capacity() <= KEPT_BYTES_MAX {
+            self.inflated = inflated;
+        }
+    }
+
+    /// Whether it may contain a match.
+    fn may_hold(&self, payload: &[u8]) -> bool {
+        self.key.as_ref().is_none_or(|key| key.find(payload).is_some())
+            && self.header.as_ref().is_none_or(|header| header.name.find(payload).is_some())
+            && self.text.as_ref().is_none_or(|text| text.may_match(payload))
+    }
+
+    fn take_apart(
+        &mut self,
+        place: &SearchCursor,
+        from: Offset,
+        header: &BatchHeader,
+        payload: &[u8],
+        transaction: Option<&'static str>,
+    ) {
+        for record in Records::new(payload, header.record_count).flatten() {
+            let offset = header.base_offset + i64::from(record.offset_delta);
+            let time_ms = time_of(header, &record);
+            let is_here = (from..place.left).contains(&offset);
+            let is_then = (self.from_ms..=self.to_ms).contains(&time_ms);
+            if !is_here || !is_then || !self.is_wanted(&record) {
+                continue;
+            }
+            let shown = show(&place.partition, header, &record, |value| self.cut(value));
+            let transaction = transaction.map(str::to_owned);
+            self.found.matches.push(RecordView { transaction, ..shown });
+            if self.found.matches.len() >= 2 * MATCHES_MAX {
+                self.keep_newest(MATCHES_MAX);
+            }
+        }
+    }
+
+    fn is_wanted(&self, record: &Record<'_>) -> bool {
+        let has_key = || match &self.search.key {
+            Some(key) => record.key == Some(key.as_bytes()),
+            None => true,
+        };
+        let has_header = || match &self.header {
+            Some(WantedHeader { name, value }) => record.headers.iter().any(|it| {
+                it.key == name.needle()
+                    && value.is_none_or(|value| it.value == Some(value.as_bytes()))
+            }),
+            None => true,
+        };
+        let has_text = || match &self.text {
+            Some(text) => {
+                let headers = record.headers.iter().map(|header| header.value);
+                let mut fields = [record.value, record.key].into_iter().chain(headers).flatten();
+                fields.any(|field| text.find(field).is_some())
+            }
+            None => true,
+        };
+        has_key() && has_header() && has_text()
+    }
+
+    /// The part of a value that is shown: its beginning, or the part around the match.
+    fn cut<'v>(&self, value: &'v [u8]) -> &'v [u8] {
+        let most = self.search.value_bytes.max(1);
+        if value.len() <= most {
+            return value;
+        }
+        let found = self.text.as_ref().and_then(|text| text.find(value)).unwrap_or(0);
+        let start = if found + most / 2 <= most { 0 } else { found - most / 4 };
+        &value[start..value.len().min(start + most)]
+    }
+
+    /// Whether there are so many matches that no older record can be among the newest.
+    fn has_newest(&mut self, limit: usize, before_ms: i64) -> bool {
+        if self.found.matches.len() < limit {
+            return false;
+        }
+        self.keep_newest(MATCHES_MAX);
+        self.found.matches[limit - 1].time_ms >= before_ms
+    }
+
+    fn keep_newest(&mut self, limit: usize) {
+        self.found.keep_newest(limit);
+    }
+
+    fn finish(mut self, limit: usize, begun: Instant) -> SearchResult {
+        if self.found.matches.len() > limit {
+            self.found.ended = self.found.ended.max(Ended::Limit);
+        }
+        self.keep_newest(limit);
+        self.found.took_us = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
+        self.found
+    }
+}
+
+impl SearchResult {
+    pub(super) fn keep_newest(&mut self, limit: usize) {
+        let place = |it: &RecordView| (it.topic.clone(), it.partition, it.offset);
+        self.matches
+            .sort_by(|a, b| b.time_ms.cmp(&a.time_ms).then_with(|| place(a).cmp(&place(b))));
+        self.matches.truncate(limit);
+    }
+
+    /// Combines the results of several nodes.
+    pub(super) fn merge(parts: Vec<Self>, limit: usize) -> Self {
+        let mut all = Self::default();
+        for part in parts {
+            all.matches.extend(part.matches);
+            all.scanned_records += part.scanned_records;
+            all.scanned_bytes += part.scanned_bytes;
+            all.took_us = all.took_us.max(part.took_us);
+            // All nodes have searched only what is newer.
+            all.reached_ms = all.reached_ms.max(part.reached_ms);
+            all.ended = all.ended.max(part.ended);
+        }
+        if all.matches.len() > limit {
+            all.ended = all.ended.max(Ended::Limit);
+        }
+        all.keep_newest(limit);
+        all
+    }
+}
+
+/// The record at an offset, with all of its value up to `value_bytes`.
+pub(super) fn record_at(
+    partition: &Partition,
+    offset: Offset,
+    value_bytes: usize,
+) -> Option<RecordView> {
+    let view = partition.view();
+    let slices = view.read(offset, view.high_watermark, 1, true).ok()?;
+    let bytes = slices.first()?.read_once().ok()?;
+    let (header, batch) = split_batches(&bytes).next()?.ok()?;
+    if header.attributes.is_control() {
+        return None;
+    }
+    let transaction =
+        hidden(&header, &view.aborted(offset, &slices), &open_transactions(partition, &view));
+    let mut inflated = Vec::new();
+    let payload = vltava_coordinator::replay::payload(&header, &batch, &mut inflated).ok()?;
+    let mut records = Records::new(payload, header.record_count).flatten();
+    let record = records.find(|it| header.base_offset + i64::from(it.offset_delta) == offset)?;
+    let shown = show(partition, &header, &record, |value| &value[..value.len().min(value_bytes)]);
+    Some(RecordView { transaction: transaction.map(str::to_owned), ..shown })
+}
+
+fn time_of(header: &BatchHeader, record: &Record<'_>) -> i64 {
+    use vltava_protocol::record::TimestampType::LogAppendTime;
+    if header.attributes.timestamp_type() == LogAppendTime {
+        return header.max_timestamp.0;
+    }
+    header.timestamp_of(record.timestamp_delta).0
+}
+
+fn show<'r>(
+    partition: &Partition,
+    header: &BatchHeader,
+    record: &Record<'r>,
+    cut: impl Fn(&'r [u8]) -> &'r [u8],
+) -> RecordView {
+    let short = |bytes: &[u8]| text(&bytes[..bytes.len().min(SHORT_BYTES_MAX)]);
+    let headers = record.headers.iter().take(HEADERS_MAX);
+    RecordView {
+        topic: partition.tp().topic.to_string(),
+        partition: partition.tp().partition.0,
+        offset: header.base_offset.0 + i64::from(record.offset_delta),
+        time_ms: time_of(header, record),
+        key: record.key.map(short),
+        value: record.value.map(|value| text(cut(value))),
+        value_bytes: record.value.map_or(0, <[u8]>::len),
+        headers: headers.map(|it| (short(it.key), short(it.value.unwrap_or_default()))).collect(),
+        codec: header.attributes.codec().map_or("", Codec::name).to_owned(),
+        transaction: None,
+    }
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_value_is_cut_around_the_text() {
+        let search = Search { text: Some("prague".into()), value_bytes: 20, ..Search::default() };
+        let searcher = Searcher::new(&search).unwrap();
+        let long = [&b"x".repeat(100)[..], b"prague", &b"y".repeat(100)].concat();
+        assert_eq!(text(searcher.cut(&long)), "xxxxxpragueyyyyyyyyy");
+        assert_eq!(
+            text(searcher.cut(b"prague is first, and more follows")),
+            "prague is first, and"
+        );
+        assert_eq!(text(searcher.cut(b"short")), "short");
+        let end = [&b"x".repeat(100)[..], b"prague"].concat();
+        assert_eq!(text(searcher.cut(&end)), "xxxxxprague");
+    }
+
+    #[test]
+    fn what_nodes_have_found_is_one_answer() {
+        let record = |time_ms| RecordView { time_ms, ..RecordView::default() };
+        let part = |times: &[i64], ended, reached_ms| SearchResult {
+            matches: times.iter().copied().map(record).collect(),
+            scanned_records: 10,
+            ended,
+            reached_ms,
+            ..SearchResult::default()
+        };
+        let parts = [part(&[9, 5], Ended::Time, Some(4)), part(&[8, 7, 1], Ended::All, None)];
+        let all = SearchResult::merge(parts.to_vec(), 4);
+        assert_eq!(all.matches.iter().map(|it| it.time_ms).collect::<Vec<_>>(), [9, 8, 7, 5]);
+        assert_eq!((all.ended, all.reached_ms, all.scanned_records), (Ended::Time, Some(4), 20));
+        let all = SearchResult::merge(vec![part(&[3, 2], Ended::All, None)], 1);
+        assert_eq!((all.matches.len(), all.ended), (1, Ended::Limit));
+    }
+}

@@ -1,0 +1,279 @@
+//! The HTTP listener of the admin pages and of the REST API. Handles everything that does not depend on the
+//! pages: accepting, limits, slow clients, refusals and shutdown.
+//!
+//! * Idle connections cannot block new ones: at the limit, the longest idle one is evicted
+//!   ([`vltava_node::limits::connections`]). One address gets half of the connections at most, and a reserve
+//!   connection serves what is urgent, such as `/health`.
+//! * A request must send its headers in time, and a client must read its response (`socket`).
+//! * Requests from foreign web pages are refused (`origin_guard`).
+
+use std::convert::Infallible;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Body, HttpBody};
+use axum::http::{HeaderValue, Request, Response, StatusCode, header};
+use bytes::Bytes;
+use hyper::body::{Frame, Incoming, SizeHint};
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, JoinSet};
+use vltava_client::stream::Stream;
+use vltava_node::limits::connections::{ActiveRequest, ConnectionLimit, Limit, Slot, SlotGuard};
+use vltava_node::security::tls::TlsFiles;
+
+pub use self::response_memory::{Reservation, ResponseMemory};
+use self::socket::Socket;
+
+pub mod login;
+mod origin_guard;
+mod response_memory;
+mod socket;
+
+/// The maximum size of a request's head, which a single read may exceed, and the maximum number
+/// of its headers.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+const HEADERS_MAX: usize = 64;
+/// Pause after a connection could not be accepted.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The limits of a listener.
+#[derive(Clone, Debug)]
+pub struct HttpConfig {
+    /// Connections at a time, without the reserve connection.
+    pub connections_max: usize,
+    /// How long a request may take to send its headers, and how long a connection may be idle.
+    pub header_timeout: Duration,
+    /// How long a client may read nothing of its response.
+    pub write_timeout: Duration,
+    /// The path that the reserve connection serves.
+    pub urgent: Option<&'static str>,
+    /// Formats a refusal the way the pages format their errors.
+    pub error_response: fn(StatusCode, &'static str) -> Response<Body>,
+    /// The certificate, if the listener uses TLS.
+    pub tls: Option<Arc<TlsFiles>>,
+    /// Memory for large responses, which the pages reserve.
+    pub responses: ResponseMemory,
+    /// Signals the shutdown of the listener to pages that wait.
+    pub shutdown: HttpShutdown,
+}
+
+/// The address of the client, as an extension of each request.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientIp(pub IpAddr);
+
+/// The client of a connection, by which connections are limited.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct Client {
+    ip: IpAddr,
+    /// Whether this is the reserve connection, which only serves the urgent path.
+    is_reserve: bool,
+}
+
+/// Signals the shutdown of a listener to requests that wait for a long time. Clones share the signal.
+#[derive(Clone, Debug, Default)]
+pub struct HttpShutdown(watch::Sender<bool>);
+
+/// A running listener. Dropping it lets its connections finish in the background.
+#[derive(Debug)]
+pub struct HttpServer {
+    addr: SocketAddr,
+    shutdown: HttpShutdown,
+    serving: JoinHandle<()>,
+}
+
+/// What all connections of a listener share.
+struct Shared {
+    pages: Router,
+    config: HttpConfig,
+    connections: ConnectionLimit<Client>,
+    /// Whether the listener is bound to loopback.
+    is_local: bool,
+}
+
+impl HttpShutdown {
+    /// Returns when the listener shuts down. Cancel-safe.
+    pub async fn requested(&self) {
+        // Cannot fail, because `self` owns the sender.
+        let _ = self.0.subscribe().wait_for(|is_requested| *is_requested).await;
+    }
+}
+
+impl Drop for HttpServer {
+    fn drop(&mut self) {
+        self.shutdown.0.send_replace(true);
+    }
+}
+
+impl HttpServer {
+    /// Serves `pages` on `listener`, which the caller has bound.
+    pub fn start(listener: TcpListener, pages: Router, config: HttpConfig) -> io::Result<Self> {
+        let (addr, shutdown) = (listener.local_addr()?, config.shutdown.clone());
+        let (connections, is_local) = (ConnectionLimit::default(), addr.ip().is_loopback());
+        let shared = Arc::new(Shared { pages, config, connections, is_local });
+        Ok(Self { addr, shutdown, serving: tokio::spawn(accept(listener, shared)) })
+    }
+
+    /// The bound address, with the actual port.
+    pub fn addr(&self) -> SocketAddr {
+        self.addr
+    }
+
+    /// Accepts no more requests, and aborts those in progress after `timeout`.
+    pub async fn shutdown_within(mut self, timeout: Duration) {
+        self.shutdown.0.send_replace(true);
+        if tokio::time::timeout(timeout, &mut self.serving).await.is_err() {
+            self.serving.abort();
+            // Wait for the task to end, whether it was aborted or not.
+            let _ = (&mut self.serving).await;
+        }
+    }
+}
+
+/// Serves new connections until shutdown, and then lets those that are open finish.
+async fn accept(listener: TcpListener, shared: Arc<Shared>) {
+    let mut connections = JoinSet::new();
+    loop {
+        while connections.try_join_next().is_some() {}
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            () = shared.config.shutdown.requested() => break,
+        };
+        match accepted {
+            Ok((stream, from)) => {
+                if let Some(guard) = shared.admit(from.ip().to_canonical()) {
+                    connections.spawn(serve(stream, guard, Arc::clone(&shared)));
+                } else {
+                    tracing::debug!(%from, "HTTP connection refused: all connections are busy");
+                }
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept HTTP connections");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+    drop(listener);
+    while connections.join_next().await.is_some() {}
+}
+
+impl Shared {
+    /// Admits a connection; none if even the reserve one is busy.
+    fn admit(&self, ip: IpAddr) -> Option<SlotGuard<Client>> {
+        let most = self.config.connections_max;
+        let is_regular = |other: &Client| !other.is_reserve;
+        let is_same_ip = |other: &Client| !other.is_reserve && other.ip == ip;
+        let regular = Client { ip, is_reserve: false };
+        let limits: [Limit<'_, Client>; 2] = [(&is_same_ip, most.div_ceil(2)), (&is_regular, most)];
+        self.connections.admit(regular, &limits).or_else(|| {
+            let reserve = Client { ip, is_reserve: true };
+            self.connections.admit(reserve, &[(&|other| other.is_reserve, 1)])
+        })
+    }
+
+    /// The response to a request that does not reach the pages.
+    fn refusal(&self, client: Client, request: &Request<Incoming>) -> Option<Response<Body>> {
+        let refuse = self.config.error_response;
+        if client.is_reserve && self.config.urgent != Some(request.uri().path()) {
+            let why = "too many requests at a time: try again later";
+            let mut response = refuse(StatusCode::SERVICE_UNAVAILABLE, why);
+            let headers = response.headers_mut();
+            headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+            headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+            return Some(response);
+        }
+        let why = origin_guard::refusal(self.is_local, request.headers())?;
+        Some(refuse(StatusCode::FORBIDDEN, why))
+    }
+}
+
+async fn serve(stream: TcpStream, guard: SlotGuard<Client>, shared: Arc<Shared>) {
+    // Streamed responses are small, and clients wait for each.
+    if let Err(error) = stream.set_nodelay(true) {
+        tracing::debug!(%error, "cannot set TCP_NODELAY on an HTTP connection");
+    }
+    let config = &shared.config;
+    let stream = match &config.tls {
+        None => Stream::Plain(stream),
+        Some(files) => {
+            let accepting = files.acceptor().accept(stream);
+            match tokio::time::timeout(config.header_timeout, accepting).await {
+                Ok(Ok(stream)) => Stream::Tls(Box::new(stream.into())),
+                _ => return,
+            }
+        }
+    };
+    let mut http = http1::Builder::new();
+    http.timer(TokioTimer::new())
+        .header_read_timeout(config.header_timeout)
+        .max_buf_size(HEAD_BYTES_MAX)
+        .max_headers(HEADERS_MAX);
+    let slot = guard.slot();
+    let io = TokioIo::new(Socket::new(stream, slot.clone(), config));
+    let pages = TowerToHyperService::new(shared.pages.clone());
+    let service = service_fn(|mut request: Request<Incoming>| {
+        request.extensions_mut().insert(ClientIp(slot.key.ip));
+        let active = ActiveRequest::begin(slot);
+        let response = match shared.refusal(slot.key, &request) {
+            Some(refusal) => Err(refusal),
+            None => Ok(pages.call(request)),
+        };
+        async move {
+            let response = match response {
+                Ok(response) => response.await?,
+                Err(refusal) => refusal,
+            };
+            Ok::<_, Infallible>(response.map(|body| ActiveBody { body, _active: active }))
+        }
+    });
+    let mut connection = pin!(http.serve_connection(io, service));
+    let served = tokio::select! {
+        served = connection.as_mut() => served,
+        () = slot.evicted() => return,
+        () = config.shutdown.requested() => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    if let Err(error) = served {
+        tracing::debug!(%error, "an HTTP connection failed");
+    }
+}
+
+/// The body of a response. Its request counts as active until the whole body was passed on.
+struct ActiveBody {
+    body: Body,
+    _active: ActiveRequest<Client>,
+}
+
+impl HttpBody for ActiveBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,199 @@
+//! Authentication over HTTP, for the same users as that of Kafka clients: with a password in each request
+//! (`Authorization: Basic`), or with a token (`Bearer`), which the console gets in exchange for a password.
+//! There are no cookies, because browsers would send them with requests from other sites, too.
+//!
+//! A token contains its user and its expiry time. All nodes can check it, and a new
+//! password invalidates it.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::http::{HeaderMap, header};
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use parking_lot::Mutex;
+use ring::hmac;
+use tokio::sync::Semaphore;
+use vltava_client::security::random;
+use vltava_metadata::MetadataImage;
+use vltava_metadata::security::credentials::User;
+use vltava_metadata::security::{Caller, Principal};
+use vltava_node::access::Access;
+use vltava_node::security::login::check_of;
+use vltava_protocol::ids::Timestamp;
+use vltava_protocol::scram::are_equal;
+
+use crate::http::ClientIp;
+
+/// How long a token is valid.
+const TOKEN_LIFETIME: Duration = Duration::from_hours(12);
+/// How long a correct password is cached: a check takes milliseconds, and some clients send the
+/// password with each request.
+const REMEMBERED: Duration = Duration::from_mins(1);
+const REMEMBERED_MAX: usize = 10_000;
+/// The maximum number of concurrent password checks.
+const CHECKS_MAX: usize = 1;
+/// The delay of the response to a wrong password.
+const FAILURE_DELAY: Duration = Duration::from_millis(200);
+
+/// The credentials of a request are malformed, wrong or expired.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the login has failed: the user or the password is wrong, or the token has expired")]
+pub struct Unauthorized;
+
+/// See the module. Clones share the cache of passwords.
+#[derive(Clone, Debug)]
+pub struct HttpLogin(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    /// Digests of correct passwords, and when they were checked.
+    remembered: Mutex<HashMap<Vec<u8>, Instant>>,
+    /// The key for these digests. It is random, so that nobody else can compute them.
+    key: hmac::Key,
+    /// Held while a password is checked.
+    checks: Arc<Semaphore>,
+    /// Held by the only urgent request that may wait for a password check.
+    urgent: Semaphore,
+}
+
+impl Default for HttpLogin {
+    fn default() -> Self {
+        Self(Arc::new(Shared {
+            remembered: Mutex::default(),
+            key: hmac::Key::new(hmac::HMAC_SHA256, &random::<32>()),
+            checks: Arc::new(Semaphore::new(CHECKS_MAX)),
+            urgent: Semaphore::new(1),
+        }))
+    }
+}
+
+impl HttpLogin {
+    /// Returns the caller of a request with these headers. Without credentials, it is `User:ANONYMOUS`.
+    pub async fn caller(
+        &self,
+        access: &Access,
+        headers: &HeaderMap,
+        from: Option<&ClientIp>,
+    ) -> Result<Caller, Unauthorized> {
+        let host = host_of(from);
+        let Some(credentials) = headers.get(header::AUTHORIZATION) else {
+            return Ok(Caller::anonymous(host));
+        };
+        let credentials = credentials.to_str().map_err(|_| Unauthorized)?;
+        let name = match credentials.split_once(' ').ok_or(Unauthorized)? {
+            (scheme, basic) if scheme.eq_ignore_ascii_case("basic") => {
+                let decoded = STANDARD.decode(basic.trim()).map_err(|_| Unauthorized)?;
+                let text = String::from_utf8(decoded).map_err(|_| Unauthorized)?;
+                let (name, password) = text.split_once(':').ok_or(Unauthorized)?;
+                self.check(access, name, password).await?;
+                name.to_owned()
+            }
+            (scheme, token) if scheme.eq_ignore_ascii_case("bearer") => {
+                let now = access.clock().now();
+                read_token(token.trim(), &access.login_metadata(), now).ok_or(Unauthorized)?
+            }
+            _ => return Err(Unauthorized),
+        };
+        Ok(Caller { principal: Principal::User(name.into()), host })
+    }
+
+    /// Like [`HttpLogin::caller`], for an urgent request, which must not wait behind others of its kind. If
+    /// it would have to, or if the login is invalid, the caller is `User:ANONYMOUS`.
+    pub async fn caller_at_once(
+        &self,
+        access: &Access,
+        headers: &HeaderMap,
+        from: Option<&ClientIp>,
+    ) -> Caller {
+        let known = match self.0.urgent.try_acquire() {
+            Ok(_permit) => self.caller(access, headers, from).await.ok(),
+            Err(_) => None,
+        };
+        known.unwrap_or_else(|| Caller::anonymous(host_of(from)))
+    }
+
+    /// Checks a password. The response to a wrong one is delayed.
+    async fn check(
+        &self,
+        access: &Access,
+        name: &str,
+        password: &str,
+    ) -> Result<Arc<User>, Unauthorized> {
+        let image = access.login_metadata();
+        let digest = image.users.get(name).map(|user| self.digest(name, password, user));
+        if let Some(digest) = &digest {
+            let checked = self.0.remembered.lock().get(digest).copied();
+            if checked.is_some_and(|at| at.elapsed() < REMEMBERED) {
+                return image.users.get(name).cloned().ok_or(Unauthorized);
+            }
+        }
+        let permit = self.0.checks.clone().acquire_owned().await.expect("it is never closed");
+        let check = check_of(name, password, &image);
+        let work = move || {
+            let checked = check.run();
+            // The work holds the permit, not its caller, because the work continues if
+            // the caller is dropped.
+            drop(permit);
+            checked
+        };
+        let checked = tokio::task::spawn_blocking(work).await.ok().flatten();
+        let Some(logged_in) = checked else {
+            tracing::warn!("a login over HTTP has failed");
+            tokio::time::sleep(FAILURE_DELAY).await;
+            return Err(Unauthorized);
+        };
+        let mut remembered = self.0.remembered.lock();
+        if remembered.len() >= REMEMBERED_MAX {
+            remembered.clear();
+        }
+        remembered.extend(digest.map(|digest| (digest, Instant::now())));
+        Ok(logged_in.user)
+    }
+
+    /// The digest covers the user's credentials, so that a new password invalidates the cached one.
+    fn digest(&self, name: &str, password: &str, user: &User) -> Vec<u8> {
+        let text = [name.as_bytes(), password.as_bytes(), &keys_of(user)].join(&0);
+        hmac::sign(&self.0.key, &text).as_ref().to_vec()
+    }
+
+    /// Exchanges a password for a token.
+    pub async fn token(
+        &self,
+        access: &Access,
+        name: &str,
+        password: &str,
+    ) -> Result<String, Unauthorized> {
+        let user = self.check(access, name, password).await?;
+        let end = access.clock().now().0 + TOKEN_LIFETIME.as_millis() as i64;
+        let payload = format!("{end} {name}");
+        let signature = sign(&access.login_metadata(), &payload, &user);
+        Ok([payload.as_bytes(), signature.as_ref()].map(|it| URL_SAFE_NO_PAD.encode(it)).join("."))
+    }
+}
+
+fn host_of(from: Option<&ClientIp>) -> IpAddr {
+    from.map_or(Ipv4Addr::LOCALHOST.into(), |from| from.0.to_canonical())
+}
+
+fn keys_of(user: &User) -> Vec<u8> {
+    user.credentials.values().flat_map(|credential| credential.stored_key.0.clone()).collect()
+}
+
+fn sign(image: &MetadataImage, payload: &str, user: &User) -> hmac::Tag {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, &image.login_secret.0);
+    hmac::sign(&key, &[b"token", payload.as_bytes(), &keys_of(user)].join(&0))
+}
+
+/// The user of a token, if it is valid.
+fn read_token(token: &str, image: &MetadataImage, now: Timestamp) -> Option<String> {
+    let (payload, signature) = token.split_once('.')?;
+    let payload = String::from_utf8(URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?;
+    let (end, name) = payload.split_once(' ')?;
+    let expected = sign(image, &payload, image.users.get(name)?);
+    let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
+    let is_signed = are_equal(expected.as_ref(), &signature);
+    (is_signed && now.0 < end.parse().ok()?).then(|| name.to_owned())
+}

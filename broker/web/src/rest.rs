@@ -1,0 +1,177 @@
+//! Records over HTTP, on a listener of its own: Confluent's REST v2 (`v2`) and v3 (`v3`), reading by
+//! offset (`consume`), and a description of it all (`GET /openapi.json`).
+//!
+//! ```text
+//! http (limits, foreign pages) ─> authorization, topic, content type, memory ─> body ─> records
+//! ```
+//!
+//! Every node serves every partition, and appends on the leader if that is another node. What can be refused
+//! is refused before the body is read, such as with 429 while the node is overloaded. Clients log in with
+//! `Authorization: Basic`, if there is an authorizer. The listener is off by default.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::IntoResponse;
+use axum::routing::{MethodRouter, get, post};
+use rustix::process::{Resource as Limit, getrlimit};
+use tokio::net::TcpListener;
+use vltava_metadata::image::TopicImage;
+use vltava_metadata::security::{Operation, Principal, Resource};
+use vltava_node::access::Access;
+use vltava_node::security::tls::TlsFiles;
+use vltava_streams::Keys;
+
+use self::body::{BODY_BYTES_MAX, BodyMemory, announced};
+use self::error::RestError;
+use crate::http::login::HttpLogin;
+use crate::http::{ClientIp, HttpConfig, HttpServer, HttpShutdown, Reservation, ResponseMemory};
+
+mod body;
+mod consume;
+mod error;
+mod idempotency;
+mod json;
+mod objects;
+mod produce;
+mod v2;
+mod v3;
+
+/// Connections at a time, if there are descriptors for them.
+const CONNECTIONS_MAX: usize = 1024;
+/// How long a request may take to send its headers, and how long a connection may be idle.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a client may read nothing of its response, if no other request needs the memory.
+const WRITE_TIMEOUT: Duration = Duration::from_mins(1);
+/// The purpose with which values from HTTP are encrypted.
+pub const SEALED_BODY: &str = "record";
+/// The description of the API. A test compares it with the routes.
+const OPENAPI: &str = include_str!("rest/openapi.json");
+
+/// What all requests share.
+#[derive(Clone, Debug)]
+struct Api {
+    access: Access,
+    cluster_id: Arc<str>,
+    memory: BodyMemory,
+    responses: ResponseMemory,
+    /// Topics whose values are encrypted.
+    sealed: Arc<SealedTopics>,
+    /// Counts requests: their records without a key go to the partitions in turn.
+    turn: Arc<AtomicU32>,
+    shutdown: HttpShutdown,
+    login: HttpLogin,
+}
+
+/// The API on behalf of the sender of a request.
+impl FromRequestParts<Self> for Api {
+    type Rejection = RestError;
+
+    async fn from_request_parts(parts: &mut Parts, api: &Self) -> Result<Self, RestError> {
+        let from = parts.extensions.get::<ClientIp>();
+        let caller = api.login.caller(&api.access, &parts.headers, from).await;
+        let caller =
+            caller.map_err(|error| RestError::new(StatusCode::UNAUTHORIZED, error.to_string()))?;
+        let is_anonymous = caller.principal == Principal::Anonymous;
+        let access = api.access.acting_as(caller);
+        if is_anonymous && !access.metadata().may(Operation::Describe, Resource::AnyTopic) {
+            return Err(RestError::new(StatusCode::UNAUTHORIZED, "this API needs a login"));
+        }
+        Ok(Self { access, ..api.clone() })
+    }
+}
+
+/// The keys of the topics whose values are sealed before they are written, so that no disk contains the
+/// plain text.
+pub type SealedTopics = BTreeMap<String, Keys>;
+
+/// Serves on `listener`, which the caller has bound.
+pub fn start(
+    listener: TcpListener,
+    access: Access,
+    tls: Option<Arc<TlsFiles>>,
+    sealed: SealedTopics,
+) -> io::Result<HttpServer> {
+    let descriptors = getrlimit(Limit::Nofile).current.unwrap_or(u64::MAX);
+    // Half of what files and Kafka clients leave (`start/listeners.rs`).
+    let most = usize::try_from(descriptors / 16).unwrap_or(usize::MAX);
+    let config = HttpConfig {
+        connections_max: most.clamp(1, CONNECTIONS_MAX),
+        header_timeout: HEADER_TIMEOUT,
+        write_timeout: WRITE_TIMEOUT,
+        urgent: None,
+        error_response: |status, why| RestError::new(status, why).into_response(),
+        tls,
+        responses: ResponseMemory::default(),
+        shutdown: HttpShutdown::default(),
+    };
+    let api = Api {
+        cluster_id: access.metadata().cluster_id().into(),
+        memory: BodyMemory::default(),
+        responses: config.responses.clone(),
+        sealed: Arc::new(sealed),
+        turn: Arc::default(),
+        shutdown: config.shutdown.clone(),
+        login: HttpLogin::default(),
+        access,
+    };
+    HttpServer::start(listener, router(api), config)
+}
+
+impl Api {
+    /// A topic that is not internal.
+    fn topic(&self, operation: Operation, name: &str) -> Result<Arc<TopicImage>, RestError> {
+        let topic = self.access.topic(operation, name).and_then(|topic| topic.image());
+        let topic = topic.ok().filter(|topic| !topic.kind().is_internal());
+        topic.ok_or_else(RestError::topic_not_found)
+    }
+
+    /// Reserves memory for a response.
+    async fn reserve(&self, bytes: usize) -> Result<Reservation, RestError> {
+        self.responses.reserve(bytes).await.ok_or_else(RestError::busy)
+    }
+
+    /// Refuses a request that would write, before its body is read, if there is no room for it.
+    fn admit(&self, headers: &HeaderMap) -> Result<(), RestError> {
+        let bytes = announced(headers).unwrap_or(0).min(BODY_BYTES_MAX);
+        let has_room = self.memory.has(bytes) && self.access.has_append_room(bytes);
+        if has_room { Ok(()) } else { Err(RestError::busy()) }
+    }
+}
+
+/// The content type of a request, without parameters.
+fn content_type(headers: &HeaderMap) -> &str {
+    let text = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    text.and_then(|text| text.split(';').next()).map_or("", str::trim)
+}
+
+fn routes() -> [(&'static str, MethodRouter<Api>); 7] {
+    [
+        ("/openapi.json", get(([(header::CONTENT_TYPE, "application/json")], OPENAPI))),
+        ("/topics", get(v2::topics)),
+        ("/topics/{topic}", get(v2::topic).post(v2::produce_to_topic)),
+        ("/topics/{topic}/partitions/{partition}", post(v2::produce_to_partition)),
+        ("/topics/{topic}/partitions/{partition}/records", get(consume::records)),
+        ("/v3/clusters", get(v3::clusters)),
+        ("/v3/clusters/{cluster}/topics/{topic}/records", post(v3::records)),
+    ]
+}
+
+fn router(api: Api) -> Router {
+    let pages =
+        routes().into_iter().fold(Router::new(), |pages, (path, page)| pages.route(path, page));
+    let not_found = || async { RestError::new(StatusCode::NOT_FOUND, "HTTP 404 Not Found") };
+    let not_allowed =
+        || async { RestError::new(StatusCode::METHOD_NOT_ALLOWED, "HTTP 405 Method Not Allowed") };
+    pages.fallback(not_found).method_not_allowed_fallback(not_allowed).with_state(api)
+}
+
+#[cfg(test)]
+mod tests;

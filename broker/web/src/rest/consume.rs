@@ -1,0 +1,248 @@
+//! `GET /topics/{topic}/partitions/{partition}/records?offset=17&limit=100&wait_ms=5000`: committed
+//! records, from an offset on.
+//!
+//! ```text
+//! {"records": [{"offset": 17, "timestamp": "…", "key": {"type": "JSON", "data": …}, "value": …,
+//!               "headers": [{"name": …, "value": base64}]}],
+//!  "next_offset": 18, "log_start_offset": 0, "high_watermark": 18}
+//! ```
+//!
+//! Keys and values have the format of v3. At the end of the log, the response waits for the next record,
+//! for up to `wait_ms`. Every node serves every partition.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use axum::extract::{Path, RawQuery};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+use serde_json::to_vec;
+use serde_json::value::{RawValue, to_raw_value};
+use vltava_client::{ConsumedRecord, StartOffset, read};
+use vltava_metadata::security::Operation;
+use vltava_metadata::time;
+use vltava_node::access::read::{LOG_BYTES_MAX, RecordsRead};
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{Offset, PartitionIndex};
+
+use super::Api;
+use super::error::RestError;
+use super::json::{Shown, base64};
+
+/// Records in a response.
+const LIMIT_MAX: usize = 10_000;
+const LIMIT_DEFAULT: usize = 500;
+const WAIT_MS_MAX: u64 = 60_000;
+/// Memory to build a response: the records and their text.
+const RESPONSE_BYTES: usize = 3 * LOG_BYTES_MAX;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Query {
+    from: StartOffset,
+    limit: usize,
+    wait: Duration,
+}
+
+/// Records of a partition.
+#[derive(Debug, Default)]
+struct Page {
+    records: Vec<ConsumedRecord>,
+    next: Offset,
+    start: Offset,
+    end: Offset,
+}
+
+#[derive(Debug, Serialize)]
+struct ReadResponse {
+    records: Vec<Box<RawValue>>,
+    next_offset: i64,
+    log_start_offset: i64,
+    high_watermark: i64,
+}
+
+#[derive(Serialize)]
+struct Record<'a> {
+    offset: i64,
+    timestamp: String,
+    key: Option<Shown<'a>>,
+    value: Option<Shown<'a>>,
+    headers: Vec<Header<'a>>,
+}
+
+#[derive(Serialize)]
+struct Header<'a> {
+    name: Cow<'a, str>,
+    value: Option<String>,
+}
+
+/// See the module.
+pub(super) async fn records(
+    api: Api,
+    Path((topic, partition)): Path<(String, String)>,
+    RawQuery(query): RawQuery,
+) -> Result<Response, RestError> {
+    let query = Query::read(query.as_deref().unwrap_or_default())?;
+    let topic = api.topic(Operation::Read, &topic)?;
+    let index = partition.parse().map(PartitionIndex).ok();
+    let index = index.filter(|index| topic.partition(*index).is_some());
+    let index = index.ok_or_else(RestError::partition_not_found)?;
+    let asked = api.access.topic(Operation::Read, topic.id).map_err(refused)?;
+    let found = tokio::select! {
+        found = asked.read(index, query.from, query.wait) => found,
+        // The client continues at another node.
+        () = api.shutdown.requested() => asked.read(index, query.from, Duration::ZERO).await,
+    };
+    let found = found.map_err(refused)?;
+    if found.is_out_of_range {
+        return Err(out_of_range(&found));
+    }
+    let bytes = if found.batches.is_empty() { 0 } else { RESPONSE_BYTES };
+    let reservation = api.reserve(bytes).await?;
+    let written = tokio::task::spawn_blocking(move || {
+        let page = Page::read(&found)?;
+        Ok(to_vec(&response(&page, query.limit)).expect("texts and numbers are JSON"))
+    });
+    let written =
+        written.await.expect("writing JSON does not panic").map_err(|reason: String| {
+            tracing::warn!(topic = %topic.name, %index, reason, "cannot read records");
+            refused(ErrorCode::KafkaStorageError)
+        })?;
+    // A single batch may exceed the limit of a read.
+    let reservation = reservation.grow(written.len()).await.ok_or_else(RestError::busy)?;
+    Ok(([(header::CONTENT_TYPE, "application/json")], reservation.body(written)).into_response())
+}
+
+impl Query {
+    fn read(text: &str) -> Result<Self, RestError> {
+        let mut query =
+            Self { from: StartOffset::Earliest, limit: LIMIT_DEFAULT, wait: Duration::ZERO };
+        for part in text.split('&').filter(|part| !part.is_empty()) {
+            let wrong =
+                || RestError::new(StatusCode::BAD_REQUEST, format!("invalid parameter {part:?}"));
+            let (name, value) = part.split_once('=').ok_or_else(wrong)?;
+            let number = || value.parse::<u64>().map_err(|_| wrong());
+            match (name, value) {
+                ("offset", "earliest") => query.from = StartOffset::Earliest,
+                ("offset", "latest") => query.from = StartOffset::Latest,
+                ("offset", _) => {
+                    let offset = i64::try_from(number()?).map_err(|_| wrong())?;
+                    query.from = StartOffset::At(Offset(offset));
+                }
+                ("limit", _) => {
+                    let limit = usize::try_from(number()?).map_err(|_| wrong())?;
+                    query.limit = limit.clamp(1, LIMIT_MAX);
+                }
+                ("wait_ms", _) => query.wait = Duration::from_millis(number()?.min(WAIT_MS_MAX)),
+                _ => return Err(wrong()),
+            }
+        }
+        Ok(query)
+    }
+}
+
+impl Page {
+    /// Parses the batches.
+    fn read(found: &RecordsRead) -> Result<Self, String> {
+        let mut page = Self {
+            records: Vec::new(),
+            next: Offset(found.from),
+            start: Offset(found.log_start_offset),
+            end: Offset(found.high_watermark),
+        };
+        for batches in &found.batches {
+            read(PartitionIndex(0), batches, Vec::new(), &mut page.next, &mut page.records)?;
+        }
+        Ok(page)
+    }
+}
+
+fn out_of_range(found: &RecordsRead) -> RestError {
+    let RecordsRead { from, log_start_offset, high_watermark, .. } = found;
+    if from < log_start_offset {
+        let message =
+            format!("offset {from} was deleted: the partition starts at {log_start_offset}");
+        return RestError::new(StatusCode::GONE, message);
+    }
+    let message =
+        format!("offset {from} is after the end {high_watermark}: was the topic created again?");
+    RestError::new(StatusCode::RANGE_NOT_SATISFIABLE, message)
+}
+
+fn refused(code: ErrorCode) -> RestError {
+    match code {
+        ErrorCode::LeaderNotAvailable | ErrorCode::NotLeaderOrFollower => {
+            let code = 40_404;
+            RestError { code, ..RestError::new(StatusCode::NOT_FOUND, "Leader not available.") }
+        }
+        ErrorCode::UnknownTopicId | ErrorCode::UnknownTopicOrPartition => {
+            RestError::topic_not_found()
+        }
+        ErrorCode::KafkaStorageError => RestError::of_kafka(code, "the log cannot be read"),
+        code => RestError::of_kafka(code, code.name()),
+    }
+}
+
+fn response(page: &Page, limit: usize) -> ReadResponse {
+    let record = |record: &ConsumedRecord| {
+        let headers = record.headers.iter().map(|(name, value)| Header {
+            name: String::from_utf8_lossy(name),
+            value: value.as_deref().map(base64),
+        });
+        to_raw_value(&Record {
+            offset: record.offset.0,
+            timestamp: time::show(record.timestamp),
+            key: record.key.as_deref().map(Shown::of),
+            value: record.value.as_deref().map(Shown::of),
+            headers: headers.collect(),
+        })
+        .expect("texts and numbers are JSON")
+    };
+    let next = page.records.get(limit).map_or(page.next, |record| record.offset);
+    ReadResponse {
+        records: page.records.iter().take(limit).map(record).collect(),
+        next_offset: next.0,
+        log_start_offset: page.start.0,
+        high_watermark: page.end.0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_protocol::ids::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn queries_are_bounded() {
+        let read = |text| Query::read(text).map_err(|error| error.code);
+        let from = StartOffset::Earliest;
+        let query = Query { from, limit: LIMIT_DEFAULT, wait: Duration::ZERO };
+        assert_eq!(read(""), Ok(query));
+        let from = StartOffset::At(Offset(7));
+        let most = Duration::from_millis(WAIT_MS_MAX);
+        let query = Query { from, limit: LIMIT_MAX, wait: most };
+        assert_eq!(read("offset=7&limit=99999999&wait_ms=99999999"), Ok(query));
+        for wrong in ["offset", "offset=-1", "limit=x", "ofset=1", "offset=9223372036854775808"] {
+            assert_eq!(read(wrong), Err(400), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn next_offset_follows_the_last_record() {
+        let record = |offset| ConsumedRecord {
+            partition: PartitionIndex(0),
+            offset: Offset(offset),
+            timestamp: Timestamp(0),
+            key: None,
+            value: Some(b"{}".to_vec()),
+            headers: vec![(b"h".to_vec(), Some(b"hi".to_vec()))],
+        };
+        let page = Page { records: vec![record(3), record(5)], next: Offset(9), ..Page::default() };
+        assert_eq!(response(&page, 2).next_offset, 9);
+        let one = response(&page, 1);
+        assert_eq!((one.next_offset, one.records.len()), (5, 1));
+        let expected = r#"{"offset":3,"timestamp":"1970-01-01T00:00:00.000Z","key":null,"value":{"type":"JSON","data":{}},"headers":[{"name":"h","value":"aGk="}]}"#;
+        assert_eq!(one.records[0].get(), expected);
+    }
+}

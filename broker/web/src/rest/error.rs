@@ -1,0 +1,160 @@
+//! Errors of requests and of single records: Confluent's codes and messages where they exist, otherwise the
+//! HTTP status is also the code.
+
+use std::borrow::Cow;
+use std::fmt::Display;
+
+use axum::Json;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde_json::json;
+use vltava_node::access::append::NotCommitted;
+use vltava_protocol::error_code::ErrorCode;
+
+/// How long a refused producer should wait before it retries.
+const RETRY_AFTER_SECONDS: &str = "1";
+/// A retry would fail, too (`KAFKA_ERROR_ERROR_CODE`).
+const KAFKA_ERROR: u32 = 50_002;
+/// A retry may succeed (`KAFKA_RETRIABLE_ERROR_ERROR_CODE`).
+const KAFKA_RETRIABLE_ERROR: u32 = 50_003;
+
+/// See the module.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct RestError {
+    pub(super) status: StatusCode,
+    pub(super) code: u32,
+    pub(super) message: Cow<'static, str>,
+}
+
+impl RestError {
+    pub(super) fn new(status: StatusCode, message: impl Into<Cow<'static, str>>) -> Self {
+        Self { status, code: status.as_u16().into(), message: message.into() }
+    }
+
+    pub(super) fn topic_not_found() -> Self {
+        Self { code: 40_401, ..Self::new(StatusCode::NOT_FOUND, "Topic not found.") }
+    }
+
+    pub(super) fn partition_not_found() -> Self {
+        Self { code: 40_402, ..Self::new(StatusCode::NOT_FOUND, "Partition not found.") }
+    }
+
+    pub(super) fn cluster_not_found() -> Self {
+        Self::new(StatusCode::NOT_FOUND, "Cluster not found.")
+    }
+
+    pub(super) fn unsupported_type() -> Self {
+        Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "HTTP 415 Unsupported Media Type")
+    }
+
+    /// The body is not JSON, or not a valid request.
+    pub(super) fn malformed(why: impl Display) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, format!("Error processing JSON: {why}"))
+    }
+
+    /// A valid request that cannot be fulfilled.
+    pub(super) fn unprocessable(why: impl Into<Cow<'static, str>>) -> Self {
+        Self::new(StatusCode::UNPROCESSABLE_ENTITY, why)
+    }
+
+    /// A key, a value or a header does not match its format.
+    pub(super) fn conversion(why: impl Display) -> Self {
+        let message = format!("Conversion of JSON to Object failed: {why}");
+        Self { code: 42_203, ..Self::unprocessable(message) }
+    }
+
+    pub(super) fn too_large(bytes_max: usize) -> Self {
+        let message = format!("more than {bytes_max} bytes");
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, message)
+    }
+
+    /// The node is overloaded.
+    pub(super) fn busy() -> Self {
+        Self::new(StatusCode::TOO_MANY_REQUESTS, "the broker is overloaded: try again later")
+    }
+
+    pub(super) fn timed_out() -> Self {
+        Self::new(StatusCode::REQUEST_TIMEOUT, "the request did not arrive in time")
+    }
+
+    /// The key was used for another request.
+    pub(super) fn other_request() -> Self {
+        Self::unprocessable("the Idempotency-Key was used for another request")
+    }
+
+    /// The error of a batch, with the message of Kafka's exception.
+    pub(super) fn of_batch(NotCommitted { code, is_unknown }: NotCommitted) -> Self {
+        let text = match code {
+            ErrorCode::UnknownTopicOrPartition => return Self::partition_not_found(),
+            ErrorCode::OutOfOrderSequenceNumber => return Self::other_request(),
+            ErrorCode::MessageTooLarge => {
+                "The request included a message larger than the max message size the server will \
+                 accept."
+            }
+            ErrorCode::InvalidTopicException => {
+                "The request attempted to perform an operation on an invalid topic."
+            }
+            ErrorCode::InvalidTimestamp => {
+                "The timestamp of the message is out of acceptable range."
+            }
+            ErrorCode::InvalidRecord => "This record has failed the validation on the broker.",
+            ErrorCode::NotEnoughReplicas => {
+                "Messages are rejected since there are fewer in-sync replicas than required."
+            }
+            _ if is_unknown => "It is not known whether the record was written.",
+            _ => code.name(),
+        };
+        Self::of_kafka(code, text)
+    }
+
+    pub(super) fn of_kafka(kafka: ErrorCode, text: &str) -> Self {
+        let status = match kafka {
+            ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge => {
+                StatusCode::PAYLOAD_TOO_LARGE
+            }
+            ErrorCode::InvalidRecord
+            | ErrorCode::InvalidTimestamp
+            | ErrorCode::InvalidTopicException => StatusCode::UNPROCESSABLE_ENTITY,
+            _ if kafka.is_retriable() => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        let (code, kind) = match status {
+            StatusCode::SERVICE_UNAVAILABLE => (KAFKA_RETRIABLE_ERROR, "Retriable Kafka error"),
+            _ => (KAFKA_ERROR, "Kafka error"),
+        };
+        Self { status, code, message: format!("{kind}: {text}").into() }
+    }
+
+    /// Whether a retry may succeed.
+    fn is_temporary(&self) -> bool {
+        matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE)
+    }
+
+    /// The error of a whole request of which nothing was written: the first one, unless a later one is
+    /// temporary.
+    pub(super) fn or_temporary(first: Option<Self>, next: &Self) -> Self {
+        first.filter(|first| first.is_temporary() || !next.is_temporary()).unwrap_or(next.clone())
+    }
+
+    /// Sets the status of a response, if nothing was written.
+    pub(super) fn mark(&self, response: &mut Response) {
+        *response.status_mut() = self.status;
+        if self.is_temporary() {
+            let seconds = HeaderValue::from_static(RETRY_AFTER_SECONDS);
+            response.headers_mut().insert(header::RETRY_AFTER, seconds);
+        }
+    }
+
+    /// The error as JSON, for a line of a stream or a whole body.
+    pub(super) fn to_json(&self) -> serde_json::Value {
+        json!({ "error_code": self.code, "message": self.message })
+    }
+}
+
+impl IntoResponse for RestError {
+    fn into_response(self) -> Response {
+        let mut response = Json(self.to_json()).into_response();
+        self.mark(&mut response);
+        response
+    }
+}
