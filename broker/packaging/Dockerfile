@@ -10,7 +10,7 @@
 # network must come from `docker network create` or Compose: the default one does not resolve names.
 # For clients on other machines, or another port, set VLTAVA_ADVERTISE_EXTERNAL=HOST:PORT.
 # VLTAVA_ADVERTISE overrides the address on every network.
-# Every key of `vltava serve --help` can be set like that: -e VLTAVA_NUM_PARTITIONS=4.
+# Every key of `vltava settings` can be set like that: -e VLTAVA_NUM_PARTITIONS=4.
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
 COPY . .

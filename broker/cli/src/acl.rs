@@ -1,12 +1,11 @@
 //! `vltava acl`: the rules for what users may do.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use clap::{Args, Subcommand};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::json;
 use vltava_client::admin::Resource;
 use vltava_client::{Client, ClientError, Versions, text};
 use vltava_metadata::security::acl::{
@@ -47,13 +46,13 @@ pub enum AclCommand {
     #[command(after_help = "Examples:
   vltava acl list --principal User:ada")]
     List(ListArgs),
-    /// Say which rule decides, and which command would grant the right.
+    /// Show which rule decides, and which command would grant access.
     #[command(after_help = "Examples:
   vltava acl explain User:ada write --topic orders")]
     Explain(RuleArgs),
 }
 
-/// Who, what and to what.
+/// The principal, the operations and the resource of rules.
 #[derive(Debug, Args)]
 pub struct RuleArgs {
     /// User:NAME, or User:* for everybody.
@@ -61,11 +60,11 @@ pub struct RuleArgs {
     principal: String,
     /// Operations: read, write, create, delete, alter, describe, cluster-action, describe-configs,
     /// alter-configs, idempotent-write, or all.
-    #[arg(value_name = "OPERATION,...", value_delimiter = ',', value_parser = word::<Operation>)]
+    #[arg(value_name = "OPERATION,...", value_delimiter = ',', value_parser = variant::<Operation>)]
     operations: Vec<Operation>,
     #[command(flatten)]
     resource: ResourceArgs,
-    /// Address from which the user comes. By default, any.
+    /// Address from which the user connects. By default, any.
     #[arg(long, value_name = "IP", default_value = WILDCARD)]
     host: String,
     #[command(flatten)]
@@ -131,14 +130,14 @@ impl RuleArgs {
                 operation: *operation,
                 permission,
             };
-            rule.checked().map_err(|error| CommandError::Argument(error.to_string()))
+            rule.checked().map_err(|error| CommandError::Usage(error.to_string()))
         };
         self.operations.iter().map(rule).collect()
     }
 }
 
-/// Parses a word as JSON has it.
-fn word<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+/// Parses the name of an enum variant, as it is spelled in JSON.
+fn variant<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     serde_json::from_value(text.into()).map_err(|error| error.to_string())
 }
 
@@ -191,7 +190,7 @@ async fn remove(args: RuleArgs) -> Result<(), CommandError> {
     let response = client.ask(Versions::of(1, 3), |_| request).await?;
     let mut removed = Vec::new();
     for result in &response.filter_results {
-        let what = || "rules".to_owned();
+        let what = || "access rules".to_owned();
         ClientError::check(what, result.error_code, result.error_message.as_ref())?;
         for rule in &result.matching_acls {
             let (name, principal) = (rule.resource_name.to_string(), rule.principal.to_string());
@@ -201,20 +200,23 @@ async fn remove(args: RuleArgs) -> Result<(), CommandError> {
         }
     }
     if removed.is_empty() {
-        return Err(CommandError::Argument("there is no such rule".to_owned()));
+        return Err(CommandError::Failed("there is no such rule".to_owned()));
     }
     print(&removed, args.client.json)
 }
 
 async fn list(args: ListArgs) -> Result<(), CommandError> {
     if let Some(principal) = args.principal.as_ref().filter(|it| !it.starts_with("User:")) {
-        let text = format!("invalid principal {principal:?}: write User:NAME");
-        return Err(CommandError::Argument(text));
+        return Err(invalid_principal(principal));
     }
     let mut client = args.client.connect().await?;
     let mut rules = rules(&mut client).await?;
     rules.retain(|rule| args.principal.as_ref().is_none_or(|it| *it == rule.principal));
     print(&rules, args.client.json)
+}
+
+fn invalid_principal(principal: &str) -> CommandError {
+    CommandError::Usage(format!("invalid principal {principal:?}: write User:NAME"))
 }
 
 async fn rules(client: &mut Client) -> Result<Vec<AclBinding>, ClientError> {
@@ -228,7 +230,7 @@ async fn rules(client: &mut Client) -> Result<Vec<AclBinding>, ClientError> {
         .with_permission_type(ANY);
     let response = client.ask(Versions::of(1, 3), |_| request).await?;
     ClientError::check(
-        || "rules".to_owned(),
+        || "access rules".to_owned(),
         response.error_code,
         response.error_message.as_ref(),
     )?;
@@ -263,7 +265,7 @@ fn binding(
 
 fn print(rules: &[AclBinding], is_json: bool) -> Result<(), CommandError> {
     if is_json {
-        return output::json(&json!(rules));
+        return output::json(&rules);
     }
     for rule in rules {
         output::line(&rule.to_string())?;
@@ -271,13 +273,21 @@ fn print(rules: &[AclBinding], is_json: bool) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Decides as a broker does, and says why.
+/// The decision on one operation, in `vltava acl explain`.
+#[derive(Serialize)]
+struct Decision {
+    operation: Operation,
+    allowed: bool,
+    why: String,
+}
+
+/// Evaluates the rules as a broker does, and prints the reasons.
 async fn explain(args: RuleArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
     let (kind, _, name) = args.resource.pattern();
     let name = args.resource.topic.clone().unwrap_or(name);
     let user = args.principal.strip_prefix("User:").filter(|user| !user.is_empty());
-    let user = user.ok_or_else(|| CommandError::Argument("write User:NAME".to_owned()))?;
+    let user = user.ok_or_else(|| invalid_principal(&args.principal))?;
     let host: IpAddr = args.host.parse().unwrap_or(IpAddr::from([0, 0, 0, 0]));
     let caller = Caller { principal: Principal::User(Arc::from(user)), host };
     let mut acls = AclRules::default();
@@ -302,23 +312,22 @@ async fn explain(args: RuleArgs) -> Result<(), CommandError> {
                 (false, format!("no rule allows it. To grant it: {grant}"))
             }
         };
-        explained.push((*operation, is_allowed, why));
+        explained.push(Decision { operation: *operation, allowed: is_allowed, why });
     }
     if args.client.json {
-        let one = |(operation, is_allowed, why)| json!({ "operation": operation, "allowed": is_allowed, "why": why });
-        return output::json(&explained.into_iter().map(one).collect());
+        return output::json(&explained);
     }
-    for (operation, is_allowed, why) in explained {
-        let verdict = if is_allowed { "allowed" } else { "denied" };
+    for Decision { operation, allowed, why } in explained {
+        let verdict = if allowed { "allowed" } else { "denied" };
         output::line(&format!("{operation:?}: {verdict}: {why}"))?;
     }
     Ok(())
 }
 
 /// The super users of the broker that answers, and whether it allows what has no rule.
-async fn settings(client: &mut Client) -> Result<(BTreeSet<String>, bool), ClientError> {
+async fn settings(client: &mut Client) -> Result<(Vec<String>, bool), ClientError> {
     let cluster = client.cluster(Some(&[]), false).await?;
-    let Some(node) = cluster.nodes.first() else { return Ok((BTreeSet::new(), false)) };
+    let Some(node) = cluster.nodes.first() else { return Ok((Vec::new(), false)) };
     let described = client.describe_configs(&[Resource::Broker(node.id)]).await?;
     let entries = described.into_iter().next().transpose()?.unwrap_or_default();
     let value = |name: &str| {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use vltava_client::ClientError;
 use vltava_client::http::{self, HttpAnswer};
 
@@ -19,21 +19,32 @@ pub async fn post(address: &str, path: &str, limit: Duration) -> Result<HttpAnsw
     http::post(address, path, limit, security()).await
 }
 
-/// Parses the JSON of an answer, or the error that it tells.
-pub fn read<T: DeserializeOwned>(address: &str, answer: &HttpAnswer) -> Result<T, CommandError> {
-    let body = &answer.body;
-    if answer.status == 200
-        && let Ok(read) = serde_json::from_slice(body)
+/// Parses the JSON of a response. If it is an error, returns the message in it.
+pub fn read<T: DeserializeOwned>(address: &str, response: &HttpAnswer) -> Result<T, CommandError> {
+    if response.status == 200
+        && let Ok(value) = serde_json::from_slice(&response.body)
     {
-        return Ok(read);
+        return Ok(value);
     }
-    let told: Option<Value> = serde_json::from_slice(body).ok();
-    let told = match &told {
-        Some(told) => told["error"].as_str(),
-        // A refusal of a page that is no JSON.
-        None if [401, 403].contains(&answer.status) => std::str::from_utf8(body).ok(),
-        None => None,
+    Err(error_of(address, response))
+}
+
+/// The body of an error response.
+#[derive(Deserialize)]
+struct ErrorBody {
+    error: Option<String>,
+}
+
+/// The error that a response reports.
+pub fn error_of(address: &str, response: &HttpAnswer) -> CommandError {
+    let message = match serde_json::from_slice::<ErrorBody>(&response.body) {
+        Ok(body) => body.error,
+        // The login check responds in plain text.
+        Err(_) if [401, 403].contains(&response.status) => {
+            String::from_utf8(response.body.to_vec()).ok()
+        }
+        Err(_) => None,
     };
-    let told = told.unwrap_or("this is not the admin listener of a Vltava broker");
-    Err(ClientError::Missing(format!("{address}: {}", told.trim_end())).into())
+    let message = message.as_deref().unwrap_or("this is not the admin listener of a Vltava broker");
+    CommandError::Failed(format!("{address}: {}", message.trim_end()))
 }

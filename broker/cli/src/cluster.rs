@@ -1,14 +1,15 @@
 //! `vltava cluster`: shows nodes, and adds, drains and removes them. The cluster itself moves partitions;
-//! these commands change what it aims for, and wait.
+//! these commands change the desired state, and wait for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use serde_json::json;
+use serde::Serialize;
 use vltava_client::admin::{ConfigChange, Resource};
 use vltava_client::cluster::{Election, Quorum};
 use vltava_client::{Client, ClientError, ClusterPartition, ClusterTopic, ClusterView};
+use vltava_findings::words::plural;
 use vltava_protocol::ids::NodeId;
 
 use super::{ClientArgs, CommandError, output};
@@ -71,7 +72,7 @@ pub struct NodeArgs {
     client: ClientArgs,
 }
 
-/// Runs one of them.
+/// Runs the subcommand.
 pub async fn run(command: ClusterCommand) -> Result<(), CommandError> {
     match command {
         ClusterCommand::Status(args) => status(&args).await,
@@ -91,14 +92,17 @@ pub async fn run(command: ClusterCommand) -> Result<(), CommandError> {
         }
         ClusterCommand::Balance(args) => {
             let moved = args.connect().await?.elect_leaders(Election::Preferred).await?.len();
-            output::line(&format!("{moved} partitions moved back to their preferred leaders"))
+            output::line(&format!(
+                "leadership of {} moved back to the preferred replica",
+                plural(moved, "partition")
+            ))
         }
         ClusterCommand::Recover(args) => recover::run(&args).await,
     }
 }
 
 /// The partitions of one node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, Serialize)]
 struct Load {
     leads: usize,
     replicas: usize,
@@ -138,6 +142,27 @@ async fn full(client: &mut Client, view: &ClusterView) -> Vec<NodeId> {
     full
 }
 
+/// The JSON of `vltava cluster status`.
+#[derive(Serialize)]
+struct StatusJson {
+    cluster: Option<String>,
+    controller: Option<i32>,
+    nodes: Vec<NodeJson>,
+    moving: usize,
+    findings: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct NodeJson {
+    node: i32,
+    alive: bool,
+    #[serde(flatten)]
+    load: Load,
+    /// Whether it is a voter of the metadata log.
+    votes: bool,
+    disk_full: bool,
+}
+
 async fn status(args: &ClientArgs) -> Result<(), CommandError> {
     let mut client = args.connect().await?;
     let mut view = client.cluster(None, false).await?;
@@ -152,25 +177,20 @@ async fn status(args: &ClientArgs) -> Result<(), CommandError> {
     let members = quorum.voters.iter().chain(&quorum.observers).copied();
     let nodes: BTreeSet<_> = loads.keys().copied().chain(members).collect();
     if args.json {
-        let node = |node: &NodeId| {
-            let load = loads.get(node).copied().unwrap_or_default();
-            json!({
-                "node": node.0,
-                "alive": view.nodes.iter().any(|it| it.id == *node),
-                "leads": load.leads,
-                "replicas": load.replicas,
-                "behind": load.behind,
-                "votes": quorum.voters.contains(node),
-                "disk_full": full.contains(node),
-            })
+        let node = |node: &NodeId| NodeJson {
+            node: node.0,
+            alive: view.nodes.iter().any(|it| it.id == *node),
+            load: loads.get(node).copied().unwrap_or_default(),
+            votes: quorum.voters.contains(node),
+            disk_full: full.contains(node),
         };
-        return output::json(&json!({
-            "cluster": view.cluster_id,
-            "controller": view.controller.map(|node| node.0),
-            "nodes": nodes.iter().map(node).collect::<Vec<_>>(),
-            "moving": moves.len(),
-            "findings": findings,
-        }));
+        return output::json(&StatusJson {
+            nodes: nodes.iter().map(node).collect(),
+            controller: view.controller.map(|node| node.0),
+            cluster: view.cluster_id,
+            moving: moves.len(),
+            findings,
+        });
     }
     let row = |node: &NodeId| {
         let load = loads.get(node).copied().unwrap_or_default();
@@ -262,11 +282,11 @@ fn findings(
     }
     findings.extend(pairs(view));
     if findings.is_empty() {
-        let well = match view.nodes.len() {
+        let healthy = match view.nodes.len() {
             0..=2 => "No problems. With three nodes, the cluster would survive the loss of one.",
             _ => "No problems: any single node can be stopped.",
         };
-        findings.push(well.to_owned());
+        findings.push(healthy.to_owned());
     }
     let members = quorum.voters.iter().chain(&quorum.observers);
     for node in members.filter(|node| is_up(node) && !loads.contains_key(node)) {
@@ -302,7 +322,7 @@ async fn drain(args: &NodeArgs) -> Result<(), CommandError> {
     let others = view.nodes.iter().filter(|it| it.id != node && !drained.contains(&it.id.0));
     let others = others.count();
     if others == 0 {
-        return Err(CommandError::Argument(format!(
+        return Err(CommandError::Failed(format!(
             "no other node can hold the partitions of node {node}"
         )));
     }
@@ -312,18 +332,20 @@ async fn drain(args: &NodeArgs) -> Result<(), CommandError> {
     let fewer = partitions.filter(has_fewer).count();
     if fewer > 0 {
         output::line(&format!(
-            "Only {others} other nodes can hold partitions, so {fewer} of them lose a replica. To get it \
-             back, add a node or run vltava cluster undrain {node}"
+            "Only {} can hold partitions, so {} will lose a replica. To restore it, add a node or run \
+             vltava cluster undrain {node}",
+            plural(others, "other node"),
+            plural(fewer, "partition")
         ))?;
     }
     let change = ConfigChange::Append(DRAINED.to_owned(), node.to_string());
     let change = [change];
-    repeatable(&args.client, &mut client, async |client| {
+    retry_on_other_broker(&args.client, &mut client, async |client| {
         client.alter_config(&Resource::Cluster, &change, false).await
     })
     .await?;
     let mut left = replicas_on(&args.client, &mut client, node).await?;
-    output::line(&format!("moving {left} partitions off node {node}"))?;
+    output::line(&format!("moving {} off node {node}", plural(left, "partition")))?;
     let (mut since, mut has_hinted) = (Instant::now(), false);
     while left > 0 {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -332,8 +354,9 @@ async fn drain(args: &NodeArgs) -> Result<(), CommandError> {
             (left, since, has_hinted) = (now, Instant::now(), false);
         } else if since.elapsed() > STALLED_AFTER && !has_hinted {
             output::line(&format!(
-                "{left} partitions are still on node {node}; vltava cluster explain shows their progress. \
-                 A move waits while its target is down or full. If that node is lost, drain it, too"
+                "node {node} still has {}; vltava cluster explain shows the progress. \
+                 A move waits while its target is down or full. If that node is lost, drain it, too",
+                plural(left, "partition")
             ))?;
             has_hinted = true;
         }
@@ -355,9 +378,9 @@ async fn undrain(client: &mut Client, node: i32) -> Result<(), CommandError> {
     Ok(client.alter_config(&Resource::Cluster, &[change], false).await?)
 }
 
-/// Sends a request that may be carried out twice. If the broker has gone, another one gets it: a command that
-/// waits for the cluster outlives the node that it began with.
-async fn repeatable<T>(
+/// Sends an idempotent request, and retries it on another broker if the connection fails: a command that
+/// waits for the cluster may outlive the node that it first connected to.
+async fn retry_on_other_broker<T>(
     args: &ClientArgs,
     client: &mut Client,
     send: impl AsyncFn(&mut Client) -> Result<T, ClientError>,
@@ -369,7 +392,7 @@ async fn repeatable<T>(
             *client = args.connect().await?;
             send(client).await
         }
-        answered => answered,
+        result => result,
     }
 }
 
@@ -378,7 +401,9 @@ async fn replicas_on(
     client: &mut Client,
     node: NodeId,
 ) -> Result<usize, CommandError> {
-    let view = repeatable(args, client, async |client| client.cluster(None, false).await).await?;
+    let view =
+        retry_on_other_broker(args, client, async |client| client.cluster(None, false).await)
+            .await?;
     Ok(loads(&view.topics).get(&node).map_or(0, |load| load.replicas))
 }
 
@@ -387,14 +412,14 @@ async fn add(args: &NodeArgs) -> Result<(), CommandError> {
     let node = NodeId(args.node);
     let has_joined = |view: &ClusterView| view.nodes.iter().any(|it| it.id == node);
     if !has_joined(&client.cluster(Some(&[]), false).await?) {
-        output::line(&format!(
+        output::lines(&format!(
             "Run this on the new machine. --join takes the peer address (--peers) of any node, and \
              --listen-peers an address of the new machine:\n\n    vltava serve --node-id {node} --join \
              HOST:PORT --listen-peers HOST:PORT --listen 0.0.0.0:9092\n"
         ))?;
     }
-    let look = async |client: &mut Client| client.cluster(Some(&[]), false).await;
-    while !has_joined(&repeatable(&args.client, &mut client, look).await?) {
+    let describe = async |client: &mut Client| client.cluster(Some(&[]), false).await;
+    while !has_joined(&retry_on_other_broker(&args.client, &mut client, describe).await?) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     output::line(&format!(

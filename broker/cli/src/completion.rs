@@ -31,5 +31,5 @@ pub fn run(args: &CompletionArgs, mut command: Command) -> Result<(), CommandErr
     let name = command.get_name().to_owned();
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut command, name, &mut script);
-    output::line(String::from_utf8_lossy(&script).trim_end())
+    output::verbatim(String::from_utf8_lossy(&script).trim_end())
 }

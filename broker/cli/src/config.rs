@@ -1,14 +1,12 @@
 //! `vltava config`: shows and changes the configuration of topics, brokers, groups and the cluster.
 
 use clap::{Args, Subcommand, ValueEnum};
-use serde_json::{Value, json};
+use serde::Serialize;
 use vltava_client::admin::{ConfigChange, ConfigEntry, ConfigSynonym, Resource};
 use vltava_protocol::ids::NodeId;
 
 use super::topic::pair;
 use super::{ClientArgs, CommandError, output};
-
-const TEXT_COLUMNS: usize = 92;
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
@@ -49,7 +47,7 @@ enum Kind {
 
 impl ResourceArgs {
     fn resource(self) -> Result<Resource, CommandError> {
-        let wrong = |what: &str| Err(CommandError::Argument(what.to_owned()));
+        let wrong = |what: &str| Err(CommandError::Usage(what.to_owned()));
         match (self.kind, self.name) {
             (Kind::Topic, Some(name)) => Ok(Resource::Topic(name)),
             (Kind::Group, Some(name)) => Ok(Resource::Group(name)),
@@ -122,7 +120,7 @@ impl ChangeArgs {
     }
 }
 
-/// Runs one of them.
+/// Runs the subcommand.
 pub async fn run(command: ConfigCommand) -> Result<(), CommandError> {
     match command {
         ConfigCommand::Describe(args) => describe(args).await,
@@ -134,27 +132,27 @@ async fn describe(args: DescribeArgs) -> Result<(), CommandError> {
     let resource = args.resource.resource()?;
     let mut client = args.client.connect().await?;
     let described = client.describe_configs(std::slice::from_ref(&resource)).await?;
-    let mut entries = described.into_iter().next().expect("one answer a resource")?;
+    let mut entries = described.into_iter().next().expect("one result per resource")?;
     let unknown = |key: &&String| !entries.iter().any(|entry| entry.name == **key);
     // The cluster lists only keys that were set, so any other may be valid.
     if let Some(key) = args.keys.iter().find(unknown).filter(|_| resource != Resource::Cluster) {
-        return Err(CommandError::Argument(format!("{resource} has no key {key}")));
+        return Err(CommandError::Failed(format!(
+            "{resource} has no key {key}; `vltava settings` lists the keys"
+        )));
     }
     let is_wanted = |entry: &ConfigEntry| args.all || entry.is_set;
     entries.retain(|entry| {
         args.keys.contains(&entry.name) || args.keys.is_empty() && is_wanted(entry)
     });
     if args.client.json {
-        return output::json(&json!({
-            "resource": resource.to_string(),
-            "configs": entries.iter().map(as_json).collect::<Vec<_>>(),
-        }));
+        let configs = entries.iter().map(EntryJson::of).collect();
+        return output::json(&DescribedJson { resource: resource.to_string(), configs });
     }
     if entries.is_empty() {
         return output::line(&format!("no values are set for {resource}"));
     }
     if args.all || !args.keys.is_empty() {
-        return entries.iter().try_for_each(print_whole);
+        return entries.iter().try_for_each(print_details);
     }
     let row = |entry: &ConfigEntry| {
         let value = show(entry.value.as_ref(), entry.sensitive);
@@ -166,19 +164,53 @@ async fn describe(args: DescribeArgs) -> Result<(), CommandError> {
     output::table(&["KEY", "VALUE", "SOURCE", note], entries.iter().map(row).collect())
 }
 
-fn as_json(entry: &ConfigEntry) -> Value {
-    let synonym = |synonym: &ConfigSynonym| json!({ "key": synonym.name, "value": synonym.value, "source": synonym.source });
-    json!({
-        "key": entry.name,
-        "value": entry.value,
-        "source": entry.source,
-        "type": entry.kind,
-        "read_only": entry.read_only,
-        "sensitive": entry.sensitive,
-        "synonyms": entry.synonyms.iter().map(synonym).collect::<Vec<_>>(),
-        "no_effect": entry.no_effect(),
-        "documentation": entry.documentation,
-    })
+/// The JSON of `vltava config describe`.
+#[derive(Serialize)]
+struct DescribedJson<'a> {
+    resource: String,
+    configs: Vec<EntryJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct EntryJson<'a> {
+    key: &'a str,
+    value: Option<&'a str>,
+    source: &'a str,
+    #[serde(rename = "type")]
+    kind: &'a str,
+    read_only: bool,
+    sensitive: bool,
+    synonyms: Vec<SynonymJson<'a>>,
+    no_effect: Option<&'a str>,
+    documentation: Option<&'a str>,
+}
+
+#[derive(Serialize)]
+struct SynonymJson<'a> {
+    key: &'a str,
+    value: Option<&'a str>,
+    source: &'a str,
+}
+
+impl<'a> EntryJson<'a> {
+    fn of(entry: &'a ConfigEntry) -> Self {
+        let synonym = |synonym: &'a ConfigSynonym| SynonymJson {
+            key: &synonym.name,
+            value: synonym.value.as_deref(),
+            source: synonym.source,
+        };
+        Self {
+            key: &entry.name,
+            value: entry.value.as_deref(),
+            source: entry.source,
+            kind: entry.kind,
+            read_only: entry.read_only,
+            sensitive: entry.sensitive,
+            synonyms: entry.synonyms.iter().map(synonym).collect(),
+            no_effect: entry.no_effect(),
+            documentation: entry.documentation.as_deref(),
+        }
+    }
 }
 
 fn show(value: Option<&String>, is_sensitive: bool) -> String {
@@ -189,7 +221,7 @@ fn show(value: Option<&String>, is_sensitive: bool) -> String {
     }
 }
 
-fn print_whole(entry: &ConfigEntry) -> Result<(), CommandError> {
+fn print_details(entry: &ConfigEntry) -> Result<(), CommandError> {
     output::line(&format!("{} = {}", entry.name, show(entry.value.as_ref(), entry.sensitive)))?;
     let changes = if entry.read_only { "restart required" } else { "no restart required" };
     output::line(&format!("    from: {} ({}, {changes})", entry.source, entry.kind))?;
@@ -197,25 +229,15 @@ fn print_whole(entry: &ConfigEntry) -> Result<(), CommandError> {
         let value = show(synonym.value.as_ref(), entry.sensitive);
         output::line(&format!("    {}: {} = {value}", synonym.source, synonym.name))?;
     }
-    for line in wrapped(entry.documentation.as_deref().unwrap_or_default()) {
-        output::line(&format!("    {line}"))?;
-    }
-    Ok(())
+    output::description(entry.documentation.as_deref().unwrap_or_default())
 }
 
-/// Wraps text at words. Only a single long word may exceed [`TEXT_COLUMNS`].
-fn wrapped(text: &str) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split_whitespace() {
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + 1 + word.chars().count() <= TEXT_COLUMNS => {
-                line.push(' ');
-                line.push_str(word);
-            }
-            _ => lines.push(word.to_owned()),
-        }
-    }
-    lines
+/// The JSON of `vltava config alter`.
+#[derive(Serialize)]
+struct AlteredJson {
+    resource: String,
+    changes: usize,
+    altered: bool,
 }
 
 async fn alter(args: AlterArgs) -> Result<(), CommandError> {
@@ -224,27 +246,12 @@ async fn alter(args: AlterArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
     client.alter_config(&resource, &changes, args.validate_only).await?;
     if args.client.json {
-        return output::json(&json!({
-            "resource": resource.to_string(),
-            "changes": changes.len(),
-            "altered": !args.validate_only,
-        }));
+        return output::json(&AlteredJson {
+            resource: resource.to_string(),
+            changes: changes.len(),
+            altered: !args.validate_only,
+        });
     }
     let what = if args.validate_only { "would be altered" } else { "altered" };
     output::line(&format!("configuration of {resource} {what}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn text_is_wrapped_at_words() {
-        let long = "x".repeat(TEXT_COLUMNS + 1);
-        assert_eq!(wrapped(""), Vec::<String>::new());
-        assert_eq!(wrapped("a  b\nc"), ["a b c"]);
-        assert_eq!(wrapped(&format!("a {long} b")), ["a", long.as_str(), "b"]);
-        let half = "y".repeat(TEXT_COLUMNS / 2);
-        assert_eq!(wrapped(&format!("{half} {half}")), [half.as_str(), half.as_str()]);
-    }
 }

@@ -132,8 +132,8 @@ struct Printer {
     format: Format,
     keys: Option<Keys>,
     left: u64,
-    quiet_max: Option<Duration>,
-    heard: Instant,
+    idle_max: Option<Duration>,
+    last_record_at: Instant,
     progress: Progress,
 }
 
@@ -146,8 +146,8 @@ impl Printer {
             format: if args.client.json { Format::Json } else { args.format.clone() },
             keys: args.keys.clone(),
             left: args.max_messages.unwrap_or(u64::MAX),
-            quiet_max: args.timeout.map(Duration::from_millis),
-            heard: Instant::now(),
+            idle_max: args.timeout.map(Duration::from_millis),
+            last_record_at: Instant::now(),
             progress: total.map_or_else(Progress::none, |total| Progress::items(total, "records")),
         }
     }
@@ -155,17 +155,17 @@ impl Printer {
     /// How long the next Fetch may wait; none when it is time to exit. It must be less than the request
     /// timeout, or an idle topic would look like a dead broker.
     fn next_wait(&self, request_timeout: Duration) -> Option<Duration> {
-        let quiet = self.heard.elapsed();
-        if self.left == 0 || self.quiet_max.is_some_and(|most| quiet >= most) {
+        let idle = self.last_record_at.elapsed();
+        if self.left == 0 || self.idle_max.is_some_and(|most| idle >= most) {
             return None;
         }
-        let quiet_left = self.quiet_max.map(|most| most.saturating_sub(quiet));
-        Some(fetch_wait(request_timeout, quiet_left))
+        let idle_left = self.idle_max.map(|most| most.saturating_sub(idle));
+        Some(fetch_wait(request_timeout, idle_left))
     }
 
     /// Restarts the timeout for idle topics.
-    fn listen(&mut self) {
-        self.heard = Instant::now();
+    fn reset_idle_timer(&mut self) {
+        self.last_record_at = Instant::now();
     }
 
     /// Prints records, and returns those that exceed --max-messages.
@@ -176,7 +176,7 @@ impl Printer {
         if records.is_empty() {
             return Ok(records);
         }
-        self.listen();
+        self.reset_idle_timer();
         let wanted = usize::try_from(self.left).unwrap_or(usize::MAX).min(records.len());
         let rest = records.split_off(wanted);
         self.left -= wanted as u64;
@@ -193,10 +193,10 @@ impl Printer {
     }
 }
 
-/// How long a Fetch waits if the command exits after `quiet_left` without records.
-fn fetch_wait(request_timeout: Duration, quiet_left: Option<Duration>) -> Duration {
+/// How long a Fetch waits if the command exits after `idle_left` without records.
+fn fetch_wait(request_timeout: Duration, idle_left: Option<Duration>) -> Duration {
     let most = FETCH_WAIT_MAX.min(request_timeout / 2);
-    quiet_left.map_or(most, |quiet| quiet.min(most))
+    idle_left.map_or(most, |idle| idle.min(most))
 }
 
 /// The first offset of each partition.
@@ -219,15 +219,15 @@ mod tests {
 
     #[test]
     fn a_fetch_waits_less_than_the_request_timeout() {
-        for (timeout, quiet, expected) in [
+        for (timeout, idle, expected) in [
             (30_000, None, 500),
             (30_000, Some(200), 200),
             (30_000, Some(5_000), 500),
             (500, None, 250),
             (100, Some(70), 50),
         ] {
-            let wait = fetch_wait(Duration::from_millis(timeout), quiet.map(Duration::from_millis));
-            assert_eq!(wait.as_millis(), expected, "{timeout} {quiet:?}");
+            let wait = fetch_wait(Duration::from_millis(timeout), idle.map(Duration::from_millis));
+            assert_eq!(wait.as_millis(), expected, "{timeout} {idle:?}");
         }
     }
 }

@@ -54,7 +54,7 @@ pub async fn run(args: DevClusterArgs) -> Result<(), CommandError> {
         // Before the brokers, which would each create their own.
         let dir = args.data_dir.join(setup::DIR);
         let setup = Setup::prepare(&dir, &[]).map_err(io(dir.display().to_string()))?;
-        output::line(&instructions(&setup, &format!("127.0.0.1:{}", args.port)))?;
+        output::lines(&instructions(&setup, &format!("127.0.0.1:{}", args.port)))?;
     }
     for node in 1..=args.nodes {
         let (broker, restart) = start(&args, node)?;
@@ -62,7 +62,7 @@ pub async fn run(args: DevClusterArgs) -> Result<(), CommandError> {
     }
     let all_exited = async { while brokers.join_next().await.is_some() {} };
     tokio::select! {
-        () = all_exited => return Err(CommandError::Argument("all brokers have exited".to_owned())),
+        () = all_exited => return Err(CommandError::Failed("all brokers have exited".to_owned())),
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }

@@ -5,14 +5,15 @@ use std::time::Duration;
 use clap::Args;
 use vltava_findings::answers::Overview;
 use vltava_findings::rules::{Finding, Level};
+use vltava_findings::words::plural;
 
 use super::{CommandError, output};
 use crate::admin::{get, read};
 
 /// Longer than a broker waits for the other ones.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// Time between the two requests that show whether lagging groups catch up.
-const MEASURED: Duration = Duration::from_secs(11);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(11);
 /// Consumers commit every five seconds, so rates over less time are meaningless.
 const MEASURED_MS_MIN: i64 = 10_000;
 
@@ -33,28 +34,28 @@ pub struct DoctorArgs {
 }
 
 pub async fn run(args: DoctorArgs) -> Result<(), CommandError> {
-    let mut overview = ask(&args.admin).await?;
+    let mut overview = fetch_overview(&args.admin).await?;
     let is_behind = overview.groups.iter().any(|group| group.urgency != "fine");
     if is_behind && overview.measured_ms < MEASURED_MS_MIN {
-        eprintln!("Measuring for {} s whether lagging groups catch up.", MEASURED.as_secs());
-        tokio::time::sleep(MEASURED).await;
-        overview = ask(&args.admin).await?;
+        eprintln!("Measuring for {} s whether lagging groups catch up.", SAMPLE_INTERVAL.as_secs());
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        overview = fetch_overview(&args.admin).await?;
     }
     let urgent = overview.findings.iter().filter(|it| it.level != Level::Watch).count();
     if args.json {
-        output::json(&serde_json::json!(overview))?;
+        output::json(&overview)?;
     } else {
         print(&overview)?;
     }
     match urgent {
         0 => Ok(()),
-        1 => Err(CommandError::Argument("1 problem needs attention".to_owned())),
-        more => Err(CommandError::Argument(format!("{more} problems need attention"))),
+        1 => Err(CommandError::Failed("1 problem needs attention".to_owned())),
+        more => Err(CommandError::Failed(format!("{more} problems need attention"))),
     }
 }
 
-async fn ask(admin: &str) -> Result<Overview, CommandError> {
-    let answer = get(admin, "/console/api/overview", PATIENCE).await?;
+async fn fetch_overview(admin: &str) -> Result<Overview, CommandError> {
+    let answer = get(admin, "/console/api/overview", TIMEOUT).await?;
     read(admin, &answer)
 }
 
@@ -63,17 +64,20 @@ fn print(overview: &Overview) -> Result<(), CommandError> {
         output::line("No problems found.")?;
     }
     for finding in &overview.findings {
-        output::line(&paragraph(finding))?;
+        output::lines(&paragraph(finding))?;
     }
     if overview.more_findings > 0 {
-        output::line(&format!("{} more findings are less urgent.\n", overview.more_findings))?;
+        output::lines(&format!(
+            "Not shown: {}.\n",
+            plural(overview.more_findings, "less urgent finding")
+        ))?;
     }
     for node in &overview.unheard {
         output::line(&format!("Node {node} does not respond, so its findings are missing."))?;
     }
     let Overview { groups_total, groups_late, topics, nodes, .. } = overview;
     output::line(&format!(
-        "{} of {groups_total} groups keep up. Topics: {topics}. Nodes: {nodes}.",
+        "Groups that keep up: {} of {groups_total}. Topics: {topics}. Nodes: {nodes}.",
         groups_total - groups_late
     ))
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::Deserialize;
 use serde_json::Value;
+use vltava_findings::words::plural;
 use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
 
@@ -13,15 +14,15 @@ use crate::admin::{get, percent_encoded, read};
 
 /// How long each request searches.
 const BUDGET_MS: u64 = 5_000;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// Bytes of a value that are printed.
 const VALUE_BYTES: usize = 4_096;
 
 /// `vltava find`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The newest records are printed first. Upper and lower case are the same, except in a \
-regular expression, which stands between slashes.
+    after_help = "The newest records are printed first. The search ignores case, except in a \
+regular expression, which is written between slashes.
 
 Examples:
   vltava find order-132278
@@ -57,17 +58,40 @@ pub struct FindArgs {
     json: bool,
 }
 
-/// The response to one request. Records are printed unchanged.
-#[derive(Debug, Deserialize)]
+/// The response to one request.
+#[derive(Deserialize)]
 struct Found {
+    /// Each is a [`Match`]. `--json` prints them with all their fields.
     matches: Vec<Value>,
     scanned_records: u64,
     reached_ms: Option<i64>,
-    ended: String,
+    ended: Ended,
     leaderless: u64,
 }
 
-/// Searches until enough was found, or all was searched.
+/// Why the search of one request ended.
+#[derive(PartialEq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Ended {
+    All,
+    Limit,
+    Time,
+}
+
+/// A record that was found.
+#[derive(Deserialize)]
+struct Match {
+    topic: String,
+    partition: i32,
+    offset: i64,
+    time_ms: i64,
+    key: Option<String>,
+    value: Option<String>,
+    /// `aborted` or `undecided`, if consumers with `read_committed` do not get the record.
+    transaction: Option<String>,
+}
+
+/// Searches until enough records were found, or all were searched.
 pub async fn run(args: FindArgs) -> Result<(), CommandError> {
     let since = args.since.map(|ms| ms.to_string());
     let given = [
@@ -86,30 +110,35 @@ pub async fn run(args: FindArgs) -> Result<(), CommandError> {
     let mut seen = std::collections::HashSet::new();
     loop {
         let path = format!("/console/api/search?{query}{to}&limit={}", args.limit);
-        let answer = get(&args.admin, &path, PATIENCE).await?;
+        let answer = get(&args.admin, &path, TIMEOUT).await?;
         let found = read::<Found>(&args.admin, &answer)?;
         searched += found.scanned_records;
-        for record in found.matches {
+        for json in found.matches {
+            let record = Match::deserialize(&json).map_err(CommandError::failed)?;
             // The next request overlaps with what this one has searched.
-            let place =
-                [&record["topic"], &record["partition"], &record["offset"]].map(Value::to_string);
-            if printed < args.limit && seen.insert(place) {
-                print(&record, args.json)?;
+            let position = (record.topic.clone(), record.partition, record.offset);
+            if printed < args.limit && seen.insert(position) {
+                if args.json {
+                    output::json_line(&json)?;
+                } else {
+                    print(record)?;
+                }
                 printed += 1;
             }
         }
         match found.reached_ms {
-            Some(reached_ms) if found.ended == "time" && printed < args.limit => {
+            Some(reached_ms) if found.ended == Ended::Time && printed < args.limit => {
                 eprintln!(
-                    "Searched {searched} records, back to {}.",
+                    "Searched {}, back to {}.",
+                    plural(searched, "record"),
                     time::show(Timestamp(reached_ms))
                 );
                 to = format!("&to={reached_ms}");
             }
             _ if found.leaderless > 0 => {
                 eprintln!(
-                    "Not searched, because they have no leader: {} partition(s).",
-                    found.leaderless
+                    "Not searched: {} without a leader.",
+                    plural(found.leaderless, "partition")
                 );
                 break;
             }
@@ -117,25 +146,17 @@ pub async fn run(args: FindArgs) -> Result<(), CommandError> {
         }
     }
     if printed == 0 {
-        return Err(CommandError::Argument(format!("no match in {searched} records")));
+        return Err(CommandError::Failed(format!("no match in {}", plural(searched, "record"))));
     }
     Ok(())
 }
 
-fn print(record: &Value, is_json: bool) -> Result<(), CommandError> {
-    if is_json {
-        return output::line(&record.to_string());
-    }
-    let text = |name: &str| {
-        record[name].as_str().unwrap_or_default().replace(char::is_control, "\u{fffd}")
-    };
-    let time = Timestamp(record["time_ms"].as_i64().unwrap_or_default());
-    let (partition, offset) = (&record["partition"], &record["offset"]);
-    let place = format!("{}-{partition}:{offset}", text("topic"));
-    let (key, value) = (text("key"), text("value"));
-    // Such a record reaches only consumers that read uncommitted transactions.
-    let note = record["transaction"].as_str().map(|it| format!(" ({it})")).unwrap_or_default();
-    output::line(&format!("{} {place} {key} {value}{note}", time::show(time)))
+fn print(record: Match) -> Result<(), CommandError> {
+    let Match { topic, partition, offset, time_ms, key, value, transaction } = record;
+    let at = time::show(Timestamp(time_ms));
+    let (key, value) = (key.unwrap_or_default(), value.unwrap_or_default());
+    let note = transaction.map(|state| format!(" ({state})")).unwrap_or_default();
+    output::line(&format!("{at} {topic}-{partition}:{offset} {key} {value}{note}"))
 }
 
 /// `90s`, `30m`, `2h`, `7d`, or ISO 8601, in milliseconds.

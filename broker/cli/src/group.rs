@@ -9,7 +9,7 @@ pub(super) mod reset;
 mod scope;
 
 use clap::{Args, Subcommand};
-use serde_json::json;
+use serde::Serialize;
 use vltava_client::ClientError;
 use vltava_protocol::ErrorCode;
 
@@ -30,8 +30,7 @@ pub enum GroupCommand {
     Describe(describe::DescribeArgs),
     /// Explain why a group rebalances, which member is slow, and how far the group is behind.
     #[command(
-        after_help = "The history of rebalances comes from Vltava's admin listener (--admin). Other brokers \
-only show
+        after_help = "The history of rebalances comes from Vltava's admin listener (--admin). Other brokers only show\n\
 members, assignments and lag.
 
 Examples:
@@ -41,12 +40,10 @@ Examples:
     Explain(explain::ExplainArgs),
     /// Reset where a group continues. Shows the result; --execute applies it.
     #[command(
-        after_help = "A group may have members: they start again from the new offsets, and what they commit \
-before that is
-refused. Other brokers than Vltava require that the group has none.
+        after_help = "The group may have members: they restart from the new offsets, and their commits are\n\
+rejected until then. Brokers other than Vltava require an empty group.
 
-Times are in UTC unless they have a time zone. An offset outside the log is replaced \
-by its nearest
+Times are in UTC unless they have a time zone. An offset outside the log is replaced by its nearest
 end. Files have lines `topic,partition,offset`, as printed by --export.
 
 Examples:
@@ -90,7 +87,7 @@ pub struct ListArgs {
     client: ClientArgs,
 }
 
-/// Runs one of them.
+/// Runs the subcommand.
 pub async fn run(command: GroupCommand) -> Result<(), CommandError> {
     match command {
         GroupCommand::List(args) => list(args).await,
@@ -117,20 +114,29 @@ fn with_advice(mut error: ClientError) -> ClientError {
     error
 }
 
+/// A group in the JSON of `vltava group list`.
+#[derive(Serialize)]
+struct ListedJson<'a> {
+    group: &'a str,
+    state: &'a str,
+    #[serde(rename = "type")]
+    kind: &'a str,
+    protocol_type: &'a str,
+    coordinator: i32,
+}
+
 async fn list(args: ListArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
     let groups = client.list_groups(&args.states, &args.kinds).await?;
     if args.client.json {
-        let listed = groups.iter().map(|one| {
-            json!({
-                "group": one.group,
-                "state": one.state,
-                "type": one.kind,
-                "protocol_type": one.protocol_type,
-                "coordinator": one.coordinator.0,
-            })
+        let listed = groups.iter().map(|one| ListedJson {
+            group: &one.group,
+            state: &one.state,
+            kind: &one.kind,
+            protocol_type: &one.protocol_type,
+            coordinator: one.coordinator.0,
         });
-        return output::json(&listed.collect());
+        return output::json(&listed.collect::<Vec<_>>());
     }
     let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
     let rows = groups.iter().map(|one| {

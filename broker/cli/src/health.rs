@@ -7,7 +7,7 @@ use clap::Args;
 use super::{CommandError, output};
 use crate::admin::get;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `vltava health`.
 #[derive(Debug, Args)]
@@ -21,10 +21,10 @@ pub struct HealthArgs {
 
 /// Prints `ok` and any warnings; problems are in the error.
 pub async fn run(args: HealthArgs) -> Result<(), CommandError> {
-    let answer = get(&args.admin, "/health", PATIENCE).await?;
-    let told = String::from_utf8_lossy(&answer.body).trim_end().replace('\n', "; ");
-    match answer.status {
-        200 => output::line(&told),
-        _ => Err(CommandError::Argument(format!("{}: {told}", args.admin))),
+    let response = get(&args.admin, "/health", TIMEOUT).await?;
+    let status = String::from_utf8_lossy(&response.body).trim_end().replace('\n', "; ");
+    match response.status {
+        200 => output::line(&status),
+        _ => Err(CommandError::Failed(format!("{}: {status}", args.admin))),
     }
 }

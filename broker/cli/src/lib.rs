@@ -11,6 +11,8 @@ pub mod completion;
 pub mod config;
 pub mod consume;
 pub mod dev_cluster;
+#[cfg(test)]
+mod docs;
 pub mod doctor;
 pub mod find;
 pub mod group;
@@ -22,6 +24,7 @@ pub mod pipeline;
 pub mod produce;
 pub mod progress;
 pub mod serve;
+pub mod settings;
 pub mod topic;
 pub mod txn;
 pub mod user;
@@ -52,8 +55,7 @@ pub const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
 
 Exit status: 0 on success, 1 on failure (standard error says why), 2 if the command line is invalid.")]
 struct Cli {
-    /// Client settings for TLS and the login, as Kafka's tools take them: a properties file with
-    /// security.protocol, sasl.* and ssl.* keys.
+    /// Kafka client properties for TLS and the login.
     #[arg(long, value_name = "FILE", env = "VLTAVA_COMMAND_CONFIG", global = true)]
     command_config: Option<PathBuf>,
     #[command(subcommand)]
@@ -94,6 +96,8 @@ enum Command {
     /// Show and change the configuration of topics, brokers and groups.
     #[command(subcommand)]
     Config(config::ConfigCommand),
+    /// List the configuration keys with their defaults and meanings. Needs no running broker.
+    Settings(settings::SettingsArgs),
     /// Add, list and delete the users who can log in.
     #[command(subcommand)]
     User(user::UserCommand),
@@ -131,10 +135,10 @@ impl ClientArgs {
     }
 }
 
-/// How this command proves who it is, and whom it trusts. Set once, from `--command-config`.
+/// The credentials and the trusted certificates of this command. Set once, from `--command-config`.
 static SECURITY: OnceLock<ClientSecurity> = OnceLock::new();
 
-/// The login and the trust of this command, from `--command-config`.
+/// The credentials and the trusted certificates of this command, from `--command-config`.
 pub fn security() -> &'static ClientSecurity {
     SECURITY.get_or_init(ClientSecurity::default)
 }
@@ -144,7 +148,7 @@ fn read_security(path: &Path) -> Result<ClientSecurity, CommandError> {
     let text = std::fs::read_to_string(path);
     let text = text.map_err(|error| CommandError::Io { what: what.clone(), error })?;
     let read = ClientSecurity::from_properties(&text);
-    read.map_err(|error| CommandError::Argument(format!("{what}: {error}")))
+    read.map_err(|error| CommandError::Failed(format!("{what}: {error}")))
 }
 
 /// Why a command failed, in one line.
@@ -165,15 +169,23 @@ pub enum CommandError {
         /// The number of other failures.
         more: usize,
     },
-    /// Anything else that a person should read.
+    /// The command line is invalid in a way that its parser cannot detect. The exit status is 2.
     #[error("{0}")]
-    Argument(String),
+    Usage(String),
+    /// The command could not do its work, or found a problem.
+    #[error("{0}")]
+    Failed(String),
     /// As with `vltava … | head`; not reported.
     #[error("standard output was closed")]
     OutputClosed,
 }
 
 impl CommandError {
+    /// A failure with this reason.
+    pub fn failed(reason: impl std::fmt::Display) -> Self {
+        Self::Failed(reason.to_string())
+    }
+
     /// A failure to write to standard output.
     pub fn output(error: std::io::Error) -> Self {
         match error.kind() {
@@ -183,8 +195,8 @@ impl CommandError {
     }
 }
 
-/// Separates what succeeded from the failures.
-pub fn sift<T>(
+/// Returns the values of the successful items, and one error for all that failed.
+pub fn split_results<T>(
     results: impl IntoIterator<Item = Result<T, ClientError>>,
 ) -> (Vec<T>, Result<(), CommandError>) {
     let (mut done, mut failed) = (Vec::new(), Vec::new());
@@ -229,6 +241,7 @@ pub fn main() -> ExitCode {
         Command::User(command) => run(user::run(command)),
         Command::Acl(command) => run(acl::run(command)),
         Command::Health(args) => run(health::run(args)),
+        Command::Settings(args) => settings::run(&args),
         Command::Log(command) => log::run(&command),
         Command::Completion(args) => completion::run(&args, Cli::command()),
     };
@@ -238,10 +251,13 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Prints the reason on standard error, in one line.
-fn fail(error: &dyn std::fmt::Display) -> ExitCode {
-    eprintln!("vltava: {}", error.to_string().replace('\n', " "));
-    ExitCode::FAILURE
+/// Prints the reason on standard error, in one line, and returns the exit status.
+fn fail(error: &CommandError) -> ExitCode {
+    output::warn(&error.to_string().replace('\n', " "));
+    match error {
+        CommandError::Usage(_) => ExitCode::from(2),
+        _ => ExitCode::FAILURE,
+    }
 }
 
 /// Runs a client command on a small runtime. The future is boxed, or tokio would be compiled again for each
@@ -263,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_valid() {
+    fn command_definitions_are_consistent() {
         Cli::command().debug_assert();
     }
 
@@ -315,6 +331,7 @@ mod tests {
             "vltava acl explain User:ada read --group g",
             "vltava log dump a.log b.log --records --json",
             "vltava completion zsh",
+            "vltava settings retention --scope topic --json",
         ] {
             Cli::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
         }

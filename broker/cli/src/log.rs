@@ -7,6 +7,7 @@
 //! A torn tail is reported but is no error, because an append in progress looks the same. Damage is an
 //! error, and sets the exit status to 1.
 
+mod json;
 mod repair;
 mod segment;
 mod side;
@@ -17,13 +18,16 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use serde_json::Value;
+use vltava_findings::words::{plural, printable};
+
 use vltava_storage::paths::parse_wal_file_name;
 use vltava_storage::segment::SegmentHeader;
 use vltava_storage::segment_header::HeaderError;
 
 use super::CommandError;
+use super::output::to_json;
 use super::progress::Progress;
+use json::{Entry, FileEntry};
 
 #[derive(Debug, Subcommand)]
 pub enum LogCommand {
@@ -49,7 +53,7 @@ pub struct DumpArgs {
     /// Also show the records of each batch.
     #[arg(long)]
     records: bool,
-    /// With --records, also show what proves the passwords of users.
+    /// With --records, also show the password hashes of users.
     #[arg(long, requires = "records")]
     secrets: bool,
     /// Print JSON, one object per line.
@@ -67,12 +71,12 @@ enum Shown {
 }
 
 /// An entry of a file, as text and as JSON.
-struct Line {
+struct Line<'a> {
     text: String,
-    json: Value,
+    json: Entry<'a>,
 }
 
-impl Line {
+impl Line<'_> {
     /// Adds to the text only.
     fn add(&mut self, text: &str) {
         self.text.push_str(text);
@@ -91,14 +95,16 @@ struct Printer<'a> {
 }
 
 impl Printer<'_> {
-    fn print(&mut self, line: Line) -> Result<(), CommandError> {
-        let Line { text, json: mut object } = line;
-        let written = if self.json {
-            object["file"] = Value::from(self.file.display().to_string());
-            writeln!(self.out, "{object}")
-        } else {
-            writeln!(self.out, "{text}")
-        };
+    fn print(&mut self, line: &Line<'_>) -> Result<(), CommandError> {
+        if !self.json {
+            return self.text(&line.text);
+        }
+        let entry = FileEntry { file: self.file.display().to_string(), entry: &line.json };
+        writeln!(self.out, "{}", to_json(&entry)).map_err(CommandError::output)
+    }
+
+    fn text(&mut self, text: &str) -> Result<(), CommandError> {
+        let written = text.lines().try_for_each(|line| writeln!(self.out, "{}", printable(line)));
         written.map_err(CommandError::output)
     }
 
@@ -107,17 +113,17 @@ impl Printer<'_> {
         self.progress.at(self.before + position as u64);
     }
 
-    /// Reports something that no crash explains.
+    /// Reports damage: invalid data that a crash cannot have caused.
     fn damage(&mut self, position: u64, what: &str) -> Result<(), CommandError> {
         self.damages += 1;
-        self.print(Line {
+        self.print(&Line {
             text: format!("  {position:>10}  DAMAGED {what}"),
-            json: serde_json::json!({ "kind": "damage", "position": position, "error": what }),
+            json: Entry::Damage { position, error: what },
         })
     }
 }
 
-/// Runs one of them.
+/// Runs the subcommand.
 pub fn run(command: &LogCommand) -> Result<(), CommandError> {
     let args = match command {
         LogCommand::Dump(args) => args,
@@ -151,22 +157,22 @@ pub fn run(command: &LogCommand) -> Result<(), CommandError> {
     drop(progress);
     out.flush().map_err(CommandError::output)?;
     if damages > 0 {
-        return Err(CommandError::Argument(format!("found damage in {damages} place(s)")));
+        return Err(CommandError::Failed(format!("found damage in {}", plural(damages, "place"))));
     }
     Ok(())
 }
 
 fn dump(printer: &mut Printer<'_>, content: &Bytes, shown: Shown) -> Result<(), CommandError> {
     if !printer.json {
-        let title = format!("{} ({} bytes)", printer.file.display(), content.len());
-        printer.print(Line { text: title, json: Value::Null })?;
+        let title = format!("{} ({})", printer.file.display(), plural(content.len(), "byte"));
+        printer.text(&title)?;
     }
     if is_write_ahead(printer.file, content) {
         return wal::dump(printer, content);
     }
     if content.is_empty() {
         let text = "  empty: created in advance for the next segment".to_owned();
-        return printer.print(Line { text, json: serde_json::json!({ "kind": "empty" }) });
+        return printer.print(&Line { text, json: Entry::Empty });
     }
     match SegmentHeader::decode(content) {
         Ok(header) => segment::dump(printer, &header, content, shown),

@@ -1,28 +1,31 @@
-//! `vltava mirror`: copies topics from a running Kafka cluster, with the same offsets, and carries the
-//! positions of its consumer groups over. So clients can switch to this cluster and go on where they were.
-//! It works in the other direction, too, but then the offsets may differ (`mirror/renumber.rs`).
+//! `vltava mirror`: copies topics from a running Kafka cluster with their offsets, and the positions of its
+//! consumer groups. Clients can then switch to this cluster and continue where they were. The other direction
+//! works too, but then the offsets may differ (`mirror/renumber.rs`).
 //!
-//! The mirror has no files: it goes on where the copy ends. It can be stopped and started again at any time.
+//! The mirror has no local state: it resumes at the end of the copy, so it can be restarted at any time.
+//! Workers copy the records (`work`), one task copies the positions (`groups`) and reports to the target
+//! (`report`), and the main task polls the source and prints the progress (`monitor`).
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Args;
 use parking_lot::Mutex;
-use serde_json::json;
+
 use vltava_client::security::ClientSecurity;
 use vltava_client::{Client, ClientError};
 
-use super::{ClientArgs, CommandError, output, read_security};
-use groups::{Names, Rounds};
-use progress::{Pace, Sum};
+use super::{ClientArgs, CommandError, read_security};
+use groups::GroupStatus;
+use monitor::Monitor;
 use renumber::Tables;
 use topics::Selection;
 use work::Work;
 
 mod copy;
 mod groups;
+mod monitor;
 mod progress;
 mod renumber;
 mod report;
@@ -31,31 +34,23 @@ mod settings;
 mod topics;
 mod work;
 
-/// How often the ends of the source are asked for, and positions are carried over.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// The source counts as silent if it has not answered for so long.
-const SILENT_AFTER: Duration = Duration::from_secs(5);
-/// How long the last positions may take at the end.
-const ENDS_AFTER: Duration = Duration::from_secs(5);
-/// How often the source is asked for its topics, and numbers that have changed are printed.
-const LOOKS_A_LINE: u32 = 10;
-/// While the mirror only follows, its numbers change all the time.
-const LOOKS_A_LINE_FOLLOWING: u32 = 120;
+/// How often the end offsets of the source are read, and the positions of groups are copied.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the last copy of the positions may take when the mirror exits.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How many groups are named in a line.
-const NAMES_MAX: usize = 5;
-
+/// `vltava mirror`.
 #[derive(Debug, Args)]
-#[command(after_help = "To move to this cluster:
+#[command(after_help = "To migrate to this cluster:
   1. Run the mirror until it says \"following\" or \"in sync\". Let it run.
   2. Stop the producers. Once the mirror says \"in sync\", start them here.
-  3. Stop the consumers, and start them here. They go on at their positions.
+  3. Stop the consumers, and start them here. They continue at their positions.
 
 Records keep their offsets, timestamps and headers. Records of aborted transactions are left out.
-A group that has committed offsets here itself keeps them. Delete it to carry it over again.
+A group that has committed offsets on this cluster keeps them. Delete it to copy them again.
 
-To leave this cluster, copy with --to, and take the same steps. The other cluster numbers the
-records itself, so the positions of groups are translated.
+To migrate away, copy with --to, and take the same steps. The other cluster assigns its own
+offsets, so the positions of groups are translated.
 
 Examples:
   vltava mirror --from kafka-1:9092 --topics orders,payments
@@ -78,43 +73,44 @@ pub struct MirrorArgs {
     /// Topics not to copy. A name may end with *.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     except: Vec<String>,
-    /// End once everything is copied that was there at the start.
+    /// Exit once all records that existed at the start are copied.
     #[arg(long)]
     until_in_sync: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-/// Both clusters.
+/// The source and the target. One is this cluster (`--bootstrap`), the other one may be any Kafka cluster.
 #[derive(Clone, Debug)]
 struct Clusters {
     this: ClientArgs,
     /// The brokers of the other cluster.
     other: String,
     other_security: ClientSecurity,
-    /// Only if the other cluster gets the copies.
+    /// The offset translation, if the other cluster is the target.
     tables: Option<Tables>,
 }
 
 impl Clusters {
-    fn is_leaving(&self) -> bool {
+    /// Whether the other cluster is the target.
+    fn is_outbound(&self) -> bool {
         self.tables.is_some()
     }
 
     async fn source(&self) -> Result<Client, ClientError> {
-        if self.is_leaving() { self.this.connect().await } else { self.other().await }
+        if self.is_outbound() { self.this.connect().await } else { self.other().await }
     }
 
     async fn target(&self) -> Result<Client, ClientError> {
-        if self.is_leaving() { self.other().await } else { self.this.connect().await }
+        if self.is_outbound() { self.other().await } else { self.this.connect().await }
     }
 
     fn source_name(&self) -> &str {
-        if self.is_leaving() { &self.this.bootstrap } else { &self.other }
+        if self.is_outbound() { &self.this.bootstrap } else { &self.other }
     }
 
     fn target_name(&self) -> &str {
-        if self.is_leaving() { &self.other } else { &self.this.bootstrap }
+        if self.is_outbound() { &self.other } else { &self.this.bootstrap }
     }
 
     async fn other(&self) -> Result<Client, ClientError> {
@@ -138,167 +134,23 @@ pub async fn run(args: MirrorArgs) -> Result<(), CommandError> {
     let (from, to) = (id(clusters.source().await?).await?, id(clusters.target().await?).await?);
     if from.is_some() && from == to {
         let reason = "--from, --to and --bootstrap are addresses of the same cluster";
-        return Err(CommandError::Argument(reason.to_owned()));
+        return Err(CommandError::Failed(reason.to_owned()));
     }
     let selection = Selection::new(&args.topics, &args.except);
     let topics = selection.topics(&mut source).await?;
     selection.check(&topics, clusters.source_name())?;
     let work = Work::new(clusters.clone());
-    work.renew(topics);
+    work.update_topics(topics);
     let mut workers = work.start();
-    let rounds = Arc::new(Mutex::new(Rounds::default()));
-    let groups = tokio::spawn(report::run(work.clone(), rounds.clone()));
-    let mirror = Mirror { clusters, selection, work: &work, source: Some(source), rounds };
+    let group_status = Arc::new(Mutex::new(GroupStatus::default()));
+    let groups = tokio::spawn(report::run(work.clone(), group_status.clone()));
+    let monitor = Monitor { selection, work: &work, source: Some(source), group_status };
     let done = tokio::select! {
-        done = mirror.watch(args.until_in_sync) => done,
-        Some(Err(panic)) = workers.join_next() => Err(CommandError::Argument(panic.to_string())),
+        done = monitor.run(args.until_in_sync) => done,
+        Some(Err(panic)) = workers.join_next() => Err(CommandError::failed(panic)),
     };
     work.end();
     while workers.join_next().await.is_some() {}
-    tokio::time::timeout(ENDS_AFTER, groups).await.ok();
+    tokio::time::timeout(SHUTDOWN_TIMEOUT, groups).await.ok();
     done
-}
-
-/// What the workers do not do: it looks at the copies as a whole.
-struct Mirror<'a> {
-    clusters: Clusters,
-    selection: Selection,
-    work: &'a Work,
-    source: Option<Client>,
-    rounds: Arc<Mutex<Rounds>>,
-}
-
-impl Mirror<'_> {
-    /// Says how it goes, until everything is copied if that is wanted.
-    async fn watch(mut self, until_in_sync: bool) -> Result<(), CommandError> {
-        let progress = &self.work.progress;
-        let (mut wanted, mut copied, mut said) = (None, None, None);
-        for look in 0_u32.. {
-            let silence = match tokio::time::timeout(SILENT_AFTER, self.look(look)).await {
-                Ok(looked) => looked.err().map(|error| error.to_string()),
-                Err(_) => Some(format!("{} does not answer", self.clusters.source_name())),
-            };
-            self.work.silence.lock().clone_from(&silence);
-            if silence.is_some() {
-                self.source = None;
-                progress.forget_ends();
-            } else if wanted.is_none() {
-                wanted = progress.ends();
-            }
-            let rounds = self.rounds.lock().clone();
-            let mut sum = progress.sum(self.clusters.source_name());
-            sum.reasons.extend(silence.into_iter().chain(rounds.problems));
-            let now = State { sum, groups: rounds.names, has_groups: rounds.completed.is_some() };
-            if wanted.as_ref().is_some_and(|ends| progress.has_all(ends)) {
-                copied.get_or_insert_with(Instant::now);
-            }
-            // The positions may have changed until then.
-            let is_carried = copied.is_some_and(|copied| rounds.completed > Some(copied));
-            let is_refused = progress.is_refused();
-            let is_over =
-                until_in_sync && is_carried && (now.groups.waiting.is_empty() || is_refused);
-            let is_news = now.is_news(said.as_ref(), look) && progress.is_begun(look);
-            if is_news || is_over && said.as_ref() != Some(&now) {
-                now.print(self.clusters.this.json)?;
-                said = Some(now.clone());
-            }
-            if is_over {
-                return match now.sum.reasons.first() {
-                    Some(reason) => Err(CommandError::Argument(format!(
-                        "not everything could be copied: {reason}"
-                    ))),
-                    None => Ok(()),
-                };
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-        Ok(())
-    }
-
-    /// Asks the source for its ends, and now and then for its topics.
-    async fn look(&mut self, look: u32) -> Result<(), ClientError> {
-        if self.source.is_none() {
-            // Learns the addresses of the nodes.
-            self.source.insert(self.clusters.source().await?).cluster(Some(&[]), false).await?;
-        }
-        let source = self.source.as_mut().expect("just connected");
-        if look.is_multiple_of(LOOKS_A_LINE) {
-            self.work.renew(self.selection.topics(source).await?);
-        }
-        self.work.progress.look(source).await
-    }
-}
-
-/// What a person wants to know about the mirror.
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct State {
-    sum: Sum,
-    groups: Names,
-    /// Whether all groups were looked at.
-    has_groups: bool,
-}
-
-impl State {
-    /// Whether to print it after what was `said` last. A change of pace is told at once.
-    fn is_news(&self, said: Option<&Self>, look: u32) -> bool {
-        let Some(said) = said else { return true };
-        if said.pace() != self.pace() || said.sum.reasons != self.sum.reasons {
-            return true;
-        }
-        let every = match self.pace() {
-            Pace::Following => LOOKS_A_LINE_FOLLOWING,
-            Pace::InSync | Pace::Copying => LOOKS_A_LINE,
-        };
-        look.is_multiple_of(every) && said != self
-    }
-
-    fn pace(&self) -> Pace {
-        let has_groups = self.has_groups && self.groups.waiting.is_empty();
-        let is_complete = has_groups && self.sum.reasons.is_empty();
-        if is_complete { self.sum.pace } else { Pace::Copying }
-    }
-
-    fn print(&self, as_json: bool) -> Result<(), CommandError> {
-        let Sum { partitions, behind, reasons, .. } = &self.sum;
-        let Names { all: groups, waiting, switched } = &self.groups;
-        let pace = match self.pace() {
-            Pace::InSync => "in sync",
-            Pace::Following => "following",
-            Pace::Copying => "copying",
-        };
-        if as_json {
-            let state = json!({
-                "state": pace,
-                "partitions": partitions,
-                "behind": behind,
-                "groups": groups,
-                "groups_waiting": waiting.len(),
-                "groups_switched": switched.len(),
-                "in_sync": self.pace() == Pace::InSync,
-                "problems": reasons,
-            });
-            return output::line(&state.to_string());
-        }
-        output::line(&format!(
-            "{pace}  partitions {partitions}  records behind {behind}  groups {groups}  \
-             waiting {}  switched {}",
-            counted(waiting),
-            counted(switched)
-        ))?;
-        reasons
-            .iter()
-            .flat_map(|reason| reason.lines())
-            .try_for_each(|reason| output::line(&format!("  {reason}")))
-    }
-}
-
-/// The number of these groups, and the first ones.
-fn counted(groups: &[String]) -> String {
-    match groups {
-        [] => "0".to_owned(),
-        [some @ .., _] if groups.len() > NAMES_MAX => {
-            format!("{} ({}, …)", groups.len(), some[..NAMES_MAX].join(", "))
-        }
-        _ => format!("{} ({})", groups.len(), groups.join(", ")),
-    }
 }

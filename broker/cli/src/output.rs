@@ -1,35 +1,71 @@
-//! Prints tables and JSON.
+//! Prints text, tables and JSON.
+//!
+//! Clients choose many of the names that are printed. So text and tables pass through [`printable`], which
+//! replaces what could control a terminal. JSON is for programs, and keeps its values.
 
 use std::io::Write;
 
 use comfy_table::{ContentArrangement, Table, presets};
+use serde::Serialize;
 use serde_json::Value;
+use vltava_findings::words::printable;
 
 use super::CommandError;
 
-/// Prints a plain table. Control characters are replaced, because clients choose some of the names.
+/// Prints a plain table.
 pub fn table(header: &[&str], rows: Vec<Vec<String>>) -> Result<(), CommandError> {
     let mut table = Table::new();
     table
         .load_style(presets::NOTHING)
         .set_content_arrangement(ContentArrangement::Disabled)
         .set_header(header);
-    let plain = |cell: String| cell.replace(char::is_control, "\u{fffd}");
-    table.add_rows(rows.into_iter().map(|row| row.into_iter().map(plain)));
+    table.add_rows(rows.into_iter().map(|row| row.into_iter().map(|cell| printable(&cell))));
     // Each cell is padded on both sides; the outer ones would only shift the table.
     let trim = |line: String| line.strip_prefix(' ').unwrap_or(&line).trim_end().to_owned();
     let text: Vec<String> = table.lines().map(trim).collect();
-    line(&text.join("\n"))
+    verbatim(&text.join("\n"))
 }
 
 /// Prints one line.
 pub fn line(text: &str) -> Result<(), CommandError> {
+    verbatim(&printable(text))
+}
+
+/// Prints a text that may have several lines.
+pub fn lines(text: &str) -> Result<(), CommandError> {
+    text.split('\n').try_for_each(line)
+}
+
+/// Prints a trusted text unchanged, followed by a newline.
+pub fn verbatim(text: &str) -> Result<(), CommandError> {
     writeln!(std::io::stdout().lock(), "{text}").map_err(CommandError::output)
 }
 
-/// Prints a JSON value.
-pub fn json(value: &Value) -> Result<(), CommandError> {
-    line(&format!("{value:#}"))
+/// Prints one line on standard error, after the name of the program.
+pub fn warn(text: &str) {
+    eprintln!("vltava: {}", printable(text));
+}
+
+/// Prints indented JSON.
+pub fn json(value: &impl Serialize) -> Result<(), CommandError> {
+    verbatim(&format!("{:#}", to_json(value)))
+}
+
+/// Prints JSON on one line.
+pub fn json_line(value: &impl Serialize) -> Result<(), CommandError> {
+    verbatim(&to_json(value).to_string())
+}
+
+/// Converts to JSON. The keys of objects are sorted, and of two fields with the same name the later one wins.
+pub fn to_json(value: &impl Serialize) -> Value {
+    serde_json::to_value(value).expect("the keys of all maps are strings")
+}
+
+/// A partition in JSON.
+#[derive(Debug, Serialize)]
+pub struct PartitionJson {
+    pub topic: String,
+    pub partition: i32,
 }
 
 /// Joins ids with commas; `-` if there are none.
@@ -38,16 +74,45 @@ pub fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     if items.is_empty() { "-".to_owned() } else { items.join(",") }
 }
 
-/// Bytes as a JSON value: a string if they are UTF-8, else `{"base16": "..."}`.
-pub fn bytes(bytes: Option<&[u8]>) -> Value {
-    match bytes.map(|bytes| (bytes, std::str::from_utf8(bytes))) {
-        None => Value::Null,
-        Some((_, Ok(text))) => Value::from(text),
-        Some((bytes, Err(_))) => {
-            let digits: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            serde_json::json!({ "base16": digits.concat() })
+/// The key, the value or a header of a record in JSON: a string if it is UTF-8, else `{"base16": "..."}`.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub enum Data<'a> {
+    Text(&'a str),
+    Binary { base16: String },
+}
+
+impl<'a> Data<'a> {
+    pub fn of(bytes: &'a [u8]) -> Self {
+        std::str::from_utf8(bytes).map_or_else(
+            |_| {
+                let digits: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+                Self::Binary { base16: digits.concat() }
+            },
+            Self::Text,
+        )
+    }
+}
+
+/// Wraps text at words. Only a single long word may exceed `columns`.
+pub fn wrapped(text: &str, columns: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + 1 + word.chars().count() <= columns => {
+                line.push(' ');
+                line.push_str(word);
+            }
+            _ => lines.push(word.to_owned()),
         }
     }
+    lines
+}
+
+/// Prints a description, indented and wrapped.
+pub fn description(text: &str) -> Result<(), CommandError> {
+    const COLUMNS: usize = 92;
+    wrapped(text, COLUMNS).iter().try_for_each(|text| line(&format!("    {text}")))
 }
 
 #[cfg(test)]
@@ -55,14 +120,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_text_when_they_can_be() {
-        assert_eq!(bytes(Some("řeka".as_bytes())), Value::from("řeka"));
-        assert_eq!(bytes(Some(&[0xff, 0x01])), serde_json::json!({ "base16": "ff01" }));
-        assert_eq!(bytes(None), Value::Null);
+    fn bytes_are_a_string_only_if_they_are_utf8() {
+        assert_eq!(to_json(&Data::of("řeka".as_bytes())).to_string(), r#""řeka""#);
+        assert_eq!(to_json(&Data::of(&[0xff, 0x01])).to_string(), r#"{"base16":"ff01"}"#);
+        assert_eq!(to_json(&None::<Data<'_>>), Value::Null);
     }
 
     #[test]
-    fn lists_are_never_empty() {
+    fn text_is_wrapped_at_words() {
+        assert_eq!(wrapped("", 6), Vec::<String>::new());
+        assert_eq!(wrapped("a  b\nc", 6), ["a b c"]);
+        assert_eq!(wrapped("a xxxxxxx b", 6), ["a", "xxxxxxx", "b"]);
+        assert_eq!(wrapped("yyy yyy", 6), ["yyy", "yyy"]);
+    }
+
+    #[test]
+    fn empty_list_is_a_dash() {
         assert_eq!(list([1, 2]), "1,2");
         assert_eq!(list::<i32>([]), "-");
     }

@@ -4,17 +4,18 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
-use vltava_metadata::time;
+use vltava_findings::words::{plural, span};
+
 use vltava_streams::{Missing, PipelineStatus};
 
 use super::{CommandError, output};
-use crate::admin::{get, percent_encoded, post, read};
+use crate::admin::{error_of, get, percent_encoded, post, read};
 
 mod reset;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to count records for their rate.
-const MEASURED: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub enum PipelineCommand {
@@ -122,11 +123,11 @@ impl QueryArgs {
         let parts = parts.into_iter().flatten().map(|part| percent_encoded(part));
         let path = parts.collect::<Vec<_>>().join("/");
         let at = self.at.map(|at| at.to_string());
-        let asked = [("at", &at), ("from", &self.from), ("to", &self.to)];
-        let asked = asked.into_iter().filter_map(|(name, value)| {
+        let parameters = [("at", &at), ("from", &self.from), ("to", &self.to)];
+        let parameters = parameters.into_iter().filter_map(|(name, value)| {
             Some(format!("{name}={}", percent_encoded(value.as_ref()?)))
         });
-        format!("/pipelines/{path}?{}", asked.collect::<Vec<_>>().join("&"))
+        format!("/pipelines/{path}?{}", parameters.collect::<Vec<_>>().join("&"))
     }
 }
 
@@ -138,10 +139,10 @@ pub async fn run(command: PipelineCommand) -> Result<(), CommandError> {
             let admin = &args.list.admin;
             let before: PipelineStatus = read(admin, &get(admin, &path, TIMEOUT).await?)?;
             if args.list.json {
-                return output::json(&serde_json::json!(before));
+                return output::json(&before);
             }
             let begun = Instant::now();
-            tokio::time::sleep(MEASURED).await;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
             let now = read(admin, &get(admin, &path, TIMEOUT).await?)?;
             describe(&before, &now, begun.elapsed())
         }
@@ -154,9 +155,9 @@ pub async fn run(command: PipelineCommand) -> Result<(), CommandError> {
             let path = format!("/pipelines/{}/explain?as={form}", percent_encoded(&pipeline.name));
             let answer = get(&pipeline.list.admin, &path, TIMEOUT).await?;
             if answer.status != 200 {
-                read::<serde_json::Value>(&pipeline.list.admin, &answer)?;
+                return Err(error_of(&pipeline.list.admin, &answer));
             }
-            output::line(String::from_utf8_lossy(&answer.body).trim_end())
+            output::lines(String::from_utf8_lossy(&answer.body).trim_end())
         }
         PipelineCommand::Pause(args) => control(&args, "pause").await,
         PipelineCommand::Resume(args) => control(&args, "resume").await,
@@ -167,7 +168,7 @@ pub async fn run(command: PipelineCommand) -> Result<(), CommandError> {
             let status: PipelineStatus =
                 read(&list.admin, &post(&list.admin, &path, TIMEOUT).await?)?;
             if list.json {
-                return output::json(&serde_json::json!(status));
+                return output::json(&status);
             }
             output::line(&format!("store {store} of {name} deleted"))
         }
@@ -182,7 +183,7 @@ async fn list(args: &ListArgs) -> Result<(), CommandError> {
     let answer = get(&args.admin, "/pipelines", TIMEOUT).await?;
     let pipelines: Vec<PipelineStatus> = read(&args.admin, &answer)?;
     if args.json {
-        return output::json(&serde_json::json!(pipelines));
+        return output::json(&pipelines);
     }
     let row = |pipeline: &PipelineStatus| {
         let lag: i64 = pipeline.tasks.iter().map(|task| task.lag).sum();
@@ -197,20 +198,24 @@ async fn control(args: &NameArgs, action: &str) -> Result<(), CommandError> {
     if *json {
         let path = format!("/pipelines/{}/{action}", percent_encoded(&args.name));
         let status: PipelineStatus = read(admin, &post(admin, &path, TIMEOUT).await?)?;
-        return output::json(&serde_json::json!(status));
+        return output::json(&status);
     }
-    let status = act(admin, &args.name, action).await?;
+    let status = change_state(admin, &args.name, action).await?;
     output::line(&format!("{} is {}", status.name, status.state))
 }
 
 /// Pauses or resumes a pipeline, and returns its new status. It is an error if it stops again at once.
-async fn act(admin: &str, name: &str, action: &str) -> Result<PipelineStatus, CommandError> {
+async fn change_state(
+    admin: &str,
+    name: &str,
+    action: &str,
+) -> Result<PipelineStatus, CommandError> {
     let path = format!("/pipelines/{}/{action}", percent_encoded(name));
     let status: PipelineStatus = read(admin, &post(admin, &path, TIMEOUT).await?)?;
     let reason = status.tasks.iter().find_map(|task| task.stopped.as_ref());
     match (reason, action) {
         (Some(reason), "resume") => {
-            Err(CommandError::Argument(format!("{} stopped again: {reason}", status.name)))
+            Err(CommandError::Failed(format!("{} stopped again: {reason}", status.name)))
         }
         _ => Ok(status),
     }
@@ -231,11 +236,11 @@ fn describe(
     }
     for task in status.tasks.iter().filter(|task| task.is_stuck()) {
         output::line(&format!(
-            "{}-{}: user code has been processing the records at offset {} for {} s",
+            "{}-{}: user code has been processing the records at offset {} for {}",
             task.topic,
             task.partition,
             task.position,
-            task.working_ms / 1000
+            span(i64::try_from(task.working_ms).unwrap_or(i64::MAX))
         ))?;
     }
     for task in status.tasks.iter().filter(|task| task.stopped.is_none()) {
@@ -246,31 +251,34 @@ fn describe(
     }
     for task in &status.tasks {
         let missing = [
-            (task.deleted_unread, "were deleted before they were read"),
-            (task.lost_after_reading, "were lost from the log after they were read"),
+            (task.deleted_unread, "deleted before being read"),
+            (task.lost_after_reading, "lost from the log after being read"),
         ];
         for (missing, how) in missing {
             let Some(Missing { records, ago_ms }) = missing else { continue };
-            let ago = time::show_ms(i64::try_from(ago_ms).unwrap_or(i64::MAX));
+            let ago = span(i64::try_from(ago_ms).unwrap_or(i64::MAX));
             output::line(&format!(
-                "{}-{}: up to {records} records {how}, most recently {ago} ago",
-                task.topic, task.partition
+                "{}-{}: up to {} {how}, most recently {ago} ago",
+                task.topic,
+                task.partition,
+                plural(records, "record")
             ))?;
         }
     }
     for node in status.nodes.iter().filter(|node| node.scattered > 0) {
         output::line(&format!(
-            "{}: equal keys are in different partitions, for at least {} records. Use the same partitioner \
+            "{}: equal keys are in different partitions, for at least {}. Use the same partitioner \
              in all producers (partitioner=murmur2_random in librdkafka), or add `repartition` to the stream",
-            node.name, node.scattered
+            node.name,
+            plural(node.scattered, "record")
         ))?;
     }
     let ms = |micros: u64| micros as f64 / 1000.0;
     for (name, measured) in [("latency", &status.latency_us), ("turnaround", &status.turnaround_us)]
     {
         output::line(&format!(
-            "{name} of {} records: p50 {} ms, p99 {} ms, max {} ms",
-            measured.count,
+            "{name} of {}: p50 {} ms, p99 {} ms, max {} ms",
+            plural(measured.count, "record"),
             ms(measured.p50),
             ms(measured.p99),
             ms(measured.max),
@@ -279,8 +287,8 @@ fn describe(
     let nodes = status.nodes.iter().zip(&before.nodes).map(|(node, before)| {
         let counts = [node.records, node.bytes, node.rejects, node.faults];
         let counts = counts.iter().map(ToString::to_string);
-        let news = node.records.saturating_sub(before.records) as f64;
-        let measured = [format!("{:.0}", news / passed.as_secs_f64()), node.micros.to_string()];
+        let added = node.records.saturating_sub(before.records) as f64;
+        let measured = [format!("{:.0}", added / passed.as_secs_f64()), node.micros.to_string()];
         let names = [node.name.clone(), node.operator.clone()];
         names.into_iter().chain(counts).chain(measured).collect()
     });
@@ -288,15 +296,15 @@ fn describe(
         ["NODE", "OPERATOR", "RECORDS", "BYTES", "REJECTS", "FAULTS", "RECORDS/S", "US/RECORD"];
     output::table(&header, nodes.collect())?;
     let tasks = status.tasks.iter().map(|task| {
-        let figures = [task.position, task.committable_offset, task.lag, task.lag_ms];
+        let numbers = [task.position, task.committable_offset, task.lag, task.lag_ms];
         let broker = task.node.map_or_else(|| "-".to_owned(), |node| node.to_string());
         let sink = task.sink.as_ref().map(|sink| format!(" to {sink}")).unwrap_or_default();
         let source = format!("{}-{}{sink}", task.topic, task.partition);
         let stopped = task.stopped.clone().unwrap_or_else(|| "-".to_owned());
         let kept = HumanBytes(task.kept_bytes).to_string();
-        let figures = figures.iter().map(ToString::to_string).chain([kept]);
+        let numbers = numbers.iter().map(ToString::to_string).chain([kept]);
         // Only the broker that does the work knows how far it is.
-        let known = figures.map(|it| if task.standby { "-".to_owned() } else { it });
+        let known = numbers.map(|it| if task.standby { "-".to_owned() } else { it });
         [source, broker].into_iter().chain(known).chain([stopped]).collect()
     });
     let header =

@@ -10,9 +10,10 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
-use serde_json::json;
+use serde::Serialize;
 use tokio::sync::mpsc;
 use vltava_client::{ClientError, ClusterTopic, Outgoing, partition_of_key};
+use vltava_findings::words::plural;
 use vltava_node::clock::Clock;
 use vltava_protocol::ids::PartitionIndex;
 use vltava_protocol::record::compression::Codec;
@@ -90,11 +91,11 @@ pub async fn run(args: ProduceArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
     let topic = client.topic(&args.topic, true).await;
     let mut topic = match topic {
-        Err(ClientError::Refused { .. }) => awaited_topic(&mut client, &args.topic).await?,
+        Err(ClientError::Refused { .. }) => wait_for_leaders(&mut client, &args.topic).await?,
         topic => topic?,
     };
     if topic.partitions.iter().any(|partition| partition.leader.is_none()) {
-        topic = awaited_topic(&mut client, &args.topic).await?;
+        topic = wait_for_leaders(&mut client, &args.topic).await?;
     }
     let separator = args.key_separator.as_deref().map(str::as_bytes);
     let clock = Clock::default();
@@ -123,11 +124,19 @@ pub async fn run(args: ProduceArgs) -> Result<(), CommandError> {
     }
     drop(progress);
     if args.client.json {
-        return output::json(&json!({ "topic": args.topic, "records": records }));
+        return output::json(&ProducedJson { topic: &args.topic, records });
     }
-    output::line(&format!("{records} records written to {}", args.topic))
+    output::line(&format!("{} written to {}", plural(records, "record"), args.topic))
 }
 
+/// The JSON of `vltava produce`.
+#[derive(Serialize)]
+struct ProducedJson<'a> {
+    topic: &'a str,
+    records: usize,
+}
+
+/// The file or stream with the lines.
 struct Input {
     name: String,
     source: Box<dyn Read + Send>,
@@ -153,7 +162,7 @@ impl Input {
 }
 
 /// Waits until a new topic has leaders, for up to the request timeout.
-async fn awaited_topic(
+async fn wait_for_leaders(
     client: &mut vltava_client::Client,
     name: &str,
 ) -> Result<ClusterTopic, CommandError> {
@@ -315,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_takes_what_has_arrived() {
+    fn round_ends_with_the_buffered_lines() {
         let mut input = BufReader::with_capacity(8, &b"a\r\nbb\n\ncc\ndddd"[..]);
         let mut rounds = Vec::new();
         loop {

@@ -10,6 +10,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 /// The bar appears after this time.
 const SHOWN_AFTER: Duration = Duration::from_millis(300);
 
+/// Counts finished work, and draws the bar.
 #[derive(Debug)]
 pub struct Progress {
     kind: Option<Kind>,
@@ -22,7 +23,7 @@ pub struct Progress {
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     Bytes,
-    /// Bytes of unknown number.
+    /// Bytes, of an unknown total.
     Stream,
     Items(&'static str),
 }
@@ -43,7 +44,7 @@ impl Progress {
         Self::new(None, 0)
     }
 
-    /// Counts bytes of unknown number.
+    /// Counts bytes, of an unknown total.
     pub fn stream() -> Self {
         Self::new(Some(Kind::Stream), 0)
     }
@@ -95,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn templates_are_sound() {
+    fn templates_are_valid() {
         for kind in [Kind::Bytes, Kind::Stream, Kind::Items("topics")] {
             ProgressStyle::with_template(&kind.template()).unwrap();
         }

@@ -15,7 +15,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use vltava::process::{self, StopSignals};
 use vltava::start::{self, SealedTopics, StartError};
 use vltava_metadata::config::BrokerConfig;
-use vltava_metadata::config::broker::{BROKER_KEYS, ClusterFlags, Flags, HostPort, address};
+use vltava_metadata::config::broker::{ClusterFlags, Flags, HostPort, address};
 use vltava_metadata::config::settings::Settings;
 use vltava_metadata::config::sources::{Collected, SettingsFile};
 use vltava_metadata::version::NEWEST_VARIABLE;
@@ -30,88 +30,95 @@ use vltava_streams::Keys;
 
 use super::{CommandError, output};
 
-/// What macOS gives a process that may have any number of descriptors (`OPEN_MAX`).
+/// The highest limit of open files on macOS when the hard limit is unlimited (`OPEN_MAX`).
 const DESCRIPTORS_OF_MACOS: u64 = 10_240;
 
 /// Environment variables that clients read.
 const OF_OTHER_COMMANDS: [&str; 3] =
     ["VLTAVA_BOOTSTRAP", "VLTAVA_COMMAND_CONFIG", "VLTAVA_PASSWORD"];
-/// Command lines that work.
-const EXAMPLES: &str = "Examples:
-  vltava serve
-  vltava serve --data-dir /var/lib/vltava --listen 0.0.0.0:9092 --advertise broker.example:9092
-  vltava serve --set num.partitions=4 --set log.durability=page-cache";
+const AFTER_HELP: &str = "\
+`vltava settings` lists the keys. Options and keys can also be set in the
+environment: --data-dir is VLTAVA_DATA_DIR, broker.rack is VLTAVA_BROKER_RACK.
+Example: vltava serve --listen 0.0.0.0:9092 --set num.partitions=4";
 
 /// `vltava serve`.
 #[derive(Debug, Args)]
-#[command(after_help = short_help(), after_long_help = long_help())]
+#[command(after_help = AFTER_HELP, mut_args(|option| option.hide_env(true)))]
 pub struct ServeArgs {
-    /// Configuration file: TOML if its name ends in .toml, otherwise Java properties.
-    #[arg(long, value_name = "FILE", env = "VLTAVA_CONFIG")]
-    config: Option<PathBuf>,
-    /// Data directory. It is created if missing.
+    /// Data directory.
     #[arg(long, value_name = "DIR", default_value = "./vltava-data", env = "VLTAVA_DATA_DIR")]
     data_dir: PathBuf,
-    /// Address to listen on for Kafka clients. Port 0 picks a free port.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9092", value_parser = address)]
-    #[arg(env = "VLTAVA_LISTEN")]
-    listen: SocketAddr,
-    /// Address that clients are told to connect to. By default, the one that they already use.
-    #[arg(long, value_name = "HOST:PORT", value_parser = host_port, env = "VLTAVA_ADVERTISE")]
-    advertise: Option<HostPort>,
-    /// Like --advertise, but only for clients outside the broker's own networks, such as those that use a
-    /// published container port.
-    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
-    #[arg(env = "VLTAVA_ADVERTISE_EXTERNAL")]
-    advertise_external: Option<HostPort>,
-    /// Address of the admin listener, for the console, metrics and health checks, or off.
-    #[arg(long, value_name = "HOST:PORT|off", default_value = "127.0.0.1:9644")]
-    #[arg(value_parser = admin, env = "VLTAVA_ADMIN")]
-    admin: Admin,
-    /// Address of the REST API for records, or off.
-    #[arg(long, value_name = "HOST:PORT|off", default_value = "off")]
-    #[arg(value_parser = admin, env = "VLTAVA_HTTP")]
-    http: Admin,
-    /// Encrypt values that arrive over HTTP for these topics before they are written to disk.
-    #[arg(long, value_name = "TOPIC,...", value_delimiter = ',', requires = "http_keys")]
-    #[arg(env = "VLTAVA_HTTP_SEALED")]
-    http_sealed: Vec<String>,
-    /// Keys for --http-sealed: lines `id=key`, with 32 bytes in base64. `vltava consume --keys` decrypts
-    /// the values.
-    #[arg(long, value_name = "FILE", env = "VLTAVA_HTTP_KEYS")]
-    http_keys: Option<PathBuf>,
-    /// Use TLS and a login for everything. Certificates and the first user are created in DIR, with client
-    /// settings for --command-config. By default, DIR is `security` in the data directory.
+    /// Settings: TOML (*.toml) or Java properties.
+    #[arg(long, value_name = "FILE", env = "VLTAVA_CONFIG")]
+    config: Option<PathBuf>,
+    /// Set a key; overrides file and environment.
+    #[arg(long = "set", value_name = "KEY=VALUE")]
+    sets: Vec<String>,
+    /// Use TLS and logins. Keys and the first user are created in DIR, by default `security` in the data
+    /// directory.
     #[arg(long, value_name = "DIR", env = "VLTAVA_SECURE")]
     #[allow(clippy::option_option, reason = "the option may come without a directory")]
     secure: Option<Option<String>>,
-    /// Id of this node.
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    #[arg(value_parser = clap::value_parser!(i32).range(0..), env = "VLTAVA_NODE_ID")]
-    node_id: i32,
-    /// All nodes that form a new cluster, including this one, and their addresses for each other. Ignored
-    /// once the cluster exists.
-    #[arg(long, value_name = "N=HOST:PORT,...", value_delimiter = ',', value_parser = peer)]
-    #[arg(env = "VLTAVA_PEERS", conflicts_with = "join")]
-    peers: Vec<(NodeId, String)>,
-    /// Join a running cluster, through the --listen-peers or --peers address of any of its nodes.
-    #[arg(long, value_name = "HOST:PORT", env = "VLTAVA_JOIN", requires = "listen_peers")]
-    join: Option<String>,
-    /// Address to listen on for other nodes, if --peers does not contain this node.
-    #[arg(long, value_name = "HOST:PORT", value_parser = address, env = "VLTAVA_LISTEN_PEERS")]
-    listen_peers: Option<SocketAddr>,
-    /// Stop when standard input is closed, which happens when the parent process exits.
-    #[arg(long, hide = true)]
-    until_stdin_ends: bool,
-    /// Set a configuration key. Can be repeated. Overrides the file and the environment.
-    #[arg(long = "set", value_name = "KEY=VALUE")]
-    sets: Vec<String>,
-    /// Log level: off, error, warn, info, debug, trace, or a filter.
+    /// off, error, warn, info, debug, trace, or a filter.
     #[arg(long, value_name = "LEVEL", default_value = "info", env = "VLTAVA_LOG_LEVEL")]
     log_level: String,
     /// Log as JSON, one object per line.
     #[arg(long, env = "VLTAVA_LOG_JSON")]
     log_json: bool,
+    /// Stop when standard input is closed, which happens when the parent process exits.
+    #[arg(long, hide = true)]
+    until_stdin_ends: bool,
+    /// Address for Kafka clients; port 0 is any.
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9092", value_parser = address)]
+    #[arg(env = "VLTAVA_LISTEN")]
+    #[arg(help_heading = "Listeners")]
+    listen: SocketAddr,
+    /// Address that clients are told; by default, the one that they used.
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port, env = "VLTAVA_ADVERTISE")]
+    #[arg(help_heading = "Listeners")]
+    advertise: Option<HostPort>,
+    /// Like --advertise, for clients outside the broker's own networks.
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    #[arg(env = "VLTAVA_ADVERTISE_EXTERNAL")]
+    #[arg(help_heading = "Listeners")]
+    advertise_external: Option<HostPort>,
+    /// Console, metrics and health checks.
+    #[arg(long, value_name = "HOST:PORT|off", default_value = "127.0.0.1:9644")]
+    #[arg(value_parser = admin, env = "VLTAVA_ADMIN")]
+    #[arg(help_heading = "Listeners")]
+    admin: Admin,
+    /// REST API for records.
+    #[arg(long, value_name = "HOST:PORT|off", default_value = "off")]
+    #[arg(value_parser = admin, env = "VLTAVA_HTTP")]
+    #[arg(help_heading = "Listeners")]
+    http: Admin,
+    /// Encrypt the values that arrive over HTTP for these topics.
+    #[arg(long, value_name = "TOPIC,...", value_delimiter = ',', requires = "http_keys")]
+    #[arg(env = "VLTAVA_HTTP_SEALED")]
+    #[arg(help_heading = "Listeners")]
+    http_sealed: Vec<String>,
+    /// Keys for --http-sealed: lines id=key, with 32 bytes in base64.
+    #[arg(long, value_name = "FILE", env = "VLTAVA_HTTP_KEYS")]
+    #[arg(help_heading = "Listeners")]
+    http_keys: Option<PathBuf>,
+    /// Id of this node.
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(i32).range(0..), env = "VLTAVA_NODE_ID")]
+    #[arg(help_heading = "Cluster")]
+    node_id: i32,
+    /// All nodes of a new cluster; ignored once the cluster exists.
+    #[arg(long, value_name = "N=HOST:PORT,...", value_delimiter = ',', value_parser = peer)]
+    #[arg(env = "VLTAVA_PEERS", conflicts_with = "join")]
+    #[arg(help_heading = "Cluster")]
+    peers: Vec<(NodeId, String)>,
+    /// Join a running cluster, through the peer address of any node.
+    #[arg(long, value_name = "HOST:PORT", env = "VLTAVA_JOIN", requires = "listen_peers")]
+    #[arg(help_heading = "Cluster")]
+    join: Option<String>,
+    /// Address for other nodes, if --peers does not contain this node.
+    #[arg(long, value_name = "HOST:PORT", value_parser = address, env = "VLTAVA_LISTEN_PEERS")]
+    #[arg(help_heading = "Cluster")]
+    listen_peers: Option<SocketAddr>,
 }
 
 /// The address of a listener, unless it is off.
@@ -125,12 +132,11 @@ pub fn run(args: &ServeArgs) -> Result<(), CommandError> {
     let (config, ignored) = configuration(args, setup.as_ref())?;
     let sealed = sealed_topics(args)?;
     let format = if args.log_json { LogFormat::Json } else { LogFormat::Text };
-    let _lines = logging::init(&args.log_level, format)
-        .map_err(|error| CommandError::Argument(error.to_string()))?;
+    let _lines = logging::init(&args.log_level, format).map_err(CommandError::failed)?;
     for variable in ignored {
         tracing::warn!(variable, "ignored an environment variable that is not a configuration key");
     }
-    take_descriptors();
+    raise_open_files_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
@@ -145,7 +151,7 @@ pub fn run(args: &ServeArgs) -> Result<(), CommandError> {
 
 /// Raises the limit of open files as far as possible. Each segment and each connection needs a descriptor,
 /// and the default of a shell is 256 on macOS and 1,024 on Linux.
-fn take_descriptors() {
+fn raise_open_files_limit() {
     let limit = getrlimit(Resource::Nofile);
     let raise = |current| setrlimit(Resource::Nofile, Rlimit { current, ..limit }).is_ok();
     let is_few = limit.current.is_some_and(|current| current < DESCRIPTORS_OF_MACOS);
@@ -161,7 +167,7 @@ async fn serve(
     until_stdin_ends: bool,
     setup: Option<Setup>,
 ) -> Result<(), CommandError> {
-    let refused = |error: StartError| CommandError::Argument(error.to_string());
+    let refused = |error: StartError| CommandError::Failed(error.to_string());
     // Before the start, so that no signal is lost.
     let mut signals = StopSignals::take()
         .map_err(|error| CommandError::Io { what: "signals".to_owned(), error })?;
@@ -199,7 +205,7 @@ async fn serve(
         let is_anywhere = address.ip().is_unspecified();
         let own = if is_anywhere { "localhost".to_owned() } else { address.ip().to_string() };
         let (host, port) = advertised.unwrap_or((own, address.port()));
-        output::line(&instructions(&setup, &format!("{host}:{port}")))?;
+        output::lines(&instructions(&setup, &format!("{host}:{port}")))?;
     }
     process::run(running, signals, stdin_ended(until_stdin_ends)).await.map_err(refused)
 }
@@ -240,7 +246,7 @@ async fn stdin_ended(is_awaited: bool) -> &'static str {
         return std::future::pending().await;
     }
     let read = || std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
-    // An error is an end, too.
+    // A read error also counts as closed.
     let _ = tokio::task::spawn_blocking(read).await;
     "standard input closed"
 }
@@ -250,7 +256,7 @@ fn configuration(
     args: &ServeArgs,
     setup: Option<&Setup>,
 ) -> Result<(BrokerConfig, Vec<String>), CommandError> {
-    let refuse = |error: &dyn std::fmt::Display| CommandError::Argument(error.to_string());
+    let refuse = |error: &dyn std::fmt::Display| CommandError::Failed(error.to_string());
     let file = match &args.config {
         None => None,
         Some(path) => {
@@ -274,7 +280,7 @@ fn configuration(
     });
     let secured =
         setup.iter().flat_map(|setup| setup.sets(args.listen, &[args.admin.0, args.http.0]));
-    // They override it.
+    // Later entries win, so --set overrides what --secure sets.
     let sets: Vec<String> = secured.chain(args.sets.iter().cloned()).collect();
     let Collected { settings, ignored } =
         Settings::collect(file, environment, &sets).map_err(|error| refuse(&error))?;
@@ -318,42 +324,22 @@ fn host_port(text: &str) -> Result<HostPort, String> {
     Ok((host.to_owned(), port))
 }
 
-fn short_help() -> String {
-    format!(
-        "{EXAMPLES}\n\nConfiguration keys can be set with --set, in a file (--config) or in the environment\n\
-         (VLTAVA_NUM_PARTITIONS=4). `vltava serve --help` lists them."
-    )
-}
-
-/// All keys with their defaults, from the table that also parses them.
-fn long_help() -> String {
-    let mut help = format!(
-        "{EXAMPLES}\n\nConfiguration keys, for --set KEY=VALUE, the file (--config) and the environment \
-         (VLTAVA_NUM_PARTITIONS=4):\n"
-    );
-    for key in BROKER_KEYS.iter().filter(|key| !key.internal && key.flag.is_none()) {
-        let default =
-            key.default.map_or("not set", |text| if text.is_empty() { "''" } else { text });
-        let (name, allowed, text) = (key.name, key.allowed(), key.text());
-        let _ = write!(help, "\n  {name}  [{default}]  {allowed}\n      {text}\n");
-    }
-    help
-}
-
 /// The topics of `--http-sealed`, with the keys of `--http-keys`.
 fn sealed_topics(args: &ServeArgs) -> Result<SealedTopics, CommandError> {
     let Some(path) = &args.http_keys else { return Ok(SealedTopics::new()) };
     let keys = Keys::from_file(path)
-        .map_err(|error| CommandError::Argument(format!("{}: {error}", path.display())))?;
+        .map_err(|error| CommandError::Failed(format!("{}: {error}", path.display())))?;
     Ok(args.http_sealed.iter().map(|topic| (topic.clone(), keys.clone())).collect())
 }
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory;
+
     use super::*;
 
     #[test]
-    fn addresses_are_read() {
+    fn addresses_are_parsed() {
         assert_eq!(address("127.0.0.1:9092"), Ok("127.0.0.1:9092".parse().unwrap()));
         assert!(address("localhost:9092").unwrap().ip().is_loopback());
         assert!(address("9092").is_err());
@@ -366,11 +352,23 @@ mod tests {
     }
 
     #[test]
-    fn the_help_lists_every_key_with_its_default() {
-        let help = long_help();
-        assert!(help.contains("num.partitions  [1]  int >= 1\n"), "{help}");
-        assert!(help.contains("log.durability  [fsync]  fsync|page-cache\n"));
-        assert!(!help.contains("node.id"), "set by a flag");
-        assert!(help.contains("It has no effect: "), "{help}");
+    fn help_fits_two_screens() {
+        let mut cli = crate::Cli::command().term_width(80);
+        let help =
+            cli.try_get_matches_from_mut(["vltava", "serve", "--help"]).unwrap_err().to_string();
+        assert!(help.contains("--data-dir") && help.contains("vltava settings"), "{help}");
+        assert!(help.lines().all(|line| line.chars().count() <= 80), "{help}");
+        assert!(help.lines().count() <= 48, "{} lines:\n{help}", help.lines().count());
+    }
+
+    /// The help states this rule instead of naming each variable.
+    #[test]
+    fn variables_are_named_after_their_options() {
+        let serve = ServeArgs::augment_args(clap::Command::new("serve"));
+        for option in serve.get_arguments().filter(|option| !option.is_hide_set()) {
+            let name = option.get_long().unwrap();
+            let variable = format!("VLTAVA_{}", name.replace('-', "_").to_uppercase());
+            assert_eq!(option.get_env(), (name != "set").then_some(variable.as_ref()), "{name}");
+        }
     }
 }

@@ -5,14 +5,17 @@ mod create;
 mod delete;
 mod explain;
 
+use std::collections::HashMap;
+
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde::Serialize;
 use vltava_client::admin::{ConfigEntry, Resource};
 use vltava_client::{Client, ClusterTopic};
+use vltava_protocol::ids::NodeId;
 
 use super::{ClientArgs, CommandError, output};
 
-/// How many topics one request creates or deletes, and how many it asks the configuration of.
+/// How many topics one request creates or deletes, or describes the configuration of.
 const TOPICS_PER_REQUEST: usize = 100;
 
 #[derive(Debug, Subcommand)]
@@ -74,7 +77,7 @@ pub fn pair(text: &str) -> Result<(String, String), String> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
-/// Runs one of them.
+/// Runs the subcommand.
 pub async fn run(command: TopicCommand) -> Result<(), CommandError> {
     match command {
         TopicCommand::Create(args) => create::run(args).await,
@@ -86,24 +89,32 @@ pub async fn run(command: TopicCommand) -> Result<(), CommandError> {
     }
 }
 
+/// A topic in the JSON of `vltava topic list`.
+#[derive(Serialize)]
+struct ListedJson {
+    topic: String,
+    id: String,
+    partitions: usize,
+    replication_factor: usize,
+    internal: bool,
+}
+
 async fn list(args: ListArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
     let mut topics = client.cluster(None, false).await?.topics;
-    topics.sort_by(|a, b| a.name.cmp(&b.name));
+    topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     let replicas = |topic: &ClusterTopic| {
         topic.partitions.iter().map(|partition| partition.replicas.len()).max().unwrap_or(0)
     };
     if args.client.json {
-        let topic = |topic: &ClusterTopic| {
-            json!({
-                "topic": topic.name,
-                "id": topic.id.to_string(),
-                "partitions": topic.partitions.len(),
-                "replication_factor": replicas(topic),
-                "internal": topic.internal,
-            })
+        let topic = |topic: &ClusterTopic| ListedJson {
+            topic: topic.name.clone(),
+            id: topic.id.to_string(),
+            partitions: topic.partitions.len(),
+            replication_factor: replicas(topic),
+            internal: topic.internal,
         };
-        return output::json(&topics.iter().map(topic).collect());
+        return output::json(&topics.iter().map(topic).collect::<Vec<_>>());
     }
     let row = |topic: &ClusterTopic| {
         vec![
@@ -122,11 +133,11 @@ async fn describe(args: DescribeArgs) -> Result<(), CommandError> {
         Some(name) => vec![client.topic(name, false).await?],
         None => client.cluster(None, false).await?.topics,
     };
-    topics.sort_by(|a, b| a.name.cmp(&b.name));
+    topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     let configs = set_configs(&mut client, &topics).await?;
     if args.client.json {
         let topics = topics.iter().zip(configs).map(|(topic, configs)| as_json(topic, configs));
-        return output::json(&topics.collect());
+        return output::json(&topics.collect::<Vec<_>>());
     }
     for (place, (topic, configs)) in topics.iter().zip(configs).enumerate() {
         if place > 0 {
@@ -137,34 +148,46 @@ async fn describe(args: DescribeArgs) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn as_json(topic: &ClusterTopic, configs: Vec<(String, String)>) -> Value {
-    let partitions: Vec<Value> = topic
-        .partitions
-        .iter()
-        .map(|partition| {
-            let ids = |nodes: &[vltava_protocol::ids::NodeId]| -> Vec<i32> {
-                nodes.iter().map(|node| node.0).collect()
-            };
-            json!({
-                "partition": partition.index.0,
-                "leader": partition.leader.map(|leader| leader.0),
-                "leader_epoch": partition.leader_epoch,
-                "replicas": ids(&partition.replicas),
-                "isr": ids(&partition.isr),
-            })
-        })
-        .collect();
-    json!({
-        "topic": topic.name,
-        "id": topic.id.to_string(),
-        "internal": topic.internal,
-        "partitions": partitions,
-        "config": configs.into_iter().collect::<std::collections::BTreeMap<_, _>>(),
-    })
+/// A topic in the JSON of `vltava topic describe`.
+#[derive(Serialize)]
+struct DescribedJson<'a> {
+    topic: &'a str,
+    id: String,
+    internal: bool,
+    partitions: Vec<PartitionJson>,
+    /// The values that were set for the topic.
+    config: HashMap<String, String>,
+}
+
+#[derive(Serialize)]
+struct PartitionJson {
+    partition: i32,
+    leader: Option<i32>,
+    leader_epoch: i32,
+    replicas: Vec<i32>,
+    isr: Vec<i32>,
+}
+
+fn as_json(topic: &ClusterTopic, configs: Vec<(String, String)>) -> DescribedJson<'_> {
+    let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
+    let partitions = topic.partitions.iter().map(|partition| PartitionJson {
+        partition: partition.index.0,
+        leader: partition.leader.map(|leader| leader.0),
+        leader_epoch: partition.leader_epoch,
+        replicas: ids(&partition.replicas),
+        isr: ids(&partition.isr),
+    });
+    DescribedJson {
+        topic: &topic.name,
+        id: topic.id.to_string(),
+        internal: topic.internal,
+        partitions: partitions.collect(),
+        config: configs.into_iter().collect(),
+    }
 }
 
 fn print(topic: &ClusterTopic, configs: &[(String, String)]) -> Result<(), CommandError> {
-    // Values may have commas, so keys are kept apart by spaces.
+    // Values may have commas, so entries are separated by spaces.
     let configs: Vec<String> =
         configs.iter().map(|(key, value)| format!("{key}={value}")).collect();
     output::line(&format!(
@@ -214,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pairs_keep_what_follows_the_first_equals_sign() {
+    fn pair_is_split_at_the_first_equals_sign() {
         assert_eq!(pair("a=b=c"), Ok(("a".into(), "b=c".into())));
         assert_eq!(pair("a="), Ok(("a".into(), String::new())));
         assert!(pair("a").is_err());

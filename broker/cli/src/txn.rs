@@ -1,15 +1,16 @@
-//! `vltava txn`: the transactions of producers, and how to end one that holds readers up.
+//! `vltava txn`: lists, describes and aborts the transactions of producers.
 
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde::Serialize;
 use vltava_client::transaction::{TransactionDescription, TransactionListing};
 use vltava_client::{Client, ClientError};
 use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
 
-use super::{ClientArgs, CommandError, output, sift};
+use super::output::PartitionJson;
+use super::{ClientArgs, CommandError, output, split_results};
 
 /// `vltava txn`.
 #[derive(Debug, Subcommand)]
@@ -17,7 +18,7 @@ pub enum TxnCommand {
     /// List transactional ids with their latest transaction.
     #[command(after_help = "Examples:
   vltava txn list
-  vltava txn list --open       only those for which readers of committed records wait")]
+  vltava txn list --open       only those that block read_committed consumers")]
     List(ListArgs),
     /// Show the transaction of a transactional id, with its partitions.
     #[command(after_help = "Examples:
@@ -57,6 +58,35 @@ pub async fn run(command: TxnCommand) -> Result<(), CommandError> {
     }
 }
 
+/// A transaction in the JSON of `vltava txn list`.
+#[derive(Serialize)]
+struct ListedJson<'a> {
+    transactional_id: &'a str,
+    state: &'a str,
+    started_ms: Option<i64>,
+    producer_id: i64,
+    coordinator: i32,
+}
+
+/// A transaction in the JSON of `vltava txn describe`.
+#[derive(Serialize)]
+struct DescribedJson<'a> {
+    transactional_id: &'a str,
+    state: &'a str,
+    started_ms: Option<i64>,
+    timeout_ms: i32,
+    producer_id: i64,
+    producer_epoch: i16,
+    partitions: Vec<PartitionJson>,
+}
+
+/// A transaction in the JSON of `vltava txn abort`.
+#[derive(Serialize)]
+struct AbortedJson {
+    transactional_id: String,
+    aborted: bool,
+}
+
 async fn list(args: ListArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
     let mut listed = client.list_transactions().await?;
@@ -75,16 +105,14 @@ async fn list(args: ListArgs) -> Result<(), CommandError> {
         }
     }
     if args.client.json {
-        let row = |(one, started): (&TransactionListing, Option<Timestamp>)| {
-            json!({
-                "transactional_id": one.id,
-                "state": one.state,
-                "started_ms": started.map(|it| it.0),
-                "producer_id": one.producer_id.0,
-                "coordinator": one.coordinator.0,
-            })
-        };
-        return output::json(&rows.into_iter().map(row).collect());
+        let rows = rows.into_iter().map(|(one, started)| ListedJson {
+            transactional_id: &one.id,
+            state: &one.state,
+            started_ms: started.map(|it| it.0),
+            producer_id: one.producer_id.0,
+            coordinator: one.coordinator.0,
+        });
+        return output::json(&rows.collect::<Vec<_>>());
     }
     let row = |(one, started): (&TransactionListing, Option<Timestamp>)| {
         vec![
@@ -105,9 +133,9 @@ async fn describe(args: NamedArgs) -> Result<(), CommandError> {
     for id in &args.ids {
         results.push(client.describe_transaction(id).await);
     }
-    let (described, failed) = sift(results);
+    let (described, failed) = split_results(results);
     if args.client.json {
-        output::json(&described.iter().map(as_json).collect())?;
+        output::json(&described.iter().map(as_json).collect::<Vec<_>>())?;
     } else {
         for one in &described {
             show(one)?;
@@ -116,23 +144,19 @@ async fn describe(args: NamedArgs) -> Result<(), CommandError> {
     failed
 }
 
-fn as_json(one: &TransactionDescription) -> Value {
-    let partitions: Vec<_> = one
-        .partitions
-        .iter()
-        .flat_map(|(topic, indexes)| {
-            indexes.iter().map(move |index| json!({ "topic": topic, "partition": index.0 }))
-        })
-        .collect();
-    json!({
-        "transactional_id": one.id,
-        "state": one.state,
-        "started_ms": one.started.map(|it| it.0),
-        "timeout_ms": one.timeout_ms,
-        "producer_id": one.producer_id.0,
-        "producer_epoch": one.producer_epoch,
-        "partitions": partitions,
-    })
+fn as_json(one: &TransactionDescription) -> DescribedJson<'_> {
+    let partitions = one.partitions.iter().flat_map(|(topic, indexes)| {
+        indexes.iter().map(|index| PartitionJson { topic: topic.clone(), partition: index.0 })
+    });
+    DescribedJson {
+        transactional_id: &one.id,
+        state: &one.state,
+        started_ms: one.started.map(|it| it.0),
+        timeout_ms: one.timeout_ms,
+        producer_id: one.producer_id.0,
+        producer_epoch: one.producer_epoch,
+        partitions: partitions.collect(),
+    }
 }
 
 fn show(one: &TransactionDescription) -> Result<(), CommandError> {
@@ -147,7 +171,8 @@ fn show(one: &TransactionDescription) -> Result<(), CommandError> {
     }
     output::line(&format!("  producer {}, epoch {}", one.producer_id, one.producer_epoch))?;
     for (topic, indexes) in &one.partitions {
-        output::line(&format!("  writes to {topic}, partitions {}", output::list(indexes)))?;
+        let noun = if indexes.len() == 1 { "partition" } else { "partitions" };
+        output::line(&format!("  writes to {topic}, {noun} {}", output::list(indexes)))?;
     }
     Ok(())
 }
@@ -158,10 +183,10 @@ async fn abort(args: NamedArgs) -> Result<(), CommandError> {
     for id in args.ids {
         results.push(abort_one(&mut client, &id).await.map(|()| id));
     }
-    let (aborted, failed) = sift(results);
+    let (aborted, failed) = split_results(results);
     if args.client.json {
-        let row = |id| json!({ "transactional_id": id, "aborted": true });
-        output::json(&aborted.into_iter().map(row).collect())?;
+        let row = |id| AbortedJson { transactional_id: id, aborted: true };
+        output::json(&aborted.into_iter().map(row).collect::<Vec<_>>())?;
     } else {
         for id in aborted {
             output::line(&format!("transaction of {id} aborted; its producer has to start again"))?;
@@ -170,7 +195,7 @@ async fn abort(args: NamedArgs) -> Result<(), CommandError> {
     failed
 }
 
-/// What a transaction waits for after it was decided.
+/// The outcome of a transaction that was decided, but whose markers are not all written.
 fn ending(state: &str) -> Option<&'static str> {
     match state {
         "PrepareCommit" => Some("committed"),

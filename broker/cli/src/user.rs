@@ -1,11 +1,11 @@
-//! `vltava user`: the users who can log in. The password never leaves this process: the broker gets what
-//! proves it (RFC 5802).
+//! `vltava user`: the users who can log in. The password never leaves this process: the broker gets a salted
+//! hash of it (RFC 5802).
 
 use std::io::{BufRead, IsTerminal, Write};
 
 use clap::{Args, Subcommand};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
-use serde_json::json;
+use serde::Serialize;
 use vltava_client::security::random;
 use vltava_client::{ClientError, Versions, text};
 use vltava_metadata::security::credentials::{ITERATIONS, SALT_BYTES};
@@ -17,7 +17,7 @@ use vltava_protocol::messages::{
 };
 use vltava_protocol::scram::ScramMechanism;
 
-use super::{ClientArgs, CommandError, output, sift};
+use super::{ClientArgs, CommandError, output, split_results};
 
 /// The environment variable with a password.
 const PASSWORD_VARIABLE: &str = "VLTAVA_PASSWORD";
@@ -60,6 +60,26 @@ pub struct DeleteArgs {
     client: ClientArgs,
 }
 
+/// The JSON of `vltava user add`.
+#[derive(Serialize)]
+struct AddedJson<'a> {
+    user: &'a str,
+}
+
+/// A user in the JSON of `vltava user list`.
+#[derive(Serialize)]
+struct ListedJson {
+    user: String,
+    mechanisms: Vec<&'static str>,
+}
+
+/// A user in the JSON of `vltava user delete`.
+#[derive(Serialize)]
+struct DeletedJson<'a> {
+    user: &'a str,
+    deleted: bool,
+}
+
 pub async fn run(command: UserCommand) -> Result<(), CommandError> {
     match command {
         UserCommand::Add(args) => add(args).await,
@@ -90,7 +110,7 @@ async fn add(args: AddArgs) -> Result<(), CommandError> {
         ClientError::check(what, result.error_code, result.error_message.as_ref())?;
     }
     if args.client.json {
-        output::json(&json!({ "user": args.name }))
+        output::json(&AddedJson { user: &args.name })
     } else {
         output::line(&format!("user {} can log in", args.name))
     }
@@ -116,7 +136,7 @@ fn password() -> Result<String, CommandError> {
     tcsetattr(&input, OptionalActions::Flush, &shown).map_err(|error| io(error.into()))?;
     let (first, second) = asked.map_err(io)?;
     if first != second {
-        return Err(CommandError::Argument("the passwords differ".to_owned()));
+        return Err(CommandError::Failed("the passwords differ".to_owned()));
     }
     check(first)
 }
@@ -133,7 +153,7 @@ fn ask(prompt: &str) -> std::io::Result<String> {
 
 fn check(password: String) -> Result<String, CommandError> {
     if password.is_empty() {
-        return Err(CommandError::Argument("the password is empty".to_owned()));
+        return Err(CommandError::Failed("the password is empty".to_owned()));
     }
     Ok(password)
 }
@@ -155,8 +175,8 @@ async fn list(args: ClientArgs) -> Result<(), CommandError> {
         (user.user.to_string(), mechanisms.collect::<Vec<_>>())
     });
     if args.json {
-        let user = |(name, mechanisms)| json!({ "user": name, "mechanisms": mechanisms });
-        output::json(&users.map(user).collect())
+        let user = |(name, mechanisms)| ListedJson { user: name, mechanisms };
+        output::json(&users.map(user).collect::<Vec<_>>())
     } else {
         let row = |(name, mechanisms): (String, Vec<_>)| vec![name, output::list(mechanisms)];
         output::table(&["USER", "MECHANISMS"], users.map(row).collect())
@@ -191,10 +211,13 @@ async fn delete(args: DeleteArgs) -> Result<(), CommandError> {
         });
         results.push(refused.map(|()| name));
     }
-    let (deleted, failed) = sift(results);
+    let (deleted, failed) = split_results(results);
     if args.client.json {
         output::json(
-            &deleted.iter().map(|name| json!({ "user": name, "deleted": true })).collect(),
+            &deleted
+                .iter()
+                .map(|name| DeletedJson { user: name, deleted: true })
+                .collect::<Vec<_>>(),
         )?;
     } else {
         for name in deleted {

@@ -11,6 +11,7 @@ pub mod cluster;
 mod connection;
 mod consumer;
 pub mod coordinator;
+mod error_text;
 pub mod group;
 pub mod http;
 mod producer;
@@ -89,7 +90,7 @@ pub enum ClientError {
         api: &'static str,
     },
     /// The broker returned an error.
-    #[error("{what}: {}{}", code_name(*.code), message_suffix(.message.as_deref()))]
+    #[error("{}", error_text::sentence(.what, *.code, .message.as_deref()))]
     Refused {
         /// The subject of the request.
         what: String,
@@ -137,15 +138,6 @@ impl ClientError {
             _ => false,
         }
     }
-}
-
-/// Returns the name of an error code, or its number if Kafka has no such code.
-pub fn code_name(code: i16) -> String {
-    ErrorCode::from_code(code).map_or_else(|| format!("error {code}"), |code| code.name().into())
-}
-
-fn message_suffix(message: Option<&str>) -> String {
-    message.map_or_else(String::new, |message| format!(": {message}"))
 }
 
 /// A broker as the cluster describes it.

@@ -35,8 +35,9 @@ pub fn count(number: i64) -> String {
     text
 }
 
-/// `1 record`, `2 records`.
-pub fn plural(number: i64, one: &str) -> String {
+/// A count and its noun: `1 record`, `1,200 records`. `one` is the singular, to which an `s` is added.
+pub fn plural(number: impl TryInto<i64>, one: &str) -> String {
+    let number = number.try_into().unwrap_or(i64::MAX);
     format!("{} {one}{}", count(number), if number == 1 { "" } else { "s" })
 }
 
@@ -65,13 +66,15 @@ pub fn bytes(bytes: u64) -> String {
     if value < 9.95 { format!("{value:.1} {unit}") } else { format!("{value:.0} {unit}") }
 }
 
-/// An untrusted text for a sentence: short, on one line, and without hidden characters.
+/// An untrusted text for a terminal or a page. Replaces control characters, including newlines, and
+/// characters that have no width or change the direction of text.
+pub fn printable(text: &str) -> String {
+    text.replace(is_hidden, "\u{fffd}")
+}
+
+/// An untrusted text for a sentence: [`printable`], and shortened.
 pub fn name(text: &str) -> String {
-    let mut shown: String = text
-        .chars()
-        .map(|c| if is_hidden(c) { '\u{fffd}' } else { c })
-        .take(QUOTED_CHARS_MAX)
-        .collect();
+    let mut shown = printable(&text.chars().take(QUOTED_CHARS_MAX).collect::<String>());
     if text.chars().nth(QUOTED_CHARS_MAX).is_some() {
         shown.push('…');
     }

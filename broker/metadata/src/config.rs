@@ -1,7 +1,7 @@
 //! Configuration: tables of Kafka's keys, and which value of a key is in force.
 //!
 //! There is one table per scope ([`broker`], [`topic`]); each row gives a key its name, type,
-//! default, bound and documentation, and drives parsing, validation, `--help` and DescribeConfigs
+//! default, bound and documentation, and drives parsing, validation, `vltava settings` and DescribeConfigs
 //! alike. Values are checked when they are set; the rest of the program reads plain fields.
 //!
 //! **Invariant:** every value that a [`settings::Settings`] or a committed metadata record holds has

@@ -1,22 +1,23 @@
 //! `vltava cluster explain`: explains problems, and shows the progress of moves.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::time::Duration;
 
 use vltava_client::Client;
 use vltava_client::cluster::Move;
-use vltava_protocol::ids::{NodeId, PartitionIndex};
+use vltava_findings::words::plural;
+use vltava_protocol::ids::NodeId;
 
 use super::{ClientArgs, CommandError, down, findings, full, loads, output};
 
 /// Time between the two measurements that give the rate of a move.
-const MEASURED: Duration = Duration::from_secs(2);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Moves that are listed.
 const SHOWN_MAX: usize = 10;
 
 /// How much of its partition a new replica has, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Filled {
+struct MoveProgress {
     has: u64,
     of: u64,
 }
@@ -33,9 +34,9 @@ pub(super) async fn run(args: &ClientArgs) -> Result<(), CommandError> {
     if moves.is_empty() {
         return Ok(());
     }
-    let before = filled(&mut client, &moves).await?;
-    tokio::time::sleep(MEASURED).await;
-    let now = filled(&mut client, &moves).await?;
+    let before = progress(&mut client, &moves).await?;
+    tokio::time::sleep(SAMPLE_INTERVAL).await;
+    let now = progress(&mut client, &moves).await?;
     let down = down(&view);
     for (moving, (before, now)) in moves.iter().zip(before.iter().zip(&now)).take(SHOWN_MAX) {
         let awaited = moving.adding.iter().find(|node| down.contains(node));
@@ -50,14 +51,14 @@ pub(super) async fn run(args: &ClientArgs) -> Result<(), CommandError> {
         })?;
     }
     if moves.len() > SHOWN_MAX {
-        output::line(&format!("{} more partitions are moving.", moves.len() - SHOWN_MAX))?;
+        output::line(&format!("Not shown: {}.", plural(moves.len() - SHOWN_MAX, "more move")))?;
     }
     Ok(())
 }
 
 /// How far the new replicas of each move are.
-async fn filled(client: &mut Client, moves: &[Move]) -> Result<Vec<Filled>, CommandError> {
-    let mut sizes: BTreeMap<NodeId, BTreeMap<(String, PartitionIndex), u64>> = BTreeMap::new();
+async fn progress(client: &mut Client, moves: &[Move]) -> Result<Vec<MoveProgress>, CommandError> {
+    let mut sizes = HashMap::new();
     for node in moves.iter().flat_map(|it| &it.nodes) {
         if !sizes.contains_key(node) {
             // A node that does not respond shows no progress.
@@ -68,12 +69,12 @@ async fn filled(client: &mut Client, moves: &[Move]) -> Result<Vec<Filled>, Comm
         let key = (moving.topic.clone(), moving.partition);
         let size = |node: &NodeId| sizes[node].get(&key).copied().unwrap_or_default();
         let of = moving.nodes.iter().map(size).max().unwrap_or_default();
-        Filled { has: moving.adding.iter().map(size).min().unwrap_or(of), of }
+        MoveProgress { has: moving.adding.iter().map(size).min().unwrap_or(of), of }
     };
     Ok(moves.iter().map(of).collect())
 }
 
-fn sentence(moving: &Move, before: Filled, now: Filled) -> String {
+fn sentence(moving: &Move, before: MoveProgress, now: MoveProgress) -> String {
     let Move { topic, partition, adding, .. } = moving;
     let to = adding.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let what = format!("{topic}-{partition}");
@@ -81,7 +82,7 @@ fn sentence(moving: &Move, before: Filled, now: Filled) -> String {
         return format!("{what} removes old replicas.");
     }
     let left = now.of.saturating_sub(now.has);
-    let rate = now.has.saturating_sub(before.has) / MEASURED.as_secs();
+    let rate = now.has.saturating_sub(before.has) / SAMPLE_INTERVAL.as_secs();
     let when = match (left, rate) {
         (0, _) => "almost done".to_owned(),
         (_, 0) if now.has == 0 => "progress is visible only at the end".to_owned(),
@@ -94,6 +95,8 @@ fn sentence(moving: &Move, before: Filled, now: Filled) -> String {
 
 #[cfg(test)]
 mod tests {
+    use vltava_protocol::ids::PartitionIndex;
+
     use super::*;
 
     #[test]
@@ -104,7 +107,7 @@ mod tests {
             nodes: vec![NodeId(1), NodeId(4)],
             adding: adding.iter().copied().map(NodeId).collect(),
         };
-        let filled = |mib: u64| Filled { has: mib << 20, of: 100 << 20 };
+        let progress = |mib: u64| MoveProgress { has: mib << 20, of: 100 << 20 };
         for (adding, before, now, expected) in [
             (&[4][..], 10, 20, "orders-3 moves to node 4: 20 of 100 MiB, about 16 s left."),
             (&[4], 20, 20, "orders-3 moves to node 4: 20 of 100 MiB, no progress."),
@@ -117,7 +120,7 @@ mod tests {
             (&[4], 90, 100, "orders-3 moves to node 4: 100 of 100 MiB, almost done."),
             (&[], 0, 0, "orders-3 removes old replicas."),
         ] {
-            assert_eq!(sentence(&moving(adding), filled(before), filled(now)), expected);
+            assert_eq!(sentence(&moving(adding), progress(before), progress(now)), expected);
         }
     }
 }

@@ -2,13 +2,14 @@
 //! lost for good.
 
 use clap::Args;
-use serde_json::json;
+use serde::Serialize;
 use vltava_client::cluster::Election;
 use vltava_client::{ClientError, ClusterView};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex};
 
 use super::{ClientArgs, CommandError, output};
+use crate::output::PartitionJson;
 
 const NO_CONTROLLER: &str = "the cluster's metadata has no leader, because most of its voters are down. \
     Start them with their disks. If the disks are lost for good, --accept-loss --metadata recovers the \
@@ -41,18 +42,25 @@ struct Leaderless {
     nodes: Vec<NodeId>,
 }
 
+/// The JSON of `vltava cluster recover`.
+#[derive(Serialize)]
+struct RecoveryJson {
+    recovered: Vec<PartitionJson>,
+    leaderless: Vec<PartitionJson>,
+}
+
 pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
-    let say = |text| if args.client.json { Ok(()) } else { output::line(text) };
+    let report = |text| if args.client.json { Ok(()) } else { output::line(text) };
     if let Some(offset) = args.skip_metadata {
         client.pass_over_metadata(Offset(offset)).await?;
-        return say("All nodes skip the record from now on. Restart every node.");
+        return report("All nodes skip the record from now on. Restart every node.");
     }
     let waiting = "Waiting a few seconds, in case leaders can still be elected normally.";
     if args.metadata {
-        say(waiting)?;
+        report(waiting)?;
         if client.recover_metadata().await? {
-            say(
+            report(
                 "The cluster continues with the metadata of this node. Other running nodes now exit: restart \
                  them with their disks, and the lost ones with empty disks. Then run this command again.",
             )?;
@@ -63,7 +71,7 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
     let mut has_controller = view.controller.is_some();
     let mut recovered = Vec::new();
     if has_controller && args.accept_loss && !found.is_empty() {
-        say(waiting)?;
+        report(waiting)?;
         match client.elect_leaders(Election::Unclean).await {
             Ok(elected) => recovered = elected,
             Err(ClientError::Refused { code, .. }) if code == ErrorCode::NotController.code() => {
@@ -73,20 +81,19 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
         }
     }
     if !has_controller {
-        return Err(CommandError::Argument(NO_CONTROLLER.to_owned()));
+        return Err(CommandError::Failed(NO_CONTROLLER.to_owned()));
     }
     let is_recovered = |it: &&Leaderless| {
         recovered.iter().any(|(topic, partition)| *topic == it.topic && *partition == it.partition)
     };
     let (recovered, left): (Vec<_>, Vec<_>) = found.iter().partition(is_recovered);
     if args.client.json {
-        let named = |some: &[&Leaderless]| -> Vec<_> {
-            let name = |it: &&Leaderless| json!({ "topic": it.topic, "partition": it.partition.0 });
-            some.iter().map(name).collect()
-        };
-        return output::json(
-            &json!({ "recovered": named(&recovered), "leaderless": named(&left) }),
-        );
+        let as_json =
+            |it: &&Leaderless| PartitionJson { topic: it.topic.clone(), partition: it.partition.0 };
+        return output::json(&RecoveryJson {
+            recovered: recovered.iter().map(as_json).collect(),
+            leaderless: left.iter().map(as_json).collect(),
+        });
     }
     if found.is_empty() {
         return output::line("Nothing to recover: every partition has a leader.");
@@ -117,10 +124,10 @@ fn leaderless(view: &ClusterView) -> Vec<Leaderless> {
     partitions.collect()
 }
 
-fn list(some: &[&Leaderless], say: impl Fn(&str, &str) -> String) -> Result<(), CommandError> {
+fn list(some: &[&Leaderless], describe: impl Fn(&str, &str) -> String) -> Result<(), CommandError> {
     for Leaderless { topic, partition, nodes } in some.iter().take(SHOWN_MAX) {
         let nodes = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        output::line(&say(&format!("{topic}-{partition}"), &nodes))?;
+        output::line(&describe(&format!("{topic}-{partition}"), &nodes))?;
     }
     match some.len().saturating_sub(SHOWN_MAX) {
         0 => Ok(()),

@@ -3,10 +3,10 @@
 use std::io::Write;
 use std::str::FromStr;
 
-use serde_json::{Value, json};
+use serde::Serialize;
 use vltava_client::ConsumedRecord;
 
-use crate::output;
+use crate::output::{Data, to_json};
 
 /// How records are printed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -84,7 +84,7 @@ pub(super) fn print(records: &[ConsumedRecord], format: &Format) -> std::io::Res
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     for record in records {
         match format {
-            Format::Json => writeln!(out, "{}", as_json(record))?,
+            Format::Json => writeln!(out, "{}", to_json(&RecordJson::of(record)))?,
             Format::Parts(parts) => {
                 for part in parts {
                     write_part(&mut out, part, record)?;
@@ -117,22 +117,35 @@ fn write_part(out: &mut impl Write, part: &Part, record: &ConsumedRecord) -> std
     }
 }
 
-fn as_json(record: &ConsumedRecord) -> Value {
-    let header = |(key, value): &(Vec<u8>, Option<Vec<u8>>)| {
-        json!([output::bytes(Some(key)), output::bytes(value.as_deref())])
-    };
-    json!({
-        "partition": record.partition.0,
-        "offset": record.offset.0,
-        "timestamp": record.timestamp.0,
-        "key": output::bytes(record.key.as_deref()),
-        "value": output::bytes(record.value.as_deref()),
-        "headers": record.headers.iter().map(header).collect::<Vec<_>>(),
-    })
+/// A record in `--format json`.
+#[derive(Serialize)]
+struct RecordJson<'a> {
+    partition: i32,
+    offset: i64,
+    timestamp: i64,
+    key: Option<Data<'a>>,
+    value: Option<Data<'a>>,
+    headers: Vec<(Data<'a>, Option<Data<'a>>)>,
+}
+
+impl<'a> RecordJson<'a> {
+    fn of(record: &'a ConsumedRecord) -> Self {
+        let headers = record.headers.iter();
+        let headers = headers.map(|(key, value)| (Data::of(key), value.as_deref().map(Data::of)));
+        Self {
+            partition: record.partition.0,
+            offset: record.offset.0,
+            timestamp: record.timestamp.0,
+            key: record.key.as_deref().map(Data::of),
+            value: record.value.as_deref().map(Data::of),
+            headers: headers.collect(),
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
     use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
 
     use super::*;
@@ -149,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn formats_print_what_they_name() {
+    fn placeholders_are_replaced_by_fields_of_the_record() {
         let check = |format: &str, expected: Result<&str, &str>| {
             let printed = format.parse::<Format>().map(|format| {
                 let Format::Parts(parts) = format else { panic!("{format:?}") };
@@ -172,7 +185,7 @@ mod tests {
 
     #[test]
     fn missing_values_are_null_in_json() {
-        let json = as_json(&record());
+        let json = to_json(&RecordJson::of(&record()));
         assert_eq!(json["value"], Value::Null);
         assert_eq!(json["headers"], json!([["a", "1"], ["b", null]]));
     }

@@ -52,7 +52,7 @@ impl GroupArgs {
 }
 
 /// A group member, and its progress.
-struct Reading {
+struct GroupConsumer {
     client: Client,
     member: Member,
     topic: ClusterTopic,
@@ -71,26 +71,26 @@ struct Reading {
 /// Reads until there were enough records, or until Ctrl-C; then commits and leaves. A second Ctrl-C exits
 /// at once.
 pub(super) async fn consume(args: ConsumeArgs) -> Result<(), CommandError> {
-    let mut reading = Reading::begin(&args).await?;
+    let mut consumer = GroupConsumer::new(&args).await?;
     let done = tokio::select! {
-        done = reading.read() => done,
+        done = consumer.read() => done,
         () = interrupted() => Ok(()),
     };
     // Even after a failure: else the others would wait for the session timeout.
     let left = tokio::select! {
-        left = reading.leave() => left,
+        left = consumer.leave() => left,
         () = interrupted() => {
-            Err(CommandError::Argument("interrupted before leaving the group".to_owned()))
+            Err(CommandError::Failed("interrupted before leaving the group".to_owned()))
         }
     };
     done.and(left)
 }
 
-impl Reading {
-    async fn begin(args: &ConsumeArgs) -> Result<Self, CommandError> {
+impl GroupConsumer {
+    async fn new(args: &ConsumeArgs) -> Result<Self, CommandError> {
         if matches!(args.start(), StartOffset::At(_)) {
             let wrong = "--offset N cannot be used with --group; see `vltava group reset-offsets`";
-            return Err(CommandError::Argument(wrong.to_owned()));
+            return Err(CommandError::Usage(wrong.to_owned()));
         }
         let mut client = args.client.connect().await?;
         let topic = client.topic(&args.topic, false).await?;
@@ -119,14 +119,14 @@ impl Reading {
 
     /// Reads records. Tolerates temporary failures for up to the request timeout.
     async fn read(&mut self) -> Result<(), CommandError> {
-        let mut trouble: Option<Instant> = None;
+        let mut failing_since: Option<Instant> = None;
         loop {
             match self.step().await {
                 Ok(Step::Done) => return Ok(()),
                 Ok(Step::Idle) => {}
-                Ok(Step::Moved) => trouble = None,
+                Ok(Step::Progressed) => failing_since = None,
                 Err(CommandError::Client(error)) if error.is_passing() => {
-                    let since = *trouble.get_or_insert_with(Instant::now);
+                    let since = *failing_since.get_or_insert_with(Instant::now);
                     if since.elapsed() >= self.client.timeout() {
                         return Err(error.into());
                     }
@@ -140,18 +140,18 @@ impl Reading {
     async fn step(&mut self) -> Result<Step, CommandError> {
         if !self.is_joined {
             self.join().await?;
-            return Ok(Step::Moved);
+            return Ok(Step::Progressed);
         }
         if Instant::now() >= self.heartbeat_due {
             let standing = self.member.heartbeat(&mut self.client).await?;
             self.heartbeat_due = Instant::now() + self.heartbeat_interval;
-            self.stand(standing).await?;
-            return Ok(Step::Moved);
+            self.handle_standing(standing).await?;
+            return Ok(Step::Progressed);
         }
         if Instant::now() >= self.commit_due {
             let standing = self.commit().await?;
-            self.stand(standing).await?;
-            return Ok(Step::Moved);
+            self.handle_standing(standing).await?;
+            return Ok(Step::Progressed);
         }
         let Some(wait) = self.printer.next_wait(self.client.timeout()) else {
             return Ok(Step::Done);
@@ -163,7 +163,7 @@ impl Reading {
             return Ok(Step::Idle);
         }
         self.fetch(wait).await?;
-        Ok(Step::Moved)
+        Ok(Step::Progressed)
     }
 
     /// Joins the group, and looks up where to start.
@@ -186,12 +186,12 @@ impl Reading {
         self.is_joined = true;
         self.heartbeat_due = Instant::now() + self.heartbeat_interval;
         self.commit_due = Instant::now() + self.commit_interval;
-        self.printer.listen();
+        self.printer.reset_idle_timer();
         Ok(())
     }
 
     /// Reacts to the member's standing in the group.
-    async fn stand(&mut self, standing: Standing) -> Result<(), CommandError> {
+    async fn handle_standing(&mut self, standing: Standing) -> Result<(), CommandError> {
         match standing {
             Standing::Steady => return Ok(()),
             // The group accepts commits until all members have rejoined.
@@ -234,13 +234,13 @@ impl Reading {
             self.topic = self.client.topic(&self.topic.name, false).await?;
         }
         let rest = self.printer.print(consumed.records)?;
-        unread(&mut positions, &rest);
+        rewind(&mut positions, &rest);
         self.positions = positions;
-        self.begin_again(&consumed.out_of_range).await
+        self.reset_positions(&consumed.out_of_range).await
     }
 
     /// Restarts partitions whose position was deleted as if the group had no offset for them.
-    async fn begin_again(&mut self, lost: &[PartitionIndex]) -> Result<(), CommandError> {
+    async fn reset_positions(&mut self, lost: &[PartitionIndex]) -> Result<(), CommandError> {
         for index in lost {
             let gone = out_of_range(&self.topic, *index, self.positions[index]);
             let found = self.client.start_offsets(&self.topic, &[*index], self.start).await?;
@@ -257,17 +257,18 @@ impl Reading {
     /// Commits what was printed and leaves the group.
     async fn leave(&mut self) -> Result<(), CommandError> {
         let committed = if self.is_joined {
-            self.insist(async |reading| reading.commit().await.map(drop)).await
+            self.retry(async |consumer| consumer.commit().await.map(drop)).await
         } else {
             Ok(())
         };
-        let left = async |reading: &mut Self| Ok(reading.member.leave(&mut reading.client).await?);
-        self.insist(left).await?;
+        let left =
+            async |consumer: &mut Self| Ok(consumer.member.leave(&mut consumer.client).await?);
+        self.retry(left).await?;
         committed
     }
 
     /// Retries a last step after a temporary failure, such as a restarted broker.
-    async fn insist(
+    async fn retry(
         &mut self,
         mut step: impl AsyncFnMut(&mut Self) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
@@ -287,14 +288,14 @@ impl Reading {
 
 /// The result of a step.
 enum Step {
-    Moved,
+    Progressed,
     Idle,
     /// There were enough records.
     Done,
 }
 
 /// Moves the positions back to the first record of each partition that was not printed.
-fn unread(positions: &mut BTreeMap<PartitionIndex, Offset>, records: &[ConsumedRecord]) {
+fn rewind(positions: &mut BTreeMap<PartitionIndex, Offset>, records: &[ConsumedRecord]) {
     for record in records {
         if let Some(position) = positions.get_mut(&record.partition) {
             *position = (*position).min(record.offset);

@@ -1,13 +1,13 @@
 //! `vltava group delete` and `vltava group delete-offsets`.
 
 use clap::Args;
-use serde_json::json;
+use serde::Serialize;
 use vltava_client::ClientError;
 
 use super::scope::{Scope, resolve};
 use super::with_advice;
 use crate::progress::Progress;
-use crate::{ClientArgs, CommandError, output, sift};
+use crate::{ClientArgs, CommandError, output, split_results};
 
 /// `vltava group delete`.
 #[derive(Debug, Args)]
@@ -31,6 +31,22 @@ pub struct DeleteOffsetsArgs {
     client: ClientArgs,
 }
 
+/// A group in the JSON of `vltava group delete`.
+#[derive(Serialize)]
+struct DeletedGroupJson<'a> {
+    group: &'a str,
+    deleted: bool,
+}
+
+/// A partition in the JSON of `vltava group delete-offsets`.
+#[derive(Serialize)]
+struct DeletedOffsetJson<'a> {
+    group: &'a str,
+    topic: &'a str,
+    partition: i32,
+    deleted: bool,
+}
+
 pub(super) async fn groups(args: DeleteArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
     let mut progress = Progress::items(args.groups.len() as u64, "groups");
@@ -40,10 +56,10 @@ pub(super) async fn groups(args: DeleteArgs) -> Result<(), CommandError> {
         progress.add(1);
     }
     drop(progress);
-    let (deleted, failed) = sift(results);
+    let (deleted, failed) = split_results(results);
     if args.client.json {
-        let deleted = deleted.iter().map(|group| json!({ "group": group, "deleted": true }));
-        output::json(&deleted.collect())?;
+        let deleted = deleted.iter().map(|group| DeletedGroupJson { group, deleted: true });
+        output::json(&deleted.collect::<Vec<_>>())?;
     } else {
         for group in deleted {
             output::line(&format!("group {group} deleted"))?;
@@ -64,14 +80,15 @@ pub(super) async fn offsets(args: DeleteOffsetsArgs) -> Result<(), CommandError>
             Err(ClientError::Refused { what, code, message: None })
         }
     };
-    let (deleted, failed) = sift(answers.into_iter().map(result));
+    let (deleted, failed) = split_results(answers.into_iter().map(result));
     if args.client.json {
-        let deleted = deleted.iter().map(|(topic, partition)| {
-            json!({
-                "group": group, "topic": topic, "partition": partition.0, "deleted": true,
-            })
+        let deleted = deleted.iter().map(|(topic, partition)| DeletedOffsetJson {
+            group,
+            topic,
+            partition: partition.0,
+            deleted: true,
         });
-        output::json(&deleted.collect())?;
+        output::json(&deleted.collect::<Vec<_>>())?;
     } else {
         for (topic, partition) in deleted {
             output::line(&format!("offset of group {group} for {topic}-{partition} deleted"))?;

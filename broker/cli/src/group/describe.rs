@@ -1,7 +1,7 @@
 //! `vltava group describe`: shows members, committed offsets and lag.
 
 use clap::Args;
-use serde_json::{Value, json};
+use serde::Serialize;
 use vltava_client::group::protocol::Partitions;
 use vltava_client::group::{GroupDescription, GroupMember};
 
@@ -32,7 +32,7 @@ pub(super) async fn run(args: DescribeArgs) -> Result<(), CommandError> {
     }
     if args.client.json {
         let groups = described.iter().map(|(group, positions)| as_json(group, positions));
-        return output::json(&groups.collect());
+        return output::json(&groups.collect::<Vec<_>>());
     }
     for (place, (group, positions)) in described.iter().enumerate() {
         if place > 0 {
@@ -43,51 +43,92 @@ pub(super) async fn run(args: DescribeArgs) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// A group as JSON, without its positions.
-pub(super) fn group_as_json(group: &GroupDescription) -> Value {
-    let member = |member: &GroupMember| {
-        let assignment: Vec<Value> = member
-            .assignment
-            .iter()
-            .map(|(topic, partitions)| {
-                let partitions: Vec<i32> = partitions.iter().map(|index| index.0).collect();
-                json!({ "topic": topic, "partitions": partitions })
-            })
-            .collect();
-        json!({
-            "member": member.member_id,
-            "instance": member.instance_id,
-            "client": member.client_id,
-            "host": member.host,
-            "topics": member.topics,
-            "assignment": assignment,
-        })
-    };
-    json!({
-        "group": group.group,
-        "state": group.state,
-        "type": group.kind,
-        "protocol_type": group.protocol_type,
-        "assignor": group.assignor,
-        "epoch": group.epoch,
-        "coordinator": group.coordinator.0,
-        "members": group.members.iter().map(member).collect::<Vec<_>>(),
-    })
+/// A group in the JSON of `vltava group describe`.
+#[derive(Serialize)]
+struct GroupJson<'a> {
+    group: &'a str,
+    state: &'a str,
+    #[serde(rename = "type")]
+    kind: &'a str,
+    protocol_type: &'a str,
+    assignor: &'a str,
+    epoch: Option<i32>,
+    coordinator: i32,
+    members: Vec<MemberJson<'a>>,
+    offsets: Vec<PositionJson<'a>>,
 }
 
-fn as_json(group: &GroupDescription, positions: &[Position]) -> Value {
-    let position = |position: &Position| {
-        let mut object = position.as_json();
-        object["member"] = json!(position.owner_of(group).map(|member| member.member_id.as_str()));
-        object
+#[derive(Serialize)]
+struct MemberJson<'a> {
+    member: &'a str,
+    instance: Option<&'a str>,
+    client: &'a str,
+    host: &'a str,
+    topics: &'a [String],
+    assignment: Vec<AssignmentJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct AssignmentJson<'a> {
+    topic: &'a str,
+    partitions: Vec<i32>,
+}
+
+#[derive(Serialize)]
+struct PositionJson<'a> {
+    topic: &'a str,
+    partition: i32,
+    committed: Option<i64>,
+    leader_epoch: Option<i32>,
+    metadata: Option<&'a str>,
+    end: Option<i64>,
+    lag: Option<i64>,
+    member: Option<&'a str>,
+}
+
+fn as_json<'a>(group: &'a GroupDescription, positions: &'a [Position]) -> GroupJson<'a> {
+    let member = |member: &'a GroupMember| {
+        let assignment = member.assignment.iter().map(|(topic, partitions)| AssignmentJson {
+            topic,
+            partitions: partitions.iter().map(|index| index.0).collect(),
+        });
+        MemberJson {
+            member: &member.member_id,
+            instance: member.instance_id.as_deref(),
+            client: &member.client_id,
+            host: &member.host,
+            topics: &member.topics,
+            assignment: assignment.collect(),
+        }
     };
-    let mut object = group_as_json(group);
-    object["offsets"] = positions.iter().map(position).collect();
-    object
+    let position = |position: &'a Position| {
+        let committed = position.committed.as_ref();
+        PositionJson {
+            topic: &position.topic,
+            partition: position.partition.0,
+            committed: committed.map(|it| it.offset.0),
+            leader_epoch: committed.map(|it| it.leader_epoch),
+            metadata: committed.map(|it| it.metadata.as_str()),
+            end: position.end.map(|end| end.0),
+            lag: position.lag(),
+            member: position.owner_of(group).map(|member| member.member_id.as_str()),
+        }
+    };
+    GroupJson {
+        group: &group.group,
+        state: &group.state,
+        kind: &group.kind,
+        protocol_type: &group.protocol_type,
+        assignor: &group.assignor,
+        epoch: group.epoch,
+        coordinator: group.coordinator.0,
+        members: group.members.iter().map(member).collect(),
+        offsets: positions.iter().map(position).collect(),
+    }
 }
 
 /// The first line about a group.
-pub(super) fn title(group: &GroupDescription) -> String {
+fn title(group: &GroupDescription) -> String {
     let assignor = if group.assignor.is_empty() { "-" } else { &group.assignor };
     format!(
         "group {}  state {}  type {}  assignor {assignor}  coordinator {}  members {}",

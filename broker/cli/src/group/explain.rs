@@ -5,13 +5,15 @@
 
 mod admin;
 mod findings;
+mod json;
 mod protocol;
 
 use std::time::Duration;
 
 use clap::Args;
 use findings::{Findings, MemberLag};
-use serde_json::Value;
+use vltava_findings::words::span;
+
 use vltava_client::ClientError;
 use vltava_findings::group_report::{
     GroupReport, MemberReport, RebalanceReport, SharedReport, TopicReport,
@@ -22,7 +24,7 @@ use vltava_protocol::ids::Timestamp;
 use super::position::or_dash;
 use crate::{ClientArgs, CommandError, output};
 
-/// Of a member with more partitions, only their number is shown.
+/// For a member with more partitions, only their number is shown.
 const PARTITIONS_SHOWN: usize = 12;
 /// Timeout of the admin listener when --admin was not given.
 const GUESSED_TIMEOUT: Duration = Duration::from_secs(2);
@@ -56,48 +58,11 @@ pub(super) async fn run(args: ExplainArgs) -> Result<(), CommandError> {
         Some(report) => report,
         None => protocol::report(&mut client, &group).await?,
     };
-    let findings = Findings::of(&report);
+    let findings = Findings::of(&report, has_history);
     if args.client.json {
-        return output::json(&as_json(&report, &findings, has_history)?);
+        return json::print(&report, &findings, has_history);
     }
     print(&report, &findings, has_history)
-}
-
-fn as_json(
-    report: &GroupReport,
-    findings: &Findings,
-    has_history: bool,
-) -> Result<Value, CommandError> {
-    let unreadable = |error: serde_json::Error| CommandError::Argument(error.to_string());
-    let mut object = serde_json::to_value(report).map_err(unreadable)?;
-    object["findings"] = serde_json::to_value(findings).map_err(unreadable)?;
-    object["source"] = Value::from(if has_history { "admin" } else { "protocol" });
-    if !has_history {
-        clear_unknown(&mut object);
-    }
-    Ok(object)
-}
-
-/// Sets to null what the protocol does not offer; else it would be a default value.
-fn clear_unknown(report: &mut Value) {
-    report["rebalances"] = Value::Null;
-    report["leader"] = Value::Null;
-    report["undecided_records"] = Value::Null;
-    report["coordinator"]["partition"] = Value::Null;
-    let clear = |objects: &mut Value, fields: &[&str]| {
-        for object in objects.as_array_mut().into_iter().flatten() {
-            for field in fields {
-                object[*field] = Value::Null;
-            }
-        }
-    };
-    clear(&mut report["members"], &["session_timeout_ms", "rebalance_timeout_ms"]);
-    clear(&mut report["offsets"], &["committed_at_ms"]);
-    clear(&mut report["findings"]["members"], &["waited_for", "disturbed"]);
-    // Groups of the newer protocol have an epoch, which is never 0.
-    if report["generation"] == 0 {
-        report["generation"] = Value::Null;
-    }
 }
 
 fn print(report: &GroupReport, findings: &Findings, history: bool) -> Result<(), CommandError> {
@@ -114,7 +79,7 @@ fn print(report: &GroupReport, findings: &Findings, history: bool) -> Result<(),
         output::line(&format!("- {sentence}"))?;
     }
     if !findings.members.is_empty() {
-        print_members(report, findings, history)?;
+        print_members(report, findings)?;
     }
     if !report.shared.is_empty() {
         print_shared(report)?;
@@ -141,11 +106,7 @@ fn partitions(member: &MemberReport) -> String {
     member.assignment.iter().map(topic).collect::<Vec<_>>().join("  ")
 }
 
-fn print_members(
-    report: &GroupReport,
-    findings: &Findings,
-    has_history: bool,
-) -> Result<(), CommandError> {
+fn print_members(report: &GroupReport, findings: &Findings) -> Result<(), CommandError> {
     let member = |id: &str| report.members.iter().find(|member| member.member_id == id);
     let row = |lag: &MemberLag| {
         let of_member = |field: fn(&MemberReport) -> &str| {
@@ -156,11 +117,11 @@ fn print_members(
             of_member(|member| &member.client_id),
             of_member(|member| &member.client_host),
             or_dash(member(&lag.member_id).map(partitions).filter(|it| !it.is_empty())),
-            // Nobody knows what a group has read that has never committed an offset.
+            // The lag is unknown if the group has never committed an offset.
             or_dash((!report.offsets.is_empty()).then_some(lag.lag_records)),
-            or_dash(lag.lag_ms.map(time::show_ms)),
-            or_dash(has_history.then_some(lag.waited_for)),
-            or_dash(has_history.then_some(lag.disturbed)),
+            or_dash(lag.lag_ms.map(span)),
+            or_dash(lag.rebalances_delayed),
+            or_dash(lag.rebalances_caused),
         ]
     };
     let header =
@@ -168,7 +129,7 @@ fn print_members(
     output::table(&header, findings.members.iter().map(row).collect())
 }
 
-/// What a share group works on, and what it has set aside.
+/// Prints the delivery state of a share group, and the records that it has set aside.
 fn print_shared(report: &GroupReport) -> Result<(), CommandError> {
     let row = |shared: &SharedReport| {
         let place = format!("{}-{}", shared.topic, shared.partition);
@@ -209,7 +170,7 @@ fn print_rebalances(rebalances: &[RebalanceReport]) -> Result<(), CommandError> 
             rebalance.cause.clone(),
             rebalance.member_id.clone(),
             rebalance.client_host.clone(),
-            or_dash(rebalance.took_ms.map(time::show_ms)),
+            or_dash(rebalance.took_ms.map(span)),
             or_dash(rebalance.slowest_member.as_ref()),
             reason.unwrap_or("-").to_owned(),
         ]

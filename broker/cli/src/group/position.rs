@@ -1,8 +1,7 @@
 //! The progress of a group in each partition: its committed offset, and the end of the log.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap};
 
-use serde_json::{Value, json};
 use vltava_client::group::protocol::Partitions;
 use vltava_client::group::share::SHARE;
 use vltava_client::group::{Committed, GroupDescription, GroupMember};
@@ -19,8 +18,8 @@ pub(super) struct Position {
     pub committed: Option<Committed>,
     /// The end of the log; none if it is unknown, as for a deleted topic.
     pub end: Option<Offset>,
-    /// The records that a share group has not done, if the broker says so.
-    pub undone: Option<i64>,
+    /// The lag of a share group, if the broker reports it.
+    pub share_lag: Option<i64>,
     /// The member that reads it, by its index in the description.
     pub owner: Option<usize>,
 }
@@ -29,25 +28,12 @@ impl Position {
     /// The number of unread records.
     pub(super) fn lag(&self) -> Option<i64> {
         let committed = self.committed.as_ref()?.offset;
-        self.undone.or_else(|| Some((self.end?.0 - committed.0).max(0)))
+        self.share_lag.or_else(|| Some((self.end?.0 - committed.0).max(0)))
     }
 
     /// The member that reads it.
     pub(super) fn owner_of<'a>(&self, group: &'a GroupDescription) -> Option<&'a GroupMember> {
         self.owner.map(|place| &group.members[place])
-    }
-
-    /// The position as JSON, without the member.
-    pub(super) fn as_json(&self) -> Value {
-        json!({
-            "topic": self.topic,
-            "partition": self.partition.0,
-            "committed": self.committed.as_ref().map(|committed| committed.offset.0),
-            "leader_epoch": self.committed.as_ref().map(|committed| committed.leader_epoch),
-            "metadata": self.committed.as_ref().map(|committed| committed.metadata.as_str()),
-            "end": self.end.map(|end| end.0),
-            "lag": self.lag(),
-        })
     }
 }
 
@@ -60,9 +46,10 @@ pub(super) fn or_dash<T: ToString>(value: Option<T>) -> String {
 pub(super) async fn topics_of(
     client: &mut Client,
     names: impl IntoIterator<Item = &String>,
-) -> Result<BTreeMap<String, ClusterTopic>, CommandError> {
-    let names: BTreeSet<&str> = names.into_iter().map(String::as_str).collect();
-    let names: Vec<&str> = names.into_iter().collect();
+) -> Result<HashMap<String, ClusterTopic>, CommandError> {
+    let mut names: Vec<&str> = names.into_iter().map(String::as_str).collect();
+    names.sort_unstable();
+    names.dedup();
     let topics = client.cluster(Some(&names), false).await?.topics.into_iter();
     Ok(topics.filter(|one| one.error == 0).map(|one| (one.name.clone(), one)).collect())
 }
@@ -92,7 +79,7 @@ pub(super) async fn positions(
         wanted.entry(topic.clone()).or_default().push(*partition);
     }
     let topics = topics_of(client, wanted.keys()).await?;
-    let mut ends = BTreeMap::new();
+    let mut ends = HashMap::new();
     for (name, partitions) in &wanted {
         let Some(topic) = topics.get(name) else { continue };
         // The request would fail for all of them if one had no leader.
@@ -106,7 +93,7 @@ pub(super) async fn positions(
     let position = |(place, owner): ((String, PartitionIndex), Option<usize>)| Position {
         committed: committed.remove(&place),
         end: ends.get(&place).copied(),
-        undone: shared.get(&place).and_then(|offset| offset.lag),
+        share_lag: shared.get(&place).and_then(|offset| offset.lag),
         owner,
         topic: place.0,
         partition: place.1,

@@ -1,7 +1,8 @@
-//! `vltava group redrive`: a share group gets records again that it has set aside.
+//! `vltava group redrive`: delivers the records again that a share group has set aside.
 
 use clap::Args;
-use serde_json::json;
+use serde::Serialize;
+use vltava_findings::words::plural;
 
 use super::scope::{Scope, resolve};
 use crate::{ClientArgs, CommandError, output};
@@ -21,6 +22,13 @@ pub struct RedriveArgs {
     client: ClientArgs,
 }
 
+/// The JSON of `vltava group redrive`.
+#[derive(Serialize)]
+struct RedrivenJson<'a> {
+    group: &'a str,
+    redriven: u64,
+}
+
 pub(super) async fn run(args: RedriveArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
     let partitions = resolve(&mut client, &args.scopes).await?;
@@ -30,7 +38,7 @@ pub(super) async fn run(args: RedriveArgs) -> Result<(), CommandError> {
         .collect();
     if !args.offsets.is_empty() && places.len() != 1 {
         let wrong = "--offset needs a single partition, such as --topic orders:0";
-        return Err(CommandError::Argument(wrong.to_owned()));
+        return Err(CommandError::Usage(wrong.to_owned()));
     }
     // -1 stands for all records of a partition.
     let offsets = if args.offsets.is_empty() { vec![-1] } else { args.offsets };
@@ -42,7 +50,11 @@ pub(super) async fn run(args: RedriveArgs) -> Result<(), CommandError> {
         .collect();
     let count = client.redrive(&args.group, &wanted).await?;
     if args.client.json {
-        return output::json(&json!({ "group": args.group, "redriven": count }));
+        return output::json(&RedrivenJson { group: &args.group, redriven: count });
     }
-    output::line(&format!("group {}: {count} record(s) will be delivered again", args.group))
+    output::line(&format!(
+        "group {}: {} will be delivered again",
+        args.group,
+        plural(count, "record")
+    ))
 }

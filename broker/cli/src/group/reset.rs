@@ -2,18 +2,20 @@
 //!
 //! The rules are those of Kafka's own tool (`ConsumerGroupCommand`): an offset outside the log is replaced
 //! by its nearest end, and nothing changes without `--execute`. But the group may have members. They start
-//! again from the new offsets. It may also be a share group, which then forgets its open records.
+//! again from the new offsets. It may also be a share group, which then discards the state of its unfinished
+//! records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
-use serde_json::json;
+use serde::Serialize;
 use vltava_client::admin::Resource;
 use vltava_client::group::protocol::Partitions;
 use vltava_client::group::share::SHARE;
 use vltava_client::group::{Committed, Offsets};
 use vltava_client::{Client, ClientError, EARLIEST, LATEST};
+use vltava_findings::words::plural;
 use vltava_metadata::time;
 use vltava_node::clock::Clock;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
@@ -95,11 +97,11 @@ impl TargetArgs {
     }
 }
 
-type Place = (String, PartitionIndex);
+type TopicPartition = (String, PartitionIndex);
 
 /// The new offset of one partition.
 pub(crate) struct Reset {
-    place: Place,
+    tp: TopicPartition,
     before: Option<Offset>,
     after: Offset,
     note: String,
@@ -122,7 +124,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
         BTreeMap::new()
     } else if is_share_group {
         let offsets = client.share_offsets(&args.group).await?.into_iter();
-        offsets.map(|(place, offset)| (place, offset.committed())).collect()
+        offsets.map(|(tp, offset)| (tp, offset.committed())).collect()
     } else {
         client.committed(&args.group, None).await?
     };
@@ -130,7 +132,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
     let resets = plan(&mut client, targets, &committed).await?;
     if args.execute {
         // In one request: members that start again must find all offsets.
-        let offsets = resets.iter().map(|reset| (reset.place.clone(), reset.after)).collect();
+        let offsets = resets.iter().map(|reset| (reset.tp.clone(), reset.after)).collect();
         let restarted = if is_share_group {
             client.restart_share_group(&args.group, &offsets).await
         } else {
@@ -141,7 +143,8 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
     print(&args, &resets)
 }
 
-/// Whether a group that does not exist yet is meant to be a share group. Not if the broker refuses to say.
+/// Whether a group that does not exist yet is meant to be a share group. False if its settings cannot be
+/// read.
 async fn has_share_settings(client: &mut Client, group: &str) -> Result<bool, ClientError> {
     let described = client.describe_configs(&[Resource::Group(group.to_owned())]).await?;
     let mut entries = described.into_iter().flatten().flatten();
@@ -166,35 +169,35 @@ pub(crate) async fn plan_all(
     topics: &BTreeMap<String, ReadFrom>,
     args: &TargetArgs,
 ) -> Result<Vec<Reset>, CommandError> {
-    refuse_active(client, group).await?;
+    check_inactive(client, group).await?;
     let committed = client.committed(group, None).await?;
     let now = Clock::default().now();
-    let mut targets = BTreeMap::new();
+    let mut targets = HashMap::new();
     for (name, from) in topics {
         for partition in client.topic(name, false).await?.partitions {
-            let place = (name.clone(), partition.index);
-            let target = match (from, committed.get(&place)) {
+            let tp = (name.clone(), partition.index);
+            let target = match (from, committed.get(&tp)) {
                 (ReadFrom::Beginning, _) => Target::Special(EARLIEST),
                 (ReadFrom::Committed, Some(committed)) => Target::At(committed.offset.0),
                 (ReadFrom::Committed, None) => Target::Special(LATEST),
-                (ReadFrom::Target, committed) => target(group, args, &place, committed, now)?,
+                (ReadFrom::Target, committed) => target(group, args, &tp, committed, now)?,
             };
-            targets.insert(place, target);
+            targets.insert(tp, target);
         }
     }
     plan(client, targets, &committed).await
 }
 
 /// Refuses a group with members. A missing one is fine, as the reset creates it.
-async fn refuse_active(client: &mut Client, group: &str) -> Result<(), CommandError> {
+async fn check_inactive(client: &mut Client, group: &str) -> Result<(), CommandError> {
     match client.describe_group(group).await {
         Err(ClientError::Missing(_)) => Ok(()),
         Err(error) => Err(error.into()),
         Ok(described) if described.is_inactive() => Ok(()),
-        Ok(described) => Err(CommandError::Argument(format!(
-            "group {group} is {} and has {} member(s): stop them before you reset offsets",
+        Ok(described) => Err(CommandError::Failed(format!(
+            "group {group} is {} and has {}: stop all members before you reset offsets",
             described.state,
-            described.members.len()
+            plural(described.members.len(), "member")
         ))),
     }
 }
@@ -203,16 +206,16 @@ async fn refuse_active(client: &mut Client, group: &str) -> Result<(), CommandEr
 async fn targets(
     client: &mut Client,
     args: &ResetArgs,
-    committed: &BTreeMap<Place, Committed>,
-) -> Result<BTreeMap<Place, Target>, CommandError> {
+    committed: &BTreeMap<TopicPartition, Committed>,
+) -> Result<HashMap<TopicPartition, Target>, CommandError> {
     if let Some(path) = &args.from_file {
         let text = std::fs::read_to_string(path)
             .map_err(|error| CommandError::Io { what: path.display().to_string(), error })?;
         let lines = read_plan(&text, &args.group)
-            .map_err(|wrong| CommandError::Argument(format!("{}: {wrong}", path.display())))?;
-        return Ok(lines.into_iter().map(|(place, offset)| (place, Target::At(offset))).collect());
+            .map_err(|wrong| CommandError::Failed(format!("{}: {wrong}", path.display())))?;
+        return Ok(lines.into_iter().map(|(tp, offset)| (tp, Target::At(offset))).collect());
     }
-    let places: Vec<Place> = if args.scope.all_topics {
+    let tps: Vec<TopicPartition> = if args.scope.all_topics {
         committed.keys().cloned().collect()
     } else {
         let of_topic = |(topic, partitions): (String, Vec<PartitionIndex>)| {
@@ -220,22 +223,22 @@ async fn targets(
         };
         resolve(client, &args.scope.scopes).await?.into_iter().flat_map(of_topic).collect()
     };
-    if places.is_empty() {
+    if tps.is_empty() {
         let nothing = format!("group {} has no committed offsets", args.group);
-        return Err(CommandError::Argument(nothing));
+        return Err(CommandError::Failed(nothing));
     }
     let now = Clock::default().now();
-    let target = |place: Place| {
-        let target = target(&args.group, &args.target, &place, committed.get(&place), now)?;
-        Ok((place, target))
+    let target = |tp: TopicPartition| {
+        let target = target(&args.group, &args.target, &tp, committed.get(&tp), now)?;
+        Ok((tp, target))
     };
-    places.into_iter().map(target).collect()
+    tps.into_iter().map(target).collect()
 }
 
 fn target(
     group: &str,
     args: &TargetArgs,
-    (topic, partition): &Place,
+    (topic, partition): &TopicPartition,
     committed: Option<&Committed>,
     now: Timestamp,
 ) -> Result<Target, CommandError> {
@@ -247,7 +250,7 @@ fn target(
     }
     if let Some(shift) = args.shift_by {
         let nothing = || {
-            CommandError::Argument(format!(
+            CommandError::Failed(format!(
                 "group {group} has no committed offset for {topic}-{partition} to shift"
             ))
         };
@@ -266,8 +269,8 @@ fn target(
 }
 
 /// Parses lines `topic,partition,offset` or `group,topic,partition,offset`, and skips those of other groups.
-fn read_plan(text: &str, group: &str) -> Result<BTreeMap<Place, i64>, String> {
-    let mut plan = BTreeMap::new();
+fn read_plan(text: &str, group: &str) -> Result<HashMap<TopicPartition, i64>, String> {
+    let mut plan = HashMap::new();
     for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()) {
         let wrong = || format!("line {number}: expected topic,partition,offset");
         let unquoted = |field: &str| field.trim().trim_matches('"').to_owned();
@@ -290,8 +293,8 @@ fn read_plan(text: &str, group: &str) -> Result<BTreeMap<Place, i64>, String> {
 /// Looks up the new offset of each partition.
 async fn plan(
     client: &mut Client,
-    targets: BTreeMap<Place, Target>,
-    committed: &BTreeMap<Place, Committed>,
+    targets: HashMap<TopicPartition, Target>,
+    committed: &BTreeMap<TopicPartition, Committed>,
 ) -> Result<Vec<Reset>, CommandError> {
     let mut wanted = Partitions::new();
     for (topic, partition) in targets.keys() {
@@ -300,7 +303,8 @@ async fn plan(
     let mut progress = Progress::items(targets.len() as u64, "partitions looked up");
     let topics = topics_of(client, wanted.keys()).await?;
     let mut resets = Vec::new();
-    for (name, partitions) in wanted {
+    for (name, mut partitions) in wanted {
+        partitions.sort_unstable();
         let missing = || ClientError::Missing(format!("topic {name} does not exist"));
         let topic = topics.get(&name).ok_or_else(missing)?;
         for partitions in partitions.chunks(PARTITIONS_PER_REQUEST) {
@@ -308,17 +312,17 @@ async fn plan(
             let ends = client.list_offsets(topic, partitions, LATEST).await?;
             let mut found = BTreeMap::new();
             for &partition in partitions {
-                let place = (name.clone(), partition);
-                if let Target::Time(time) = targets[&place] {
+                let tp = (name.clone(), partition);
+                if let Target::Time(time) = targets[&tp] {
                     // One command has one time for all partitions.
                     if found.is_empty() {
                         found = client.list_offsets(topic, partitions, time.0).await?;
                     }
                 }
                 let bounds = (starts[&partition], ends[&partition]);
-                let (after, note) = resolve_offset(&targets[&place], bounds, found.get(&partition));
-                let before = committed.get(&place).map(|committed| committed.offset);
-                resets.push(Reset { place, before, after, note });
+                let (after, note) = resolve_offset(&targets[&tp], bounds, found.get(&partition));
+                let before = committed.get(&tp).map(|committed| committed.offset);
+                resets.push(Reset { tp, before, after, note });
             }
             progress.add(partitions.len() as u64);
         }
@@ -354,8 +358,7 @@ pub(crate) async fn execute(
 ) -> Result<(), CommandError> {
     let mut progress = Progress::items(resets.len() as u64, "partitions reset");
     for resets in resets.chunks(PARTITIONS_PER_REQUEST) {
-        let offsets: Offsets =
-            resets.iter().map(|reset| (reset.place.clone(), reset.after)).collect();
+        let offsets: Offsets = resets.iter().map(|reset| (reset.tp.clone(), reset.after)).collect();
         client.set_offsets(group, &offsets).await.map_err(with_advice)?;
         progress.add(resets.len() as u64);
     }
@@ -364,17 +367,17 @@ pub(crate) async fn execute(
 
 fn print(args: &ResetArgs, resets: &[Reset]) -> Result<(), CommandError> {
     if args.export {
-        for Reset { place: (topic, partition), after, .. } in resets {
+        for Reset { tp: (topic, partition), after, .. } in resets {
             output::line(&format!("{topic},{partition},{after}"))?;
         }
         return Ok(());
     }
     if args.client.json {
-        return output::json(&json!({
-            "group": args.group,
-            "executed": args.execute,
-            "offsets": as_json(resets),
-        }));
+        return output::json(&ResetJson {
+            group: &args.group,
+            executed: args.execute,
+            offsets: as_json(resets),
+        });
     }
     table(resets)?;
     if args.execute {
@@ -383,24 +386,40 @@ fn print(args: &ResetArgs, resets: &[Reset]) -> Result<(), CommandError> {
     output::line("nothing was changed: --execute applies the new offsets")
 }
 
-pub(crate) fn as_json(resets: &[Reset]) -> serde_json::Value {
-    let reset = |reset: &Reset| {
-        json!({
-            "topic": reset.place.0,
-            "partition": reset.place.1.0,
-            "before": reset.before.map(|before| before.0),
-            "after": reset.after.0,
-            "note": (!reset.note.is_empty()).then_some(&reset.note),
-        })
-    };
-    resets.iter().map(reset).collect()
+/// The JSON of `vltava group reset-offsets`.
+#[derive(Serialize)]
+struct ResetJson<'a> {
+    group: &'a str,
+    executed: bool,
+    offsets: Vec<OffsetJson<'a>>,
+}
+
+/// A [`Reset`] in JSON.
+#[derive(Serialize)]
+pub(crate) struct OffsetJson<'a> {
+    topic: &'a str,
+    partition: i32,
+    before: Option<i64>,
+    after: i64,
+    note: Option<&'a str>,
+}
+
+pub(crate) fn as_json(resets: &[Reset]) -> Vec<OffsetJson<'_>> {
+    let offsets = resets.iter().map(|reset| OffsetJson {
+        topic: &reset.tp.0,
+        partition: reset.tp.1.0,
+        before: reset.before.map(|before| before.0),
+        after: reset.after.0,
+        note: Some(reset.note.as_str()).filter(|note| !note.is_empty()),
+    });
+    offsets.collect()
 }
 
 pub(crate) fn table(resets: &[Reset]) -> Result<(), CommandError> {
     let row = |reset: &Reset| {
         vec![
-            reset.place.0.clone(),
-            reset.place.1.to_string(),
+            reset.tp.0.clone(),
+            reset.tp.1.to_string(),
             or_dash(reset.before),
             reset.after.to_string(),
             reset.note.clone(),
@@ -436,9 +455,12 @@ mod tests {
     fn files_are_parsed() {
         let check = |text: &str, expected: Result<&[(&str, i32, i64)], &str>| {
             let read = read_plan(text, "g").map(|plan| {
-                plan.into_iter()
-                    .map(|((topic, partition), offset)| (topic, partition.0, offset))
-                    .collect::<Vec<_>>()
+                let lines = plan
+                    .into_iter()
+                    .map(|((topic, partition), offset)| (topic, partition.0, offset));
+                let mut lines: Vec<_> = lines.collect();
+                lines.sort_unstable();
+                lines
             });
             let read = read.as_ref().map(|plan| {
                 plan.iter().map(|(topic, p, offset)| (topic.as_str(), *p, *offset)).collect()

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
+use vltava_findings::words::plural;
 use vltava_metadata::image::keeps_metadata;
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::batch::{split_batches, verify_crc};
@@ -51,15 +52,17 @@ enum Remedy {
 }
 
 pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
-    let refuse = |error: &dyn std::fmt::Display| CommandError::Argument(error.to_string());
     if !args.data_dir.is_dir() {
-        return Err(refuse(&format!("directory {} does not exist", args.data_dir.display())));
+        return Err(CommandError::Failed(format!(
+            "directory {} does not exist",
+            args.data_dir.display()
+        )));
     }
-    let disk = MappedDisk::open(&args.data_dir).map_err(|error| refuse(&error))?;
-    let _lock = DirLock::acquire(disk.root()).map_err(|error| refuse(&error))?;
+    let disk = MappedDisk::open(&args.data_dir).map_err(CommandError::failed)?;
+    let _lock = DirLock::acquire(disk.root()).map_err(CommandError::failed)?;
     let disk: Arc<dyn Disk> = disk;
     let config = WalConfig::default();
-    let recovered = wal::recover(disk.clone(), config).map_err(|error| refuse(&error))?;
+    let recovered = wal::recover(disk.clone(), config).map_err(CommandError::failed)?;
     let damaged = find(&disk, &recovered);
     drop(recovered);
     if damaged.is_empty() {
@@ -78,25 +81,28 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
         return output::line("nothing was changed: --execute truncates these logs");
     }
     let count = damaged.len();
-    let (mut cuts, mut forgetful) = (BTreeMap::new(), 0);
+    let (mut cuts, mut without_producers) = (BTreeMap::new(), 0);
     for log in damaged {
         match log.remedy {
             Remedy::Truncate(place, _) => _ = cuts.insert(log.replica, place),
             Remedy::ForgetProducers(log) => {
-                log.accept_lost_producers().map_err(|error| refuse(&error))?;
-                forgetful += 1;
+                log.accept_lost_producers().map_err(CommandError::failed)?;
+                without_producers += 1;
             }
             Remedy::None => {}
         }
     }
-    wal::recover_cut(disk, config, &cuts).map_err(|error| refuse(&error))?;
-    output::line(&format!("{} logs will be truncated at the next start", cuts.len()))?;
-    if forgetful > 0 {
-        output::line(&format!("{forgetful} logs continue without their producer state"))?;
+    wal::recover_cut(disk, config, &cuts).map_err(CommandError::failed)?;
+    output::line(&format!("{} will be truncated at the next start", plural(cuts.len(), "log")))?;
+    if without_producers > 0 {
+        output::line(&format!(
+            "{} will continue without producer state",
+            plural(without_producers, "log")
+        ))?;
     }
-    if cuts.len() + forgetful < count {
-        return Err(refuse(
-            &"some logs cannot be repaired: delete their topics, or restore a backup",
+    if cuts.len() + without_producers < count {
+        return Err(CommandError::failed(
+            "some logs cannot be repaired: delete their topics, or restore a backup",
         ));
     }
     Ok(())

@@ -1,7 +1,8 @@
 //! Shows a segment file, and checks that each batch continues the one before.
 
 use bytes::Bytes;
-use serde_json::{Value, json};
+use vltava_findings::words::plural;
+
 use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, verify_crc};
@@ -10,14 +11,16 @@ use vltava_protocol::record::control::{InternalBatch, InternalKind};
 use vltava_protocol::record::record::{Record, Records};
 use vltava_storage::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
+use super::json::{Batch, BatchContent, BatchProducer, Entry};
 use super::{Line, Printer, Shown};
-use crate::{CommandError, output};
+use crate::CommandError;
+use crate::output::{Data, to_json};
 
 /// The most bytes of an uncompressed batch.
 const INFLATED_BYTES_MAX: usize = 512 << 20;
 
 /// The position in the file, and what the next batch must continue.
-struct Place {
+struct Cursor {
     position: usize,
     index: u64,
     offset: Offset,
@@ -30,124 +33,119 @@ pub(super) fn dump(
     content: &Bytes,
     shown: Shown,
 ) -> Result<(), CommandError> {
-    printer.print(header_line(header))?;
-    let mut place = Place {
+    printer.print(&header_line(header))?;
+    let mut cursor = Cursor {
         position: SEGMENT_HEADER_BYTES as usize,
         index: header.base_index.0,
         offset: header.base_offset,
         epoch: header.epoch_before,
     };
-    while place.position < content.len() {
-        let rest = content.slice(place.position..);
+    while cursor.position < content.len() {
+        let rest = content.slice(cursor.position..);
         let batch = BatchHeader::parse(&rest)
             .ok()
             .filter(|batch| batch.size() <= rest.len())
             .map(|batch| (batch, rest.slice(..batch.size())));
         let Some((batch, bytes)) = batch.filter(|(_, bytes)| verify_crc(bytes)) else {
-            return tail(printer, place.position, &rest);
+            return tail(printer, cursor.position, &rest);
         };
-        if let Some(wrong) = misplaced(&batch, &place) {
-            printer.damage(place.position as u64, &wrong)?;
+        if let Some(wrong) = misplaced(&batch, &cursor) {
+            printer.damage(cursor.position as u64, &wrong)?;
         }
-        printer.print(batch_line(&batch, &bytes, &place))?;
+        printer.print(&batch_line(&batch, &bytes, &cursor))?;
         if shown != Shown::None && !batch.is_internal() {
-            records(printer, &batch, &bytes, place.position, shown)?;
+            records(printer, &batch, &bytes, cursor.position, shown)?;
         }
-        place = Place {
-            position: place.position + batch.size(),
-            index: place.index + 1,
+        cursor = Cursor {
+            position: cursor.position + batch.size(),
+            index: cursor.index + 1,
             offset: batch.end_offset(),
             epoch: batch.leader_epoch,
         };
-        printer.at(place.position);
+        printer.at(cursor.position);
     }
     let end =
-        format!("  {:>10}  end: index {} offset {}", place.position, place.index, place.offset);
-    let json = json!({
-        "kind": "end", "position": place.position, "index": place.index, "offset": place.offset.0,
-    });
-    printer.print(Line { text: end, json })
+        format!("  {:>10}  end: index {} offset {}", cursor.position, cursor.index, cursor.offset);
+    let json =
+        Entry::End { position: cursor.position, index: cursor.index, offset: cursor.offset.0 };
+    printer.print(&Line { text: end, json })
 }
 
-fn header_line(header: &SegmentHeader) -> Line {
+fn header_line(header: &SegmentHeader) -> Line<'static> {
     let (id, generation) = (header.id, header.generation.0);
     let text = format!(
         "  segment {} of replica {}, generation {generation}: base index {} base offset {} after \
          epoch {}",
         id.segment.0, id.replica, header.base_index.0, header.base_offset, header.epoch_before
     );
-    let json = json!({
-        "kind": "segment",
-        "segment": id.segment.0,
-        "replica": id.replica.0,
-        "generation": generation,
-        "base_index": header.base_index.0,
-        "base_offset": header.base_offset.0,
-        "epoch_before": header.epoch_before.0,
-    });
+    let json = Entry::Segment {
+        segment: id.segment.0,
+        replica: id.replica.0,
+        generation,
+        base_index: header.base_index.0,
+        base_offset: header.base_offset.0,
+        epoch_before: header.epoch_before.0,
+    };
     Line { text, json }
 }
 
 /// How a batch contradicts the ones before it, if it does.
-fn misplaced(batch: &BatchHeader, place: &Place) -> Option<String> {
-    if batch.base_offset != place.offset {
-        return Some(format!("expected offset {}, found {}", place.offset, batch.base_offset));
+fn misplaced(batch: &BatchHeader, cursor: &Cursor) -> Option<String> {
+    if batch.base_offset != cursor.offset {
+        return Some(format!("expected offset {}, found {}", cursor.offset, batch.base_offset));
     }
-    (batch.leader_epoch < place.epoch)
-        .then(|| format!("epoch {} after epoch {}", batch.leader_epoch, place.epoch))
+    (batch.leader_epoch < cursor.epoch)
+        .then(|| format!("epoch {} after epoch {}", batch.leader_epoch, cursor.epoch))
 }
 
-fn batch_line(batch: &BatchHeader, bytes: &Bytes, place: &Place) -> Line {
-    let mut json = json!({
-        "kind": "batch",
-        "position": place.position,
-        "index": place.index,
-        "bytes": batch.size(),
-        "base_offset": batch.base_offset.0,
-        "end_offset": batch.end_offset().0,
-        "leader_epoch": batch.leader_epoch.0,
-        "records": batch.record_count,
-    });
+fn batch_line(batch: &BatchHeader, bytes: &Bytes, cursor: &Cursor) -> Line<'static> {
+    let mut json = Batch {
+        position: cursor.position,
+        index: cursor.index,
+        bytes: batch.size(),
+        base_offset: batch.base_offset.0,
+        end_offset: batch.end_offset().0,
+        leader_epoch: batch.leader_epoch.0,
+        records: batch.record_count,
+        ..Batch::default()
+    };
     let start = format!(
         "  {:>10}  index {} epoch {} offset {}",
-        place.position, place.index, batch.leader_epoch, batch.base_offset
+        cursor.position, cursor.index, batch.leader_epoch, batch.base_offset
     );
     if batch.is_internal() {
         let what = internal(bytes);
-        json["internal"] = Value::from(what.clone());
-        return Line { text: format!("{start} {what} ({} bytes)", batch.size()), json };
+        let text = format!("{start} {what} ({} bytes)", batch.size());
+        json.internal = Some(what);
+        return Line { text, json: Entry::Batch(json) };
     }
     let codec = batch.attributes.codec().map_or("unknown codec", Codec::name);
-    json["codec"] = Value::from(codec);
-    json["base_timestamp"] = Value::from(batch.base_timestamp.0);
-    json["max_timestamp"] = Value::from(batch.max_timestamp.0);
-    let text = format!(
-        "{start}..{} {} record(s) {codec} {} bytes time {}",
+    json.content = Some(BatchContent {
+        codec,
+        base_timestamp: batch.base_timestamp.0,
+        max_timestamp: batch.max_timestamp.0,
+    });
+    let mut words = vec![format!(
+        "{start}..{} {} {codec} {} bytes time {}",
         batch.last_offset(),
-        batch.record_count,
+        plural(batch.record_count, "record"),
         batch.size(),
         batch.max_timestamp
-    );
-    let mut line = Line { text, json };
+    )];
     if batch.has_producer() {
-        line.json["producer_id"] = Value::from(batch.producer_id.0);
-        line.json["producer_epoch"] = Value::from(batch.producer_epoch.0);
-        line.json["base_sequence"] = Value::from(batch.base_sequence.0);
-        line.add(&format!(
-            " producer {} epoch {} sequence {}",
-            batch.producer_id, batch.producer_epoch, batch.base_sequence
-        ));
+        let (id, epoch, sequence) = (batch.producer_id, batch.producer_epoch, batch.base_sequence);
+        json.producer = Some(BatchProducer {
+            producer_id: id.0,
+            producer_epoch: epoch.0,
+            base_sequence: sequence.0,
+        });
+        words.push(format!("producer {id} epoch {epoch} sequence {sequence}"));
     }
-    for (flag, name) in [
-        (batch.attributes.is_transactional(), "transactional"),
-        (batch.attributes.is_control(), "control"),
-    ] {
-        if flag {
-            line.json[name] = Value::from(true);
-            line.add(&format!(" {name}"));
-        }
-    }
-    line
+    json.transactional = batch.attributes.is_transactional();
+    json.control = batch.attributes.is_control();
+    words.extend(json.transactional.then(|| "transactional".to_owned()));
+    words.extend(json.control.then(|| "control".to_owned()));
+    Line { text: words.join(" "), json: Entry::Batch(json) }
 }
 
 /// The kind and content of an internal batch.
@@ -190,37 +188,30 @@ fn records(
     };
     for record in Records::new(payload, batch.record_count) {
         match record {
-            Ok(record) => printer.print(record_line(batch, &record, shown))?,
+            Ok(record) => printer.print(&record_line(batch, &record, shown))?,
             Err(error) => return printer.damage(position as u64, &error.to_string()),
         }
     }
     Ok(())
 }
 
-fn record_line(batch: &BatchHeader, record: &Record<'_>, shown: Shown) -> Line {
+fn record_line<'a>(batch: &BatchHeader, record: &Record<'a>, shown: Shown) -> Line<'a> {
     let offset = batch.base_offset + i64::from(record.offset_delta);
     let timestamp = batch.timestamp_of(record.timestamp_delta);
-    let [key, mut value] = [record.key, record.value].map(output::bytes);
+    let [key, mut value] = [record.key, record.value].map(|bytes| bytes.map(Data::of));
     if shown != Shown::Everything && record.value.is_some_and(MetadataRecord::holds_secret) {
-        value = Value::from("hidden: see --secrets");
+        value = Some(Data::Text("hidden: see --secrets"));
     }
-    let headers: Vec<Value> = record
-        .headers
-        .iter()
-        .map(|header| json!([output::bytes(Some(header.key)), output::bytes(header.value)]))
-        .collect();
-    let headers = Value::from(headers);
+    let headers = record.headers.iter();
+    let headers: Vec<_> =
+        headers.map(|header| (Data::of(header.key), header.value.map(Data::of))).collect();
     let text = format!(
-        "              offset {offset} time {timestamp} key {key} value {value} headers {headers}"
+        "              offset {offset} time {timestamp} key {} value {} headers {}",
+        to_json(&key),
+        to_json(&value),
+        to_json(&headers)
     );
-    let json = json!({
-        "kind": "record",
-        "offset": offset.0,
-        "timestamp": timestamp.0,
-        "key": key,
-        "value": value,
-        "headers": headers,
-    });
+    let json = Entry::Record { offset: offset.0, timestamp: timestamp.0, key, value, headers };
     Line { text, json }
 }
 
@@ -237,10 +228,9 @@ fn tail(printer: &mut Printer<'_>, position: usize, rest: &Bytes) -> Result<(), 
     }
     let written = rest.iter().filter(|&&byte| byte != 0).count();
     let text = format!(
-        "  {position:>10}  torn tail: {} bytes without a complete batch, {written} of them nonzero",
-        rest.len()
+        "  {position:>10}  torn tail: {} without a complete batch, {written} of them nonzero",
+        plural(rest.len(), "byte")
     );
-    let json =
-        json!({ "kind": "tail", "position": position, "bytes": rest.len(), "nonzero": written });
-    printer.print(Line { text, json })
+    let json = Entry::Tail { position, bytes: rest.len(), nonzero: written };
+    printer.print(&Line { text, json })
 }

@@ -1,5 +1,6 @@
 //! Files as the broker writes them, whole, torn and damaged.
 
+use serde_json::Value;
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
@@ -66,7 +67,7 @@ fn check(content: Vec<u8>, damages: usize, parts: &[&str]) {
 }
 
 #[test]
-fn a_whole_segment_shows_batches_and_records() {
+fn intact_segment_shows_batches_and_records() {
     for codec in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
         let content = segment(&[noop(40), batch(40, &["a", "b"], codec), noop(42)]);
         check(
@@ -75,7 +76,7 @@ fn a_whole_segment_shows_batches_and_records() {
             &[
                 "segment 3 of replica 1000",
                 "index 7 epoch 2 offset 40 Noop",
-                "index 8 epoch 2 offset 40..41 2 record(s)",
+                "index 8 epoch 2 offset 40..41 2 records",
                 "offset 41 time 9 key \"k\" value \"b\"",
                 "end: index 10 offset 42",
             ],
@@ -84,7 +85,7 @@ fn a_whole_segment_shows_batches_and_records() {
 }
 
 #[test]
-fn a_torn_tail_is_no_damage() {
+fn torn_tail_is_not_reported_as_damage() {
     let whole = segment(&[batch(40, &["a"], Codec::None)]);
     let torn = segment(&[batch(40, &["a"], Codec::None), batch(41, &["b"], Codec::None)]);
     let torn = torn[..torn.len() - 1].to_vec();

@@ -5,9 +5,11 @@
 //! file.
 
 use bytes::Bytes;
-use serde_json::{Value, json};
+use vltava_findings::words::plural;
+
 use vltava_storage::wal::{self, Dumped, DumpedHeader, Record};
 
+use super::json::Entry;
 use super::{Line, Printer};
 use crate::CommandError;
 
@@ -24,13 +26,13 @@ pub(super) fn dump(printer: &mut Printer<'_>, content: &Bytes) -> Result<(), Com
                 if !stale {
                     number = Some(header.number);
                 }
-                printer.print(round_line(position, &header, stale))?;
+                printer.print(&round_line(position, &header, stale))?;
                 match records {
                     Err(error) => printer.damage(position, &error.to_string())?,
                     Ok(_) if stale => {}
                     Ok(records) => {
                         for record in &records {
-                            printer.print(record_line(record))?;
+                            printer.print(&record_line(record))?;
                         }
                     }
                 }
@@ -41,8 +43,8 @@ pub(super) fn dump(printer: &mut Printer<'_>, content: &Bytes) -> Result<(), Com
             Dumped::Gap { position, end, error } => {
                 let text = format!("  {position:>10}  {error}, up to position {end}");
                 let error = error.to_string();
-                let json = json!({ "kind": "end", "position": position, "error": error });
-                printer.print(Line { text, json })?;
+                let json = Entry::WriteAheadEnd { position, error };
+                printer.print(&Line { text, json })?;
             }
         }
     }
@@ -56,7 +58,7 @@ fn header(place: &Dumped) -> Option<&DumpedHeader> {
     }
 }
 
-fn round_line(position: u64, header: &DumpedHeader, stale: bool) -> Line {
+fn round_line(position: u64, header: &DumpedHeader, stale: bool) -> Line<'static> {
     let text = format!(
         "  {position:>10}  {}round {} of file {}, oldest needed file {}",
         if stale { "stale " } else { "" },
@@ -64,24 +66,23 @@ fn round_line(position: u64, header: &DumpedHeader, stale: bool) -> Line {
         header.sequence,
         header.oldest
     );
-    let json = json!({
-        "kind": "round",
-        "position": position,
-        "number": header.number,
-        "sequence": header.sequence,
-        "oldest": header.oldest,
-        "stale": stale,
-    });
+    let json = Entry::Round {
+        position,
+        number: header.number,
+        sequence: header.sequence,
+        oldest: header.oldest,
+        stale,
+    };
     Line { text, json }
 }
 
-fn record_line(record: &Record) -> Line {
+fn record_line(record: &Record) -> Line<'static> {
     let file = |file: &vltava_storage::ids::FileId| {
         format!("replica {} segment {}", file.replica, file.segment)
     };
     let (what, text) = match record {
         Record::Write { file: id, position, bytes } => {
-            ("write", format!("{} position {position}: {} bytes", file(id), bytes.len()))
+            ("write", format!("{} position {position}: {}", file(id), plural(bytes.len(), "byte")))
         }
         Record::Create { header } => (
             "create",
@@ -101,6 +102,6 @@ fn record_line(record: &Record) -> Line {
         Record::Forget { replica } => ("forget", format!("replica {replica}")),
         Record::Node(node) => ("node", format!("{node:?}")),
     };
-    let json = json!({ "kind": "record", "record": what, "text": Value::from(text.clone()) });
+    let json = Entry::WriteAheadRecord { record: what, text: text.clone() };
     Line { text: format!("              {what} {text}"), json }
 }

@@ -1,4 +1,4 @@
-//! Copies batches.
+//! Copies the fetched batches of a partition to the target.
 
 use std::borrow::Cow;
 
@@ -14,15 +14,15 @@ use vltava_protocol::record::plain::{MIRROR, cut, empty, plain};
 use vltava_protocol::record::record::{Record, Records};
 
 use super::Clusters;
-use super::topics::Copy;
+use super::topics::TopicCopy;
 use crate::CommandError;
 
 /// Copies what was fetched of a partition, and advances its position. Returns `false` if the copy ends
-/// elsewhere now: somebody else has written to it.
+/// elsewhere now: another client has written to it.
 pub(super) async fn copy(
     clusters: &Clusters,
     (source, target): &mut (Client, Client),
-    copy: &mut Copy,
+    copy: &mut TopicCopy,
     fetched: &FetchedBatches,
 ) -> Result<bool, CommandError> {
     let (partition, at) = (fetched.partition, copy.positions[&fetched.partition]);
@@ -53,9 +53,9 @@ pub(super) async fn copy(
             "vltava: offsets {at} to {last} of {name}-{partition} were deleted in {from} before they \
              were copied"
         );
-    } else if is_appended && is_deleted && !clusters.is_leaving() {
+    } else if is_appended && is_deleted && !clusters.is_outbound() {
         // A new copy starts where the original does. If that is not allowed, it starts with empty batches.
-        // Later, it does not follow: whoever empties the old cluster does not mean the new one.
+        // Later deletions are not copied: emptying the old cluster must not empty the new one.
         let deleted = target.delete_records(&copy.target, &[(partition, end)].into()).await;
         if !matches!(deleted, Err(ClientError::Refused { .. })) {
             deleted?;
@@ -65,10 +65,10 @@ pub(super) async fn copy(
 }
 
 /// Appends plain batches at their own offsets. Returns `false` if the copy does not end where they
-/// begin: batches of an earlier attempt have arrived late, or somebody else has written to it.
+/// begin: batches of an earlier attempt have arrived late, or another client has written to it.
 async fn append(
     target: &mut Client,
-    copy: &Copy,
+    copy: &TopicCopy,
     partition: PartitionIndex,
     batches: Bytes,
 ) -> Result<bool, ClientError> {
@@ -83,14 +83,14 @@ async fn append(
 /// The start of the original, if it is after the end of the copy. Otherwise, they are not the same log.
 async fn start_after(
     source: &mut Client,
-    copy: &Copy,
+    copy: &TopicCopy,
     partition: PartitionIndex,
     at: Offset,
 ) -> Result<Offset, CommandError> {
     let starts = source.list_offsets(&copy.source, &[partition], EARLIEST).await?;
     match starts.get(&partition) {
         Some(start) if *start > at => Ok(*start),
-        _ => Err(CommandError::Argument(format!(
+        _ => Err(CommandError::Failed(format!(
             "{}-{partition} ends before offset {at}, up to which it was copied: it was truncated, or is \
              another topic. To copy it again, delete the copy",
             copy.source.name
@@ -189,8 +189,8 @@ fn plain_batches(fetched: CommittedBatches, from: Offset) -> Result<Bytes, Strin
     Ok(plain.out.freeze())
 }
 
-fn unreadable(copy: &Copy, partition: PartitionIndex, reason: &str) -> CommandError {
-    CommandError::Argument(format!("{}-{partition}: {reason}", copy.source.name))
+fn unreadable(copy: &TopicCopy, partition: PartitionIndex, reason: &str) -> CommandError {
+    CommandError::Failed(format!("{}-{partition}: {reason}", copy.source.name))
 }
 
 /// Collects plain batches. Each spans the offsets up to the next one.
@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_old_format_after_a_batch_is_left_to_the_next_fetch() {
+    fn legacy_format_after_a_batch_is_deferred_to_the_next_fetch() {
         let mut builder = BatchBuilder::new(Codec::None, None);
         builder.append(Timestamp(7), None, Some(b"v"), &[]);
         let batch = builder.build(&BatchFields::default()).unwrap();

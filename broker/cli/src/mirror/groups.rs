@@ -1,8 +1,8 @@
-//! Carries the positions of consumer groups over.
+//! Copies the positions of consumer groups.
 //!
-//! A position in the target may have been changed by somebody else: consumers that have switched, or a
-//! reset. Then it stays as it is. To tell, the mirror notes in a group of its own what it commits,
-//! before it does, together with what was there before.
+//! A position in the target is left alone if another client has changed it: consumers that have switched, or
+//! a reset. To detect that, the mirror saves each position in a group of its own before it commits it,
+//! together with the previous position.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,29 +16,29 @@ use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
 
 use super::progress::Progress;
 use super::work::Work;
-use super::{Clusters, LOOK_EVERY};
+use super::{Clusters, POLL_INTERVAL};
 
 /// Committed offsets expire, so they are committed again after this time.
-pub(super) const RENEWED_EVERY: Duration = Duration::from_hours(1);
+pub(super) const RECOMMIT_INTERVAL: Duration = Duration::from_hours(1);
 /// How often to try again while a group has members in the target.
-const REFUSED_EVERY: Duration = Duration::from_secs(5);
-/// How often to look at a group in the target whose positions have not changed in the source.
-const CHECKED_EVERY: Duration = Duration::from_mins(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How often to check a group in the target whose positions have not changed in the source.
+const CHECK_INTERVAL: Duration = Duration::from_mins(1);
 
-pub(super) type Place = (String, PartitionIndex);
+pub(super) type TopicPartition = (String, PartitionIndex);
 /// Committed offsets with their metadata.
-type Positions = BTreeMap<Place, (Offset, String)>;
+type Positions = BTreeMap<TopicPartition, (Offset, String)>;
 
 /// The groups of the source, as far as they read copied topics.
 #[derive(Default)]
 pub(super) struct Groups {
     connected: Option<(Client, Client)>,
-    known: BTreeMap<String, Carried>,
+    known: BTreeMap<String, MirroredGroup>,
 }
 
-/// Which groups were looked at.
+/// The groups that the mirror has seen.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Names {
+pub(super) struct GroupSummary {
     pub all: usize,
     /// Groups with positions that the copy has not reached.
     pub waiting: Vec<String>,
@@ -47,24 +47,24 @@ pub(super) struct Names {
 }
 
 /// The state of a group.
-struct Carried {
-    /// The positions in the source that were last looked at.
+struct MirroredGroup {
+    /// The positions in the source at the last check.
     positions: Positions,
-    /// The ids of the copies that they were carried to.
+    /// The ids of the copies that they were committed for.
     copies: Vec<TopicId>,
-    /// When to look again, even if nothing has changed.
+    /// When to check again, even if nothing has changed.
     next: Instant,
     renewed: Instant,
     /// Whether some of them are after the end of the copy.
-    waits: bool,
+    is_waiting: bool,
     /// Whether the group has members or positions of its own in the target.
     has_switched: bool,
     /// Why its positions cannot be committed.
     problem: Option<String>,
 }
 
-impl Carried {
-    /// The target does not take the positions.
+impl MirroredGroup {
+    /// A group whose positions the target has rejected.
     fn refused(error: &ClientError) -> Self {
         let now = Instant::now();
         Self {
@@ -72,61 +72,61 @@ impl Carried {
             copies: Vec::new(),
             next: now,
             renewed: now,
-            waits: false,
+            is_waiting: false,
             has_switched: false,
             problem: Some(error.to_string()),
         }
     }
 }
 
-/// What the rounds over the groups have found.
+/// The result of the passes over all groups.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Rounds {
-    pub names: Names,
-    /// Why positions are not carried over.
+pub(super) struct GroupStatus {
+    pub summary: GroupSummary,
+    /// Why positions are not copied.
     pub problems: Vec<String>,
-    /// When the last complete round began.
+    /// When the last complete pass began.
     pub completed: Option<Instant>,
 }
 
-/// Carries positions over until the mirror ends, and once more then.
-pub(super) async fn run(work: &Work, rounds: &Mutex<Rounds>) {
+/// Copies positions until the mirror shuts down, and one last time then.
+pub(super) async fn run(work: &Work, group_status: &Mutex<GroupStatus>) {
     let (mut groups, clusters, progress) = (Groups::default(), &work.clusters, &work.progress);
     loop {
         let (begun, is_last) = (Instant::now(), work.is_ended());
-        let failure = groups.carry(clusters, progress).await.err();
-        let failure = failure.map(|error| format!("positions of groups: {error}"));
+        let failure = groups.sync(clusters, progress).await.err();
+        let failure = failure.map(|error| format!("cannot copy the positions of groups: {error}"));
         {
-            let mut rounds = rounds.lock();
+            let mut group_status = group_status.lock();
             if failure.is_none() {
-                rounds.completed = Some(begun);
+                group_status.completed = Some(begun);
             }
             let refused = groups.known.values().filter_map(|group| group.problem.clone());
-            rounds.problems = failure.into_iter().chain(refused).collect();
-            rounds.names = groups.names();
+            group_status.problems = failure.into_iter().chain(refused).collect();
+            group_status.summary = groups.summary();
         }
         if is_last {
             break;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 impl Groups {
-    fn names(&self) -> Names {
-        let of = |is_wanted: fn(&Carried) -> bool| {
+    fn summary(&self) -> GroupSummary {
+        let of = |is_wanted: fn(&MirroredGroup) -> bool| {
             let groups = self.known.iter().filter(|(_, group)| is_wanted(group));
             groups.map(|(name, _)| name.clone()).collect()
         };
-        Names {
+        GroupSummary {
             all: self.known.len(),
-            waiting: of(|group| group.waits),
+            waiting: of(|group| group.is_waiting),
             switched: of(|group| group.has_switched),
         }
     }
 
-    /// Carries over what has changed. If it fails, the next call connects again.
-    async fn carry(&mut self, clusters: &Clusters, progress: &Progress) -> Result<(), ClientError> {
+    /// Copies the positions that have changed. If it fails, the next call connects again.
+    async fn sync(&mut self, clusters: &Clusters, progress: &Progress) -> Result<(), ClientError> {
         let (mut source, mut target) = match self.connected.take() {
             Some(connected) => connected,
             None => (clusters.source().await?, clusters.target().await?),
@@ -148,19 +148,19 @@ impl Groups {
             let is_done = self.known.get(&group.group).is_some_and(|known| {
                 let is_same =
                     known.positions == positions && known.copies == copies(progress, &positions);
-                is_same && !known.waits && Instant::now() < known.next
+                is_same && !known.is_waiting && Instant::now() < known.next
             });
             if !positions.is_empty() && !is_done {
                 let group = group.group;
                 let ends = (&mut source, &mut target);
-                match self.carry_group(clusters, progress, ends, &group, positions).await {
-                    Ok(carried) => drop(self.known.insert(group, carried)),
+                match self.sync_group(clusters, progress, ends, &group, positions).await {
+                    Ok(mirrored) => drop(self.known.insert(group, mirrored)),
                     // The others may succeed.
                     Err(error @ ClientError::Refused { .. }) if error.is_passing() => {
                         failed = Some(error);
                     }
                     Err(error @ ClientError::Refused { .. }) => {
-                        self.known.insert(group, Carried::refused(&error));
+                        self.known.insert(group, MirroredGroup::refused(&error));
                     }
                     Err(error) => return Err(error),
                 }
@@ -171,18 +171,18 @@ impl Groups {
     }
 
     /// Commits the positions that the copy has reached.
-    async fn carry_group(
+    async fn sync_group(
         &self,
         clusters: &Clusters,
         progress: &Progress,
         (source, target): (&mut Client, &mut Client),
         group: &str,
         positions: Positions,
-    ) -> Result<Carried, ClientError> {
+    ) -> Result<MirroredGroup, ClientError> {
         let (known, copies) = (self.known.get(group), copies(progress, &positions));
-        let is_reached = |(tp, at): &(&Place, &(Offset, String))| {
-            // The ends were asked for after the last look at the group: a position that is still after
-            // the end of the original is so in the copy, too.
+        let is_reached = |(tp, at): &(&TopicPartition, &(Offset, String))| {
+            // The end offsets were read after the last check of the group. So a position that is still
+            // beyond the end of the original may be beyond the end of the copy, too.
             let is_old = known.is_some_and(|known| known.positions.get(*tp) == Some(at));
             let is_reached = progress.get(&tp.0, |topic| {
                 topic.copied.get(&tp.1).is_some_and(|end| at.0 <= *end)
@@ -200,52 +200,64 @@ impl Groups {
                 }
             }
         }
-        let waits = reached.len() < positions.len();
-        let here = target.committed(group, None).await?;
-        let notes = target.committed(&mirror_group_of(group), None).await?;
+        let is_waiting = reached.len() < positions.len();
+        let in_target = target.committed(group, None).await?;
+        let saved = target.committed(&mirror_group_of(group), None).await?;
         let now = Instant::now();
-        let is_renewal = known.is_none_or(|known| known.renewed.elapsed() > RENEWED_EVERY);
+        let is_renewal = known.is_none_or(|known| known.renewed.elapsed() > RECOMMIT_INTERVAL);
         let wanted = reached.len();
         reached.retain(|tp, _| {
-            let Some(here) = here.get(tp) else { return true };
-            notes.get(tp).is_some_and(|note| {
-                note.offset == here.offset || note.metadata == here.offset.to_string()
+            let Some(in_target) = in_target.get(tp) else { return true };
+            saved.get(tp).is_some_and(|saved| {
+                saved.offset == in_target.offset || saved.metadata == in_target.offset.to_string()
             })
         });
         let has_own = reached.len() < wanted;
         reached.retain(|tp, (offset, _)| {
-            is_renewal || here.get(tp).is_none_or(|here| here.offset != *offset)
+            is_renewal || in_target.get(tp).is_none_or(|in_target| in_target.offset != *offset)
         });
         let renewed = known.filter(|_| !is_renewal).map_or(now, |known| known.renewed);
-        let (next, has_switched) = (now + CHECKED_EVERY, has_own);
-        let mut carried =
-            Carried { positions, copies, next, renewed, waits, has_switched, problem: None };
+        let (next, has_switched) = (now + CHECK_INTERVAL, has_own);
+        let mut mirrored = MirroredGroup {
+            positions,
+            copies,
+            next,
+            renewed,
+            is_waiting,
+            has_switched,
+            problem: None,
+        };
         if reached.is_empty() {
-            return Ok(carried);
+            return Ok(mirrored);
         }
-        let note = |(tp, (offset, _)): (&Place, &(Offset, String))| {
-            let before = here.get(tp).map_or_else(String::new, |here| here.offset.to_string());
+        let with_previous = |(tp, (offset, _)): (&TopicPartition, &(Offset, String))| {
+            let before = in_target
+                .get(tp)
+                .map_or_else(String::new, |in_target| in_target.offset.to_string());
             (tp.clone(), (*offset, before))
         };
         target
-            .set_noted_offsets(&mirror_group_of(group), &reached.iter().map(note).collect())
+            .set_noted_offsets(
+                &mirror_group_of(group),
+                &reached.iter().map(with_previous).collect(),
+            )
             .await?;
         match target.set_noted_offsets(group, &reached).await {
             Err(ClientError::Refused { code, .. }) if code == ErrorCode::UnknownMemberId.code() => {
-                carried.has_switched = true;
-                carried.waits = false;
-                // Perhaps it was only a test, and they leave.
-                carried.next = now + REFUSED_EVERY;
+                mirrored.has_switched = true;
+                mirrored.is_waiting = false;
+                // The members may belong to a test, and leave again.
+                mirrored.next = now + RETRY_INTERVAL;
             }
             done => {
                 done?;
-                // From now on, somebody else may set one back to where it was before.
+                // From now on, a position that equals the previous one was reset by another client.
                 let done =
                     reached.into_iter().map(|(tp, (offset, _))| (tp, (offset, String::new())));
                 target.set_noted_offsets(&mirror_group_of(group), &done.collect()).await?;
             }
         }
-        Ok(carried)
+        Ok(mirrored)
     }
 }
 

@@ -1,31 +1,31 @@
-//! What is known about the topics while they are copied.
+//! The progress of each topic, shared by the tasks of the mirror.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use vltava_client::{Client, ClientError, ClusterTopic};
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
 
-use super::topics::Copy;
+use super::topics::TopicCopy;
 
-/// An open transaction is mentioned if a copy has waited for its end for so long.
-const OPEN_AFTER: Duration = Duration::from_secs(10);
-
-/// After so many looks, the state is printed in any case.
-const BEGUN_AFTER: u32 = 6;
+/// An open transaction is reported once it has blocked a partition for this long.
+const OPEN_TRANSACTION_REPORTED_AFTER: Duration = Duration::from_secs(10);
 
 type Offsets = BTreeMap<PartitionIndex, Offset>;
+/// The end offsets of the source, by topic.
+pub(super) type EndOffsets = HashMap<String, Offsets>;
 
 /// All topics of a mirror, by name.
 #[derive(Debug, Default)]
 pub(super) struct Progress(Mutex<BTreeMap<String, TopicProgress>>);
 
+/// How far one topic is copied.
 #[derive(Clone, Debug)]
 pub(super) struct TopicProgress {
-    /// The topic as the source has described it last.
+    /// The topic as last described by the source.
     pub original: ClusterTopic,
-    /// The ends of the original: of the last look, and of the one before.
+    /// The end offsets of the original: from the last poll, and from the one before.
     ends: Offsets,
     earlier: Offsets,
     /// Up to where partitions are copied, in offsets of the original.
@@ -45,7 +45,7 @@ pub(super) struct TopicProgress {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Problem {
     pub reason: String,
-    /// Whether it may end by itself.
+    /// Whether a retry may succeed.
     pub is_passing: bool,
 }
 
@@ -63,7 +63,7 @@ impl TopicProgress {
         self.ends.get(&partition).is_some_and(|end| offset > *end)
     }
 
-    /// Whether everything is copied that the original had at the look before the last one.
+    /// Whether the copy has reached the end offsets of the poll before the last one.
     fn keeps_up(&self) -> bool {
         self.has(&self.earlier)
     }
@@ -77,9 +77,12 @@ impl TopicProgress {
         self.original.partitions.iter().all(is_copied)
     }
 
-    /// What holds it up.
+    /// What blocks the copy.
     fn reasons(&self, source: &str) -> impl Iterator<Item = String> {
-        let waits = self.undecided.iter().filter(|(_, since)| since.elapsed() > OPEN_AFTER);
+        let waits = self
+            .undecided
+            .iter()
+            .filter(|(_, since)| since.elapsed() > OPEN_TRANSACTION_REPORTED_AFTER);
         let undecided = waits.map(move |(partition, _)| {
             let name = &self.original.name;
             format!("{name}-{partition} waits for a transaction that is still open in {source}")
@@ -89,10 +92,10 @@ impl TopicProgress {
 }
 
 impl Progress {
-    /// Takes over what the source has now. Returns the names of new topics.
-    pub(super) fn renew(&self, topics: Vec<ClusterTopic>) -> Vec<String> {
+    /// Replaces the list of topics with that of the source. Returns the names of new topics.
+    pub(super) fn update_topics(&self, topics: Vec<ClusterTopic>) -> Vec<String> {
         let mut known = self.0.lock();
-        let names: BTreeSet<String> = topics.iter().map(|topic| topic.name.clone()).collect();
+        let names: HashSet<String> = topics.iter().map(|topic| topic.name.clone()).collect();
         known.retain(|name, _| names.contains(name));
         let mut new = Vec::new();
         for original in topics {
@@ -117,8 +120,8 @@ impl Progress {
         new
     }
 
-    /// Asks the source where its partitions end now.
-    pub(super) async fn look(&self, source: &mut Client) -> Result<(), ClientError> {
+    /// Reads the end offsets of the source.
+    pub(super) async fn update_ends(&self, source: &mut Client) -> Result<(), ClientError> {
         let originals: Vec<_> = self.0.lock().values().map(|it| it.original.clone()).collect();
         let mut ends = source.ends(&originals).await?;
         for (name, topic) in &mut *self.0.lock() {
@@ -128,8 +131,8 @@ impl Progress {
         Ok(())
     }
 
-    /// Nothing is known of the source any more.
-    pub(super) fn forget_ends(&self) {
+    /// Marks the end offsets of the source as unknown.
+    pub(super) fn clear_ends(&self) {
         self.0.lock().values_mut().for_each(|topic| topic.ends.clear());
     }
 
@@ -143,9 +146,14 @@ impl Progress {
         }
     }
 
-    /// Notes where a partition of the copy ends. If `is_undecided`, the next records of the original belong
+    /// Records where a partition of the copy ends. If `is_undecided`, the next records of the original belong
     /// to an open transaction.
-    pub(super) fn note(&self, copy: &Copy, partition: PartitionIndex, is_undecided: bool) {
+    pub(super) fn record_position(
+        &self,
+        copy: &TopicCopy,
+        partition: PartitionIndex,
+        is_undecided: bool,
+    ) {
         self.change(&copy.name, |topic| {
             topic.copied.insert(partition, copy.positions[&partition]);
             if is_undecided {
@@ -156,13 +164,13 @@ impl Progress {
         });
     }
 
-    /// All topics, for the console and the groups.
-    pub(super) fn all<T>(&self, mut look: impl FnMut(&str, &TopicProgress) -> T) -> Vec<T> {
-        self.0.lock().iter().map(|(name, topic)| look(name, topic)).collect()
+    /// Maps all topics, in the order of their names.
+    pub(super) fn all<T>(&self, mut map: impl FnMut(&str, &TopicProgress) -> T) -> Vec<T> {
+        self.0.lock().iter().map(|(name, topic)| map(name, topic)).collect()
     }
 
-    /// Where all partitions end in the source, as of the last look. `None` if a leader has not answered.
-    pub(super) fn ends(&self) -> Option<BTreeMap<String, Offsets>> {
+    /// Where all partitions end in the source, as of the last poll. `None` if a leader has not responded.
+    pub(super) fn ends(&self) -> Option<EndOffsets> {
         let ends = |(name, topic): (&String, &TopicProgress)| {
             let mut led = topic.original.partitions.iter().filter(|it| it.leader.is_some());
             let is_known = led.all(|partition| topic.ends.contains_key(&partition.index));
@@ -171,9 +179,9 @@ impl Progress {
         self.0.lock().iter().map(ends).collect()
     }
 
-    /// Whether everything up to these ends is copied, but for topics with a problem that does not pass.
+    /// Whether everything up to these ends is copied, except for topics with a permanent problem.
     /// Topics and partitions without an end are new.
-    pub(super) fn has_all(&self, ends: &BTreeMap<String, Offsets>) -> bool {
+    pub(super) fn has_all(&self, ends: &EndOffsets) -> bool {
         let is_done = |(name, topic): (&String, &TopicProgress)| match &topic.problem {
             Some(problem) => !problem.is_passing,
             None => ends.get(name).into_iter().flatten().all(|(partition, end)| {
@@ -183,31 +191,31 @@ impl Progress {
         self.0.lock().iter().all(is_done)
     }
 
-    /// Whether it is known how far each topic is, or that will take longer.
-    pub(super) fn is_begun(&self, look: u32) -> bool {
+    /// Whether each topic has a known position, or a problem.
+    pub(super) fn is_known(&self) -> bool {
         let is_known = |topic: &TopicProgress| !topic.copied.is_empty() || topic.problem.is_some();
-        look >= BEGUN_AFTER || self.0.lock().values().all(is_known)
+        self.0.lock().values().all(is_known)
     }
 
-    /// Whether a part has a problem that does not pass.
-    pub(super) fn is_refused(&self) -> bool {
-        let is_lasting = |problem: &Problem| !problem.is_passing;
-        self.0.lock().values().any(|topic| topic.problem.as_ref().is_some_and(is_lasting))
+    /// Whether any topic has a problem that retries will not fix.
+    pub(super) fn has_permanent_problem(&self) -> bool {
+        let is_permanent = |problem: &Problem| !problem.is_passing;
+        self.0.lock().values().any(|topic| topic.problem.as_ref().is_some_and(is_permanent))
     }
 
-    /// How it goes as a whole.
-    pub(super) fn sum(&self, source: &str) -> Sum {
+    /// The progress of all topics together.
+    pub(super) fn summary(&self, source: &str) -> Summary {
         let topics = self.0.lock();
         let has_problem = topics.values().any(|topic| topic.problem.is_some());
-        let pace = if topics.values().all(|topic| topic.has(&topic.ends)) && !has_problem {
-            Pace::InSync
+        let state = if topics.values().all(|topic| topic.has(&topic.ends)) && !has_problem {
+            SyncState::InSync
         } else if topics.values().all(TopicProgress::keeps_up) && !has_problem {
-            Pace::Following
+            SyncState::Following
         } else {
-            Pace::Copying
+            SyncState::Copying
         };
-        Sum {
-            pace,
+        Summary {
+            state,
             partitions: topics.values().map(|topic| topic.original.partitions.len()).sum(),
             behind: topics.values().map(TopicProgress::behind).sum(),
             reasons: topics.values().flat_map(|topic| topic.reasons(source)).collect(),
@@ -215,8 +223,9 @@ impl Progress {
     }
 }
 
+/// How close the target is to the source.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Pace {
+pub(super) enum SyncState {
     /// The copy is complete.
     InSync,
     /// New records are copied within a second or two.
@@ -225,12 +234,13 @@ pub(super) enum Pace {
     Copying,
 }
 
+/// The progress of all topics together.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Sum {
-    pub pace: Pace,
+pub(super) struct Summary {
+    pub state: SyncState,
     pub partitions: usize,
     /// The number of offsets that are not copied yet.
     pub behind: i64,
-    /// What holds the copy up.
+    /// What blocks the copy.
     pub reasons: Vec<String>,
 }

@@ -1,12 +1,12 @@
-//! Copies to a cluster that numbers the records itself, such as Apache Kafka.
+//! Copies to a cluster that assigns its own offsets, such as Apache Kafka.
 //!
 //! The original has gaps where transactions have ended or compaction has removed records, and the copy has
-//! none. So a [`Table`] for each partition tells which offsets belong together, and positions of groups are
+//! none. So a [`Table`] for each partition maps the offsets, and positions of groups are
 //! translated by it. It is kept in the other cluster, as metadata of the offsets that [`GROUP`] has
-//! committed. It is written before each batch: after a crash, the end of the copy tells whether the batch
+//! committed. It is written before each batch: after a crash, the end of the copy shows whether the batch
 //! was appended.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,22 +25,22 @@ use vltava_protocol::record::compression::Codec;
 
 use super::Clusters;
 use super::copy::{CommittedBatches, committed, payload, records_from};
-use super::topics::{Copy, Refusal};
+use super::topics::{Refusal, TopicCopy};
 use crate::CommandError;
 
 mod owner;
 mod translate;
 
-/// Batches are joined up to this size. A greater one is copied alone.
+/// Batches are joined up to this size. A larger one is copied alone.
 const BATCH_BYTES_MAX: usize = 512 << 10;
 /// Kafka allows 4,096 characters of metadata.
 const POINTS_MAX: usize = 64;
-/// How long another mirror may need for the batch that it is sending, and how often to look whether it has
+/// How long another mirror may need for the batch that it is sending, and how often to check whether it has
 /// arrived.
-const ARRIVES_WITHIN: Duration = Duration::from_secs(3);
-const ARRIVAL_PAUSE: Duration = Duration::from_millis(50);
-/// How often a table is written down at least.
-const NOTED_EVERY: Duration = Duration::from_hours(1);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(3);
+const ARRIVAL_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The longest time between two saves of a table.
+const SAVE_INTERVAL: Duration = Duration::from_hours(1);
 
 /// As many records are before `original` in the original as are before `copy` in the copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,12 +51,12 @@ struct Point {
 
 impl Point {
     /// Whether the original has no gap between the two.
-    fn is_whole_until(self, later: Self) -> bool {
+    fn has_no_gap_until(self, later: Self) -> bool {
         later.original - self.original == later.copy - self.copy
     }
 }
 
-/// Which offsets of a partition and of its copy belong together. Older points are further apart.
+/// Maps the offsets of a partition to those of its copy. Older points are further apart.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Table {
     /// The id of the original topic.
@@ -81,8 +81,8 @@ impl Table {
         self.points.push(Point { original: end, copy });
         let kept = self.points.len() - 2;
         if let [.., before, middle, after, _] = self.points[..]
-            && before.is_whole_until(middle)
-            && middle.is_whole_until(after)
+            && before.has_no_gap_until(middle)
+            && middle.has_no_gap_until(after)
         {
             self.points.remove(kept - 1);
         }
@@ -144,8 +144,8 @@ struct Writer {
     target: TopicId,
     /// Whether the original may lose records that were copied, other than its first ones.
     is_compacted: bool,
-    /// When the table was last written down.
-    noted: Instant,
+    /// When the table was last saved.
+    saved: Instant,
     /// The sequence of the next batch.
     sequence: Sequence,
     /// The batch that was sent last, until it is acknowledged. Sent again, it is not appended twice.
@@ -156,12 +156,12 @@ struct Writer {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tables {
     owner: Owner,
-    writers: Arc<Mutex<BTreeMap<(String, PartitionIndex), Writer>>>,
+    writers: Arc<Mutex<HashMap<(String, PartitionIndex), Writer>>>,
     producer: Arc<OnceCell<(ProducerId, ProducerEpoch)>>,
 }
 
 impl Tables {
-    /// Sets the positions of a copy: what this mirror knows, or what an earlier one has written down.
+    /// Sets the positions of a copy: what this mirror knows, or what an earlier one has saved.
     /// Finds the partitions that must not be copied. Returns whether the copy has records that the
     /// original lacks.
     pub(super) async fn resume(
@@ -169,11 +169,11 @@ impl Tables {
         clusters: &Clusters,
         source: &mut Client,
         target: &mut Client,
-        copy: &mut Copy,
+        copy: &mut TopicCopy,
     ) -> Result<bool, CommandError> {
         self.producer.get_or_try_init(|| target.init_producer()).await?;
         let (name, partitions) = (copy.name.clone(), copy.partitions());
-        // What was written to a copy that is deleted means nothing any more.
+        // The state of a deleted copy is obsolete.
         let is_kept = |writer: &Writer| !copy.is_new && writer.target == copy.target.id;
         self.writers.lock().retain(|tp, writer| tp.0 != name || is_kept(writer));
         let is_known = self.writers.lock().keys().any(|tp| tp.0 == name);
@@ -186,16 +186,16 @@ impl Tables {
                 self.send(target, copy, *partition).await?;
             }
         }
-        let noted = noted(target, copy, !is_known).await?;
+        let saved = load_tables(target, copy, !is_known).await?;
         self.owner.check(target, &name).await?;
         let starts = source.list_offsets(&copy.source, &partitions, EARLIEST).await?;
         let mut is_in_use = false;
-        for (partition, (end, noted)) in noted {
+        for (partition, (end, saved)) in saved {
             let tp = (name.clone(), partition);
             let writer = self.writer(&tp).filter(|writer| writer.table.topic == copy.of);
-            let table = match (&writer, noted) {
+            let table = match (&writer, saved) {
                 (Some(writer), _) => writer.table.clone(),
-                (None, Some(noted)) if noted.topic == copy.of || end > Offset::ZERO => noted,
+                (None, Some(saved)) if saved.topic == copy.of || end > Offset::ZERO => saved,
                 (None, _) => {
                     Table::new(copy.of.clone(), starts.get(&partition).copied().unwrap_or_default())
                 }
@@ -210,18 +210,18 @@ impl Tables {
                     (table, None)
                 }
                 None if last.copy > Offset::ZERO && end > last.copy => {
-                    (table, Some(Refusal::Parted(last.original)))
+                    (table, Some(Refusal::Diverged(last.original)))
                 }
                 None => (table, Some(Refusal::Foreign)),
             };
             copy.positions.insert(partition, table.last().original);
-            // Positions before a parting are still translated.
-            if matches!(refusal, None | Some(Refusal::Parted(_))) {
+            // Positions before a divergence are still translated.
+            if matches!(refusal, None | Some(Refusal::Diverged(_))) {
                 let writer = Writer {
                     table,
                     target: copy.target.id,
                     is_compacted: copy.is_compacted,
-                    noted: Instant::now(),
+                    saved: Instant::now(),
                     sequence: writer.map_or(Sequence(0), |writer| writer.sequence),
                     pending: None,
                 };
@@ -239,25 +239,25 @@ impl Tables {
         self.writers.lock().get(tp).cloned()
     }
 
-    /// Appends the records of fetched batches, which follow on the last ones. Returns `false` if
-    /// somebody else has written to the copy.
+    /// Appends the records of fetched batches, which continue the previous ones. Returns `false` if
+    /// another client has written to the copy.
     pub(super) async fn append(
         &self,
         target: &mut Client,
-        copy: &Copy,
+        copy: &TopicCopy,
         partition: PartitionIndex,
         fetched: &CommittedBatches,
     ) -> Result<bool, CommandError> {
         let tp = (copy.target.name.clone(), partition);
         let writer = self.writer(&tp).expect("each copy begins with its table");
-        let producer = *self.producer.get().expect("it is asked for first");
+        let producer = *self.producer.get().expect("`resume` has set it");
         let from = writer.table.last().original;
-        // Joined and compressed anew, records may grow.
+        // Joined and recompressed, records may grow.
         let half = copy.setting("max.message.bytes").and_then(|it| usize::try_from(it / 2).ok());
         let bytes_max = half.map_or(BATCH_BYTES_MAX, |half| half.min(BATCH_BYTES_MAX));
         let batches = renumbered(fetched, from, producer, writer.sequence, bytes_max);
         let batches = batches.map_err(|reason| {
-            CommandError::Argument(format!("{}-{partition}: {reason}", copy.source.name))
+            CommandError::Failed(format!("{}-{partition}: {reason}", copy.source.name))
         })?;
         for batch in batches {
             if let Some(writer) = self.writers.lock().get_mut(&tp) {
@@ -272,24 +272,24 @@ impl Tables {
             writer.table.skip_to(fetched.end);
         }
         // Committed offsets expire.
-        if writer.noted.elapsed() > NOTED_EVERY {
+        if writer.saved.elapsed() > SAVE_INTERVAL {
             self.owner.check(target, &tp.0).await?;
-            self.note(target, &tp).await?;
+            self.save(target, &tp).await?;
         }
         Ok(true)
     }
 
-    /// Writes the table of a partition down.
-    async fn note(
+    /// Saves the table of a partition in the target.
+    async fn save(
         &self,
         target: &mut Client,
         tp: &(String, PartitionIndex),
     ) -> Result<(), ClientError> {
         let Some(Writer { table, .. }) = self.writer(tp) else { return Ok(()) };
-        let noted = (table.last().copy, table.to_string());
-        target.set_noted_offsets(GROUP, &[(tp.clone(), noted)].into()).await?;
+        let saved = (table.last().copy, table.to_string());
+        target.set_noted_offsets(GROUP, &[(tp.clone(), saved)].into()).await?;
         if let Some(writer) = self.writers.lock().get_mut(tp) {
-            writer.noted = Instant::now();
+            writer.saved = Instant::now();
         }
         Ok(())
     }
@@ -298,7 +298,7 @@ impl Tables {
     async fn send(
         &self,
         target: &mut Client,
-        copy: &Copy,
+        copy: &TopicCopy,
         partition: PartitionIndex,
     ) -> Result<bool, CommandError> {
         let tp = (copy.target.name.clone(), partition);
@@ -308,7 +308,7 @@ impl Tables {
         };
         let last = table.last().copy;
         let first = Offset(last.0 - i64::from(pending.records));
-        // Kafka would append it anywhere. It may be there already, if the last answer was lost.
+        // Kafka would append it anywhere. It may be there already, if the last response was lost.
         let ends = target.list_offsets(&copy.target, &[partition], LATEST).await?;
         let is_free = ends
             .get(&partition)
@@ -320,7 +320,7 @@ impl Tables {
             }
             return Ok(false);
         }
-        self.note(target, &tp).await?;
+        self.save(target, &tp).await?;
         // A mirror that takes over after this check finds the batch in the table, and waits for it.
         self.owner.check(target, &tp.0).await?;
         if let Some(pending) = self.writers.lock().get_mut(&tp).and_then(|it| it.pending.as_mut()) {
@@ -328,8 +328,8 @@ impl Tables {
         }
         let sent = target.produce_batches(&copy.target, partition, pending.batch, None).await;
         let from = table.clone().until(first).unwrap_or(table).last().original;
-        if sent.map_err(|error| explained(error, from, pending.end))? != first {
-            return Err(CommandError::Argument(format!(
+        if sent.map_err(|error| with_advice(error, from, pending.end))? != first {
+            return Err(CommandError::Failed(format!(
                 "another client writes to {}-{partition} in the other cluster",
                 tp.0
             )));
@@ -342,13 +342,13 @@ impl Tables {
     }
 }
 
-/// Where the partitions of a copy end, and their tables as they are written down. After a takeover, the last
-/// batch of the other mirror may be on its way.
-async fn noted(
+/// Where the partitions of a copy end, and their tables as they were saved. After a takeover, the last
+/// batch of the other mirror may be in flight.
+async fn load_tables(
     target: &mut Client,
-    copy: &Copy,
+    copy: &TopicCopy,
     is_taken_over: bool,
-) -> Result<BTreeMap<PartitionIndex, (Offset, Option<Table>)>, ClientError> {
+) -> Result<Vec<(PartitionIndex, (Offset, Option<Table>))>, ClientError> {
     let (begun, partitions) = (Instant::now(), copy.partitions());
     let asked = [(copy.name.clone(), partitions.clone())].into();
     loop {
@@ -358,20 +358,19 @@ async fn noted(
             let known = known.get(&(copy.name.clone(), partition));
             (partition, (end, known.and_then(|known| Table::parse(&known.metadata))))
         };
-        let noted: BTreeMap<_, _> = ends.into_iter().map(with_table).collect();
-        let is_on_its_way = |(end, table): &(Offset, Option<Table>)| {
+        let saved: Vec<_> = ends.into_iter().map(with_table).collect();
+        let is_in_flight = |(_, (end, table)): &(_, (Offset, Option<Table>))| {
             table.as_ref().is_some_and(|table| table.last().copy > *end)
         };
-        if !is_taken_over || !noted.values().any(is_on_its_way) || begun.elapsed() > ARRIVES_WITHIN
-        {
-            return Ok(noted);
+        if !is_taken_over || !saved.iter().any(is_in_flight) || begun.elapsed() > ARRIVAL_TIMEOUT {
+            return Ok(saved);
         }
-        tokio::time::sleep(ARRIVAL_PAUSE).await;
+        tokio::time::sleep(ARRIVAL_POLL_INTERVAL).await;
     }
 }
 
-/// Says which offsets of the original the other cluster does not take, and what may help.
-fn explained(error: ClientError, from: Offset, end: Offset) -> CommandError {
+/// Adds the offsets that the target has rejected to an error, and advice.
+fn with_advice(error: ClientError, from: Offset, end: Offset) -> CommandError {
     let advice = match &error {
         ClientError::Refused { code, .. } if !error.is_passing() => {
             match ErrorCode::from_code(*code) {
@@ -379,7 +378,7 @@ fn explained(error: ClientError, from: Offset, end: Offset) -> CommandError {
                     ". Raise max.message.bytes of the topic in both clusters"
                 }
                 Some(ErrorCode::InvalidRecord) => {
-                    ". A compacted topic takes no records without a key"
+                    ". A compacted topic accepts no records without a key"
                 }
                 _ => "",
             }
@@ -387,13 +386,13 @@ fn explained(error: ClientError, from: Offset, end: Offset) -> CommandError {
         _ => return error.into(),
     };
     let last = end.0 - 1;
-    CommandError::Argument(format!("offsets {from} to {last} are not copied: {error}{advice}"))
+    CommandError::Failed(format!("offsets {from} to {last} are not copied: {error}{advice}"))
 }
 
 /// Whether the original has committed records from an offset on.
 async fn has_records(
     source: &mut Client,
-    copy: &Copy,
+    copy: &TopicCopy,
     partition: PartitionIndex,
     mut at: Offset,
 ) -> Result<bool, CommandError> {
@@ -402,7 +401,7 @@ async fn has_records(
         let fetched = source.fetch_batches(&copy.source, &from, Duration::ZERO).await?;
         let Some(fetched) = fetched.first() else { return Ok(false) };
         ClientError::check(|| format!("{}-{partition}", copy.name), fetched.error, None)?;
-        let batches = committed(fetched).map_err(CommandError::Argument)?;
+        let batches = committed(fetched).map_err(CommandError::Failed)?;
         if batches.batches.iter().any(|(header, _)| header.end_offset() > at) {
             return Ok(true);
         }
@@ -439,7 +438,7 @@ fn renumbered(
         let fields =
             BatchFields { producer_id, producer_epoch, base_sequence, ..BatchFields::default() };
         let batch = match whole {
-            Some(whole) => renamed(whole, &fields),
+            Some(whole) => with_producer(whole, &fields),
             None if records == 0 => return Ok(()),
             None => open.build(&fields).map_err(|error| error.to_string())?,
         };
@@ -457,7 +456,7 @@ fn renumbered(
             close(&mut open, end, None)?;
             (open, codec, size, bytes) = (BatchBuilder::new(own, None), own, 0, batch.1.len());
         }
-        // Compressed anew, it could be too large for the other cluster.
+        // Recompressed, it could be too large for the other cluster.
         if batch.1.len() > bytes_max && batch.0.base_offset >= from && is_dense(batch)? {
             end = batch.0.end_offset();
             close(&mut open, end, Some(batch))?;
@@ -482,7 +481,7 @@ fn is_dense(batch: &(BatchHeader, Bytes)) -> Result<bool, String> {
 }
 
 /// A batch with the same records, from another producer.
-fn renamed((header, batch): &(BatchHeader, Bytes), fields: &BatchFields) -> Bytes {
+fn with_producer((header, batch): &(BatchHeader, Bytes), fields: &BatchFields) -> Bytes {
     let mut batch = BytesMut::from(&batch[..]);
     let mut header = BatchHeader {
         base_offset: Offset::ZERO,
@@ -506,7 +505,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_keeps_the_gaps() {
+    fn table_keeps_a_point_at_each_gap() {
         let mut table = Table::new("id".into(), Offset(10));
         for end in [20, 30, 40, 50] {
             table.add(Offset(end), 10);
@@ -532,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_fits_into_metadata() {
+    fn table_fits_into_offset_metadata() {
         let mut table = Table::new("id".into(), Offset(0));
         for transaction in 1..100_000_i64 {
             table.add(Offset(transaction * 1_000_000_000_002), 3);
@@ -543,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_lose_their_gaps() {
+    fn renumbering_removes_gaps_between_records() {
         let mut builder = BatchBuilder::new(Codec::None, None);
         builder.append(Timestamp(7), None, Some(b"v"), &[]);
         let one = builder.build(&BatchFields::default()).unwrap();

@@ -1,8 +1,8 @@
-//! Tells the target how far the copies are, for its console and for the next mirror.
+//! Reports the progress to the target, for its console and for the next run of the mirror.
 //!
-//! It never waits for the source: otherwise, the target would go on saying "in sync" while that hangs.
+//! It never waits for the source: otherwise the target would keep showing "in sync" while the source hangs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -11,57 +11,61 @@ use vltava_client::{Client, ClientError};
 use vltava_findings::mirror::{GROUP, MirrorState};
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
 
-use super::LOOK_EVERY;
-use super::groups::{self, Names, Place, RENEWED_EVERY, Rounds};
+use super::POLL_INTERVAL;
+use super::groups::{self, GroupStatus, GroupSummary, RECOMMIT_INTERVAL, TopicPartition};
 use super::work::Work;
 
-/// The target is told once in so many looks, and at the first ones.
-const LOOKS_A_REPORT: u32 = 10;
+/// How often the progress is reported. At the start, it is reported after every poll.
+const POLLS_PER_REPORT: u32 = 10;
 /// How much of a problem's description is reported. The metadata of an offset has a limit.
 const PROBLEM_CHARS_MAX: usize = 1_000;
 
-/// Carries positions over and reports until the mirror ends, and once more then.
-pub(super) async fn run(work: Arc<Work>, rounds: Arc<Mutex<Rounds>>) {
-    if work.clusters.is_leaving() {
-        return groups::run(&work, &rounds).await;
+/// Copies positions and reports until the mirror shuts down, and one last time then.
+pub(super) async fn run(work: Arc<Work>, group_status: Arc<Mutex<GroupStatus>>) {
+    if work.clusters.is_outbound() {
+        return groups::run(&work, &group_status).await;
     }
     let mut reporter = Reporter::default();
     let reports = async {
-        for look in 0_u32.. {
+        for poll in 0_u32.. {
             if work.is_ended() {
                 break;
             }
-            if look < LOOKS_A_REPORT || look.is_multiple_of(LOOKS_A_REPORT) {
+            if poll < POLLS_PER_REPORT || poll.is_multiple_of(POLLS_PER_REPORT) {
                 // If it fails, the next report may succeed.
-                reporter.report(&work, &rounds).await.ok();
+                reporter.report(&work, &group_status).await.ok();
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    tokio::join!(groups::run(&work, &rounds), reports);
-    reporter.report(&work, &rounds).await.ok();
+    tokio::join!(groups::run(&work, &group_status), reports);
+    reporter.report(&work, &group_status).await.ok();
 }
 
 #[derive(Default)]
 struct Reporter {
     target: Option<Client>,
-    /// The ids and ends of the copies that the target was told, and when it was told all.
-    reported: BTreeMap<Place, (TopicId, Offset)>,
+    /// The ids and ends of the copies that were reported, and when all of them were last reported.
+    reported: HashMap<TopicPartition, (TopicId, Offset)>,
     reported_all: Option<Instant>,
 }
 
 impl Reporter {
     /// If it fails, the next call connects again.
-    async fn report(&mut self, work: &Work, rounds: &Mutex<Rounds>) -> Result<(), ClientError> {
+    async fn report(
+        &mut self,
+        work: &Work,
+        group_status: &Mutex<GroupStatus>,
+    ) -> Result<(), ClientError> {
         let mut target = match self.target.take() {
             Some(target) => target,
             None => work.clusters.target().await?,
         };
-        let Names { all: groups, waiting, switched } = rounds.lock().names.clone();
-        let silence = work.silence.lock().clone();
+        let GroupSummary { all: groups, waiting, switched } = group_status.lock().summary.clone();
+        let source_error = work.source_error.lock().clone();
         let reports = work.progress.all(|name, progress| {
             let problem = progress.problem.as_ref().map(|problem| &*problem.reason);
-            let problem = silence.as_deref().or(problem).unwrap_or_default();
+            let problem = source_error.as_deref().or(problem).unwrap_or_default();
             let state = MirrorState {
                 from: work.clusters.other.clone(),
                 topic: progress.copy_of.clone(),
@@ -73,21 +77,22 @@ impl Reporter {
                 problem: problem.chars().take(PROBLEM_CHARS_MAX).collect(),
             };
             let state = serde_json::to_string(&state).expect("it has no maps");
-            let note = |(partition, end): (&PartitionIndex, &Offset)| {
+            let report = |(partition, end): (&PartitionIndex, &Offset)| {
                 let state = if partition.0 == 0 { state.clone() } else { String::new() };
                 ((name.to_owned(), *partition), (progress.copy_id, *end), state)
             };
-            progress.copied.iter().map(note).collect::<Vec<_>>()
+            progress.copied.iter().map(report).collect::<Vec<_>>()
         });
-        if self.reported_all.is_none_or(|at| at.elapsed() > RENEWED_EVERY) {
+        if self.reported_all.is_none_or(|at| at.elapsed() > RECOMMIT_INTERVAL) {
             self.reported_all = Some(Instant::now());
             self.reported.clear();
         }
         let mut reports: Vec<_> = reports.into_iter().flatten().collect();
         reports.retain(|(tp, copy, _)| tp.1.0 == 0 || self.reported.get(tp) != Some(copy));
-        let notes = reports.iter().map(|(tp, (_, end), state)| (tp.clone(), (*end, state.clone())));
-        let notes: BTreeMap<_, _> = notes.collect();
-        target.set_noted_offsets(GROUP, &notes).await?;
+        let offsets =
+            reports.iter().map(|(tp, (_, end), state)| (tp.clone(), (*end, state.clone())));
+        let offsets: BTreeMap<_, _> = offsets.collect();
+        target.set_noted_offsets(GROUP, &offsets).await?;
         self.reported.extend(reports.into_iter().map(|(tp, copy, _)| (tp, copy)));
         self.target = Some(target);
         Ok(())

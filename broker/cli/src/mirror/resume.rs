@@ -1,7 +1,7 @@
-//! Finds out where to go on with a copy that has the same offsets as its original, and whether it still is a
-//! copy: both clusters may have got records of their own since.
+//! Finds the position at which to resume a copy that has the same offsets as its original. Also checks that
+//! the two have not diverged: both clusters may have received records of their own in the meantime.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use vltava_client::{Client, ClientError, ClusterTopic, EARLIEST, LATEST};
@@ -14,10 +14,10 @@ use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
 use super::Clusters;
 use super::copy::{committed, records_from};
 use super::progress::TopicProgress;
-use super::topics::{Copy, Refusal, Refused};
+use super::topics::{Refusal, Refused, TopicCopy};
 use crate::CommandError;
 
-/// How many times further back to look if there are no records to compare.
+/// The factor by which the search goes further back if there are no records to compare.
 const STEP_GROWTH: i64 = 32;
 
 /// Sets the positions of a copy, and finds the partitions that must not be copied. Returns whether the
@@ -28,7 +28,7 @@ pub(super) async fn resume(
     clusters: &Clusters,
     source: &mut Client,
     target: &mut Client,
-    copy: &mut Copy,
+    copy: &mut TopicCopy,
     own: Option<&TopicProgress>,
 ) -> Result<bool, CommandError> {
     let partitions = copy.partitions();
@@ -37,18 +37,18 @@ pub(super) async fn resume(
         return Ok(false);
     }
     let asked = [(copy.name.clone(), partitions.clone())].into();
-    let noted = target.committed(GROUP, Some(&asked)).await?;
-    let state = noted.get(&(copy.name.clone(), PartitionIndex(0)));
+    let saved = target.committed(GROUP, Some(&asked)).await?;
+    let state = saved.get(&(copy.name.clone(), PartitionIndex(0)));
     let state = state.and_then(|it| serde_json::from_str::<MirrorState>(&it.metadata).ok());
     let own_ms = own.map_or(0, |own| own.copied_ms);
     let state = state.map(|state| MirrorState { at_ms: state.at_ms.max(own_ms), ..state });
     let originals = source.list_offsets(&copy.source, &partitions, LATEST).await?;
     let is_behind =
         originals.iter().any(|(partition, original)| ends.get(partition) < Some(original));
-    // A mirror that has just copied was not away, however briefly tombstones are kept.
-    let was_away = own.is_none_or(|own| own.problem.is_some());
+    // A mirror that has just copied missed no tombstones, however briefly they are kept.
+    let was_stopped = own.is_none_or(|own| own.problem.is_some());
     if let Some(state) = state.filter(|state| !state.topic.is_empty())
-        && let Some(reason) = stale(clusters, copy, &state, is_behind && was_away)
+        && let Some(reason) = stale(clusters, copy, &state, is_behind && was_stopped)
     {
         (copy.of, copy.copied_ms) = (state.topic, state.at_ms);
         copy.positions.clear();
@@ -61,34 +61,39 @@ pub(super) async fn resume(
     for (partition, end) in ends {
         // If producers have switched to the copy, it is longer.
         let end = originals.get(&partition).map_or(end, |original| *original.min(&end));
-        let noted = noted.get(&(copy.name.clone(), partition)).map(|noted| noted.offset);
-        let noted = noted.max(own.and_then(|own| own.copied.get(&partition).copied()));
+        let saved = saved.get(&(copy.name.clone(), partition)).map(|saved| saved.offset);
+        let saved = saved.max(own.and_then(|own| own.copied.get(&partition).copied()));
         let mut pair = Pair { source, target, copy, partition };
         let is_copy = match pair.is_same_before(end).await? {
             Some(is_same) => is_same,
             // Retention may have deleted all that was copied.
-            None => noted.is_some() || !pair.has_copied_records(end).await?,
+            None => saved.is_some() || !pair.has_copied_records(end).await?,
         };
         if is_copy {
-            // The last records of a compacted topic tell little, because each side may lack some.
-            let unknown = noted.unwrap_or(if pair.copy.is_compacted { Offset::ZERO } else { end });
+            // The last records of a compacted topic prove little, because each side may lack some.
+            let unknown = saved.unwrap_or(if pair.copy.is_compacted { Offset::ZERO } else { end });
             match pair.check(unknown.min(end), end).await? {
                 Checked::Until(at) => drop(copy.positions.insert(partition, at)),
-                Checked::Lacks(at) => copy.refuse(clusters, partition, Refusal::Parted(at)),
+                Checked::Lacks(at) => copy.refuse(clusters, partition, Refusal::Diverged(at)),
             }
             continue;
         }
-        let parting = match noted.filter(|noted| *noted <= end) {
-            Some(noted) if pair.is_same_before(noted).await? == Some(false) => None,
-            noted => pair.parting(noted.unwrap_or_default(), end).await?,
+        let divergence = match saved.filter(|saved| *saved <= end) {
+            Some(saved) if pair.is_same_before(saved).await? == Some(false) => None,
+            saved => pair.divergence(saved.unwrap_or_default(), end).await?,
         };
-        copy.refuse(clusters, partition, parting.map_or(Refusal::Foreign, Refusal::Parted));
+        copy.refuse(clusters, partition, divergence.map_or(Refusal::Foreign, Refusal::Diverged));
     }
     Ok(is_in_use)
 }
 
-/// Why a copy cannot be continued that was in this state.
-fn stale(clusters: &Clusters, copy: &Copy, state: &MirrorState, is_behind: bool) -> Option<String> {
+/// Why a copy with this saved state cannot be resumed, if it cannot.
+fn stale(
+    clusters: &Clusters,
+    copy: &TopicCopy,
+    state: &MirrorState,
+    is_behind: bool,
+) -> Option<String> {
     let (name, from, to) = (&copy.name, clusters.source_name(), clusters.target_name());
     if state.topic != copy.source.id.to_string() {
         let what = if state.from == from {
@@ -99,8 +104,8 @@ fn stale(clusters: &Clusters, copy: &Copy, state: &MirrorState, is_behind: bool)
         return Some(format!("{what}. To copy the topic from {from}, delete the copy in {to}"));
     }
     let kept_ms = copy.setting("delete.retention.ms")?;
-    let away_ms = Clock::default().now().0 - state.at_ms;
-    (copy.is_compacted && is_behind && away_ms > kept_ms).then(|| {
+    let stopped_ms = Clock::default().now().0 - state.at_ms;
+    (copy.is_compacted && is_behind && stopped_ms > kept_ms).then(|| {
         let since = time::show(Timestamp(state.at_ms));
         format!(
             "{name} is compacted, and was not copied since {since}. The tombstones of keys that were deleted \
@@ -142,12 +147,12 @@ enum Checked {
 struct Pair<'a> {
     source: &'a mut Client,
     target: &'a mut Client,
-    copy: &'a Copy,
+    copy: &'a TopicCopy,
     partition: PartitionIndex,
 }
 
 impl Pair<'_> {
-    /// Whether the last records before `end` are the same. Looks further back if there is nothing to
+    /// Whether the last records before `end` are the same. Searches further back if there is nothing to
     /// compare, and returns `None` if there is nothing at all.
     async fn is_same_before(&mut self, end: Offset) -> Result<Option<bool>, CommandError> {
         let (mut from, mut step) = (end, 1);
@@ -166,7 +171,7 @@ impl Pair<'_> {
     /// or open takes offsets, but shows no records. Compaction only explains that a record is missing if a
     /// later one has its key.
     async fn check(&mut self, mut at: Offset, end: Offset) -> Result<Checked, CommandError> {
-        let mut missing = BTreeMap::new();
+        let mut missing = HashMap::new();
         while at < end {
             let original = part(self.source, &self.copy.source, self.partition, at, end).await?;
             if original.end <= at {
@@ -209,7 +214,7 @@ impl Pair<'_> {
     }
 
     /// The first offset from `at` on at which the two differ. `None` if no record before it is the same.
-    async fn parting(
+    async fn divergence(
         &mut self,
         mut at: Offset,
         end: Offset,
@@ -262,8 +267,7 @@ async fn part(
     mut from: Offset,
     until: Offset,
 ) -> Result<Part, CommandError> {
-    let unreadable =
-        |reason| CommandError::Argument(format!("{}-{partition}: {reason}", topic.name));
+    let unreadable = |reason| CommandError::Failed(format!("{}-{partition}: {reason}", topic.name));
     loop {
         let fetched =
             client.fetch_batches(topic, &[(partition, from)].into(), Duration::ZERO).await?;

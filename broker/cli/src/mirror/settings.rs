@@ -1,15 +1,15 @@
-//! Gives a copy the settings of its original. Otherwise, it may lose records that the original keeps, or
-//! refuse some that the original takes.
+//! Gives a copy the settings of its original. Otherwise it may delete records that the original keeps, or
+//! reject records that the original accepts.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use vltava_client::admin::{ConfigChange, ConfigEntry, Resource};
 use vltava_client::{Client, ClientError, ClusterTopic};
 use vltava_metadata::config::topic::topic_key;
 
-/// These decide which records a topic keeps and takes. They are copied even if they are the defaults of the
-/// source: its broker may have others than the target.
-const DECISIVE: [&str; 10] = [
+/// These decide which records a topic keeps and accepts. They are copied even if they are the defaults of the
+/// source: the target may have other defaults.
+const ALWAYS_COPIED: [&str; 10] = [
     "cleanup.policy",
     "delete.retention.ms",
     "max.compaction.lag.ms",
@@ -31,33 +31,37 @@ pub(super) async fn describe(
     Ok(entries.unwrap_or_default())
 }
 
-/// Changes what differs from the `wanted` settings. Says of a new copy what it does without.
+/// Changes the settings that differ from the `wanted` ones. For a new copy, reports the settings that could
+/// not be applied.
 pub(super) async fn align(
     target: &mut Client,
     copy: &ClusterTopic,
     wanted: &[ConfigEntry],
-    is_leaving: bool,
+    is_outbound: bool,
     is_new: bool,
 ) -> Result<(), ClientError> {
     let name = &copy.name;
-    let has = describe(target, name).await?;
-    let has: BTreeMap<_, _> = has.into_iter().map(|entry| (entry.name, entry.value)).collect();
-    let (mut changes, mut lost) = (Vec::new(), Vec::new());
+    let current_values = describe(target, name).await?;
+    let current_values: HashMap<_, _> =
+        current_values.into_iter().map(|entry| (entry.name, entry.value)).collect();
+    let (mut changes, mut not_applied) = (Vec::new(), Vec::new());
     for entry in wanted {
         let Some(original) = &entry.value else { continue };
         let is_set = entry.source != "default";
-        if !is_set && !DECISIVE.contains(&&*entry.name) {
+        if !is_set && !ALWAYS_COPIED.contains(&&*entry.name) {
             continue;
         }
-        let value = applicable(&entry.name, original, is_leaving);
+        let value = applicable(&entry.name, original, is_outbound);
         let has_effect = topic_key(&entry.name).is_some_and(|key| key.no_effect.is_none());
-        match has.get(&entry.name).filter(|_| has_effect) {
+        match current_values.get(&entry.name).filter(|_| has_effect) {
             Some(Some(current)) if *current == value => {}
             Some(_) => changes.push(ConfigChange::Set(entry.name.clone(), value.clone())),
             None => {}
         }
-        if is_set && (value != *original || !has_effect || !has.contains_key(&entry.name)) {
-            lost.push(format!("{}={original}", entry.name));
+        if is_set
+            && (value != *original || !has_effect || !current_values.contains_key(&entry.name))
+        {
+            not_applied.push(format!("{}={original}", entry.name));
         }
     }
     let resource = Resource::Topic(name.clone());
@@ -67,17 +71,20 @@ pub(super) async fn align(
         if error.is_passing() {
             return Err(error);
         }
-        // One of them is not possible there.
+        // The target rejects at least one of them, so apply them one by one.
         for change in changes {
             match target.alter_config(&resource, std::slice::from_ref(&change), false).await {
                 Err(error) if error.is_passing() => return Err(error),
-                Err(error) => lost.push(format!("{} ({error})", key(&change))),
+                Err(error) => not_applied.push(format!("{} ({error})", key(&change))),
                 Ok(()) => {}
             }
         }
     }
-    if is_new && !lost.is_empty() {
-        eprintln!("vltava: the copy of {name} does without {}", lost.join(", "));
+    if is_new && !not_applied.is_empty() {
+        crate::output::warn(&format!(
+            "cannot apply these settings to the copy of {name}: {}",
+            not_applied.join(", ")
+        ));
     }
     Ok(())
 }
@@ -92,12 +99,12 @@ fn key(change: &ConfigChange) -> &str {
 }
 
 /// The value for the copy.
-fn applicable(key: &str, value: &str, is_leaving: bool) -> String {
+fn applicable(key: &str, value: &str, is_outbound: bool) -> String {
     match key {
         // All records would get new timestamps.
-        "message.timestamp.type" if is_leaving => "CreateTime".to_owned(),
-        // Kafka refuses records that are further ahead.
-        "message.timestamp.after.max.ms" if is_leaving => i64::MAX.to_string(),
+        "message.timestamp.type" if is_outbound => "CreateTime".to_owned(),
+        // Kafka rejects records that are further ahead.
+        "message.timestamp.after.max.ms" if is_outbound => i64::MAX.to_string(),
         _ => value.to_owned(),
     }
 }

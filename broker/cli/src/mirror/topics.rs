@@ -13,14 +13,14 @@ use super::{Clusters, settings};
 use crate::CommandError;
 
 /// The settings of the original may change.
-const PREPARED_EVERY: Duration = Duration::from_mins(10);
+const REFRESH_INTERVAL: Duration = Duration::from_mins(10);
 /// How often, and after which pause, a new topic is looked up until it is ready.
-const READY_LOOKS: usize = 300;
-const READY_PAUSE: Duration = Duration::from_millis(100);
+const READY_ATTEMPTS: usize = 300;
+const READY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A topic and its copy.
 #[derive(Clone, Debug)]
-pub(super) struct Copy {
+pub(super) struct TopicCopy {
     pub name: String,
     pub source: ClusterTopic,
     pub target: ClusterTopic,
@@ -40,10 +40,10 @@ pub(super) struct Copy {
     /// The other partitions: they must not be copied.
     pub refused: BTreeMap<PartitionIndex, Refused>,
     /// Whether the copy has partitions that the original lacks.
-    pub has_more: bool,
+    pub has_extra_partitions: bool,
 }
 
-impl Copy {
+impl TopicCopy {
     /// Describes a topic and its copy, and creates what is missing of the copy.
     pub(super) async fn prepare(
         clusters: &Clusters,
@@ -67,11 +67,11 @@ impl Copy {
         if is_new {
             create(target, &source_topic).await?;
         }
-        let mut copy = described(target, name, 1).await?;
+        let mut copy = wait_until_ready(target, name, 1).await?;
         if copy.partitions.len() < count {
             let wanted = i32::try_from(count).unwrap_or(i32::MAX);
             target.create_partitions(name, wanted, false).await?;
-            copy = described(target, name, count).await?;
+            copy = wait_until_ready(target, name, count).await?;
         }
         let (led, leaderless): (Vec<_>, Vec<_>) =
             source_topic.partitions.iter().partition(|partition| partition.leader.is_some());
@@ -84,7 +84,7 @@ impl Copy {
             name: name.clone(),
             positions: led.iter().map(|partition| (partition.index, Offset::ZERO)).collect(),
             refused: leaderless.into_iter().map(refused).collect(),
-            has_more: copy.partitions.len() > count,
+            has_extra_partitions: copy.partitions.len() > count,
             of: source_topic.id.to_string(),
             source: source_topic,
             target: copy,
@@ -105,7 +105,7 @@ impl Copy {
         self.settings.iter().find(|entry| entry.name == name)?.value.as_deref()?.parse().ok()
     }
 
-    /// Whether somebody has deleted the copy. A client may have created it again.
+    /// Whether the copy was deleted. A client may have created it again.
     pub(super) async fn is_deleted(&self, target: &mut Client) -> Result<bool, ClientError> {
         match target.topic(&self.name, false).await {
             Err(ClientError::Refused { code, .. })
@@ -132,7 +132,7 @@ impl Copy {
                     "{name} was deleted and created again in {from}. To copy the new topic, delete the copy in {to}"
                 ),
             ),
-            Refusal::Parted(at) => (
+            Refusal::Diverged(at) => (
                 at,
                 format!(
                     "{name}-{partition} is not copied any more: both clusters have records of their own. Those of \
@@ -158,11 +158,11 @@ impl Copy {
         (!reasons.is_empty()).then(|| reasons.join("\n"))
     }
 
-    /// Whether the original is still the same, with as many partitions, and was looked at lately.
+    /// Whether the original is still the same, with as many partitions, and was described recently.
     pub(super) fn is_current(&self, original: &ClusterTopic) -> bool {
         self.source.id == original.id
             && led(&self.source).eq(led(original))
-            && self.prepared.elapsed() < PREPARED_EVERY
+            && self.prepared.elapsed() < REFRESH_INTERVAL
     }
 }
 
@@ -172,8 +172,8 @@ pub(super) enum Refusal {
     /// The original is another topic now.
     Recreated,
     /// Both clusters have records of their own from this offset of the original on.
-    Parted(Offset),
-    /// It is no copy.
+    Diverged(Offset),
+    /// The target has records that are not from the source.
     Foreign,
 }
 
@@ -236,12 +236,12 @@ impl Selection {
             None if topics.is_empty() => format!("{source} has no such topics"),
             None => return Ok(()),
         };
-        Err(CommandError::Argument(reason))
+        Err(CommandError::Failed(reason))
     }
 }
 
 /// Describes a topic as soon as it has so many partitions, and all of them have leaders.
-async fn described(
+async fn wait_until_ready(
     client: &mut Client,
     name: &str,
     partitions: usize,
@@ -250,11 +250,11 @@ async fn described(
         let led = topic.partitions.iter().filter(|partition| partition.leader.is_some()).count();
         led >= partitions && led == topic.partitions.len()
     };
-    for _ in 0..READY_LOOKS {
+    for _ in 0..READY_ATTEMPTS {
         match client.topic(name, false).await {
             Ok(topic) if is_ready(&topic) => return Ok(topic),
             Err(error) if !error.is_passing() => return Err(error),
-            _ => tokio::time::sleep(READY_PAUSE).await,
+            _ => tokio::time::sleep(READY_BACKOFF).await,
         }
     }
     client.topic(name, false).await
@@ -271,7 +271,7 @@ fn is_named(name: &str, topic: &str) -> bool {
 async fn create(target: &mut Client, original: &ClusterTopic) -> Result<(), ClientError> {
     let nodes = target.cluster(Some(&[]), false).await?.nodes.len();
     let replicas = original.partitions.first().map_or(1, |partition| partition.replicas.len());
-    // A single replica is rarely a choice: then the default of the target applies.
+    // A single replica is rarely intended: then the default of the target applies.
     let replicas = Some(replicas.min(nodes)).filter(|replicas| *replicas > 1);
     let new = NewTopic {
         name: original.name.clone(),

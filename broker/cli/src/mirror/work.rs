@@ -1,4 +1,5 @@
-//! Copies many topics with a few workers. A topic that fails is put aside for a while, and the others go on.
+//! Copies many topics with a few workers. A topic that fails is retried with a backoff, and does not block
+//! the others.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use vltava_node::clock::Clock;
 use vltava_protocol::ids::Offset;
 
 use super::progress::{Problem, Progress, TopicProgress};
-use super::topics::Copy;
+use super::topics::TopicCopy;
 use super::{Clusters, copy, resume, settings};
 use crate::CommandError;
 
@@ -21,16 +22,16 @@ const WORKERS: usize = 8;
 const WAIT: Duration = Duration::from_millis(500);
 /// The pause of a worker without a topic.
 const IDLE: Duration = Duration::from_millis(50);
-/// The first and the longest pause of a topic that fails.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(20);
+/// The first and the longest backoff of a topic that fails.
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(20);
 
 /// A topic between two fetches.
 struct Job {
     name: String,
     /// `None` before the first fetch, and after a failure.
-    copy: Option<Copy>,
-    /// It rests until then.
+    copy: Option<TopicCopy>,
+    /// The earliest time of its next fetch.
     due: Instant,
     failures: u32,
 }
@@ -39,24 +40,24 @@ struct Job {
 pub(super) struct Work {
     pub clusters: Clusters,
     pub progress: Progress,
-    /// Why nothing is known about the ends of the source.
-    pub silence: Mutex<Option<String>>,
+    /// Why the last poll of the source failed.
+    pub source_error: Mutex<Option<String>>,
     jobs: Mutex<VecDeque<Job>>,
     is_ended: AtomicBool,
 }
 
 impl Work {
     pub(super) fn new(clusters: Clusters) -> Arc<Self> {
-        let (progress, silence, jobs) = (Progress::default(), Mutex::default(), Mutex::default());
-        Arc::new(Self { clusters, progress, silence, jobs, is_ended: AtomicBool::new(false) })
+        let (progress, source_error, jobs) =
+            (Progress::default(), Mutex::default(), Mutex::default());
+        Arc::new(Self { clusters, progress, source_error, jobs, is_ended: AtomicBool::new(false) })
     }
 
     pub(super) fn start(self: &Arc<Self>) -> JoinSet<()> {
         (0..WORKERS).map(|_| self.clone().run()).collect()
     }
 
-    /// The workers end after what they are doing. In the middle of a request, nobody would know whether its
-    /// records arrive.
+    /// Stops the workers after their current step. If a request were canceled, its outcome would be unknown.
     pub(super) fn end(&self) {
         self.is_ended.store(true, Ordering::Relaxed);
     }
@@ -65,10 +66,10 @@ impl Work {
         self.is_ended.load(Ordering::Relaxed)
     }
 
-    /// Takes over which topics there are now.
-    pub(super) fn renew(&self, topics: Vec<ClusterTopic>) {
+    /// Replaces the list of topics, and adds a job for each new one.
+    pub(super) fn update_topics(&self, topics: Vec<ClusterTopic>) {
         let job = |name| Job { name, copy: None, due: Instant::now(), failures: 0 };
-        let new = self.progress.renew(topics);
+        let new = self.progress.update_topics(topics);
         self.jobs.lock().extend(new.into_iter().map(job));
     }
 
@@ -87,7 +88,7 @@ impl Work {
             match self.advance(&mut clients, &mut job, &original).await {
                 Ok(()) => {
                     job.failures = 0;
-                    let reason = job.copy.as_ref().and_then(Copy::refusal);
+                    let reason = job.copy.as_ref().and_then(TopicCopy::refusal);
                     let problem = reason.map(|reason| Problem { reason, is_passing: false });
                     self.progress.change(&job.name, |topic| {
                         if problem.is_none() {
@@ -95,10 +96,10 @@ impl Work {
                         }
                         topic.problem = problem;
                     });
-                    // It is looked at again later: somebody may have deleted the copy.
+                    // Check it again later: the copy may have been deleted by then.
                     if job.copy.as_ref().is_some_and(|copy| copy.positions.is_empty()) {
                         job.copy = None;
-                        job.due = Instant::now() + PAUSE_MAX;
+                        job.due = Instant::now() + BACKOFF_MAX;
                     }
                 }
                 Err(error) => {
@@ -108,7 +109,7 @@ impl Work {
                     if is_unknown && job.failures == 0 {
                         job.failures = 1;
                     } else {
-                        self.put_aside(&mut job, &error);
+                        self.back_off(&mut job, &error);
                     }
                 }
             }
@@ -141,7 +142,7 @@ impl Work {
         if clients.is_none() {
             let (mut source, mut target) =
                 (self.clusters.source().await?, self.clusters.target().await?);
-            // Learns the addresses of the nodes.
+            // Loads the addresses of the nodes.
             source.cluster(Some(&[]), false).await?;
             target.cluster(Some(&[]), false).await?;
             *clients = Some((source, target));
@@ -166,9 +167,9 @@ impl Work {
             }
             let at = copy.positions[&fetched.partition];
             let is_undecided = (Offset::ZERO..=at).contains(&fetched.stable) && at < fetched.end;
-            self.progress.note(copy, fetched.partition, is_undecided);
+            self.progress.record_position(copy, fetched.partition, is_undecided);
         }
-        // Without an append, nothing else would tell.
+        // Without an append, a deleted copy would go unnoticed.
         if copy.positions == before && copy.is_deleted(&mut clients.1).await? {
             self.progress.change(&job.name, |topic| topic.copied.clear());
             job.copy = None;
@@ -181,19 +182,19 @@ impl Work {
         &self,
         (source, target): &mut (Client, Client),
         original: &ClusterTopic,
-    ) -> Result<Copy, CommandError> {
-        let mut copy = Copy::prepare(&self.clusters, source, target, original).await?;
-        let is_leaving = self.clusters.is_leaving();
+    ) -> Result<TopicCopy, CommandError> {
+        let mut copy = TopicCopy::prepare(&self.clusters, source, target, original).await?;
+        let is_outbound = self.clusters.is_outbound();
         let own = self.progress.get(&copy.name, Clone::clone);
         let own = own.filter(|own| own.copy_id == copy.target.id && own.copy_of == copy.of);
         let is_in_use = match &self.clusters.tables {
             Some(tables) => tables.resume(&self.clusters, source, target, &mut copy).await?,
             None => resume::resume(&self.clusters, source, target, &mut copy, own.as_ref()).await?,
         };
-        // Later, its settings and partitions are its own.
+        // Once producers have switched, the settings and partitions of the copy are left alone.
         if !is_in_use {
-            if copy.has_more {
-                return Err(CommandError::Argument(format!(
+            if copy.has_extra_partitions {
+                return Err(CommandError::Failed(format!(
                     "{} has more partitions in {} than in {}. If its clients have moved already, leave it out \
                      with --except",
                     copy.name,
@@ -201,8 +202,8 @@ impl Work {
                     self.clusters.source_name()
                 )));
             }
-            let Copy { target: topic, settings, is_new, .. } = &copy;
-            settings::align(target, topic, settings, is_leaving, *is_new).await?;
+            let TopicCopy { target: topic, settings, is_new, .. } = &copy;
+            settings::align(target, topic, settings, is_outbound, *is_new).await?;
         }
         self.progress.change(&copy.name, |topic| {
             let refused = copy.refused.iter().map(|(partition, refused)| (*partition, refused.at));
@@ -214,10 +215,11 @@ impl Work {
         Ok(copy)
     }
 
-    fn put_aside(&self, job: &mut Job, error: &CommandError) {
+    fn back_off(&self, job: &mut Job, error: &CommandError) {
         job.copy = None;
-        let pause = PAUSE_MIN.saturating_mul(2_u32.saturating_pow(job.failures)).min(PAUSE_MAX);
-        job.due = Instant::now() + pause;
+        let backoff =
+            BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(job.failures)).min(BACKOFF_MAX);
+        job.due = Instant::now() + backoff;
         job.failures += 1;
         let is_passing = matches!(error, CommandError::Client(error) if error.is_passing());
         let problem = Problem { reason: error.to_string(), is_passing };

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use clap::{ArgGroup, Args};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use vltava_client::admin::Resource;
 use vltava_client::{Client, ClientError, ClusterTopic, LATEST};
 use vltava_metadata::image::TopicKind;
 use vltava_protocol::ErrorCode;
 use vltava_streams::PipelineStatus;
 
-use super::{TIMEOUT, act, read};
+use super::{TIMEOUT, change_state, read};
 use crate::admin::{get, percent_encoded, post};
-use crate::group::reset::{ReadFrom, TargetArgs, as_json, execute, plan_all, table};
+use crate::group::reset::{OffsetJson, ReadFrom, TargetArgs, as_json, execute, plan_all, table};
 use crate::{ClientArgs, CommandError, output};
 
 #[derive(Debug, Args)]
@@ -35,8 +35,15 @@ pub struct ResetArgs {
 
 const NOT_FOUND: u16 = 404;
 
-/// The internal topics of a pipeline.
-#[derive(Deserialize)]
+/// The JSON of `vltava pipeline reset`.
+#[derive(Serialize)]
+struct ResetJson<'a> {
+    pipeline: PipelineStatus,
+    offsets: Vec<OffsetJson<'a>>,
+}
+
+/// The internal topics that were deleted, for a pipeline that does not run. Also the JSON of the command.
+#[derive(Serialize, Deserialize)]
 struct Removed {
     deleted: Vec<String>,
 }
@@ -57,7 +64,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
         let reason = format!(
             "{here} and {there} belong to different clusters: check --bootstrap and --admin"
         );
-        return Err(CommandError::Argument(reason));
+        return Err(CommandError::Failed(reason));
     }
     if known.status == NOT_FOUND {
         if !target.is_earliest() || drop_outputs.is_some() {
@@ -65,7 +72,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
                 "{name} does not run on {admin}, so its topics are unknown: only --to-earliest works, \
                  without --drop-outputs"
             );
-            return Err(CommandError::Argument(reason));
+            return Err(CommandError::Failed(reason));
         }
         return remove(&name, &admin, &mut connected, client.json).await;
     }
@@ -75,12 +82,12 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
         Some(named) => outputs(&mut connected, &status, named).await?,
         None => Vec::new(),
     };
-    act(&admin, &name, "pause").await?;
+    change_state(&admin, &name, "pause").await?;
     let moved = match plan_all(&mut connected, &name, &sources, &target).await {
         Ok(moved) => moved,
         Err(error) => {
             if status.state != "paused" {
-                act(&admin, &name, "resume").await?;
+                change_state(&admin, &name, "resume").await?;
             }
             return Err(error);
         }
@@ -102,15 +109,13 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
         Ok::<_, CommandError>(())
     };
     begun.await.map_err(|error| {
-        CommandError::Argument(format!(
+        CommandError::Failed(format!(
             "{error}; the reset is incomplete, and {name} may be paused: run it again"
         ))
     })?;
-    let status = act(&admin, &name, "resume").await?;
+    let status = change_state(&admin, &name, "resume").await?;
     if client.json {
-        return output::json(
-            &serde_json::json!({ "pipeline": status, "offsets": as_json(&moved) }),
-        );
+        return output::json(&ResetJson { pipeline: status, offsets: as_json(&moved) });
     }
     table(&moved)?;
     output::line(&format!("{name} was reset, and is {}", status.state))
@@ -131,7 +136,7 @@ async fn remove(
         other => other?,
     }
     if json {
-        return output::json(&serde_json::json!({ "deleted": deleted }));
+        return output::json(&Removed { deleted });
     }
     deleted.iter().try_for_each(|topic| output::line(&format!("topic {topic} deleted")))?;
     output::line(&format!("{name} is not running. When it starts, it begins with the first record"))
@@ -166,7 +171,7 @@ async fn outputs(
     status: &PipelineStatus,
     named: &[String],
 ) -> Result<Vec<ClusterTopic>, CommandError> {
-    let refuse = |reason| Err(CommandError::Argument(reason));
+    let refuse = |reason| Err(CommandError::Failed(reason));
     let mut drained = status.nodes.iter().filter(|node| node.operator == "drain");
     if let Some(topic) = drained.find_map(|node| node.topic.as_ref()) {
         return refuse(format!(

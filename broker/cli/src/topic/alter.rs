@@ -1,7 +1,7 @@
 //! `vltava topic alter`: adds partitions, and changes configuration.
 
 use clap::Args;
-use serde_json::json;
+use serde::Serialize;
 use vltava_client::admin::{ConfigChange, Resource};
 
 use super::pair;
@@ -35,6 +35,15 @@ struct ChangeArgs {
     deletes: Vec<String>,
 }
 
+/// The JSON of `vltava topic alter`.
+#[derive(Serialize)]
+struct AlteredJson<'a> {
+    topic: &'a str,
+    partitions: Option<i32>,
+    config_changes: usize,
+    altered: bool,
+}
+
 pub(super) async fn run(args: AlterArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
     let (name, changes) = (&args.name, args.changes);
@@ -50,12 +59,12 @@ pub(super) async fn run(args: AlterArgs) -> Result<(), CommandError> {
         client.create_partitions(name, partitions, args.validate_only).await?;
     }
     if args.client.json {
-        return output::json(&json!({
-            "topic": name,
-            "partitions": changes.partitions,
-            "config_changes": configs.len(),
-            "altered": !args.validate_only,
-        }));
+        return output::json(&AlteredJson {
+            topic: name,
+            partitions: changes.partitions,
+            config_changes: configs.len(),
+            altered: !args.validate_only,
+        });
     }
     let what = if args.validate_only { "would be altered" } else { "altered" };
     output::line(&format!("topic {name} {what}"))

@@ -1,12 +1,12 @@
 //! `vltava topic create`.
 
 use clap::Args;
-use serde_json::json;
+use serde::Serialize;
 use vltava_client::admin::{CreatedTopic, NewTopic};
 
 use super::{TOPICS_PER_REQUEST, pair};
 use crate::progress::Progress;
-use crate::{ClientArgs, CommandError, output, sift};
+use crate::{ClientArgs, CommandError, output, split_results};
 
 /// `vltava topic create`.
 #[derive(Debug, Args)]
@@ -48,23 +48,31 @@ pub(super) async fn run(args: CreateArgs) -> Result<(), CommandError> {
         progress.add(names.len() as u64);
     }
     drop(progress);
-    let (created, failed) = sift(results);
+    let (created, failed) = split_results(results);
     print(&args, &created)?;
     failed
 }
 
+/// A topic in the JSON of `vltava topic create`.
+#[derive(Serialize)]
+struct CreatedJson<'a> {
+    topic: &'a str,
+    id: String,
+    partitions: i32,
+    replication_factor: i16,
+    created: bool,
+}
+
 fn print(args: &CreateArgs, created: &[(&String, CreatedTopic)]) -> Result<(), CommandError> {
     if args.client.json {
-        let topic = |(name, topic): &(&String, CreatedTopic)| {
-            json!({
-                "topic": name,
-                "id": topic.id.to_string(),
-                "partitions": topic.partitions,
-                "replication_factor": topic.replication_factor,
-                "created": !args.validate_only,
-            })
-        };
-        return output::json(&created.iter().map(topic).collect());
+        let topics = created.iter().map(|(name, topic)| CreatedJson {
+            topic: name,
+            id: topic.id.to_string(),
+            partitions: topic.partitions,
+            replication_factor: topic.replication_factor,
+            created: !args.validate_only,
+        });
+        return output::json(&topics.collect::<Vec<_>>());
     }
     let what = if args.validate_only { "would be created" } else { "created" };
     for (name, topic) in created {

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use clap::Args;
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::admin::{get, percent_encoded, read};
 use crate::{CommandError, output};
 
 /// Longer than a broker waits for the other ones.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// `vltava topic explain`.
 #[derive(Debug, Args)]
@@ -24,16 +25,19 @@ pub struct ExplainArgs {
     json: bool,
 }
 
+/// The sentences in the console's description of a topic. `--json` prints the whole description.
+#[derive(Deserialize)]
+struct Explanation {
+    mirror: Option<Vec<String>>,
+    cleanup: Option<Vec<String>>,
+}
+
 pub(super) async fn run(args: ExplainArgs) -> Result<(), CommandError> {
     let path = format!("/console/api/topics/{}", percent_encoded(&args.name));
-    let answer = get(&args.admin, &path, PATIENCE).await?;
-    let known: Value = read(&args.admin, &answer)?;
+    let answer = get(&args.admin, &path, TIMEOUT).await?;
     if args.json {
-        return output::json(&known);
+        return output::json(&read::<Value>(&args.admin, &answer)?);
     }
-    let said = ["mirror", "cleanup"].iter().filter_map(|part| known[part].as_array());
-    for sentence in said.flatten().filter_map(Value::as_str) {
-        output::line(sentence)?;
-    }
-    Ok(())
+    let Explanation { mirror, cleanup } = read(&args.admin, &answer)?;
+    [mirror, cleanup].iter().flatten().flatten().try_for_each(|sentence| output::line(sentence))
 }

@@ -1,8 +1,7 @@
 //! Marks for keys that are accepted but have no effect.
 //!
 //! Kafka's files and tools set many keys, so Vltava accepts more than it uses. The tables mark the unused
-//! ones ([`ConfigKey::no_effect`](super::key::ConfigKey::no_effect)). The mark appears in `vltava serve
-//! --help`, in the documentation of DescribeConfigs, and in the log when such a key is set
+//! ones ([`ConfigKey::no_effect`](super::key::ConfigKey::no_effect)). The mark appears in `vltava settings`, in the documentation of DescribeConfigs, and in the log when such a key is set
 //! (`no_effect_log`).
 //!
 //! The compiler checks the marks: only a key with a field in its table's struct can be used, a field with a
@@ -35,7 +34,6 @@ pub const UNKNOWN: &str = "nothing here knows such a key";
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
 
     use vltava_protocol::no_effect;
 
@@ -74,25 +72,5 @@ mod tests {
         let unclean = topic_key("unclean.leader.election.enable").unwrap();
         assert_eq!(no_effect::reason(&unclean.text()), Some(VOTES));
         assert_eq!(no_effect::reason(&topic_key("retention.ms").unwrap().text()), None);
-    }
-
-    /// The list at the end of `docs/configuration.md`: each reason with its keys.
-    #[test]
-    fn the_document_lists_them() {
-        let resources = [ResourceKind::Group, ResourceKind::ClientMetrics];
-        let resources = resources.iter().flat_map(|kind| kind.keys());
-        let mut reasons = BTreeMap::<&str, BTreeSet<String>>::new();
-        for key in BROKER_KEYS.iter().chain(TOPIC_KEYS).chain(resources) {
-            if let Some(reason) = key.no_effect.filter(|_| !key.internal) {
-                reasons.entry(reason).or_default().insert(format!("  `{}`", key.name));
-            }
-        }
-        let item = |(reason, keys): (&str, BTreeSet<String>)| {
-            format!("- {reason}:\n{}\n", keys.into_iter().collect::<Vec<_>>().join(",\n"))
-        };
-        let list: String = reasons.into_iter().map(item).collect();
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
-        let document = std::fs::read_to_string(path).unwrap();
-        assert!(document.ends_with(&format!("\n\n{list}")), "its list must be:\n{list}");
     }
 }

@@ -1,6 +1,5 @@
 //! The report of Vltava's admin listener on a group: `GET /groups/<name>`.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use vltava_client::group::GroupDescription;
@@ -27,19 +26,18 @@ pub(super) async fn report(
     group: &GroupDescription,
 ) -> Result<GroupReport, CommandError> {
     let path = format!("/groups/{}", percent_encoded(&group.group));
-    let answer = get(address, &path, limit).await?;
-    if answer.status != 200 {
-        let told: Option<ErrorReport> = serde_json::from_slice(&answer.body).ok();
-        let reason = told.map_or_else(|| format!("status {}", answer.status), |told| told.error);
+    let response = get(address, &path, limit).await?;
+    if response.status != 200 {
+        let body: Option<ErrorReport> = serde_json::from_slice(&response.body).ok();
+        let reason = body.map_or_else(|| format!("status {}", response.status), |body| body.error);
         return Err(ClientError::Missing(format!("{address}: {reason}")).into());
     }
-    let report: GroupReport = serde_json::from_slice(&answer.body)
+    let report: GroupReport = serde_json::from_slice(&response.body)
         .map_err(|error| foreign(address, &error.to_string()))?;
-    let ids = |ids: &mut dyn Iterator<Item = &String>| ids.cloned().collect::<BTreeSet<_>>();
-    let described = ids(&mut group.members.iter().map(|member| &member.member_id));
-    let reported = ids(&mut report.members.iter().map(|member| &member.member_id));
-    // Some members may come or go between the two requests, but hardly all.
-    if !described.is_empty() && !reported.is_empty() && described.is_disjoint(&reported) {
+    let is_described = |id: &str| group.members.iter().any(|member| member.member_id == id);
+    let has_common_member = report.members.iter().any(|member| is_described(&member.member_id));
+    // Some members may join or leave between the two requests, but hardly all.
+    if !group.members.is_empty() && !report.members.is_empty() && !has_common_member {
         return Err(foreign(address, "it reports other members of the group").into());
     }
     Ok(report)

@@ -1,16 +1,16 @@
 //! Conclusions from a report: which members are behind, slow to rejoin, or cause rebalances.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use serde::Serialize;
 use vltava_client::group::share::SHARE;
 use vltava_findings::group_report::{
     BacklogReport, GroupReport, HeldReport, RebalanceReport, SharedReport,
 };
-use vltava_metadata::time;
+use vltava_findings::words::{plural, span};
 
 /// The lag of one member, and its part in rebalances.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Serialize)]
 pub(super) struct MemberLag {
     pub member_id: String,
     pub partitions: usize,
@@ -18,26 +18,30 @@ pub(super) struct MemberLag {
     pub lag_records: i64,
     /// The age of the oldest of them, if known.
     pub lag_ms: Option<i64>,
-    /// In how many of the rebalances it was the last to come.
-    pub waited_for: usize,
-    /// How many of the rebalances it caused.
-    pub disturbed: usize,
+    /// In how many of the rebalances it was the last to rejoin; none without a history.
+    #[serde(rename = "waited_for")]
+    pub rebalances_delayed: Option<usize>,
+    /// How many of the rebalances it caused; none without a history.
+    #[serde(rename = "disturbed")]
+    pub rebalances_caused: Option<usize>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+/// What stands out in the report on a group.
+#[derive(Serialize)]
 pub(super) struct Findings {
     /// All members, the one with the greatest lag first.
     pub members: Vec<MemberLag>,
     /// The member with the greatest lag, if there is any.
     pub slowest: Option<String>,
     /// The member that caused the most rebalances.
-    pub disturber: Option<String>,
+    #[serde(rename = "disturber")]
+    pub rebalance_cause: Option<String>,
     /// Partitions with committed offsets that are not assigned to any member.
     pub unread: usize,
 }
 
 impl Findings {
-    pub(super) fn of(report: &GroupReport) -> Self {
+    pub(super) fn of(report: &GroupReport, has_history: bool) -> Self {
         let mut members: Vec<MemberLag> = report
             .members
             .iter()
@@ -51,36 +55,41 @@ impl Findings {
                     partitions: member.assignment.iter().map(|one| one.partitions.len()).sum(),
                     lag_records: own().filter_map(|offset| offset.lag_records).sum(),
                     lag_ms: own().filter_map(|offset| offset.lag_ms).max(),
-                    waited_for: count(report, |one| is_its(one.slowest_member.as_ref())),
-                    disturbed: count(report, |one| one.member_id == *id),
+                    rebalances_delayed: has_history
+                        .then(|| count(report, |one| is_its(one.slowest_member.as_ref()))),
+                    rebalances_caused: has_history
+                        .then(|| count(report, |one| one.member_id == *id)),
                 }
             })
             .collect();
-        members.sort_by_key(|member| {
+        members.sort_unstable_by_key(|member| {
             (std::cmp::Reverse((member.lag_ms, member.lag_records)), member.member_id.clone())
         });
-        // Nobody is slow who may only be waiting for a transaction.
+        // A member that may only be waiting for an open transaction is not slow.
         let is_readable = report.lag_records > report.undecided_records;
         let slowest = members.first().filter(|member| member.lag_records > 0 && is_readable);
         let unread = report.offsets.iter().filter(|offset| offset.member_id.is_none()).count();
         Self {
             slowest: slowest.map(|member| member.member_id.clone()),
-            disturber: disturber(&report.rebalances),
+            rebalance_cause: rebalance_cause(&report.rebalances),
             members,
             unread,
         }
     }
 
-    /// The findings as text, one a line.
+    /// The findings as text, one per line.
     pub(super) fn sentences(&self, report: &GroupReport) -> Vec<String> {
         let mut sentences = Vec::new();
         if report.lag_records > 0 {
             let time = if report.lag_ms > 0 {
-                format!(", and the oldest unread one is {} old", time::show_ms(report.lag_ms))
+                format!(", and the oldest unread one is {} old", span(report.lag_ms))
             } else {
                 String::new()
             };
-            sentences.push(format!("the group is {} records behind{time}", report.lag_records));
+            sentences.push(format!(
+                "the group is {} behind{time}",
+                plural(report.lag_records, "record")
+            ));
         } else if report.offsets.is_empty() && report.shared.is_empty() {
             sentences.push("the group has not committed any offsets yet".to_owned());
         } else {
@@ -88,8 +97,8 @@ impl Findings {
         }
         if report.undecided_records > 0 {
             sentences.push(format!(
-                "with read_committed, {} of them wait for an open transaction: vltava txn list",
-                report.undecided_records
+                "with read_committed, an open transaction blocks {}: vltava txn list",
+                plural(report.undecided_records, "record")
             ));
         }
         sentences.extend(report.shared.iter().flat_map(why_waiting));
@@ -112,10 +121,11 @@ impl Findings {
             };
             sentences.push(format!("a rebalance is in progress{}: {effect}", awaited(report)));
         }
-        if let Some(disturber) = &self.disturber {
-            let caused = count(report, |one| one.member_id == *disturber);
+        if let Some(rebalance_cause) = &self.rebalance_cause {
+            let caused = count(report, |one| one.member_id == *rebalance_cause);
             let all = report.rebalances.len();
-            sentences.push(format!("{disturber} caused {caused} of the last {all} rebalances"));
+            sentences
+                .push(format!("{rebalance_cause} caused {caused} of the last {all} rebalances"));
         }
         sentences
     }
@@ -127,17 +137,18 @@ fn why_waiting(shared: &SharedReport) -> impl Iterator<Item = String> {
     let full = "too many records are open, so no new ones are delivered";
     let behind = shared.longest_backlog.map(|BacklogReport { offset, records }| {
         format!(
-            "{records} record(s) wait for offset {offset}, which has the same key: \
-             vltava consume {topic} --partition {partition} --offset {offset} --max 1"
+            "offset {offset} blocks {} with the same key: \
+             vltava consume {topic} --partition {partition} --offset {offset} --max 1",
+            plural(records, "record")
         )
     });
     let delayed = shared.next_due_in_ms.map(|ms| {
-        format!("{delayed} record(s) are delayed, the next one for {}", time::show_ms(ms))
+        format!("{} delayed; the next one is due in {}", plural(*delayed, "record"), span(ms))
     });
     let held = shared.first_held.as_ref().map(|HeldReport { offset, member_id, locked_ms }| {
         format!(
-            "offset {offset} is held by {member_id}, whose lock ends in {}",
-            time::show_ms(*locked_ms)
+            "offset {offset} is held by {member_id}, whose lock expires in {}",
+            span(*locked_ms)
         )
     });
     let reasons =
@@ -152,7 +163,7 @@ fn is_rebalancing(report: &GroupReport) -> bool {
 
 /// How long a rebalance has lasted, and which members it waits for, as far as known.
 fn awaited(report: &GroupReport) -> String {
-    let since = report.rebalancing_ms.map(|ms| format!(" for {}", time::show_ms(ms)));
+    let since = report.rebalancing_ms.map(|ms| format!(" for {}", span(ms)));
     let mut missing = report.members.iter().filter(|member| member.is_awaited);
     let who = missing.next().map(|first| match missing.count() {
         0 => format!(", waiting for {}", first.member_id),
@@ -166,8 +177,8 @@ fn count(report: &GroupReport, is_it: impl Fn(&RebalanceReport) -> bool) -> usiz
 }
 
 /// The member that caused more rebalances than any other, and more than one.
-fn disturber(rebalances: &[RebalanceReport]) -> Option<String> {
-    let mut caused: BTreeMap<&str, usize> = BTreeMap::new();
+fn rebalance_cause(rebalances: &[RebalanceReport]) -> Option<String> {
+    let mut caused: HashMap<&str, usize> = HashMap::new();
     for rebalance in rebalances.iter().filter(|rebalance| !rebalance.member_id.is_empty()) {
         *caused.entry(&rebalance.member_id).or_default() += 1;
     }
@@ -210,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn the_slow_and_the_restless_are_named() {
+    fn reports_slowest_member_and_rebalance_cause() {
         let report = GroupReport {
             members: vec![
                 MemberReport { is_awaited: true, ..member("a", &[0, 1]) },
@@ -228,18 +239,25 @@ mod tests {
             lag_ms: 9_000,
             ..GroupReport::default()
         };
-        let findings = Findings::of(&report);
+        let findings = Findings::of(&report, true);
         let shown: Vec<_> = findings
             .members
             .iter()
-            .map(|one| (one.member_id.as_str(), one.partitions, one.waited_for, one.disturbed))
+            .map(|one| {
+                (
+                    one.member_id.as_str(),
+                    one.partitions,
+                    one.rebalances_delayed,
+                    one.rebalances_caused,
+                )
+            })
             .collect();
-        assert_eq!(shown, [("b", 1, 2, 0), ("a", 2, 1, 2)]);
+        assert_eq!(shown, [("b", 1, Some(2), Some(0)), ("a", 2, Some(1), Some(2))]);
         let expected = [
-            "the group is 100 records behind, and the oldest unread one is 9.0s old",
+            "the group is 100 records behind, and the oldest unread one is 9 s old",
             "b is the slowest member, with 30 % of the lag",
             "partitions that are not assigned to any member: 1",
-            "a rebalance is in progress for 20.0s, waiting for a and 1 more: nobody reads until every member \
+            "a rebalance is in progress for 20 s, waiting for a and 1 more: nobody reads until every member \
              has rejoined or timed out",
             "a caused 2 of the last 3 rebalances",
         ];
@@ -247,15 +265,15 @@ mod tests {
     }
 
     #[test]
-    fn a_quiet_group_has_nothing_to_say() {
+    fn healthy_group_has_no_findings() {
         let report = GroupReport {
             members: vec![member("a", &[0])],
             offsets: vec![offset(Some("a"), 0, Some(0))],
             rebalances: vec![RebalanceReport { generation: Some(1), ..rebalance("a", "a") }],
             ..GroupReport::default()
         };
-        let findings = Findings::of(&report);
-        assert_eq!((findings.slowest.as_ref(), findings.disturber.as_ref()), (None, None));
+        let findings = Findings::of(&report, true);
+        assert_eq!((findings.slowest.as_ref(), findings.rebalance_cause.as_ref()), (None, None));
         assert_eq!(findings.sentences(&report), ["the group has read all records"]);
     }
 }

@@ -3,7 +3,7 @@
 //! The lag in time is the age of the next record that the group reads. That takes a small Fetch for each
 //! partition that is behind.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use vltava_client::group::{GroupDescription, GroupMember};
 use vltava_client::{Client, ClusterTopic};
@@ -58,7 +58,7 @@ pub(super) async fn report(
 /// The age of the next record of a partition.
 async fn age_ms(
     client: &mut Client,
-    topics: &BTreeMap<String, ClusterTopic>,
+    topics: &HashMap<String, ClusterTopic>,
     position: &Position,
     now: Timestamp,
 ) -> Result<Option<i64>, CommandError> {

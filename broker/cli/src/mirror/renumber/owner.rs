@@ -1,6 +1,6 @@
-//! Of two mirrors that copy a topic to the same cluster, the one that was started later goes on.
+//! If two mirrors copy a topic to the same cluster, the one that was started later takes over.
 //!
-//! The other cluster cannot append on a condition, so the mirrors must take turns. The new one writes its
+//! The other cluster has no conditional append, so the mirrors must take turns. The new one writes its
 //! claim, and then reads the tables. The old one writes a table, and then reads the claim before it sends the
 //! batch. So either the old one stops, or the new one knows of the batch. The claim is not in the table,
 //! because each would overwrite what the other has just written.
@@ -14,8 +14,8 @@ use vltava_protocol::ids::{Offset, PartitionIndex};
 
 use crate::CommandError;
 
-/// How long another mirror may need for the table that it is writing down.
-const TAKEN_OVER_AFTER: Duration = Duration::from_millis(200);
+/// How long another mirror may need to finish saving a table.
+const TAKEOVER_DELAY: Duration = Duration::from_millis(200);
 /// The claim of a topic is the metadata of an offset of this partition.
 const PARTITION: PartitionIndex = PartitionIndex(0);
 
@@ -30,11 +30,11 @@ impl Default for Owner {
 }
 
 impl Owner {
-    /// Writes down that this mirror copies a topic now.
+    /// Records this mirror as the owner of a topic.
     pub(super) async fn claim(&self, target: &mut Client, topic: &str) -> Result<(), ClientError> {
         let claim = [((topic.to_owned(), PARTITION), (Offset::ZERO, self.0.clone()))].into();
         target.set_noted_offsets(&mirror_group_of(GROUP), &claim).await?;
-        tokio::time::sleep(TAKEN_OVER_AFTER).await;
+        tokio::time::sleep(TAKEOVER_DELAY).await;
         Ok(())
     }
 
@@ -43,7 +43,7 @@ impl Owner {
         let asked = [(topic.to_owned(), vec![PARTITION])].into();
         let claims = target.committed(&mirror_group_of(GROUP), Some(&asked)).await?;
         if claims.values().any(|claim| claim.metadata != self.0) {
-            return Err(CommandError::Argument(format!("another mirror copies {topic} now")));
+            return Err(CommandError::Failed(format!("another mirror copies {topic} now")));
         }
         Ok(())
     }

@@ -7,16 +7,17 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::Offset;
 
 use super::super::copy::{CommittedBatches, committed, records_from};
-use super::super::groups::Place;
+use super::super::groups::TopicPartition;
 use super::{Tables, Writer};
 
 impl Tables {
-    /// The offset of the copy that belongs to one of the original; `None` if the partition is no copy. If the
-    /// table does not tell, it counts the records from the point before it, or up to the one after it.
+    /// The offset of the copy that belongs to one of the original; `None` if the partition is not copied. If
+    /// the table has no exact answer, it counts the records from the point before it, or up to the one after
+    /// it.
     pub(in super::super) async fn translate(
         &self,
         source: &mut Client,
-        tp: &Place,
+        tp: &TopicPartition,
         original: Offset,
     ) -> Result<Option<Offset>, ClientError> {
         let Some(Writer { table, is_compacted, .. }) = self.writer(tp) else { return Ok(None) };
@@ -24,7 +25,7 @@ impl Tables {
         let Some(after) = after.filter(|_| original > before.original) else {
             return Ok(Some(before.copy));
         };
-        if before.is_whole_until(after) {
+        if before.has_no_gap_until(after) {
             return Ok(Some(before.copy + (original - before.original)));
         }
         let earlier = between(source, tp, before.original, original).await?;
@@ -47,7 +48,7 @@ struct Counted {
 
 async fn between(
     source: &mut Client,
-    (topic, partition): &Place,
+    (topic, partition): &TopicPartition,
     mut at: Offset,
     until: Offset,
 ) -> Result<Counted, ClientError> {
