@@ -25,8 +25,12 @@ fn key(broker: &Broker, arguments: &[&str], key: &str) -> Tested<Value> {
 
 /// Runs a command that must fail with one line that names the cause.
 fn refused(broker: &Broker, arguments: &[&str], cause: &str) -> Tested {
+    exits_with(1, broker, arguments, cause)
+}
+
+fn exits_with(status: i32, broker: &Broker, arguments: &[&str], cause: &str) -> Tested {
     let output = vltava(&[arguments, &["--bootstrap", broker.bootstrap()]].concat(), "")?;
-    assert_eq!(output.status.code(), Some(1), "{arguments:?}");
+    assert_eq!(output.status.code(), Some(status), "{arguments:?}");
     assert_eq!(output.stderr.lines().count(), 1, "{}", output.stderr);
     assert!(output.stderr.contains(cause), "{arguments:?}: {}", output.stderr);
     Ok(())
@@ -52,6 +56,7 @@ fn topics_are_altered() -> Tested {
     eventually("what was altered", || shows(4, "retention.ms", "60000"))?;
     refused(&broker, &["topic", "alter", &name, "--partitions", "3"], "INVALID_PARTITIONS")?;
     refused(&broker, &["topic", "alter", &name, "--config", "no.such=1"], "no.such")?;
+    refused(&broker, &["consume", "nobody"], "topic nobody does not exist")?;
     refused(&broker, &["topic", "alter", "nobody", "--partitions", "3"], "nobody")
 }
 
@@ -150,6 +155,6 @@ fn configuration_of_brokers() -> Tested {
     let fixed = ["config", "alter", "broker", "1", "--set", "node.id=7"];
     refused(&broker, &fixed, "node.id")?;
     refused(&broker, &["config", "describe", "broker", "77"], "77")?;
-    refused(&broker, &["config", "describe", "broker", "one"], "one")?;
-    refused(&broker, &["config", "describe", "cluster", "x"], "no name")
+    exits_with(2, &broker, &["config", "describe", "broker", "one"], "one")?;
+    exits_with(2, &broker, &["config", "describe", "cluster", "x"], "no name")
 }

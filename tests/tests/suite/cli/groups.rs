@@ -179,7 +179,7 @@ fn a_group_goes_on_where_it_stopped() -> Tested {
 
     let wrong = ["consume", &topic, "--group", &group, "--offset", "3"];
     let refused = vltava(&[&wrong[..], &["--bootstrap", broker.bootstrap()]].concat(), "")?;
-    assert_eq!(refused.status.code(), Some(1));
+    assert_eq!(refused.status.code(), Some(2));
     assert_eq!(refused.stderr.lines().count(), 1, "{}", refused.stderr);
     Ok(())
 }

@@ -85,7 +85,7 @@ fn a_bar_is_drawn_at_a_terminal_only() -> Tested {
     let produce = ["produce", &name, "--file", path, "--bootstrap", broker.bootstrap()];
     let piped = vltava(&produce, "")?;
     assert_eq!((piped.status.code(), piped.stderr.as_str()), (Some(0), ""));
-    assert!(piped.stdout.contains("1500000 records"), "{}", piped.stdout);
+    assert!(piped.stdout.contains("1,500,000 records"), "{}", piped.stdout);
     // `script` from util-linux runs a command in a pseudoterminal.
     if !process::exists("script") {
         return Ok(());
@@ -98,6 +98,6 @@ fn a_bar_is_drawn_at_a_terminal_only() -> Tested {
     let last = shown.stdout.rsplit('\r').find(|line| !line.trim().is_empty());
     assert_eq!(shown.status.code(), Some(0), "{last:?}");
     assert!(shown.stdout.contains("MiB/s"), "no bar: {}", shown.stdout);
-    assert!(shown.stdout.trim_end().ends_with(&format!("1500000 records written to {name}")));
+    assert!(shown.stdout.trim_end().ends_with(&format!("1,500,000 records written to {name}")));
     Ok(())
 }

@@ -204,7 +204,7 @@ fn a_header_delays_a_record() -> Tested {
     assert_eq!(consumer.take()?, [(4, 1)]);
     assert!(harness::now_ms() >= soon - 100);
     let explained = queue.explain()?;
-    assert!(explained.contains("jobs-0: 1 record(s) are delayed"), "{explained}");
+    assert!(explained.contains("jobs-0: 1 record delayed"), "{explained}");
     assert!(explained.contains("invalid-deliver-at"), "{explained}");
     queue.cluster.await_that(|cluster| {
         let findings = cluster.ask_admin(1, "/console/api/overview")?;
@@ -234,7 +234,7 @@ fn a_redriven_record_waits_for_its_key() -> Tested {
     queue.run(&format!("group redrive {NAME}"))?;
     assert_eq!(second.poll()?, []);
     let explained = queue.explain()?;
-    assert!(explained.contains("2 record(s) wait for offset 1"), "{explained}");
+    assert!(explained.contains("offset 1 blocks 2 records"), "{explained}");
     assert!(explained.contains("offset 1 is held by member-"), "{explained}");
     first.say(1, ACCEPT)?;
     assert_eq!(second.take()?, [(0, 1)]);
