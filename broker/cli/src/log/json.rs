@@ -26,7 +26,7 @@ pub(super) enum Entry<'a> {
     Segment {
         segment: u64,
         replica: u64,
-        generation: u64,
+        generation: u32,
         base_index: u64,
         base_offset: i64,
         epoch_before: i32,
@@ -120,7 +120,7 @@ pub(super) struct BatchProducer {
 pub(super) struct Index {
     pub segment: u64,
     pub replica: u64,
-    pub generation: u64,
+    pub generation: u32,
     pub base_index: u64,
     pub base_offset: i64,
     pub end_index: u64,
@@ -142,7 +142,7 @@ pub(super) struct EpochStart {
 #[derive(Serialize)]
 pub(super) struct InternalBatch {
     pub index: u64,
-    pub position: u64,
+    pub position: u32,
     pub kind: String,
 }
 
