@@ -1,7 +1,10 @@
-//! Points in time and lengths of it, as people write them: ISO 8601.
+//! Points in time and durations as text: ISO 8601.
 
 use std::fmt::Write as _;
 
+use jiff::SpanRelativeTo;
+use jiff::fmt::temporal::{Pieces, SpanParser};
+use jiff::tz::Offset;
 use vltava_protocol::ids::Timestamp;
 
 const SECOND_MS: i64 = 1_000;
@@ -9,49 +12,60 @@ const MINUTE_MS: i64 = 60 * SECOND_MS;
 const HOUR_MS: i64 = 60 * MINUTE_MS;
 const DAY_MS: i64 = 24 * HOUR_MS;
 
-/// Reads `2026-11-24T18:30:00.000`, with a zone (`Z`, `+01:00`, `+0100`, `+01`) or in UTC without.
+/// A text is not a point in time or a duration. The message shows the expected form.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum TimeError {
+    #[error("not of the form 2026-11-24T18:30:00.000, with a zone or in UTC")]
+    Datetime,
+    #[error("not of the form P1DT2H30M5S")]
+    Duration,
+    #[error("expected a duration such as 90s, 30m, 2h or 7d")]
+    ShortDuration,
+}
+
+/// Parses `2026-11-24T18:30:00.000`, with a zone (`Z`, `+01:00`, `+0100`, `+01`) or in UTC without.
 /// Seconds, their fraction and the whole time of day may be missing. `T` and `Z` may be lowercase (RFC 3339).
-pub fn datetime(text: &str) -> Result<Timestamp, String> {
-    let wrong = || "not of the form 2026-11-24T18:30:00.000, with a zone or in UTC".to_owned();
-    let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "00:00"));
-    let mut parts = date.splitn(3, '-').map(number);
-    let mut part = || parts.next().flatten().ok_or_else(wrong);
-    let (year, month, day) = (part()?, part()?, part()?);
-    if !(1..=12).contains(&month) || day < 1 || day > days_of_month(year, month) {
-        return Err(wrong());
+pub fn datetime(text: &str) -> Result<Timestamp, TimeError> {
+    let pieces = Pieces::parse(text).map_err(|_| TimeError::Datetime)?;
+    // ISO 8601 also has a form without separators, which looks like a number, and hours without minutes.
+    let is_at = |position: usize, separator| text.as_bytes().get(position) == Some(&separator);
+    let has_separators = is_at(4, b'-') && (pieces.time().is_none() || is_at(13, b':'));
+    // The rules of named zones are not part of this build.
+    if !has_separators || pieces.time_zone_annotation().is_some() {
+        return Err(TimeError::Datetime);
     }
-    let zone_at = time.find(['Z', 'z', '+', '-']).unwrap_or(time.len());
-    let (clock, zone) = time.split_at(zone_at);
-    let clock_ms = clock_ms(clock).ok_or_else(wrong)?;
-    let zone_ms = zone_ms(zone).ok_or_else(wrong)?;
-    Ok(Timestamp(days_before(year, month, day) * DAY_MS + clock_ms - zone_ms))
+    let local = pieces.date().to_datetime(pieces.time().unwrap_or_default());
+    let at = pieces.to_numeric_offset().unwrap_or(Offset::UTC).to_timestamp(local);
+    at.map(|at| Timestamp(at.as_millisecond())).map_err(|_| TimeError::Datetime)
 }
 
-/// Reads `P1DT2H30M5.5S`: the days, hours, minutes and seconds of a duration, in milliseconds.
-pub fn duration_ms(text: &str) -> Result<i64, String> {
-    let wrong = || "not of the form P1DT2H30M5S".to_owned();
-    let (sign, rest) = match text.strip_prefix('-') {
-        Some(rest) => (-1, rest),
-        None => (1, text),
-    };
-    let rest = rest.strip_prefix('P').ok_or_else(wrong)?;
-    let (days, clock) = rest.split_once('T').unwrap_or((rest, ""));
-    if days.is_empty() && clock.is_empty() || rest.ends_with('T') {
-        return Err(wrong());
-    }
-    let days = units(days, &[('D', DAY_MS)]).ok_or_else(wrong)?;
-    let units_of_clock = [('H', HOUR_MS), ('M', MINUTE_MS), ('S', SECOND_MS)];
-    let clock = units(clock, &units_of_clock).ok_or_else(wrong)?;
-    days.checked_add(clock).map(|sum| sign * sum).ok_or_else(wrong)
+/// Parses `P1DT2H30M5.5S` into milliseconds. Like `java.time.Duration`, it has no unit above days, and only
+/// seconds have a fraction.
+pub fn duration_ms(text: &str) -> Result<i64, TimeError> {
+    let has_fraction = text.contains(['.', ',']) && !text.ends_with(['S', 's']);
+    let span = SpanParser::new().parse_span(text).ok();
+    let span = span.filter(|span| span.get_weeks() == 0 && !has_fraction);
+    span.and_then(span_ms).ok_or(TimeError::Duration)
 }
 
-/// Writes a point in time, in UTC.
+/// Parses a duration that is not negative into milliseconds: `90s`, `30m`, `2h`, `7d`, or ISO 8601.
+pub fn short_duration_ms(text: &str) -> Result<i64, TimeError> {
+    let ms = text.parse().ok().and_then(span_ms);
+    ms.filter(|ms| *ms >= 0).ok_or(TimeError::ShortDuration)
+}
+
+/// `None` for months and years, whose length varies.
+fn span_ms(span: jiff::Span) -> Option<i64> {
+    let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+    duration.as_millis().try_into().ok()
+}
+
+/// Formats a point in time, in UTC. Beyond the year 9999, it is the number of milliseconds.
 pub fn show(timestamp: Timestamp) -> String {
-    let (days, of_day) = (timestamp.0.div_euclid(DAY_MS), timestamp.0.rem_euclid(DAY_MS));
-    let (year, month, day) = date_of(days);
-    let (hour, minute) = (of_day / HOUR_MS, of_day % HOUR_MS / MINUTE_MS);
-    let (second, ms) = (of_day % MINUTE_MS / SECOND_MS, of_day % SECOND_MS);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
+    match jiff::Timestamp::from_millisecond(timestamp.0) {
+        Ok(at) => format!("{at:.3}"),
+        Err(_) => timestamp.to_string(),
+    }
 }
 
 /// Writes a length of time in at most two units: `2h 5m`, `3.2s`, `17ms`.
@@ -79,111 +93,6 @@ pub fn show_ms(ms: i64) -> String {
     shown
 }
 
-/// Digits only: `parse` alone would take signs too.
-fn number(text: &str) -> Option<i64> {
-    let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    text.parse().ok().filter(|_| is_number && text.len() <= 9)
-}
-
-/// Milliseconds of `18:30`, `18:30:05` or `18:30:05.250`.
-fn clock_ms(text: &str) -> Option<i64> {
-    let mut parts = text.split(':');
-    let (hour, minute) = (number(parts.next()?)?, number(parts.next()?)?);
-    let (second, fraction) = match parts.next() {
-        None => (0, 0),
-        Some(second) => match second.split_once('.') {
-            None => (number(second)?, 0),
-            Some((second, fraction)) => (number(second)?, fraction_ms(fraction)?),
-        },
-    };
-    let is_time = hour < 24 && minute < 60 && second < 60 && parts.next().is_none();
-    is_time.then_some(hour * HOUR_MS + minute * MINUTE_MS + second * SECOND_MS + fraction)
-}
-
-/// Milliseconds of the digits behind a decimal point; finer ones are cut off.
-fn fraction_ms(digits: &str) -> Option<i64> {
-    number(digits)?;
-    number(&format!("{digits:0<3}")[..3])
-}
-
-/// How far a zone is ahead of UTC.
-fn zone_ms(text: &str) -> Option<i64> {
-    let (sign, digits) = match text.split_at_checked(1) {
-        None | Some(("Z" | "z", "")) => return Some(0),
-        Some(("+", digits)) => (1, digits),
-        Some(("-", digits)) => (-1, digits),
-        Some(_) => return None,
-    };
-    let digits = digits.replacen(':', "", 1);
-    let (hours, minutes) = match digits.len() {
-        2 => (number(&digits)?, 0),
-        4 => (number(digits.get(..2)?)?, number(digits.get(2..)?)?),
-        _ => return None,
-    };
-    (hours < 24 && minutes < 60).then_some(sign * (hours * HOUR_MS + minutes * MINUTE_MS))
-}
-
-/// Milliseconds of a row of numbers with units, which come in this order and once each. The last
-/// may have a fraction if it is seconds.
-fn units(mut text: &str, units: &[(char, i64)]) -> Option<i64> {
-    let mut sum: i64 = 0;
-    for &(unit, unit_ms) in units {
-        let Some((amount, rest)) = text.split_once(unit) else { continue };
-        let (whole, fraction) = match amount.split_once('.') {
-            Some((whole, fraction)) if unit_ms == SECOND_MS => (whole, fraction_ms(fraction)?),
-            Some(_) => return None,
-            None => (amount, 0),
-        };
-        sum = sum.checked_add(number(whole)?.checked_mul(unit_ms)?)?.checked_add(fraction)?;
-        text = rest;
-    }
-    text.is_empty().then_some(sum)
-}
-
-fn is_leap(year: i64) -> bool {
-    year % 4 == 0 && (year % 100 != 0 || year % 400 == 0)
-}
-
-fn days_of_month(year: i64, month: i64) -> i64 {
-    match month {
-        2 if is_leap(year) => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
-}
-
-/// Days of the years before this one, counted from year 1 of the calendar we have now.
-fn days_before_year(year: i64) -> i64 {
-    let years = year - 1;
-    years * 365 + years.div_euclid(4) - years.div_euclid(100) + years.div_euclid(400)
-}
-
-/// Days from 1970-01-01 to this date.
-fn days_before(year: i64, month: i64, day: i64) -> i64 {
-    let months: i64 = (1..month).map(|month| days_of_month(year, month)).sum();
-    days_before_year(year) - days_before_year(1970) + months + day - 1
-}
-
-/// The date so many days after 1970-01-01.
-fn date_of(days: i64) -> (i64, i64, i64) {
-    let all = days + days_before_year(1970);
-    // 400 years have 146,097 days. The guess is at most one year off, either way.
-    let mut year = (all * 400).div_euclid(146_097) + 1;
-    while days_before_year(year) > all {
-        year -= 1;
-    }
-    while days_before_year(year + 1) <= all {
-        year += 1;
-    }
-    let (mut month, mut rest) = (1, all - days_before_year(year));
-    while rest >= days_of_month(year, month) {
-        rest -= days_of_month(year, month);
-        month += 1;
-    }
-    (year, month, rest + 1)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -208,6 +117,8 @@ mod tests {
             ("2026-11-24T18:30Z01", None),
             ("2026-11-24T18:30+1é1", None),
             ("+2026-11-24", None),
+            ("20261124", None),
+            ("2026-11-24T18:30[Europe/Prague]", None),
             ("tomorrow", None),
             ("", None),
         ] {
@@ -230,9 +141,33 @@ mod tests {
             ("PT1.5H", None),
             ("1h", None),
             ("PT1", None),
+            ("P1W", None),
+            ("P1M", None),
         ] {
             assert_eq!(duration_ms(text).ok(), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn short_durations_are_read() {
+        for (text, expected) in [
+            ("90s", Some(90_000)),
+            ("30m", Some(1_800_000)),
+            ("2h", Some(7_200_000)),
+            ("7d", Some(604_800_000)),
+            ("PT5M", Some(300_000)),
+            ("-5m", None),
+            ("5", None),
+            ("1 month", None),
+            ("99999999999999999d", None),
+        ] {
+            assert_eq!(short_duration_ms(text).ok(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn point_in_time_beyond_the_calendar_is_written_as_a_number() {
+        assert_eq!(show(Timestamp(i64::MAX)), "9223372036854775807");
     }
 
     #[test]

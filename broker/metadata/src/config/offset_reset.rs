@@ -1,6 +1,8 @@
 //! Where a share group begins to read a partition (`share.auto.offset.reset`, KIP-932).
 
-/// See the module.
+use crate::time;
+
+/// The offset at which a share group starts in a partition that it has not read yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum OffsetReset {
     Earliest,
@@ -15,28 +17,12 @@ impl OffsetReset {
         match text {
             "earliest" => Some(Self::Earliest),
             "latest" => Some(Self::Latest),
-            _ => text.strip_prefix("by_duration:").and_then(duration_ms).map(Self::ByDuration),
-        }
-    }
-}
-
-/// Reads a duration such as `P1DT2H30M5.5S`, in milliseconds.
-fn duration_ms(text: &str) -> Option<i64> {
-    let text = text.strip_prefix('P').filter(|rest| !rest.is_empty())?;
-    let (days, time) = text.split_once('T').unwrap_or((text, ""));
-    let parts = |text: &str, units: &[(char, f64)]| -> Option<f64> {
-        let (mut rest, mut ms) = (text, 0.0);
-        for (unit, unit_ms) in units {
-            if let Some((number, after)) = rest.split_once(*unit) {
-                ms += number.parse::<f64>().ok().filter(|number| *number >= 0.0)? * unit_ms;
-                rest = after;
+            _ => {
+                let ms = time::duration_ms(text.strip_prefix("by_duration:")?).ok()?;
+                (ms >= 0).then_some(Self::ByDuration(ms))
             }
         }
-        rest.is_empty().then_some(ms)
-    };
-    let days_ms = parts(days, &[('D', 86_400_000.0)])?;
-    let time_ms = parts(time, &[('H', 3_600_000.0), ('M', 60_000.0), ('S', 1000.0)])?;
-    Some((days_ms + time_ms) as i64)
+    }
 }
 
 #[cfg(test)]
@@ -53,6 +39,10 @@ mod tests {
             ("by_duration:PT-1S", None),
             ("by_duration:1h", None),
             ("by_duration:P", None),
+            ("by_duration:-PT1S", None),
+            ("by_duration:PT", None),
+            ("by_duration:P1e3D", None),
+            ("by_duration:PinfD", None),
             ("none", None),
         ] {
             assert_eq!(OffsetReset::parse(text), reset, "{text}");
