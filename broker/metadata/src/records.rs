@@ -1,6 +1,6 @@
 //! The records of group 0's log.
 //!
-//! Each one is the value of an ordinary Kafka record: a JSON object, `{"v":1,"record":{...}}`. So `vltava log
+//! Each one is the value of an ordinary Kafka record: a JSON object, `{"v":4,"record":{...}}`. So `vltava log
 //! dump` shows the metadata, and there is no second format to maintain. `v` is the cluster version that
 //! introduced this kind of record, or one of its fields.
 //!
@@ -45,7 +45,6 @@ pub enum MetadataRecord {
         /// Its failure domain.
         rack: Option<String>,
         /// The newest version that the node supports.
-        #[serde(default)]
         version: ClusterVersion,
         /// Where clients reach each of its listeners, by name, if it has several.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -270,7 +269,7 @@ mod tests {
     #[test]
     fn the_text_on_disk_is_fixed() {
         let text = [
-            r#"{"v":1,"record":{"Topic":{"name":"rivers","id":"ASNFZ4mrze_-3LqYdlQyEA","#,
+            r#"{"v":4,"record":{"Topic":{"name":"rivers","id":"ASNFZ4mrze_-3LqYdlQyEA","#,
             r#""partitions":[[[1000,1],[1001,2]],[[1002,2]]],"config":{"retention.ms":"5"}}}}"#,
         ]
         .concat();
@@ -335,11 +334,11 @@ mod tests {
             ("", "unreadable"),
             ("{}", "unreadable"),
             (r#"{"v":99,"anything":true}"#, "version 99"),
-            (r#"{"v":1,"record":{"Version":{"version":99}}}"#, "version 99"),
-            (r#"{"v":1,"record":{"Ghost":{}}}"#, "Ghost"),
-            (r#"{"v":1,"record":{"ProducerIds":{"next":1,"more":2}}}"#, "more"),
-            (r#"{"v":1,"record":{"ProducerIds":{}}}"#, "next"),
-            (r#"{"v":1,"record":{"TopicDeleted":{"id":"short"}}}"#, "22"),
+            (r#"{"v":4,"record":{"Version":{"version":99}}}"#, "version 99"),
+            (r#"{"v":4,"record":{"Ghost":{}}}"#, "Ghost"),
+            (r#"{"v":4,"record":{"ProducerIds":{"next":1,"more":2}}}"#, "more"),
+            (r#"{"v":4,"record":{"ProducerIds":{}}}"#, "next"),
+            (r#"{"v":4,"record":{"TopicDeleted":{"id":"short"}}}"#, "22"),
         ] {
             let error = MetadataRecord::decode(text.as_bytes()).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");

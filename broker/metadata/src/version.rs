@@ -16,29 +16,16 @@ pub const NEWEST_VARIABLE: &str = "VLTAVA_NEWEST_VERSION";
 pub struct ClusterVersion(pub u16);
 
 impl ClusterVersion {
-    /// The version of a log that does not contain one.
-    pub const FIRST: Self = Self(1);
-    /// The first version with transactions.
-    pub const TRANSACTIONS: Self = Self(2);
-    /// The first version with compacted logs.
-    pub const COMPACTION: Self = Self(3);
-    /// The first version whose coordinators know consumer groups and share groups.
-    pub const MODERN_GROUPS: Self = Self(4);
+    /// The oldest version that this build supports, and that of a log that does not contain one yet.
+    pub const FIRST: Self = Self(4);
 
     /// The newest version that this build supports.
     pub fn newest() -> Self {
         static NEWEST: LazyLock<ClusterVersion> = LazyLock::new(|| {
-            let told = std::env::var(NEWEST_VARIABLE).ok().and_then(|text| text.parse().ok());
-            told.map_or(ClusterVersion::MODERN_GROUPS, ClusterVersion)
+            let given = std::env::var(NEWEST_VARIABLE).ok().and_then(|text| text.parse().ok());
+            given.map_or(ClusterVersion::FIRST, ClusterVersion)
         });
         *NEWEST
-    }
-}
-
-/// A node that does not report a version supports the first one.
-impl Default for ClusterVersion {
-    fn default() -> Self {
-        Self::FIRST
     }
 }
 

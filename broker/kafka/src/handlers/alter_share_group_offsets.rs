@@ -38,7 +38,6 @@ async fn alter(
     request: &AlterShareGroupOffsetsRequest,
 ) -> Result<AlterShareGroupOffsetsResponse, ErrorCode> {
     let group = cx.group(Operation::Read, &request.group_id)?;
-    group.check_modern()?;
     if request.group_id.is_empty() {
         return Err(ErrorCode::InvalidGroupId);
     }

@@ -86,11 +86,11 @@ fn with_features(
     let Some((version, applied)) = version else {
         return response.with_finalized_features_epoch(FEATURES_EPOCH_UNKNOWN);
     };
-    let mut features =
-        vec![finalized(metadata_version, level), finalized(CLUSTER_VERSION, version.0 as i16)];
-    if version >= ClusterVersion::TRANSACTIONS {
-        features.push(finalized(transaction_version, transactions));
-    }
+    let features = vec![
+        finalized(metadata_version, level),
+        finalized(CLUSTER_VERSION, version.0 as i16),
+        finalized(transaction_version, transactions),
+    ];
     response.with_finalized_features_epoch(applied.0).with_finalized_features(features)
 }
 
@@ -157,7 +157,7 @@ mod tests {
     fn features_are_finalized_once_there_is_a_cluster() {
         let before = with_features(ApiVersionsResponse::default(), None);
         assert_eq!((before.finalized_features_epoch, before.finalized_features.len()), (-1, 0));
-        let version = Some((ClusterVersion::TRANSACTIONS, Offset(7)));
+        let version = Some((ClusterVersion::FIRST, Offset(7)));
         let response = with_features(ApiVersionsResponse::default(), version);
         assert_eq!(response.finalized_features_epoch, 7);
         for supported in &response.supported_features {

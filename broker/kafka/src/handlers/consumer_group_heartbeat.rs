@@ -55,7 +55,6 @@ async fn heartbeat(
         return Err(reject(ErrorCode::InvalidRequest, "MemberId can't be empty.".into()));
     }
     let group = cx.group(Operation::Read, &request.group_id).map_err(failed)?;
-    group.check_modern().map_err(failed)?;
     for topic in request.subscribed_topic_names.iter().flatten() {
         cx.topic(Operation::Describe, topic.as_str()).map_err(failed)?;
     }

@@ -39,7 +39,6 @@ async fn heartbeat(
 ) -> Result<HeartbeatResponse, Rejection> {
     let failed = |error: ErrorCode| Rejection { error, message: error.to_string() };
     let group = cx.group(Operation::Read, &request.group_id).map_err(failed)?;
-    group.check_modern().map_err(failed)?;
     for topic in request.subscribed_topic_names.iter().flatten() {
         cx.topic(Operation::Describe, topic.as_str()).map_err(failed)?;
     }

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use vltava_coordinator::group::share::request::{ShareAnswer, ShareRequest};
 use vltava_coordinator::group::share::settings::ShareSettings;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
-use vltava_metadata::ClusterVersion;
 use vltava_protocol::error_code::ErrorCode;
 
 use super::Group;
@@ -29,16 +28,6 @@ impl PeerRequest for ShareRecords {
 }
 
 impl Group<'_> {
-    /// Refuses members of modern groups as long as a node of the cluster cannot coordinate them.
-    pub fn check_modern(&self) -> Result<(), ErrorCode> {
-        let version = self.metadata().version;
-        if version < ClusterVersion::MODERN_GROUPS {
-            tracing::warn!(%version, "this group protocol needs a newer version on all nodes of the cluster");
-            return Err(ErrorCode::UnsupportedVersion);
-        }
-        Ok(())
-    }
-
     /// The settings of a share group.
     pub fn share_settings(&self) -> ShareSettings {
         ShareSettings::of(&self.metadata(), self.id)

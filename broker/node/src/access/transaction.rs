@@ -8,7 +8,6 @@ use tokio::time::timeout;
 use vltava_coordinator::transaction::TransactionShard;
 use vltava_coordinator::transaction::records::{TransactionMetadata, TransactionPartition};
 use vltava_coordinator::transaction::request::{Producer, TransactionRequest, TransactionResponse};
-use vltava_metadata::ClusterVersion;
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::image::TRANSACTIONS_TOPIC;
 use vltava_metadata::security::{Operation, Resource};
@@ -63,19 +62,13 @@ pub struct Transaction<'a> {
 }
 
 impl Access {
-    /// Errors: `TRANSACTIONAL_ID_AUTHORIZATION_FAILED`, and `COORDINATOR_NOT_AVAILABLE` as long as a node of
-    /// the cluster does not support transactions.
+    /// Errors: `TRANSACTIONAL_ID_AUTHORIZATION_FAILED`.
     pub fn transaction<'a>(
         &'a self,
         operation: Operation,
         id: &'a str,
     ) -> Result<Transaction<'a>, ErrorCode> {
         self.check(operation, Resource::TransactionalId(id))?;
-        let version = self.node.follower.image().version;
-        if version < ClusterVersion::TRANSACTIONS {
-            tracing::warn!(%version, "transactions need a newer version on all nodes of the cluster");
-            return Err(ErrorCode::CoordinatorNotAvailable);
-        }
         Ok(Transaction { access: self, id })
     }
 

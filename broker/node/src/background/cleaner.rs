@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use vltava_metadata::ClusterVersion;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, Timestamp};
 use vltava_storage::compaction::{CompactionError, KEY_BYTES, Pace};
 use vltava_storage::ids::ReplicaId;
@@ -56,10 +55,7 @@ impl Cleaning {
         let backoff = Duration::from_millis(self.node.config.log_cleaner_backoff_ms.unsigned_abs());
         loop {
             tokio::time::sleep(backoff).await;
-            // A node with an earlier build could not read the logs.
-            if self.node.follower.image().version >= ClusterVersion::COMPACTION {
-                self.pass().await;
-            }
+            self.pass().await;
         }
     }
 

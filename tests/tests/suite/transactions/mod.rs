@@ -58,7 +58,6 @@ fn main() -> ExitCode {
         }
     }));
     trials.push(Trial::test("a_hanging_transaction_is_aborted", a_hanging_transaction_is_aborted));
-    trials.push(Trial::test("an_old_node_allows_no_transactions", an_old_node_allows_none));
     harness::run(trials, 1)
 }
 
@@ -191,30 +190,4 @@ fn a_hanging_transaction_is_aborted() -> Tested {
         assert!(Instant::now() < end, "readers still wait\n{}", cluster.stderr_tails());
     }
     Ok(())
-}
-
-/// As long as one node is too old for transactions, all nodes refuse them, and say why.
-fn an_old_node_allows_none() -> Tested {
-    let old = |options: BrokerOptions, _| options.environment("VLTAVA_NEWEST_VERSION", "1");
-    let mut cluster = Cluster::start_with(BINARY, NODES, old)?;
-    let id = TransactionalId(StrBytes::from_static_str("early"));
-    let begin = InitProducerIdRequest::default()
-        .with_transactional_id(Some(id))
-        .with_transaction_timeout_ms(60_000);
-    for node in 1..=NODES {
-        let refused = RawClient::connect(cluster.node(1).bootstrap())?.call(4, &begin)?;
-        assert_eq!(refused.error_code, COORDINATOR_NOT_AVAILABLE);
-        // The log is written beside the response.
-        cluster.await_that(|cluster| {
-            let log = cluster.stderr_tails();
-            Ok(log.contains("transactions need a newer version on all nodes").then_some(()))
-        })?;
-        assert!(cluster.node(node).terminate()?.success());
-        cluster.node(node).next_environment("VLTAVA_NEWEST_VERSION", "2");
-        cluster.node(node).restart()?;
-    }
-    cluster.await_that(|cluster| {
-        let mut coordinator = requests::transaction_coordinator(&cluster.bootstrap(), "early")?;
-        Ok((coordinator.call(4, &begin)?.error_code == 0).then_some(()))
-    })
 }

@@ -60,7 +60,6 @@ impl<'a> Share<'a> {
         let group_id = group_id.ok_or(ErrorCode::InvalidRequest)?;
         let member_id = member_id.filter(|id| !id.is_empty()).ok_or(ErrorCode::InvalidRequest)?;
         let group = cx.group(Operation::Read, group_id)?;
-        group.check_modern()?;
         let key = (group_id.to_string(), member_id.to_string());
         Ok(Self { cx, group, key, settings: group.share_settings() })
     }
