@@ -25,7 +25,7 @@ use vltava_node::coordinator::hanging::KnowTransactions;
 use vltava_node::coordinator::markers::WriteMarkers;
 use vltava_node::partitions::Partitions;
 use vltava_node::peers::appends::{Append, Appending, Refused};
-use vltava_node::peers::hello::NodeIdentity;
+use vltava_node::peers::identity::NodeIdentity;
 use vltava_node::peers::listener::PeerService;
 use vltava_node::peers::request::{
     AppendMetadata, Call, CommitPipelineOffsets, DescribeNode, DescribePipeline, DiscardMetadata,

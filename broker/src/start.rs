@@ -228,10 +228,7 @@ async fn start_node(config: BrokerConfig, sealed: SealedTopics) -> Result<Runnin
         flags.admin.map(listeners::listen).transpose()?,
         flags.http.map(listeners::listen).transpose()?,
     );
-    let peer_address = cluster::address(flags)?;
-    cluster::check_links(&config, &policy, peer_address)?;
-    let peer_listener = peer_address.map(listeners::listen).transpose()?;
-    let own_address = cluster::own_address(flags, peer_listener.as_ref())?;
+    let (peer_listener, own_address) = cluster::bind(&config, &policy)?;
     let (OpenedLogDir { log_dir, flusher }, lock) = open_directory(flags)?;
 
     let clock = Arc::new(Clock::default());

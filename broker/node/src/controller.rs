@@ -44,7 +44,7 @@ use crate::partition::admission::Writer;
 use crate::partition::{AckFuture, Leadership, Partition, Waiter};
 use crate::partitions::Partitions;
 use crate::peers::Peers;
-use crate::peers::hello::NodeIdentity;
+use crate::peers::identity::NodeIdentity;
 use crate::peers::request::{AppendMetadata, MetadataAppend, PassOverMetadata, PeerError};
 
 pub mod follower;
@@ -54,7 +54,7 @@ pub mod unclean;
 
 /// How long a change waits for the leaders of new partitions. After that, it succeeds without them.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
-/// How long a change waits for a leader of group 0, and the pause between attempts.
+/// How long a change waits for a leader of group 0, and the longest pause between attempts.
 const CONTROLLER_WAIT: Duration = Duration::from_secs(5);
 const CONTROLLER_PAUSE: Duration = Duration::from_millis(50);
 /// How long a node must be gone before another machine may take its id: longer than a restart takes.
@@ -373,6 +373,8 @@ impl Controller {
     ) -> Result<Vec<Result<T, ControlError>>, ControlError> {
         let _deciding = self.deciding.lock().await;
         let deadline = Instant::now() + CONTROLLER_WAIT;
+        let waiter = Waiter::new();
+        self.group_zero.watch(&waiter);
         loop {
             let tried = match self.group_zero.leadership() {
                 leadership if leadership.is_leader => self.change_here(&decide).await,
@@ -382,9 +384,9 @@ impl Controller {
             match tried {
                 Ok(Some(results)) => return Ok(results),
                 Ok(None) => {}
-                // A leader is about to be elected.
+                // A leader is about to be elected, or cannot be reached yet.
                 Err(ControlError::Log(ErrorCode::NotController)) if Instant::now() < deadline => {
-                    tokio::time::sleep(CONTROLLER_PAUSE).await;
+                    let _ = tokio::time::timeout(CONTROLLER_PAUSE, waiter.notified()).await;
                 }
                 Err(error) => return Err(error),
             }

@@ -33,7 +33,8 @@ use vltava_storage::node::MetadataReplica;
 use vltava_streams::CrashNotes;
 
 use self::appends::Appends;
-use self::hello::{Hello, NodeIdentity, Purpose, Refusal};
+use self::hello::{Hello, Purpose, Refusal};
+use self::identity::NodeIdentity;
 use self::outbox::{Lane, Outbox};
 use self::request::{Call, Heartbeat, HeartbeatResponse, PeerError, PeerRefusal, PeerRequest};
 use self::tls::NodeTls;
@@ -43,6 +44,7 @@ pub mod appends;
 mod clocks;
 pub mod directory_key;
 pub mod hello;
+pub mod identity;
 mod intake;
 mod link;
 pub mod listener;
@@ -200,16 +202,19 @@ impl Peers {
         let Some(peer) = nodes.get(&node) else { return };
         self.crashes.hear(node, &member.crashes);
         let process = (member.directory_id.clone(), member.broker_epoch);
-        if peer.process.lock().replace(process.clone()).is_some_and(|before| before != process) {
+        let before = peer.process.lock().replace(process.clone());
+        let is_new_process = before.as_ref() != Some(&process);
+        if is_new_process && before.is_some() {
             self.leaders.depose(node);
         }
-        if !member.address.is_empty() {
-            peer.address.send_if_modified(|known| {
-                let has_moved = *known != member.address;
+        // A notification ends the pause of the links, which could not reach the process before.
+        peer.address.send_if_modified(|known| {
+            let has_moved = !member.address.is_empty() && *known != member.address;
+            if has_moved {
                 member.address.clone_into(known);
-                has_moved
-            });
-        }
+            }
+            has_moved || is_new_process
+        });
     }
 
     /// Limits the rate at which logs are copied to new replicas, per node.

@@ -1,6 +1,6 @@
 //! Admits a node to the cluster, or assigns a new replica of the metadata to one that has lost its own.
 
-use vltava_node::peers::hello::is_directory_id;
+use vltava_node::peers::identity::is_directory_id;
 use vltava_node::peers::request::{JoinCluster, NodeDescription, PeerRefusal};
 use vltava_protocol::ErrorCode;
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::net::TcpListener;
@@ -27,7 +27,7 @@ use vltava_node::partition::{Identity, Partition};
 use vltava_node::partitions::Partitions;
 use vltava_node::peers::Peers;
 use vltava_node::peers::directory_key::DirectoryKey;
-use vltava_node::peers::hello::NodeIdentity;
+use vltava_node::peers::identity::NodeIdentity;
 use vltava_node::peers::listener::PeerListener;
 use vltava_node::peers::tls::NodeTls;
 use vltava_node::pipelines::crash_file;
@@ -36,17 +36,34 @@ use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::MetadataReplica;
 use vltava_storage::recovery::RecoverError;
 
-use super::StartError;
 use super::founding::{self, Cluster, Outcast};
+use super::{StartError, listeners};
 use crate::peer_handlers::PeerHandlers;
 
 /// The name of group 0's log in log lines. It is not a topic.
 const GROUP_ZERO_NAME: &str = "__cluster_metadata";
+/// The pause between the campaigns of the first founder. Together they last an election timeout, after which
+/// Raft takes over.
+const FIRST_CAMPAIGN_PAUSE: Duration = Duration::from_millis(10);
+const FIRST_CAMPAIGNS_MAX: u32 = 100;
 /// The pause between two attempts to register.
 const REGISTER_PAUSE: Duration = Duration::from_millis(500);
 
+/// Binds the listener for other nodes, if there is one. Also returns the [address](own_address) at which they
+/// reach it.
+pub(super) fn bind(
+    config: &BrokerConfig,
+    policy: &Policy,
+) -> Result<(Option<TcpListener>, String), StartError> {
+    let address = address(&config.flags)?;
+    check_links(config, policy, address)?;
+    let listener = address.map(listeners::listen).transpose()?;
+    let own_address = own_address(&config.flags, listener.as_ref())?;
+    Ok((listener, own_address))
+}
+
 /// The address at which this node listens for other nodes, if it does.
-pub(super) fn address(flags: &Flags) -> Result<Option<SocketAddr>, StartError> {
+fn address(flags: &Flags) -> Result<Option<SocketAddr>, StartError> {
     let cluster = &flags.cluster;
     if cluster.listen_peers.is_some() || cluster.peers.is_empty() {
         return Ok(cluster.listen_peers);
@@ -58,10 +75,7 @@ pub(super) fn address(flags: &Flags) -> Result<Option<SocketAddr>, StartError> {
 }
 
 /// The address at which other nodes reach this one; empty if it does not listen for them.
-pub(super) fn own_address(
-    flags: &Flags,
-    listener: Option<&TcpListener>,
-) -> Result<String, StartError> {
+fn own_address(flags: &Flags, listener: Option<&TcpListener>) -> Result<String, StartError> {
     if let Some(own) = flags.cluster.peers.get(&flags.node_id) {
         return Ok(own.clone());
     }
@@ -110,7 +124,7 @@ pub(super) fn peers(
 }
 
 /// Refuses to start if ACL rules are enforced, but any machine could bypass them by connecting as a node.
-pub(super) fn check_links(
+fn check_links(
     config: &BrokerConfig,
     policy: &Policy,
     address: Option<SocketAddr>,
@@ -171,6 +185,10 @@ pub(super) async fn take_part(
                     }
                     partitions.insert_group(partition.clone());
                     partition.start();
+                    if has_others && cluster.is_founder && replica == cluster.controllers[0].replica
+                    {
+                        tokio::spawn(elect_first_leader(Arc::downgrade(&partition)));
+                    }
                     return Ok((cluster, partition));
                 };
                 damage.to_string()
@@ -179,6 +197,18 @@ pub(super) async fn take_part(
         tracing::error!(damage, "the metadata here is damaged: fetching it from other nodes");
         log_dir.lose_controller();
         lost = Some(replica);
+    }
+}
+
+/// Makes the first founder campaign until the links to a majority are up, so that a new cluster does not
+/// wait for an election timeout. It is the first in the list, and not the first that is alive: at this
+/// point each node only sees itself, and their votes would split. A repeated pre-vote changes no state.
+async fn elect_first_leader(group_zero: Weak<Partition>) {
+    for _ in 0..FIRST_CAMPAIGNS_MAX {
+        if !group_zero.upgrade().is_some_and(|group| group.campaign_if_new()) {
+            return;
+        }
+        tokio::time::sleep(FIRST_CAMPAIGN_PAUSE).await;
     }
 }
 

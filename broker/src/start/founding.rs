@@ -23,8 +23,13 @@ use vltava_storage::node::{MetadataReplica, NodeState};
 
 use super::StartError;
 
-/// The pause between two rounds of requests to the other nodes.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// Bounds of the pause between two rounds of requests to the other founders. It doubles with each round.
+const ROUND_PAUSE_MIN: Duration = Duration::from_millis(5);
+const ROUND_PAUSE_MAX: Duration = Duration::from_millis(200);
+/// The pause between two attempts to join.
+const JOIN_PAUSE: Duration = Duration::from_secs(1);
+/// How often a node that waits for the metadata checks that it is still a member.
+const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long another node may be alive with this node's id before the start fails.
 const TAKEN_MAX: Duration = Duration::from_secs(5);
 /// The number of rounds between two log lines about missing nodes.
@@ -68,8 +73,7 @@ pub(super) async fn find(
             let others = controllers.iter().filter(|it| !is_own(it)).map(|it| it.address.as_str());
             return join(peers, node, &others.collect::<Vec<_>>(), address).await;
         }
-        // A directory from before clusters were introduced belongs to a founder, too.
-        let is_founder = node.is_founder || node.controllers.is_empty();
+        let is_founder = node.is_founder;
         return Ok(Cluster { id: node.cluster_id.clone(), controllers, is_founder });
     }
     if let Some(member) = &flags.join {
@@ -80,7 +84,8 @@ pub(super) async fn find(
         return Ok(Cluster { id: node.directory_id.clone(), controllers, is_founder: true });
     }
     let mut described = BTreeMap::new();
-    for look in 0_u32.. {
+    let mut pause = ROUND_PAUSE_MIN;
+    for round in 0_u32.. {
         for (other, address) in &flags.peers {
             if other.0 == node.node_id {
                 continue;
@@ -101,7 +106,7 @@ pub(super) async fn find(
                     first.chain(others.map(|(_, it)| it)).map(String::as_str).collect();
                 return join(peers, node, &members, address).await;
             }
-            Step::Wait(missing) if look % REMIND_EVERY == 0 => {
+            Step::Wait(missing) if round % REMIND_EVERY == 0 => {
                 tracing::info!(
                     ?missing,
                     "waiting for nodes that do not answer, or have other --peers"
@@ -109,9 +114,10 @@ pub(super) async fn find(
             }
             Step::Wait(_) => {}
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(ROUND_PAUSE_MAX);
     }
-    unreachable!("it looks for ever")
+    unreachable!("the rounds do not end")
 }
 
 /// What the cluster has decided about a node while it was down.
@@ -129,7 +135,7 @@ pub(super) enum Outcast {
 /// for the metadata forever.
 pub(super) async fn outcast(peers: &Peers, log_dir: &LogDir) -> Outcast {
     loop {
-        tokio::time::sleep(LOOK_AGAIN * 10).await;
+        tokio::time::sleep(MEMBERSHIP_CHECK_INTERVAL).await;
         if let Some(outcast) = look_outcast(peers, &log_dir.node()).await {
             return outcast;
         }
@@ -170,9 +176,6 @@ pub(super) async fn can_be_filled(peers: &Peers, node: &NodeState) -> bool {
 /// moved, or may have had none while it was the only one. The others learn it when the node registers.
 fn known_controllers(node: &NodeState, address: &str) -> Vec<MetadataReplica> {
     let mut controllers = node.controllers.clone();
-    if controllers.is_empty() {
-        controllers = vec![own(node, address)];
-    }
     let known = controllers.iter_mut().find(|it| it.directory_id == node.directory_id);
     if let Some(own) = known.filter(|_| !address.is_empty()) {
         address.clone_into(&mut own.address);
@@ -286,7 +289,7 @@ async fn join(
             tracing::warn!(member, failure, "cannot join yet");
             last_failure = failure;
         }
-        tokio::time::sleep(LOOK_AGAIN * 5).await;
+        tokio::time::sleep(JOIN_PAUSE).await;
     }
     unreachable!("it asks for ever, and there is a member")
 }

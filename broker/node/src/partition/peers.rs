@@ -50,6 +50,20 @@ impl Partition {
         }
     }
 
+    /// Asks for votes now, if the group has never had a leader. Returns whether it still has none.
+    pub fn campaign_if_new(&self) -> bool {
+        self.drive(|replica, output| {
+            let Some(group) = replica.group() else { return false };
+            let is_empty = replica.log().is_some_and(|log| log.last_index() < log.first_index());
+            let is_new = is_empty && group.leader().is_none();
+            // Another campaign would start a new term, in which the pending votes do not count.
+            if is_new && !group.awaits_votes() {
+                replica.campaign(output);
+            }
+            is_new
+        })
+    }
+
     /// Lets the last one of two replicas lead alone if the metadata says that the other is gone for good.
     pub fn drop_lost_voter(&self, is_gone: impl Fn(ReplicaId) -> bool) {
         if self.leadership().leader.is_none() {

@@ -409,7 +409,8 @@ mod tests {
 
     use super::*;
     use crate::limits::request_memory::RequestMemory;
-    use crate::peers::hello::{self, NodeIdentity};
+    use crate::peers::hello;
+    use crate::peers::identity::NodeIdentity;
 
     fn append(epoch: Option<i32>, batch: &'static [u8]) -> Append {
         let (topic, partition) = (TopicId(Uuid::from_u128(7)), PartitionIndex(3));

@@ -6,9 +6,8 @@
 //! id. Whoever copies the secret can therefore join as a new node, but not speak for an existing one.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::io;
 use std::path::Path;
+use std::{fmt, io};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -20,7 +19,7 @@ use tokio_rustls::TlsStream;
 use vltava_client::stream::Stream;
 use vltava_storage::node::MetadataReplica;
 
-use super::hello::NodeIdentity;
+use super::identity::NodeIdentity;
 use crate::security::setup::write_file;
 
 /// In the data directory: a private key in PKCS #8.

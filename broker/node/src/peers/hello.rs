@@ -13,11 +13,10 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use vltava_client::stream::{Stream, TLS_ALERT};
-use vltava_protocol::ids::NodeId;
 use vltava_replication::codec::FRAME_VERSION;
-use vltava_streams::CrashNote;
 
 use super::directory_key::{Proof, Side, proven_key};
+use super::identity::{NodeIdentity, is_directory_id};
 use super::intake::Intake;
 use super::outbox::Lane;
 use super::tls::NodeTls;
@@ -29,52 +28,10 @@ const RESPONSE_BYTES_MAX: usize = 160 << 20;
 const HELLO_BYTES_MAX: usize = 128 << 10;
 /// The reason for refusing frames while a cluster is being founded.
 pub(super) const NO_CLUSTER_YET: &str = "one of us has no cluster yet";
-/// The maximum length of a directory id, which is random.
-const DIRECTORY_ID_CHARS_MAX: usize = 22;
 /// How long the other side may take to accept a TCP connection.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// How long a node may take to answer a hello.
 pub const HELLO_MAX: Duration = Duration::from_secs(3);
-
-/// Identifies a node and its current process.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct NodeIdentity {
-    /// Empty until the node belongs to a cluster.
-    pub cluster_id: String,
-    pub node: i32,
-    /// Changes if the disk is replaced.
-    pub directory_id: String,
-    /// Identifies the process: the epoch of the directory when it started.
-    pub broker_epoch: u64,
-    /// The current epoch of the directory. It keeps rising, so that an older copy of the
-    /// directory is detected.
-    pub directory_epoch: u64,
-    /// The address for other nodes, `HOST:PORT`. It may have changed.
-    pub address: String,
-    /// Records at which pipelines have crashed this node.
-    #[serde(default)]
-    pub crashes: Vec<CrashNote>,
-    /// The public key of its data directory, as far as it has proven to own one. `None` on connections
-    /// without TLS, which prove nothing.
-    #[serde(skip)]
-    pub key: Option<String>,
-}
-
-impl NodeIdentity {
-    pub fn node_id(&self) -> NodeId {
-        NodeId(self.node)
-    }
-
-    /// Whether this is the owner of a key in the metadata. Without TLS, nodes are believed.
-    pub fn has_key(&self, known: &str) -> bool {
-        known.is_empty() || self.key.as_ref().is_none_or(|key| key == known)
-    }
-}
-
-/// Whether a text can be the id of a directory.
-pub fn is_directory_id(text: &str) -> bool {
-    (1..=DIRECTORY_ID_CHARS_MAX).contains(&text.len())
-}
 
 /// What a connection is for.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]

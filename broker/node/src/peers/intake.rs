@@ -13,7 +13,6 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::Instant;
 
-use super::link::SILENT_MAX;
 use crate::limits::request_memory::{Held, RequestMemory};
 
 /// How many bytes are read at a time, and how many a connection may hold without taking
@@ -22,6 +21,8 @@ pub(super) const READ_BYTES: usize = 256 << 10;
 /// What a connection must send between two checks while others wait for memory.
 const CROWDED_BYTES_MIN: usize = 64 << 10;
 const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// After this much silence, a link reconnects, and a listener closes a connection in the middle of a frame.
+pub(super) const SILENT_MAX: Duration = super::SILENT_MAX.saturating_mul(2);
 const LENGTH_BYTES: usize = size_of::<u32>();
 
 /// See the module.

@@ -16,6 +16,7 @@ use vltava_protocol::ids::NodeId;
 use vltava_replication::codec::{PeerFrame, encode};
 
 use super::hello::{self, Hello, Purpose, Refusal};
+use super::intake::SILENT_MAX;
 use super::outbox::{Lane, Outbox};
 use super::{Expected, Peers};
 
@@ -26,8 +27,6 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long a socket may accept no data, and how long a node may take to send its first frame.
 const STALL_MAX: Duration = Duration::from_secs(10);
-/// After this much silence, a link reconnects, and a listener closes a connection in the middle of a frame.
-pub(super) const SILENT_MAX: Duration = super::SILENT_MAX.saturating_mul(2);
 /// How often to check for silence.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// The maximum number of buffers per write.

@@ -18,12 +18,11 @@ use vltava_replication::replica::message::PeerMessage;
 
 use super::appends::{self, Append, Appending, Refused};
 use super::directory_key::{Side, proven_key};
-use super::hello::{
-    self, Answer, HELLO_MAX, Hello, NO_CLUSTER_YET, NodeIdentity, Purpose, Refusal,
-};
+use super::hello::{Answer, HELLO_MAX, Hello, NO_CLUSTER_YET, Purpose, Refusal};
+use super::identity::NodeIdentity;
 use super::intake::{Intake, READ_BYTES};
 use super::outbox::Lane;
-use super::{Peers, tls};
+use super::{Peers, hello, tls};
 use crate::limits::connections::{ActiveRequest, ConnectionLimit, Slot, SlotGuard};
 use crate::limits::request_memory::RequestMemory;
 

@@ -9,7 +9,7 @@ use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::{MetadataReplica, NodeState};
 
 use super::Peers;
-use super::hello::NodeIdentity;
+use super::identity::NodeIdentity;
 use super::request::DescribeNode;
 
 /// The replicas of the metadata, as known to the node at this address. `None` if it does not answer, or
