@@ -3,7 +3,10 @@
 //! It deliberately works on lines, not on syntax. What it cannot see (a misleading name, a comment that
 //! repeats the code) is left to reviewers.
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
+
+mod imports;
 
 /// Aim for 600.
 const FILE_LINES_MAX: usize = 700;
@@ -22,105 +25,6 @@ const RAFT_FILES: [&str; 3] = [
     "broker/replication/src/replica/log_store.rs",
 ];
 
-/// Source directories whose modules have a fixed order, from the ground up: each module may use only the
-/// earlier ones.
-const ROOMS: [(&str, &[&str]); 2] = [("broker/src/", BROKER_ROOMS), ("streams/src/", STREAM_ROOMS)];
-
-/// Only embedding programs use `start`, which itself uses everything.
-const BROKER_ROOMS: &[&str] = &[
-    "logging",
-    "config",
-    "advertised",
-    "clock",
-    "metrics",
-    "shell",
-    "security",
-    "metadata",
-    "request_memory",
-    "connection_limit",
-    "connection",
-    "server",
-    "http",
-    "fetch_sessions",
-    "share_sessions",
-    "peers",
-    "log_dir",
-    "partition",
-    "partitions",
-    "replay",
-    "otlp",
-    "controller",
-    "coordinator",
-    "pipelines",
-    "node",
-    "access",
-    "login",
-    "context",
-    "stream_port",
-    "handlers",
-    "admin",
-    "rest",
-    "console",
-    "peer_handlers",
-    "scrubber",
-    "cleaner",
-    "leader_balance",
-    "threads",
-    "start",
-    "process",
-    "embedded",
-];
-
-const STREAM_ROOMS: &[&str] = &[
-    "bugs",
-    "buffer",
-    "crash_notes",
-    "log_access",
-    "format",
-    "typed",
-    "windows",
-    "record",
-    "state",
-    "repartition",
-    "task",
-    "mining",
-    "pattern",
-    "topology",
-    "operators",
-    "testing",
-    "runtime",
-    "debug",
-    "simulation",
-];
-
-/// The modules and files of the broker that may use `Node`: those that run it, and those that read its
-/// metrics.
-const NODE_FILES: &[&str] = &[
-    "access",
-    "admin",
-    "cleaner",
-    "console.rs",
-    "console/clients.rs",
-    "console/disk.rs",
-    "console/first_commits.rs",
-    "console/formats.rs",
-    "console/groups.rs",
-    "console/mirror.rs",
-    "console/pipelines.rs",
-    "console/sampler.rs",
-    "console/time_lags.rs",
-    "console/topics.rs",
-    "console/transactions.rs",
-    "embedded",
-    "leader_balance",
-    "node",
-    "peer_handlers",
-    "scrubber",
-    "start",
-    "stream_port",
-    "threads",
-];
-
 /// A source file: its path relative to the root of the repository, and its text.
 struct Source {
     path: String,
@@ -132,6 +36,16 @@ impl Source {
     fn code(&self) -> impl Iterator<Item = (usize, &str)> {
         let lines = self.text.lines().enumerate().map(|(index, line)| (index + 1, line));
         lines.filter(|(_, line)| !line.trim_start().starts_with("//"))
+    }
+
+    /// Like [`Source::code`], without the unit tests at the end of the file.
+    fn product_code(&self) -> impl Iterator<Item = (usize, &str)> {
+        self.code().take_while(|(_, line)| !line.ends_with("mod tests {"))
+    }
+
+    /// Whether the whole file is test code.
+    fn is_test(&self) -> bool {
+        self.path.contains("/tests/") || self.path.ends_with("/tests.rs")
     }
 }
 
@@ -163,9 +77,9 @@ fn collect(root: &Path, directory: &Path, sources: &mut Vec<Source>) {
     }
 }
 
-/// Fails with all findings of `look`, so that one run shows all of them.
-fn check(look: impl Fn(&Source) -> Vec<String>) {
-    let findings: Vec<String> = sources().iter().flat_map(look).collect();
+/// Fails with all findings of `rule`, so that one run shows all of them.
+fn check(rule: impl Fn(&Source) -> Vec<String>) {
+    let findings: Vec<String> = sources().iter().flat_map(rule).collect();
     assert!(findings.is_empty(), "\n{}", findings.join("\n"));
 }
 
@@ -237,15 +151,15 @@ fn check_words(words: &[&str], allowed: impl Fn(&str) -> bool) {
     });
 }
 
-/// This file contains the forbidden words itself.
-fn is_this_file(path: &str) -> bool {
-    path == "tests/tests/tidy.rs"
+/// These tests contain the forbidden words themselves.
+fn is_tidy(path: &str) -> bool {
+    path.starts_with("tests/tests/tidy/")
 }
 
 #[test]
-fn nothing_is_left_to_do() {
-    check_words(&["todo!(", "unimplemented!(", "dbg!("], is_this_file);
-    check_words(&["#[ignore", "#[should_panic"], is_this_file);
+fn no_placeholders_or_ignored_tests_remain() {
+    check_words(&["todo!(", "unimplemented!(", "dbg!("], is_tidy);
+    check_words(&["#[ignore", "#[should_panic"], is_tidy);
     check(|source| {
         let words = ["TODO", "FIXME", "XXX"];
         let lines = source.text.lines().enumerate().filter(|(_, line)| {
@@ -256,78 +170,70 @@ fn nothing_is_left_to_do() {
 }
 
 #[test]
-fn unsafe_code_has_two_rooms() {
+fn unsafe_code_is_in_one_file() {
     let words = ["unsafe {", "unsafe fn", "unsafe impl", "unsafe trait", "allow(unsafe_code"];
     check_words(&words, |path| {
         // The crate root must allow unsafe code for the module.
-        is_this_file(path) || UNSAFE_FILES.contains(&path) || path == "storage/src/disk.rs"
+        is_tidy(path) || UNSAFE_FILES.contains(&path) || path == "storage/src/disk.rs"
     });
 }
 
 /// Platform-specific code is in a `linux.rs` and a `unix.rs`, one pair per crate.
 #[test]
-fn systems_are_told_apart_once_a_crate() {
-    let choices = ["broker/src/connection.rs", "storage/src/disk.rs", "streams/src/runtime.rs"];
-    check_words(&["target_os"], |path| is_this_file(path) || choices.contains(&path));
+fn platform_is_selected_once_per_crate() {
+    let choices =
+        ["broker/kafka/src/connection.rs", "storage/src/disk.rs", "streams/src/runtime.rs"];
+    check_words(&["target_os"], |path| is_tidy(path) || choices.contains(&path));
 }
 
 #[test]
-fn raft_has_one_room() {
-    // Exceptions: tests of the dependency's behavior, and their generated messages.
+fn only_the_raft_adapter_names_the_raft_crate() {
     check_words(&["use raft::", " raft::", "(raft::"], |path| {
-        is_this_file(path) || RAFT_FILES.contains(&path) || path.starts_with("broker/tests/raft")
+        is_tidy(path) || RAFT_FILES.contains(&path)
     });
 }
 
-/// Tests are excluded: they start whole nodes.
+/// A tooltip shows only the documentation of the type.
 #[test]
-fn rooms_use_only_what_is_below() {
+fn no_item_is_documented_only_by_its_module() {
     check(|source| {
-        let of =
-            |(prefix, rooms): (&'static str, _)| Some((source.path.strip_prefix(prefix)?, rooms));
-        let Some((path, rooms)) = ROOMS.into_iter().find_map(of) else { return Vec::new() };
-        let floor = |room: &str| rooms.iter().position(|known| *known == room);
-        let room = path.split(['/', '.']).next().unwrap_or_default();
-        if ["lib", "main"].contains(&room) || path.contains("tests") {
-            return Vec::new();
-        }
-        let path = &source.path;
-        let Some(own) = floor(room) else { return vec![format!("{path}: {room} has no floor")] };
-        let code = source.code().take_while(|(_, line)| !line.contains("#[cfg(test)]"));
-        let uses = code.flat_map(|(number, line)| {
-            let rooms = line.split("crate::").skip(1);
-            rooms.map(move |rest| (number, rest.split(|c: char| !c.is_alphanumeric() && c != '_')))
-        });
-        let used = uses.filter_map(|(number, mut words)| Some((number, words.next()?)));
-        let above = used.filter(|(_, used)| floor(used).is_some_and(|floor| floor > own));
-        above.map(|(number, used)| format!("{path}:{number}: uses {used}, above it")).collect()
+        let lines = source.text.lines().enumerate();
+        let lines = lines.filter(|(_, line)| line.trim_start() == "/// See the module.");
+        lines.map(|(index, _)| format!("{}:{}: describe it", source.path, index + 1)).collect()
     });
 }
 
-/// Requests use `access`, which checks permissions.
+/// A key with a field claims to have an effect. The compiler cannot check that across crates.
 #[test]
-fn few_rooms_reach_the_node_itself() {
-    let may = |path: &str| {
-        let Some(path) = path.strip_prefix("broker/src/") else { return true };
-        path.contains("tests") || NODE_FILES.iter().any(|name| path.starts_with(name))
-    };
-    check_words(&["crate::node::"], may);
+fn every_setting_with_a_field_is_read() {
+    let sources = sources();
+    let product = sources.iter().filter(|it| it.path.starts_with("broker/") && !it.is_test());
+    let lines = product.flat_map(Source::product_code).map(|(_, line)| line);
+    let accesses = lines.flat_map(|line| line.split('.').skip(1));
+    let read: HashSet<&str> = accesses.map(identifier).collect();
+    let mut fields = 0;
+    for table in sources.iter().filter(|it| it.text.contains("\nconfig_table! {")) {
+        let rows = table.text.split("\nconfig_table! {").skip(1);
+        let rows = rows.flat_map(|rest| rest.lines().take_while(|line| *line != "}"));
+        for row in rows.filter_map(|line| line.strip_prefix("    ")) {
+            let field = identifier(row);
+            if field.len() > 1 && row[field.len()..].starts_with(": ") {
+                assert!(read.contains(field), "{}: nothing reads {field}", table.path);
+                fields += 1;
+            }
+        }
+    }
+    assert!(fields > 50, "only {fields} fields found");
 }
 
-#[test]
-fn only_the_broker_knows_tokio() {
-    // The client library for this database has no other way to set a timeout.
-    const ELSEWHERE: &str = "streams/sinks/src/postgres.rs";
-    let may = |path: &str| {
-        let rooms = ["broker/", "tests/", "benches/", ELSEWHERE];
-        rooms.iter().any(|room| path.starts_with(room))
-    };
-    check_words(&["tokio::"], may);
+/// The identifier with which `text` starts; empty if there is none.
+fn identifier(text: &str) -> &str {
+    text.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default()
 }
 
 /// The guide to pipelines shows parts of an example, which is compiled and tested.
 #[test]
-fn the_guide_shows_the_example() {
+fn pipeline_guide_quotes_the_tested_example() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ has a parent");
     let read = |path| std::fs::read_to_string(root.join(path)).expect("the tree can be read");
     let (guide, example) = (read("docs/develop/pipelines.md"), read("broker/examples/floods.rs"));
