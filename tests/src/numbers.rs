@@ -1,9 +1,9 @@
 //! A pipeline whose outputs can be computed from its input, to check a process that is killed under load.
 //!
 //! It reads the records of the producers in [`harness::load`](crate::harness::load). Every tenth record of a
-//! maker is rejected with a reason. The others are split into one to three parts each, and the record's
+//! producer is rejected with a reason. The others are split into one to three parts each, and the record's
 //! number determines to which of three topics they go. A part names its record, and its key contains one
-//! maker and one input partition, so its order is known.
+//! producer and one input partition, so its order is known.
 
 use std::fmt;
 use std::time::Duration;
@@ -36,11 +36,11 @@ const DEDUP_TIME: Duration = Duration::from_mins(5);
 /// One part of a record.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Part {
-    /// The maker of the record.
-    pub maker: u32,
+    /// The producer of the record.
+    pub producer: u32,
     /// The input partition.
     pub partition: i32,
-    /// The number of the record among its maker's.
+    /// The number of the record among its producer's.
     pub number: u64,
     /// The number of this part among the record's.
     pub part: u64,
@@ -48,16 +48,16 @@ pub struct Part {
 
 impl Part {
     /// All parts of a record, in order; none if it is rejected.
-    pub fn of(maker: u32, partition: i32, number: u64) -> impl Iterator<Item = Self> {
+    pub fn of(producer: u32, partition: i32, number: u64) -> impl Iterator<Item = Self> {
         let count = if is_refused(number) { 0 } else { 1 + number % 3 };
-        (0..count).map(move |part| Self { maker, partition, number, part })
+        (0..count).map(move |part| Self { producer, partition, number, part })
     }
 
     /// The part that a value names.
     pub fn parse(value: &[u8]) -> Option<Self> {
         let mut words = std::str::from_utf8(value).ok()?.split(' ');
         let part = Self {
-            maker: words.next()?.parse().ok()?,
+            producer: words.next()?.parse().ok()?,
             partition: words.next()?.parse().ok()?,
             number: words.next()?.parse().ok()?,
             part: words.next()?.parse().ok()?,
@@ -67,7 +67,7 @@ impl Part {
 
     /// The key of its output record.
     pub fn key(&self) -> String {
-        format!("{}/{}", self.maker, self.partition)
+        format!("{}/{}", self.producer, self.partition)
     }
 
     /// The index of its topic in [`PARTS`].
@@ -78,12 +78,12 @@ impl Part {
 
 impl fmt::Display for Part {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { maker, partition, number, part } = self;
-        write!(f, "{maker} {partition} {number} {part}")
+        let Self { producer, partition, number, part } = self;
+        write!(f, "{producer} {partition} {number} {part}")
     }
 }
 
-/// Whether the pipeline rejects a maker's record with this number.
+/// Whether the pipeline rejects a producer's record with this number.
 pub fn is_refused(number: u64) -> bool {
     number % 10 == 7
 }
@@ -93,18 +93,18 @@ pub fn topology() -> Topology {
     let t = Topology::new(NUMBERS);
     let good = t.stream(NUMBERS, (raw(), utf8())).try_map(utf8(), |r, out| {
         let made = load::parse(r.value.as_bytes());
-        let (maker, number) = made.ok_or_else(|| Reject::new("not of a maker"))?;
+        let (producer, number) = made.ok_or_else(|| Reject::new("not of a producer"))?;
         if is_refused(number) {
             return Err(Reject::new(REASON));
         }
-        write!(out, "{maker} {number}");
+        write!(out, "{producer} {number}");
         Ok(())
     });
     good.rejects_to(REFUSED)
         .flat_map((utf8(), utf8()), |r, out| {
-            let (maker, number) =
+            let (producer, number) =
                 load::parse(r.value.as_bytes()).expect("the node before wrote it");
-            for part in Part::of(maker, r.source().partition.0, number) {
+            for part in Part::of(producer, r.source().partition.0, number) {
                 out.emit(Some(part.key().as_bytes()), Some(part.to_string().as_bytes()));
             }
         })
@@ -115,15 +115,15 @@ pub fn topology() -> Topology {
     t
 }
 
-/// Counts the records of each maker and partition. Duplicates each record and drops the duplicate again, so
+/// Counts the records of each producer and partition. Duplicates each record and drops the duplicate again, so
 /// the counts of a key must be 1, 2, 3 and so on, whatever happens.
 pub fn counts() -> Topology {
     let t = Topology::new(COUNTS);
     t.stream(NUMBERS, (raw(), utf8()))
         .flat_map((utf8(), utf8()), |r, out| {
-            let (maker, number) =
-                load::parse(r.value.as_bytes()).expect("makers write nothing else");
-            let part = Part { maker, partition: r.source().partition.0, number, part: 0 };
+            let (producer, number) =
+                load::parse(r.value.as_bytes()).expect("producers write nothing else");
+            let part = Part { producer, partition: r.source().partition.0, number, part: 0 };
             for _ in 0..2 {
                 out.emit(Some(part.key().as_bytes()), Some(part.to_string().as_bytes()));
             }
@@ -136,14 +136,15 @@ pub fn counts() -> Topology {
     t
 }
 
-/// Counts the records per maker and second across all partitions. Each record is either in one window or too
+/// Counts the records per producer and second across all partitions. Each record is either in one window or too
 /// late.
 pub fn seconds() -> Topology {
     let t = Topology::new(SECONDS);
     t.stream(NUMBERS, (raw(), utf8()))
-        .group_by("makers", utf8(), |r, key| {
-            let (maker, _) = load::parse(r.value.as_bytes()).expect("makers write nothing else");
-            key.text(&maker.to_string());
+        .group_by("producers", utf8(), |r, key| {
+            let (producer, _) =
+                load::parse(r.value.as_bytes()).expect("producers write nothing else");
+            key.text(&producer.to_string());
         })
         .window(tumbling(Duration::from_secs(1)).grace(Duration::from_secs(10)))
         .late_to(LATE)

@@ -13,11 +13,10 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
-use vltava_tests::coordinators;
-use vltava_tests::coverage::Coverage;
-use vltava_tests::plan::Plan;
-use vltava_tests::simulate::{Outcome, run, scenario, shrink};
-use vltava_tests::{groups, transactions};
+use vltava_tests::sim::coverage::Coverage;
+use vltava_tests::sim::plan::Plan;
+use vltava_tests::sim::simulate::{Outcome, run, scenario, shrink};
+use vltava_tests::sim::{coordinators, groups, transactions};
 
 /// The fewest steps of a history that counts toward `--seeds`.
 const STEPS_MIN: u64 = 2000;
@@ -117,7 +116,7 @@ fn simulate(arguments: &Arguments, first: u64) -> ExitCode {
     let (mut coverage, mut steps, mut count, mut failures) = (Coverage::default(), 0, 0, 0);
     // Only long histories count, and a plan does not determine the length of its history.
     let mut long = 0;
-    let mut told = begun;
+    let mut reported = begun;
     while long < arguments.seeds && begun.elapsed() < limit {
         let seed = first + count;
         let plan = Plan::of_seed(seed);
@@ -131,13 +130,13 @@ fn simulate(arguments: &Arguments, first: u64) -> ExitCode {
         coverage.add(&outcome.coverage);
         if outcome.violation.is_some() {
             failures += 1;
-            tell(arguments, seed, &plan, &outcome);
+            report_failure(arguments, seed, &plan, &outcome);
             if !arguments.all {
                 break;
             }
         }
-        if told.elapsed() > PROGRESS_EVERY {
-            told = Instant::now();
+        if reported.elapsed() > PROGRESS_EVERY {
+            reported = Instant::now();
             println!("{count} seeds, {:.1} a second", count as f64 / begun.elapsed().as_secs_f64());
         }
     }
@@ -150,7 +149,7 @@ fn simulate(arguments: &Arguments, first: u64) -> ExitCode {
     if failures == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn tell(arguments: &Arguments, seed: u64, plan: &Plan, outcome: &Outcome) {
+fn report_failure(arguments: &Arguments, seed: u64, plan: &Plan, outcome: &Outcome) {
     let Some(violation) = &outcome.violation else { return };
     println!("seed {seed} fails: {violation}");
     if arguments.whole || arguments.all {
@@ -168,7 +167,7 @@ fn tell(arguments: &Arguments, seed: u64, plan: &Plan, outcome: &Outcome) {
 
 #[cfg(feature = "planted-bugs")]
 fn hunt(name: &str, first: u64, seeds_max: u64) -> ExitCode {
-    use vltava_tests::planted::{BUGS, hunt};
+    use vltava_tests::sim::planted::{BUGS, hunt};
 
     std::panic::set_hook(Box::new(|_| {}));
     let wanted: Vec<_> = BUGS.iter().filter(|(bug, _)| name == "all" || *bug == name).collect();

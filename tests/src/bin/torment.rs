@@ -24,17 +24,16 @@ use clap::Parser;
 use libtest_mimic::Failed;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use vltava_tests::harness::broker;
 use vltava_tests::harness::load::{self, Load};
 use vltava_tests::harness::members::Members;
 use vltava_tests::harness::{
-    Broker, BrokerOptions, RawClient, Tested, Volume, paths, process, requests,
+    Broker, BrokerOptions, RawClient, Tested, Volume, broker, paths, process, requests,
 };
 
 /// The write-ahead files may use half of it.
 const VOLUME_BYTES: u64 = 640 << 20;
 const PARTITIONS: i32 = 2;
-const MAKERS: u32 = 3;
+const PRODUCERS: u32 = 3;
 const MEMBERS: usize = 3;
 /// The number of faults in a round. Then its topics are deleted, to keep audits short.
 const TORMENTS: u32 = 12;
@@ -42,7 +41,7 @@ const TORMENTS: u32 = 12;
 /// never set behind them, because records from the future are rejected.
 const CLOCK_MS_MAX: i64 = 20 * 3_600_000;
 /// How long the broker may take to recover after the last fault.
-const PATIENCE: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Torments a broker with faults while clients use it.
 #[derive(Parser)]
@@ -140,18 +139,18 @@ impl Machine {
             };
             vec![create("fsync")?, create("page-cache")?]
         };
-        let load = Load::start(self.broker.bootstrap(), &topics, PARTITIONS, MAKERS)?;
+        let load = Load::start(self.broker.bootstrap(), &topics, PARTITIONS, PRODUCERS)?;
         let group = format!("group-{number}");
         let members = Members::start(self.broker.bootstrap(), &group, &topics, MEMBERS)?;
-        load.await_more(100, PATIENCE)?;
+        load.await_more(100, TIMEOUT)?;
         for _ in 0..TORMENTS {
             let torment = ALL[self.random.random_range(0..ALL.len())];
             println!("round {number}: {torment:?} after {} records", load.count());
-            let (acknowledged, promised) = (load.acknowledged(), members.promised());
+            let (acknowledged, committed) = (load.acknowledged(), members.committed());
             self.torment(torment)?;
             let audit = || {
                 load::audit(self.broker.bootstrap(), &topics, PARTITIONS, &acknowledged)?;
-                members.audit(self.broker.bootstrap(), &promised)
+                members.audit(self.broker.bootstrap(), &committed)
             };
             if let Err(failed) = audit() {
                 if !self.filler().exists() {
@@ -167,17 +166,17 @@ impl Machine {
             std::thread::sleep(Duration::from_millis(self.random.random_range(0..3_000)));
         }
         self.free_space()?;
-        load.await_more(100, PATIENCE)?;
+        load.await_more(100, TIMEOUT)?;
         let acknowledged = load.finish()?;
         load::audit(self.broker.bootstrap(), &topics, PARTITIONS, &acknowledged)?;
         let places = acknowledged.iter().map(|it| (it.topic, it.partition, it.offset)).collect();
-        members.await_read(&places, PATIENCE)?;
-        members.audit(self.broker.bootstrap(), &members.promised())?;
+        members.await_read(&places, TIMEOUT)?;
+        members.audit(self.broker.bootstrap(), &members.committed())?;
         members.finish()?;
         for topic in &topics {
             let mut command = Command::new(std::env::current_exe()?);
             command.args(["topic", "delete", topic, "--bootstrap", self.broker.bootstrap()]);
-            process::succeed(&mut command, b"", PATIENCE)?;
+            process::succeed(&mut command, b"", TIMEOUT)?;
         }
         Ok(())
     }

@@ -21,16 +21,15 @@ use kafka_protocol::messages::{AlterPartitionReassignmentsRequest, BrokerId};
 use libtest_mimic::Failed;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use vltava_tests::harness::broker;
-use vltava_tests::harness::cluster::Busy;
-use vltava_tests::harness::{Cluster, RawClient, Tested, process, requests};
+use vltava_tests::harness::cluster::LoadedCluster;
+use vltava_tests::harness::{Cluster, RawClient, Tested, broker, process, report, requests};
 
 /// One more than the replicas of a partition.
 const NODES: usize = 4;
 const REPLICAS: usize = 3;
 const OFFSETS: &str = "__consumer_offsets";
 /// How long a command may take.
-const PATIENCE: Duration = Duration::from_mins(3);
+const TIMEOUT: Duration = Duration::from_mins(3);
 /// The number of faults in a round. Then there are new topics, to keep audits short.
 const TORMENTS: u32 = 10;
 
@@ -78,7 +77,7 @@ fn main() -> ExitCode {
     }
     let arguments = Arguments::parse();
     let seed = arguments.seed.unwrap_or_else(|| uuid::Uuid::new_v4().as_u64_pair().0 >> 16);
-    match run(arguments.minutes, seed) {
+    match report::capture(|| run(arguments.minutes, seed)) {
         Ok(rounds) => {
             println!(
                 "{rounds} rounds of {TORMENTS} torments from seed {seed}: nothing lost, nothing twice"
@@ -99,12 +98,12 @@ fn run(minutes: f64, seed: u64) -> Tested<u32> {
     let mut cluster = Cluster::start(binary.to_str().ok_or("paths are UTF-8 here")?, NODES)?;
     let mut rounds = 0;
     while Instant::now() < end {
-        let mut busy = Busy::start(cluster)?;
+        let mut busy = LoadedCluster::start(cluster)?;
         for _ in 0..TORMENTS {
             let torment = ALL[random.random_range(0..ALL.len())];
             println!("round {rounds}: {torment:?} after {} records", busy.count());
             apply(&mut busy, torment, &mut random)?;
-            busy.go_on()?;
+            busy.await_progress()?;
             busy.cluster.await_coordinators()?;
             busy.audit()?;
             std::thread::sleep(Duration::from_millis(random.random_range(0..2_000)));
@@ -115,7 +114,7 @@ fn run(minutes: f64, seed: u64) -> Tested<u32> {
     Ok(rounds)
 }
 
-fn apply(busy: &mut Busy, torment: Torment, random: &mut ChaCha8Rng) -> Tested {
+fn apply(busy: &mut LoadedCluster, torment: Torment, random: &mut ChaCha8Rng) -> Tested {
     let any = random.random_range(1..=NODES);
     let other = any % NODES + 1;
     let pause = Duration::from_millis(random.random_range(0..3_000));
@@ -129,7 +128,7 @@ fn apply(busy: &mut Busy, torment: Torment, random: &mut ChaCha8Rng) -> Tested {
             let leader = busy.cluster.leader(&busy.topics[0], 0)?;
             busy.cluster.node(leader).kill9()?;
             // The others must continue alone.
-            busy.go_on()?;
+            busy.await_progress()?;
             busy.cluster.node(leader).restart()
         }
         Torment::KillTwo => {
@@ -162,18 +161,18 @@ fn apply(busy: &mut Busy, torment: Torment, random: &mut ChaCha8Rng) -> Tested {
             busy.await_in_sync()
         }
         Torment::Drain => {
-            say(&busy.cluster.bootstrap(), "drain", any)?;
-            busy.go_on()?;
-            say(&busy.cluster.bootstrap(), "undrain", any)
+            cluster_command(&busy.cluster.bootstrap(), "drain", any)?;
+            busy.await_progress()?;
+            cluster_command(&busy.cluster.bootstrap(), "undrain", any)
         }
         Torment::DrainAndKill => {
             let bootstrap = busy.cluster.bootstrap();
-            let draining = std::thread::spawn(move || say(&bootstrap, "drain", any));
+            let draining = std::thread::spawn(move || cluster_command(&bootstrap, "drain", any));
             std::thread::sleep(pause);
             busy.cluster.node(other).kill9()?;
             busy.cluster.node(other).restart()?;
             draining.join().map_err(|_| "the command panicked")??;
-            say(&busy.cluster.bootstrap(), "undrain", any)
+            cluster_command(&busy.cluster.bootstrap(), "undrain", any)
         }
         Torment::Move => {
             let topics = [&*busy.topics[0], &busy.topics[1], OFFSETS];
@@ -182,10 +181,10 @@ fn apply(busy: &mut Busy, torment: Torment, random: &mut ChaCha8Rng) -> Tested {
     }
 }
 
-fn say(bootstrap: &str, what: &str, node: usize) -> Tested {
+fn cluster_command(bootstrap: &str, what: &str, node: usize) -> Tested {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["cluster", what, &node.to_string(), "--bootstrap", bootstrap]);
-    process::succeed(&mut command, b"", PATIENCE).map(drop)
+    process::succeed(&mut command, b"", TIMEOUT).map(drop)
 }
 
 /// Moves every partition of a topic to random nodes.

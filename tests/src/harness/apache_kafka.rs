@@ -1,4 +1,4 @@
-//! A node of Apache Kafka, from its published artifacts: a neighbour to which data moves, and from which.
+//! A node of Apache Kafka, from its published artifacts: the other cluster in tests of migration.
 
 use std::fmt::Write;
 use std::fs::File;
@@ -6,12 +6,10 @@ use std::process::{Child, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use libtest_mimic::Failed;
 use tempfile::TempDir;
 
 use super::broker::stable_port;
-use super::toolchain::{self, Toolchain};
-use super::{RawClient, paths, process, requests};
+use super::{Failed, RawClient, Tested, paths, process, requests, toolchain};
 
 /// Any cluster id is fine.
 const CLUSTER_ID: &str = "dGhlLXJpdmVyLXJ1bnM2Nw";
@@ -39,11 +37,8 @@ pub struct ApacheKafka {
 
 impl ApacheKafka {
     /// Starts a node on an empty directory, and waits until it responds.
-    pub fn start() -> Toolchain<Self> {
-        let java = match toolchain::java()? {
-            Ok(java) => java,
-            Err(missing) => return Ok(Err(missing)),
-        };
+    pub fn start() -> Tested<Self> {
+        let java = toolchain::java()?;
         let scratch = paths::fresh("apache-kafka")?;
         let (port, controller) = (stable_port()?, stable_port()?);
         let bootstrap = format!("127.0.0.1:{port}");
@@ -79,7 +74,7 @@ impl ApacheKafka {
             }
             thread::sleep(Duration::from_millis(100));
         }
-        Ok(Ok(kafka))
+        Ok(kafka)
     }
 
     /// `host:port` for clients.

@@ -7,9 +7,8 @@
 
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, checksum};
-use libtest_mimic::Failed;
 
-use super::Tested;
+use super::{Failed, Tested};
 
 /// Bytes before the records.
 pub const HEADER_BYTES: usize = 61;

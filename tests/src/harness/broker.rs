@@ -1,22 +1,22 @@
 //! The broker as a child process: started on a free port, ready when it prints its ready line, stopped by its
 //! process id.
 //!
-//! A dropped [`Broker`] kills its process and removes its data directory. If the thread is panicking, it
-//! first prints the end of the broker's standard error.
+//! A dropped [`Broker`] kills its process and removes its data directory. If the test fails, the end of
+//! the broker's standard error is in its report.
 
+use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{LazyLock, mpsc};
 use std::time::{Duration, Instant};
 
-use libtest_mimic::Failed;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use super::{Tested, paths, process};
+use super::{Failed, Fixture, Tested, eventually, paths, process, report, until};
 
 /// How long a broker may take from its start to its ready line.
 pub const READY_DEADLINE: Duration = Duration::from_mins(1);
@@ -27,8 +27,11 @@ const STDERR_TAIL_BYTES: usize = 16 * 1024;
 /// Ports for brokers that keep theirs after a restart. They are below Linux's ephemeral range, so no outgoing
 /// connection of a client takes the port while the broker is down.
 const STABLE_PORTS: std::ops::Range<u16> = 16_384..32_000;
-/// Runs all tests against an existing broker instead of starting one.
-pub const EXTERNAL: &str = "VLTAVA_TEST_BOOTSTRAP";
+
+/// The address of an existing broker that the tests use instead of their own: `VLTAVA_TEST_BOOTSTRAP`.
+pub fn external() -> Option<String> {
+    std::env::var("VLTAVA_TEST_BOOTSTRAP").ok().filter(|address| !address.is_empty())
+}
 
 /// Whether a program that otherwise takes only options was started as the broker or one of its commands. So
 /// one binary is enough.
@@ -44,8 +47,8 @@ pub struct BrokerOptions {
     environment: Vec<(String, String)>,
     data_dir: Option<PathBuf>,
     listen: String,
-    /// The network namespace in which it runs.
-    namespace: Option<String>,
+    /// A program and its arguments, which prepares the process and then executes the binary.
+    launcher: Vec<String>,
 }
 
 impl BrokerOptions {
@@ -57,7 +60,7 @@ impl BrokerOptions {
             environment: Vec::new(),
             data_dir: None,
             listen: "127.0.0.1:0".into(),
-            namespace: None,
+            launcher: Vec::new(),
         }
     }
 
@@ -93,7 +96,15 @@ impl BrokerOptions {
     /// Runs the broker on a host of a test network, and listens there.
     #[must_use]
     pub fn on_host(mut self, namespace: String, listen: String) -> Self {
-        (self.namespace, self.listen) = (Some(namespace), listen);
+        self.launcher = vec!["ip".into(), "netns".into(), "exec".into(), namespace];
+        self.listen = listen;
+        self
+    }
+
+    /// Runs these shell commands in the broker's process before it starts, for example `ulimit`.
+    #[must_use]
+    pub fn after_shell(mut self, commands: &str) -> Self {
+        self.launcher = vec!["sh".into(), "-c".into(), format!("{commands}\nexec \"$0\" \"$@\"")];
         self
     }
 
@@ -126,7 +137,8 @@ pub fn stable_port() -> Tested<u16> {
     for _ in 0..STABLE_PORTS.len() {
         let next = NEXT.fetch_add(1, Ordering::Relaxed) % STABLE_PORTS.len();
         let port = STABLE_PORTS.start + next as u16;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+        // Binding it would be a race: a process that another test is starting holds a copy of the socket.
+        if TcpStream::connect(("127.0.0.1", port)).is_err() {
             return Ok(port);
         }
     }
@@ -154,16 +166,16 @@ impl Broker {
         let data_dir = options.data_dir.clone().unwrap_or_else(|| scratch.path().join("data"));
         let (bootstrap, ready) = (String::new(), String::new());
         let mut broker = Broker { options, process: None, scratch, data_dir, bootstrap, ready };
-        match std::env::var(EXTERNAL) {
-            Ok(bootstrap) => broker.bootstrap = bootstrap,
-            Err(_) => broker.spawn()?,
+        match external() {
+            Some(bootstrap) => broker.bootstrap = bootstrap,
+            None => broker.spawn()?,
         }
         Ok(broker)
     }
 
     /// Whether the broker is external, so the test cannot stop it or read its files.
     pub fn is_external(&self) -> bool {
-        std::env::var(EXTERNAL).is_ok()
+        external().is_some()
     }
 
     /// `host:port` for Kafka clients.
@@ -215,6 +227,12 @@ impl Broker {
         })
     }
 
+    /// Waits until its process ends by itself, and returns the exit status.
+    pub fn await_exit(&mut self) -> Tested<ExitStatus> {
+        let process = self.process.as_mut().ok_or("no broker process to wait for")?;
+        until("the broker exits", || Ok(process.try_wait()?))
+    }
+
     /// Changes an environment variable for the next start.
     pub fn next_environment(&mut self, name: &str, value: &str) {
         self.options = self.options.clone().environment(name, value);
@@ -258,14 +276,7 @@ impl Broker {
     pub fn freeze(&mut self) -> Tested {
         let process = self.process.as_ref().ok_or("no broker process to freeze")?;
         kill_process(Pid::from_child(process), Signal::STOP)?;
-        let end = Instant::now() + STOP_DEADLINE;
-        while !all_stopped(process.id())? {
-            if Instant::now() >= end {
-                return Err(Failed::from(format!("a thread ran {STOP_DEADLINE:?} past SIGSTOP")));
-            }
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        Ok(())
+        eventually("all threads are stopped", || all_stopped(process.id()))
     }
 
     /// Ends a [freeze](Self::freeze).
@@ -325,15 +336,10 @@ impl Broker {
             .create(true)
             .append(true)
             .open(self.scratch.path().join("stderr"))?;
-        let mut command = match &self.options.namespace {
-            None => Command::new(&self.options.binary),
-            Some(namespace) => {
-                let mut command = Command::new("ip");
-                command.args(["netns", "exec", namespace]).arg(&self.options.binary);
-                command
-            }
-        };
-        let mut child = process::without_our_variables(&mut command)
+        let launcher = self.options.launcher.iter().map(OsStr::new);
+        let mut words = launcher.chain([self.options.binary.as_os_str()]);
+        let mut child = process::isolated(words.next().expect("the binary is one"))
+            .args(words)
             .arg("serve")
             .arg("--data-dir")
             .arg(&self.data_dir)
@@ -368,7 +374,8 @@ impl Broker {
 /// Whether every thread of a process has the kernel's state `T`, the word after the name in parentheses.
 fn all_stopped(pid: u32) -> Tested<bool> {
     for task in std::fs::read_dir(format!("/proc/{pid}/task"))? {
-        let stat = std::fs::read_to_string(task?.path().join("stat"))?;
+        // A thread may have ended since the directory was read.
+        let Ok(stat) = std::fs::read_to_string(task?.path().join("stat")) else { return Ok(false) };
         let after_name = stat.rsplit_once(") ").ok_or("a state after the thread's name")?.1;
         if !after_name.starts_with('T') {
             return Ok(false);
@@ -383,8 +390,12 @@ impl Drop for Broker {
             let _ = process.kill();
             let _ = process.wait();
         }
-        if std::thread::panicking() && !self.is_external() {
-            eprintln!("--- standard error of the broker\n{}", self.stderr_tail());
-        }
+        report::attach(&format!("broker {}", self.bootstrap), &self.stderr_tail());
+    }
+}
+
+impl Fixture for Broker {
+    fn log(&self) -> String {
+        self.stderr_tail()
     }
 }

@@ -2,26 +2,25 @@
 
 use std::io::{Read, Write};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 use kafka_protocol::messages::{DescribeGroupsRequest, GroupId};
 use kafka_protocol::protocol::StrBytes;
-use libtest_mimic::Failed;
 
 use super::broker::stable_port;
 use super::load::{self, Load};
 use super::members::Members;
-use super::{Broker, BrokerOptions, Network, RawClient, Tested, requests};
+use super::{Broker, BrokerOptions, Failed, Network, RawClient, Tested, requests, until};
 
 /// How long the cluster may take to become healthy.
-pub const REST_DEADLINE: Duration = Duration::from_mins(1);
+pub const RECOVERY_DEADLINE: Duration = Duration::from_mins(1);
 
 const REPLICAS_MAX: usize = 3;
 const PARTITIONS: i32 = 3;
 /// `offsets.topic.num.partitions`.
 const OFFSETS_PARTITIONS: usize = 50;
-const MAKERS: u32 = 2;
+const PRODUCERS: u32 = 2;
 const MEMBERS: usize = 2;
 /// How many records to wait for between two events.
 const SOME: usize = 200;
@@ -125,11 +124,11 @@ impl Cluster {
 
     /// The metrics of a node.
     pub fn metrics(&self, node: usize) -> Tested<String> {
-        self.ask_admin(node, "/metrics")
+        self.get_admin(node, "/metrics")
     }
 
     /// The response of a node's admin listener.
-    pub fn ask_admin(&self, node: usize, path: &str) -> Tested<String> {
+    pub fn get_admin(&self, node: usize, path: &str) -> Tested<String> {
         let admin = self.brokers[node - 1].admin();
         let mut socket = std::net::TcpStream::connect(admin)?;
         let request = format!("GET {path} HTTP/1.1\r\nhost: {admin}\r\nconnection: close\r\n\r\n");
@@ -181,6 +180,7 @@ impl Cluster {
     }
 
     /// The leader of a partition.
+    #[track_caller]
     pub fn leader(&self, topic: &str, partition: usize) -> Tested<usize> {
         self.await_that(|cluster| {
             let leader = cluster.partitions(topic)?[partition].leader_id.0;
@@ -189,6 +189,7 @@ impl Cluster {
     }
 
     /// Waits until every partition of a topic has this many replicas in sync.
+    #[track_caller]
     pub fn await_in_sync(&self, topic: &str, replicas: usize) -> Tested {
         self.await_that(|cluster| {
             let partitions = cluster.partitions(topic)?;
@@ -215,24 +216,23 @@ impl Cluster {
         Ok(())
     }
 
-    /// Repeats `ask` until it returns a result.
+    /// Polls `check` until it returns a value. Unlike [`until`], it continues after an error, because nodes
+    /// refuse requests while they start or elect leaders.
     ///
-    /// Errors: there is none within [`REST_DEADLINE`]. The error contains the last failure.
-    pub fn await_that<T>(&self, ask: impl Fn(&Self) -> Tested<Option<T>>) -> Tested<T> {
-        let end = Instant::now() + REST_DEADLINE;
-        loop {
-            let answer = ask(self);
-            match answer {
-                Ok(Some(answer)) => return Ok(answer),
-                Err(failed) if Instant::now() >= end => return Err(failed),
-                Ok(None) if Instant::now() >= end => {
-                    let logs = self.brokers.iter().map(Broker::stderr_tail).collect::<Vec<_>>();
-                    let text = format!("not within {REST_DEADLINE:?}\n{}", logs.join("\n---\n"));
-                    return Err(Failed::from(text));
-                }
-                _ => thread::sleep(Duration::from_millis(20)),
-            }
-        }
+    /// Errors: there is no value in time. The error has the caller's location and the last failure.
+    #[track_caller]
+    pub fn await_that<T>(&self, check: impl Fn(&Self) -> Tested<Option<T>>) -> Tested<T> {
+        let (caller, mut last) = (std::panic::Location::caller(), None);
+        let value = until(&format!("the condition at {caller}"), || {
+            Ok(check(self).unwrap_or_else(|failed| {
+                last = failed.message().map(str::to_owned);
+                None
+            }))
+        });
+        value.map_err(|failed| {
+            let (message, last) = (failed.message().unwrap_or_default(), last.unwrap_or_default());
+            Failed::from(format!("{message}\n{last}"))
+        })
     }
 
     /// The end of what all brokers wrote to standard error.
@@ -244,14 +244,14 @@ impl Cluster {
 }
 
 /// A cluster with idempotent producers and a consumer group, on topics with both durabilities.
-pub struct Busy {
+pub struct LoadedCluster {
     pub cluster: Cluster,
     pub topics: Vec<String>,
     load: Load,
     members: Members,
 }
 
-impl Busy {
+impl LoadedCluster {
     /// Creates the topics and starts the clients.
     pub fn start(cluster: Cluster) -> Tested<Self> {
         let mut client = RawClient::connect(&cluster.bootstrap())?;
@@ -260,24 +260,19 @@ impl Busy {
             requests::create_topic(&mut client, durability, PARTITIONS, &configs)
         };
         let topics = vec![create("fsync")?, create("page-cache")?];
-        let load = Load::start(&cluster.bootstrap(), &topics, PARTITIONS, MAKERS)?;
+        let load = Load::start(&cluster.bootstrap(), &topics, PARTITIONS, PRODUCERS)?;
         let group = requests::unique("readers");
         let members = Members::start(&cluster.bootstrap(), &group, &topics, MEMBERS)?;
-        load.await_more(SOME, REST_DEADLINE)?;
-        members.await_more(1, REST_DEADLINE)?;
+        load.await_more(SOME, RECOVERY_DEADLINE)?;
+        members.await_more(1, RECOVERY_DEADLINE)?;
         Ok(Self { cluster, topics, load, members })
     }
 
     /// Waits until some more records are acknowledged.
     ///
-    /// Errors: it takes longer than [`REST_DEADLINE`]. The error contains the brokers' logs.
-    pub fn go_on(&self) -> Tested {
-        self.load.await_more(SOME, REST_DEADLINE).map_err(|failed| self.with_logs(&failed))
-    }
-
-    fn with_logs(&self, failed: &Failed) -> Failed {
-        let text = failed.message().unwrap_or_default();
-        Failed::from(format!("{text}\n{}", self.cluster.stderr_tails()))
+    /// Errors: it takes longer than [`RECOVERY_DEADLINE`].
+    pub fn await_progress(&self) -> Tested {
+        self.load.await_more(SOME, RECOVERY_DEADLINE)
     }
 
     /// The number of acknowledged records.
@@ -293,11 +288,10 @@ impl Busy {
 
     /// Checks that everything acknowledged so far exists, once and in order, including the group's commits.
     pub fn audit(&self) -> Tested {
-        let (acknowledged, promised) = (self.load.acknowledged(), self.members.promised());
+        let (acknowledged, committed) = (self.load.acknowledged(), self.members.committed());
         let bootstrap = self.cluster.bootstrap();
         load::audit(&bootstrap, &self.topics, PARTITIONS, &acknowledged)
-            .and_then(|()| self.members.audit(&bootstrap, &promised))
-            .map_err(|failed| self.with_logs(&failed))
+            .and_then(|()| self.members.audit(&bootstrap, &committed))
     }
 
     /// Stops the clients and checks everything once more. The group must have read all records.
@@ -306,8 +300,8 @@ impl Busy {
         let acknowledged = load.finish()?;
         load::audit(&cluster.bootstrap(), &topics, PARTITIONS, &acknowledged)?;
         let places = acknowledged.iter().map(|it| (it.topic, it.partition, it.offset)).collect();
-        members.await_read(&places, REST_DEADLINE)?;
-        members.audit(&cluster.bootstrap(), &members.promised())?;
+        members.await_read(&places, RECOVERY_DEADLINE)?;
+        members.audit(&cluster.bootstrap(), &members.committed())?;
         members.finish()?;
         Ok(cluster)
     }

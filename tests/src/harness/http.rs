@@ -10,18 +10,18 @@ use serde_json::Value;
 use super::Tested;
 
 /// How long a response may take.
-const ANSWER_DEADLINE: Duration = Duration::from_mins(1);
+const RESPONSE_DEADLINE: Duration = Duration::from_mins(1);
 
 /// A response.
 #[derive(Debug)]
-pub struct Answer {
+pub struct Response {
     pub status: u16,
     /// Names in lower case.
     pub headers: Vec<(String, String)>,
     pub body: String,
 }
 
-impl Answer {
+impl Response {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
@@ -36,19 +36,19 @@ impl Answer {
 }
 
 /// Sends a request to `address` and reads the response. `Host` is the address, unless `headers` contains one.
-pub fn ask(
+pub fn request(
     address: &str,
     line: &str,
     headers: &[(&str, &str)],
     body: impl AsRef<[u8]>,
-) -> Tested<Answer> {
+) -> Tested<Response> {
     let body = body.as_ref();
     let length = body.len().to_string();
     let headers = [headers, &[("content-length", length.as_str())]].concat();
     let mut stream = Stream::open(address, line, &headers)?;
     // A server that rejects a request need not read it.
     let _ = stream.writer.write_all(body);
-    stream.answer()
+    stream.response()
 }
 
 /// A request in progress.
@@ -62,7 +62,7 @@ impl Stream {
     /// Sends the start of a request: `POST /path` and the headers.
     pub fn open(address: &str, line: &str, headers: &[(&str, &str)]) -> Tested<Self> {
         let mut writer = TcpStream::connect(address)?;
-        writer.set_read_timeout(Some(ANSWER_DEADLINE))?;
+        writer.set_read_timeout(Some(RESPONSE_DEADLINE))?;
         let mut head = format!("{line} HTTP/1.1\r\nconnection: close\r\n");
         let is_host = |(name, _): &(&str, &str)| *name == "host";
         let host = [("host", address)];
@@ -103,9 +103,9 @@ impl Stream {
     }
 
     /// The whole response.
-    pub fn answer(mut self) -> Tested<Answer> {
+    pub fn response(mut self) -> Tested<Response> {
         let (status, headers) = self.head()?;
-        let mut answer = Answer { status, headers, body: String::new() };
+        let mut answer = Response { status, headers, body: String::new() };
         if answer.header("transfer-encoding") == Some("chunked") {
             loop {
                 let piece = self.piece()?;

@@ -1,8 +1,8 @@
 //! Idempotent producers that keep producing while the broker is killed, and an audit of the result.
 //!
-//! Every record contains its maker and its number among that maker's records for the partition. So the audit
+//! Every record contains its producer and its number among that producer's records for the partition. So the audit
 //! needs no log of attempts: an acknowledged record must be at its offset, no record may appear twice, and
-//! each maker's records must be in the order of their numbers.
+//! each producer's records must be in the order of their numbers.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use libtest_mimic::Failed;
 use rdkafka::ClientContext;
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::error::KafkaError;
@@ -18,14 +17,16 @@ use rdkafka::message::Message;
 use rdkafka::producer::{BaseRecord, DeliveryResult, Producer, ProducerContext, ThreadedProducer};
 use rdkafka::types::RDKafkaErrorCode;
 
-use super::{RawClient, RawRecord, Tested, batch, requests};
+use super::{Failed, RawClient, RawRecord, Tested, batch, requests};
 
 /// How long the producers may take to deliver pending records once the broker is up.
 const FLUSH_DEADLINE: Duration = Duration::from_mins(1);
 /// Kafka's error code: ask another node.
 const NOT_LEADER_OR_FOLLOWER: i16 = 6;
-/// The pause after each record: a few thousand per second, to keep many rounds small.
-const PACE: Duration = Duration::from_micros(300);
+/// A producer sends this many records to one partition, and then pauses: at most 400 records a second, in 100
+/// batches. More would test nothing else, but take the processor from the tests that run beside it.
+const BURST: u64 = 4;
+const PAUSE: Duration = Duration::from_millis(10);
 
 /// One acknowledged record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +38,7 @@ pub struct Acknowledged {
     /// response was lost with its connection.
     pub offset: i64,
     /// The producer that made it.
-    pub maker: u32,
+    pub producer: u32,
     /// How many records the same producer has made before it.
     pub number: u64,
 }
@@ -71,12 +72,12 @@ impl ProducerContext for Context {
             Ok(message) => {
                 let topic = self.topics.iter().position(|topic| topic == message.topic());
                 let parsed = message.payload().and_then(parse);
-                let (Some(topic), Some((maker, number))) = (topic, parsed) else {
+                let (Some(topic), Some((producer, number))) = (topic, parsed) else {
                     ledger.failed.push("delivery of a record that nobody made".into());
                     return;
                 };
                 let (partition, offset) = (message.partition(), message.offset());
-                let record = Acknowledged { topic, partition, offset, maker, number };
+                let record = Acknowledged { topic, partition, offset, producer, number };
                 ledger.acknowledged.push(record);
             }
         }
@@ -92,15 +93,20 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts `makers` idempotent producers with acks=all for all partitions of all topics.
-    pub fn start(bootstrap: &str, topics: &[String], partitions: i32, makers: u32) -> Tested<Load> {
+    /// Starts `producers` idempotent producers with acks=all for all partitions of all topics.
+    pub fn start(
+        bootstrap: &str,
+        topics: &[String],
+        partitions: i32,
+        producers: u32,
+    ) -> Tested<Load> {
         let topics = Arc::new(topics.to_vec());
         let ledger = Arc::new(Mutex::new(Ledger::default()));
         let stop = Arc::new(AtomicBool::new(false));
         let mut threads = Vec::new();
-        for maker in 0..makers {
+        for producer in 0..producers {
             let context = Context { topics: Arc::clone(&topics), ledger: Arc::clone(&ledger) };
-            let producer: ThreadedProducer<Context> = ClientConfig::new()
+            let client: ThreadedProducer<Context> = ClientConfig::new()
                 .set("bootstrap.servers", bootstrap)
                 .set("enable.idempotence", "true")
                 .set("acks", "all")
@@ -114,7 +120,7 @@ impl Load {
                 .create_with_context(context)?;
             let (topics, stop) = (Arc::clone(&topics), Arc::clone(&stop));
             threads.push(std::thread::spawn(move || {
-                make(&producer, maker, &topics, partitions, &stop)
+                produce(&client, producer, &topics, partitions, &stop)
             }));
         }
         Ok(Load { topics, ledger, stop, threads })
@@ -140,17 +146,17 @@ impl Load {
                 let count = self.count() - start;
                 return Err(Failed::from(format!("{count} of {more} records in {deadline:?}")));
             }
-            std::thread::sleep(Duration::from_millis(1));
+            std::thread::sleep(PAUSE);
         }
         Ok(())
     }
 
     /// Stops the producers, waits for pending records, and returns everything acknowledged.
     ///
-    /// Errors: a producer gave up on a record, or got a sequence error.
-    pub fn finish(self) -> Tested<Vec<Acknowledged>> {
+    /// Errors: a producer could not deliver a record, or got a sequence error.
+    pub fn finish(mut self) -> Tested<Vec<Acknowledged>> {
         self.stop.store(true, Ordering::Relaxed);
-        for thread in self.threads {
+        for thread in self.threads.drain(..) {
             thread.join().map_err(|_| "a producer's thread panicked")??;
         }
         let ledger = self.ledger.lock().expect("no holder of the ledger panics");
@@ -168,47 +174,57 @@ impl Load {
     }
 }
 
-fn make(
-    producer: &ThreadedProducer<Context>,
-    maker: u32,
+impl Drop for Load {
+    /// After a failure, the producers must not burden the tests that follow.
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::Relaxed);
+    }
+}
+
+fn produce(
+    client: &ThreadedProducer<Context>,
+    producer: u32,
     topics: &[String],
     partitions: i32,
     stop: &AtomicBool,
 ) -> Tested {
-    let key = maker.to_string();
-    let mut number = 0_u64;
+    let key = producer.to_string();
+    let mut first = 0_u64;
     'records: while !stop.load(Ordering::Relaxed) {
-        for topic in topics {
-            for partition in 0..partitions {
-                let value = format!("{maker} {number} {}", "x".repeat(number as usize * 13 % 300));
+        for (topic, partition) in
+            topics.iter().flat_map(|it| (0..partitions).map(move |at| (it, at)))
+        {
+            for number in first..first + BURST {
+                let value =
+                    format!("{producer} {number} {}", "x".repeat(number as usize * 13 % 300));
                 let mut record =
                     BaseRecord::to(topic).partition(partition).key(&key).payload(&value);
-                while let Err((error, same)) = producer.send(record) {
+                while let Err((error, same)) = client.send(record) {
                     if error.rdkafka_error_code() != Some(RDKafkaErrorCode::QueueFull) {
-                        return Err(Failed::from(format!("maker {maker}: {error}")));
+                        return Err(Failed::from(format!("producer {producer}: {error}")));
                     }
                     if stop.load(Ordering::Relaxed) {
                         break 'records;
                     }
                     record = same;
-                    std::thread::sleep(Duration::from_millis(1));
+                    std::thread::sleep(PAUSE);
                 }
-                std::thread::sleep(PACE);
             }
+            std::thread::sleep(PAUSE);
         }
-        number += 1;
+        first += BURST;
     }
-    Ok(producer.flush(FLUSH_DEADLINE)?)
+    Ok(client.flush(FLUSH_DEADLINE)?)
 }
 
-/// The maker and the number in a record's value.
+/// The producer and the number in a record's value.
 pub fn parse(value: &[u8]) -> Option<(u32, u64)> {
     let mut words = std::str::from_utf8(value).ok()?.split(' ');
     Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?))
 }
 
 /// Reads all records and compares them with the acknowledged ones: nothing lost, no duplicates, no gaps
-/// between offsets, each maker's records in order.
+/// between offsets, each producer's records in order.
 pub fn audit(
     bootstrap: &str,
     topics: &[String],
@@ -218,17 +234,17 @@ pub fn audit(
     let mut found = HashMap::new();
     for (topic, name) in topics.iter().enumerate() {
         for partition in 0..partitions {
-            let mut last_of_maker: HashMap<u32, u64> = HashMap::new();
+            let mut last_of_producer: HashMap<u32, u64> = HashMap::new();
             let (mut leader, records) = read_from_leader(bootstrap, name, partition)?;
             for (offset, record) in records {
                 let value = record.value.unwrap_or_default();
                 let made = parse(&value).ok_or(format!("{name} [{partition}] {offset}: torn"))?;
-                if let Some(before) = last_of_maker.insert(made.0, made.1)
+                if let Some(before) = last_of_producer.insert(made.0, made.1)
                     && before >= made.1
                 {
                     let near = batches_near(&mut leader, name, partition, offset)?;
                     return Err(Failed::from(format!(
-                        "{name} [{partition}] {offset}: record {} of maker {} after {before}\n{near}",
+                        "{name} [{partition}] {offset}: record {} of producer {} after {before}\n{near}",
                         made.1, made.0
                     )));
                 }
@@ -237,7 +253,7 @@ pub fn audit(
         }
     }
     let is_there = |record: &&Acknowledged| {
-        let made = (record.maker, record.number);
+        let made = (record.producer, record.number);
         if record.offset < 0 {
             let place = (record.topic, record.partition);
             return found.iter().any(|(at, it)| (at.0, at.1) == place && *it == made);
@@ -280,11 +296,11 @@ fn batches_near(
     for batch in batch::split(&answer.records.unwrap_or_default())?.iter().take(BATCHES) {
         let made = batch.records()?.into_iter().map(|record| {
             let made = parse(&record.value.unwrap_or_default());
-            made.map_or("?".to_owned(), |(maker, number)| format!("{maker}:{number}"))
+            made.map_or("?".to_owned(), |(producer, number)| format!("{producer}:{number}"))
         });
-        let (made, (producer, epoch, sequence)) = (made.collect::<Vec<_>>(), batch.producer());
+        let (made, (id, epoch, sequence)) = (made.collect::<Vec<_>>(), batch.producer());
         lines.push(format!(
-            "{} of leader epoch {}, producer {producer} epoch {epoch} sequence {sequence}: {}",
+            "{} of leader epoch {}, producer id {id} epoch {epoch} sequence {sequence}: {}",
             batch.base_offset,
             batch.leader_epoch,
             made.join(" ")
@@ -302,7 +318,7 @@ pub fn read_from_leader(
     let mut records = Vec::new();
     loop {
         let mut leader = requests::leader(bootstrap, topic, partition)?;
-        if read_on(&mut leader, topic, partition, &mut records)? {
+        if read_to_end(&mut leader, topic, partition, &mut records)? {
             return Ok((leader, records));
         }
     }
@@ -311,14 +327,14 @@ pub fn read_from_leader(
 /// All records of a partition with their offsets. Fails if there is a gap.
 pub fn read(client: &mut RawClient, topic: &str, partition: i32) -> Tested<Vec<(i64, RawRecord)>> {
     let mut records = Vec::new();
-    if read_on(client, topic, partition, &mut records)? {
+    if read_to_end(client, topic, partition, &mut records)? {
         return Ok(records);
     }
     Err(Failed::from(format!("{topic} [{partition}]: this node does not lead it")))
 }
 
 /// Adds the following records, up to the end. Returns whether the node led until then.
-fn read_on(
+fn read_to_end(
     client: &mut RawClient,
     topic: &str,
     partition: i32,

@@ -1,4 +1,4 @@
-//! A consumer group that keeps reading and committing while the broker is killed, and its promises: every
+//! A consumer group that keeps reading and committing while the broker is killed, and a record of every
 //! acknowledged commit.
 
 use std::collections::{BTreeMap, HashSet};
@@ -12,19 +12,18 @@ use kafka_protocol::messages::offset_fetch_request::{
 };
 use kafka_protocol::messages::{GroupId, OffsetFetchRequest};
 use kafka_protocol::protocol::StrBytes;
-use libtest_mimic::Failed;
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext, Rebalance};
 use rdkafka::error::KafkaError;
 use rdkafka::message::Message;
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
-use super::{Tested, requests};
+use super::{Failed, Tested, requests};
 
 /// The session timeout.
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many records a member reads between two commits.
-const RECORDS_PER_COMMIT: usize = 20;
+const RECORDS_PER_COMMIT: usize = 40;
 /// A broker's response while it loads a group.
 const COORDINATOR_LOAD_IN_PROGRESS: i16 = 14;
 const NOT_COORDINATOR: i16 = 16;
@@ -110,7 +109,7 @@ impl Members {
     /// Errors: it takes longer than `deadline`.
     pub fn await_more(&self, more: usize, deadline: Duration) -> Tested {
         let start = self.commits();
-        self.until(deadline, "commits", || self.commits() >= start + more)
+        self.await_progress(deadline, "commits", || self.commits() >= start + more)
     }
 
     /// Waits until the members have read all of these records.
@@ -119,13 +118,13 @@ impl Members {
     pub fn await_read(&self, records: &HashSet<(usize, i32, i64)>, deadline: Duration) -> Tested {
         // For some records, the client got no offset with the acknowledgement.
         let known = records.iter().filter(|(.., offset)| *offset >= 0);
-        self.until(deadline, "records", || {
+        self.await_progress(deadline, "records", || {
             let ledger = self.ledger();
             known.clone().all(|record| ledger.read.contains(record))
         })
     }
 
-    fn until(&self, deadline: Duration, what: &str, done: impl Fn() -> bool) -> Tested {
+    fn await_progress(&self, deadline: Duration, what: &str, done: impl Fn() -> bool) -> Tested {
         let (mut end, mut read) = (Instant::now() + deadline, 0);
         while !done() {
             // Reading many records takes time, so the deadline applies to progress.
@@ -138,7 +137,7 @@ impl Members {
                 let text = format!("{what} missing after {deadline:?}: {commits} {read}");
                 return Err(Failed::from(text));
             }
-            std::thread::sleep(Duration::from_millis(2));
+            std::thread::sleep(Duration::from_millis(10));
         }
         Ok(())
     }
@@ -146,12 +145,12 @@ impl Members {
     /// Checks that the group would continue from everything acknowledged so far.
     ///
     /// Errors: an acknowledged commit is lost.
-    pub fn audit(&self, bootstrap: &str, promised: &BTreeMap<(usize, i32), i64>) -> Tested {
-        let found = fetch(bootstrap, &self.group, &self.topics, promised)?;
-        for (place, promised) in promised {
+    pub fn audit(&self, bootstrap: &str, committed: &BTreeMap<(usize, i32), i64>) -> Tested {
+        let found = fetch(bootstrap, &self.group, &self.topics, committed)?;
+        for (place, committed) in committed {
             let found = found.get(place).copied().unwrap_or(-1);
-            if found < *promised {
-                let text = format!("{place:?}: {promised} was acknowledged, {found} is there");
+            if found < *committed {
+                let text = format!("{place:?}: {committed} was acknowledged, {found} is there");
                 return Err(Failed::from(text));
             }
         }
@@ -159,19 +158,26 @@ impl Members {
     }
 
     /// The highest acknowledged commit of each partition so far.
-    pub fn promised(&self) -> BTreeMap<(usize, i32), i64> {
+    pub fn committed(&self) -> BTreeMap<(usize, i32), i64> {
         self.ledger().committed.clone()
     }
 
     /// Stops the members; they leave the group.
     ///
     /// Errors: a member failed.
-    pub fn finish(self) -> Tested {
+    pub fn finish(mut self) -> Tested {
         self.stop.store(true, Ordering::Relaxed);
-        for thread in self.threads {
+        for thread in self.threads.drain(..) {
             thread.join().map_err(|_| "a member's thread panicked")??;
         }
         Ok(())
+    }
+}
+
+impl Drop for Members {
+    /// After a failure, the members must not burden the tests that follow.
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::Relaxed);
     }
 }
 

@@ -5,9 +5,7 @@ use std::net::Ipv4Addr;
 use std::process::Command;
 use std::time::Duration;
 
-use libtest_mimic::Completion;
-
-use super::{Missing, Tested, process};
+use super::{Tested, process};
 
 const COMMAND_DEADLINE: Duration = Duration::from_secs(20);
 /// The bridge's own address, which the test uses.
@@ -24,17 +22,6 @@ pub struct Network {
 }
 
 impl Network {
-    /// Why a test that needs a network must be skipped on this machine, if so.
-    pub fn unavailable() -> Option<Tested<Completion>> {
-        // Without root it cannot work on any machine, so it is skipped in continuous integration, too.
-        if !rustix::process::geteuid().is_root() {
-            return Some(Ok(Completion::ignored_with("needs root for a network")));
-        }
-        let failed = Self::new(1).err()?;
-        let message = failed.message().unwrap_or("no message").to_owned();
-        Some(Missing(format!("no network: {message}")).into_completion())
-    }
-
     /// Creates this many connected hosts.
     pub fn new(hosts: usize) -> Tested<Self> {
         let random = uuid::Uuid::new_v4();
@@ -87,7 +74,7 @@ impl Network {
     /// queue is full.
     pub fn slow_down(&self, host: usize) -> Tested {
         let space = self.namespace(host);
-        let limits = ["rate", "4mbit", "burst", "16kb", "latency", "300ms"];
+        let limits = ["rate", "500kbit", "burst", "16kb", "latency", "300ms"];
         tc(&[&["-n", &space, "qdisc", "replace", "dev", "eth0", "root", "tbf"], &limits[..]]
             .concat())
     }

@@ -6,11 +6,11 @@ use tempfile::TempDir;
 
 use super::Tested;
 
-/// Cargo's target directory: the nearest parent of this executable with cargo's `CACHEDIR.TAG`.
+/// Cargo's target directory: the parent of the profile's directory, which contains this executable.
 pub fn target() -> Tested<PathBuf> {
     let executable = std::env::current_exe()?;
-    let found = executable.ancestors().find(|path| path.join("CACHEDIR.TAG").is_file());
-    Ok(found.ok_or("no CACHEDIR.TAG above the test executable")?.to_path_buf())
+    let profile = executable.ancestors().find(|path| path.join("deps").is_dir());
+    Ok(profile.and_then(Path::parent).ok_or("this program is not in a target directory")?.into())
 }
 
 /// The directory of the tests crate, which contains the programs of foreign clients.

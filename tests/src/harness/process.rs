@@ -1,15 +1,15 @@
 //! Runs an external program to its end, with a deadline, and captures its output.
 
+use std::ffi::OsStr;
 use std::io::Read;
-use std::process::{Command, ExitStatus, Stdio};
+use std::path::PathBuf;
+use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
-use libtest_mimic::Failed;
-
-use super::{Tested, paths};
+use super::{Failed, Tested, paths};
 
 /// How often to check whether a child has ended.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The result of a finished program.
 #[derive(Debug)]
@@ -73,26 +73,22 @@ pub fn succeed(command: &mut Command, input: &[u8], deadline: Duration) -> Teste
     )))
 }
 
-/// Removes this test suite's variables from a child's environment, because the broker reads its settings from
-/// variables with the same prefix.
-pub fn without_our_variables(command: &mut Command) -> &mut Command {
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("VLTAVA_") {
-            command.env_remove(name);
-        }
-    }
+/// A command for one of our own programs. Of this process's environment, it gets only the paths: settings,
+/// proxies, collectors of telemetry and the kind of terminal would change what it does.
+pub fn isolated(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    let paths = ["PATH", "TMPDIR"].map(|name| Some((name, std::env::var_os(name)?)));
+    command.env_clear().envs(paths.into_iter().flatten()).env("TZ", "UTC");
     command
 }
 
-/// Whether a program with this name can be started.
-pub fn exists(program: &str) -> bool {
-    Command::new(program)
-        .arg("--version")
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .status()
-        .is_ok()
+/// The path of an installed program. Debian has servers in directories that are not in a user's `PATH`.
+pub fn find(program: &str) -> Option<PathBuf> {
+    let postgres = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let postgres = postgres.map(|version| version.path().join("bin")).max();
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let directories = std::env::split_paths(&path).chain(["/usr/sbin".into()]).chain(postgres);
+    directories.map(|directory| directory.join(program)).find(|path| path.is_file())
 }
 
 fn read_lossy(path: &std::path::Path) -> Tested<String> {

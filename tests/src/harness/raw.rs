@@ -9,9 +9,8 @@ use kafka_protocol::messages::{
     RequestHeader, ResponseHeader, SaslAuthenticateRequest, SaslHandshakeRequest,
 };
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
-use libtest_mimic::Failed;
 
-use super::Tested;
+use super::{Failed, Tested};
 
 /// How long a response may take before the test fails. Generous: the machine may be busy.
 pub const RESPONSE_DEADLINE: Duration = Duration::from_secs(30);

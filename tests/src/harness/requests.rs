@@ -21,10 +21,9 @@ use kafka_protocol::messages::{
     MetadataRequest, ProduceRequest, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
-use libtest_mimic::Failed;
 use uuid::Uuid;
 
-use super::{RawClient, Tested};
+use super::{Failed, RawClient, Tested, eventually};
 
 /// A recent Produce version that uses topic names, from before implicit transactions (12).
 pub const PRODUCE_VERSION: i16 = 11;
@@ -101,16 +100,11 @@ pub fn create_topic(
 
 /// Waits until every partition has a leader, on any node.
 fn await_elected(client: &mut RawClient, name: &str) -> Tested {
-    let end = std::time::Instant::now() + super::raw::RESPONSE_DEADLINE;
-    while std::time::Instant::now() < end {
+    eventually(&format!("{name} has leaders"), || {
         let response = client.call(12, &metadata_request(&[name]))?;
         let topic = response.topics.first().ok_or("no topic in the metadata")?;
-        if topic.error_code == 0 && topic.partitions.iter().all(|it| it.leader_id.0 >= 0) {
-            return Ok(());
-        }
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
-    Err(Failed::from(format!("{name} has no leaders")))
+        Ok(topic.error_code == 0 && topic.partitions.iter().all(|it| it.leader_id.0 >= 0))
+    })
 }
 
 /// Deletes a topic and waits until the broker no longer lists it. Apache Kafka responds before that.
@@ -121,30 +115,20 @@ pub fn delete_topic(client: &mut RawClient, name: &str) -> Tested {
     if code != 0 {
         return Err(Failed::from(format!("deleting {name}: error {code}")));
     }
-    let end = std::time::Instant::now() + super::raw::RESPONSE_DEADLINE;
-    while std::time::Instant::now() < end {
+    eventually(&format!("{name} is deleted"), || {
         let response = client.call(12, &metadata_request(&[name]))?;
-        if response.topics.iter().all(|topic| topic.error_code == UNKNOWN_TOPIC_OR_PARTITION) {
-            return Ok(());
-        }
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
-    Err(Failed::from(format!("{name} is still there")))
+        Ok(response.topics.iter().all(|topic| topic.error_code == UNKNOWN_TOPIC_OR_PARTITION))
+    })
 }
 
 /// Waits until every partition has a leader that returns its end offset.
 pub fn await_leaders(client: &mut RawClient, name: &str, partitions: i32) -> Tested {
-    let end = std::time::Instant::now() + super::raw::RESPONSE_DEADLINE;
     let request = list_offsets_request(name, 0..partitions, -1);
-    while std::time::Instant::now() < end {
+    eventually(&format!("{name} has leaders"), || {
         let response = client.call(LIST_OFFSETS_VERSION, &request)?;
         let topic = response.topics.first().ok_or("no topic in the response")?;
-        if topic.partitions.iter().all(|partition| partition.error_code == 0) {
-            return Ok(());
-        }
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
-    Err(Failed::from(format!("{name} has no leaders")))
+        Ok(topic.partitions.iter().all(|partition| partition.error_code == 0))
+    })
 }
 
 /// One connection per partition, to its leader, once the leader returns the end offset.

@@ -1,5 +1,7 @@
 //! Foreign clients, installed once under `target/test-tools` by their usual package managers.
 //!
+//! A test that uses one declares the matching [`Need`](super::Need), so it is installed before the test starts.
+//!
 //! A file lock guards every installation, so that parallel tests install only once. A hash of its sources is
 //! stored with it, so that a changed list triggers a new installation.
 
@@ -8,35 +10,29 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use libtest_mimic::Failed;
-
-use super::{Missing, Tested, paths, process};
+use super::{Failed, Tested, paths, process};
 
 /// How long an installation may take, including downloads.
 const INSTALL_DEADLINE: Duration = Duration::from_mins(10);
 
-/// The tool, or the reason to skip the test, or an error.
-pub type Toolchain<T> = Tested<Result<T, Missing>>;
-
 /// A Python virtual environment with the clients of `tests/clients/python/requirements.txt`. Returns its
 /// interpreter.
-pub fn python() -> Toolchain<PathBuf> {
+pub fn python() -> Tested<PathBuf> {
     python_with("python")
 }
 
-/// A browser, and a Python interpreter with its driver: `tests/clients/browser/requirements.txt`.
-pub fn browser() -> Toolchain<(&'static str, PathBuf)> {
-    let browsers = ["chromium", "chromium-browser", "google-chrome"];
-    let Some(browser) = browsers.into_iter().find(|it| process::exists(it)) else {
-        return Ok(Err(Missing("chromium is not installed".into())));
-    };
-    Ok(python_with("browser")?.map(|python| (browser, python)))
+/// The name of the installed Chromium, if there is one.
+pub(super) fn chromium() -> Option<&'static str> {
+    let names = ["chromium", "chromium-browser", "google-chrome"];
+    names.into_iter().find(|name| process::find(name).is_some())
 }
 
-fn python_with(clients: &str) -> Toolchain<PathBuf> {
-    if !process::exists("python3") {
-        return Ok(Err(Missing("python3 is not installed".into())));
-    }
+/// A browser, and a Python interpreter with its driver: `tests/clients/browser/requirements.txt`.
+pub fn browser() -> Tested<(&'static str, PathBuf)> {
+    Ok((chromium().ok_or("chromium is not installed")?, python_with("browser")?))
+}
+
+fn python_with(clients: &str) -> Tested<PathBuf> {
     let requirements = paths::tests_crate().join("clients").join(clients).join("requirements.txt");
     let root = paths::target()?.join("test-tools").join(clients);
     let interpreter = root.join("bin/python");
@@ -48,7 +44,7 @@ fn python_with(clients: &str) -> Toolchain<PathBuf> {
         process::succeed(pip.arg(&requirements), b"", INSTALL_DEADLINE)?;
         Ok(())
     })?;
-    Ok(Ok(interpreter))
+    Ok(interpreter)
 }
 
 /// Apache Kafka's own clients and tools, with our programs that use them.
@@ -72,18 +68,13 @@ impl Java {
 }
 
 /// Our Java programs, with the newest clients and tools.
-pub fn java() -> Toolchain<Java> {
+pub fn java() -> Tested<Java> {
     maven("java")
 }
 
 /// Compiles a Maven project in `tests/clients` once and returns its class path. It may consist of
 /// dependencies alone.
-pub fn maven(project: &str) -> Toolchain<Java> {
-    for program in ["java", "javac", "mvn"] {
-        if !process::exists(program) {
-            return Ok(Err(Missing(format!("{program} is not installed"))));
-        }
-    }
+pub fn maven(project: &str) -> Tested<Java> {
     let clients = paths::tests_crate().join("clients");
     let (project, root) =
         (clients.join(project), paths::target()?.join("test-tools").join(project));
@@ -102,15 +93,12 @@ pub fn maven(project: &str) -> Toolchain<Java> {
     })?;
     let dependencies = std::fs::read_to_string(class_path)?;
     let class_path = format!("{}:{}", root.join("classes").display(), dependencies.trim());
-    Ok(Ok(Java { class_path, logging: clients.join("java/log4j2.properties") }))
+    Ok(Java { class_path, logging: clients.join("java/log4j2.properties") })
 }
 
 /// The program in `tests/clients/go` with all Go clients, compiled once. Its modules and Go's build cache are
 /// kept when the program changes, so it compiles within seconds.
-pub fn go() -> Toolchain<PathBuf> {
-    if !process::exists("go") {
-        return Ok(Err(Missing("go is not installed".into())));
-    }
+pub fn go() -> Tested<PathBuf> {
     let project = paths::tests_crate().join("clients/go");
     let tools = paths::target()?.join("test-tools");
     let root = tools.join("go");
@@ -128,16 +116,11 @@ pub fn go() -> Toolchain<PathBuf> {
         process::succeed(&mut go, b"", INSTALL_DEADLINE)?;
         Ok(())
     })?;
-    Ok(Ok(program))
+    Ok(program)
 }
 
 /// A directory with the packages of `tests/clients/node/package.json` and the programs next to it.
-pub fn node() -> Toolchain<PathBuf> {
-    for program in ["node", "npm"] {
-        if !process::exists(program) {
-            return Ok(Err(Missing(format!("{program} is not installed"))));
-        }
-    }
+pub fn node() -> Tested<PathBuf> {
     let project = paths::tests_crate().join("clients/node");
     let root = paths::target()?.join("test-tools/node");
     let mut sources = files(&project, "js")?;
@@ -153,7 +136,7 @@ pub fn node() -> Toolchain<PathBuf> {
         process::succeed(npm.arg("--ignore-scripts").current_dir(&root), b"", INSTALL_DEADLINE)?;
         Ok(())
     })?;
-    Ok(Ok(root))
+    Ok(root)
 }
 
 /// The files in a directory with this extension, sorted by name.

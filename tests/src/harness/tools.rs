@@ -9,23 +9,22 @@ use std::process::{Child, ChildStdin, Stdio};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
-use libtest_mimic::Failed;
 use tempfile::TempDir;
 
-use super::toolchain::{self, Java, Toolchain};
-use super::{Broker, Tested, paths, process, requests};
+use super::toolchain::{self, Java};
+use super::{Broker, Failed, Tested, paths, process, requests};
 
 /// The time limit of a tool.
 const TOOL_DEADLINE: Duration = Duration::from_mins(2);
 /// How often to repeat a command whose output should change.
-const ASK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// For tools that must print nothing.
 pub const NOTHING: [&str; 0] = [];
 
 /// The result of a tool, with placeholders.
 #[derive(Debug)]
-pub struct Said {
+pub struct ToolOutput {
     /// The exit code.
     pub code: i32,
     /// Standard output.
@@ -50,11 +49,8 @@ pub struct Tools {
 
 impl Tools {
     /// Starts a Java virtual machine and generates the names.
-    pub fn open(broker: &Broker, name: &str) -> Toolchain<Tools> {
-        let java = match toolchain::java()? {
-            Ok(java) => java,
-            Err(missing) => return Ok(Err(missing)),
-        };
+    pub fn open(broker: &Broker, name: &str) -> Tested<Tools> {
+        let java = toolchain::java()?;
         let scratch = paths::fresh("tools")?;
         let stderr = std::fs::File::create(scratch.path().join("stderr"))?;
         let mut command = java.command("ToolHost");
@@ -75,7 +71,7 @@ impl Tools {
         });
         let topic = requests::unique(name);
         let (bootstrap, group) = (broker.bootstrap().to_owned(), format!("group-of-{topic}"));
-        Ok(Ok(Tools { java, process, requests, answers, bootstrap, topic, group, scratch }))
+        Ok(Tools { java, process, requests, answers, bootstrap, topic, group, scratch })
     }
 
     /// Connects to another listener from now on.
@@ -84,12 +80,12 @@ impl Tools {
     }
 
     /// Runs `TOOL ARGUMENTS` against the broker and returns the result, even if the tool fails.
-    pub fn run(&mut self, command: &str) -> Tested<Said> {
+    pub fn run(&mut self, command: &str) -> Tested<ToolOutput> {
         self.run_with(command, "")
     }
 
     /// Like [`Tools::run`], with standard input.
-    pub fn run_with(&mut self, command: &str, input: &str) -> Tested<Said> {
+    pub fn run_with(&mut self, command: &str, input: &str) -> Tested<ToolOutput> {
         self.start(command, input)?;
         let answer = self.answers.recv_timeout(TOOL_DEADLINE);
         let answer = answer.unwrap_or_else(|late| Err(Failed::from(late.to_string())));
@@ -98,7 +94,11 @@ impl Tools {
             let (message, stderr) = (failed.message().unwrap_or("?"), stderr.unwrap_or_default());
             Failed::from(format!("no answer from {command}: {message}\n{stderr}"))
         })?;
-        Ok(Said { code, out: self.with_placeholders(&out), err: self.with_placeholders(&err) })
+        Ok(ToolOutput {
+            code,
+            out: self.with_placeholders(&out),
+            err: self.with_placeholders(&err),
+        })
     }
 
     /// Starts a tool without waiting for it. No other tool can run after it.
@@ -116,12 +116,16 @@ impl Tools {
     }
 
     /// Like [`Tools::run`], in a separate Java virtual machine. The tool must succeed.
-    pub fn run_alone(&self, command: &str) -> Tested<Said> {
+    pub fn run_alone(&self, command: &str) -> Tested<ToolOutput> {
         let (main, arguments) = self.parse(command)?;
         let mut java = self.java.command(main);
         let output = process::succeed(java.args(arguments), b"", TOOL_DEADLINE)?;
         let (out, err) = (&output.stdout, &output.stderr);
-        Ok(Said { code: 0, out: self.with_placeholders(out), err: self.with_placeholders(err) })
+        Ok(ToolOutput {
+            code: 0,
+            out: self.with_placeholders(out),
+            err: self.with_placeholders(err),
+        })
     }
 
     /// The class and the arguments of a command.
@@ -172,7 +176,7 @@ impl Tools {
             if said.code == 0 && lines(&said.out) == expected {
                 return Ok(());
             }
-            std::thread::sleep(ASK_INTERVAL);
+            std::thread::sleep(POLL_INTERVAL);
         }
         self.check(command, expected)
     }

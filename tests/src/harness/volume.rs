@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use libtest_mimic::Completion;
 use rustix::fs::{FallocateFlags, fallocate};
 use tempfile::TempDir;
 
-use super::{Missing, Tested, paths, process};
+use super::{Tested, paths, process};
 
 /// The part of an ext4 of up to a gigabyte that contains its journal and its tables.
 const METADATA_BYTES: u64 = 32 << 20;
@@ -27,23 +26,6 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// Why a test that needs a volume must be skipped on this machine, if so.
-    pub fn unavailable() -> Option<Tested<Completion>> {
-        // Without root it cannot work on any machine, so it is skipped in continuous integration, too.
-        if !rustix::process::geteuid().is_root() {
-            return Some(Ok(Completion::ignored_with("needs root for a mount")));
-        }
-        let programs = ["mkfs.ext4", "mount", "umount", "python3"];
-        let missing = programs.into_iter().find(|program| !process::exists(program));
-        if let Some(program) = missing {
-            return Some(Missing(format!("{program} is not installed")).into_completion());
-        }
-        let failed =
-            Self::tmpfs(64 << 20).and_then(|small| Self::ext4(&small.path(), 64 << 20)).err();
-        let message = failed.as_ref().map(|failed| failed.message().unwrap_or("no message"));
-        message.map(|message| Missing(format!("no mount: {message}")).into_completion())
-    }
-
     /// An in-memory file system of this size.
     pub fn tmpfs(bytes: u64) -> Tested<Self> {
         let size = format!("size={bytes}");

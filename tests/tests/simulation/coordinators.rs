@@ -1,18 +1,18 @@
 //! Simulates consumer groups and transactions with a few seeds. `simulate --of` runs more of them.
 
-use std::collections::hash_map::RandomState;
-use std::hash::{BuildHasher, Hasher};
 use std::ops::Range;
 
-use vltava_tests::coordinators::Outcome;
-use vltava_tests::coverage::Coverage;
-use vltava_tests::{groups, transactions};
+use vltava_tests::harness::Suite;
+use vltava_tests::sim::coordinators::Outcome;
+use vltava_tests::sim::coverage::Coverage;
+use vltava_tests::sim::{groups, transactions};
 
-/// The seeds of every test run, and how many new ones it tries.
-const FIXED_SEEDS: Range<u64> = 0..8;
-const FRESH_SEEDS: u64 = 4;
+/// The seeds of every test run.
+const SEEDS: Range<u64> = 0..12;
+/// Seeds with which `simulate` has found a bug.
+const REGRESSION_SEEDS: &[u64] = &[];
 
-/// What must have happened at least once across the fixed seeds, with groups and with transactions.
+/// What must have happened at least once across all seeds, with groups and with transactions.
 const MUST_HAPPEN: &[&str] = &[
     "coordinator deposed",
     "coordinator left with its replica",
@@ -62,31 +62,40 @@ const WITH_TRANSACTIONS: &[&str] = &[
     "epochs ran out",
 ];
 
+pub(super) fn add(suite: &mut Suite) {
+    for (name, test, seconds) in [
+        ("groups", groups as fn(), 20),
+        ("transactions", transactions, 20),
+        ("one_seed_is_one_history", one_seed_is_one_history, 10),
+    ] {
+        suite
+            .add(name, move || {
+                test();
+                Ok(())
+            })
+            .takes(seconds, 100);
+    }
+}
+
 fn try_seeds(run: fn(u64) -> Outcome, subject: &str, must_happen: &[&str]) {
-    let fresh = RandomState::new().build_hasher().finish() >> 16;
     let mut coverage = Coverage::default();
-    for seed in FIXED_SEEDS.chain(fresh..fresh + FRESH_SEEDS) {
+    for seed in SEEDS.chain(REGRESSION_SEEDS.iter().copied()) {
         let outcome = run(seed);
         assert_eq!(outcome.violation, None, "simulate --of {subject} --seeds 1 --seed {seed}");
-        if FIXED_SEEDS.contains(&seed) {
-            coverage.add(&outcome.coverage);
-        }
+        coverage.add(&outcome.coverage);
     }
     assert_eq!(coverage.missing(MUST_HAPPEN), Vec::<&str>::new());
     assert_eq!(coverage.missing(must_happen), Vec::<&str>::new());
 }
 
-#[test]
 fn groups() {
     try_seeds(groups::run, "groups", WITH_GROUPS);
 }
 
-#[test]
 fn transactions() {
     try_seeds(transactions::run, "transactions", WITH_TRANSACTIONS);
 }
 
-#[test]
 fn one_seed_is_one_history() {
     for run in [groups::run, transactions::run] {
         for seed in 1000..1002 {

@@ -5,8 +5,7 @@
 //! oversized array count, the wire crate reserves memory; with mimalloc, as in the shipped binary, this is
 //! only address space until elements arrive. So the test measures the peak of the process's resident memory,
 //! which includes every byte written to.
-//!
-//! `VLTAVA_TEST_SEED` repeats a run, `VLTAVA_FUZZ_CASES` makes it longer.
+
 #![allow(clippy::disallowed_methods, reason = "the kernel tells the peak of memory through files")]
 
 #[path = "../../fuzz/decoders.rs"]
@@ -14,17 +13,12 @@ mod decoders;
 
 use std::fmt::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Mutex;
 
 use bytes::Bytes;
 use decoders::{DECODERS, Decoder, enter, set_length};
 use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use vltava_tests::harness::{self, RawBatch, raw, requests};
-
-/// As in the shipped binary.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+use vltava_tests::harness::{self, RawBatch, Suite, raw, requests};
 
 /// The number of damaged requests per decoder.
 const CASES_PER_DECODER: u32 = 20_000;
@@ -38,14 +32,24 @@ const SEED_ATTEMPTS: u32 = 400;
 /// The most seeds kept per decoder.
 const SEEDS_MAX: usize = 200;
 
-/// The peak is that of the whole process, so only one measurement may run at a time.
-static MEASURING: Mutex<()> = Mutex::new(());
+pub(super) fn add(suite: &mut Suite) {
+    for (name, test) in [
+        ("every_decoder_survives_damage", every_decoder_survives_damage as fn()),
+        ("giant_counts_are_errors", giant_counts_are_errors),
+    ] {
+        // The peak of memory is that of the whole process.
+        suite
+            .add(name, move || {
+                test();
+                Ok(())
+            })
+            .exclusive();
+    }
+}
 
-#[test]
 fn every_decoder_survives_damage() {
-    let _alone = MEASURING.lock();
-    let seed = harness::seed("fuzz_frames");
-    let cases = harness::rounds("VLTAVA_FUZZ_CASES", CASES_PER_DECODER);
+    let seed = harness::seed();
+    let cases = harness::rounds(CASES_PER_DECODER);
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let mut decoded = 0;
     for decoder in DECODERS {
@@ -71,9 +75,7 @@ fn every_decoder_survives_damage() {
 }
 
 /// The worst known single requests: their counts are far too large for the frame.
-#[test]
 fn giant_counts_are_errors() {
-    let _alone = MEASURING.lock();
     for decoder in DECODERS {
         for version in decoder.versions.min..=decoder.versions.max {
             for byte in [0x7f, 0xff] {

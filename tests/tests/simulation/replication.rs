@@ -1,16 +1,16 @@
-//! Runs the simulator with new seeds. Each one is a history of thousands of steps with faults.
-//!
-//! `VLTAVA_SIM_SEED=n` runs one seed again, `VLTAVA_SIM_SEEDS=n` sets the number of new ones.
+//! Runs the simulator of replicated logs. Each seed is a history of thousands of steps with faults.
 
-use std::collections::hash_map::RandomState;
-use std::hash::{BuildHasher, Hasher};
+use std::ops::Range;
 
-use vltava_tests::coverage::Coverage;
-use vltava_tests::plan::Plan;
-use vltava_tests::simulate::{Outcome, run, scenario, shrink};
+use vltava_tests::harness::Suite;
+use vltava_tests::sim::coverage::Coverage;
+use vltava_tests::sim::plan::Plan;
+use vltava_tests::sim::simulate::run;
 
-/// How many new seeds every test run tries.
-const SEEDS: u64 = 200;
+/// The seeds of every test run.
+const SEEDS: Range<u64> = 0..200;
+/// Seeds with which `simulate` has found a bug.
+const REGRESSION_SEEDS: &[u64] = &[];
 
 /// What must have happened at least once across all seeds.
 const MUST_HAPPEN: &[&str] = &[
@@ -57,51 +57,32 @@ const MUST_HAPPEN: &[&str] = &[
     "rested without a node",
 ];
 
-fn number_in(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok().map(|text| text.parse().expect("a number"))
-}
-
-/// Fails with the shortest scenario found.
-fn tell(seed: u64, plan: &Plan, outcome: &Outcome) {
-    let violation = outcome.violation.as_ref().expect("it failed");
-    let short = shrink(plan, violation);
-    let again = run(&short, true);
-    for line in again.trace.iter().rev().take(60).rev() {
-        println!("{line}");
+pub(super) fn add(suite: &mut Suite) {
+    for (name, test, seconds) in [
+        ("no_invariant_is_violated", no_invariant_is_violated as fn(), 30),
+        ("one_seed_is_one_history", one_seed_is_one_history, 3),
+    ] {
+        suite
+            .add(name, move || {
+                test();
+                Ok(())
+            })
+            .takes(seconds, 100);
     }
-    panic!(
-        "seed {seed} fails: {violation}\n{}\nfails: {}",
-        scenario(&short),
-        again.violation.expect("it was shrunk to fail")
-    );
 }
 
-#[test]
-fn fresh_seeds() {
-    // A panic only fences the group; the violation reports it.
-    std::panic::set_hook(Box::new(|panic| eprintln!("{panic}")));
-    let only = number_in("VLTAVA_SIM_SEED");
-    let first = only.unwrap_or_else(|| RandomState::new().build_hasher().finish() >> 16);
-    let count = only.map_or_else(|| number_in("VLTAVA_SIM_SEEDS").unwrap_or(SEEDS), |_| 1);
-    println!("seeds {first} to {}", first + count - 1);
+fn no_invariant_is_violated() {
     let (mut coverage, mut steps) = (Coverage::default(), 0);
-    for seed in first..first + count {
-        let plan = Plan::of_seed(seed);
-        let outcome = run(&plan, false);
-        if outcome.violation.is_some() {
-            tell(seed, &plan, &outcome);
-        }
+    for seed in SEEDS.chain(REGRESSION_SEEDS.iter().copied()) {
+        let outcome = run(&Plan::of_seed(seed), false);
+        assert_eq!(outcome.violation, None, "simulate --seeds 1 --seed {seed}");
         steps += outcome.steps;
         coverage.add(&outcome.coverage);
     }
-    println!("{steps} steps\n{coverage}");
-    if count >= SEEDS {
-        assert!(steps >= 2000 * count, "{steps} steps");
-        assert_eq!(coverage.missing(MUST_HAPPEN), Vec::<&str>::new());
-    }
+    assert!(steps >= 2000 * SEEDS.end, "{steps} steps");
+    assert_eq!(coverage.missing(MUST_HAPPEN), Vec::<&str>::new());
 }
 
-#[test]
 fn one_seed_is_one_history() {
     for seed in 1000..1008 {
         let plan = Plan::of_seed(seed);

@@ -1,29 +1,29 @@
 //! `DescribeConfigs`, `IncrementalAlterConfigs` and `AlterConfigs` of topics and brokers.
 
 use kafka_protocol::messages::IncrementalAlterConfigsRequest;
-use vltava_tests::harness::{Broker, RawClient, Tested, requests};
+use vltava_tests::harness::{Broker, RawClient, Tested, eventually, requests};
 
-use crate::Row;
-use crate::ask::{
+use super::calls::{
     self, APPEND, BROKER, DELETE, SET, SUBTRACT, TOPIC, alter, fine, key, refused, replace,
     resource, told, value,
 };
+use crate::suite::BrokerTest;
 
-pub(crate) const ROWS: &[Row] = &[
+pub(crate) const TESTS: &[BrokerTest] = &[
     ("topic_refusals", topic_refusals),
-    ("lists_grow_and_shrink", lists_grow_and_shrink),
-    ("values_are_brought_into_shape", values_are_brought_into_shape),
-    ("a_set_is_replaced_whole", a_set_is_replaced_whole),
+    ("append_and_subtract_change_lists", append_and_subtract_change_lists),
+    ("values_are_normalized", values_are_normalized),
+    ("alter_configs_replaces_all_keys", alter_configs_replaces_all_keys),
     ("repeated_resources", repeated_resources),
     ("too_many_resources", too_many_resources),
-    ("what_is_only_validated_changes_nothing", what_is_only_validated_changes_nothing),
+    ("validate_only_changes_nothing", validate_only_changes_nothing),
     ("alterations_in_every_version", alterations_in_every_version),
     ("broker_refusals", broker_refusals),
     ("broker_layers", broker_layers),
     ("unknown_broker_keys_are_kept_secret", unknown_broker_keys_are_kept_secret),
     ("all_keys_of_a_topic", all_keys_of_a_topic),
     ("all_keys_of_a_broker", all_keys_of_a_broker),
-    ("descriptions_of_what_is_not_there", descriptions_of_what_is_not_there),
+    ("describing_missing_resources", describing_missing_resources),
 ];
 
 /// A key, the operation on it, and the value.
@@ -31,7 +31,7 @@ type Operation<'a> = (&'a str, i8, Option<&'a str>);
 
 /// Waits until a topic's key gets its value from this source.
 fn await_source(client: &mut RawClient, topic: &str, name: &str, source: i8) -> Tested {
-    ask::until(name, || Ok(key(client, TOPIC, topic, name)?.config_source == source))
+    eventually(name, || Ok(key(client, TOPIC, topic, name)?.config_source == source))
 }
 
 fn topic_refusals(broker: &Broker) -> Tested {
@@ -98,7 +98,7 @@ fn topic_refusals(broker: &Broker) -> Tested {
     Ok(())
 }
 
-fn lists_grow_and_shrink(broker: &Broker) -> Tested {
+fn append_and_subtract_change_lists(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "lists", 1, &[])?;
     let throttled = "leader.replication.throttled.replicas";
@@ -113,7 +113,7 @@ fn lists_grow_and_shrink(broker: &Broker) -> Tested {
     ] {
         let operations = [(name, operation, Some(words))];
         assert_eq!(alter(&mut client, TOPIC, &topic, &operations)?, fine());
-        ask::until(expected, || {
+        eventually(expected, || {
             Ok(value(&mut client, TOPIC, &topic, name)?.as_deref() == Some(expected))
         })?;
     }
@@ -132,7 +132,7 @@ fn lists_grow_and_shrink(broker: &Broker) -> Tested {
     Ok(())
 }
 
-fn values_are_brought_into_shape(broker: &Broker) -> Tested {
+fn values_are_normalized(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "shape", 1, &[])?;
     let operations = [
@@ -155,7 +155,7 @@ fn values_are_brought_into_shape(broker: &Broker) -> Tested {
     Ok(())
 }
 
-fn a_set_is_replaced_whole(broker: &Broker) -> Tested {
+fn alter_configs_replaces_all_keys(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "whole", 1, &[("segment.ms", "100000")])?;
     let before = key(&mut client, TOPIC, &topic, "segment.ms")?;
@@ -232,9 +232,9 @@ fn too_many_resources(broker: &Broker) -> Tested {
     Ok(())
 }
 
-fn what_is_only_validated_changes_nothing(broker: &Broker) -> Tested {
+fn validate_only_changes_nothing(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
-    let node = ask::broker_name(&mut client)?;
+    let node = calls::broker_name(&mut client)?;
     let topic = requests::create_topic(&mut client, "only", 1, &[])?;
     let request = IncrementalAlterConfigsRequest::default()
         .with_resources(vec![
@@ -263,14 +263,14 @@ fn alterations_in_every_version(broker: &Broker) -> Tested {
             &[("retention.ms", SET, Some(&ms))],
         )]);
         assert_eq!(client.call(version, &request)?.responses[0].error_code, 0);
-        ask::until("the alteration", || {
+        eventually("the alteration", || {
             Ok(value(&mut client, TOPIC, &topic, "retention.ms")?.as_deref() == Some(&*ms))
         })?;
         let none = IncrementalAlterConfigsRequest::default();
         assert_eq!(client.call(version, &none)?.responses, []);
     }
     for version in 1..=4 {
-        let request = ask::describe_request(TOPIC, &topic, &["retention.ms"])
+        let request = calls::describe_request(TOPIC, &topic, &["retention.ms"])
             .with_include_documentation(version >= 3);
         let response = client.call(version, &request)?;
         let described = &response.results[0].configs[0];
@@ -285,7 +285,7 @@ fn alterations_in_every_version(broker: &Broker) -> Tested {
 
 fn broker_refusals(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
-    let node = ask::broker_name(&mut client)?;
+    let node = calls::broker_name(&mut client)?;
     let segment = "log.segment.bytes";
     let cases = [
         (
@@ -376,45 +376,45 @@ fn layers(
 
 fn broker_layers(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
-    let node = ask::broker_name(&mut client)?;
+    let node = calls::broker_name(&mut client)?;
     let topic = requests::create_topic(&mut client, "layers", 1, &[])?;
     let segment = "log.segment.bytes";
     let check = |client: &mut RawClient, value: &str, source: i8, synonyms: &[i8]| {
         let expected = (value.to_owned(), source, synonyms.to_vec());
-        ask::until(value, || Ok(layers(client, BROKER, &node, segment)? == expected))?;
-        ask::until(value, || Ok(layers(client, TOPIC, &topic, "segment.bytes")? == expected))
+        eventually(value, || Ok(layers(client, BROKER, &node, segment)? == expected))?;
+        eventually(value, || Ok(layers(client, TOPIC, &topic, "segment.bytes")? == expected))
     };
     check(&mut client, "1073741824", 5, &[5])?;
-    ask::set(&mut client, BROKER, "", segment, "3000000")?;
+    calls::set(&mut client, BROKER, "", segment, "3000000")?;
     check(&mut client, "3000000", 3, &[3, 5])?;
-    ask::set(&mut client, BROKER, &node, segment, "2000000")?;
+    calls::set(&mut client, BROKER, &node, segment, "2000000")?;
     check(&mut client, "2000000", 2, &[2, 3, 5])?;
-    let all = ask::describe(&mut client, BROKER, "", &[segment])?;
+    let all = calls::describe(&mut client, BROKER, "", &[segment])?;
     let only = &all.configs[0];
     assert_eq!((only.value.as_deref(), only.config_source), (Some("3000000"), 3));
     assert_eq!(only.synonyms.len(), 1);
-    ask::unset(&mut client, BROKER, &node, segment)?;
+    calls::unset(&mut client, BROKER, &node, segment)?;
     check(&mut client, "3000000", 3, &[3, 5])?;
-    ask::unset(&mut client, BROKER, "", segment)?;
+    calls::unset(&mut client, BROKER, "", segment)?;
     check(&mut client, "1073741824", 5, &[5])?;
-    assert_eq!(ask::describe(&mut client, BROKER, "", &[segment])?.configs, []);
+    assert_eq!(calls::describe(&mut client, BROKER, "", &[segment])?.configs, []);
     Ok(())
 }
 
 fn unknown_broker_keys_are_kept_secret(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
-    let node = ask::broker_name(&mut client)?;
+    let node = calls::broker_name(&mut client)?;
     for (name, source) in [(&*node, 2), ("", 3)] {
-        ask::set(&mut client, BROKER, name, "a.plug.in.key", "secret")?;
-        ask::until("the key", || {
-            Ok(!ask::describe(&mut client, BROKER, name, &["a.plug.in.key"])?.configs.is_empty())
+        calls::set(&mut client, BROKER, name, "a.plug.in.key", "secret")?;
+        eventually("the key", || {
+            Ok(!calls::describe(&mut client, BROKER, name, &["a.plug.in.key"])?.configs.is_empty())
         })?;
         let shown = key(&mut client, BROKER, name, "a.plug.in.key")?;
         assert_eq!((shown.value.as_ref(), shown.is_sensitive), (None, true));
         assert_eq!((shown.read_only, shown.config_source, shown.config_type), (true, source, 0));
-        ask::unset(&mut client, BROKER, name, "a.plug.in.key")?;
-        ask::until("the end of the key", || {
-            Ok(ask::describe(&mut client, BROKER, name, &["a.plug.in.key"])?.configs.is_empty())
+        calls::unset(&mut client, BROKER, name, "a.plug.in.key")?;
+        eventually("the end of the key", || {
+            Ok(calls::describe(&mut client, BROKER, name, &["a.plug.in.key"])?.configs.is_empty())
         })?;
     }
     Ok(())
@@ -464,7 +464,7 @@ const TOPIC_KEYS: &[(&str, i8, &str, &str)] = &[
 fn all_keys_of_a_topic(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "keys", 1, &[])?;
-    let request = ask::describe_request(TOPIC, &topic, &[]).with_include_documentation(true);
+    let request = calls::describe_request(TOPIC, &topic, &[]).with_include_documentation(true);
     let response = client.call(4, &request)?;
     let result = &response.results[0];
     assert_eq!((result.error_code, result.error_message.as_deref()), (0, Some("")));
@@ -515,8 +515,8 @@ const BROKER_KEYS: &[(&str, i8, Option<&str>, bool)] = &[
 
 fn all_keys_of_a_broker(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
-    let node = ask::broker_name(&mut client)?;
-    let request = ask::describe_request(BROKER, &node, &[]).with_include_documentation(true);
+    let node = calls::broker_name(&mut client)?;
+    let request = calls::describe_request(BROKER, &node, &[]).with_include_documentation(true);
     let response = client.call(4, &request)?;
     let result = &response.results[0];
     assert_eq!(result.error_code, 0);
@@ -537,9 +537,9 @@ fn all_keys_of_a_broker(broker: &Broker) -> Tested {
     Ok(())
 }
 
-fn descriptions_of_what_is_not_there(broker: &Broker) -> Tested {
+fn describing_missing_resources(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
-    let node = ask::broker_name(&mut client)?;
+    let node = calls::broker_name(&mut client)?;
     let malformed = "This most likely occurs because of a request being malformed by the client \
                      library or the message was sent to an incompatible broker. See the broker \
                      logs for more details.";
@@ -556,7 +556,7 @@ fn descriptions_of_what_is_not_there(broker: &Broker) -> Tested {
         (0, "", 42, malformed.to_owned()),
         (3, "", 42, malformed.to_owned()),
     ] {
-        let result = ask::describe(&mut client, kind, name, &[])?;
+        let result = calls::describe(&mut client, kind, name, &[])?;
         let got = (result.error_code, told(result.error_message.as_ref()));
         assert_eq!(got, refused(code, &text), "{kind} {name}");
         assert_eq!(result.configs, []);

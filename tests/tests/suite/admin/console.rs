@@ -12,30 +12,29 @@ use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::{DeleteRecordsRequest, GroupId, OffsetCommitRequest};
-use libtest_mimic::Completion;
 use serde_json::{Value, json};
 use vltava_tests::harness::{
-    Broker, BrokerOptions, Cluster, RawBatch, RawClient, Tested, http, now_ms, paths, process,
-    requests, toolchain,
+    Broker, BrokerOptions, Cluster, RawBatch, RawClient, Tested, eventually, http, now_ms, paths,
+    process, requests, toolchain,
 };
 use vltava_tests::numbers::NUMBERS;
 
-use crate::Row;
-use crate::ask::until;
+use crate::suite::{BINARY, BrokerTest, PIPELINES_BINARY, vltava};
 
-pub(crate) const ROWS: &[Row] = &[
-    ("the_page_comes_with_its_policy", the_page_comes_with_its_policy),
-    ("pages_of_others_are_refused", pages_of_others_are_refused),
-    ("a_loss_is_told_with_cause_and_command", a_loss_is_told_with_cause_and_command),
-    ("keys_that_are_uneven_are_told", keys_that_are_uneven_are_told),
-    ("records_are_found_wherever_they_are", records_are_found_wherever_they_are),
-    ("a_record_knows_who_has_read_it", a_record_knows_who_has_read_it),
-    ("a_topic_knows_its_readers_and_writers", a_topic_knows_its_readers_and_writers),
-    ("an_action_is_shown_before_it_is_done", an_action_is_shown_before_it_is_done),
-    ("what_is_not_there_is_named", what_is_not_there_is_named),
-    ("lists_are_cut", lists_are_cut),
-    ("a_terminal_says_the_same", a_terminal_says_the_same),
-    ("each_node_answers_for_all", each_node_answers_for_all),
+pub(crate) const TESTS: &[BrokerTest] = &[
+    ("page_has_a_content_security_policy", page_has_a_content_security_policy),
+    ("foreign_hosts_and_origins_are_refused", foreign_hosts_and_origins_are_refused),
+    (
+        "missed_records_are_reported_with_cause_and_command",
+        missed_records_are_reported_with_cause_and_command,
+    ),
+    ("search_finds_records_in_all_topics", search_finds_records_in_all_topics),
+    ("record_page_lists_the_groups_that_read_it", record_page_lists_the_groups_that_read_it),
+    ("topic_page_lists_consumers_and_producers", topic_page_lists_consumers_and_producers),
+    ("action_is_previewed_before_it_runs", action_is_previewed_before_it_runs),
+    ("missing_resources_are_named", missing_resources_are_named),
+    ("lists_are_limited", lists_are_limited),
+    ("find_and_doctor_agree_with_the_console", find_and_doctor_agree_with_the_console),
 ];
 
 /// How long the browser may take for the whole test.
@@ -44,7 +43,7 @@ const BROWSER_DEADLINE: Duration = Duration::from_mins(5);
 const HOSTILE: &str = "<img src=x onerror=alert(1)>'; rm -rf ~ #";
 
 /// The response to a request with these headers: head and body.
-pub(crate) fn ask(
+pub(crate) fn request(
     broker: &Broker,
     method: &str,
     path: &str,
@@ -61,34 +60,34 @@ pub(crate) fn ask(
 }
 
 /// The data for the page.
-pub(crate) fn told(broker: &Broker, path: &str) -> Tested<Value> {
-    let (head, body) = ask(broker, "GET", &format!("/console/api/{path}"), "")?;
+pub(crate) fn get_json(broker: &Broker, path: &str) -> Tested<Value> {
+    let (head, body) = request(broker, "GET", &format!("/console/api/{path}"), "")?;
     assert!(head.contains("application/json") && head.contains("nosniff"), "{path}: {head}");
     Ok(serde_json::from_str(&body)?)
 }
 
-fn the_page_comes_with_its_policy(broker: &Broker) -> Tested {
-    let (head, body) = ask(broker, "GET", "/", "")?;
+fn page_has_a_content_security_policy(broker: &Broker) -> Tested {
+    let (head, body) = request(broker, "GET", "/", "")?;
     assert!(head.starts_with("HTTP/1.0 200") && body.starts_with("<!doctype html>"), "{head}");
     assert!(head.contains("default-src 'none'; script-src 'self'"), "{head}");
     let tag = head.lines().find_map(|line| line.strip_prefix("etag: ")).ok_or("no tag")?;
-    let (head, body) = ask(broker, "GET", "/", &format!("if-none-match: {tag}\r\n"))?;
+    let (head, body) = request(broker, "GET", "/", &format!("if-none-match: {tag}\r\n"))?;
     assert!(head.starts_with("HTTP/1.0 304") && body.is_empty(), "{head}");
     for asset in body.split("console/").skip(1).filter_map(|rest| rest.split('"').next()) {
-        let (head, _) = ask(broker, "GET", &format!("/console/{asset}"), "")?;
+        let (head, _) = request(broker, "GET", &format!("/console/{asset}"), "")?;
         assert!(head.starts_with("HTTP/1.0 200"), "{asset}: {head}");
     }
     Ok(())
 }
 
-fn pages_of_others_are_refused(broker: &Broker) -> Tested {
+fn foreign_hosts_and_origins_are_refused(broker: &Broker) -> Tested {
     for (method, headers, status) in [
         ("GET", "host: localhost\r\n", "200"),
         ("GET", "host: evil.example\r\n", "403"),
         ("GET", "host: localhost\r\norigin: http://evil.example\r\n", "403"),
         ("POST", "host: localhost\r\ncontent-type: application/json\r\n", "405"),
     ] {
-        let (head, _) = ask(broker, method, "/console/api/overview", headers)?;
+        let (head, _) = request(broker, method, "/console/api/overview", headers)?;
         assert!(head.starts_with(&format!("HTTP/1.0 {status}")), "{headers}: {head}");
     }
     Ok(())
@@ -104,10 +103,10 @@ pub(crate) fn commit(broker: &Broker, group: &str, topic: &str, offset: i64) -> 
         .with_name(requests::topic_name(topic))
         .with_partitions(vec![partition]);
     let request = OffsetCommitRequest::default()
-        .with_group_id(GroupId(crate::ask::text(group)))
+        .with_group_id(GroupId(super::calls::text(group)))
         .with_generation_id_or_member_epoch(-1)
         .with_topics(vec![topic]);
-    until("a commit", || {
+    eventually("a commit", || {
         let response = client.call(8, &request)?;
         Ok(response.topics[0].partitions[0].error_code == 0)
     })
@@ -122,7 +121,7 @@ fn read_up_to(broker: &Broker, group: &str, offset: i64) -> Tested<String> {
     Ok(topic)
 }
 
-fn a_loss_is_told_with_cause_and_command(broker: &Broker) -> Tested {
+fn missed_records_are_reported_with_cause_and_command(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let group = format!("{HOSTILE}{}", requests::unique("lost"));
     let topic = read_up_to(broker, &group, 2)?;
@@ -130,13 +129,13 @@ fn a_loss_is_told_with_cause_and_command(broker: &Broker) -> Tested {
     let records = DeleteRecordsTopic::default()
         .with_name(requests::topic_name(&topic))
         .with_partitions(vec![partition]);
-    let request = DeleteRecordsRequest::default()
+    let deletion = DeleteRecordsRequest::default()
         .with_timeout_ms(requests::TIMEOUT_MS)
         .with_topics(vec![records]);
-    client.call(2, &request)?;
+    client.call(2, &deletion)?;
     let mut finding = Value::Null;
-    until("the finding", || {
-        let overview = told(broker, "overview")?;
+    eventually("the finding", || {
+        let overview = get_json(broker, "overview")?;
         let findings = overview["findings"].as_array().ok_or("no findings")?;
         let found = findings.iter().find(|it| it["about"]["name"] == *group);
         finding = found.cloned().unwrap_or_default();
@@ -158,13 +157,14 @@ fn a_loss_is_told_with_cause_and_command(broker: &Broker) -> Tested {
 }
 
 /// One partition of three gets nearly all records, as if one customer caused most events.
-fn keys_that_are_uneven_are_told(broker: &Broker) -> Tested {
+pub(super) fn uneven_partitions() -> Tested {
+    let broker = &Broker::start(BrokerOptions::new(BINARY))?;
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "uneven", 3, &[])?;
     let much = RawBatch::of(30_000, now_ms()).encode();
-    until("the finding", || {
+    eventually("the finding", || {
         requests::produce(&mut client, &topic, much.clone())?;
-        let overview = told(broker, "overview")?;
+        let overview = get_json(broker, "overview")?;
         let findings = overview["findings"].as_array().ok_or("no findings")?;
         let title = format!("The partitions of {topic} are uneven");
         let found = findings.iter().find(|it| it["title"] == *title);
@@ -174,7 +174,7 @@ fn keys_that_are_uneven_are_told(broker: &Broker) -> Tested {
     })
 }
 
-fn records_are_found_wherever_they_are(broker: &Broker) -> Tested {
+fn search_finds_records_in_all_topics(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let (word, now) = (requests::unique("needle"), now_ms());
     let mut topics = Vec::new();
@@ -187,7 +187,7 @@ fn records_are_found_wherever_they_are(broker: &Broker) -> Tested {
         topics.push(topic);
     }
     let places = |query: &str| -> Tested<Vec<(String, i64)>> {
-        let found = told(broker, &format!("search?{query}"))?;
+        let found = get_json(broker, &format!("search?{query}"))?;
         assert_eq!(found["ended"], "all", "{found:#}");
         let matches = found["matches"].as_array().ok_or("no matches")?.iter();
         let place = |it: &Value| Some((it["topic"].as_str()?.to_owned(), it["offset"].as_i64()?));
@@ -206,71 +206,71 @@ fn records_are_found_wherever_they_are(broker: &Broker) -> Tested {
     assert_eq!(places(&format!("header=trace={word}"))?, [&all[1..2], &all[3..]].concat());
     assert_eq!(places(&format!("header=trace={word}x"))?, []);
     assert_eq!(places(&format!("text={word}x"))?, []);
-    let cut = told(broker, &format!("search?text={word}&limit=1"))?;
+    let cut = get_json(broker, &format!("search?text={word}&limit=1"))?;
     assert_eq!(cut["ended"], "limit");
     assert_eq!(cut["matches"].as_array().map(Vec::len), Some(1));
     Ok(())
 }
 
-fn a_record_knows_who_has_read_it(broker: &Broker) -> Tested {
+fn record_page_lists_the_groups_that_read_it(broker: &Broker) -> Tested {
     let group = requests::unique("reader");
     let topic = read_up_to(broker, &group, 4)?;
     for (offset, has_read, before_it) in [(3, true, 0), (4, false, 0), (9, false, 5)] {
-        let fate = told(broker, &format!("record?topic={topic}&partition=0&offset={offset}"))?;
+        let fate = get_json(broker, &format!("record?topic={topic}&partition=0&offset={offset}"))?;
         assert_eq!(fate["record"]["value"], format!("value-{offset}"));
         let reader = &fate["readers"][0];
         assert_eq!(reader["group"], *group);
         assert_eq!(reader["has_read"], has_read, "{offset}");
         assert_eq!(reader["before_it"], before_it, "{offset}");
     }
-    let gone = told(broker, &format!("record?topic={topic}&partition=0&offset=10"))?;
+    let gone = get_json(broker, &format!("record?topic={topic}&partition=0&offset=10"))?;
     assert!(gone["error"].as_str().is_some_and(|error| error.contains("does not exist")), "{gone}");
     Ok(())
 }
 
-fn a_topic_knows_its_readers_and_writers(broker: &Broker) -> Tested {
+fn topic_page_lists_consumers_and_producers(broker: &Broker) -> Tested {
     let group = requests::unique("reader");
     let topic = read_up_to(broker, &group, 4)?;
     let mut known = Value::Null;
-    until("the group is known", || {
-        known = told(broker, &format!("topics/{topic}"))?;
+    eventually("the group is known", || {
+        known = get_json(broker, &format!("topics/{topic}"))?;
         Ok(known["groups"][0]["name"] == *group)
     })?;
     assert_eq!(known["groups"][0]["lag_records"], 6, "{known:#}");
     assert_eq!(known["row"]["records"], 10, "{known:#}");
     assert_eq!(known["partitions"][0]["records"], 10, "{known:#}");
-    let rows = told(broker, &format!("topics?q={topic}"))?;
+    let rows = get_json(broker, &format!("topics?q={topic}"))?;
     assert_eq!(rows["total"], 1, "{rows:#}");
     assert_eq!(rows["topics"][0]["slowest"]["name"], *group, "{rows:#}");
-    let group_page = told(broker, &format!("groups/{group}"))?;
+    let group_page = get_json(broker, &format!("groups/{group}"))?;
     assert_eq!(group_page["report"]["lag_records"], 6, "{group_page:#}");
-    let flow = told(broker, "flow")?;
+    let flow = get_json(broker, "flow")?;
     assert!(flow["topics"].as_array().is_some_and(|topics| !topics.is_empty()), "{flow:#}");
-    let cluster = told(broker, "cluster")?;
+    let cluster = get_json(broker, "cluster")?;
     assert_eq!(cluster["nodes"][0]["is_there"], true, "{cluster:#}");
     assert_eq!(cluster["moving"], 0, "{cluster:#}");
     // Only the last topics of a client that writes to many are remembered, and other tests use the same
     // client id.
     let mut client = RawClient::connect(broker.bootstrap())?;
-    until("the writer is known", || {
+    eventually("the writer is known", || {
         requests::produce(&mut client, &topic, RawBatch::of(1, now_ms()).encode())?;
-        let known = told(broker, &format!("topics/{topic}"))?;
+        let known = get_json(broker, &format!("topics/{topic}"))?;
         Ok(known["writers"].as_array().is_some_and(|writers| writers.len() == 1))
     })
 }
 
 /// What the page's button does.
-fn an_action_is_shown_before_it_is_done(broker: &Broker) -> Tested {
+fn action_is_previewed_before_it_runs(broker: &Broker) -> Tested {
     let group = requests::unique("skipping");
     let topic = read_up_to(broker, &group, 2)?;
     let act = |action: Value, confirmed: Value| -> Tested<(u16, Value)> {
         let body = json!({ "action": action, "confirmed": confirmed }).to_string();
         let headers = [("content-type", "application/json")];
-        let answer = http::ask(broker.admin(), "POST /console/api/act", &headers, &body)?;
+        let answer = http::request(broker.admin(), "POST /console/api/act", &headers, &body)?;
         Ok((answer.status, answer.json()?))
     };
     let committed = || -> Tested<Value> {
-        Ok(told(broker, &format!("groups/{group}"))?["report"]["offsets"][0]["offset"].clone())
+        Ok(get_json(broker, &format!("groups/{group}"))?["report"]["offsets"][0]["offset"].clone())
     };
     let skip =
         json!({ "do": "set-offset", "group": group, "topic": topic, "partition": 0, "offset": 3 });
@@ -295,7 +295,7 @@ fn an_action_is_shown_before_it_is_done(broker: &Broker) -> Tested {
     let (_, answer) = act(shorten, json!([]))?;
     let said = answer["changes"][0].as_str().ok_or("no change")?;
     assert_eq!(said, format!("{topic} keeps records for 1 h. Now, it keeps them for 7 days."));
-    assert_eq!(told(broker, &format!("topics/{topic}"))?["row"]["retention_ms"], 3_600_000);
+    assert_eq!(get_json(broker, &format!("topics/{topic}"))?["row"]["retention_ms"], 3_600_000);
 
     let unknown = json!({ "do": "set-retention", "topic": "no-such", "retention_ms": 1 });
     assert_eq!(act(unknown, json!([]))?.0, 404);
@@ -310,36 +310,36 @@ fn an_action_is_shown_before_it_is_done(broker: &Broker) -> Tested {
     Ok(())
 }
 
-fn what_is_not_there_is_named(broker: &Broker) -> Tested {
+fn missing_resources_are_named(broker: &Broker) -> Tested {
     for (path, name) in [
         ("topics/no-such", "The topic no-such does not exist."),
         ("groups/no-such", "The group no-such does not exist."),
         ("search?text=x&topic=no-such", "The topic no-such does not exist."),
         ("search?text=/(/", "This regular expression is not valid: unclosed group."),
     ] {
-        assert_eq!(told(broker, path)?["error"], name, "{path}");
+        assert_eq!(get_json(broker, path)?["error"], name, "{path}");
     }
     Ok(())
 }
 
-fn lists_are_cut(broker: &Broker) -> Tested {
+fn lists_are_limited(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     for _ in 0..3 {
         requests::create_topic(&mut client, "listed", 1, &[])?;
     }
-    let rows = told(broker, "topics?q=listed&limit=2")?;
+    let rows = get_json(broker, "topics?q=listed&limit=2")?;
     assert_eq!(rows["topics"].as_array().map(Vec::len), Some(2));
     assert!(rows["total"].as_i64() >= Some(3), "{rows}");
-    let names = told(broker, "names?q=LISTED&limit=2")?;
+    let names = get_json(broker, "names?q=LISTED&limit=2")?;
     assert_eq!(names.as_array().map(Vec::len), Some(2), "{names}");
     assert_eq!(names[0][0], "topic");
     Ok(())
 }
 
-fn a_terminal_says_the_same(broker: &Broker) -> Tested {
+fn find_and_doctor_agree_with_the_console(broker: &Broker) -> Tested {
     let run = |arguments: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_vltava-under-test"));
-        let command = process::without_our_variables(&mut command).args(arguments);
+        let mut command = vltava();
+        let command = command.args(arguments);
         process::run(command.args(["--admin", broker.admin()]), b"", BROWSER_DEADLINE)
     };
     let group = requests::unique("terminal");
@@ -352,7 +352,7 @@ fn a_terminal_says_the_same(broker: &Broker) -> Tested {
     let missing = run(&["find", "no such thing", "--topic", &topic])?;
     assert!(!missing.status.success() && missing.stderr.contains("no match"));
 
-    let overview = told(broker, "overview")?;
+    let overview = get_json(broker, "overview")?;
     let told = run(&["doctor", "--json"])?;
     let told: Value = serde_json::from_str(&told.stdout)?;
     assert_eq!(told["topics"], overview["topics"]);
@@ -364,10 +364,10 @@ fn a_terminal_says_the_same(broker: &Broker) -> Tested {
     Ok(())
 }
 
-fn each_node_answers_for_all(_: &Broker) -> Tested {
+pub(super) fn each_node_answers_for_all() -> Tested {
     const NODES: usize = 3;
     const PARTITIONS: i32 = 6;
-    let mut cluster = Cluster::start(env!("CARGO_BIN_EXE_vltava-under-test"), NODES)?;
+    let mut cluster = Cluster::start(BINARY, NODES)?;
     let bootstrap = cluster.node(1).bootstrap().to_owned();
     let mut client = RawClient::connect(&bootstrap)?;
     let topic = requests::create_topic(&mut client, "spread", PARTITIONS, &[])?;
@@ -381,29 +381,26 @@ fn each_node_answers_for_all(_: &Broker) -> Tested {
     }
     for node in 1..=NODES {
         let broker = cluster.node(node);
-        let found = told(broker, &format!("search?key=key-3&topic={topic}"))?;
+        let found = get_json(broker, &format!("search?key=key-3&topic={topic}"))?;
         let matches = found["matches"].as_array().map(Vec::len);
         assert_eq!(matches, Some(PARTITIONS as usize), "node {node}: {found:#}");
-        let known = told(broker, &format!("topics/{topic}"))?;
+        let known = get_json(broker, &format!("topics/{topic}"))?;
         assert_eq!(known["row"]["records"], 10 * PARTITIONS, "node {node}: {known:#}");
     }
     let is_told = |broker: &Broker| -> Tested<bool> {
-        let overview = told(broker, "overview")?;
+        let overview = get_json(broker, "overview")?;
         let findings = overview["findings"].as_array().ok_or("no findings")?;
         Ok(findings.iter().any(|finding| finding["title"] == "Node 3 is down"))
     };
     assert!(!is_told(cluster.node(1))?);
     cluster.node(3).kill9()?;
-    until("the missing node is told", || is_told(cluster.node(1)))
+    eventually("the missing node is told", || is_told(cluster.node(1)))
 }
 
 /// Uses all pages in a browser, in light and dark mode and on a phone: `tests/clients/browser/console.py`.
-pub(crate) fn a_browser_finds_its_way() -> Tested<Completion> {
-    let (browser, python) = match toolchain::browser()? {
-        Ok(found) => found,
-        Err(missing) => return missing.into_completion(),
-    };
-    let binary = env!("CARGO_BIN_EXE_vltava-pipelines");
+pub(super) fn in_a_browser() -> Tested {
+    let (browser, python) = toolchain::browser()?;
+    let binary = PIPELINES_BINARY;
     let broker = Broker::start(BrokerOptions::new(binary).set("num.partitions", "2"))?;
     let mut client = RawClient::connect(broker.bootstrap())?;
     requests::await_leaders(&mut client, NUMBERS, 2)?;
@@ -418,5 +415,5 @@ pub(crate) fn a_browser_finds_its_way() -> Tested<Completion> {
     let mut command = Command::new(python);
     command.arg(script).arg(format!("http://{}/", broker.admin())).arg(browser).arg(NUMBERS);
     process::succeed(&mut command, b"", BROWSER_DEADLINE)?;
-    Ok(Completion::Completed)
+    Ok(())
 }

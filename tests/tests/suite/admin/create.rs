@@ -6,18 +6,18 @@ use kafka_protocol::messages::{CreateTopicsResponse, DeleteTopicsRequest};
 use uuid::Uuid;
 use vltava_tests::harness::{Broker, RawClient, Tested, requests};
 
-use crate::Row;
-use crate::ask::{Verdict, assigned, counts, create, fine, refused, told};
+use super::calls::{Verdict, assigned, counts, create, fine, refused, told};
+use crate::suite::BrokerTest;
 
-pub(crate) const ROWS: &[Row] = &[
+pub(crate) const TESTS: &[BrokerTest] = &[
     ("names", names),
     ("numbers", numbers),
     ("assignments", assignments),
     ("configs", configs),
     ("duplicates", duplicates),
     ("too_many_partitions", too_many_partitions),
-    ("what_would_be_is_told", what_would_be_is_told),
-    ("nothing_begins_without_time", nothing_begins_without_time),
+    ("validate_only_returns_the_would_be_topic", validate_only_returns_the_would_be_topic),
+    ("zero_timeout_creates_nothing", zero_timeout_creates_nothing),
     ("deletion_refusals", deletion_refusals),
     ("deletion_duplicates", deletion_duplicates),
 ];
@@ -283,7 +283,7 @@ fn too_many_partitions(broker: &Broker) -> Tested {
     Ok(())
 }
 
-fn what_would_be_is_told(broker: &Broker) -> Tested {
+fn validate_only_returns_the_would_be_topic(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let name = requests::unique("would");
     let topic = counts(&name, 3, -1, &[("retention.ms", Some("77"))]);
@@ -311,7 +311,7 @@ fn what_would_be_is_told(broker: &Broker) -> Tested {
     Ok(())
 }
 
-fn nothing_begins_without_time(broker: &Broker) -> Tested {
+fn zero_timeout_creates_nothing(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let there = requests::create_topic(&mut client, "stays", 1, &[])?;
     for timeout_ms in [0, -1, i32::MIN] {

@@ -2,27 +2,26 @@
 //! operations in Metadata and `DescribeCluster`.
 
 use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
-use kafka_protocol::messages::describe_producers_request as producers;
-use kafka_protocol::messages::describe_quorum_request as quorum;
 use kafka_protocol::messages::describe_topic_partitions_request::{Cursor, TopicRequest};
 use kafka_protocol::messages::{
     DescribeClusterRequest, DescribeLogDirsRequest, DescribeProducersRequest,
     DescribeQuorumRequest, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse,
+    describe_producers_request as producers, describe_quorum_request as quorum,
 };
 use uuid::Uuid;
-use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, now_ms, requests};
+use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, eventually, now_ms, requests};
 
-use crate::Row;
-use crate::ask::{told, until};
+use super::calls::told;
+use crate::suite::BrokerTest;
 
-pub(crate) const ROWS: &[Row] = &[
+pub(crate) const TESTS: &[BrokerTest] = &[
     ("pages_of_partitions", pages_of_partitions),
     ("partitions_in_full", partitions_in_full),
-    ("cursors_that_fit_nothing", cursors_that_fit_nothing),
+    ("invalid_cursors", invalid_cursors),
     ("log_dirs", log_dirs),
     ("producers_of_partitions", producers_of_partitions),
     ("the_quorum", the_quorum),
-    ("quorums_of_nothing_else", quorums_of_nothing_else),
+    ("quorums_of_other_topics_are_refused", quorums_of_other_topics_are_refused),
     ("operations_without_an_authorizer", operations_without_an_authorizer),
 ];
 
@@ -133,7 +132,7 @@ fn partitions_in_full(broker: &Broker) -> Tested {
     Ok(())
 }
 
-fn cursors_that_fit_nothing(broker: &Broker) -> Tested {
+fn invalid_cursors(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "cursor", 1, &[])?;
     for cursor in [(&*topic, -1), ("zzzz", 0), ("aaaa", 0)] {
@@ -276,10 +275,10 @@ fn the_quorum(broker: &Broker) -> Tested {
     };
     let before = end(&mut client)?;
     requests::create_topic(&mut client, "quorum", 1, &[])?;
-    until("growth of the metadata's log", || Ok(end(&mut client)? > before))
+    eventually("growth of the metadata's log", || Ok(end(&mut client)? > before))
 }
 
-fn quorums_of_nothing_else(broker: &Broker) -> Tested {
+fn quorums_of_other_topics_are_refused(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "quorum", 1, &[])?;
     let metadata = "__cluster_metadata";

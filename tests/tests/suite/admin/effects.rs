@@ -3,18 +3,18 @@
 use std::path::Path;
 
 use vltava_tests::harness::batch::split;
-use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, now_ms, requests};
+use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, eventually, now_ms, requests};
 
-use crate::Row;
-use crate::ask::{self, BROKER, TOPIC};
+use super::calls::{self, BROKER, TOPIC};
+use crate::suite::BrokerTest;
 
-pub(crate) const ROWS: &[Row] = &[
+pub(crate) const TESTS: &[BrokerTest] = &[
     ("max_message_bytes", max_message_bytes),
     ("message_max_bytes_of_all_topics", message_max_bytes_of_all_topics),
     ("compression", compression),
     ("timestamps", timestamps),
     ("retention_by_time", retention_by_time),
-    ("nothing_goes_from_a_compacted_topic", nothing_goes_from_a_compacted_topic),
+    ("retention_spares_a_compacted_topic", retention_spares_a_compacted_topic),
     ("segments", segments),
     ("durability", durability),
     ("connections", connections),
@@ -29,31 +29,31 @@ fn max_message_bytes(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "large", 1, &[])?;
     assert_eq!(produce_of(&mut client, &topic, 20_000)?, 0);
-    ask::set(&mut client, TOPIC, &topic, "max.message.bytes", "10000")?;
-    ask::until("the limit", || Ok(produce_of(&mut client, &topic, 20_000)? == 10))?;
+    calls::set(&mut client, TOPIC, &topic, "max.message.bytes", "10000")?;
+    eventually("the limit", || Ok(produce_of(&mut client, &topic, 20_000)? == 10))?;
     assert_eq!(produce_of(&mut client, &topic, 5000)?, 0);
-    ask::unset(&mut client, TOPIC, &topic, "max.message.bytes")?;
-    ask::until("the end of the limit", || Ok(produce_of(&mut client, &topic, 20_000)? == 0))
+    calls::unset(&mut client, TOPIC, &topic, "max.message.bytes")?;
+    eventually("the end of the limit", || Ok(produce_of(&mut client, &topic, 20_000)? == 0))
 }
 
 fn message_max_bytes_of_all_topics(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
-    let node = ask::broker_name(&mut client)?;
+    let node = calls::broker_name(&mut client)?;
     let topic = requests::create_topic(&mut client, "inherits", 1, &[])?;
     let own = [("max.message.bytes", "100000")];
     let other = requests::create_topic(&mut client, "its-own", 1, &own)?;
-    ask::set(&mut client, BROKER, "", "message.max.bytes", "10000")?;
-    ask::until("the limit", || Ok(produce_of(&mut client, &topic, 20_000)? == 10))?;
+    calls::set(&mut client, BROKER, "", "message.max.bytes", "10000")?;
+    eventually("the limit", || Ok(produce_of(&mut client, &topic, 20_000)? == 10))?;
     assert_eq!(produce_of(&mut client, &other, 20_000)?, 0, "the topic's own is nearer");
     // A broker's own value overrides the cluster-wide one.
-    ask::set(&mut client, BROKER, &node, "message.max.bytes", "30000")?;
-    ask::until("the broker's own", || Ok(produce_of(&mut client, &topic, 20_000)? == 0))?;
+    calls::set(&mut client, BROKER, &node, "message.max.bytes", "30000")?;
+    eventually("the broker's own", || Ok(produce_of(&mut client, &topic, 20_000)? == 0))?;
     assert_eq!(produce_of(&mut client, &topic, 40_000)?, 10);
     let made = requests::create_topic(&mut client, "made-later", 1, &[])?;
     assert_eq!(produce_of(&mut client, &made, 40_000)?, 10);
-    ask::unset(&mut client, BROKER, &node, "message.max.bytes")?;
-    ask::unset(&mut client, BROKER, "", "message.max.bytes")?;
-    ask::until("the default", || Ok(produce_of(&mut client, &topic, 40_000)? == 0))
+    calls::unset(&mut client, BROKER, &node, "message.max.bytes")?;
+    calls::unset(&mut client, BROKER, "", "message.max.bytes")?;
+    eventually("the default", || Ok(produce_of(&mut client, &topic, 40_000)? == 0))
 }
 
 fn compression(broker: &Broker) -> Tested {
@@ -62,8 +62,8 @@ fn compression(broker: &Broker) -> Tested {
     let topic = requests::create_topic(&mut client, "compressed", 1, &[])?;
     for (name, codec) in [("gzip", 1), ("zstd", 4), ("uncompressed", 0), ("lz4", 3), ("snappy", 2)]
     {
-        ask::set(&mut client, TOPIC, &topic, "compression.type", name)?;
-        ask::until(name, || {
+        calls::set(&mut client, TOPIC, &topic, "compression.type", name)?;
+        eventually(name, || {
             let batch = RawBatch::of(100, now_ms()).encode();
             let answer = requests::produce(&mut client, &topic, batch)?;
             assert_eq!(answer.error_code, 0);
@@ -88,11 +88,11 @@ fn timestamps(broker: &Broker) -> Tested {
         requests::produce(client, &topic, RawBatch::of(1, now_ms() - 1000).encode())
     };
     assert_eq!(produce(&mut client)?.log_append_time_ms, -1);
-    ask::set(&mut client, TOPIC, &topic, "message.timestamp.type", "LogAppendTime")?;
-    ask::until("the log's time", || Ok(produce(&mut client)?.log_append_time_ms > 0))?;
-    ask::unset(&mut client, TOPIC, &topic, "message.timestamp.type")?;
-    ask::set(&mut client, TOPIC, &topic, "message.timestamp.before.max.ms", "100")?;
-    ask::until("the window", || Ok(produce(&mut client)?.error_code == 32))
+    calls::set(&mut client, TOPIC, &topic, "message.timestamp.type", "LogAppendTime")?;
+    eventually("the log's time", || Ok(produce(&mut client)?.log_append_time_ms > 0))?;
+    calls::unset(&mut client, TOPIC, &topic, "message.timestamp.type")?;
+    calls::set(&mut client, TOPIC, &topic, "message.timestamp.before.max.ms", "100")?;
+    eventually("the window", || Ok(produce(&mut client)?.error_code == 32))
 }
 
 fn start(client: &mut RawClient, topic: &str) -> Tested<i64> {
@@ -112,20 +112,20 @@ fn retention_by_time(broker: &Broker) -> Tested {
     old_records(&mut client, &topic)?;
     old_records(&mut client, &kept)?;
     assert_eq!(start(&mut client, &topic)?, 0, "a week is kept by default");
-    ask::set(&mut client, TOPIC, &topic, "retention.ms", "60000")?;
-    ask::until("retention", || Ok(start(&mut client, &topic)? == 5))?;
+    calls::set(&mut client, TOPIC, &topic, "retention.ms", "60000")?;
+    eventually("retention", || Ok(start(&mut client, &topic)? == 5))?;
     assert_eq!(start(&mut client, &kept)?, 0);
     // Topics without a value of their own use the cluster-wide one.
     let inherits = requests::create_topic(&mut client, "aging-too", 1, &[])?;
     old_records(&mut client, &inherits)?;
-    ask::set(&mut client, BROKER, "", "log.retention.ms", "60000")?;
-    ask::until("retention of all", || Ok(start(&mut client, &inherits)? == 5))?;
+    calls::set(&mut client, BROKER, "", "log.retention.ms", "60000")?;
+    eventually("retention of all", || Ok(start(&mut client, &inherits)? == 5))?;
     assert_eq!(start(&mut client, &kept)?, 0);
-    ask::unset(&mut client, BROKER, "", "log.retention.ms")
+    calls::unset(&mut client, BROKER, "", "log.retention.ms")
 }
 
 /// In a compacted topic, records may be deleted only by compaction, never by age.
-fn nothing_goes_from_a_compacted_topic(broker: &Broker) -> Tested {
+fn retention_spares_a_compacted_topic(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let configs = [("cleanup.policy", "compact"), ("retention.ms", "60000")];
     let topic = requests::create_topic(&mut client, "compacted", 1, &configs)?;
@@ -138,9 +138,9 @@ fn nothing_goes_from_a_compacted_topic(broker: &Broker) -> Tested {
     // It was written later, so it is checked later: once its records are deleted, the other topic was checked
     // too.
     old_records(&mut client, &witness)?;
-    ask::until("retention", || Ok(start(&mut client, &witness)? == 5))?;
+    eventually("retention", || Ok(start(&mut client, &witness)? == 5))?;
     old_records(&mut client, &witness)?;
-    ask::until("retention again", || Ok(start(&mut client, &witness)? == 10))?;
+    eventually("retention again", || Ok(start(&mut client, &witness)? == 10))?;
     assert_eq!(start(&mut client, &topic)?, 0);
     let fetched = requests::fetch(&mut client, &topic, 0)?;
     let batches = split(&fetched.records.ok_or("records are fetched")?)?;
@@ -177,7 +177,7 @@ fn segments(broker: &Broker) -> Tested {
     let before = segment_files(broker.data_dir())?;
     fill(&mut client)?;
     assert_eq!(segment_files(broker.data_dir())?, before, "a gigabyte is a segment by default");
-    ask::set(&mut client, TOPIC, &topic, "segment.bytes", "1048576")?;
+    calls::set(&mut client, TOPIC, &topic, "segment.bytes", "1048576")?;
     fill(&mut client)?;
     let after = segment_files(broker.data_dir())?;
     assert!(after >= before + 2, "{before} files became {after}");
@@ -191,12 +191,12 @@ fn durability(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "durable", 1, &[])?;
     for (value, source) in [("page-cache", 1), ("fsync", 1)] {
-        ask::set(&mut client, TOPIC, &topic, "durability", value)?;
-        let described = ask::key(&mut client, TOPIC, &topic, "durability")?;
+        calls::set(&mut client, TOPIC, &topic, "durability", value)?;
+        let described = calls::key(&mut client, TOPIC, &topic, "durability")?;
         assert_eq!((described.value.as_deref(), described.config_source), (Some(value), source));
         assert_eq!(produce_of(&mut client, &topic, 5000)?, 0);
     }
-    let wrong = ask::alter(&mut client, TOPIC, &topic, &[("durability", ask::SET, Some("x"))])?;
+    let wrong = calls::alter(&mut client, TOPIC, &topic, &[("durability", calls::SET, Some("x"))])?;
     assert_eq!(wrong.0, 40);
     Ok(())
 }
@@ -209,10 +209,10 @@ fn is_served(broker: &Broker) -> bool {
 
 fn connections(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
-    let node = ask::broker_name(&mut client)?;
+    let node = calls::broker_name(&mut client)?;
     assert!(is_served(broker));
-    ask::set(&mut client, BROKER, &node, "max.connections.per.ip", "1")?;
-    ask::until("the limit", || Ok(!is_served(broker)))?;
-    ask::unset(&mut client, BROKER, &node, "max.connections.per.ip")?;
-    ask::until("the end of the limit", || Ok(is_served(broker)))
+    calls::set(&mut client, BROKER, &node, "max.connections.per.ip", "1")?;
+    eventually("the limit", || Ok(!is_served(broker)))?;
+    calls::unset(&mut client, BROKER, &node, "max.connections.per.ip")?;
+    eventually("the end of the limit", || Ok(is_served(broker)))
 }

@@ -1,35 +1,35 @@
 //! Log levels, changed while the broker runs (KIP-412).
 
-use vltava_tests::harness::{Broker, RawClient, Tested};
+use vltava_tests::harness::{Broker, RawClient, Tested, eventually};
 
-use crate::Row;
-use crate::ask::{self, APPEND, DELETE, LOGGERS, SET, SUBTRACT, alter, fine, key, refused, told};
+use super::calls::{self, APPEND, DELETE, LOGGERS, SET, SUBTRACT, alter, fine, key, refused, told};
+use crate::suite::BrokerTest;
 
-pub(crate) const ROWS: &[Row] = &[
+pub(crate) const TESTS: &[BrokerTest] = &[
     ("levels_are_described_and_changed", levels_are_described_and_changed),
     ("level_refusals", level_refusals),
-    ("a_changed_level_shows_in_the_lines", a_changed_level_shows_in_the_lines),
+    ("changed_level_applies_to_the_log", changed_level_applies_to_the_log),
 ];
 
 fn levels_are_described_and_changed(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
-    let node = ask::broker_name(&mut client)?;
+    let node = calls::broker_name(&mut client)?;
     let root = key(&mut client, LOGGERS, &node, "root")?;
     assert_eq!((root.config_source, root.config_type, root.synonyms.len()), (6, 0, 0));
     assert!(!root.read_only && !root.is_sensitive);
     let before = told(root.value.as_ref()).ok_or("the root has a level")?;
-    ask::set(&mut client, LOGGERS, &node, "root", "ERROR")?;
-    let now = ask::value(&mut client, LOGGERS, &node, "root")?;
+    calls::set(&mut client, LOGGERS, &node, "root", "ERROR")?;
+    let now = calls::value(&mut client, LOGGERS, &node, "root")?;
     assert_eq!(now.as_deref(), Some("ERROR"));
-    ask::set(&mut client, LOGGERS, &node, "root", &before)?;
-    assert_eq!(ask::value(&mut client, LOGGERS, &node, "root")?, Some(before));
-    assert_eq!(ask::describe(&mut client, LOGGERS, &node, &["no.such"])?.configs, []);
+    calls::set(&mut client, LOGGERS, &node, "root", &before)?;
+    assert_eq!(calls::value(&mut client, LOGGERS, &node, "root")?, Some(before));
+    assert_eq!(calls::describe(&mut client, LOGGERS, &node, &["no.such"])?.configs, []);
     Ok(())
 }
 
 fn level_refusals(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
-    let node = ask::broker_name(&mut client)?;
+    let node = calls::broker_name(&mut client)?;
     let level = |level: &str| {
         format!(
             "Cannot set the log level of root to {level} as it is not a supported log level. \
@@ -80,31 +80,31 @@ fn level_refusals(broker: &Broker) -> Tested {
         ("x", "Broker id must be an integer, but it is: x".to_owned()),
         ("77", format!("Unexpected broker id, expected {node} but received 77")),
     ] {
-        let result = ask::describe(&mut client, LOGGERS, name, &[])?;
+        let result = calls::describe(&mut client, LOGGERS, name, &[])?;
         let got = (result.error_code, told(result.error_message.as_ref()));
         assert_eq!(got, refused(42, &text));
     }
     Ok(())
 }
 
-fn a_changed_level_shows_in_the_lines(broker: &Broker) -> Tested {
+fn changed_level_applies_to_the_log(broker: &Broker) -> Tested {
     if broker.is_external() {
         return Ok(()); // The log of an external broker is not accessible.
     }
     let mut client = RawClient::connect(broker.bootstrap())?;
-    let node = ask::broker_name(&mut client)?;
+    let node = calls::broker_name(&mut client)?;
     let line = "leadership=Leadership";
     let create = |client: &mut RawClient| {
         vltava_tests::harness::requests::create_topic(client, "lines", 1, &[])
     };
     create(&mut client)?;
     assert!(!broker.stderr_tail().contains(line), "lines of this level are not written yet");
-    ask::set(&mut client, LOGGERS, &node, "vltava_node::partition", "DEBUG")?;
+    calls::set(&mut client, LOGGERS, &node, "vltava_node::partition", "DEBUG")?;
     create(&mut client)?;
-    ask::until("a line of partitions", || Ok(broker.stderr_tail().contains(line)))?;
+    eventually("a line of partitions", || Ok(broker.stderr_tail().contains(line)))?;
     let gone = [("vltava_node::partition", DELETE, None)];
     assert_eq!(alter(&mut client, LOGGERS, &node, &gone)?, fine());
-    let level = ask::value(&mut client, LOGGERS, &node, "vltava_node::partition")?;
-    assert_eq!(level, ask::value(&mut client, LOGGERS, &node, "root")?);
+    let level = calls::value(&mut client, LOGGERS, &node, "vltava_node::partition")?;
+    assert_eq!(level, calls::value(&mut client, LOGGERS, &node, "root")?);
     Ok(())
 }

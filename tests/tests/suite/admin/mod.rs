@@ -1,16 +1,18 @@
-//! The administration APIs over raw sockets, response by response.
+//! The administration APIs over raw sockets, response by response, and the console.
 //!
 //! The expected codes, messages and values are those of Apache Kafka 4.3.1 on one node without an authorizer.
 //! The same tests pass against it:
 //!
 //! ```text
 //! kafka run DIR log.retention.check.interval.ms=200 log.initial.task.delay.ms=100
-//! VLTAVA_TEST_BOOTSTRAP=127.0.0.1:19092 cargo test -p vltava-tests --test admin
+//! VLTAVA_TEST_BOOTSTRAP=127.0.0.1:19092 cargo test --workspace --test processes admin::
 //! ```
 //!
 //! [`Broker::is_external`] marks the few deliberate differences.
 
-mod ask;
+mod alerts;
+mod calls;
+mod client_findings;
 mod configs;
 mod console;
 mod create;
@@ -21,63 +23,57 @@ mod partitions;
 mod records;
 mod resources;
 mod restart;
-mod watch;
 
-use std::process::ExitCode;
-use std::sync::Arc;
+use vltava_tests::harness::{Broker, BrokerOptions, Need, Shared, Suite};
 
-use libtest_mimic::{Failed, Trial};
-use vltava_tests::harness::{self, Broker, BrokerOptions, Tested};
-
-/// A test: its name and its function.
-type Row = (&'static str, fn(&Broker) -> Tested);
+use crate::suite::BINARY;
 
 /// The broker under test, which checks retention frequently.
 fn options() -> BrokerOptions {
-    BrokerOptions::new(env!("CARGO_BIN_EXE_vltava-under-test"))
-        .set("log.retention.check.interval.ms", "200")
+    BrokerOptions::new(BINARY).set("log.retention.check.interval.ms", "200")
 }
 
-fn main() -> ExitCode {
-    let broker = match Broker::start(options()) {
-        Ok(broker) => Arc::new(broker),
-        Err(failed) => {
-            let message = failed.message().unwrap_or("no message").to_owned();
-            let trial = Trial::test("broker_starts", move || Err(Failed::from(message)));
-            return harness::run(vec![trial], 1);
-        }
-    };
-    let areas: [(&str, &[Row]); 11] = [
-        ("create", create::ROWS),
-        ("partitions", partitions::ROWS),
-        ("records", records::ROWS),
-        ("configs", configs::ROWS),
-        ("resources", resources::ROWS),
-        ("loggers", loggers::ROWS),
-        ("describe", describe::ROWS),
-        ("effects", effects::ROWS),
-        ("console", console::ROWS),
-        ("watch", watch::ROWS),
-        ("restart", restart::ROWS),
-    ];
-    let mut trials = Vec::new();
-    // Other brokers do not have this console.
-    let is_ours = |area: &str| ["console", "watch"].contains(&area);
-    let areas = areas.into_iter().filter(|(area, _)| !is_ours(area) || !broker.is_external());
-    for (area, rows) in areas {
-        for &(name, row) in rows {
-            let broker = Arc::clone(&broker);
-            let test = move || {
-                row(&broker).map_err(|failed| {
-                    let message = failed.message().unwrap_or("no message");
-                    Failed::from(format!("{message}\n--- broker\n{}", broker.stderr_tail()))
-                })
-            };
-            trials.push(harness::trial(&format!("{area}::{name}"), test));
+pub(super) fn add(suite: &mut Suite) {
+    for (area, tests, is_portable) in [
+        ("create", create::TESTS, true),
+        ("partitions", partitions::TESTS, true),
+        ("records", records::TESTS, true),
+        ("configs", configs::TESTS, true),
+        ("resources", resources::TESTS, true),
+        ("loggers", loggers::TESTS, true),
+        ("describe", describe::TESTS, true),
+        ("effects", effects::TESTS, true),
+        ("console", console::TESTS, false),
+    ] {
+        // One at a time, because some tests change cluster-wide settings.
+        let broker = Shared::new(1, || Broker::start(options()));
+        for (name, test) in tests {
+            suite.add_with(&broker, &format!("{area}::{name}"), test).portable(is_portable);
         }
     }
-    let browser = console::a_browser_finds_its_way;
-    trials.push(Trial::ignorable_test("console::a_browser_finds_its_way", browser));
-    // One at a time, because some tests change cluster-wide settings.
-    harness::run(trials, 1)
+    suite.add("restart::changes_survive_sigterm", || restart::survives(false));
+    suite.add("restart::changes_survive_sigkill", || restart::survives(true));
+    suite.add_area("console", |suite| {
+        suite
+            .add("uneven_partitions_are_reported", console::uneven_partitions)
+            .system()
+            .takes(20, 80);
+        suite.add("each_node_answers_for_all", console::each_node_answers_for_all).takes(5, 30);
+        suite
+            .add("faulty_clients_are_reported", client_findings::are_reported)
+            .system()
+            .takes(60, 10);
+        suite
+            .add("browser_can_use_all_pages", console::in_a_browser)
+            .needs(&[Need::Browser])
+            .takes(30, 100);
+    });
+    suite.add_area("alerts", |suite| {
+        suite.add("finding_reaches_webhook_log_and_metrics", alerts::finding).system().takes(20, 5);
+        suite.add("rules_and_dashboard_name_real_metrics", alerts::metric_names);
+        suite
+            .add("promtool_accepts_the_rules", alerts::promtool)
+            .needs(&[Need::Program("promtool", "prometheus")]);
+        suite.add("collector_gets_traces_and_metrics", alerts::collector).takes(5, 10);
+    });
 }

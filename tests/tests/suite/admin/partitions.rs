@@ -5,14 +5,14 @@ use kafka_protocol::messages::list_partition_reassignments_request::ListPartitio
 use kafka_protocol::messages::{ElectLeadersRequest, ListPartitionReassignmentsRequest};
 use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, now_ms, requests};
 
-use crate::Row;
-use crate::ask::{Verdict, create_partitions, fine, grow, refused, told};
+use super::calls::{Verdict, create_partitions, fine, grow, refused, told};
+use crate::suite::BrokerTest;
 
-pub(crate) const ROWS: &[Row] = &[
+pub(crate) const TESTS: &[BrokerTest] = &[
     ("growth_refusals", growth_refusals),
     ("a_grown_topic_keeps_its_records", a_grown_topic_keeps_its_records),
     ("growth_in_every_version", growth_in_every_version),
-    ("no_growth_without_time", no_growth_without_time),
+    ("zero_timeout_adds_no_partitions", zero_timeout_adds_no_partitions),
     ("no_election_is_needed", no_election_is_needed),
     ("elections_of_unknown_kinds", elections_of_unknown_kinds),
     ("all_elections_leave_out_those_not_needed", all_elections_leave_out_those_not_needed),
@@ -138,7 +138,7 @@ fn growth_in_every_version(broker: &Broker) -> Tested {
     Ok(())
 }
 
-fn no_growth_without_time(broker: &Broker) -> Tested {
+fn zero_timeout_adds_no_partitions(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "late", 1, &[])?;
     for timeout_ms in [0, -1] {

@@ -4,20 +4,20 @@ use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
 use kafka_protocol::messages::{DeleteRecordsRequest, FindCoordinatorRequest};
-use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, now_ms, requests};
+use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, eventually, now_ms, requests};
 
-use crate::Row;
-use crate::ask::{self, TOPIC};
+use super::calls::{self, TOPIC};
+use crate::suite::BrokerTest;
 
-pub(crate) const ROWS: &[Row] = &[
-    ("the_start_moves", the_start_moves),
+pub(crate) const TESTS: &[BrokerTest] = &[
+    ("deletion_moves_the_log_start", deletion_moves_the_log_start),
     ("offsets_out_of_range", offsets_out_of_range),
-    ("what_is_not_there", what_is_not_there),
+    ("unknown_topics_and_partitions", unknown_topics_and_partitions),
     ("policies", policies),
-    ("the_broker_s_own_records_stay", the_broker_s_own_records_stay),
+    ("internal_topics_keep_their_records", internal_topics_keep_their_records),
     ("repeated_partitions", repeated_partitions),
-    ("no_time_is_enough_for_one_replica", no_time_is_enough_for_one_replica),
-    ("a_compacted_topic_wants_keys", a_compacted_topic_wants_keys),
+    ("zero_timeout_suffices_for_one_replica", zero_timeout_suffices_for_one_replica),
+    ("compacted_topic_requires_keys", compacted_topic_requires_keys),
 ];
 
 type Asked<'a> = &'a [(&'a str, &'a [(i32, i64)])];
@@ -60,7 +60,7 @@ fn filled(client: &mut RawClient, configs: &[(&str, &str)]) -> Tested<String> {
     Ok(topic)
 }
 
-fn the_start_moves(broker: &Broker) -> Tested {
+fn deletion_moves_the_log_start(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = filled(&mut client, &[])?;
     for (version, offset, start) in [(0, 4, 4), (1, 2, 4), (2, 4, 4), (2, 5, 5), (2, -1, 10)] {
@@ -91,7 +91,7 @@ fn offsets_out_of_range(broker: &Broker) -> Tested {
     Ok(())
 }
 
-fn what_is_not_there(broker: &Broker) -> Tested {
+fn unknown_topics_and_partitions(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = filled(&mut client, &[])?;
     let asked: Asked<'_> = &[
@@ -128,14 +128,14 @@ fn policies(broker: &Broker) -> Tested {
     Ok(())
 }
 
-fn the_broker_s_own_records_stay(broker: &Broker) -> Tested {
+fn internal_topics_keep_their_records(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let offsets = "__consumer_offsets";
     // The first request for a coordinator creates the topic.
     let request = FindCoordinatorRequest::default()
         .with_key_type(0)
-        .with_coordinator_keys(vec![ask::text("anybody")]);
-    ask::until("the topic", || {
+        .with_coordinator_keys(vec![calls::text("anybody")]);
+    eventually("the topic", || {
         client.call(4, &request)?;
         let metadata = client.call(9, &requests::metadata_request(&[offsets]))?;
         let topic = &metadata.topics[0];
@@ -162,7 +162,7 @@ fn repeated_partitions(broker: &Broker) -> Tested {
     Ok(())
 }
 
-fn no_time_is_enough_for_one_replica(broker: &Broker) -> Tested {
+fn zero_timeout_suffices_for_one_replica(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = filled(&mut client, &[])?;
     for (timeout_ms, offset) in [(0, 3), (-1, 4)] {
@@ -174,7 +174,7 @@ fn no_time_is_enough_for_one_replica(broker: &Broker) -> Tested {
 
 /// A record without a key is rejected, with its index in the batch, and nothing is appended. The rule applies
 /// as soon as the cleanup policy does.
-fn a_compacted_topic_wants_keys(broker: &Broker) -> Tested {
+fn compacted_topic_requires_keys(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "keys", 1, &[])?;
     let mut batch = RawBatch::of(3, now_ms());
@@ -184,8 +184,8 @@ fn a_compacted_topic_wants_keys(broker: &Broker) -> Tested {
     batch.records[1].key = None;
     let answer = requests::produce(&mut client, &topic, batch.encode())?;
     assert_eq!(answer.error_code, 0, "only compaction needs keys");
-    ask::set(&mut client, TOPIC, &topic, "cleanup.policy", "compact")?;
-    ask::until("the policy", || {
+    calls::set(&mut client, TOPIC, &topic, "cleanup.policy", "compact")?;
+    eventually("the policy", || {
         let answer = requests::produce(&mut client, &topic, batch.encode())?;
         if answer.error_code == 0 {
             return Ok(false);

@@ -2,22 +2,22 @@
 
 use kafka_protocol::messages::ListConfigResourcesRequest;
 use kafka_protocol::messages::list_config_resources_response::ConfigResource;
-use vltava_tests::harness::{Broker, RawClient, Tested, requests};
+use vltava_tests::harness::{Broker, RawClient, Tested, eventually, requests};
 
-use crate::Row;
-use crate::ask::{
+use super::calls::{
     self, BROKER, CLIENT_METRICS, GROUP, LOGGERS, SET, TOPIC, alter, key, refused, told,
 };
+use crate::suite::BrokerTest;
 
-pub(crate) const ROWS: &[Row] = &[
-    ("a_group_that_nobody_configured", a_group_that_nobody_configured),
-    ("a_group_s_own_values", a_group_s_own_values),
+pub(crate) const TESTS: &[BrokerTest] = &[
+    ("unconfigured_group_has_defaults", unconfigured_group_has_defaults),
+    ("group_settings_override_defaults", group_settings_override_defaults),
     ("client_metrics", client_metrics),
     ("resources_are_listed", resources_are_listed),
     ("unknown_kinds_are_not_listed", unknown_kinds_are_not_listed),
 ];
 
-fn a_group_that_nobody_configured(broker: &Broker) -> Tested {
+fn unconfigured_group_has_defaults(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let group = requests::unique("group");
     for (name, default) in [
@@ -32,19 +32,19 @@ fn a_group_that_nobody_configured(broker: &Broker) -> Tested {
             config.synonyms.iter().map(|synonym| synonym.name.to_string()).collect();
         assert_eq!(synonyms, [format!("group.{name}")]);
     }
-    let nobody = ask::describe(&mut client, GROUP, "", &[])?;
+    let nobody = calls::describe(&mut client, GROUP, "", &[])?;
     let got = (nobody.error_code, told(nobody.error_message.as_ref()));
     assert_eq!(got, refused(42, "Group name must not be empty"));
     Ok(())
 }
 
-fn a_group_s_own_values(broker: &Broker) -> Tested {
+fn group_settings_override_defaults(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let group = requests::unique("group");
     let timeout = "consumer.session.timeout.ms";
-    ask::set(&mut client, GROUP, &group, timeout, "50000")?;
-    ask::until("the timeout", || {
-        let value = ask::value(&mut client, GROUP, &group, timeout)?;
+    calls::set(&mut client, GROUP, &group, timeout, "50000")?;
+    eventually("the timeout", || {
+        let value = calls::value(&mut client, GROUP, &group, timeout)?;
         Ok(value.as_deref() == Some("50000"))
     })?;
     let config = key(&mut client, GROUP, &group, timeout)?;
@@ -60,8 +60,8 @@ fn a_group_s_own_values(broker: &Broker) -> Tested {
     }
     let short = alter(&mut client, GROUP, &group, &[(timeout, SET, Some("5"))])?;
     assert_eq!(short.0, 40, "shorter than the broker allows: {short:?}");
-    ask::unset(&mut client, GROUP, &group, timeout)?;
-    ask::until("the default", || Ok(key(&mut client, GROUP, &group, timeout)?.config_source == 5))
+    calls::unset(&mut client, GROUP, &group, timeout)?;
+    eventually("the default", || Ok(key(&mut client, GROUP, &group, timeout)?.config_source == 5))
 }
 
 fn client_metrics(broker: &Broker) -> Tested {
@@ -74,8 +74,8 @@ fn client_metrics(broker: &Broker) -> Tested {
         assert_eq!((config.value.as_deref(), config.config_source), (Some(default), 5));
         assert_eq!((config.config_type, config.synonyms.len()), (kind, 0));
     }
-    ask::set(&mut client, CLIENT_METRICS, &name, "interval.ms", "50000")?;
-    ask::until("the interval", || {
+    calls::set(&mut client, CLIENT_METRICS, &name, "interval.ms", "50000")?;
+    eventually("the interval", || {
         Ok(key(&mut client, CLIENT_METRICS, &name, "interval.ms")?.config_source == 7)
     })?;
     assert!(listed(&mut client, CLIENT_METRICS)?.contains(&name));
@@ -86,8 +86,8 @@ fn client_metrics(broker: &Broker) -> Tested {
         let got = alter(&mut client, CLIENT_METRICS, resource, &[(key, SET, Some("50000"))])?;
         assert_eq!(got, refused(42, text));
     }
-    ask::unset(&mut client, CLIENT_METRICS, &name, "interval.ms")?;
-    let nobody = ask::describe(&mut client, CLIENT_METRICS, "", &[])?;
+    calls::unset(&mut client, CLIENT_METRICS, &name, "interval.ms")?;
+    let nobody = calls::describe(&mut client, CLIENT_METRICS, "", &[])?;
     let text = "Client metrics subscription name must not be empty";
     assert_eq!((nobody.error_code, told(nobody.error_message.as_ref())), refused(42, text));
     Ok(())
@@ -104,7 +104,7 @@ fn listed(client: &mut RawClient, kind: i8) -> Tested<Vec<String>> {
 
 fn resources_are_listed(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
-    let node = ask::broker_name(&mut client)?;
+    let node = calls::broker_name(&mut client)?;
     let topic = requests::create_topic(&mut client, "listed", 1, &[])?;
     assert_eq!(listed(&mut client, BROKER)?, std::slice::from_ref(&node));
     assert_eq!(listed(&mut client, LOGGERS)?, std::slice::from_ref(&node));

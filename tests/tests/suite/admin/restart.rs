@@ -2,19 +2,10 @@
 
 use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, now_ms, requests};
 
-use crate::Row;
-use crate::ask::{self, BROKER, GROUP, TOPIC, create_partitions, grow};
+use super::calls::{self, BROKER, GROUP, TOPIC, create_partitions, grow};
 
-pub(crate) const ROWS: &[Row] = &[
-    ("a_stop_loses_nothing", |broker| survives(broker, false)),
-    ("a_crash_loses_nothing", |broker| survives(broker, true)),
-];
-
-fn survives(shared: &Broker, crash: bool) -> Tested {
-    if shared.is_external() {
-        return Ok(()); // An external broker cannot be stopped.
-    }
-    let mut broker = Broker::start(crate::options().stable_port()?)?;
+pub(super) fn survives(crash: bool) -> Tested {
+    let mut broker = Broker::start(super::options().stable_port()?)?;
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "survives", 1, &[("retention.ms", "-1")])?;
     for _ in 0..3 {
@@ -22,10 +13,10 @@ fn survives(shared: &Broker, crash: bool) -> Tested {
     }
     let response = client.call(3, &create_partitions(vec![grow(&topic, 4, None)]))?;
     assert_eq!(response.results[0].error_code, 0);
-    ask::set(&mut client, TOPIC, &topic, "max.message.bytes", "10000")?;
-    ask::set(&mut client, BROKER, "", "log.segment.bytes", "3000000")?;
-    ask::set(&mut client, BROKER, "1", "producer.id.expiration.ms", "70000000")?;
-    ask::set(&mut client, GROUP, "g", "consumer.session.timeout.ms", "50000")?;
+    calls::set(&mut client, TOPIC, &topic, "max.message.bytes", "10000")?;
+    calls::set(&mut client, BROKER, "", "log.segment.bytes", "3000000")?;
+    calls::set(&mut client, BROKER, "1", "producer.id.expiration.ms", "70000000")?;
+    calls::set(&mut client, GROUP, "g", "consumer.session.timeout.ms", "50000")?;
     let deletion = requests::delete_records_request(&topic, 7);
     assert_eq!(client.call(2, &deletion)?.topics[0].partitions[0].low_watermark, 7);
 
@@ -48,7 +39,7 @@ fn survives(shared: &Broker, crash: bool) -> Tested {
         (BROKER, "1", "producer.id.expiration.ms", "70000000"),
         (GROUP, "g", "consumer.session.timeout.ms", "50000"),
     ] {
-        assert_eq!(ask::value(&mut client, kind, name, key)?.as_deref(), Some(value), "{key}");
+        assert_eq!(calls::value(&mut client, kind, name, key)?.as_deref(), Some(value), "{key}");
     }
     let large = RawBatch::of_size(20_000, now_ms()).encode();
     assert_eq!(requests::produce(&mut client, &topic, large)?.error_code, 10);

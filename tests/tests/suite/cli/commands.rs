@@ -1,48 +1,32 @@
 //! `topic`, `produce`, `consume`, `log dump`: readable text by default, JSON with `--json`.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
-use libtest_mimic::Failed;
 use serde_json::Value;
-use vltava_tests::harness::{Broker, BrokerOptions, Tested, requests};
+use vltava_tests::harness::{Broker, BrokerOptions, Tested, eventually, requests};
 
-use crate::{BINARY, COMMAND_DEADLINE, Row, vltava};
+use super::run;
+use crate::suite::{BINARY, PlainTest};
 
 /// Commands that work with any broker, or with none.
-pub(crate) const OF_A_CLIENT: &[Row] = &[
-    ("topics_come_and_go", topics_come_and_go),
-    ("lines_come_back_as_records", lines_come_back_as_records),
-    ("records_come_back_as_json", records_come_back_as_json),
+pub(crate) const PORTABLE: &[PlainTest] = &[
+    ("topics_are_created_listed_and_deleted", topics_are_created_listed_and_deleted),
+    ("produced_lines_are_consumed", produced_lines_are_consumed),
+    ("records_are_printed_as_json", records_are_printed_as_json),
     ("no_broker_is_an_error", no_broker_is_an_error),
 ];
 
 /// Commands that need the files of our own broker.
-pub(crate) const OF_THE_BROKER: &[Row] = &[
+pub(crate) const TESTS: &[PlainTest] = &[
     ("log_dump_shows_the_records", log_dump_shows_the_records),
-    ("what_will_be_removed_is_explained", what_will_be_removed_is_explained),
+    ("topic_explain_describes_retention", topic_explain_describes_retention),
 ];
-
-/// How often a condition is checked.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs a command against `broker`, which must succeed. Returns its standard output.
 pub(crate) fn on(broker: &Broker, arguments: &[&str], input: &str) -> Tested<String> {
-    let output = vltava(&[arguments, &["--bootstrap", broker.bootstrap()]].concat(), input)?;
+    let output = run(&[arguments, &["--bootstrap", broker.bootstrap()]].concat(), input)?;
     assert!(output.status.success(), "{arguments:?}: {}", output.stderr);
     Ok(output.stdout)
-}
-
-/// Waits until a condition holds.
-pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> Tested<bool>) -> Tested {
-    let end = Instant::now() + COMMAND_DEADLINE;
-    while !holds()? {
-        if Instant::now() >= end {
-            return Err(Failed::from(format!("{what}: not within {COMMAND_DEADLINE:?}")));
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    Ok(())
 }
 
 /// All JSON documents in a command's output: one, or one per line.
@@ -69,7 +53,7 @@ fn says(document: &Value, word: &str) -> bool {
     }
 }
 
-fn topics_come_and_go() -> Tested {
+fn topics_are_created_listed_and_deleted() -> Tested {
     let broker = Broker::start(BrokerOptions::new(BINARY))?;
     let name = requests::unique("cli");
     let create =
@@ -84,7 +68,7 @@ fn topics_come_and_go() -> Tested {
     let text = serde_json::to_string(&described)?;
     assert!(text.contains("retention.ms") && text.contains("9000000"), "{text}");
 
-    let again = vltava(&["topic", "create", &name, "--bootstrap", broker.bootstrap()], "")?;
+    let again = run(&["topic", "create", &name, "--bootstrap", broker.bootstrap()], "")?;
     assert!(!again.status.success());
     assert!(again.stderr.contains(&name), "{}", again.stderr);
     on(&broker, &["topic", "delete", &name], "")?;
@@ -93,7 +77,7 @@ fn topics_come_and_go() -> Tested {
     Ok(())
 }
 
-fn lines_come_back_as_records() -> Tested {
+fn produced_lines_are_consumed() -> Tested {
     let broker = Broker::start(BrokerOptions::new(BINARY))?;
     let name = requests::unique("lines");
     on(&broker, &["topic", "create", &name, "--partitions", "1"], "")?;
@@ -116,24 +100,24 @@ fn lines_come_back_as_records() -> Tested {
     Ok(())
 }
 
-fn what_will_be_removed_is_explained() -> Tested {
+fn topic_explain_describes_retention() -> Tested {
     let broker = Broker::start(BrokerOptions::new(BINARY))?;
     let name = requests::unique("explained");
     on(&broker, &["topic", "create", &name, "--config", "retention.ms=7200000"], "")?;
     on(&broker, &["produce", &name, "--key-separator", ":"], "a:1\nb:2\n")?;
     on(&broker, &["produce", &name], "without a key\n")?;
     let explain = ["topic", "explain", &name, "--admin", broker.admin()];
-    let text = vltava(&explain, "")?.stdout;
+    let text = run(&explain, "")?.stdout;
     assert!(text.starts_with("Retention keeps records for 2 h.\n"), "{text}");
     assert!(text.contains("Of the newest 3, 1 have none."), "{text}");
     on(&broker, &["topic", "alter", &name, "--config", "cleanup.policy=compact"], "")?;
     eventually("the other policy", || {
-        let text = vltava(&explain, "")?.stdout;
+        let text = run(&explain, "")?.stdout;
         Ok(text.starts_with("Compaction keeps the newest record of each key."))
     })
 }
 
-fn records_come_back_as_json() -> Tested {
+fn records_are_printed_as_json() -> Tested {
     let broker = Broker::start(BrokerOptions::new(BINARY))?;
     let name = requests::unique("json");
     on(&broker, &["topic", "create", &name, "--partitions", "1"], "")?;
@@ -163,14 +147,14 @@ fn log_dump_shows_the_records() -> Tested {
     let mut found = false;
     for file in logs(broker.data_dir())? {
         let path = file.to_str().ok_or("paths are UTF-8 here")?;
-        let text = vltava(&["log", "dump", path, "--records"], "")?;
+        let text = run(&["log", "dump", path, "--records"], "")?;
         assert!(text.status.success(), "{path}: {}", text.stderr);
         found |= text.stdout.contains("a value to be found");
-        let json = vltava(&["log", "dump", path, "--records", "--json"], "")?;
+        let json = run(&["log", "dump", path, "--records", "--json"], "")?;
         assert!(!documents(&json.stdout)?.is_empty(), "{path}");
     }
     assert!(found, "no segment shows the record");
-    let nothing = vltava(&["log", "dump", "/no/such/file"], "")?;
+    let nothing = run(&["log", "dump", "/no/such/file"], "")?;
     assert!(!nothing.status.success());
     assert!(nothing.stderr.contains("/no/such/file"));
     Ok(())
@@ -193,7 +177,7 @@ fn logs(directory: &Path) -> Tested<Vec<PathBuf>> {
 fn no_broker_is_an_error() -> Tested {
     // On a test machine, nothing listens on port 1.
     let address = "127.0.0.1:1";
-    let output = vltava(&["topic", "list", "--bootstrap", address], "")?;
+    let output = run(&["topic", "list", "--bootstrap", address], "")?;
     assert!(!output.status.success());
     assert_eq!(output.stdout, "");
     assert!(output.stderr.contains(address), "{}", output.stderr);

@@ -4,13 +4,14 @@
 //! effects.
 
 use serde_json::Value;
-use vltava_tests::harness::{Broker, BrokerOptions, RawClient, Tested, requests};
+use vltava_tests::harness::{Broker, BrokerOptions, RawClient, Tested, eventually, requests};
 
-use crate::commands::{document, eventually, on};
-use crate::{BINARY, Row, vltava};
+use super::commands::{document, on};
+use super::run;
+use crate::suite::{BINARY, PlainTest};
 
 /// Tests that work with any broker.
-pub(crate) const OF_A_CLIENT: &[Row] = &[
+pub(crate) const PORTABLE: &[PlainTest] = &[
     ("topics_are_altered", topics_are_altered),
     ("many_topics_at_once", many_topics_at_once),
     ("configuration_of_a_topic", configuration_of_a_topic),
@@ -29,7 +30,7 @@ fn refused(broker: &Broker, arguments: &[&str], cause: &str) -> Tested {
 }
 
 fn exits_with(status: i32, broker: &Broker, arguments: &[&str], cause: &str) -> Tested {
-    let output = vltava(&[arguments, &["--bootstrap", broker.bootstrap()]].concat(), "")?;
+    let output = run(&[arguments, &["--bootstrap", broker.bootstrap()]].concat(), "")?;
     assert_eq!(output.status.code(), Some(status), "{arguments:?}");
     assert_eq!(output.stderr.lines().count(), 1, "{}", output.stderr);
     assert!(output.stderr.contains(cause), "{arguments:?}: {}", output.stderr);
@@ -71,14 +72,14 @@ fn many_topics_at_once() -> Tested {
     // One of them exists, the other one does not: the command does what is possible.
     let [last, new] = [names[249], &format!("{prefix}-new")];
     let again = ["topic", "create", last, new, "--bootstrap", broker.bootstrap()];
-    let again = vltava(&again, "")?;
+    let again = run(&again, "")?;
     assert_eq!(again.status.code(), Some(1));
     assert!(again.stderr.contains(last) && again.stderr.contains("ALREADY_EXISTS"));
     assert!(again.stdout.contains(new), "{}", again.stdout);
     let delete = [&["topic", "delete", new], &names[..]].concat();
     assert_eq!(on(&broker, &delete, "")?.lines().count(), 251);
     eventually("no topics", || Ok(!on(&broker, &["topic", "list"], "")?.contains(&prefix)))?;
-    let twice = vltava(&[&delete[..], &["--bootstrap", broker.bootstrap()]].concat(), "")?;
+    let twice = run(&[&delete[..], &["--bootstrap", broker.bootstrap()]].concat(), "")?;
     assert!(twice.stderr.contains("and 250 more"), "{}", twice.stderr);
     Ok(())
 }

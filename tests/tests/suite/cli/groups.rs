@@ -2,30 +2,32 @@
 //! diagnosed and deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
-use libtest_mimic::Failed;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
-use vltava_tests::harness::{Broker, BrokerOptions, RawClient, Tested, paths, process, requests};
+use vltava_tests::harness::{
+    Broker, BrokerOptions, Failed, RawClient, Tested, eventually, paths, requests,
+};
 
-use crate::commands::{document, eventually, on};
-use crate::{BINARY, Row, vltava};
+use super::commands::{document, on};
+use super::run;
+use crate::suite::{BINARY, PlainTest, vltava};
 
 /// Tests that work with any broker.
-pub(crate) const OF_A_CLIENT: &[Row] = &[
+pub(crate) const PORTABLE: &[PlainTest] = &[
     ("members_share_and_leave", members_share_and_leave),
-    ("a_group_goes_on_where_it_stopped", a_group_goes_on_where_it_stopped),
+    ("group_resumes_at_its_committed_offsets", group_resumes_at_its_committed_offsets),
     ("offsets_are_reset_in_every_way", offsets_are_reset_in_every_way),
-    ("a_plan_is_exported_and_carried_out", a_plan_is_exported_and_carried_out),
+    ("reset_plan_is_exported_and_executed", reset_plan_is_exported_and_executed),
     ("groups_and_offsets_are_deleted", groups_and_offsets_are_deleted),
     ("a_group_in_use_is_not_touched", a_group_in_use_is_not_touched),
     ("a_group_is_explained_by_the_protocol", a_group_is_explained_by_the_protocol),
 ];
 
 /// Tests that need our own broker, which can be killed and has an admin listener.
-pub(crate) const OF_THE_BROKER: &[Row] = &[
+pub(crate) const TESTS: &[PlainTest] = &[
     ("a_member_survives_its_broker", a_member_survives_its_broker),
     ("a_group_is_explained_with_its_history", a_group_is_explained_with_its_history),
 ];
@@ -92,8 +94,8 @@ impl Running {
             let mut options = std::fs::OpenOptions::new();
             options.create(true).append(true).open(scratch.path().join(name))
         };
-        let mut command = Command::new(BINARY);
-        let child = process::without_our_variables(&mut command)
+        let mut command = vltava();
+        let child = command
             .args(["consume", topic, "--group", group, "--from-beginning", "--format", "%k"])
             .args(["--session-timeout", "6000", "--bootstrap", broker.bootstrap()])
             .stdin(Stdio::null())
@@ -159,7 +161,7 @@ fn members_share_and_leave() -> Tested {
     Ok(())
 }
 
-fn a_group_goes_on_where_it_stopped() -> Tested {
+fn group_resumes_at_its_committed_offsets() -> Tested {
     let broker = broker()?;
     let topic = topic(&broker, "2", 30)?;
     let group = requests::unique("resuming");
@@ -178,7 +180,7 @@ fn a_group_goes_on_where_it_stopped() -> Tested {
     assert!(offsets(&describe(&broker, &late)?).values().all(|(_, lag)| *lag == 0));
 
     let wrong = ["consume", &topic, "--group", &group, "--offset", "3"];
-    let refused = vltava(&[&wrong[..], &["--bootstrap", broker.bootstrap()]].concat(), "")?;
+    let refused = run(&[&wrong[..], &["--bootstrap", broker.bootstrap()]].concat(), "")?;
     assert_eq!(refused.status.code(), Some(2));
     assert_eq!(refused.stderr.lines().count(), 1, "{}", refused.stderr);
     Ok(())
@@ -222,14 +224,14 @@ fn offsets_are_reset_in_every_way() -> Tested {
         (["--from-file", "/no/such/plan", "--execute", "--json"], "/no/such/plan"),
     ] {
         let command = ["group", "reset-offsets", &group, "--bootstrap", broker.bootstrap()];
-        let refused = vltava(&[&command[..], &arguments].concat(), "")?;
+        let refused = run(&[&command[..], &arguments].concat(), "")?;
         assert!(!refused.status.success(), "{arguments:?}");
         assert!(refused.stderr.contains(cause), "{arguments:?}: {}", refused.stderr);
     }
     Ok(())
 }
 
-fn a_plan_is_exported_and_carried_out() -> Tested {
+fn reset_plan_is_exported_and_executed() -> Tested {
     let broker = broker()?;
     let topic = topic(&broker, "3", 30)?;
     let group = requests::unique("planned");
@@ -277,12 +279,12 @@ fn groups_and_offsets_are_deleted() -> Tested {
 
     // One deletion fails, the other one still happens.
     let both = ["group", "delete", "no-such-group", &group, "--bootstrap", broker.bootstrap()];
-    let output = vltava(&both, "")?;
+    let output = run(&both, "")?;
     assert_eq!(output.status.code(), Some(1));
     assert!(output.stdout.contains(&group), "{}", output.stdout);
     assert!(output.stderr.contains("no-such-group"), "{}", output.stderr);
     assert!(output.stderr.contains("GROUP_ID_NOT_FOUND"), "{}", output.stderr);
-    let gone = vltava(&["group", "describe", &group, "--bootstrap", broker.bootstrap()], "")?;
+    let gone = run(&["group", "describe", &group, "--bootstrap", broker.bootstrap()], "")?;
     assert_eq!(gone.status.code(), Some(1));
     assert!(gone.stderr.contains(&group) && gone.stderr.lines().count() == 1, "{}", gone.stderr);
     Ok(())
@@ -299,7 +301,7 @@ fn a_group_in_use_is_not_touched() -> Tested {
         (&["group", "delete", &group][..], "NON_EMPTY_GROUP"),
         (&of_topic, "GROUP_SUBSCRIBED_TO_TOPIC"),
     ] {
-        let refused = vltava(&[command, &["--bootstrap", broker.bootstrap()]].concat(), "")?;
+        let refused = run(&[command, &["--bootstrap", broker.bootstrap()]].concat(), "")?;
         assert_eq!(refused.status.code(), Some(1), "{command:?}");
         assert_eq!(refused.stderr.lines().count(), 1, "{}", refused.stderr);
         assert!(refused.stderr.contains(cause), "{command:?}: {}", refused.stderr);
@@ -334,7 +336,7 @@ fn a_group_is_explained_by_the_protocol() -> Tested {
     let text = on(&broker, &["group", "explain", &group], "")?;
     assert!(text.contains("4 records behind") && text.contains("no members"), "{text}");
     let nowhere = ["group", "explain", &group, "--admin", "127.0.0.1:1"];
-    let refused = vltava(&[&nowhere[..], &["--bootstrap", broker.bootstrap()]].concat(), "")?;
+    let refused = run(&[&nowhere[..], &["--bootstrap", broker.bootstrap()]].concat(), "")?;
     assert_eq!(refused.status.code(), Some(1));
     assert!(refused.stderr.contains("127.0.0.1:1"), "{}", refused.stderr);
     Ok(())

@@ -1,28 +1,35 @@
 //! `mirror`: the topics and groups of another cluster.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use rdkafka::config::ClientConfig;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
-use vltava_tests::harness::{Broker, BrokerOptions, RawClient, Tested, process, requests};
+use vltava_tests::harness::{Broker, BrokerOptions, RawClient, Tested, eventually, requests};
 
-use crate::commands::{eventually, on};
-use crate::{BINARY, COMMAND_DEADLINE, Row, vltava};
+use super::commands::on;
+use super::{COMMAND_DEADLINE, run};
+use crate::suite::{BINARY, PlainTest, vltava};
 
-pub(crate) const OF_THE_BROKER: &[Row] = &[
-    ("topics_and_groups_move_over", topics_and_groups_move_over),
-    ("topics_and_groups_move_out", topics_and_groups_move_out),
+pub(crate) const TESTS: &[PlainTest] = &[
+    ("topics_and_groups_migrate_in", topics_and_groups_migrate_in),
+    ("topics_and_groups_migrate_out", topics_and_groups_migrate_out),
     ("one_topic_that_cannot_move_stops_no_other", one_topic_that_cannot_move_stops_no_other),
     ("a_transaction_in_the_copy_hides_no_records", a_transaction_in_the_copy_hides_no_records),
-    ("a_deleted_copy_is_made_again", a_deleted_copy_is_made_again),
-    ("positions_move_out_after_a_parting", positions_move_out_after_a_parting),
-    ("positions_move_out_after_records_are_deleted", positions_move_out_after_records_are_deleted),
+    ("deleted_copy_is_recreated", deleted_copy_is_recreated),
+    (
+        "positions_migrate_out_after_the_logs_diverged",
+        positions_migrate_out_after_the_logs_diverged,
+    ),
+    (
+        "positions_migrate_out_after_records_are_deleted",
+        positions_migrate_out_after_records_are_deleted,
+    ),
 ];
 
 /// What a consumer sees of each record.
 const SHOWN: &str = "%o %t %k %v %h";
 
-fn topics_and_groups_move_over() -> Tested {
+fn topics_and_groups_migrate_in() -> Tested {
     let source = Broker::start(BrokerOptions::new(BINARY))?;
     let target = Broker::start(BrokerOptions::new(BINARY))?;
     let topic = requests::unique("moving");
@@ -53,7 +60,7 @@ fn topics_and_groups_move_over() -> Tested {
     assert_eq!(read(&target, "4")?, read(&source, "4")?);
     let mut client = RawClient::connect(target.bootstrap())?;
     assert_eq!(requests::list_offsets(&mut client, 7, &topic, -2)?.offset, 2);
-    let explained = vltava(&["topic", "explain", &topic, "--admin", target.admin()], "")?.stdout;
+    let explained = run(&["topic", "explain", &topic, "--admin", target.admin()], "")?.stdout;
     assert!(
         explained.contains(&format!("from {}. It is in sync.", source.bootstrap())),
         "{explained}"
@@ -70,14 +77,14 @@ fn topics_and_groups_move_over() -> Tested {
 
     // If the original goes on, too, the mirror does not mix the two, and says from where on they differ.
     produce(&source, "none", "i:9\n")?;
-    let mixed = vltava(&[&mirror[..], &["--bootstrap", target.bootstrap()]].concat(), "")?;
+    let mixed = run(&[&mirror[..], &["--bootstrap", target.bootstrap()]].concat(), "")?;
     let said = format!("Those of {} from offset 7 on are missing", source.bootstrap());
     assert!(mixed.stderr.contains(&said), "{}", mixed.stderr);
 
     // A topic that was created again is another one.
     on(&source, &["topic", "delete", &topic], "")?;
     on(&source, &create, "")?;
-    let refused = vltava(&[&mirror[..], &["--bootstrap", target.bootstrap()]].concat(), "")?;
+    let refused = run(&[&mirror[..], &["--bootstrap", target.bootstrap()]].concat(), "")?;
     assert!(refused.stderr.contains("was deleted and created again"), "{}", refused.stderr);
     Ok(())
 }
@@ -102,7 +109,7 @@ fn one_topic_that_cannot_move_stops_no_other() -> Tested {
     read(&source, "2")?;
     let mirror = ["mirror", "--from", source.bootstrap(), "--topics", "apart*", "--until-in-sync"];
     let mirror = [&mirror[..], &["--bootstrap", target.bootstrap()]].concat();
-    let refused = vltava(&mirror, "")?.stderr;
+    let refused = run(&mirror, "")?.stderr;
     let reason = format!("{foreign}-0 is not copied: it has records in");
     assert!(refused.contains(&reason), "{refused}");
     assert!(on(&target, &["topic", "describe", &early], "")?.contains("retention.ms=-1"));
@@ -111,14 +118,14 @@ fn one_topic_that_cannot_move_stops_no_other() -> Tested {
     // The group has read on here, so it keeps its position, whatever happens to the one of the source.
     read(&source, "2")?;
     let without = [&mirror[..], &["--except", &foreign]].concat();
-    let done = vltava(&without, "")?;
+    let done = run(&without, "")?;
     assert!(done.stdout.contains("switched 1 (shop)"), "{} {}", done.stdout, done.stderr);
     assert_eq!(read(&target, "1")?, "4\n");
     Ok(())
 }
 
 /// The other cluster numbers the records itself.
-fn topics_and_groups_move_out() -> Tested {
+fn topics_and_groups_migrate_out() -> Tested {
     let source = Broker::start(BrokerOptions::new(BINARY))?;
     let other = Broker::start(BrokerOptions::new(BINARY))?;
     let topic = requests::unique("leaving");
@@ -145,7 +152,7 @@ fn topics_and_groups_move_out() -> Tested {
     on(&other, &["produce", &topic, "--partition", "0"], "8\n")?;
     on(&source, &mirror, "")?;
     on(&source, &["produce", &topic, "--partition", "0"], "9\n")?;
-    let refused = vltava(&[&mirror[..], &["--bootstrap", source.bootstrap()]].concat(), "")?;
+    let refused = run(&[&mirror[..], &["--bootstrap", source.bootstrap()]].concat(), "")?;
     let said = "both clusters have records of their own";
     assert!(refused.stderr.contains(said), "{} {}", refused.stdout, refused.stderr);
     let all = [&all[..7], &["6", "--format", "%v"]].concat();
@@ -172,7 +179,7 @@ fn a_transaction_in_the_copy_hides_no_records() -> Tested {
             producer.abort_transaction(COMMAND_DEADLINE)?;
         }
         produce("c:3\nd:4\ne:5\n")?;
-        let refused = vltava(&[&mirror[..], &["--bootstrap", target.bootstrap()]].concat(), "")?;
+        let refused = run(&[&mirror[..], &["--bootstrap", target.bootstrap()]].concat(), "")?;
         let said = "from offset 2 on are missing";
         assert!(refused.stderr.contains(said), "{policy}: {} {}", refused.stdout, refused.stderr);
     }
@@ -180,7 +187,7 @@ fn a_transaction_in_the_copy_hides_no_records() -> Tested {
 }
 
 /// The original gets no new record, so no append fails.
-fn a_deleted_copy_is_made_again() -> Tested {
+fn deleted_copy_is_recreated() -> Tested {
     for is_leaving in [false, true] {
         let source = Broker::start(BrokerOptions::new(BINARY))?;
         let target = Broker::start(BrokerOptions::new(BINARY))?;
@@ -189,8 +196,8 @@ fn a_deleted_copy_is_made_again() -> Tested {
         commit(&source, &topic, 2)?;
         let (way, other, this) =
             if is_leaving { ("--to", &target, &source) } else { ("--from", &source, &target) };
-        let mut command = Command::new(BINARY);
-        process::without_our_variables(&mut command)
+        let mut command = vltava();
+        command
             .args(["mirror", way, other.bootstrap(), "--topics", &topic])
             .args(["--bootstrap", this.bootstrap()]);
         let _mirror = Running(command.stdin(Stdio::null()).stdout(Stdio::null()).spawn()?);
@@ -205,7 +212,7 @@ fn a_deleted_copy_is_made_again() -> Tested {
 }
 
 /// A late record in the original stops the copy, but what was copied before is still the same.
-fn positions_move_out_after_a_parting() -> Tested {
+fn positions_migrate_out_after_the_logs_diverged() -> Tested {
     let source = Broker::start(BrokerOptions::new(BINARY))?;
     let other = Broker::start(BrokerOptions::new(BINARY))?;
     let topic = requests::unique("parted");
@@ -216,14 +223,14 @@ fn positions_move_out_after_a_parting() -> Tested {
     on(&other, &["produce", &topic], "switched\n")?;
     on(&source, &["produce", &topic], "late\n")?;
     commit(&source, &topic, 3)?;
-    let refused = vltava(&[&mirror[..], &["--bootstrap", source.bootstrap()]].concat(), "")?;
+    let refused = run(&[&mirror[..], &["--bootstrap", source.bootstrap()]].concat(), "")?;
     assert!(refused.stderr.contains("from offset 4 on are missing"), "{}", refused.stderr);
     assert_eq!(position(&other, &topic)?, Some(3));
     Ok(())
 }
 
 /// The records before a position cannot be counted any more.
-fn positions_move_out_after_records_are_deleted() -> Tested {
+fn positions_migrate_out_after_records_are_deleted() -> Tested {
     let source = Broker::start(BrokerOptions::new(BINARY))?;
     let other = Broker::start(BrokerOptions::new(BINARY))?;
     let topic = requests::unique("deleted");
@@ -250,7 +257,7 @@ fn positions_move_out_after_records_are_deleted() -> Tested {
     // Records that are deleted before they are copied are named.
     on(&source, &["produce", &topic], "7\n8\n9\n")?;
     delete(11)?;
-    let done = vltava(&[&mirror[..], &["--bootstrap", source.bootstrap()]].concat(), "")?;
+    let done = run(&[&mirror[..], &["--bootstrap", source.bootstrap()]].concat(), "")?;
     assert!(done.stderr.contains(&format!(" to 10 of {topic}-0 were deleted")), "{}", done.stderr);
     Ok(())
 }
@@ -264,7 +271,7 @@ fn commit(broker: &Broker, topic: &str, offset: i64) -> Tested {
 /// The position of the group "shop", if it has one.
 fn position(broker: &Broker, topic: &str) -> Tested<Option<i64>> {
     let export = ["group", "reset-offsets", "shop", "--all-topics", "--to-current", "--export"];
-    let said = vltava(&[&export[..], &["--bootstrap", broker.bootstrap()]].concat(), "")?.stdout;
+    let said = run(&[&export[..], &["--bootstrap", broker.bootstrap()]].concat(), "")?.stdout;
     Ok(said.trim().strip_prefix(&format!("{topic},0,")).and_then(|offset| offset.parse().ok()))
 }
 

@@ -9,61 +9,63 @@ mod pipelines;
 mod terminal;
 
 use std::net::TcpListener;
-use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use libtest_mimic::Failed;
 use vltava_tests::harness::{
-    self, Broker, BrokerOptions, RawBatch, RawClient, Tested, good_client, now_ms, paths, process,
-    requests,
+    Broker, BrokerOptions, Failed, Need, RawBatch, RawClient, Suite, Tested, good_client, now_ms,
+    paths, process, requests,
 };
 
-/// The binary under test.
-pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_vltava-under-test");
+use crate::suite::{BINARY, PlainTest, vltava};
+
 /// How long one command may run.
 pub(crate) const COMMAND_DEADLINE: Duration = Duration::from_mins(1);
 
-/// A test: its name and its function.
-pub(crate) type Row = (&'static str, fn() -> Tested);
+/// `vltava serve`.
+const SERVE: &[PlainTest] = &[
+    ("ready_line_names_what_it_serves", ready_line_names_what_it_serves),
+    ("unknown_key_is_named", || refused(&["--set", "no.such.key=1"], "no.such.key")),
+    ("bad_value_is_named", || refused(&["--set", "num.partitions=many"], "num.partitions")),
+    ("value_out_of_range_is_named", || {
+        refused(&["--set", "message.max.bytes=-1"], "message.max.bytes")
+    }),
+    ("setting_without_value_is_named", || refused(&["--set", "num.partitions"], "num.part")),
+    ("unknown_key_in_a_file_is_named", unknown_key_in_a_file_is_named),
+    ("missing_file_is_named", || refused(&["--config", "/no/such/file"], "/no/such/file")),
+    ("port_in_use_is_named", port_in_use_is_named),
+    ("bad_address_is_named", || refused(&["--listen", "nowhere"], "nowhere")),
+    ("second_broker_is_refused", second_broker_is_refused),
+    ("sigterm_stops_with_exit_code_0", sigterm_stops_with_exit_code_0),
+    ("data_is_there_after_a_restart", data_is_there_after_a_restart),
+    ("settings_take_effect", settings_take_effect),
+];
 
-fn main() -> ExitCode {
-    let rows: [Row; 13] = [
-        ("ready_line_names_what_it_serves", ready_line_names_what_it_serves),
-        ("unknown_key_is_named", || refused(&["--set", "no.such.key=1"], "no.such.key")),
-        ("bad_value_is_named", || refused(&["--set", "num.partitions=many"], "num.partitions")),
-        ("value_out_of_range_is_named", || {
-            refused(&["--set", "message.max.bytes=-1"], "message.max.bytes")
-        }),
-        ("setting_without_value_is_named", || refused(&["--set", "num.partitions"], "num.part")),
-        ("unknown_key_in_a_file_is_named", unknown_key_in_a_file_is_named),
-        ("missing_file_is_named", || refused(&["--config", "/no/such/file"], "/no/such/file")),
-        ("port_in_use_is_named", port_in_use_is_named),
-        ("bad_address_is_named", || refused(&["--listen", "nowhere"], "nowhere")),
-        ("second_broker_is_refused", second_broker_is_refused),
-        ("sigterm_stops_with_exit_code_0", sigterm_stops_with_exit_code_0),
-        ("data_is_there_after_a_restart", data_is_there_after_a_restart),
-        ("settings_are_obeyed", settings_are_obeyed),
-    ];
-    // With an external broker, only the client commands can be tested.
-    let own = std::env::var(harness::broker::EXTERNAL).is_err();
-    let of_the_broker = [
-        commands::OF_THE_BROKER,
-        groups::OF_THE_BROKER,
-        mirror::OF_THE_BROKER,
-        pipelines::OF_THE_BROKER,
-        terminal::OF_THE_BROKER,
-    ];
-    let of_a_client = [commands::OF_A_CLIENT, configs::OF_A_CLIENT, groups::OF_A_CLIENT];
-    let rows = rows.into_iter().chain(of_the_broker.into_iter().flatten().copied());
-    let rows = rows.filter(|_| own).chain(of_a_client.into_iter().flatten().copied());
-    let trials = rows.map(|(name, row)| harness::trial(name, row)).collect();
-    harness::run(trials, 2)
+pub(super) fn add(suite: &mut Suite) {
+    for (area, tests, is_portable) in [
+        ("serve", SERVE, false),
+        ("commands", commands::PORTABLE, true),
+        ("commands", commands::TESTS, false),
+        ("configs", configs::PORTABLE, true),
+        ("groups", groups::PORTABLE, true),
+        ("groups", groups::TESTS, false),
+        ("mirror", mirror::TESTS, false),
+        ("pipelines", pipelines::TESTS, false),
+        ("terminal", terminal::TESTS, false),
+    ] {
+        for (name, test) in tests {
+            suite.add(&format!("{area}::{name}"), test).portable(is_portable).takes(2, 30);
+        }
+    }
+    suite
+        .add("terminal::progress_bar_is_drawn_on_a_terminal_only", terminal::progress_bar)
+        .needs(&[Need::Program("script", "bsdutils")])
+        .takes(15, 100);
 }
 
 /// Runs the binary to its end.
-pub(crate) fn vltava(arguments: &[&str], input: &str) -> Tested<process::Output> {
-    let mut command = Command::new(BINARY);
-    process::without_our_variables(&mut command).args(arguments);
+pub(crate) fn run(arguments: &[&str], input: &str) -> Tested<process::Output> {
+    let mut command = vltava();
+    command.args(arguments);
     process::run(&mut command, input.as_bytes(), COMMAND_DEADLINE)
 }
 
@@ -78,7 +80,7 @@ fn refused(arguments: &[&str], cause: &str) -> Tested {
         all.extend(["--listen", "127.0.0.1:0"]);
     }
     all.extend(arguments);
-    let output = vltava(&all, "")?;
+    let output = run(&all, "")?;
     assert!(!output.status.success());
     assert_eq!(output.stdout, "");
     let lines: Vec<&str> = output.stderr.lines().collect();
@@ -129,7 +131,7 @@ fn second_broker_is_refused() -> Tested {
     let broker = Broker::start(BrokerOptions::new(BINARY))?;
     let data = broker.data_dir().to_str().ok_or("paths are UTF-8 here")?;
     let arguments = ["serve", "--data-dir", data, "--listen", "127.0.0.1:0", "--admin", "off"];
-    let output = vltava(&arguments, "")?;
+    let output = run(&arguments, "")?;
     assert!(!output.status.success());
     assert_eq!(output.stdout, "");
     assert_eq!(output.stderr.lines().count(), 1, "{}", output.stderr);
@@ -188,7 +190,7 @@ fn data_is_there_after_a_restart() -> Tested {
     Ok(())
 }
 
-fn settings_are_obeyed() -> Tested {
+fn settings_take_effect() -> Tested {
     let options = BrokerOptions::new(BINARY)
         .set("num.partitions", "4")
         .set("message.max.bytes", "2000")

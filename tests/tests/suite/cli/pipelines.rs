@@ -4,29 +4,30 @@
 use std::net::TcpListener;
 
 use serde_json::Value;
-use vltava_tests::harness::{Broker, BrokerOptions, Tested};
+use vltava_tests::harness::{Broker, BrokerOptions, Tested, eventually};
 use vltava_tests::numbers::{COUNTED, COUNTS, NUMBERS, SECONDS};
 
-use crate::commands::{eventually, on};
-use crate::{BINARY, Row, vltava};
+use super::commands::on;
+use super::run;
+use crate::suite::{BINARY, PIPELINES_BINARY, PlainTest};
 
 /// Tests that need a process of ours.
-pub(crate) const OF_THE_BROKER: &[Row] = &[
+pub(crate) const TESTS: &[PlainTest] = &[
     ("pipelines_are_listed_described_and_paused", listed_described_and_paused),
-    ("pipelines_are_told_to_programs", told_to_programs),
-    ("what_a_pipeline_keeps_is_told", what_is_kept_is_told),
-    ("a_pipeline_forgets_all", a_pipeline_forgets_all),
-    ("what_is_no_pipeline_is_named", what_is_no_pipeline_is_named),
+    ("status_is_printed_as_json", printed_as_json),
+    ("state_stores_are_printed", state_stores_are_printed),
+    ("reset_deletes_the_state", reset_deletes_the_state),
+    ("missing_pipeline_is_named", missing_pipeline_is_named),
 ];
 
 fn program() -> Tested<Broker> {
-    let binary = env!("CARGO_BIN_EXE_vltava-pipelines");
+    let binary = PIPELINES_BINARY;
     Broker::start(BrokerOptions::new(binary).set("num.partitions", "2"))
 }
 
 /// Runs `vltava pipeline …`, which must succeed. Returns its lines, with one space between words.
 fn lines(broker: &Broker, arguments: &[&str]) -> Tested<Vec<String>> {
-    let output = vltava(&[&["pipeline"], arguments, &["--admin", broker.admin()]].concat(), "")?;
+    let output = run(&[&["pipeline"], arguments, &["--admin", broker.admin()]].concat(), "")?;
     assert!(output.status.success(), "{arguments:?}: {}", output.stderr);
     let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
     Ok(output.stdout.lines().map(words).collect())
@@ -38,7 +39,7 @@ fn document(broker: &Broker, arguments: &[&str]) -> Tested<Value> {
     Ok(serde_json::from_str(&told.join("\n"))?)
 }
 
-/// Sends records of one maker. The pipeline rejects number 7, makes one part of number 0, and two of number
+/// Sends records of one producer. The pipeline rejects number 7, makes one part of number 0, and two of number
 /// 1.
 fn send(broker: &Broker, records: &str) -> Tested {
     on(broker, &["produce", NUMBERS, "--key-separator", ":"], records).map(drop)
@@ -104,7 +105,7 @@ fn listed_described_and_paused() -> Tested {
     await_list(&broker, "numbers running 2 0")
 }
 
-fn told_to_programs() -> Tested {
+fn printed_as_json() -> Tested {
     let broker = program_with_records()?;
     let listed = document(&broker, &["list"])?;
     assert_eq!(listed.as_array().map(Vec::len), Some(1), "{listed:#}");
@@ -132,8 +133,8 @@ fn told_to_programs() -> Tested {
     Ok(())
 }
 
-fn what_is_kept_is_told() -> Tested {
-    let binary = env!("CARGO_BIN_EXE_vltava-pipelines");
+fn state_stores_are_printed() -> Tested {
+    let binary = PIPELINES_BINARY;
     let options = BrokerOptions::new(binary).set("num.partitions", "2").argument("--counts");
     let broker = Broker::start(options)?;
     send(&broker, "k:5 0\nk:5 1\nl:5 2\n")?;
@@ -151,8 +152,8 @@ fn what_is_kept_is_told() -> Tested {
 }
 
 /// A reset includes all tasks, also those after a `group_by`. Otherwise records would count twice.
-fn a_pipeline_forgets_all() -> Tested {
-    let binary = env!("CARGO_BIN_EXE_vltava-pipelines");
+fn reset_deletes_the_state() -> Tested {
+    let binary = PIPELINES_BINARY;
     let options = BrokerOptions::new(binary).set("num.partitions", "2").argument("--counts");
     let broker = Broker::start(options)?;
     let counted = |count: i64| {
@@ -184,14 +185,14 @@ fn a_pipeline_forgets_all() -> Tested {
     let after = counts()?;
     assert!(after.lines().all(|place| !before.contains(place)), "{before}{after}");
     let reset = ["pipeline", "reset", NUMBERS, "--to-earliest", "--drop-outputs"];
-    let refused = vltava(&[&reset[..], &bootstrap, &["--admin", broker.admin()]].concat(), "")?;
+    let refused = run(&[&reset[..], &bootstrap, &["--admin", broker.admin()]].concat(), "")?;
     assert!(refused.stderr.contains("record by record"), "{}", refused.stderr);
     Ok(())
 }
 
 /// Runs a command that must fail with exit code 1, and one line with the address and the cause.
 fn fails(arguments: &[&str], admin: &str, cause: &str) -> Tested {
-    let output = vltava(&[&["pipeline"], arguments, &["--admin", admin]].concat(), "")?;
+    let output = run(&[&["pipeline"], arguments, &["--admin", admin]].concat(), "")?;
     assert_eq!((output.status.code(), output.stdout.as_str()), (Some(1), ""), "{arguments:?}");
     assert_eq!(output.stderr.lines().count(), 1, "{arguments:?}: {}", output.stderr);
     for named in [admin, cause] {
@@ -200,7 +201,7 @@ fn fails(arguments: &[&str], admin: &str, cause: &str) -> Tested {
     Ok(())
 }
 
-fn what_is_no_pipeline_is_named() -> Tested {
+fn missing_pipeline_is_named() -> Tested {
     let nobody = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
     for arguments in [
         &["list"][..],

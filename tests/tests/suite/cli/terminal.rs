@@ -1,18 +1,16 @@
 //! Output on a terminal: examples in every help text, shell completion, and progress bars for long
 //! operations, which appear only on a terminal.
 
-use std::process::Command;
-
 use vltava_tests::harness::{Broker, BrokerOptions, Tested, paths, process, requests};
 
-use crate::commands::on;
-use crate::{BINARY, COMMAND_DEADLINE, Row, vltava};
+use super::commands::on;
+use super::{COMMAND_DEADLINE, run};
+use crate::suite::{BINARY, PlainTest};
 
 /// Tests that need no broker, or our own.
-pub(crate) const OF_THE_BROKER: &[Row] = &[
+pub(crate) const TESTS: &[PlainTest] = &[
     ("every_help_has_examples", every_help_has_examples),
     ("completion_scripts_name_the_commands", completion_scripts_name_the_commands),
-    ("a_bar_is_drawn_at_a_terminal_only", a_bar_is_drawn_at_a_terminal_only),
 ];
 
 /// The subcommands in a help text, except for `help` itself; empty if there are none.
@@ -25,7 +23,7 @@ fn commands(help: &str) -> Vec<String> {
 }
 
 fn help(path: &[&str]) -> Tested<String> {
-    let output = vltava(&[path, &["--help"]].concat(), "")?;
+    let output = run(&[path, &["--help"]].concat(), "")?;
     assert!(output.status.success(), "{path:?}: {}", output.stderr);
     Ok(output.stdout)
 }
@@ -53,25 +51,22 @@ fn every_help_has_examples() -> Tested {
 
 fn completion_scripts_name_the_commands() -> Tested {
     for shell in ["bash", "zsh", "fish"] {
-        let output = vltava(&["completion", shell], "")?;
+        let output = run(&["completion", shell], "")?;
         assert!(output.status.success(), "{shell}: {}", output.stderr);
         for word in ["reset-offsets", "commit-interval", "completion"] {
             assert!(output.stdout.contains(word), "{word} is not in the script for {shell}");
         }
     }
-    assert_eq!(vltava(&["completion", "dos"], "")?.status.code(), Some(2));
-    if !process::exists("bash") {
-        return Ok(());
-    }
+    assert_eq!(run(&["completion", "dos"], "")?.status.code(), Some(2));
     let script = "source <(\"$0\" completion bash); COMP_WORDS=(vltava group res); COMP_CWORD=2; \
                   _vltava vltava res group; echo \"${COMPREPLY[@]}\"";
-    let mut bash = Command::new("bash");
+    let mut bash = process::isolated("bash");
     let completed = process::succeed(bash.args(["-c", script, BINARY]), b"", COMMAND_DEADLINE)?;
     assert_eq!(completed.stdout.trim(), "reset-offsets", "{}", completed.stderr);
     Ok(())
 }
 
-fn a_bar_is_drawn_at_a_terminal_only() -> Tested {
+pub(super) fn progress_bar() -> Tested {
     let broker = Broker::start(BrokerOptions::new(BINARY))?;
     let name = requests::unique("long");
     on(&broker, &["topic", "create", &name, "--partitions", "1"], "")?;
@@ -83,15 +78,12 @@ fn a_bar_is_drawn_at_a_terminal_only() -> Tested {
     std::fs::write(&path, lines.join("\n"))?;
     let path = path.to_str().ok_or("paths are UTF-8 here")?;
     let produce = ["produce", &name, "--file", path, "--bootstrap", broker.bootstrap()];
-    let piped = vltava(&produce, "")?;
+    let piped = run(&produce, "")?;
     assert_eq!((piped.status.code(), piped.stderr.as_str()), (Some(0), ""));
     assert!(piped.stdout.contains("1,500,000 records"), "{}", piped.stdout);
     // `script` from util-linux runs a command in a pseudoterminal.
-    if !process::exists("script") {
-        return Ok(());
-    }
     let command = [&[BINARY], &produce[..]].concat().join(" ");
-    let mut script = Command::new("script");
+    let mut script = process::isolated("script");
     let script = script.env("TERM", "xterm").args(["-qec", &command, "/dev/null"]);
     let shown = process::run(script, b"", COMMAND_DEADLINE)?;
     // The final output follows the last state of the bar.

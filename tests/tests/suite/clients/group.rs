@@ -11,17 +11,16 @@ use std::time::{Duration, Instant};
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka_protocol::messages::{GroupId, OffsetFetchRequest};
 use kafka_protocol::protocol::StrBytes;
-use libtest_mimic::{Completion, Failed};
-use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, now_ms, requests};
+use vltava_tests::harness::{Broker, Failed, RawBatch, RawClient, Tested, now_ms, requests};
 
 use super::library::{self, Library};
-use super::member::{self, Read, Stage};
+use super::member::{self, Processes, Read};
 
 const PARTITIONS: i32 = 6;
 /// How long it may take until committed offsets are visible.
 const COMMIT_DEADLINE: Duration = Duration::from_secs(30);
 /// How often to check the committed offsets.
-const ASK_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The Produce version used to fill the topic.
 const PRODUCE_VERSION: i16 = 9;
 /// The last version of `OffsetFetch` for one group.
@@ -29,7 +28,7 @@ const OFFSET_FETCH_VERSION: i16 = 7;
 
 /// The members of a group.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Cast {
+pub(crate) struct GroupOptions {
     /// `default` (the library's default assignor), `range` (supported by all libraries) or `consumer` (the
     /// broker assigns).
     pub(crate) strategy: &'static str,
@@ -38,101 +37,95 @@ pub(crate) struct Cast {
 }
 
 /// The whole life of a group with one library.
-pub(crate) fn life(broker: &Broker, library: Library, cast: Cast) -> Tested<Completion> {
-    let program = match (library.command)()? {
-        Ok(program) => program,
-        Err(missing) => return missing.into_completion(),
-    };
-    let mut scene = Scene::new(broker, library.name, cast)?;
-    scene.write(20)?;
-    let alone = scene.join(&program)?;
-    scene.await_all_read()?;
-    scene.stage.leave(alone)?;
+pub(crate) fn life(broker: &Broker, library: Library, options: GroupOptions) -> Tested {
+    let program = (library.command)()?;
+    let mut test = GroupTest::new(broker, library.name, options)?;
+    test.write(20)?;
+    let alone = test.join(&program)?;
+    test.await_all_read()?;
+    test.processes.leave(alone)?;
 
     // The next member continues where the first one stopped.
-    scene.write(3)?;
-    let first = scene.join(&program)?;
-    scene.await_all_read()?;
-    let (second, third) = (scene.join(&program)?, scene.join(&program)?);
-    scene.await_shared(&[first, second, third])?;
-    scene.write(3)?;
-    scene.await_all_read()?;
+    test.write(3)?;
+    let first = test.join(&program)?;
+    test.await_all_read()?;
+    let (second, third) = (test.join(&program)?, test.join(&program)?);
+    test.await_shared(&[first, second, third])?;
+    test.write(3)?;
+    test.await_all_read()?;
 
-    scene.stage.kill(second)?;
-    scene.await_shared(&[first, third])?;
-    scene.write(3)?;
-    scene.await_all_read()?;
+    test.processes.kill(second)?;
+    test.await_shared(&[first, third])?;
+    test.write(3)?;
+    test.await_all_read()?;
 
-    let arguments = [broker.bootstrap(), &scene.group, &scene.topic];
+    let arguments = [broker.bootstrap(), &test.group, &test.topic];
     let (described, deleted) = library.calls;
     // Not every library that has such members can administer their groups.
-    let is_classic = cast.strategy != "consumer";
+    let is_classic = options.strategy != "consumer";
     if is_classic {
-        library::play(&program, &[&["describe"], &arguments[..]].concat(), described)?;
+        library::run(&program, &[&["describe"], &arguments[..]].concat(), described)?;
     }
-    scene.stage.leave(first)?;
-    scene.stage.leave(third)?;
-    scene.check_reads()?;
+    test.processes.leave(first)?;
+    test.processes.leave(third)?;
+    test.check_reads()?;
     if is_classic {
-        library::play(&program, &[&["delete"], &arguments[..]].concat(), deleted)?;
+        library::run(&program, &[&["delete"], &arguments[..]].concat(), deleted)?;
     }
-    Ok(Completion::Completed)
+    Ok(())
 }
 
 /// A group with members from different libraries.
-pub(crate) fn mixed(broker: &Broker, names: &[&str]) -> Tested<Completion> {
-    let cast = Cast { strategy: "range", versions: "new" };
-    let mut scene = Scene::new(broker, "mixed", cast)?;
+pub(crate) fn mixed(broker: &Broker, names: &[&str]) -> Tested {
+    let options = GroupOptions { strategy: "range", versions: "new" };
+    let mut test = GroupTest::new(broker, "mixed", options)?;
     let mut members = Vec::new();
     for name in names {
-        match (Library::named(name)?.command)()? {
-            Ok(program) => members.push(scene.join(&program)?),
-            Err(missing) => return missing.into_completion(),
-        }
+        members.push(test.join(&(Library::named(name)?.command)()?)?);
     }
-    scene.await_shared(&members)?;
-    scene.write(10)?;
-    scene.await_all_read()?;
+    test.await_shared(&members)?;
+    test.write(10)?;
+    test.await_all_read()?;
     while let Some(dying) = members.pop() {
-        scene.stage.kill(dying)?;
+        test.processes.kill(dying)?;
         if members.is_empty() {
             break;
         }
-        scene.await_shared(&members)?;
-        scene.write(2)?;
-        scene.await_all_read()?;
+        test.await_shared(&members)?;
+        test.write(2)?;
+        test.await_all_read()?;
     }
-    scene.check_reads()?;
-    Ok(Completion::Completed)
+    test.check_reads()?;
+    Ok(())
 }
 
 /// A group and its topic.
-struct Scene<'a> {
+struct GroupTest<'a> {
     broker: &'a Broker,
     client: RawClient,
-    cast: Cast,
+    options: GroupOptions,
     topic: String,
     group: String,
     start_ms: i64,
     /// The number of records in each partition.
     written: i64,
-    stage: Stage,
+    processes: Processes,
 }
 
-impl<'a> Scene<'a> {
-    fn new(broker: &'a Broker, name: &str, cast: Cast) -> Tested<Scene<'a>> {
+impl<'a> GroupTest<'a> {
+    fn new(broker: &'a Broker, name: &str, options: GroupOptions) -> Tested<GroupTest<'a>> {
         let mut client = RawClient::connect(broker.bootstrap())?;
         let topic = requests::create_topic(&mut client, name, PARTITIONS, &[])?;
         let group = format!("{topic}-group");
-        let (start_ms, stage) = (now_ms(), Stage::new()?);
-        Ok(Scene { broker, client, cast, topic, group, start_ms, written: 0, stage })
+        let (start_ms, processes) = (now_ms(), Processes::new()?);
+        Ok(GroupTest { broker, client, options, topic, group, start_ms, written: 0, processes })
     }
 
     /// Starts a member and returns its number.
     fn join(&mut self, program: &Command) -> Tested<usize> {
         let arguments = ["member", self.broker.bootstrap(), &self.group, &self.topic];
-        let cast = [self.cast.strategy, self.cast.versions];
-        self.stage.start(member::command(program, &[&arguments[..], &cast].concat()))
+        let options = [self.options.strategy, self.options.versions];
+        self.processes.start(member::command(program, &[&arguments[..], &options].concat()))
     }
 
     /// Appends `count` records to every partition.
@@ -167,8 +160,8 @@ impl<'a> Scene<'a> {
     /// Waits until everything written has been read and committed.
     fn await_all_read(&mut self) -> Tested {
         let wanted = i64::from(PARTITIONS) * self.written;
-        self.stage.wait(&format!("{wanted} records are read"), |accounts| {
-            let reads: usize = accounts.iter().map(|account| account.reads.len()).sum();
+        self.processes.wait(&format!("{wanted} records are read"), |outputs| {
+            let reads: usize = outputs.iter().map(|output| output.reads.len()).sum();
             reads as i64 >= wanted
         })?;
         self.check_reads()?;
@@ -180,9 +173,9 @@ impl<'a> Scene<'a> {
             }
             if Instant::now() >= end {
                 let what = format!("committed {committed:?}, not {} each", self.written);
-                return Err(self.stage.failed(&what));
+                return Err(self.processes.failed(&what));
             }
-            std::thread::sleep(ASK_INTERVAL);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -192,7 +185,7 @@ impl<'a> Scene<'a> {
         let mut next = vec![0; PARTITIONS as usize];
         // A partition moves only from a member that has stopped to another one, so the reads of all members
         // are sorted by offset, not by member.
-        let mut all: Vec<Read> = self.stage.look(|accounts| {
+        let mut all: Vec<Read> = self.processes.inspect(|outputs| {
             let ordered = |reads: &[Read]| {
                 let mut last = vec![-1; PARTITIONS as usize];
                 reads.iter().all(|read| {
@@ -200,14 +193,14 @@ impl<'a> Scene<'a> {
                     std::mem::replace(before, read.offset) < read.offset
                 })
             };
-            assert!(accounts.iter().all(|account| ordered(&account.reads)), "out of order");
-            accounts.iter().flat_map(|account| account.reads.clone()).collect()
+            assert!(outputs.iter().all(|output| ordered(&output.reads)), "out of order");
+            outputs.iter().flat_map(|output| output.reads.clone()).collect()
         });
         all.sort_by_key(|read| (read.partition, read.offset));
         for read in all {
             let expected = self.expected(read.partition, next[read.partition as usize]);
             if read != expected {
-                return Err(self.stage.failed(&format!("{read:?} is not {expected:?}")));
+                return Err(self.processes.failed(&format!("{read:?} is not {expected:?}")));
             }
             next[read.partition as usize] += 1;
         }
@@ -218,10 +211,10 @@ impl<'a> Scene<'a> {
     /// Waits until `members` own all partitions, in equal shares.
     fn await_shared(&self, members: &[usize]) -> Tested {
         let share = PARTITIONS as usize / members.len();
-        self.stage.wait(&format!("{members:?} own {share} partitions each"), |accounts| {
+        self.processes.wait(&format!("{members:?} own {share} partitions each"), |outputs| {
             let mut owned = BTreeSet::new();
             members.iter().all(|member| {
-                let own = accounts[*member].owned.iter().flatten();
+                let own = outputs[*member].owned.iter().flatten();
                 let before = owned.len();
                 owned.extend(own.copied());
                 owned.len() == before + share

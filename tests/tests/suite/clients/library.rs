@@ -1,4 +1,4 @@
-//! The tested clients: how each is started, and which scenes it must pass.
+//! The tested clients: how each is started, and which steps it must pass.
 //!
 //! All programs take the same arguments, whatever their language: `exchange BOOTSTRAP`, `transactions
 //! BOOTSTRAP`, `member BOOTSTRAP GROUP TOPIC default|range|consumer old|new`, `describe BOOTSTRAP GROUP
@@ -9,22 +9,23 @@
 use std::process::Command;
 use std::time::Duration;
 
-use vltava_tests::harness::toolchain::{self, Toolchain};
-use vltava_tests::harness::{Tested, paths, process};
+use vltava_tests::harness::{Need, Tested, paths, process, toolchain};
 
-/// The time limit for one scene of a program.
-const SCENE_DEADLINE: Duration = Duration::from_mins(3);
-/// Makes this test's own executable run the Rust client.
-pub(crate) const AS_RUST_CLIENT: &str = "VLTAVA_TEST_AS_RUST_CLIENT";
+use super::AS_RUST_CLIENT;
+
+/// The time limit for one step of a program.
+const STEP_DEADLINE: Duration = Duration::from_mins(3);
 
 /// One client library.
 #[derive(Clone, Copy)]
 pub(crate) struct Library {
     /// The prefix of its test names.
     pub(crate) name: &'static str,
+    /// Its toolchain.
+    pub(crate) needs: &'static [Need],
     /// The number of runs in its exchange.
     pub(crate) runs: usize,
-    /// The number of scenes with transactions.
+    /// The number of steps with transactions.
     pub(crate) transactions: usize,
     /// The number of administrative calls in its `describe` and its `delete`.
     pub(crate) calls: (usize, usize),
@@ -34,13 +35,14 @@ pub(crate) struct Library {
     pub(crate) old_versions: bool,
     /// Whether it speaks the consumer protocol (KIP-848).
     pub(crate) consumer_protocol: bool,
-    /// Its program, without the arguments of a scene.
-    pub(crate) command: fn() -> Toolchain<Command>,
+    /// Its program, without the arguments of a step.
+    pub(crate) command: fn() -> Tested<Command>,
 }
 
 pub(crate) const LIBRARIES: [Library; 8] = [
     Library {
         name: "rust_rdkafka",
+        needs: &[],
         runs: 10,
         transactions: 0,
         logins: &[],
@@ -50,11 +52,12 @@ pub(crate) const LIBRARIES: [Library; 8] = [
         command: || {
             let mut command = Command::new(std::env::current_exe()?);
             command.env(AS_RUST_CLIENT, "1");
-            Ok(Ok(command))
+            Ok(command)
         },
     },
     Library {
         name: "python_confluent_kafka",
+        needs: &[Need::Python],
         runs: 11,
         transactions: 2,
         logins: &["SCRAM-SHA-512", "PLAIN"],
@@ -65,6 +68,7 @@ pub(crate) const LIBRARIES: [Library; 8] = [
     },
     Library {
         name: "python_kafka_python",
+        needs: &[Need::Python],
         runs: 9,
         transactions: 0,
         logins: &["SCRAM-SHA-256", "PLAIN"],
@@ -75,6 +79,7 @@ pub(crate) const LIBRARIES: [Library; 8] = [
     },
     Library {
         name: "python_aiokafka",
+        needs: &[Need::Python],
         runs: 8,
         transactions: 0,
         logins: &["SCRAM-SHA-512", "PLAIN"],
@@ -85,16 +90,18 @@ pub(crate) const LIBRARIES: [Library; 8] = [
     },
     Library {
         name: "java_kafka_clients",
+        needs: &[Need::JAVA],
         runs: 8,
         transactions: 3,
         logins: &["SCRAM-SHA-512", "PLAIN"],
         calls: (4, 2),
         old_versions: false,
         consumer_protocol: true,
-        command: || Ok(toolchain::java()?.map(|java| java.command("Client"))),
+        command: || Ok(toolchain::java()?.command("Client")),
     },
     Library {
         name: "go_franz_go",
+        needs: &[Need::Go],
         runs: 10,
         transactions: 2,
         logins: &["SCRAM-SHA-256", "PLAIN"],
@@ -105,6 +112,7 @@ pub(crate) const LIBRARIES: [Library; 8] = [
     },
     Library {
         name: "go_sarama",
+        needs: &[Need::Go],
         runs: 10,
         transactions: 0,
         logins: &["PLAIN"],
@@ -115,6 +123,7 @@ pub(crate) const LIBRARIES: [Library; 8] = [
     },
     Library {
         name: "node_kafkajs",
+        needs: &[Need::Node],
         runs: 8,
         transactions: 2,
         logins: &["SCRAM-SHA-512", "PLAIN"],
@@ -122,16 +131,20 @@ pub(crate) const LIBRARIES: [Library; 8] = [
         old_versions: false,
         consumer_protocol: false,
         command: || {
-            Ok(toolchain::node()?.map(|directory| {
-                let mut command = Command::new("node");
-                command.arg(directory.join("kafkajs.js"));
-                command
-            }))
+            let mut command = Command::new("node");
+            command.arg(toolchain::node()?.join("kafkajs.js"));
+            Ok(command)
         },
     },
 ];
 
 impl Library {
+    /// The toolchains of the libraries with these names.
+    pub(crate) fn needs_of(names: &[&str]) -> Vec<Need> {
+        let named = LIBRARIES.iter().filter(|library| names.contains(&library.name));
+        named.flat_map(|library| library.needs).copied().collect()
+    }
+
     /// The library with this name.
     pub(crate) fn named(name: &str) -> Tested<Library> {
         let found = LIBRARIES.iter().find(|library| library.name == name);
@@ -139,20 +152,16 @@ impl Library {
     }
 }
 
-fn python(program: &str) -> Toolchain<Command> {
-    Ok(toolchain::python()?.map(|interpreter| {
-        let mut command = Command::new(interpreter);
-        command.arg("-B").arg(paths::tests_crate().join("clients/python").join(program));
-        command
-    }))
+fn python(program: &str) -> Tested<Command> {
+    let mut command = Command::new(toolchain::python()?);
+    command.arg("-B").arg(paths::tests_crate().join("clients/python").join(program));
+    Ok(command)
 }
 
-fn go(library: &str) -> Toolchain<Command> {
-    Ok(toolchain::go()?.map(|program| {
-        let mut command = Command::new(program);
-        command.arg(library);
-        command
-    }))
+fn go(library: &str) -> Tested<Command> {
+    let mut command = Command::new(toolchain::go()?);
+    command.arg(library);
+    Ok(command)
 }
 
 /// A copy of a command, to run the same program again.
@@ -167,11 +176,11 @@ pub(crate) fn again(command: &Command) -> Command {
     copy
 }
 
-/// Runs one scene to its end. It must print "ok" `expected` times.
-pub(crate) fn play(command: &Command, arguments: &[&str], expected: usize) -> Tested {
+/// Runs one step to its end. It must print "ok" `expected` times.
+pub(crate) fn run(command: &Command, arguments: &[&str], expected: usize) -> Tested {
     let mut command = again(command);
     command.args(arguments);
-    let output = process::succeed(&mut command, b"", SCENE_DEADLINE)?;
+    let output = process::succeed(&mut command, b"", STEP_DEADLINE)?;
     let said = output.stdout.lines().filter(|line| line.starts_with("ok ")).count();
     assert_eq!(said, expected, "{arguments:?} passed over some of its runs:\n{}", output.stdout);
     Ok(())

@@ -2,7 +2,7 @@
 //!
 //! A member prints `assigned` with its partitions whenever they change, and `record` with the whole content
 //! of a record before it commits. It leaves the group at the end of its standard input. All members of a
-//! [`Stage`] are watched together.
+//! [`Processes`] are watched together.
 #![allow(clippy::disallowed_methods, reason = "members are processes that write to real files")]
 
 use std::collections::BTreeSet;
@@ -11,10 +11,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use libtest_mimic::Failed;
 use parking_lot::{Condvar, Mutex};
 use tempfile::TempDir;
-use vltava_tests::harness::{Tested, paths, process};
+use vltava_tests::harness::{Failed, Tested, paths};
 
 /// The time limit for everything that the members of a group wait for.
 const DEADLINE: Duration = Duration::from_mins(1);
@@ -32,7 +31,7 @@ pub(crate) struct Read {
 
 /// The output of a member so far.
 #[derive(Debug, Default)]
-pub(crate) struct Account {
+pub(crate) struct MemberOutput {
     /// Its partitions; `None` before the first assignment.
     pub(crate) owned: Option<BTreeSet<i32>>,
     /// The records that it has read, in order.
@@ -42,22 +41,22 @@ pub(crate) struct Account {
 }
 
 #[derive(Default)]
-struct Accounts {
-    all: Mutex<Vec<Account>>,
+struct Outputs {
+    all: Mutex<Vec<MemberOutput>>,
     changed: Condvar,
 }
 
 /// The members of one group, including dead ones. Members are identified by their numbers.
-pub(crate) struct Stage {
-    accounts: Arc<Accounts>,
+pub(crate) struct Processes {
+    outputs: Arc<Outputs>,
     processes: Vec<Child>,
     scratch: TempDir,
 }
 
-impl Stage {
-    pub(crate) fn new() -> Tested<Stage> {
-        let accounts = Arc::default();
-        Ok(Stage { accounts, processes: Vec::new(), scratch: paths::fresh("members")? })
+impl Processes {
+    pub(crate) fn new() -> Tested<Processes> {
+        let outputs = Arc::default();
+        Ok(Processes { outputs, processes: Vec::new(), scratch: paths::fresh("members")? })
     }
 
     /// Starts a member and returns its number.
@@ -68,20 +67,20 @@ impl Stage {
         let mut child = command.spawn()?;
         let stdout = child.stdout.take().ok_or("standard output is piped")?;
         self.processes.push(child);
-        self.accounts.all.lock().push(Account::default());
-        let accounts = Arc::clone(&self.accounts);
+        self.outputs.all.lock().push(MemberOutput::default());
+        let outputs = Arc::clone(&self.outputs);
         // Ends with the member's standard output.
         std::thread::spawn(move || {
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                let mut all = accounts.all.lock();
+                let mut all = outputs.all.lock();
                 if let Err(problem) = all[number].note(&line) {
                     all[number].problem = Some(problem.message().unwrap_or(&line).to_owned());
                 }
-                accounts.changed.notify_all();
+                outputs.changed.notify_all();
             }
-            let mut all = accounts.all.lock();
+            let mut all = outputs.all.lock();
             all[number].owned = None;
-            accounts.changed.notify_all();
+            outputs.changed.notify_all();
         });
         Ok(number)
     }
@@ -110,15 +109,15 @@ impl Stage {
     }
 
     /// Waits until the state of all members satisfies `reached`.
-    pub(crate) fn wait(&self, what: &str, reached: impl Fn(&[Account]) -> bool) -> Tested {
+    pub(crate) fn wait(&self, what: &str, reached: impl Fn(&[MemberOutput]) -> bool) -> Tested {
         let end = Instant::now() + DEADLINE;
-        let mut all = self.accounts.all.lock();
+        let mut all = self.outputs.all.lock();
         while !reached(&all) {
-            if all.iter().any(|account| account.problem.is_some()) {
+            if all.iter().any(|output| output.problem.is_some()) {
                 drop(all);
                 return Err(self.failed(what));
             }
-            if self.accounts.changed.wait_until(&mut all, end).timed_out() {
+            if self.outputs.changed.wait_until(&mut all, end).timed_out() {
                 drop(all);
                 return Err(self.failed(&format!("{what}: not within {DEADLINE:?}")));
             }
@@ -127,17 +126,17 @@ impl Stage {
     }
 
     /// Accesses the state of all members.
-    pub(crate) fn look<T>(&self, look: impl FnOnce(&[Account]) -> T) -> T {
-        look(&self.accounts.all.lock())
+    pub(crate) fn inspect<T>(&self, inspect: impl FnOnce(&[MemberOutput]) -> T) -> T {
+        inspect(&self.outputs.all.lock())
     }
 
     /// A failure with everything known about the members.
     pub(crate) fn failed(&self, what: &str) -> Failed {
         let mut message = what.to_owned();
-        for (number, account) in self.accounts.all.lock().iter().enumerate() {
-            let (owned, reads) = (&account.owned, account.reads.len());
+        for (number, output) in self.outputs.all.lock().iter().enumerate() {
+            let (owned, reads) = (&output.owned, output.reads.len());
             let stderr = std::fs::read_to_string(self.stderr_path(number)).unwrap_or_default();
-            let problem = account.problem.as_deref().unwrap_or("none");
+            let problem = output.problem.as_deref().unwrap_or("none");
             let head = format!("owns {owned:?}, read {reads}, problem: {problem}");
             message = format!("{message}\n--- member {number} {head}\n{stderr}");
         }
@@ -149,7 +148,7 @@ impl Stage {
     }
 }
 
-impl Drop for Stage {
+impl Drop for Processes {
     fn drop(&mut self) {
         for process in &mut self.processes {
             // This fails for those that have ended as expected.
@@ -159,7 +158,7 @@ impl Drop for Stage {
     }
 }
 
-impl Account {
+impl MemberOutput {
     /// Parses a line from a member.
     fn note(&mut self, line: &str) -> Tested {
         let (word, rest) = line.split_once('\t').unwrap_or((line, ""));
@@ -180,10 +179,9 @@ impl Account {
     }
 }
 
-/// A member's command: the library's program with the arguments of its scene.
+/// A member's command: the library's program with the arguments of its step.
 pub(crate) fn command(program: &Command, arguments: &[&str]) -> Command {
     let mut command = super::library::again(program);
     command.args(arguments);
-    process::without_our_variables(&mut command);
     command
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use libtest_mimic::Failed;
 use rdkafka::admin::{
     AdminClient, AdminOptions, AlterConfig, NewTopic, ResourceSpecifier, TopicReplication,
 };
@@ -18,7 +17,7 @@ use rdkafka::message::{BorrowedMessage, Header, Headers, Message, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, DeliveryResult, Producer, ProducerContext, ThreadedProducer};
 use rdkafka::topic_partition_list::TopicPartitionListElem;
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
-use vltava_tests::harness::{RawClient, Tested, now_ms, requests};
+use vltava_tests::harness::{Failed, RawClient, Tested, now_ms, requests};
 
 const PARTITIONS: i32 = 3;
 const RECORDS: i32 = 300;
@@ -27,7 +26,7 @@ const DEADLINE: Duration = Duration::from_mins(1);
 const OLD: [(&str, &str); 2] =
     [("api.version.request", "false"), ("broker.version.fallback", "0.11.0")];
 
-/// Runs the scene from the command line.
+/// Runs the step from the command line.
 pub(crate) fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -38,7 +37,7 @@ pub(crate) fn main() -> ExitCode {
         }
         ["describe", bootstrap, group, topic] => describe(bootstrap, group, topic),
         ["delete", bootstrap, group, topic] => delete(bootstrap, group, topic),
-        _ => Err(Failed::from(format!("no such scene: {words:?}"))),
+        _ => Err(Failed::from(format!("no such step: {words:?}"))),
     };
     match played {
         Ok(()) => ExitCode::SUCCESS,

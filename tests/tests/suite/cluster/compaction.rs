@@ -1,14 +1,10 @@
 //! Compacted topics on three nodes, with real clients, while nodes are killed.
 //!
 //! Whoever reads such a topic must find the last value of each key, and the topic must stay small.
-//!
-//! `VLTAVA_TEST_SEED` repeats the choice of the victims.
 
 use std::collections::BTreeMap;
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use libtest_mimic::Trial;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use rdkafka::config::ClientConfig;
@@ -19,7 +15,8 @@ use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedPr
 use rdkafka::{Offset, TopicPartitionList};
 use vltava_tests::harness::{self, Cluster, RawClient, Tested, requests};
 
-const BINARY: &str = env!("CARGO_BIN_EXE_vltava-under-test");
+use crate::suite::BINARY;
+
 const NODES: usize = 3;
 const PARTITIONS: i32 = 2;
 const KEYS: usize = 300;
@@ -33,11 +30,6 @@ const CONFIGS: [(&str, &str); 4] = [
     ("delete.retention.ms", "200"),
 ];
 
-fn main() -> ExitCode {
-    let trials = vec![Trial::test("a_table_survives_kills_and_stays_small", a_table_survives)];
-    harness::run(trials, 1)
-}
-
 /// What a reader finds: the last value of each key, and how many records it had to read.
 #[derive(Debug, Default)]
 struct Found {
@@ -46,8 +38,8 @@ struct Found {
     tombstones: usize,
 }
 
-fn a_table_survives() -> Tested {
-    let mut random = ChaCha8Rng::seed_from_u64(harness::seed("compaction"));
+pub(super) fn a_table_survives() -> Tested {
+    let mut random = ChaCha8Rng::seed_from_u64(harness::seed());
     let often = |options: harness::BrokerOptions, _| options.set("log.cleaner.backoff.ms", "200");
     let mut cluster = Cluster::start_with(BINARY, NODES, often)?;
     let mut client = RawClient::connect(&cluster.bootstrap())?;

@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use serde_json::{Value, json};
 use vltava_node::peers::request::PeerApi;
@@ -12,7 +12,8 @@ use vltava_tests::harness::{
     BrokerOptions, Cluster, RawBatch, RawClient, Tested, now_ms, process, requests,
 };
 
-use super::{BINARY, NODES, PATIENCE};
+use super::{NODES, TIMEOUT};
+use crate::suite::{BINARY, vltava};
 
 /// Higher than any valid epoch.
 const ABSURD: u64 = 1 << 62;
@@ -28,7 +29,7 @@ fn connect(
     request: Option<(PeerApi, &Value)>,
 ) -> Tested<Value> {
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let version = vltava_replication::codec::FRAME_VERSION;
     let hello = json!({ "from": from, "purpose": purpose, "versions": [version, version] });
     stream.write_all(b"VLTV")?;
@@ -68,17 +69,17 @@ pub(crate) fn defective_node() -> Tested {
     let directory_ids: Vec<_> = (0..NODES)
         .map(|at| told["controllers"][at]["directory_id"].as_str().unwrap_or_default())
         .collect();
-    let stranger = identity(77, "x", cluster_id);
+    let outsider = identity(77, "x", cluster_id);
     let second = identity(2, directory_ids[1], cluster_id);
 
-    let frames = connect(&addresses[0], &stranger, &json!({ "Frames": "Control" }), None)?;
+    let frames = connect(&addresses[0], &outsider, &json!({ "Frames": "Control" }), None)?;
     assert!(frames.get("Refused").is_some(), "{frames}");
     let heartbeat = |at: usize, epoch: &Value| {
         json!({ "directory_id": directory_ids[at], "directory_epoch": epoch, "replica": at + 1,
                 "is_full": false })
     };
     let absurd = json!(ABSURD);
-    for from in [&stranger, &second] {
+    for from in [&outsider, &second] {
         for (api, request) in
             [(PeerApi::Heartbeat, heartbeat(0, &absurd)), (PeerApi::DiscardMetadata, Value::Null)]
         {
@@ -130,14 +131,14 @@ pub(crate) fn taken_id() -> Tested {
     let mut cluster = Cluster::start(BINARY, NODES)?;
     let data = tempfile::tempdir()?;
     let peers = format!("127.0.0.1:{}", stable_port()?);
-    let mut another = Command::new(BINARY);
-    process::without_our_variables(&mut another)
+    let mut another = vltava();
+    another
         .args(["serve", "--node-id", "2", "--join", cluster.peer_address(1)])
         .args(["--listen", "127.0.0.1:0", "--admin", "off", "--listen-peers", &peers])
         .arg("--data-dir")
         .arg(data.path())
         .stdin(Stdio::null());
-    let refused = process::run(&mut another, b"", PATIENCE)?;
+    let refused = process::run(&mut another, b"", TIMEOUT)?;
     let expected = format!("node 2 is there, at {}: choose another id", cluster.peer_address(2));
     assert!(!refused.status.success() && refused.stderr.contains(&expected), "{refused:?}");
 
@@ -184,8 +185,8 @@ pub(crate) fn wrong_clock() -> Tested {
     cluster.node(1).restart()?;
     let bootstrap = cluster.node(2).bootstrap().to_owned();
     let command = |words: &[&str]| {
-        let mut command = Command::new(BINARY);
-        process::succeed(command.args(words).args(["--bootstrap", &bootstrap]), b"", PATIENCE)
+        let mut command = vltava();
+        process::succeed(command.args(words).args(["--bootstrap", &bootstrap]), b"", TIMEOUT)
     };
     cluster.await_in_sync(&kept, NODES)?;
     let led = |cluster: &Cluster, topic: &str| {

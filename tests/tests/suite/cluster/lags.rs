@@ -5,7 +5,7 @@ use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use serde_json::Value;
 use vltava_tests::harness::{Cluster, RawBatch, RawClient, Tested, now_ms, requests};
 
-use super::BINARY;
+use crate::suite::BINARY;
 
 /// More nodes than replicas and than metadata voters.
 const NODES: usize = 4;
@@ -13,8 +13,8 @@ const PARTITIONS: i32 = 8;
 const RECORDS: i64 = 10;
 
 /// The body of a response with status 200.
-fn told(cluster: &Cluster, node: usize, path: &str) -> Tested<Option<Value>> {
-    let answer = cluster.ask_admin(node, path)?;
+fn get_json(cluster: &Cluster, node: usize, path: &str) -> Tested<Option<Value>> {
+    let answer = cluster.get_admin(node, path)?;
     let Some((head, body)) = answer.split_once("\r\n\r\n") else { return Ok(None) };
     Ok(if head.starts_with("HTTP/1.1 200") { Some(serde_json::from_str(body)?) } else { None })
 }
@@ -44,11 +44,11 @@ pub(super) fn all_partitions() -> Tested {
     let behind = i64::from(PARTITIONS) * RECORDS;
     for node in 1..=NODES {
         cluster.await_that(|cluster| {
-            let report = told(cluster, node, &format!("/groups/{group}"))?;
+            let report = get_json(cluster, node, &format!("/groups/{group}"))?;
             Ok(report.filter(|report| report["lag_records"] == behind))
         })?;
         let overview = cluster.await_that(|cluster| {
-            let overview = told(cluster, node, "/console/api/overview")?;
+            let overview = get_json(cluster, node, "/console/api/overview")?;
             let is_told = |it: &Value| it["name"] == *group && it["lag_records"] == behind;
             let groups =
                 |it: &Value| it["groups"].as_array().is_some_and(|it| it.iter().any(is_told));

@@ -3,12 +3,13 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use vltava_tests::harness::cluster::Busy;
+use vltava_tests::harness::cluster::LoadedCluster;
 use vltava_tests::harness::{BrokerOptions, Cluster, Tested, paths, process};
 
-use super::{BINARY, NODES, PATIENCE, copied};
+use super::{NODES, TIMEOUT, copied};
+use crate::suite::{BINARY, vltava};
 
 const SECRET: &str = "Q2VydGFpbmx5LCAzMiBieXRlcyBvZiByYW5kb21uZXNz";
 const FILE: &str = "VLTAVA_CLUSTER_SECRET_FILE";
@@ -21,16 +22,16 @@ fn write_secret(path: &Path) -> Tested<String> {
 }
 
 fn status(cluster: &mut Cluster) -> Tested<String> {
-    let mut command = Command::new(BINARY);
+    let mut command = vltava();
     command.args(["cluster", "status", "--bootstrap", cluster.node(1).bootstrap()]);
-    Ok(process::succeed(&mut command, b"", PATIENCE)?.stdout)
+    Ok(process::succeed(&mut command, b"", TIMEOUT)?.stdout)
 }
 
 /// Nodes get the secret one after the other, and then refuse whoever has none. Clients notice nothing.
 pub(crate) fn closed_under_load() -> Tested {
     let scratch = paths::fresh("secret")?;
     let file = write_secret(&scratch.path().join("cluster.secret"))?;
-    let mut busy = Busy::start(Cluster::start(BINARY, NODES)?)?;
+    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
     let named = "Without TLS to other nodes: node ";
     assert!(!status(&mut busy.cluster)?.contains(named));
     for optional in ["true", "false"] {
@@ -44,24 +45,27 @@ pub(crate) fn closed_under_load() -> Tested {
             if optional == "true" && node == 1 {
                 let status = status(&mut busy.cluster)?;
                 assert!(status.contains(&format!("{named}2, 3.")), "{status}");
-                let health = busy.cluster.ask_admin(1, "/health")?;
+                let health = busy.cluster.get_admin(1, "/health")?;
                 assert!(health.contains("links without TLS: node 2, 3"), "{health}");
             }
         }
         assert!(!status(&mut busy.cluster)?.contains(named));
-        busy.go_on()?;
+        busy.await_progress()?;
     }
     for node in 1..=NODES {
-        let mut stranger = TcpStream::connect(busy.cluster.peer_address(node))?;
-        stranger
+        let mut plaintext = TcpStream::connect(busy.cluster.peer_address(node))?;
+        plaintext
             .write_all(b"VLTV without a certificate, and long enough for any hello ........")?;
         let mut answer = Vec::new();
         // The rest of the message may be answered with a reset.
-        let _ = stranger.read_to_end(&mut answer);
-        assert!(!answer.starts_with(b"V"), "node {node} speaks with a stranger: {answer:?}");
+        let _ = plaintext.read_to_end(&mut answer);
+        assert!(
+            !answer.starts_with(b"V"),
+            "node {node} answers a peer without a certificate: {answer:?}"
+        );
     }
     busy.cluster.node(1).kill9()?;
-    busy.go_on()?;
+    busy.await_progress()?;
     busy.cluster.node(1).restart()?;
     busy.await_in_sync()?;
     busy.finish().map(drop)
@@ -73,15 +77,14 @@ pub(crate) fn another_key() -> Tested {
     let scratch = paths::fresh("secret")?;
     let file = write_secret(&scratch.path().join("cluster.secret"))?;
     let closed = |options: BrokerOptions, _| options.environment(FILE, &file);
-    let mut busy = Busy::start(Cluster::start_with(BINARY, NODES, closed)?)?;
+    let mut busy = LoadedCluster::start(Cluster::start_with(BINARY, NODES, closed)?)?;
     busy.await_in_sync()?;
     assert!(busy.cluster.node(3).terminate()?.success());
     let copy = copied(busy.cluster.node(3))?;
     std::fs::remove_file(copy.join("node.key"))?;
     let address = |node| format!("{node}={}", busy.cluster.peer_address(node));
     let peers = (1..=NODES).map(address).collect::<Vec<_>>().join(",");
-    let mut thief = Command::new(BINARY);
-    let mut thief = process::without_our_variables(&mut thief)
+    let mut impostor = vltava()
         .args(["serve", "--node-id", "3", "--peers", &peers, "--listen", "127.0.0.1:0"])
         .args(["--admin", "off", "--data-dir"])
         .arg(&copy)
@@ -94,15 +97,15 @@ pub(crate) fn another_key() -> Tested {
         let reason = "this node 3 does not have the key of its data directory";
         Ok(cluster.stderr_tails().contains(reason).then_some(()))
     });
-    thief.kill()?;
-    thief.wait()?;
+    impostor.kill()?;
+    impostor.wait()?;
     refused?;
-    busy.go_on()?;
+    busy.await_progress()?;
     busy.cluster.node(3).restart()?;
     busy.await_in_sync()?;
     // With an empty disk, a node gets another key.
     busy.cluster.node(2).wipe()?;
-    busy.go_on()?;
+    busy.await_progress()?;
     busy.cluster.node(2).restart()?;
     busy.await_in_sync()?;
     busy.finish().map(drop)

@@ -4,21 +4,23 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::Command;
 use std::time::Duration;
 
 use kafka_protocol::messages::{
     ApiVersionsRequest, DescribeQuorumRequest, TopicName, describe_quorum_request,
 };
 use kafka_protocol::protocol::StrBytes;
-use libtest_mimic::{Completion, Trial};
 use vltava_protocol::ErrorCode;
-use vltava_tests::harness::cluster::Busy;
+use vltava_tests::harness::cluster::LoadedCluster;
 use vltava_tests::harness::{
-    self, Broker, BrokerOptions, Cluster, Network, RawBatch, RawClient, Tested, Volume, load,
-    now_ms, process, requests, trial,
+    Broker, BrokerOptions, Cluster, Need, Network, RawBatch, RawClient, Suite, Tested, load,
+    now_ms, process, requests,
 };
 
+use crate::suite::{BINARY, PlainTest, vltava};
+
+mod compaction;
 mod identity;
 mod lags;
 mod links;
@@ -26,73 +28,80 @@ mod moves;
 mod racks;
 mod recovery;
 
-/// The binary under test.
-const BINARY: &str = env!("CARGO_BIN_EXE_vltava-under-test");
 const NODES: usize = 3;
 const FIVE: usize = 5;
 /// How long a command may take.
-const PATIENCE: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
-type Row = (&'static str, fn(&Network) -> Tested);
+/// Tests with producers and a consumer group that run all the time.
+const UNDER_LOAD: &[PlainTest] = &[
+    ("five_nodes_survive_two_failures_at_once", two_of_five),
+    ("rolling_restart_loses_nothing", rolling_restart),
+    ("rolling_upgrade_raises_the_cluster_version", upgrade),
+    ("suspended_leader_is_replaced", frozen_leader),
+    ("wiped_node_is_refilled_and_votes_again", wiped_disk),
+    ("older_copy_of_a_disk_is_refused", older_copy),
+    ("copy_of_a_running_node_is_refused", running_copy),
+    ("new_node_joins_and_leads_partitions", joining),
+    ("drained_node_can_be_removed", leaving),
+    ("undrained_node_gets_its_replicas_back", moves::drained_and_back),
+    ("damaged_metadata_is_replaced_from_other_nodes", damaged_metadata),
+    ("tls_between_nodes_is_enabled_under_load", links::closed_under_load),
+    ("node_without_its_directory_key_is_refused", links::another_key),
+];
 
-fn main() -> ExitCode {
-    let on_networks: [Row; 3] = [
-        ("a_leader_that_is_cut_off_acknowledges_nothing", cut_off),
-        ("a_link_that_works_one_way_is_no_link", one_way),
-        ("links_may_be_slow_and_lose_packets", slow_links),
-    ];
-    let on_networks = on_networks.map(|(name, test)| {
-        Trial::ignorable_test(name, move || match Network::unavailable() {
-            Some(skipped) => skipped,
-            None => test(&Network::new(NODES)?).map(|()| Completion::Completed),
-        })
-    });
-    let mut trials = vec![
-        trial("a_killed_node_costs_nothing", killed_nodes),
-        trial("two_of_five_nodes_cost_nothing", two_of_five),
-        trial("nodes_restart_one_after_the_other", rolling_restart),
-        trial("nodes_get_a_newer_version_one_after_the_other", upgrade),
-        trial("a_node_that_stands_still_is_passed_over", frozen_leader),
-        trial("a_wiped_disk_is_filled_again", wiped_disk),
-        trial("an_older_copy_of_a_disk_is_refused", older_copy),
-        trial("a_copy_of_a_running_node_is_refused", running_copy),
-        trial("a_node_joins_and_takes_part", joining),
-        trial("a_node_is_drained_and_leaves", leaving),
-        trial("a_drained_node_gets_back_what_it_had", moves::drained_and_back),
-        trial("the_last_of_two_replicas_goes_on_alone", survivor),
-        trial("what_is_left_of_a_partition_goes_on_when_told", recovery::lost_majority),
-        trial("what_is_left_of_a_cluster_goes_on_when_told", recovery::lost_cluster),
-        trial("who_was_given_up_too_early_comes_back", recovery::given_up_too_early),
-        trial("nothing_is_given_out_twice_after_a_loss", recovery::given_out_once),
-        trial("a_transaction_that_was_open_at_a_loss_is_aborted", recovery::open_transaction),
-        trial("a_defective_node_does_not_end_the_others", identity::defective_node),
-        trial("an_id_that_is_taken_is_refused", identity::taken_id),
-        trial("a_wrong_clock_deletes_nothing", identity::wrong_clock),
-        trial("a_damaged_replica_is_filled_again", damaged_replica),
-        trial("a_flipped_bit_is_found_and_healed", flipped_bit),
-        trial("damaged_metadata_is_given_anew", damaged_metadata),
-        trial("consumers_read_from_their_own_rack", racks::reading),
-        trial("members_get_the_partitions_of_their_own_rack", racks::assigning),
-        trial("who_asks_for_three_copies_gets_no_word_before", all_copies),
-        trial("links_are_closed_under_load", links::closed_under_load),
-        trial("the_secret_alone_makes_nobody_another_node", links::another_key),
-        trial("every_node_tells_how_late_a_group_is", lags::all_partitions),
-    ];
-    trials.extend(on_networks);
-    trials.push(Trial::ignorable_test("a_node_with_a_full_disk_leads_nothing", || {
-        match Volume::unavailable() {
-            Some(skipped) => skipped,
-            None => moves::full_disk().map(|()| Completion::Completed),
-        }
-    }));
-    harness::run(trials, 1)
+/// Tests that write a few records, and mostly wait for the nodes.
+const WITHOUT_LOAD: &[PlainTest] = &[
+    ("one_of_two_replicas_refills_the_other", survivor),
+    ("partition_without_majority_recovers_after_accepted_loss", recovery::lost_majority),
+    ("cluster_without_majority_recovers_after_accepted_loss", recovery::lost_cluster),
+    ("nodes_rejoin_after_their_loss_was_accepted", recovery::given_up_too_early),
+    ("offsets_and_ids_are_not_reused_after_a_loss", recovery::given_out_once),
+    ("transaction_open_at_a_loss_is_aborted", recovery::open_transaction),
+    ("invalid_peer_requests_stop_no_node", identity::defective_node),
+    ("duplicate_node_id_is_refused", identity::taken_id),
+    ("wrong_clock_deletes_nothing", identity::wrong_clock),
+    ("replica_with_a_missing_segment_is_replaced", damaged_replica),
+    ("replica_with_a_flipped_bit_is_replaced", flipped_bit),
+    ("consumers_read_from_their_own_rack", racks::reading),
+    ("members_get_the_partitions_of_their_own_rack", racks::assigning),
+    ("min_insync_replicas_above_the_majority_is_enforced", all_copies),
+    ("every_node_reports_the_lag_of_a_group", lags::all_partitions),
+];
+
+pub(super) fn add(suite: &mut Suite) {
+    suite.add("sigkill_of_each_node_loses_nothing", killed_nodes).takes(15, 80);
+    for (name, test) in UNDER_LOAD {
+        suite.add(name, test).system().takes(15, 80);
+    }
+    for (name, test) in WITHOUT_LOAD {
+        suite.add(name, test).system().takes(8, 30);
+    }
+    for (name, test) in [
+        ("isolated_leader_acknowledges_nothing", cut_off as fn(&Network) -> Tested),
+        ("one_way_link_loses_nothing", one_way),
+        ("slow_and_lossy_links_lose_nothing", slow_links),
+    ] {
+        suite
+            .add(name, move || test(&Network::new(NODES)?))
+            .needs(&[Need::Namespaces])
+            .takes(15, 70);
+    }
+    suite
+        .add("node_with_a_full_disk_leads_nothing", moves::full_disk)
+        .needs(&[Need::Mounts])
+        .takes(15, 70);
+    suite
+        .add("compacted_topic_survives_sigkill_and_stays_small", compaction::a_table_survives)
+        .system()
+        .takes(20, 60);
 }
 
 fn killed_nodes() -> Tested {
-    let mut busy = Busy::start(Cluster::start(BINARY, NODES)?)?;
+    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
     for node in [1, 2, 3, 1] {
         busy.cluster.node(node).kill9()?;
-        busy.go_on()?;
+        busy.await_progress()?;
         busy.cluster.node(node).restart()?;
         busy.await_in_sync()?;
     }
@@ -103,12 +112,12 @@ fn killed_nodes() -> Tested {
 fn two_of_five() -> Tested {
     let everywhere =
         |options: BrokerOptions, _| options.set("default.replication.factor", &FIVE.to_string());
-    let mut busy = Busy::start(Cluster::start_with(BINARY, FIVE, everywhere)?)?;
+    let mut busy = LoadedCluster::start(Cluster::start_with(BINARY, FIVE, everywhere)?)?;
     for nodes in [[1, 2], [3, 4], [5, 1]] {
         for node in nodes {
             busy.cluster.node(node).kill9()?;
         }
-        busy.go_on()?;
+        busy.await_progress()?;
         busy.cluster.restart(&nodes)?;
         busy.topics.iter().try_for_each(|topic| busy.cluster.await_in_sync(topic, FIVE))?;
     }
@@ -116,11 +125,11 @@ fn two_of_five() -> Tested {
 }
 
 fn rolling_restart() -> Tested {
-    let mut busy = Busy::start(Cluster::start(BINARY, NODES)?)?;
+    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
     for node in 1..=NODES {
         let status = busy.cluster.node(node).terminate()?;
         assert!(status.success(), "{status}");
-        busy.go_on()?;
+        busy.await_progress()?;
         busy.cluster.node(node).restart()?;
         busy.await_in_sync()?;
     }
@@ -138,21 +147,21 @@ fn upgrade() -> Tested {
     let is_at = |version: i16| {
         move |cluster: &Cluster| Ok((cluster_version(cluster)? == version).then_some(()))
     };
-    let mut busy = Busy::start(Cluster::start(BINARY, NODES)?)?;
+    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
     let old = cluster_version(&busy.cluster)?;
     let new = old + 1;
     for node in 1..=NODES {
         assert_eq!(cluster_version(&busy.cluster)?, old, "node {node} does not know another one");
         newest(busy.cluster.node(node), new)?;
-        busy.go_on()?;
+        busy.await_progress()?;
         busy.await_in_sync()?;
     }
     busy.cluster.await_that(is_at(new))?;
     newest(busy.cluster.node(3), old)?;
-    let health = busy.cluster.ask_admin(3, "/health")?;
+    let health = busy.cluster.get_admin(3, "/health")?;
     let reason = format!("it needs version {new} of the cluster; this build knows {old}");
     assert!(health.contains(&reason), "{health}");
-    busy.go_on()?;
+    busy.await_progress()?;
     newest(busy.cluster.node(3), new)?;
     busy.await_in_sync()?;
     busy.finish().map(drop)
@@ -169,25 +178,25 @@ fn cluster_version(cluster: &Cluster) -> Tested<i16> {
 }
 
 fn frozen_leader() -> Tested {
-    let mut busy = Busy::start(Cluster::start(BINARY, NODES)?)?;
+    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
     let leader = busy.cluster.leader(&busy.topics[0], 0)?;
     busy.cluster.node(leader).freeze()?;
     // Until it is detected, clients that use it have to wait.
-    busy.go_on()?;
+    busy.await_progress()?;
     busy.cluster.node(leader).thaw()?;
     busy.await_in_sync()?;
     busy.finish().map(drop)
 }
 
 fn wiped_disk() -> Tested {
-    let mut busy = Busy::start(Cluster::start(BINARY, NODES)?)?;
+    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
     busy.cluster.node(2).wipe()?;
-    busy.go_on()?;
+    busy.await_progress()?;
     busy.cluster.node(2).restart()?;
     busy.await_in_sync()?;
     // Its vote counts: the others are no majority now.
     busy.cluster.node(1).kill9()?;
-    busy.go_on()?;
+    busy.await_progress()?;
     busy.cluster.node(1).restart()?;
     busy.await_in_sync()?;
     busy.finish().map(drop)
@@ -196,7 +205,7 @@ fn wiped_disk() -> Tested {
 /// A node returns with an old copy of its disk, which lacks its later promises. The others reject it, and
 /// remember this across restarts.
 fn older_copy() -> Tested {
-    let mut busy = Busy::start(Cluster::start(BINARY, NODES)?)?;
+    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
     busy.cluster.node(3).terminate()?;
     let copy = copied(busy.cluster.node(3))?;
     for _ in 0..2 {
@@ -213,7 +222,7 @@ fn older_copy() -> Tested {
 /// A node returns with a copy that was made while it ran, like a snapshot of its machine. So it has not been
 /// started since.
 fn running_copy() -> Tested {
-    let mut busy = Busy::start(Cluster::start(BINARY, NODES)?)?;
+    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
     busy.cluster.node(3).freeze()?;
     let copy = copied(busy.cluster.node(3))?;
     busy.cluster.node(3).thaw()?;
@@ -242,8 +251,8 @@ fn node_row(data_dir: &Path) -> Tested<String> {
     let files = std::fs::read_dir(data_dir.join("wal"))?.map(|file| Ok(file?.path()));
     let mut files = files.collect::<Tested<Vec<_>>>()?;
     files.sort();
-    let mut command = Command::new(BINARY);
-    let dumped = process::succeed(command.args(["log", "dump"]).args(files), b"", PATIENCE)?.stdout;
+    let mut command = vltava();
+    let dumped = process::succeed(command.args(["log", "dump"]).args(files), b"", TIMEOUT)?.stdout;
     let row = dumped.lines().rfind(|line| line.contains(" node NodeState "));
     Ok(row.ok_or("no row of the node")?.to_owned())
 }
@@ -252,12 +261,12 @@ fn node_row(data_dir: &Path) -> Tested<String> {
 fn copied(node: &Broker) -> Tested<PathBuf> {
     let copy = node.data_dir().with_extension("copy");
     let mut command = Command::new("cp");
-    process::succeed(command.arg("-a").args([node.data_dir(), &copy]), b"", PATIENCE)?;
+    process::succeed(command.arg("-a").args([node.data_dir(), &copy]), b"", TIMEOUT)?;
     Ok(copy)
 }
 
 /// The third node is rejected with an older copy of its data, but accepted with an empty disk.
-fn refuses(mut busy: Busy, copy: &Path) -> Tested {
+fn refuses(mut busy: LoadedCluster, copy: &Path) -> Tested {
     let data = busy.cluster.node(3).data_dir().to_owned();
     busy.cluster.node(3).kill9()?;
     std::fs::remove_dir_all(&data)?;
@@ -267,7 +276,7 @@ fn refuses(mut busy: Busy, copy: &Path) -> Tested {
         let reason = refused.message().unwrap_or_default();
         assert!(reason.contains("an old copy of its data"), "{reason}");
     }
-    busy.go_on()?;
+    busy.await_progress()?;
     busy.cluster.node(3).wipe()?;
     busy.cluster.node(3).restart()?;
     busy.await_in_sync()?;
@@ -275,7 +284,7 @@ fn refuses(mut busy: Busy, copy: &Path) -> Tested {
 }
 
 fn joining() -> Tested {
-    let mut busy = Busy::start(Cluster::start(BINARY, NODES)?)?;
+    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
     let node = busy.cluster.join()?;
     let topic = {
         let mut client = RawClient::connect(busy.cluster.node(node).bootstrap())?;
@@ -287,24 +296,24 @@ fn joining() -> Tested {
         Ok(is_here.then_some(()))
     };
     busy.cluster.await_that(leads)?;
-    busy.go_on()?;
+    busy.await_progress()?;
     busy.finish().map(drop)
 }
 
 fn leaving() -> Tested {
-    let mut busy = Busy::start(Cluster::start(BINARY, NODES)?)?;
+    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
     busy.cluster.join()?;
     let bootstrap = busy.cluster.node(2).bootstrap().to_owned();
-    let say = |words: &[&str]| {
-        let mut command = Command::new(BINARY);
+    let cluster_command = |words: &[&str]| {
+        let mut command = vltava();
         command.arg("cluster").args(words).args(["--bootstrap", &bootstrap]);
-        process::succeed(&mut command, b"", PATIENCE)
+        process::succeed(&mut command, b"", TIMEOUT)
     };
-    say(&["drain", "1"])?;
-    busy.go_on()?;
+    cluster_command(&["drain", "1"])?;
+    busy.await_progress()?;
     busy.cluster.node(1).kill9()?;
-    say(&["remove", "1"])?;
-    busy.go_on()?;
+    cluster_command(&["remove", "1"])?;
+    busy.await_progress()?;
     let refused = busy.cluster.node(1).restart().expect_err("the others do not know it any more");
     let reason = refused.message().unwrap_or_default();
     assert!(reason.contains("node 1 was removed from the cluster"), "{reason}");
@@ -314,14 +323,14 @@ fn leaving() -> Tested {
             assert!(nodes.len() == NODES && !nodes.contains(&1), "{topic}: {nodes:?}");
         }
     }
-    let status = say(&["status"])?.stdout;
+    let status = cluster_command(&["status"])?.stdout;
     assert!(status.contains("No problems"), "{status}");
     busy.finish().map(drop)
 }
 
 /// Clients can still reach the old leader, but the other nodes cannot.
 fn cut_off(network: &Network) -> Tested {
-    let busy = Busy::start(Cluster::start_on(BINARY, NODES, network)?)?;
+    let busy = LoadedCluster::start(Cluster::start_on(BINARY, NODES, network)?)?;
     let topic = &busy.topics[0];
     let leader = busy.cluster.leader(topic, 0)?;
     let mut client = requests::leaders(&busy.cluster.bootstrap(), topic, 1)?.remove(0);
@@ -331,7 +340,7 @@ fn cut_off(network: &Network) -> Tested {
         network.cut(*other, leader)?;
     }
     // The old leader may accept the batch, but cannot acknowledge it. Whether the batch survives is
-    // undefined, so it uses a maker of its own.
+    // undefined, so it uses a producer of its own.
     let mut batch = RawBatch::of(1, now_ms());
     batch.records[0].value = Some(b"99 0 -".to_vec());
     let mut request = requests::produce_request(topic, 0, -1, batch.encode());
@@ -339,7 +348,7 @@ fn cut_off(network: &Network) -> Tested {
     let answer = client.call(requests::PRODUCE_VERSION, &request)?;
     let code = answer.responses[0].partition_responses[0].error_code;
     assert_ne!(code, 0, "a leader without a majority has acknowledged");
-    busy.go_on()?;
+    busy.await_progress()?;
     for other in &others {
         network.join(leader, *other)?;
         network.join(*other, leader)?;
@@ -349,12 +358,12 @@ fn cut_off(network: &Network) -> Tested {
 }
 
 fn one_way(network: &Network) -> Tested {
-    let busy = Busy::start(Cluster::start_on(BINARY, NODES, network)?)?;
+    let busy = LoadedCluster::start(Cluster::start_on(BINARY, NODES, network)?)?;
     let leader = busy.cluster.leader(&busy.topics[0], 0)?;
     let other = leader % NODES + 1;
     for (from, to) in [(leader, other), (other, leader)] {
         network.cut(from, to)?;
-        busy.go_on()?;
+        busy.await_progress()?;
         network.join(from, to)?;
         busy.await_in_sync()?;
     }
@@ -363,10 +372,10 @@ fn one_way(network: &Network) -> Tested {
 
 /// The link of each node in turn, including the leader's, is much too slow for the load.
 fn slow_links(network: &Network) -> Tested {
-    let busy = Busy::start(Cluster::start_on(BINARY, NODES, network)?)?;
+    let busy = LoadedCluster::start(Cluster::start_on(BINARY, NODES, network)?)?;
     for node in 1..=NODES {
         network.slow_down(node)?;
-        busy.go_on()?;
+        busy.await_progress()?;
         network.speed_up(node)?;
         busy.await_in_sync()?;
         busy.audit()?;
@@ -429,7 +438,7 @@ fn flipped_bit() -> Tested {
 fn damaged_metadata() -> Tested {
     const VICTIM: usize = 2;
     let often = |options: BrokerOptions, _| options.set("log.scrub.interval.ms", "1000");
-    let mut busy = Busy::start(Cluster::start_with(BINARY, NODES, often)?)?;
+    let mut busy = LoadedCluster::start(Cluster::start_with(BINARY, NODES, often)?)?;
     for is_running in [false, true] {
         busy.cluster.node(VICTIM).terminate()?;
         if is_running {
@@ -438,11 +447,10 @@ fn damaged_metadata() -> Tested {
         }
         flip_metadata(busy.cluster.node(VICTIM).data_dir())?;
         if is_running {
-            busy.cluster.await_that(|it| Ok(it.metrics(VICTIM).is_err().then_some(())))?;
-            let status = busy.cluster.node(VICTIM).terminate()?;
+            let status = busy.cluster.node(VICTIM).await_exit()?;
             assert!(!status.success(), "{status}");
         }
-        busy.go_on()?;
+        busy.await_progress()?;
         busy.cluster.node(VICTIM).restart()?;
         busy.await_in_sync()?;
         busy.cluster.await_that(|it| Ok((metadata_voters(it)? == NODES).then_some(())))?;
@@ -541,9 +549,9 @@ fn heal(mut cluster: Cluster, damage: fn(&Path) -> std::io::Result<()>) -> Teste
 fn survivor() -> Tested {
     let mut cluster = Cluster::start(BINARY, NODES)?;
     let topic = requests::unique("pair");
-    let mut command = Command::new(BINARY);
+    let mut command = vltava();
     command.args(["topic", "create", &topic, "--replication-factor", "2", "--bootstrap"]);
-    process::succeed(command.arg(cluster.bootstrap()), b"", PATIENCE)?;
+    process::succeed(command.arg(cluster.bootstrap()), b"", TIMEOUT)?;
     let produce = |cluster: &Cluster| {
         let mut leader = requests::leaders(&cluster.bootstrap(), &topic, 1)?.remove(0);
         let batch = RawBatch::of_size(10, now_ms()).encode();

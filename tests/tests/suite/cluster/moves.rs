@@ -1,31 +1,30 @@
 //! Replicas leave nodes and return, and leadership leaves a node with a full disk.
 
-use std::process::Command;
-
-use vltava_tests::harness::cluster::Busy;
+use vltava_tests::harness::cluster::LoadedCluster;
 use vltava_tests::harness::{BrokerOptions, Cluster, Tested, Volume, process};
 
-use super::{BINARY, NODES, PATIENCE};
+use super::{NODES, TIMEOUT};
+use crate::suite::{BINARY, vltava};
 
 /// A node is drained although no other node can take its replicas, and then gets them back. Clients and
 /// groups continue all the time, and at the end everything is as before.
 pub(crate) fn drained_and_back() -> Tested {
-    let busy = Busy::start(Cluster::start(BINARY, NODES)?)?;
+    let busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
     busy.await_in_sync()?;
-    let told = say(&busy.cluster, &["drain", "3"])?;
+    let told = cluster_command(&busy.cluster, &["drain", "3"])?;
     assert!(told.contains("lose a replica"), "{told}");
     assert!(told.contains("node 3 is empty"), "{told}");
-    let status = say(&busy.cluster, &["status"])?;
+    let status = cluster_command(&busy.cluster, &["status"])?;
     assert!(status.contains("Partitions with two replicas"), "{status}");
-    busy.go_on()?;
+    busy.await_progress()?;
     busy.cluster.await_coordinators()?;
-    say(&busy.cluster, &["undrain", "3"])?;
+    cluster_command(&busy.cluster, &["undrain", "3"])?;
     busy.await_in_sync()?;
     busy.cluster.await_in_sync("__consumer_offsets", NODES)?;
-    say(&busy.cluster, &["balance"])?;
+    cluster_command(&busy.cluster, &["balance"])?;
     busy.cluster.await_coordinators()?;
     busy.cluster.await_that(|cluster| {
-        let status = say(cluster, &["status"])?;
+        let status = cluster_command(cluster, &["status"])?;
         Ok(status.contains("No problems: any single node can be stopped").then_some(()))
     })?;
     busy.finish().map(drop)
@@ -39,7 +38,7 @@ pub(crate) fn full_disk() -> Tested {
     let cluster = Cluster::start_with(BINARY, NODES, |options: BrokerOptions, node| {
         if node == 1 { options.data_dir(&data) } else { options }
     })?;
-    let busy = Busy::start(cluster)?;
+    let busy = LoadedCluster::start(cluster)?;
     busy.await_in_sync()?;
     let leads = |cluster: &Cluster| {
         let mut partitions = Vec::new();
@@ -51,21 +50,21 @@ pub(crate) fn full_disk() -> Tested {
     assert!(leads(&busy.cluster)?, "each node leads its share");
     let filler = volume.fill()?;
     busy.cluster.await_that(|cluster| Ok((!leads(cluster)?).then_some(())))?;
-    busy.go_on()?;
-    let status = say(&busy.cluster, &["status"])?;
+    busy.await_progress()?;
+    let status = cluster_command(&busy.cluster, &["status"])?;
     assert!(status.contains("The disk of node 1 is full"), "{status}");
     volume.free(&filler)?;
     busy.await_in_sync()?;
     busy.cluster.await_that(|cluster| {
-        say(cluster, &["balance"])?;
+        cluster_command(cluster, &["balance"])?;
         Ok(leads(cluster)?.then_some(()))
     })?;
-    busy.go_on()?;
+    busy.await_progress()?;
     busy.finish().map(drop)
 }
 
-fn say(cluster: &Cluster, words: &[&str]) -> Tested<String> {
-    let mut command = Command::new(BINARY);
+fn cluster_command(cluster: &Cluster, words: &[&str]) -> Tested<String> {
+    let mut command = vltava();
     command.arg("cluster").args(words).args(["--bootstrap", &cluster.bootstrap()]);
-    Ok(process::succeed(&mut command, b"", PATIENCE)?.stdout)
+    Ok(process::succeed(&mut command, b"", TIMEOUT)?.stdout)
 }

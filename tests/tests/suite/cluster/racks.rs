@@ -12,7 +12,8 @@ use vltava_tests::harness::{
     BrokerOptions, Cluster, RawBatch, RawClient, Tested, now_ms, requests,
 };
 
-use super::{BINARY, NODES, PATIENCE};
+use super::{NODES, TIMEOUT};
+use crate::suite::BINARY;
 
 fn in_rack(options: BrokerOptions, node: usize) -> BrokerOptions {
     options.set("broker.rack", &format!("rack-{node}"))
@@ -43,7 +44,7 @@ pub(super) fn reading() -> Tested {
         .set("client.rack", format!("rack-{near}"))
         .create()?;
     consumer.subscribe(&[&topic])?;
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     let mut offsets = Vec::new();
     while offsets.len() < 12 && Instant::now() < end {
         // A poll also returns nothing while the group assigns partitions.

@@ -1,7 +1,5 @@
 //! Most disks are lost permanently, and an operator continues with what is left.
 
-use std::process::Command;
-
 use rdkafka::ClientConfig;
 use rdkafka::error::KafkaError;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
@@ -9,7 +7,8 @@ use vltava_tests::harness::{
     Cluster, RawBatch, RawClient, Tested, batch, load, now_ms, process, requests,
 };
 
-use super::{BINARY, NODES, PATIENCE, metadata_voters};
+use super::{NODES, TIMEOUT, metadata_voters};
+use crate::suite::{BINARY, vltava};
 
 /// The first offset of a log that may have lost its end.
 const AFTER_A_LOSS: i64 = 1_000_000_000;
@@ -54,9 +53,9 @@ pub(crate) fn lost_cluster() -> Tested {
     let mut cluster = Cluster::start(BINARY, NODES)?;
     let topic = filled_topic(&cluster, NODES)?;
     let pairs = requests::unique("pairs");
-    let mut command = Command::new(BINARY);
+    let mut command = vltava();
     command.args(["topic", "create", &pairs, "--partitions", "3", "--replication-factor", "2"]);
-    process::succeed(command.args(["--bootstrap", &cluster.bootstrap()]), b"", PATIENCE)?;
+    process::succeed(command.args(["--bootstrap", &cluster.bootstrap()]), b"", TIMEOUT)?;
     for node in [2, 3] {
         cluster.node(node).wipe()?;
     }
@@ -136,9 +135,9 @@ pub(crate) fn given_out_once() -> Tested {
     let (another, _) = requests::init_producer(&mut RawClient::connect(&left)?)?;
     assert!(another > producer + 1000, "{another} after {producer}");
     let fresh = requests::unique("fresh");
-    let mut command = Command::new(BINARY);
+    let mut command = vltava();
     command.args(["topic", "create", &fresh, "--partitions", "1", "--replication-factor", "3"]);
-    process::succeed(command.args(["--bootstrap", &left]), b"", PATIENCE)?;
+    process::succeed(command.args(["--bootstrap", &left]), b"", TIMEOUT)?;
     come_back(&mut cluster, &others)?;
     cluster.await_in_sync(&fresh, NODES)?;
     cluster.await_in_sync(&topic, NODES)?;
@@ -171,10 +170,10 @@ pub(crate) fn open_transaction() -> Tested {
         let record = BaseRecord::<str, str>::to(&topic).partition(0).payload("record");
         producer.send(record).map_err(|(error, _)| error)
     };
-    producer.init_transactions(PATIENCE)?;
+    producer.init_transactions(TIMEOUT)?;
     producer.begin_transaction()?;
     send()?;
-    producer.flush(PATIENCE)?;
+    producer.flush(TIMEOUT)?;
     cluster.await_in_sync("__transaction_state", NODES)?;
     let left = cluster.leader(&topic, 0)?;
     for node in (1..=NODES).filter(|node| *node != left) {
@@ -182,14 +181,14 @@ pub(crate) fn open_transaction() -> Tested {
     }
     recover(&mut cluster, left, &["--accept-loss", "--metadata"])?;
     send()?;
-    let refused = producer.commit_transaction(PATIENCE);
+    let refused = producer.commit_transaction(TIMEOUT);
     let is_abortable =
         matches!(&refused, Err(KafkaError::Transaction(it)) if it.txn_requires_abort());
     assert!(is_abortable, "{refused:?}");
-    producer.abort_transaction(PATIENCE)?;
+    producer.abort_transaction(TIMEOUT)?;
     producer.begin_transaction()?;
     send()?;
-    Ok(producer.commit_transaction(PATIENCE)?)
+    Ok(producer.commit_transaction(TIMEOUT)?)
 }
 
 /// Writes a record and returns its offset.
@@ -210,7 +209,7 @@ fn come_back(cluster: &mut Cluster, nodes: &[usize]) -> Tested {
     // They may become ready before they learn about it.
     let _ = cluster.restart(nodes);
     for node in nodes {
-        cluster.await_that(|it| Ok(it.metrics(*node).is_err().then_some(())))?;
+        cluster.node(*node).await_exit()?;
     }
     cluster.restart(nodes)
 }
@@ -244,7 +243,7 @@ fn is_whole(cluster: &Cluster, topic: &str, partitions: usize) -> Tested<Option<
 
 /// The output of `vltava cluster recover` on a node.
 fn recover(cluster: &mut Cluster, node: usize, words: &[&str]) -> Tested<String> {
-    let mut command = Command::new(BINARY);
+    let mut command = vltava();
     command.args(["cluster", "recover", "--bootstrap", cluster.node(node).bootstrap()]);
-    process::succeed(command.args(words), b"", PATIENCE).map(|ended| ended.stdout)
+    process::succeed(command.args(words), b"", TIMEOUT).map(|ended| ended.stdout)
 }

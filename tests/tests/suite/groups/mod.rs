@@ -4,7 +4,6 @@
 //! process or an isolated machine.
 
 use std::collections::BTreeSet;
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -18,13 +17,16 @@ use kafka_protocol::messages::{
     JoinGroupRequest, OffsetFetchRequest, SyncGroupRequest,
 };
 use kafka_protocol::protocol::StrBytes;
-use libtest_mimic::Failed;
 use parking_lot::Mutex;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::message::Message;
 use vltava_tests::harness::batch::RawBatch;
-use vltava_tests::harness::{self, Broker, BrokerOptions, RawClient, Tested, now_ms, requests};
+use vltava_tests::harness::{
+    Broker, BrokerOptions, Failed, RawClient, Suite, Tested, now_ms, requests,
+};
+
+use crate::suite::BINARY;
 
 const PARTITIONS: i32 = 6;
 const RECORDS: i32 = 50;
@@ -33,26 +35,21 @@ const DEADLINE: Duration = Duration::from_mins(1);
 const SESSION_MS: i32 = 6_000;
 const REBALANCE_IN_PROGRESS: i16 = 27;
 
-/// A test and its name; it gets the address of a new broker.
-type Row = (&'static str, fn(&str) -> Tested);
-
-fn main() -> ExitCode {
-    let rows: [Row; 2] = [
-        ("a_silent_member_loses_its_partitions_to_the_others", silent_member),
-        ("groups_begin_anew_when_their_topic_is_deleted", deleted_topic),
-    ];
-    let trials = rows.map(|(name, test)| {
-        harness::trial(name, move || {
-            let options = BrokerOptions::new(env!("CARGO_BIN_EXE_vltava-under-test"))
-                .set("group.initial.rebalance.delay.ms", "500");
-            let broker = Broker::start(options)?;
-            test(broker.bootstrap()).map_err(|failed| {
-                let message = failed.message().unwrap_or("no message");
-                Failed::from(format!("{message}\n--- broker\n{}", broker.stderr_tail()))
-            })
-        })
-    });
-    harness::run(trials.into(), 1)
+pub(super) fn add(suite: &mut Suite) {
+    for (name, test, seconds) in [
+        (
+            "silent_member_loses_its_partitions_to_the_others",
+            silent_member as fn(&str) -> Tested,
+            9,
+        ),
+        ("groups_restart_when_the_offsets_topic_is_deleted", deleted_topic, 3),
+    ] {
+        let test = suite.add(name, move || {
+            let options = BrokerOptions::new(BINARY).set("group.initial.rebalance.delay.ms", "500");
+            test(Broker::start(options)?.bootstrap())
+        });
+        test.portable(true).takes(seconds, 20);
+    }
 }
 
 fn silent_member(bootstrap: &str) -> Tested {

@@ -9,14 +9,14 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
 use kafka_protocol::messages::{FetchRequest, OffsetForLeaderEpochRequest};
 use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, batch, now_ms, requests};
 
-use crate::Row;
+use crate::suite::BrokerTest;
 
-pub(crate) const ROWS: &[Row] = &[
+pub(crate) const TESTS: &[BrokerTest] = &[
     ("offset_out_of_range_is_1", offset_out_of_range_is_1),
     ("end_of_log_is_empty", end_of_log_is_empty),
     ("offset_inside_a_batch_gives_it_whole", offset_inside_a_batch_gives_it_whole),
     ("first_batch_is_whole_whatever_the_limits", first_batch_is_whole_whatever_the_limits),
-    ("later_partitions_get_what_is_left", later_partitions_get_what_is_left),
+    ("later_partitions_get_the_remaining_bytes", later_partitions_get_the_remaining_bytes),
     ("partition_limit_stops_between_batches", partition_limit_stops_between_batches),
     ("nonsense_limits_never_hang", nonsense_limits_never_hang),
     ("waits_for_min_bytes", waits_for_min_bytes),
@@ -87,7 +87,7 @@ fn first_batch_is_whole_whatever_the_limits(broker: &Broker) -> Tested {
 }
 
 /// Only the first partition with data may exceed the limit of the whole response.
-fn later_partitions_get_what_is_left(broker: &Broker) -> Tested {
+fn later_partitions_get_the_remaining_bytes(broker: &Broker) -> Tested {
     let (mut client, topic) = filled(broker, "later", 2)?;
     let second = requests::produce_request(&topic, 1, -1, RawBatch::of(2, now_ms()).encode());
     client.call(requests::PRODUCE_VERSION, &second)?;

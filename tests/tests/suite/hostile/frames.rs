@@ -16,9 +16,9 @@ use vltava_tests::harness::{
     Broker, RawBatch, RawClient, Tested, good_client, now_ms, raw, requests,
 };
 
-use crate::Row;
+use crate::suite::BrokerTest;
 
-pub(crate) const ROWS: &[Row] = &[
+pub(crate) const TESTS: &[BrokerTest] = &[
     ("negative_length_closes", |broker| length_closes(broker, -1)),
     ("most_negative_length_closes", |broker| length_closes(broker, i32::MIN)),
     ("zero_length_closes", |broker| length_closes(broker, 0)),
@@ -28,7 +28,7 @@ pub(crate) const ROWS: &[Row] = &[
     ("frame_never_completed", frame_never_completed),
     ("large_frame_never_completed", large_frame_never_completed),
     ("request_too_long_for_its_api_closes", request_too_long_for_its_api_closes),
-    ("many_partitions_of_nothing_close", many_partitions_of_nothing_close),
+    ("many_empty_partitions_close", many_empty_partitions_close),
     ("long_requests_are_served", long_requests_are_served),
     ("header_cut_short_closes", header_cut_short_closes),
     ("one_byte_at_a_time_is_served", one_byte_at_a_time_is_served),
@@ -91,7 +91,7 @@ fn large_frame_never_completed(broker: &Broker) -> Tested {
     }
     good_client::check(broker.bootstrap())?;
     if let Some(resident) = broker.resident_bytes()? {
-        assert!(resident <= crate::RESIDENT_BYTES_MAX, "promises alone cost {resident} bytes");
+        assert!(resident <= super::RESIDENT_BYTES_MAX, "promises alone cost {resident} bytes");
     }
     for client in &mut clients {
         client.finish()?;
@@ -113,7 +113,7 @@ fn request_too_long_for_its_api_closes(broker: &Broker) -> Tested {
 }
 
 /// Only Produce requests may be this long, for their records.
-fn many_partitions_of_nothing_close(broker: &Broker) -> Tested {
+fn many_empty_partitions_close(broker: &Broker) -> Tested {
     const PARTITIONS: i32 = 1_000_000;
     if broker.is_external() {
         return Ok(());
@@ -326,7 +326,7 @@ fn client_that_never_reads(broker: &Broker) -> Tested {
     }
     good_client::check(broker.bootstrap())?;
     if let Some(resident) = broker.resident_bytes()? {
-        assert!(resident <= crate::RESIDENT_BYTES_MAX, "unread answers cost {resident} bytes");
+        assert!(resident <= super::RESIDENT_BYTES_MAX, "unread answers cost {resident} bytes");
     }
     Ok(())
 }

@@ -16,18 +16,17 @@ use kafka_protocol::messages::{
     LeaveGroupRequest, OffsetCommitRequest, OffsetFetchRequest, SyncGroupRequest,
 };
 use kafka_protocol::protocol::StrBytes;
-use libtest_mimic::Failed;
 use vltava_tests::harness::raw::with_header;
-use vltava_tests::harness::{Broker, RawClient, Tested, requests};
+use vltava_tests::harness::{Broker, Failed, RawClient, Tested, requests};
 
-use crate::Row;
+use crate::suite::BrokerTest;
 
-pub(crate) const ROWS: &[Row] = &[
+pub(crate) const TESTS: &[BrokerTest] = &[
     ("the_longest_group_id_is_a_group", the_longest_group_id_is_a_group),
     ("an_assignment_over_the_size_of_a_batch_is_refused", too_large_an_assignment),
     ("a_commit_over_the_size_of_a_batch_is_refused", too_large_a_commit),
-    ("counts_that_lie_close_the_connection", counts_that_lie),
-    ("members_that_vanish_keep_nobody_waiting", members_that_vanish),
+    ("false_counts_close_the_connection", false_counts),
+    ("disconnected_members_block_no_rebalance", members_that_vanish),
 ];
 
 /// How long a coordinator may take to be created or loaded.
@@ -181,7 +180,7 @@ fn too_large_a_commit(broker: &Broker) -> Tested {
     Ok(())
 }
 
-fn counts_that_lie(broker: &Broker) -> Tested {
+fn false_counts(broker: &Broker) -> Tested {
     for count in [i32::MAX, 1 << 24, -2] {
         let mut client = RawClient::connect(broker.bootstrap())?;
         let mut body = BytesMut::new();

@@ -1,7 +1,5 @@
 //! Groups and topics of extreme size.
 
-use std::time::{Duration, Instant};
-
 use bytes::Bytes;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::leave_group_request::MemberIdentity;
@@ -13,14 +11,14 @@ use kafka_protocol::messages::{
     LeaveGroupRequest, OffsetCommitRequest,
 };
 use kafka_protocol::protocol::StrBytes;
-use vltava_tests::harness::{Broker, RawClient, Tested, requests};
+use vltava_tests::harness::{Broker, RawClient, Tested, requests, until};
 
-use crate::Row;
+use crate::suite::BrokerTest;
 
-pub(crate) const ROWS: &[Row] = &[
+pub(crate) const TESTS: &[BrokerTest] = &[
     ("group_id_of_30_kb", group_id_of_30_kb),
     ("member_metadata_of_1_mb", member_metadata_of_1_mb),
-    ("joins_that_nobody_waits_for", joins_that_nobody_waits_for),
+    ("abandoned_joins_block_no_member", abandoned_joins_block_no_member),
     ("a_hundred_thousand_partitions_in_one_topic", a_hundred_thousand_partitions_in_one_topic),
     ("twenty_thousand_topics_in_one_request", twenty_thousand_topics_in_one_request),
 ];
@@ -28,7 +26,6 @@ pub(crate) const ROWS: &[Row] = &[
 const JOIN_VERSION: i16 = 5;
 /// A broker's error codes while its coordinator is being created or loaded.
 const NOT_YET: [i16; 3] = [14, 15, 16];
-const PATIENCE: Duration = Duration::from_mins(1);
 
 fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
@@ -36,15 +33,9 @@ fn text(text: &str) -> StrBytes {
 
 /// Repeats a request until its group's coordinator is available.
 fn coordinated<T>(mut ask: impl FnMut() -> Tested<T>, code: impl Fn(&T) -> i16) -> Tested<T> {
-    let began = Instant::now();
-    loop {
-        let answer = ask()?;
-        if !NOT_YET.contains(&code(&answer)) {
-            return Ok(answer);
-        }
-        assert!(began.elapsed() < PATIENCE, "no coordinator");
-        std::thread::yield_now();
-    }
+    until("the group has a coordinator", || {
+        Ok(Some(ask()?).filter(|answer| !NOT_YET.contains(&code(answer))))
+    })
 }
 
 fn find_coordinator(client: &mut RawClient, group: &str) -> Tested {
@@ -134,13 +125,13 @@ fn member_metadata_of_1_mb(broker: &Broker) -> Tested {
         leave(&mut client, &group, &joined.member_id)?;
     }
     if let Some(resident) = broker.resident_bytes()? {
-        assert!(resident <= crate::RESIDENT_BYTES_MAX, "members cost {resident} bytes");
+        assert!(resident <= super::RESIDENT_BYTES_MAX, "members cost {resident} bytes");
     }
     Ok(())
 }
 
 /// Members that join and disconnect before they get a response.
-fn joins_that_nobody_waits_for(broker: &Broker) -> Tested {
+fn abandoned_joins_block_no_member(broker: &Broker) -> Tested {
     let group = requests::unique("vanishing");
     for _ in 0..200 {
         let mut client = RawClient::connect(broker.bootstrap())?;

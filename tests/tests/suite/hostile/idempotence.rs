@@ -2,9 +2,9 @@
 
 use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, now_ms, requests};
 
-use crate::Row;
+use crate::suite::BrokerTest;
 
-pub(crate) const ROWS: &[Row] = &[
+pub(crate) const TESTS: &[BrokerTest] = &[
     ("producer_ids_are_unique", producer_ids_are_unique),
     ("sequence_gap_is_45", sequence_gap_is_45),
     ("duplicate_gets_the_original_offset", duplicate_gets_the_original_offset),

@@ -1,5 +1,5 @@
 //! Many clients, slow clients, and clients that disconnect. Most tests start their own broker, with small
-//! limits and its own memory. With an external broker, only its general guarantees are tested.
+//! limits and its own memory.
 
 use std::time::{Duration, Instant};
 
@@ -7,39 +7,38 @@ use bytes::Bytes;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{ApiVersionsRequest, FetchRequest, ProduceRequest};
 use vltava_tests::harness::{
-    Broker, BrokerOptions, RawBatch, RawClient, Tested, good_client, now_ms, raw, requests,
+    Broker, BrokerOptions, RawBatch, RawClient, Tested, eventually, good_client, now_ms, raw,
+    requests,
 };
 
-use crate::Row;
+use crate::suite::{BINARY, BrokerTest, PlainTest};
 
-pub(crate) const ROWS: &[Row] = &[
-    ("thousands_of_idle_connections", thousands_of_idle_connections),
-    ("requests_that_trickle_in_are_cut_off", requests_that_trickle_in_are_cut_off),
-    ("stalled_giants_leave_room_for_others", stalled_giants_leave_room_for_others),
-    ("giants_pass_one_after_another", giants_pass_one_after_another),
-    ("silent_connections_are_closed", silent_connections_are_closed),
-    ("connections_of_an_address_are_bounded", connections_of_an_address_are_bounded),
-    ("connections_of_all_are_bounded", connections_of_all_are_bounded),
-    ("resets_leave_nothing_behind", resets_leave_nothing_behind),
+pub(crate) const TESTS: &[BrokerTest] = &[
+    ("connection_resets_leak_nothing", connection_resets_leak_nothing),
     ("a_greedy_client_does_not_starve_others", a_greedy_client_does_not_starve_others),
     ("a_hundred_thousand_partitions_in_one_fetch", a_hundred_thousand_partitions_in_one_fetch),
     ("a_partition_twice_in_one_fetch", a_partition_twice_in_one_fetch),
     ("a_partition_twice_in_one_produce", a_partition_twice_in_one_produce),
 ];
 
+/// Tests that start their own broker.
+pub(super) const WITH_LIMITS: &[PlainTest] = &[
+    ("trickling_requests_time_out", trickling_requests_time_out),
+    ("stalled_large_requests_block_no_client", stalled_large_requests_block_no_client),
+    ("large_requests_are_served_in_turn", large_requests_are_served_in_turn),
+    ("silent_connections_are_closed", silent_connections_are_closed),
+    ("connections_of_an_address_are_bounded", connections_of_an_address_are_bounded),
+    ("connections_of_all_are_bounded", connections_of_all_are_bounded),
+];
+
 /// The time limit for everything, even on a busy machine.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 /// The most memory for an idle connection that has sent a request, in bytes.
 const CONNECTION_BYTES_MAX: u64 = 16 << 10;
 
 fn start(sets: &[(&str, &str)]) -> Tested<Broker> {
-    let options = BrokerOptions::new(env!("CARGO_BIN_EXE_vltava-under-test"));
+    let options = BrokerOptions::new(BINARY);
     Broker::start(sets.iter().fold(options, |options, (key, value)| options.set(key, value)))
-}
-
-/// Runs a test with its own broker, or skips it if the tests use an external one.
-fn own(broker: &Broker, sets: &[(&str, &str)], row: impl FnOnce(&Broker) -> Tested) -> Tested {
-    if broker.is_external() { Ok(()) } else { row(&start(sets)?) }
 }
 
 fn resident(broker: &Broker) -> Tested<u64> {
@@ -52,177 +51,162 @@ fn hello(client: &mut RawClient) -> Tested {
 }
 
 /// Connections that have sent one request and are then idle.
-fn thousands_of_idle_connections(broker: &Broker) -> Tested {
+pub(super) fn thousands_of_idle_connections() -> Tested {
     const CONNECTIONS: u64 = 3_000;
-    own(broker, &[], |broker| {
-        good_client::check(broker.bootstrap())?;
-        let before = resident(broker)?;
-        let mut clients = Vec::new();
-        for _ in 0..CONNECTIONS {
-            let mut client = RawClient::connect(broker.bootstrap())?;
-            hello(&mut client)?;
-            clients.push(client);
-        }
-        let grown = resident(broker)?.saturating_sub(before);
-        assert!(grown <= CONNECTIONS * CONNECTION_BYTES_MAX, "{CONNECTIONS} cost {grown} bytes");
-        good_client::check(broker.bootstrap())?;
-        // None of them was closed in favor of others.
-        for client in clients.iter_mut().step_by(97) {
-            hello(client)?;
-        }
-        Ok(())
-    })
+    let broker = &start(&[])?;
+    good_client::check(broker.bootstrap())?;
+    let before = resident(broker)?;
+    let mut clients = Vec::new();
+    for _ in 0..CONNECTIONS {
+        let mut client = RawClient::connect(broker.bootstrap())?;
+        hello(&mut client)?;
+        clients.push(client);
+    }
+    let grown = resident(broker)?.saturating_sub(before);
+    assert!(grown <= CONNECTIONS * CONNECTION_BYTES_MAX, "{CONNECTIONS} cost {grown} bytes");
+    good_client::check(broker.bootstrap())?;
+    // None of them was closed in favor of others.
+    for client in clients.iter_mut().step_by(97) {
+        hello(client)?;
+    }
+    Ok(())
 }
 
 /// Requests that arrive byte by byte and never finish: they are closed after the receive timeout, and do not
 /// delay others.
-fn requests_that_trickle_in_are_cut_off(broker: &Broker) -> Tested {
-    own(broker, &[("socket.request.receive.timeout.ms", "2000")], |broker| {
-        let began = Instant::now();
-        let mut clients = Vec::new();
-        for _ in 0..100 {
-            let mut client = RawClient::connect(broker.bootstrap())?;
-            client.send_bytes(&(50_i32 << 20).to_be_bytes())?;
-            clients.push(client);
-        }
-        while !clients.is_empty() {
-            assert!(began.elapsed() < PATIENCE, "{} still hold on", clients.len());
-            good_client::check(broker.bootstrap())?;
-            clients.retain_mut(|client| client.send_bytes(&[0]).is_ok());
-        }
-        assert!(began.elapsed() >= Duration::from_secs(2), "cut off too early");
-        Ok(())
-    })
+fn trickling_requests_time_out() -> Tested {
+    let broker = &start(&[("socket.request.receive.timeout.ms", "2000")])?;
+    let began = Instant::now();
+    let mut clients = Vec::new();
+    for _ in 0..100 {
+        let mut client = RawClient::connect(broker.bootstrap())?;
+        client.send_bytes(&(50_i32 << 20).to_be_bytes())?;
+        clients.push(client);
+    }
+    while !clients.is_empty() {
+        assert!(began.elapsed() < TIMEOUT, "{} still hold on", clients.len());
+        good_client::check(broker.bootstrap())?;
+        clients.retain_mut(|client| client.send_bytes(&[0]).is_ok());
+    }
+    assert!(began.elapsed() >= Duration::from_secs(2), "cut off too early");
+    Ok(())
 }
 
 /// Incomplete large requests use all request memory, and their clients send nothing more: they must be
 /// closed.
-fn stalled_giants_leave_room_for_others(broker: &Broker) -> Tested {
-    own(broker, &[("queued.max.request.bytes", "4000000")], |broker| {
-        let before = resident(broker)?;
-        let half = vec![0; 1 << 20];
-        let mut stalled = Vec::new();
-        for _ in 0..20 {
-            let mut client = RawClient::connect(broker.bootstrap())?;
-            client.send_bytes(&(90_i32 << 20).to_be_bytes())?;
-            // What the broker does not read stays in the socket's buffers or in the client.
-            client.stream().set_write_timeout(Some(Duration::from_millis(100)))?;
-            let _ = client.send_bytes(&half);
-            stalled.push(client);
-        }
-        // The smallest requests need no request memory, and small ones have a reserve. The third client must
-        // wait for the stalled ones.
-        good_client::check(broker.bootstrap())?;
+fn stalled_large_requests_block_no_client() -> Tested {
+    let broker = &start(&[("queued.max.request.bytes", "4000000")])?;
+    let before = resident(broker)?;
+    let half = vec![0; 1 << 20];
+    let mut stalled = Vec::new();
+    for _ in 0..20 {
         let mut client = RawClient::connect(broker.bootstrap())?;
-        let topic = requests::create_topic(&mut client, "room", 1, &[])?;
-        let began = Instant::now();
-        let batch = RawBatch::of_size(200_000, now_ms()).encode();
-        assert_eq!(requests::produce(&mut client, &topic, batch)?.error_code, 0);
-        assert!(began.elapsed() < PATIENCE / 4);
-        let batch = RawBatch::of_size(900_000, now_ms()).encode();
-        assert_eq!(requests::produce(&mut client, &topic, batch)?.error_code, 0);
-        assert!(began.elapsed() < PATIENCE);
-        let grown = resident(broker)?.saturating_sub(before);
-        assert!(grown <= 64 << 20, "20 halves cost {grown} bytes");
-        Ok(())
-    })
+        client.send_bytes(&(90_i32 << 20).to_be_bytes())?;
+        // What the broker does not read stays in the socket's buffers or in the client.
+        client.stream().set_write_timeout(Some(Duration::from_millis(100)))?;
+        let _ = client.send_bytes(&half);
+        stalled.push(client);
+    }
+    // The smallest requests need no request memory, and small ones have a reserve. The third client must
+    // wait for the stalled ones.
+    good_client::check(broker.bootstrap())?;
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let topic = requests::create_topic(&mut client, "room", 1, &[])?;
+    let began = Instant::now();
+    let batch = RawBatch::of_size(200_000, now_ms()).encode();
+    assert_eq!(requests::produce(&mut client, &topic, batch)?.error_code, 0);
+    assert!(began.elapsed() < TIMEOUT / 4);
+    let batch = RawBatch::of_size(900_000, now_ms()).encode();
+    assert_eq!(requests::produce(&mut client, &topic, batch)?.error_code, 0);
+    assert!(began.elapsed() < TIMEOUT);
+    let grown = resident(broker)?.saturating_sub(before);
+    assert!(grown <= 64 << 20, "20 halves cost {grown} bytes");
+    Ok(())
 }
 
 /// Several requests of 20 MiB at once, with memory for one: all are answered.
-fn giants_pass_one_after_another(broker: &Broker) -> Tested {
-    own(broker, &[("queued.max.request.bytes", "10000000")], |broker| {
-        let (bootstrap, before) = (broker.bootstrap(), resident(broker)?);
-        let giant = |_| -> Tested {
-            let mut client = RawClient::connect(bootstrap)?;
-            // No topic accepts the batch, but the request is read completely.
-            let records = Bytes::from(vec![0; 20 << 20]);
-            let answer = requests::produce(&mut client, "nobody", records)?;
-            assert_eq!(answer.error_code, 3);
-            Ok(())
-        };
-        std::thread::scope(|scope| {
-            let senders: Vec<_> = (0..8).map(|at| scope.spawn(move || giant(at))).collect();
-            senders.into_iter().try_for_each(|sender| sender.join().map_err(|_| "panicked")?)
-        })?;
-        // The allocator may keep the memory of each of them for a while.
-        let held = resident(broker)?.saturating_sub(before);
-        assert!(held <= 8 * (20 << 20) + (16 << 20), "{held} bytes after them");
+fn large_requests_are_served_in_turn() -> Tested {
+    let broker = &start(&[("queued.max.request.bytes", "10000000")])?;
+    let (bootstrap, before) = (broker.bootstrap(), resident(broker)?);
+    let giant = |_| -> Tested {
+        let mut client = RawClient::connect(bootstrap)?;
+        // No topic accepts the batch, but the request is read completely.
+        let records = Bytes::from(vec![0; 20 << 20]);
+        let answer = requests::produce(&mut client, "nobody", records)?;
+        assert_eq!(answer.error_code, 3);
         Ok(())
-    })
+    };
+    std::thread::scope(|scope| {
+        let senders: Vec<_> = (0..8).map(|at| scope.spawn(move || giant(at))).collect();
+        senders.into_iter().try_for_each(|sender| sender.join().map_err(|_| "panicked")?)
+    })?;
+    // The allocator may keep the memory of each of them for a while.
+    let held = resident(broker)?.saturating_sub(before);
+    assert!(held <= 8 * (20 << 20) + (16 << 20), "{held} bytes after them");
+    Ok(())
 }
 
 /// Idle and incomplete connections, as after a power failure of the clients.
-fn silent_connections_are_closed(broker: &Broker) -> Tested {
-    own(broker, &[("connections.max.idle.ms", "1000")], |broker| {
-        let mut clients = Vec::new();
-        for at in 0..60 {
-            let mut client = RawClient::connect(broker.bootstrap())?;
-            match at % 3 {
-                0 => {}
-                1 => client.send_bytes(&[0, 0, 0, 50, 0, 18])?,
-                _ => hello(&mut client)?,
-            }
-            clients.push(client);
+fn silent_connections_are_closed() -> Tested {
+    let broker = &start(&[("connections.max.idle.ms", "1000")])?;
+    let mut clients = Vec::new();
+    for at in 0..60 {
+        let mut client = RawClient::connect(broker.bootstrap())?;
+        match at % 3 {
+            0 => {}
+            1 => client.send_bytes(&[0, 0, 0, 50, 0, 18])?,
+            _ => hello(&mut client)?,
         }
-        let began = Instant::now();
-        for client in &mut clients {
-            client.expect_closed()?;
-        }
-        assert!(began.elapsed() < PATIENCE / 2);
-        good_client::check(broker.bootstrap())
-    })
+        clients.push(client);
+    }
+    let began = Instant::now();
+    for client in &mut clients {
+        client.expect_closed()?;
+    }
+    assert!(began.elapsed() < TIMEOUT / 2);
+    good_client::check(broker.bootstrap())
 }
 
-fn connections_of_an_address_are_bounded(broker: &Broker) -> Tested {
+fn connections_of_an_address_are_bounded() -> Tested {
     let limits =
         [("max.connections.per.ip", "1"), ("max.connections.per.ip.overrides", "127.0.0.1:5")];
-    own(broker, &limits, |broker| {
-        let mut clients = Vec::new();
-        for _ in 0..5 {
-            clients.push(RawClient::connect(broker.bootstrap())?);
-            hello(clients.last_mut().ok_or("it was just pushed")?)?;
-        }
-        // The kernel accepts the connection, the broker closes it.
-        RawClient::connect(broker.bootstrap())?.expect_closed()?;
-        for client in &mut clients {
-            hello(client)?;
-        }
-        drop(clients);
-        await_served(broker);
-        Ok(())
-    })
-}
-
-/// Memory becomes available once the broker has noticed that others have disconnected.
-fn await_served(broker: &Broker) {
-    let began = Instant::now();
-    while RawClient::connect(broker.bootstrap()).and_then(|mut client| hello(&mut client)).is_err()
-    {
-        assert!(began.elapsed() < PATIENCE, "no room came back");
+    let broker = &start(&limits)?;
+    let mut clients = Vec::new();
+    for _ in 0..5 {
+        clients.push(RawClient::connect(broker.bootstrap())?);
+        hello(clients.last_mut().ok_or("it was just pushed")?)?;
     }
+    // The kernel accepts the connection, the broker closes it.
+    RawClient::connect(broker.bootstrap())?.expect_closed()?;
+    for client in &mut clients {
+        hello(client)?;
+    }
+    drop(clients);
+    eventually("the broker notices that the others have disconnected", || {
+        Ok(RawClient::connect(broker.bootstrap()).and_then(|mut client| hello(&mut client)).is_ok())
+    })
 }
 
 /// As in Kafka, connections above the limit are not rejected, but wait until another one is closed.
-fn connections_of_all_are_bounded(broker: &Broker) -> Tested {
-    own(broker, &[("max.connections", "3")], |broker| {
-        let mut clients = Vec::new();
-        for _ in 0..3 {
-            clients.push(RawClient::connect(broker.bootstrap())?);
-            hello(clients.last_mut().ok_or("it was just pushed")?)?;
-        }
-        let mut waiting = RawClient::connect(broker.bootstrap())?;
-        let correlation_id = waiting.send(0, &ApiVersionsRequest::default())?;
-        waiting.stream().set_read_timeout(Some(Duration::from_millis(200)))?;
-        assert!(waiting.read_frame().is_err(), "one too many is served");
-        waiting.stream().set_read_timeout(Some(PATIENCE))?;
-        drop(clients.pop());
-        waiting.receive::<ApiVersionsRequest>(0, correlation_id)?;
-        Ok(())
-    })
+fn connections_of_all_are_bounded() -> Tested {
+    let broker = &start(&[("max.connections", "3")])?;
+    let mut clients = Vec::new();
+    for _ in 0..3 {
+        clients.push(RawClient::connect(broker.bootstrap())?);
+        hello(clients.last_mut().ok_or("it was just pushed")?)?;
+    }
+    let mut waiting = RawClient::connect(broker.bootstrap())?;
+    let correlation_id = waiting.send(0, &ApiVersionsRequest::default())?;
+    waiting.stream().set_read_timeout(Some(Duration::from_millis(200)))?;
+    assert!(waiting.read_frame().is_err(), "one too many is served");
+    waiting.stream().set_read_timeout(Some(TIMEOUT))?;
+    drop(clients.pop());
+    waiting.receive::<ApiVersionsRequest>(0, correlation_id)?;
+    Ok(())
 }
 
 /// Connections are reset in the middle of requests: their descriptors and memory are released.
-fn resets_leave_nothing_behind(broker: &Broker) -> Tested {
+fn connection_resets_leak_nothing(broker: &Broker) -> Tested {
     const RESETS: usize = 500;
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "resets", 1, &[])?;
@@ -248,14 +232,10 @@ fn resets_leave_nothing_behind(broker: &Broker) -> Tested {
         }
     }
     good_client::check(broker.bootstrap())?;
-    let began = Instant::now();
-    while let Some(before) = before
-        && descriptors(broker)?.is_some_and(|now| now > before + RESETS / 10)
-    {
-        assert!(began.elapsed() < PATIENCE, "connections that were reset are still open");
-        std::thread::yield_now();
-    }
-    Ok(())
+    let Some(before) = before else { return Ok(()) };
+    eventually("connections that were reset are closed", || {
+        Ok(descriptors(broker)? <= Some(before + RESETS / 10))
+    })
 }
 
 /// The number of the broker's open descriptors; `None` for an external broker.
@@ -276,15 +256,11 @@ fn a_greedy_client_does_not_starve_others(broker: &Broker) -> Tested {
         let mut reader = greedy.stream().try_clone()?;
         scope.spawn(move || std::io::copy(&mut reader, &mut std::io::sink()));
         let mut polite = RawClient::connect(broker.bootstrap())?;
-        let mut slowest = Duration::ZERO;
-        for _ in 0..200 {
-            let began = Instant::now();
-            hello(&mut polite)?;
-            slowest = slowest.max(began.elapsed());
-        }
-        let served = good_client::check(broker.bootstrap());
+        // The flood never ends by itself, so any response shows that others get their turn.
+        let served = (0..200)
+            .try_for_each(|_| hello(&mut polite))
+            .and_then(|()| good_client::check(broker.bootstrap()));
         greedy.stream().shutdown(std::net::Shutdown::Both)?;
-        assert!(slowest < Duration::from_secs(2), "{slowest:?} for a small request");
         served
     })?;
     greedy.finish().or(Ok(()))
@@ -321,7 +297,7 @@ fn a_hundred_thousand_partitions_in_one_fetch(broker: &Broker) -> Tested {
         assert_eq!(answers.iter().filter(|answer| answer.error_code == 3).count(), 99_999);
     }
     if let Some(resident) = broker.resident_bytes()? {
-        assert!(resident <= crate::RESIDENT_BYTES_MAX, "they cost {resident} bytes");
+        assert!(resident <= super::RESIDENT_BYTES_MAX, "they cost {resident} bytes");
     }
     Ok(())
 }

@@ -7,9 +7,9 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, now_ms, requests};
 
-use crate::Row;
+use crate::suite::BrokerTest;
 
-pub(crate) const ROWS: &[Row] = &[
+pub(crate) const TESTS: &[BrokerTest] = &[
     ("list_offsets_specials", list_offsets_specials),
     ("list_offsets_specials_of_an_empty_partition", list_offsets_specials_of_an_empty_partition),
     ("list_offsets_by_timestamp", list_offsets_by_timestamp),

@@ -7,16 +7,16 @@ use kafka_protocol::messages::ApiVersionsRequest;
 use vltava_tests::harness::batch::{self, codec};
 use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, now_ms, requests};
 
-use crate::Row;
+use crate::suite::BrokerTest;
 
-pub(crate) const ROWS: &[Row] = &[
-    ("codecs_exchanged_are_refused", codecs_exchanged_are_refused),
-    ("snappy_blocks_that_lie_are_refused", snappy_blocks_that_lie_are_refused),
-    ("lz4_frames_that_lie_are_refused", lz4_frames_that_lie_are_refused),
-    ("zstd_frames_that_lie_are_refused", zstd_frames_that_lie_are_refused),
+pub(crate) const TESTS: &[BrokerTest] = &[
+    ("mismatched_codecs_are_refused", mismatched_codecs_are_refused),
+    ("false_snappy_lengths_are_refused", false_snappy_lengths_are_refused),
+    ("false_lz4_lengths_are_refused", false_lz4_lengths_are_refused),
+    ("false_zstd_lengths_are_refused", false_zstd_lengths_are_refused),
     ("streams_cut_short_are_refused", streams_cut_short_are_refused),
-    ("inner_sizes_that_lie_are_refused", inner_sizes_that_lie_are_refused),
-    ("inner_sizes_that_lie_are_refused_compressed", inner_sizes_that_lie_are_refused_compressed),
+    ("false_inner_sizes_are_refused", false_inner_sizes_are_refused),
+    ("false_inner_sizes_are_refused_compressed", false_inner_sizes_are_refused_compressed),
 ];
 
 /// Kafka's error codes for an unreadable payload: a corrupt message, an invalid record, or an unknown error
@@ -38,7 +38,7 @@ fn refused(broker: &Broker, payloads: &[(i16, Vec<u8>)]) -> Tested {
     // The connection stays open.
     client.call(0, &ApiVersionsRequest::default())?;
     if let Some(resident) = broker.resident_bytes()? {
-        assert!(resident <= crate::RESIDENT_BYTES_MAX, "lies cost {resident} bytes");
+        assert!(resident <= super::RESIDENT_BYTES_MAX, "lies cost {resident} bytes");
     }
     Ok(())
 }
@@ -54,7 +54,7 @@ fn gzip(bytes: &[u8]) -> Tested<Vec<u8>> {
     Ok(encoder.finish()?)
 }
 
-fn codecs_exchanged_are_refused(broker: &Broker) -> Tested {
+fn mismatched_codecs_are_refused(broker: &Broker) -> Tested {
     let streams = [
         (codec::GZIP, gzip(&records())?),
         (codec::ZSTD, zstd::encode_all(&records()[..], 1)?),
@@ -85,7 +85,7 @@ fn snappy(bytes: &[u8], spoil: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     stream
 }
 
-fn snappy_blocks_that_lie_are_refused(broker: &Broker) -> Tested {
+fn false_snappy_lengths_are_refused(broker: &Broker) -> Tested {
     let records = records();
     let block_length = |length: u32| {
         let mut stream = snappy(&records, |_| {});
@@ -125,7 +125,7 @@ fn lz4(bytes: &[u8], spoil: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     frame
 }
 
-fn lz4_frames_that_lie_are_refused(broker: &Broker) -> Tested {
+fn false_lz4_lengths_are_refused(broker: &Broker) -> Tested {
     let records = records();
     let block =
         |length: u32| lz4(&records, |frame| frame[7..11].copy_from_slice(&length.to_le_bytes()));
@@ -155,7 +155,7 @@ fn lz4_frames_that_lie_are_refused(broker: &Broker) -> Tested {
     refused(broker, &lies.map(|lie| (codec::LZ4, lie)))
 }
 
-fn zstd_frames_that_lie_are_refused(broker: &Broker) -> Tested {
+fn false_zstd_lengths_are_refused(broker: &Broker) -> Tested {
     // The magic bytes; a single segment whose content size follows in 8 bytes.
     let content = |size: u64| {
         let mut frame = vec![0x28, 0xb5, 0x2f, 0xfd, 0xe0];
@@ -229,12 +229,12 @@ fn liars(broker: &Broker) -> Vec<Vec<u8>> {
     liars
 }
 
-fn inner_sizes_that_lie_are_refused(broker: &Broker) -> Tested {
+fn false_inner_sizes_are_refused(broker: &Broker) -> Tested {
     let payloads: Vec<_> = liars(broker).into_iter().map(|lie| (codec::NONE, lie)).collect();
     refused(broker, &payloads)
 }
 
-fn inner_sizes_that_lie_are_refused_compressed(broker: &Broker) -> Tested {
+fn false_inner_sizes_are_refused_compressed(broker: &Broker) -> Tested {
     let mut payloads = Vec::new();
     for lie in liars(broker) {
         payloads.push((codec::GZIP, gzip(&lie)?));

@@ -11,9 +11,9 @@ use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProdu
 use vltava_tests::harness::batch::{self, RawBatch, codec};
 use vltava_tests::harness::{Broker, RawClient, Tested, now_ms, raw, requests};
 
-use crate::Row;
+use crate::suite::BrokerTest;
 
-pub(crate) const ROWS: &[Row] = &[
+pub(crate) const TESTS: &[BrokerTest] = &[
     ("bad_crc_is_2", |broker| refused(broker, 2, |batch| batch.crc = Some(1))),
     ("count_above_records_is_87", |broker| refused(broker, 87, |b| b.record_count = Some(3))),
     ("count_below_records_is_87", |broker| refused(broker, 87, |b| b.record_count = Some(1))),
@@ -21,7 +21,7 @@ pub(crate) const ROWS: &[Row] = &[
     ("count_negative_is_87", |broker| refused(broker, 87, |batch| batch.record_count = Some(-5))),
     ("no_records_is_87", |broker| refused(broker, 87, |batch| batch.records.clear())),
     ("giant_count_is_87", giant_count_is_87),
-    ("last_offset_delta_lies_is_87", |b| refused(b, 87, |b| b.last_offset_delta = Some(9))),
+    ("false_last_offset_delta_is_87", |b| refused(b, 87, |b| b.last_offset_delta = Some(9))),
     ("base_offset_not_zero_is_87", |broker| refused(broker, 87, |batch| batch.base_offset = 5)),
     ("control_batch_is_87", |broker| refused(broker, 87, |b| b.attributes = batch::CONTROL)),
     ("record_past_its_batch_is_refused", record_past_its_batch_is_refused),
@@ -44,7 +44,7 @@ pub(crate) const ROWS: &[Row] = &[
     ("zstd_below_version_7_is_76", zstd_below_version_7_is_76),
     ("timestamp_two_hours_ahead_is_32", timestamp_two_hours_ahead_is_32),
     ("timestamp_before_the_window_is_32", timestamp_before_the_window_is_32),
-    ("claimed_log_append_time_never_sticks", claimed_log_append_time_never_sticks),
+    ("log_append_time_of_a_client_is_not_kept", log_append_time_of_a_client_is_not_kept),
     ("no_timestamp_is_accepted", no_timestamp_is_accepted),
     ("log_append_time_is_stamped", log_append_time_is_stamped),
     ("unknown_topic_is_3", unknown_topic_is_3),
@@ -319,7 +319,7 @@ fn timestamp_before_the_window_is_32(broker: &Broker) -> Tested {
 
 /// Only the broker may set log append time. A batch that claims it is rejected if the topic uses it. If the
 /// topic uses create time, the batch is rejected or the flag is removed.
-fn claimed_log_append_time_never_sticks(broker: &Broker) -> Tested {
+fn log_append_time_of_a_client_is_not_kept(broker: &Broker) -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let mut claim = RawBatch::of(2, now_ms());
     claim.attributes = batch::LOG_APPEND_TIME;

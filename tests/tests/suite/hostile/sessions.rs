@@ -6,9 +6,9 @@ use vltava_tests::harness::{
     Broker, BrokerOptions, RawBatch, RawClient, Tested, batch, now_ms, requests,
 };
 
-use crate::Row;
+use crate::suite::{BINARY, BrokerTest};
 
-pub(crate) const ROWS: &[Row] = &[
+pub(crate) const TESTS: &[BrokerTest] = &[
     ("session_is_created_and_followed", session_is_created_and_followed),
     ("wrong_epoch_is_71", wrong_epoch_is_71),
     ("unknown_session_is_70", unknown_session_is_70),
@@ -127,7 +127,7 @@ fn error_is_repeated_in_the_session(broker: &Broker) -> Tested {
 /// More sessions than a broker keeps: it rejects new ones (id 0) or evicts old ones, and still responds. This
 /// test uses its own broker, because parallel tests need sessions too.
 fn many_sessions_are_bounded(_: &Broker) -> Tested {
-    let broker = Broker::start(BrokerOptions::new(env!("CARGO_BIN_EXE_vltava-under-test")))?;
+    let broker = Broker::start(BrokerOptions::new(BINARY))?;
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "sessions", 1, &[])?;
     let mut refused = 0;

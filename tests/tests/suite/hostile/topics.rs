@@ -6,9 +6,9 @@ use kafka_protocol::messages::{DeleteTopicsRequest, DescribeConfigsRequest};
 use kafka_protocol::protocol::StrBytes;
 use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, now_ms, requests};
 
-use crate::Row;
+use crate::suite::BrokerTest;
 
-pub(crate) const ROWS: &[Row] = &[
+pub(crate) const TESTS: &[BrokerTest] = &[
     ("create_refusals", create_refusals),
     ("existing_topic_is_36", existing_topic_is_36),
     ("colliding_name_is_17", colliding_name_is_17),

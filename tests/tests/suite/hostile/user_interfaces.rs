@@ -16,9 +16,9 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Message, Request, StrBytes};
 use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, now_ms, requests};
 
-use super::Row;
+use crate::suite::BrokerTest;
 
-pub(super) const ROWS: &[Row] = &[("opening_a_cluster", opening_a_cluster)];
+pub(super) const TESTS: &[BrokerTest] = &[("opening_a_cluster", opening_a_cluster)];
 
 /// `ConfigResource.Type`: a topic, a broker.
 const RESOURCE_TYPES: [i8; 2] = [2, 4];

@@ -5,42 +5,28 @@
 //! offsets have no gaps. The kernel survives, so this applies to both kinds of durability. Meanwhile a
 //! consumer group reads everything: no acknowledged commit is lost, it commits again within a session
 //! timeout, and at the end it has read every acknowledged record.
-//!
-//! `VLTAVA_TEST_SEED` repeats the timing, `VLTAVA_CRASH_ROUNDS` sets the number of rounds.
 
-use std::process::ExitCode;
 use std::time::Duration;
 
-use libtest_mimic::{Completion, Failed, Trial};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_tests::harness::load::{self, Load};
 use vltava_tests::harness::members::{Members, SESSION_TIMEOUT};
-use vltava_tests::harness::{self, Broker, BrokerOptions, Missing, RawClient, Tested, requests};
+use vltava_tests::harness::{self, Broker, BrokerOptions, RawClient, Tested, requests};
+
+use crate::suite::BINARY;
 
 const ROUNDS: u32 = 6;
 const PARTITIONS: i32 = 2;
-const MAKERS: u32 = 3;
+const PRODUCERS: u32 = 3;
 const MEMBERS: usize = 3;
 /// How long a restarted broker may take until clients make progress.
 const RECOVERY_DEADLINE: Duration = Duration::from_mins(1);
 
-fn main() -> ExitCode {
-    let trial = Trial::ignorable_test("acknowledged_records_survive_sigkill", || {
-        if std::env::var(harness::broker::EXTERNAL).is_ok() {
-            return Missing("someone else's broker is not killed".into()).into_completion();
-        }
-        survive_sigkill()?;
-        Ok(Completion::Completed)
-    });
-    harness::run(vec![trial], 1)
-}
-
-fn survive_sigkill() -> Tested {
-    let seed = harness::seed("crash");
-    let mut random = ChaCha8Rng::seed_from_u64(seed);
+pub(super) fn survive_sigkill() -> Tested {
+    let mut random = ChaCha8Rng::seed_from_u64(harness::seed());
     // Small segments, so that crashes also hit the creation of new files.
-    let options = BrokerOptions::new(env!("CARGO_BIN_EXE_vltava-under-test")).stable_port()?;
+    let options = BrokerOptions::new(BINARY).stable_port()?;
     let mut broker = Broker::start(options)?;
     let topics = {
         let mut client = RawClient::connect(broker.bootstrap())?;
@@ -52,15 +38,13 @@ fn survive_sigkill() -> Tested {
             requests::create_topic(&mut client, "crash-page-cache", PARTITIONS, &cached)?,
         ]
     };
-    let load = Load::start(broker.bootstrap(), &topics, PARTITIONS, MAKERS)?;
+    let load = Load::start(broker.bootstrap(), &topics, PARTITIONS, PRODUCERS)?;
     let members = Members::start(broker.bootstrap(), "crash-group", &topics, MEMBERS)?;
     members.await_more(1, RECOVERY_DEADLINE)?;
-    for round in 0..harness::rounds("VLTAVA_CRASH_ROUNDS", ROUNDS) {
-        let outcome = one_crash(&mut broker, &load, &members, &mut random);
-        outcome.map_err(|failed| explain(&broker, seed, round, &failed))?;
+    for _ in 0..harness::rounds(ROUNDS) {
+        one_crash(&mut broker, &load, &members, &mut random)?;
     }
     finish(&broker, load, members, &topics)
-        .map_err(|failed| explain(&broker, seed, ROUNDS, &failed))
 }
 
 fn finish(broker: &Broker, load: Load, members: Members, topics: &[String]) -> Tested {
@@ -68,7 +52,7 @@ fn finish(broker: &Broker, load: Load, members: Members, topics: &[String]) -> T
     load::audit(broker.bootstrap(), topics, PARTITIONS, &acknowledged)?;
     let places = acknowledged.iter().map(|record| (record.topic, record.partition, record.offset));
     members.await_read(&places.collect(), RECOVERY_DEADLINE)?;
-    members.audit(broker.bootstrap(), &members.promised())?;
+    members.audit(broker.bootstrap(), &members.committed())?;
     members.finish()
 }
 
@@ -80,20 +64,14 @@ fn one_crash(
 ) -> Tested {
     load.await_more(random.random_range(50..1_500), RECOVERY_DEADLINE)?;
     broker.kill9()?;
-    let (acknowledged, promised) = (load.acknowledged(), members.promised());
+    let (acknowledged, committed) = (load.acknowledged(), members.committed());
     broker.restart()?;
     if random.random_range(0..3) == 0 {
         // A second crash right away, to interrupt the recovery.
         broker.kill9()?;
         broker.restart()?;
     }
-    members.audit(broker.bootstrap(), &promised)?;
+    members.audit(broker.bootstrap(), &committed)?;
     members.await_more(1, SESSION_TIMEOUT)?;
     load::audit(broker.bootstrap(), load.topics(), PARTITIONS, &acknowledged)
-}
-
-fn explain(broker: &Broker, seed: u64, round: u32, failed: &Failed) -> Failed {
-    let message = failed.message().unwrap_or("no message");
-    let stderr = broker.stderr_tail();
-    Failed::from(format!("seed {seed}, round {round}: {message}\n--- broker\n{stderr}"))
 }

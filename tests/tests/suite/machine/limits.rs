@@ -1,28 +1,25 @@
 //! Limits for descriptors, connections and address space, and a full pipe.
 
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
-use std::path::Path;
+use std::os::unix::fs::OpenOptionsExt;
 use std::process::Command;
 
 use vltava_tests::harness::{
-    Broker, BrokerOptions, RawBatch, RawClient, Tested, now_ms, paths, process, requests,
+    Broker, BrokerOptions, RawBatch, RawClient, Tested, eventually, now_ms, paths, process,
+    requests,
 };
 
-use crate::{BINARY, PATIENCE, eventually, health, produce};
+use super::{TIMEOUT, health, produce};
+use crate::suite::BINARY;
 
-/// A shell script that runs some commands and then starts the broker.
-fn wrapped(directory: &Path, shell: &str) -> Tested<BrokerOptions> {
-    let script = directory.join("broker");
-    std::fs::write(&script, format!("#!/bin/sh\n{shell}\nexec {BINARY} \"$@\"\n"))?;
-    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755))?;
-    Ok(BrokerOptions::new(script.to_str().ok_or("paths are UTF-8 here")?))
+/// A broker that starts after these shell commands.
+fn after(commands: &str) -> BrokerOptions {
+    BrokerOptions::new(BINARY).after_shell(commands)
 }
 
 /// Many more partitions than the broker may have open files.
 pub(crate) fn few_descriptors() -> Tested {
     const PARTITIONS: i32 = 300;
-    let directory = paths::fresh("few-descriptors")?;
-    let options = wrapped(directory.path(), "ulimit -n 160")?;
+    let options = after("ulimit -n 160");
     let mut broker = Broker::start(options)?;
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "many", PARTITIONS, &[])?;
@@ -35,7 +32,7 @@ pub(crate) fn few_descriptors() -> Tested {
             assert_eq!((answer.error_code, answer.base_offset), (0, round), "{partition}");
         }
         assert_eq!(health(&broker)?, "");
-        let told = crate::ask_admin(&broker, "/health")?;
+        let told = super::get_admin(&broker, "/health")?;
         assert!(told.contains("there is room for 80"), "{told}");
         if round == 0 {
             broker.kill9()?;
@@ -51,8 +48,7 @@ pub(crate) fn few_descriptors() -> Tested {
 
 /// Idle clients do not use up the files that the broker needs.
 pub(crate) fn idle_connections() -> Tested {
-    let directory = paths::fresh("idle-connections")?;
-    let broker = Broker::start(wrapped(directory.path(), "ulimit -n 160")?)?;
+    let broker = Broker::start(after("ulimit -n 160"))?;
     let mut client = RawClient::connect(broker.bootstrap())?;
     let idle: Vec<_> =
         (0..200).map(|_| RawClient::connect(broker.bootstrap())).collect::<Result<_, _>>()?;
@@ -69,12 +65,12 @@ pub(crate) fn idle_connections() -> Tested {
 pub(crate) fn unread_log() -> Tested {
     let directory = paths::fresh("unread-log")?;
     let pipe = directory.path().join("pipe");
-    process::succeed(Command::new("mkfifo").arg(&pipe), b"", PATIENCE)?;
+    process::succeed(Command::new("mkfifo").arg(&pipe), b"", TIMEOUT)?;
     let _reader = std::fs::OpenOptions::new()
         .read(true)
         .custom_flags(rustix::fs::OFlags::NONBLOCK.bits() as i32)
         .open(&pipe)?;
-    let options = wrapped(directory.path(), &format!("exec 2> {}", pipe.display()))?;
+    let options = after(&format!("exec 2> {}", pipe.display()));
     let mut broker = Broker::start(options.argument("--log-level").argument("debug"))?;
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "told", 100, &[])?;
@@ -83,7 +79,7 @@ pub(crate) fn unread_log() -> Tested {
         for _ in 0..500 {
             RawClient::connect(broker.bootstrap())?;
         }
-        let metrics = crate::ask_admin(&broker, "/metrics")?;
+        let metrics = super::get_admin(&broker, "/metrics")?;
         Ok(metrics.lines().any(|line| {
             line.strip_prefix("vltava_log_lines_dropped ").is_some_and(|dropped| dropped != "0")
         }))
@@ -95,9 +91,8 @@ pub(crate) fn unread_log() -> Tested {
 
 /// SIGHUP stops the broker in order, unless it was started with `nohup`.
 pub(crate) fn hangup() -> Tested {
-    let directory = paths::fresh("hangup")?;
     for (shell, ends) in [("", true), ("trap '' HUP", false)] {
-        let mut broker = Broker::start(wrapped(directory.path(), shell)?)?;
+        let mut broker = Broker::start(after(shell))?;
         let pid = i32::try_from(broker.pid().ok_or("it runs")?)?;
         let pid = rustix::process::Pid::from_raw(pid).ok_or("a process id")?;
         rustix::process::kill_process(pid, rustix::process::Signal::HUP)?;
@@ -113,10 +108,9 @@ pub(crate) fn hangup() -> Tested {
 
 /// There is not enough address space for any log: the broker reports the reason and exits.
 pub(crate) fn address_space() -> Tested {
-    let directory = paths::fresh("address-space")?;
     for (limit, told) in [("-v 1000000", "`ulimit -v`"), ("-f 1000", "`ulimit -f`")] {
         let shell = format!("ulimit {limit}");
-        let refused = Broker::start(wrapped(directory.path(), &shell)?).expect_err("it ends");
+        let refused = Broker::start(after(&shell)).expect_err("it ends");
         let message = refused.message().unwrap_or_default();
         assert!(message.contains(told), "{message}");
     }

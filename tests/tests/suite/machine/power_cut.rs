@@ -10,46 +10,31 @@
 //! success for lost data (reproduced with a ten-line program, in one of sixty attempts). Between two system
 //! calls, synced data is on the disk.
 //!
-//! Needs root, for the loop mount. `VLTAVA_POWER_CUT_ROUNDS` sets the number of rounds.
+//! Needs root, for the loop mount.
 
-use std::process::ExitCode;
 use std::time::Duration;
 
-use libtest_mimic::{Completion, Failed, Trial};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_tests::harness::load::{self, Load};
 use vltava_tests::harness::{
-    self, Broker, BrokerOptions, Missing, RawClient, Tested, Volume, paths, requests,
+    self, Broker, BrokerOptions, RawClient, Tested, Volume, paths, requests,
 };
+
+use crate::suite::BINARY;
 
 const ROUNDS: u32 = 4;
 const PARTITIONS: i32 = 2;
-const MAKERS: u32 = 3;
+const PRODUCERS: u32 = 3;
 /// The image is sparse, so it uses only as much space as is written.
 const IMAGE_BYTES: u64 = 2 << 30;
 const RECOVERY_DEADLINE: Duration = Duration::from_mins(1);
 
-fn main() -> ExitCode {
-    let trial = Trial::ignorable_test("acknowledged_records_survive_a_power_cut", || {
-        if std::env::var(harness::broker::EXTERNAL).is_ok() {
-            return Missing("someone else's broker has a disk of its own".into()).into_completion();
-        }
-        if let Some(skipped) = Volume::unavailable() {
-            return skipped;
-        }
-        survive_power_cuts()?;
-        Ok(Completion::Completed)
-    });
-    harness::run(vec![trial], 1)
-}
-
-fn survive_power_cuts() -> Tested {
+pub(super) fn survive_power_cuts() -> Tested {
     let image = paths::fresh("power-cut")?;
     let volume = Volume::ext4(image.path(), IMAGE_BYTES)?;
-    let seed = harness::seed("power_cut");
-    let mut random = ChaCha8Rng::seed_from_u64(seed);
-    let options = BrokerOptions::new(env!("CARGO_BIN_EXE_vltava-under-test"))
+    let mut random = ChaCha8Rng::seed_from_u64(harness::seed());
+    let options = BrokerOptions::new(BINARY)
         .data_dir(&volume.path().join("data"))
         .environment("VLTAVA_BOOT_ID", "boot-0")
         .stable_port()?;
@@ -59,15 +44,13 @@ fn survive_power_cuts() -> Tested {
         let configs = [("segment.bytes", "1048576"), ("durability", "fsync")];
         vec![requests::create_topic(&mut client, "power-cut", PARTITIONS, &configs)?]
     };
-    let load = Load::start(broker.bootstrap(), &topics, PARTITIONS, MAKERS)?;
-    let rounds = harness::rounds("VLTAVA_POWER_CUT_ROUNDS", ROUNDS);
+    let load = Load::start(broker.bootstrap(), &topics, PARTITIONS, PRODUCERS)?;
+    let rounds = harness::rounds(ROUNDS);
     for round in 0..rounds {
-        let outcome = one_cut(&volume, &mut broker, &load, round, &mut random);
-        outcome.map_err(|failed| explain(&broker, seed, round, &failed))?;
+        one_cut(&volume, &mut broker, &load, round, &mut random)?;
     }
-    let acknowledged = load.finish().map_err(|failed| explain(&broker, seed, rounds, &failed))?;
-    load::audit(broker.bootstrap(), &topics, PARTITIONS, &acknowledged)
-        .map_err(|failed| explain(&broker, seed, rounds, &failed))?;
+    let acknowledged = load.finish()?;
+    load::audit(broker.bootstrap(), &topics, PARTITIONS, &acknowledged)?;
     broker.terminate()?;
     Ok(())
 }
@@ -89,10 +72,4 @@ fn one_cut(
     broker.next_environment("VLTAVA_BOOT_ID", &format!("boot-{}", round + 1));
     broker.restart()?;
     load::audit(broker.bootstrap(), load.topics(), PARTITIONS, &acknowledged)
-}
-
-fn explain(broker: &Broker, seed: u64, round: u32, failed: &Failed) -> Failed {
-    let message = failed.message().unwrap_or("no message");
-    let stderr = broker.stderr_tail();
-    Failed::from(format!("seed {seed}, round {round}: {message}\n--- broker\n{stderr}"))
 }

@@ -2,14 +2,14 @@
 
 use std::io::{ErrorKind, Write};
 use std::path::Path;
-use std::process::Command;
 
 use vltava_tests::harness::{
-    Broker, BrokerOptions, RawBatch, RawClient, Tested, Volume, now_ms, process, requests,
+    Broker, BrokerOptions, RawBatch, RawClient, Tested, Volume, eventually, http, load, now_ms,
+    process, requests,
 };
-use vltava_tests::harness::{http, load};
 
-use crate::{BINARY, PATIENCE, STORAGE_ERROR, eventually, health, produce};
+use super::{STORAGE_ERROR, TIMEOUT, health, produce};
+use crate::suite::{BINARY, vltava};
 
 /// Writes a file until the disk is full.
 fn fill(path: &Path) -> Tested {
@@ -141,7 +141,8 @@ pub(crate) fn deletion() -> Tested {
     while produce(&mut client, &old, 900_000)?.is_ok() {}
     // The console suggests what to do, and shows which topic uses the most space.
     eventually("the finding", || {
-        let overview = http::ask(broker.admin(), "GET /console/api/overview", &[], "")?.json()?;
+        let overview =
+            http::request(broker.admin(), "GET /console/api/overview", &[], "")?.json()?;
         let findings = overview["findings"].as_array().ok_or("no findings")?;
         let full = findings.iter().find(|it| it["title"] == "The disk of node 1 is full");
         let step = full.and_then(|finding| finding["steps"][0]["command"].as_str());
@@ -149,9 +150,9 @@ pub(crate) fn deletion() -> Tested {
     })?;
     // A new group can still commit.
     let run = |arguments: &[&str]| {
-        let mut command = Command::new(BINARY);
+        let mut command = vltava();
         command.args(arguments).args(["--bootstrap", broker.bootstrap()]);
-        process::succeed(&mut command, b"", PATIENCE)
+        process::succeed(&mut command, b"", TIMEOUT)
     };
     run(&["consume", &old, "--group", "new", "--max", "1", "--from-beginning"])?;
     let other = requests::create_topic(&mut client, "other", 1, &[])?;
@@ -170,9 +171,9 @@ pub(crate) fn first_group() -> Tested {
     let topic = requests::create_topic(&mut client, "read", 1, &[])?;
     assert_eq!(produce(&mut client, &topic, 100)?, Ok(0));
     let consume = || {
-        let mut command = Command::new(BINARY);
+        let mut command = vltava();
         command.args(["consume", &topic, "--group", "first", "--max", "1", "--from-beginning"]);
-        process::run(command.args(["--bootstrap", broker.bootstrap()]), b"", PATIENCE)
+        process::run(command.args(["--bootstrap", broker.bootstrap()]), b"", TIMEOUT)
     };
     let filler = volume.path().join("filler");
     fill(&filler)?;

@@ -1,74 +1,74 @@
-//! Runs the shop of `broker/examples/orders`: while orders arrive, first its database and then the whole
-//! program is killed. At the end, every order must be in the topics and in the database exactly once.
+//! Runs the shop of `broker/examples/orders` and kills it while orders arrive. At the end, every order must be
+//! in the topics exactly once, and in the database if there is one.
 
 #![allow(clippy::unwrap_used)]
 #![allow(clippy::disallowed_methods, reason = "tests of real processes use real files")]
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
-use libtest_mimic::{Completion, Trial};
 use serde_json::Value;
-use vltava_tests::harness::{self, Tested, http, paths, process, toolchain};
+use vltava_tests::harness::{Need, Suite, Tested, eventually, http, paths, process, toolchain};
 
-#[allow(dead_code)] // The tests of the sinks share this module and use all of it.
-#[path = "../../../../streams/sinks/tests/databases/server.rs"]
-mod server;
-
-use server::{Kind, Server};
+use super::databases::server::{Kind, Server};
 
 /// Generous: it can make a test fail, but never pass.
-const PATIENCE: Duration = Duration::from_mins(3);
+const TIMEOUT: Duration = Duration::from_mins(3);
 const RATE: u64 = 200;
 const A_DAY_S: u64 = 86_400;
 const REVENUE: &str = "CREATE TABLE revenue (id VARCHAR(200) PRIMARY KEY, category VARCHAR(100), \
                        minute BIGINT, cents BIGINT)";
 
-fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !is_so() {
-        assert!(begun.elapsed() < PATIENCE, "waited in vain for {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+pub(super) fn add(suite: &mut Suite) {
+    suite.add("shop_counts_each_order_once_through_sigkill", without_database).takes(10, 60);
+    suite
+        .add("shop_writes_each_order_once_through_sigkill_of_its_database", with_database)
+        .needs(&[Kind::MariaDb.need(), Need::Browser])
+        .takes(40, 70);
 }
 
-fn main() -> ExitCode {
-    harness::run(
-        vec![Trial::ignorable_test("a_shop_outlives_its_database_and_itself", outlives)],
-        1,
-    )
+fn without_database() -> Tested {
+    let (directory, begun) = (paths::fresh("shop")?, Instant::now());
+    let shop = Shop::open(None, directory.path(), A_DAY_S)?;
+    eventually("orders on the page", || Ok(shop.orders().is_ok_and(|orders| orders > RATE)))?;
+    drop(shop);
+    finish(None, directory.path(), begun).map(drop)
 }
 
-fn outlives() -> Tested<Completion> {
-    let server = Server::start(Kind::MariaDb);
+fn with_database() -> Tested {
+    let server = Server::start(Kind::MariaDb)?;
     server.run("", "CREATE DATABASE shop");
     // The sink for this table writes only after a minute. The other tables are created when their sinks ask
     // for them.
     server.run("shop", REVENUE);
     let (directory, begun) = (paths::fresh("shop")?, Instant::now());
-    let shop = Shop::open(&server, directory.path(), A_DAY_S)?;
+    let shop = Shop::open(Some(&server), directory.path(), A_DAY_S)?;
     shop.make_tables(&server)?;
-    let seen = look_at(&shop.page)?;
+    check_page(&shop.page)?;
     server.kill();
     let before = shop.orders()?;
-    until("orders while the database is away", || {
-        shop.orders().is_ok_and(|orders| orders > before + RATE)
-    });
-    server.go_on();
+    eventually("orders while the database is down", || {
+        Ok(shop.orders().is_ok_and(|orders| orders > before + RATE))
+    })?;
+    server.restart()?;
     drop(shop);
-    // It starts with the same orders.
-    let seconds = begun.elapsed().as_secs() + 5;
-    let said = Shop::open(&server, directory.path(), seconds)?.close()?;
-    let orders = said.iter().find_map(|line| line.split_once(" orders were sent"));
-    let orders = orders.ok_or("no word of orders")?.0;
-    assert!(said.iter().any(|line| line.contains("customers have what they bought")), "{said:?}");
-    assert_eq!(cards_in(&directory.path().join("data"))?, 0, "no disk has seen a card");
+    let orders = finish(Some(&server), directory.path(), begun)?;
     let written = server.run("shop", "SELECT CAST(SUM(orders) AS CHAR) FROM customers");
     assert_eq!(written, [orders], "the database has each order once");
-    Ok(seen)
+    Ok(())
+}
+
+/// Starts a killed shop again, which sends the same orders and some more. Returns their number.
+fn finish(server: Option<&Server>, directory: &Path, begun: Instant) -> Tested<String> {
+    let lines = Shop::open(server, directory, begun.elapsed().as_secs() + 3)?.close()?;
+    let orders = lines.iter().find_map(|line| line.split_once(" orders were sent"));
+    let orders = orders.ok_or("the number of orders is not printed")?.0;
+    assert!(lines.iter().any(|line| line.contains("customers have what they bought")), "{lines:?}");
+    assert_eq!(cards_in(&directory.join("data"))?, 0, "card numbers are on the disk");
+    Ok(orders.to_owned())
 }
 
 /// The number of files in a directory with a card number: a string of sixteen digits after its field name.
@@ -99,18 +99,21 @@ struct Shop {
 
 impl Shop {
     /// Starts the shop for this many seconds, with the data in `directory`.
-    fn open(server: &Server, directory: &Path, seconds: u64) -> Tested<Self> {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_vltava-orders"));
-        command.args(["--page", "127.0.0.1:0", "--mysql", &server.address("shop"), "--data-dir"]);
+    fn open(server: Option<&Server>, directory: &Path, seconds: u64) -> Tested<Self> {
+        let mut command = process::isolated(env!("CARGO_BIN_EXE_vltava-orders"));
+        if let Some(server) = server {
+            command.args(["--mysql", &server.address("shop")]);
+        }
+        command.args(["--page", "127.0.0.1:0", "--data-dir"]);
         command.arg(directory.join("data")).args(["--rate", &RATE.to_string()]);
         command.args(["--seconds", &seconds.to_string()]).stdout(Stdio::piped());
-        let mut process = process::without_our_variables(&mut command).spawn()?;
+        let mut process = command.spawn()?;
         let output = BufReader::new(process.stdout.take().ok_or("standard output is piped")?);
         let (sender, lines) = mpsc::channel();
         std::thread::spawn(move || {
             output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
         });
-        let first = lines.recv_timeout(PATIENCE)?;
+        let first = lines.recv_timeout(TIMEOUT)?;
         let field = |name: &str| {
             let found = first.split(' ').find_map(|word| word.strip_prefix(name));
             found.map(str::to_owned).ok_or(format!("no {name} in {first}"))
@@ -123,19 +126,19 @@ impl Shop {
     fn make_tables(&self, server: &Server) -> Tested {
         let begun = Instant::now();
         loop {
-            let status = http::ask(&self.admin, "GET /pipelines/orders", &[], "")?.json()?;
+            let status = http::request(&self.admin, "GET /pipelines/orders", &[], "")?.json()?;
             let tasks = status["tasks"].as_array().ok_or("no tasks")?;
             let mut sinks = tasks.iter().filter(|task| !task["sink"].is_null());
             let is_at_work = |task: &Value| task["committable_offset"].as_i64() > Some(0);
             if sinks.clone().any(is_at_work) && sinks.clone().all(|it| it["stopped"].is_null()) {
                 return Ok(());
             }
-            assert!(begun.elapsed() < PATIENCE, "waited in vain for the tables: {status:#}");
+            assert!(begun.elapsed() < TIMEOUT, "waited in vain for the tables: {status:#}");
             let reason = sinks.find_map(|task| task["stopped"].as_str());
             if let Some((_, statement)) = reason.and_then(|it| it.split_once("To be run there: ")) {
                 // Another task may have asked for the same statement.
                 let _ = server.try_run("shop", statement);
-                http::ask(&self.admin, "POST /pipelines/orders/resume", &[], "")?;
+                http::request(&self.admin, "POST /pipelines/orders/resume", &[], "")?;
             }
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -143,7 +146,7 @@ impl Shop {
 
     /// The number of orders so far, from the web page.
     fn orders(&self) -> Tested<u64> {
-        let now = http::ask(&self.page, "GET /orders/now", &[], "")?.json()?;
+        let now = http::request(&self.page, "GET /orders/now", &[], "")?.json()?;
         Ok(now["orders"].as_u64().ok_or("no orders")?)
     }
 
@@ -151,7 +154,7 @@ impl Shop {
     fn close(mut self) -> Tested<Vec<String>> {
         let mut said = Vec::new();
         // It prints nothing until it closes, which takes as long as it is open.
-        while let Ok(line) = self.lines.recv_timeout(3 * PATIENCE) {
+        while let Ok(line) = self.lines.recv_timeout(3 * TIMEOUT) {
             said.push(line);
         }
         let status = self.process.wait()?;
@@ -167,15 +170,12 @@ impl Drop for Shop {
     }
 }
 
-/// Looks at the page in a browser: `tests/clients/browser/shop.py`.
-fn look_at(page: &str) -> Tested<Completion> {
-    let (browser, python) = match toolchain::browser()? {
-        Ok(found) => found,
-        Err(missing) => return missing.into_completion(),
-    };
+/// Opens the page in a browser: `tests/clients/browser/shop.py`.
+fn check_page(page: &str) -> Tested {
+    let (browser, python) = toolchain::browser()?;
     let mut command = Command::new(python);
     command.arg(paths::tests_crate().join("clients/browser/shop.py"));
     command.arg(format!("http://{page}/")).arg(browser);
-    process::succeed(&mut command, b"", PATIENCE)?;
-    Ok(Completion::Completed)
+    process::succeed(&mut command, b"", TIMEOUT)?;
+    Ok(())
 }

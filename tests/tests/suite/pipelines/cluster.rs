@@ -8,21 +8,23 @@ use vltava_tests::harness::load::{self, Load};
 use vltava_tests::harness::{Cluster, RawClient, Tested};
 use vltava_tests::numbers::{NUMBERS, PARTS, Part};
 
+use crate::suite::PIPELINES_BINARY;
+
 const NODES: usize = 3;
 const PARTITIONS: i32 = 3;
-const MAKERS: u32 = 2;
+const PRODUCERS: u32 = 2;
 const SOME: usize = 1_000;
 const DEADLINE: Duration = Duration::from_mins(1);
 
 fn start() -> Tested<Cluster> {
-    Cluster::start_with(env!("CARGO_BIN_EXE_vltava-pipelines"), NODES, |options, _| {
+    Cluster::start_with(PIPELINES_BINARY, NODES, |options, _| {
         options.set("num.partitions", &PARTITIONS.to_string())
     })
 }
 
 pub(crate) fn another_node_goes_on() -> Tested {
     let mut cluster = start()?;
-    let load = Load::start(&cluster.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, MAKERS)?;
+    let load = Load::start(&cluster.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, PRODUCERS)?;
     load.await_more(SOME, DEADLINE)?;
     for node in 1..=NODES {
         cluster.node(node).kill9()?;
@@ -39,13 +41,13 @@ pub(crate) fn another_node_goes_on() -> Tested {
 /// Others take over the leadership, and producers do not have to wait until the node returns.
 pub(crate) fn a_silent_node_holds_up_nobody() -> Tested {
     let mut cluster = start()?;
-    let load = Load::start(&cluster.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, MAKERS)?;
+    let load = Load::start(&cluster.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, PRODUCERS)?;
     load.await_more(SOME, DEADLINE)?;
     // The last node, because clients contact the others first.
     cluster.node(NODES).freeze()?;
     load.await_more(SOME, DEADLINE)?;
     let acknowledged = load.acknowledged();
-    let parts = acknowledged.iter().flat_map(|it| Part::of(it.maker, it.partition, it.number));
+    let parts = acknowledged.iter().flat_map(|it| Part::of(it.producer, it.partition, it.number));
     let expected: HashSet<Part> = parts.collect();
     cluster.await_that(|cluster| {
         let mut client = RawClient::connect(&cluster.bootstrap())?;
@@ -63,8 +65,8 @@ fn are_parts_there(cluster: &Cluster) -> Tested<Option<()>> {
     for partition in 0..PARTITIONS {
         for (_, record) in load::read(&mut client, NUMBERS, partition)? {
             let made = record.value.as_deref().and_then(load::parse);
-            let (maker, number) = made.ok_or("a record that nobody made")?;
-            expected.extend(Part::of(maker, partition, number));
+            let (producer, number) = made.ok_or("a record that nobody made")?;
+            expected.extend(Part::of(producer, partition, number));
         }
     }
     let found = parts_found(&mut client)?;

@@ -8,7 +8,7 @@ use vltava_streams::{Topology, utf8};
 use vltava_tests::harness::{RawBatch, RawClient, Tested, batch, load, now_ms, requests};
 
 const DEADLINE: Duration = Duration::from_mins(2);
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const COMPACTED: [(&str, &str); 4] = [
     ("cleanup.policy", "compact"),
     ("internal.segment.bytes", "1000"),
@@ -54,7 +54,7 @@ pub(crate) fn a_missed_tombstone_deletes_its_row() -> Tested {
     while has_key(&mut client, &customers, b"gone")? {
         assert!(Instant::now() < end, "the tombstone stays");
         send(&mut client, &customers, "busy", Some("Charlie"))?;
-        std::thread::sleep(LOOK_INTERVAL);
+        std::thread::sleep(POLL_INTERVAL);
     }
     order(&mut client)?;
     let _pipeline = topology().run_in(&broker)?;
@@ -97,6 +97,6 @@ fn await_values(client: &mut RawClient, topic: &str, count: usize) -> Tested<Vec
             return Ok(values.map(String::from_utf8).collect::<Result<_, _>>()?);
         }
         assert!(Instant::now() < end, "{topic} has only {records:?}");
-        std::thread::sleep(LOOK_INTERVAL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }

@@ -4,14 +4,10 @@
 //! computed from the input in the log: all of them must exist, in the order of their keys once duplicates are
 //! removed, and nothing else. Duplicates are allowed, counted and printed. Kafka's own tool shows the
 //! positions. A clean stop and a restart repeat nothing.
-//!
-//! `VLTAVA_TEST_SEED` repeats the timing, `VLTAVA_CRASH_ROUNDS` sets the number of rounds.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use libtest_mimic::{Completion, Failed};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::Value;
@@ -19,43 +15,39 @@ use vltava_streams::{ORIGIN_HEADER, REASON_HEADER};
 use vltava_tests::harness::load::{self, Load};
 use vltava_tests::harness::tools::Tools;
 use vltava_tests::harness::{
-    self, Broker, BrokerOptions, Missing, RawClient, RawRecord, Tested, process,
+    self, Broker, BrokerOptions, Failed, RawClient, RawRecord, Tested, process,
 };
 use vltava_tests::numbers::{self, NUMBERS, PARTS, Part, REASON, REFUSED};
+
+use crate::suite::{PIPELINES_BINARY, vltava};
 
 const ROUNDS: u32 = 6;
 const STOPS: u32 = 3;
 const PARTITIONS: i32 = 3;
-const MAKERS: u32 = 4;
+const PRODUCERS: u32 = 4;
 /// How long a restarted broker may take until clients make progress, and a pipeline until it is idle.
 const DEADLINE: Duration = Duration::from_mins(1);
 /// How long one command may run.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(30);
 /// How often to check whether a pipeline is idle.
-const ASK_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(crate) fn nothing_is_lost() -> Tested<Completion> {
-    if std::env::var(harness::broker::EXTERNAL).is_ok() {
-        return Missing("someone else's broker is not killed".into()).into_completion();
-    }
-    let seed = harness::seed("pipelines");
-    let mut random = ChaCha8Rng::seed_from_u64(seed);
+pub(crate) fn nothing_is_lost() -> Tested {
+    let mut random = ChaCha8Rng::seed_from_u64(harness::seed());
     let mut broker = Broker::start(options()?)?;
-    let load = Load::start(broker.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, MAKERS)?;
-    for round in 0..harness::rounds("VLTAVA_CRASH_ROUNDS", ROUNDS) {
-        one_crash(&mut broker, &load, &mut random)
-            .map_err(|failed| explain(&broker, &format!("seed {seed}, round {round}"), &failed))?;
+    let load = Load::start(broker.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, PRODUCERS)?;
+    for _ in 0..harness::rounds(ROUNDS) {
+        one_crash(&mut broker, &load, &mut random)?;
     }
     let acknowledged = load.finish()?;
     load::audit(broker.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, &acknowledged)?;
     finish(&mut broker)
-        .map_err(|failed| explain(&broker, &format!("seed {seed}, the end"), &failed))
 }
 
 /// SIGTERM arrives while records do: the pipeline finishes and commits what it has started.
 pub(crate) fn a_stop_repeats_nothing() -> Tested {
     let mut broker = Broker::start(options()?)?;
-    let load = Load::start(broker.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, MAKERS)?;
+    let load = Load::start(broker.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, PRODUCERS)?;
     for _ in 0..STOPS {
         load.await_more(2_000, DEADLINE)?;
         let status = broker.terminate()?;
@@ -71,7 +63,7 @@ pub(crate) fn a_stop_repeats_nothing() -> Tested {
 
 fn options() -> Tested<BrokerOptions> {
     // Small segments, so that crashes also hit the creation of new files.
-    BrokerOptions::new(env!("CARGO_BIN_EXE_vltava-pipelines"))
+    BrokerOptions::new(PIPELINES_BINARY)
         .set("num.partitions", &PARTITIONS.to_string())
         .set("log.segment.bytes", "1048576")
         .stable_port()
@@ -89,7 +81,7 @@ pub(crate) fn one_crash(broker: &mut Broker, load: &Load, random: &mut ChaCha8Rn
     Ok(())
 }
 
-fn finish(broker: &mut Broker) -> Tested<Completion> {
+fn finish(broker: &mut Broker) -> Tested {
     let ends = await_idle(broker)?;
     let found = audit(broker.bootstrap())?;
     println!(
@@ -102,14 +94,14 @@ fn finish(broker: &mut Broker) -> Tested<Completion> {
         found.refused,
         found.refused_doubled
     );
-    let shown = show_positions(broker, &ends)?;
+    show_positions(broker, &ends)?;
     // After a clean stop, nothing is processed again.
     let status = broker.terminate()?;
     assert!(status.success(), "{status}");
     broker.restart()?;
     assert_eq!(await_idle(broker)?, ends);
     assert_eq!(audit(broker.bootstrap())?, found, "a clean stop was followed by repetitions");
-    Ok(shown)
+    Ok(())
 }
 
 /// Waits until the pipeline has read everything and its outputs are committed. Returns the end offsets of its
@@ -117,15 +109,8 @@ fn finish(broker: &mut Broker) -> Tested<Completion> {
 fn await_idle(broker: &Broker) -> Tested<Vec<i64>> {
     let give_up = Instant::now() + DEADLINE;
     loop {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_vltava-under-test"));
-        process::without_our_variables(&mut command).args([
-            "pipeline",
-            "describe",
-            NUMBERS,
-            "--json",
-            "--admin",
-            broker.admin(),
-        ]);
+        let mut command = vltava();
+        command.args(["pipeline", "describe", NUMBERS, "--json", "--admin", broker.admin()]);
         let output = process::succeed(&mut command, b"", COMMAND_DEADLINE)?;
         let status: Value = serde_json::from_str(&output.stdout)?;
         let tasks = status["tasks"].as_array().ok_or("a list of tasks")?;
@@ -138,16 +123,13 @@ fn await_idle(broker: &Broker) -> Tested<Vec<i64>> {
         if Instant::now() >= give_up {
             return Err(Failed::from(format!("not idle within {DEADLINE:?}: {status}")));
         }
-        std::thread::sleep(ASK_INTERVAL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Kafka's own tool shows the positions under the topology's name, and no lag.
-fn show_positions(broker: &Broker, ends: &[i64]) -> Tested<Completion> {
-    let mut tools = match Tools::open(broker, NUMBERS)? {
-        Ok(tools) => tools,
-        Err(missing) => return missing.into_completion(),
-    };
+fn show_positions(broker: &Broker, ends: &[i64]) -> Tested {
+    let mut tools = Tools::open(broker, NUMBERS)?;
     NUMBERS.clone_into(&mut tools.group);
     let row = |(partition, end): (usize, &i64)| {
         format!("{{group}} {{group}} {partition} {end} {end} 0 - - -")
@@ -158,7 +140,7 @@ fn show_positions(broker: &Broker, ends: &[i64]) -> Tested<Completion> {
     let expected: Vec<&str> =
         std::iter::once(columns).chain(rows.iter().map(String::as_str)).collect();
     tools.await_lines("consumer-groups --describe --group {group}", &expected)?;
-    Ok(Completion::Completed)
+    Ok(())
 }
 
 /// The counts of the audit.
@@ -180,8 +162,8 @@ fn audit(bootstrap: &str) -> Tested<Found> {
     for partition in 0..PARTITIONS {
         for (offset, record) in load::read(&mut client, NUMBERS, partition)? {
             let made = record.value.as_deref().and_then(load::parse);
-            let (maker, number) = made.ok_or("a record that nobody made")?;
-            expected.extend(Part::of(maker, partition, number));
+            let (producer, number) = made.ok_or("a record that nobody made")?;
+            expected.extend(Part::of(producer, partition, number));
             if numbers::is_refused(number) {
                 letters.insert(format!("{NUMBERS}/{partition}/{offset}"), record);
             }
@@ -250,9 +232,4 @@ fn audit_letters(client: &mut RawClient, letters: &HashMap<String, RawRecord>) -
     }
     assert_eq!(found.len(), letters.len(), "refused records are lost");
     Ok(found.values().sum())
-}
-
-pub(crate) fn explain(broker: &Broker, when: &str, failed: &Failed) -> Failed {
-    let message = failed.message().unwrap_or("no message");
-    Failed::from(format!("{when}: {message}\n--- broker\n{}", broker.stderr_tail()))
 }

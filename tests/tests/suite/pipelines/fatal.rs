@@ -1,32 +1,17 @@
 //! A record at which a closure overflows its stack ends two processes, and then fails like any other bad
 //! record: on one node, and in a cluster that temporarily loses its majority.
 
-use std::time::{Duration, Instant};
-
-use libtest_mimic::Failed;
 use vltava_streams::REASON_HEADER;
 use vltava_tests::fragile::{FATAL, FRAGILE, failed, survived};
 use vltava_tests::harness::batch::RawBatch;
 use vltava_tests::harness::{
-    Broker, BrokerOptions, Cluster, RawClient, Tested, load, now_ms, requests,
+    Broker, BrokerOptions, Cluster, RawClient, Tested, load, now_ms, requests, until,
 };
+
+use crate::suite::PIPELINES_BINARY;
 
 const NODES: usize = 3;
 const BEFORE: i32 = 300;
-const DEADLINE: Duration = Duration::from_mins(2);
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Repeats `look` until it returns a result.
-fn until<T>(what: &str, mut look: impl FnMut() -> Tested<Option<T>>) -> Tested<T> {
-    let end = Instant::now() + DEADLINE;
-    while Instant::now() < end {
-        if let Some(found) = look()? {
-            return Ok(found);
-        }
-        std::thread::sleep(LOOK_INTERVAL);
-    }
-    Err(Failed::from(format!("{what}: not within {DEADLINE:?}")))
-}
 
 /// Sends some records, a fatal one, and one after it.
 fn send(client: &mut RawClient, topic: &str) -> Tested {
@@ -57,12 +42,12 @@ fn is_through(bootstrap: &str, name: &str) -> Tested<Option<()>> {
 }
 
 pub(crate) fn one_node_comes_back() -> Tested {
-    let options = BrokerOptions::new(env!("CARGO_BIN_EXE_vltava-pipelines")).argument("--fragile");
+    let options = BrokerOptions::new(PIPELINES_BINARY).argument("--fragile");
     let mut broker = Broker::start(options.stable_port()?)?;
     for name in FRAGILE {
         send(&mut RawClient::connect(broker.bootstrap())?, name)?;
         for _ in 0..2 {
-            until("the end of the process", || Ok((!broker.is_running()?).then_some(())))?;
+            broker.await_exit()?;
             broker.restart()?;
         }
         until("the third process", || is_through(broker.bootstrap(), name))?;
@@ -72,7 +57,7 @@ pub(crate) fn one_node_comes_back() -> Tested {
 }
 
 pub(crate) fn a_cluster_comes_back() -> Tested {
-    let binary = env!("CARGO_BIN_EXE_vltava-pipelines");
+    let binary = PIPELINES_BINARY;
     let mut cluster =
         Cluster::start_with(binary, NODES, |options, _| options.argument("--fragile"))?;
     for name in FRAGILE {
@@ -90,8 +75,7 @@ pub(crate) fn a_cluster_comes_back() -> Tested {
         })?;
         cluster.restart(&ended)?;
         cluster.await_in_sync(name, NODES)?;
-        until("the result", || is_through(&cluster.bootstrap(), name))
-            .map_err(|failed| Failed::from(format!("{failed:?}\n{}", cluster.stderr_tails())))?;
+        until("the result", || is_through(&cluster.bootstrap(), name))?;
         for node in 1..=NODES {
             assert!(cluster.node(node).is_running()?, "{}", cluster.stderr_tails());
         }

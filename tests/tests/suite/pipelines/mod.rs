@@ -12,37 +12,31 @@ mod reset;
 mod state;
 mod tables;
 
-use std::process::ExitCode;
+use vltava_tests::harness::{Need, Suite, Tested};
 
-use libtest_mimic::Trial;
-use vltava_tests::harness;
-
-/// As in the shipped binary: an oversized array count reserves memory, but does not touch it.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-fn main() -> ExitCode {
-    let trials = vec![
-        Trial::ignorable_test("nothing_is_lost_by_sigkill", crash::nothing_is_lost),
-        harness::trial("sigterm_repeats_nothing", crash::a_stop_repeats_nothing),
-        Trial::ignorable_test("counts_are_exact_through_sigkill", state::counts_are_exact),
-        harness::trial("another_node_goes_on", cluster::another_node_goes_on),
-        harness::trial("a_silent_node_holds_up_nobody", cluster::a_silent_node_holds_up_nobody),
-        Trial::ignorable_test(
-            "results_are_those_of_the_reference",
-            reference::same_as_kafka_streams,
-        ),
-        harness::trial("a_fatal_record_ends_two_processes", fatal::one_node_comes_back),
-        harness::trial("a_fatal_record_ends_two_nodes", fatal::a_cluster_comes_back),
-        harness::trial("another_node_counts_on", state::another_node_counts_on),
-        harness::trial("five_nodes_count_with_three_replicas", state::more_nodes_than_replicas),
-        harness::trial("own_outputs_are_read_once", reset::own_outputs_are_read_once),
-        harness::trial(
-            "a_missed_tombstone_deletes_its_row",
-            compacted::a_missed_tombstone_deletes_its_row,
-        ),
-        harness::trial("operators_read_by_librdkafka", operators::read_by_librdkafka),
-        Trial::ignorable_test("operators_read_by_java", operators::read_by_java),
-    ];
-    harness::run(trials, 1)
+pub(super) fn add(suite: &mut Suite) {
+    suite.add("counts_are_exact_through_sigkill", state::counts_are_exact).takes(20, 60);
+    suite.add("own_outputs_are_read_once_after_a_reset", reset::own_outputs_are_read_once);
+    suite
+        .add("missed_tombstone_deletes_its_row", compacted::a_missed_tombstone_deletes_its_row)
+        .takes(3, 30);
+    suite.add("operators_read_by_librdkafka", operators::read_by_librdkafka).takes(5, 30);
+    suite.add("fatal_record_is_skipped_after_two_crashes", fatal::one_node_comes_back).takes(2, 50);
+    for (name, test) in [
+        ("sigterm_repeats_nothing", crash::a_stop_repeats_nothing as fn() -> Tested),
+        ("next_leader_continues_after_sigkill", cluster::another_node_goes_on),
+        ("suspended_node_blocks_no_task", cluster::a_silent_node_holds_up_nobody),
+        ("fatal_record_is_skipped_after_it_crashed_two_nodes", fatal::a_cluster_comes_back),
+        ("counts_are_exact_through_failovers_and_resets", state::another_node_counts_on),
+        ("five_nodes_count_with_three_replicas", state::more_nodes_than_replicas),
+    ] {
+        suite.add(name, test).system().takes(15, 80);
+    }
+    for (name, test) in [
+        ("nothing_is_lost_by_sigkill", crash::nothing_is_lost as fn() -> Tested),
+        ("results_are_those_of_the_reference", reference::same_as_kafka_streams),
+        ("operators_read_by_java", operators::read_by_java),
+    ] {
+        suite.add(name, test).needs(&[Need::JAVA]).takes(15, 80);
+    }
 }

@@ -3,7 +3,6 @@
 
 use std::time::{Duration, Instant};
 
-use libtest_mimic::{Completion, Failed};
 use rdkafka::config::ClientConfig;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
@@ -11,7 +10,7 @@ use vltava::Broker;
 use vltava_protocol::ids::Timestamp;
 use vltava_streams::testing::{TestDriver, TestRecord};
 use vltava_streams::{Pipeline, PipelineStatus};
-use vltava_tests::harness::{RawClient, Tested, now_ms, requests};
+use vltava_tests::harness::{Failed, RawClient, Tested, now_ms, requests};
 
 use super::readers;
 use super::tables::{TABLES, Table};
@@ -19,34 +18,31 @@ use super::tables::{TABLES, Table};
 /// How long a pipeline may take to read everything, and a producer to send it.
 const DEADLINE: Duration = Duration::from_mins(1);
 /// How often to check whether a pipeline is idle.
-const ASK_INTERVAL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// librdkafka reads the same records as the driver.
 pub(crate) fn read_by_librdkafka() -> Tested {
-    let played = play()?;
-    let read = readers::librdkafka(&played.broker.bootstrap(), &played.topics)?;
-    played.compare(&read);
+    let processed = process_inputs()?;
+    let read = readers::librdkafka(&processed.broker.bootstrap(), &processed.topics)?;
+    processed.compare(&read);
     Ok(())
 }
 
 /// The Java client reads the same records as the driver.
-pub(crate) fn read_by_java() -> Tested<Completion> {
-    let played = play()?;
-    match readers::java(&played.broker.bootstrap(), &played.topics)? {
-        Ok(read) => played.compare(&read),
-        Err(missing) => return missing.into_completion(),
-    }
-    Ok(Completion::Completed)
+pub(crate) fn read_by_java() -> Tested {
+    let processed = process_inputs()?;
+    processed.compare(&readers::java(&processed.broker.bootstrap(), &processed.topics)?);
+    Ok(())
 }
 
 /// A broker whose pipelines have read everything, and the expected outputs from the driver.
-struct Played {
+struct Processed {
     broker: Broker,
     topics: Vec<String>,
     expected: Vec<String>,
 }
 
-impl Played {
+impl Processed {
     fn compare(&self, read: &[String]) {
         for (read, expected) in read.iter().zip(&self.expected) {
             assert_eq!(read, expected);
@@ -56,11 +52,11 @@ impl Played {
     }
 }
 
-fn play() -> Tested<Played> {
+fn process_inputs() -> Tested<Processed> {
     let broker = Broker::ephemeral()?;
-    let mut played = Played { broker, topics: Vec::new(), expected: Vec::new() };
+    let mut processed = Processed { broker, topics: Vec::new(), expected: Vec::new() };
     let producer: BaseProducer = ClientConfig::new()
-        .set("bootstrap.servers", played.broker.bootstrap())
+        .set("bootstrap.servers", processed.broker.bootstrap())
         .set("enable.idempotence", "true")
         .set("linger.ms", "2")
         .set("batch.num.messages", "7")
@@ -68,8 +64,8 @@ fn play() -> Tested<Played> {
     // All timestamps are in the past, because a broker rejects those that are far in the future.
     let base = now_ms() - 3_600_000;
     for table in TABLES {
-        create_topics(&played.broker, table)?;
-        let pipeline = table.build().run_in(&played.broker)?;
+        create_topics(&processed.broker, table)?;
+        let pipeline = table.build().run_in(&processed.broker)?;
         let mut driver = TestDriver::new(table.build().build()?);
         for (of, partitions) in table.topics {
             driver = driver.partitions(&table.topic(of), *partitions);
@@ -90,11 +86,11 @@ fn play() -> Tested<Played> {
             let topic = table.topic(of);
             let records = driver.read(&topic);
             assert!(!records.is_empty(), "{topic} has nothing to compare");
-            played.expected.extend(readers::expected(&topic, &records)?);
-            played.topics.push(topic);
+            processed.expected.extend(readers::expected(&topic, &records)?);
+            processed.topics.push(topic);
         }
     }
-    Ok(played)
+    Ok(processed)
 }
 
 fn create_topics(broker: &Broker, table: &Table) -> Tested {
@@ -138,6 +134,6 @@ fn await_idle(pipeline: &Pipeline) -> Tested<PipelineStatus> {
         if Instant::now() >= give_up {
             return Err(Failed::from(format!("not idle within {DEADLINE:?}: {status:?}")));
         }
-        std::thread::sleep(ASK_INTERVAL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }

@@ -6,15 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use libtest_mimic::Failed;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::message::{BorrowedMessage, Headers, Message};
 use rdkafka::metadata::MetadataPartition;
 use rdkafka::{Offset, TopicPartitionList};
 use vltava_streams::testing::TestRecord;
-use vltava_tests::harness::toolchain::{self, Toolchain};
-use vltava_tests::harness::{Tested, process};
+use vltava_tests::harness::{Failed, Tested, process, toolchain};
 
 /// The time limit for a reader.
 const DEADLINE: Duration = Duration::from_mins(2);
@@ -96,14 +94,11 @@ fn line_of(message: &BorrowedMessage<'_>) -> Tested<String> {
 }
 
 /// The lines that Apache Kafka's Java client reads.
-pub(crate) fn java(bootstrap: &str, topics: &[String]) -> Toolchain<Vec<String>> {
-    let java = match toolchain::java()? {
-        Ok(java) => java,
-        Err(missing) => return Ok(Err(missing)),
-    };
+pub(crate) fn java(bootstrap: &str, topics: &[String]) -> Tested<Vec<String>> {
+    let java = toolchain::java()?;
     let mut command = java.command("Dump");
     let output = process::succeed(command.arg(bootstrap).args(topics), b"", DEADLINE)?;
-    Ok(Ok(output.stdout.lines().map(str::to_owned).collect()))
+    Ok(output.stdout.lines().map(str::to_owned).collect())
 }
 
 fn line<'a>(

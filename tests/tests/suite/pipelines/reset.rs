@@ -1,18 +1,18 @@
 //! Resets a pipeline that reads its own output: new results are appended after the old ones, exactly once.
 
 use std::net::SocketAddr;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use libtest_mimic::Failed;
 use vltava::{Broker, Config};
 use vltava_streams::{Topology, raw};
 use vltava_tests::harness::batch::RawBatch;
-use vltava_tests::harness::{RawClient, Tested, load, now_ms, process, requests};
+use vltava_tests::harness::{Failed, RawClient, Tested, load, now_ms, process, requests};
+
+use crate::suite::vltava;
 
 const SOME: i32 = 10;
 const DEADLINE: Duration = Duration::from_mins(1);
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) fn own_outputs_are_read_once() -> Tested {
     let (data, anywhere) = (tempfile::tempdir()?, SocketAddr::from(([127, 0, 0, 1], 0)));
@@ -30,7 +30,7 @@ pub(crate) fn own_outputs_are_read_once() -> Tested {
     send(&mut client, &first, SOME, "before")?;
     assert_eq!(read_up_to(&mut client, &third, "before")?, SOME as usize);
     let admin = broker.admin_addr().ok_or("it has an admin listener")?.to_string();
-    let mut reset = Command::new(env!("CARGO_BIN_EXE_vltava-under-test"));
+    let mut reset = vltava();
     reset.args(["pipeline", "reset", "again", "--to-earliest", "--admin", &admin]);
     process::succeed(reset.args(["--bootstrap", &broker.bootstrap()]), b"", DEADLINE)?;
     send(&mut client, &first, 1, "after")?;
@@ -57,7 +57,7 @@ fn read_up_to(client: &mut RawClient, topic: &str, value: &str) -> Tested<usize>
         if last == Some(value.as_bytes()) {
             return Ok(records.len());
         }
-        std::thread::sleep(LOOK_INTERVAL);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Err(Failed::from(format!("{topic} does not end with {value:?}")))
 }

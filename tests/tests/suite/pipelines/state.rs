@@ -4,63 +4,54 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use libtest_mimic::{Completion, Failed};
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 use vltava_streams::WINDOW_HEADER;
 use vltava_tests::harness::load::{self, Load};
 use vltava_tests::harness::{
-    self, Broker, BrokerOptions, Cluster, Missing, RawRecord, Tested, process,
+    self, Broker, BrokerOptions, Cluster, Failed, RawRecord, Tested, process,
 };
 use vltava_tests::numbers::{COUNTED, COUNTS, LATE, NUMBERS, PER_SECOND, Part};
 
-use crate::crash::{explain, one_crash};
+use super::crash::one_crash;
+use crate::suite::{PIPELINES_BINARY, vltava};
 
 const ROUNDS: u32 = 6;
 const NODES: usize = 3;
 const SOME: usize = 1_000;
 const PARTITIONS: i32 = 3;
-const MAKERS: u32 = 4;
+const PRODUCERS: u32 = 4;
 /// How long the pipeline may take to count everything.
 const DEADLINE: Duration = Duration::from_mins(1);
 /// How often to check the counts.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(crate) fn counts_are_exact() -> Tested<Completion> {
-    if std::env::var(harness::broker::EXTERNAL).is_ok() {
-        return Missing("someone else's broker is not killed".into()).into_completion();
-    }
-    let seed = harness::seed("counts");
-    let mut random = ChaCha8Rng::seed_from_u64(seed);
-    let options = BrokerOptions::new(env!("CARGO_BIN_EXE_vltava-pipelines"))
+pub(crate) fn counts_are_exact() -> Tested {
+    let mut random = ChaCha8Rng::seed_from_u64(harness::seed());
+    let options = BrokerOptions::new(PIPELINES_BINARY)
         .argument("--counts")
         .set("num.partitions", &PARTITIONS.to_string())
         .stable_port()?;
     let mut broker = Broker::start(options)?;
-    let load = Load::start(broker.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, MAKERS)?;
-    for round in 0..harness::rounds("VLTAVA_CRASH_ROUNDS", ROUNDS) {
+    let load = Load::start(broker.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, PRODUCERS)?;
+    for _ in 0..harness::rounds(ROUNDS) {
         one_crash(&mut broker, &load, &mut random)
-            .and_then(|()| look(broker.bootstrap()).map(drop))
-            .map_err(|failed| explain(&broker, &format!("seed {seed}, round {round}"), &failed))?;
+            .and_then(|()| read_counts(broker.bootstrap()).map(drop))?;
     }
     let acknowledged = load.finish()?;
     load::audit(broker.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, &acknowledged)?;
-    await_counts(broker.bootstrap())
-        .and_then(|()| await_windows(broker.bootstrap()))
-        .map_err(|failed| explain(&broker, &format!("seed {seed}, the end"), &failed))?;
-    Ok(Completion::Completed)
+    await_counts(broker.bootstrap()).and_then(|()| await_windows(broker.bootstrap()))?;
+    Ok(())
 }
 
 /// The same pipelines on three nodes, which are killed one after the other.
 pub(crate) fn another_node_counts_on() -> Tested {
-    let mut cluster =
-        Cluster::start_with(env!("CARGO_BIN_EXE_vltava-pipelines"), NODES, |options, _| {
-            options.argument("--counts").set("num.partitions", &PARTITIONS.to_string())
-        })?;
-    let load = Load::start(&cluster.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, MAKERS)?;
+    let mut cluster = Cluster::start_with(PIPELINES_BINARY, NODES, |options, _| {
+        options.argument("--counts").set("num.partitions", &PARTITIONS.to_string())
+    })?;
+    let load = Load::start(&cluster.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, PRODUCERS)?;
     load.await_more(SOME, DEADLINE)?;
     for node in 1..=NODES {
         cluster.node(node).kill9()?;
@@ -76,7 +67,7 @@ pub(crate) fn another_node_counts_on() -> Tested {
     load::audit(&cluster.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, &acknowledged)?;
     await_counts(&cluster.bootstrap())?;
     await_windows(&cluster.bootstrap())?;
-    let (_, counted) = look(&cluster.bootstrap())?;
+    let (_, counted) = read_counts(&cluster.bootstrap())?;
     let admins: Vec<_> = (1..=NODES).map(|node| cluster.node(node).admin().to_owned()).collect();
     for admin in &admins {
         assert_eq!(kept_as_of(admin)?, counted, "{admin}");
@@ -98,10 +89,10 @@ pub(crate) fn another_node_counts_on() -> Tested {
 
 /// A task reads from its own node, so its changelog must be placed there, too.
 pub(crate) fn more_nodes_than_replicas() -> Tested {
-    let cluster = Cluster::start_with(env!("CARGO_BIN_EXE_vltava-pipelines"), 5, |options, _| {
+    let cluster = Cluster::start_with(PIPELINES_BINARY, 5, |options, _| {
         options.argument("--counts").set("num.partitions", &PARTITIONS.to_string())
     })?;
-    let load = Load::start(&cluster.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, MAKERS)?;
+    let load = Load::start(&cluster.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, PRODUCERS)?;
     load.await_more(SOME, DEADLINE)?;
     let acknowledged = load.finish()?;
     load::audit(&cluster.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, &acknowledged)?;
@@ -111,7 +102,7 @@ pub(crate) fn more_nodes_than_replicas() -> Tested {
 
 /// The counts on all nodes, as reported by one of them.
 fn kept_as_of(admin: &str) -> Tested<Counts> {
-    let answer = ask(admin, "GET", &format!("{COUNTS}/stores/counts"))?;
+    let answer = request(admin, "GET", &format!("{COUNTS}/stores/counts"))?;
     let answer: serde_json::Value = serde_json::from_str(&answer)?;
     let kept = answer["kept"].as_array().ok_or("no rows")?.iter();
     let count =
@@ -124,18 +115,18 @@ fn kept_as_of(admin: &str) -> Tested<Counts> {
 
 /// Resets the counting pipeline to the first record.
 fn reset(admin: &str, bootstrap: &str) -> Tested {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_vltava-under-test"));
+    let mut command = vltava();
     command.args(["pipeline", "reset", COUNTS, "--to-earliest", "--admin", admin]);
     command.args(["--bootstrap", bootstrap]);
     process::succeed(&mut command, b"", DEADLINE).map(drop)
 }
 
 fn resume(admin: &str, pipeline: &str) -> Tested {
-    ask(admin, "POST", &format!("{pipeline}/resume")).map(drop)
+    request(admin, "POST", &format!("{pipeline}/resume")).map(drop)
 }
 
 /// A node's response about a pipeline.
-fn ask(admin: &str, method: &str, path: &str) -> Tested<String> {
+fn request(admin: &str, method: &str, path: &str) -> Tested<String> {
     let mut socket = TcpStream::connect(admin)?;
     let request = format!(
         "{method} /pipelines/{path} HTTP/1.1\r\nhost: {admin}\r\ncontent-type: application/json\r\n\
@@ -153,7 +144,7 @@ fn ask(admin: &str, method: &str, path: &str) -> Tested<String> {
 
 /// Waits until everything produced is counted.
 fn await_counts(bootstrap: &str) -> Tested {
-    let made = await_all(|| look(bootstrap))?;
+    let made = await_all(|| read_counts(bootstrap))?;
     println!("{made} records, each counted once");
     Ok(())
 }
@@ -162,7 +153,7 @@ fn await_counts(bootstrap: &str) -> Tested {
 fn await_windows(bootstrap: &str) -> Tested {
     let mut late = 0;
     let made = await_all(|| {
-        let (made, counted, too_late) = look_at_windows(bootstrap)?;
+        let (made, counted, too_late) = read_windows(bootstrap)?;
         late = too_late;
         Ok((made, counted))
     })?;
@@ -171,17 +162,17 @@ fn await_windows(bootstrap: &str) -> Tested {
 }
 
 /// Waits until the counts match what was produced. Returns the total.
-fn await_all(mut look: impl FnMut() -> Tested<(Counts, Counts)>) -> Tested<i64> {
+fn await_all(mut read_counts: impl FnMut() -> Tested<(Counts, Counts)>) -> Tested<i64> {
     let end = Instant::now() + DEADLINE;
     loop {
-        let (made, counted) = look()?;
+        let (made, counted) = read_counts()?;
         if made == counted {
             return Ok(made.values().sum());
         }
         if Instant::now() >= end {
             return Err(Failed::from(format!("made {made:?}, counted {counted:?}")));
         }
-        std::thread::sleep(LOOK_INTERVAL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -190,13 +181,13 @@ fn read(bootstrap: &str, topic: &str, partition: i32) -> Tested<Vec<(i64, RawRec
     Ok(load::read_from_leader(bootstrap, topic, partition)?.1)
 }
 
-/// How many records each maker has produced, how many of them are in windows or late, and how many are late.
-fn look_at_windows(bootstrap: &str) -> Tested<(Counts, Counts, i64)> {
+/// How many records each producer has produced, how many of them are in windows or late, and how many are late.
+fn read_windows(bootstrap: &str) -> Tested<(Counts, Counts, i64)> {
     let (mut made, mut counted, mut late) = (Counts::new(), Counts::new(), 0);
     let mut windows = BTreeSet::new();
-    let maker = |value: Option<&[u8]>| -> Tested<String> {
-        let (maker, _) = value.and_then(load::parse).ok_or("a record that nobody made")?;
-        Ok(maker.to_string())
+    let producer = |value: Option<&[u8]>| -> Tested<String> {
+        let (producer, _) = value.and_then(load::parse).ok_or("a record that nobody made")?;
+        Ok(producer.to_string())
     };
     for partition in 0..PARTITIONS {
         for (offset, record) in read(bootstrap, PER_SECOND, partition)? {
@@ -209,11 +200,11 @@ fn look_at_windows(bootstrap: &str) -> Tested<(Counts, Counts, i64)> {
             assert!(is_new, "{PER_SECOND} [{partition}] {offset}: a window comes twice");
         }
         for (_, record) in read(bootstrap, LATE, partition)? {
-            *counted.entry(maker(record.value.as_deref())?).or_default() += 1;
+            *counted.entry(producer(record.value.as_deref())?).or_default() += 1;
             late += 1;
         }
         for (_, record) in read(bootstrap, NUMBERS, partition)? {
-            *made.entry(maker(record.value.as_deref())?).or_default() += 1;
+            *made.entry(producer(record.value.as_deref())?).or_default() += 1;
         }
     }
     Ok((made, counted, late))
@@ -222,7 +213,7 @@ fn look_at_windows(bootstrap: &str) -> Tested<(Counts, Counts, i64)> {
 type Counts = BTreeMap<String, i64>;
 
 /// The number of records per key, and the last count of each, which must have no gaps or repetitions.
-fn look(bootstrap: &str) -> Tested<(Counts, Counts)> {
+fn read_counts(bootstrap: &str) -> Tested<(Counts, Counts)> {
     let (mut made, mut counted) = (Counts::new(), Counts::new());
     for partition in 0..PARTITIONS {
         for (offset, record) in read(bootstrap, COUNTED, partition)? {
@@ -241,8 +232,8 @@ fn look(bootstrap: &str) -> Tested<(Counts, Counts)> {
     for partition in 0..PARTITIONS {
         for (_, record) in read(bootstrap, NUMBERS, partition)? {
             let parsed = record.value.as_deref().and_then(load::parse);
-            let (maker, number) = parsed.ok_or("a record that nobody made")?;
-            *made.entry(Part { maker, partition, number, part: 0 }.key()).or_default() += 1;
+            let (producer, number) = parsed.ok_or("a record that nobody made")?;
+            *made.entry(Part { producer, partition, number, part: 0 }.key()).or_default() += 1;
         }
     }
     Ok((made, counted))

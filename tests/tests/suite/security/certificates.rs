@@ -1,14 +1,14 @@
 //! The certificate of a listener changes while clients use it.
 
 use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use vltava_node::security::setup::Setup;
-use vltava_tests::harness::{Broker, BrokerOptions, RawClient, Tested, process, requests};
+use vltava_tests::harness::{Broker, BrokerOptions, RawClient, Tested, requests};
 
-use super::BINARY;
-use super::commands::vltava;
+use super::commands::run_as;
+use crate::suite::{BINARY, vltava};
 
 const DEADLINE: Duration = Duration::from_mins(1);
 
@@ -17,8 +17,7 @@ pub(crate) fn under_load() -> Tested {
     let broker = Broker::start(BrokerOptions::new(BINARY).secured())?;
     let topic = requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "t", 1, &[])?;
     let settings = broker.client_settings().display().to_string();
-    let mut producer = Command::new(BINARY);
-    let mut producer = process::without_our_variables(&mut producer)
+    let mut producer = vltava()
         .args(["produce", &topic, "--bootstrap", broker.listener("SASL_SSL")?])
         .args(["--command-config", &settings])
         .stdin(Stdio::piped())
@@ -37,7 +36,7 @@ pub(crate) fn under_load() -> Tested {
                 &broker.data_dir().join("security"),
                 &[format!("host-{written}.example")],
             )?;
-            let listed = vltava(&broker, &settings, "topic list")?;
+            let listed = run_as(&broker, &settings, "topic list")?;
             assert!(listed.stdout.contains(&topic), "{}", listed.stderr);
         }
     }

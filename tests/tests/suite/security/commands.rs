@@ -1,21 +1,21 @@
 //! `vltava user` and `vltava acl`, with the client settings that `--secure` has written.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use vltava_protocol::scram::ScramMechanism;
 use vltava_tests::harness::{Broker, RawClient, Tested, paths, process, requests};
 
-use super::{BINARY, PASSWORD};
+use super::PASSWORD;
+use crate::suite::vltava;
 
 const DEADLINE: Duration = Duration::from_mins(1);
 /// Where a broker keeps what nobody else should see.
 const SECRET_FILES: [&str; 3] = ["admin.properties", "cluster.secret", "ca.key"];
 
 /// Runs a command over TLS, as the user of a settings file.
-pub(crate) fn vltava(broker: &Broker, settings: &str, arguments: &str) -> Tested<process::Output> {
-    let mut command = Command::new(BINARY);
-    process::without_our_variables(&mut command)
+pub(crate) fn run_as(broker: &Broker, settings: &str, arguments: &str) -> Tested<process::Output> {
+    let mut command = vltava();
+    command
         .args(arguments.split(' '))
         .args(["--bootstrap", broker.listener("SASL_SSL")?, "--command-config", settings])
         .env("VLTAVA_PASSWORD", PASSWORD);
@@ -23,8 +23,8 @@ pub(crate) fn vltava(broker: &Broker, settings: &str, arguments: &str) -> Tested
 }
 
 /// Runs a command as the first user. It must succeed.
-pub(crate) fn vltava_as_admin(broker: &Broker, arguments: &str) -> Tested<String> {
-    let output = vltava(broker, &broker.client_settings().display().to_string(), arguments)?;
+pub(crate) fn run_as_admin(broker: &Broker, arguments: &str) -> Tested<String> {
+    let output = run_as(broker, &broker.client_settings().display().to_string(), arguments)?;
     assert!(output.status.success(), "{arguments}: {}", output.stderr);
     Ok(output.stdout)
 }
@@ -43,7 +43,7 @@ pub(crate) fn settings_of(broker: &Broker, user: &str, password: &str) -> Tested
 
 pub(crate) fn users_and_rules(broker: &Broker) -> Tested {
     let (user, topic) = (requests::unique("ada"), requests::unique("orders"));
-    let as_admin = |arguments: &str| vltava_as_admin(broker, arguments);
+    let as_admin = |arguments: &str| run_as_admin(broker, arguments);
     as_admin(&format!("topic create {topic}"))?;
     as_admin(&format!("user add {user}"))?;
     assert!(as_admin("user list")?.contains(&user));
@@ -56,7 +56,7 @@ pub(crate) fn users_and_rules(broker: &Broker) -> Tested {
 
     // The refusal in the log has the command that grants the right.
     let describe = format!("topic describe {topic}");
-    assert!(!vltava(broker, &own_settings, &describe)?.status.success());
+    assert!(!run_as(broker, &own_settings, &describe)?.status.success());
     let grant = format!("acl allow User:{user} describe --topic {topic}");
     let end = Instant::now() + DEADLINE;
     while !broker.stderr_tail().contains(&format!("vltava {grant}")) {
@@ -66,27 +66,27 @@ pub(crate) fn users_and_rules(broker: &Broker) -> Tested {
     let explained = as_admin(&format!("acl explain User:{user} describe --topic {topic}"))?;
     assert!(explained.contains("denied") && explained.contains(&grant), "{explained}");
     as_admin(&grant)?;
-    let output = vltava(broker, &own_settings, &describe)?;
+    let output = run_as(broker, &own_settings, &describe)?;
     assert!(output.status.success(), "{}", output.stderr);
 
     // A share group must not become a way into a topic.
     as_admin(&format!("acl allow User:{user} all --group {user}"))?;
     let dead_letters = format!("config alter group {user} --set share.dead.letter.topic={topic}");
-    let output = vltava(broker, &own_settings, &dead_letters)?;
+    let output = run_as(broker, &own_settings, &dead_letters)?;
     assert!(!output.status.success(), "{}", output.stdout);
     as_admin(&format!("acl allow User:{user} write --topic {topic}"))?;
-    let output = vltava(broker, &own_settings, &dead_letters)?;
+    let output = run_as(broker, &own_settings, &dead_letters)?;
     assert!(output.status.success(), "{}", output.stderr);
 
     as_admin(&format!("acl deny User:{user} all --topic {topic}"))?;
     let explained = as_admin(&format!("acl explain User:{user} describe --topic {topic}"))?;
     assert!(explained.contains("A deny wins"), "{explained}");
-    assert!(!vltava(broker, &own_settings, &describe)?.status.success());
+    assert!(!run_as(broker, &own_settings, &describe)?.status.success());
     let listed = as_admin(&format!("acl list --principal User:{user}"))?;
     assert_eq!(listed.lines().count(), 4, "{listed}");
 
     as_admin(&format!("user delete {user}"))?;
-    let output = vltava(broker, &own_settings, &describe)?;
+    let output = run_as(broker, &own_settings, &describe)?;
     assert!(output.stderr.contains("SASL_AUTHENTICATION_FAILED"), "{}", output.stderr);
     Ok(())
 }
@@ -111,10 +111,11 @@ pub(crate) fn secrets(broker: &Broker) -> Tested {
 
     let mut client = RawClient::connect(broker.bootstrap())?;
     let settings = super::rights::broker_settings(&mut client)?;
-    let metrics = vltava_tests::harness::http::ask(broker.admin(), "GET /metrics", &[], "")?.body;
+    let metrics =
+        vltava_tests::harness::http::request(broker.admin(), "GET /metrics", &[], "")?.body;
     let dump = |arguments: &[&str]| -> Tested<String> {
-        let mut command = Command::new(BINARY);
-        process::without_our_variables(&mut command).args(["log", "dump", "--records"]);
+        let mut command = vltava();
+        command.args(["log", "dump", "--records"]);
         for topic in std::fs::read_dir(broker.data_dir().join("logs"))? {
             for file in std::fs::read_dir(topic?.path())? {
                 let path = file?.path();

@@ -1,13 +1,19 @@
 //! What a client may send before, in and after its login, in every order.
 
+use std::time::Duration;
+
 use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialDeletion;
 use kafka_protocol::messages::{
     AlterUserScramCredentialsRequest, ApiVersionsRequest, MetadataRequest, SaslAuthenticateRequest,
     SaslHandshakeRequest,
 };
-use libtest_mimic::Failed;
-use vltava_tests::harness::{Broker, RawClient, Tested};
+use rdkafka::config::ClientConfig;
+use rdkafka::consumer::BaseConsumer;
+use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
+use rdkafka::types::RDKafkaErrorCode;
+use vltava_tests::harness::{Broker, Failed, RawClient, Tested, eventually, requests};
 
+use super::rights::{Rules, TOPIC, WRITE};
 use super::{PASSWORD, connect_as, new_user, text};
 
 const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
@@ -139,5 +145,38 @@ pub(crate) fn deleted_user(broker: &Broker) -> Tested {
     let response = RawClient::connect(broker.bootstrap())?.call(0, &request)?;
     assert_eq!(response.results[0].error_code, 0, "{response:?}");
     assert!(send(&mut client, &user, Step::Metadata).is_err(), "the connection goes on");
+    Ok(())
+}
+
+/// A real client is refused with a wrong password, and without the right to write.
+pub(crate) fn librdkafka(broker: &Broker) -> Tested {
+    const DEADLINE: Duration = Duration::from_mins(1);
+    let user = new_user(broker)?;
+    let mut super_user = RawClient::connect(broker.bootstrap())?;
+    let topic = requests::create_topic(&mut super_user, "login", 1, &[])?;
+    let config = |password| {
+        let mut config = ClientConfig::new();
+        config
+            .set("bootstrap.servers", broker.listener("SASL_PLAINTEXT")?)
+            .set("group.id", "unused");
+        config.set("security.protocol", "SASL_PLAINTEXT").set("sasl.mechanism", "PLAIN");
+        config.set("sasl.username", &user).set("sasl.password", password);
+        Tested::Ok(config)
+    };
+    let guessing: BaseConsumer = config("eraser")?.create()?;
+    eventually("the wrong password is refused", || {
+        let error = guessing.poll(Duration::from_millis(100)).and_then(Result::err);
+        Ok(error.and_then(|it| it.rdkafka_error_code()) == Some(RDKafkaErrorCode::Authentication))
+    })?;
+    let mut write = || {
+        let producer: ThreadedProducer<DefaultProducerContext> = config(PASSWORD)?.create()?;
+        let record = BaseRecord::<str, str>::to(&topic).payload("after a login");
+        producer.send(record).map_err(|(error, _)| error)?;
+        producer.flush(DEADLINE)?;
+        Tested::Ok(requests::list_offsets(&mut super_user, 7, &topic, -1)?.offset)
+    };
+    assert_eq!(write()?, 0, "without the right");
+    Rules::of(broker, &user)?.allow(TOPIC, WRITE)?;
+    assert_eq!(write()?, 1, "with the right");
     Ok(())
 }

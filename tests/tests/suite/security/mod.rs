@@ -1,4 +1,4 @@
-//! Who gets in, and who may do what: logins, rights, users and rules, over every door of one broker.
+//! Authentication and authorization on every listener of a broker: logins, users and ACLs.
 
 mod certificates;
 mod commands;
@@ -6,55 +6,61 @@ mod login;
 mod pages;
 mod programs;
 mod rights;
-mod strangers;
 mod tools;
-
-use std::process::ExitCode;
+mod unauthenticated;
 
 use kafka_protocol::messages::AlterUserScramCredentialsRequest;
 use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
 use kafka_protocol::protocol::StrBytes;
-use libtest_mimic::Completion;
 use vltava_protocol::scram::ScramMechanism;
-use vltava_tests::harness::{Broker, BrokerOptions, RawClient, Rows, Tested, requests};
+use vltava_tests::harness::{
+    Broker, BrokerOptions, Need, RawClient, Shared, Suite, Tested, requests,
+};
 
-/// The binary under test.
-const BINARY: &str = env!("CARGO_BIN_EXE_vltava-under-test");
-const THREADS: usize = 4;
+use crate::suite::{BINARY, BrokerTest};
+
 const PASSWORD: &str = "pencil";
 
-type Row = (&'static str, fn(&Broker) -> Tested);
+const TESTS: &[BrokerTest] = &[
+    ("every_api_needs_its_rights", rights::every_api),
+    ("forbidden_resource_looks_like_a_missing_one", rights::existence),
+    ("login_must_come_first_in_every_order_of_requests", login::all_orders),
+    ("deleted_user_is_disconnected", login::deleted_user),
+    ("librdkafka_writes_only_after_login_and_grant", login::librdkafka),
+    ("every_page_needs_its_rights", pages::every_page),
+    ("console_action_needs_its_right", pages::action),
+    ("token_replaces_the_password", pages::token),
+    ("commands_manage_users_and_acls", commands::users_and_rules),
+    ("secrets_are_in_no_output", commands::secrets),
+];
 
-fn main() -> ExitCode {
-    let own: [Row; 9] = [
-        ("every_api_needs_its_rights", rights::every_api),
-        ("what_is_forbidden_looks_like_what_is_missing", rights::existence),
-        ("a_login_comes_first_in_every_order_of_requests", login::all_orders),
-        ("a_user_who_is_deleted_loses_the_connection", login::deleted_user),
-        ("every_page_needs_its_rights", pages::every_page),
-        ("a_button_needs_its_right", pages::action),
-        ("a_token_is_as_good_as_the_password", pages::token),
-        ("users_and_rules_have_commands", commands::users_and_rules),
-        ("secrets_are_shown_to_nobody", commands::secrets),
-    ];
-    let mut rows = Rows::default();
-    for (name, row) in own {
-        rows.add(name, move |broker| row(broker).map(|()| Completion::Completed));
+pub(super) fn add(suite: &mut Suite) {
+    let broker = Shared::new(4, || {
+        Broker::start(
+            BrokerOptions::new(BINARY).secured().argument("--http").argument("127.0.0.1:0"),
+        )
+    });
+    for (name, test) in TESTS {
+        suite.add_with(&broker, name, test).takes(2, 50);
     }
-    rows.add("a_browser_logs_in", pages::browser);
-    rows.add("kafkas_tools_manage_users_and_rules", tools::users_and_rules);
-    rows.add("kafka_streams_needs_its_rights", programs::streams);
-    rows.add("kafka_connect_needs_its_rights", programs::connect);
-    rows.add("an_old_java_client_logs_in", programs::old_client);
-    // They have brokers of their own.
-    for (name, test) in [
-        ("strangers_in_thousands_keep_nobody_out", strangers::in_thousands as fn() -> Tested),
-        ("certificates_change_under_load", certificates::under_load),
+    for (name, test, project) in [
+        (
+            "kafka_tools_manage_users_and_acls",
+            tools::users_and_rules as fn(&Broker) -> Tested,
+            "java",
+        ),
+        ("kafka_streams_needs_its_rights", programs::streams, "java"),
+        ("kafka_connect_needs_its_rights", programs::connect, "connect"),
+        ("old_java_client_logs_in", programs::old_client, "java-2"),
     ] {
-        rows.add(name, move |_| test().map(|()| Completion::Completed));
+        suite.add_with(&broker, name, test).needs(&[Need::Maven(project)]).takes(25, 90);
     }
-    let options = BrokerOptions::new(BINARY).secured().argument("--http").argument("127.0.0.1:0");
-    rows.run(options, THREADS)
+    suite.add("browser_logs_in", pages::browser).needs(&[Need::Browser]).takes(5, 100);
+    suite
+        .add("unauthenticated_flood_blocks_no_client", unauthenticated::in_thousands)
+        .needs(&[Need::OpenFiles(8_192)])
+        .takes(15, 150);
+    suite.add("certificates_change_under_load", certificates::under_load).system().takes(10, 70);
 }
 
 fn text(text: &str) -> StrBytes {

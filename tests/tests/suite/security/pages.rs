@@ -5,55 +5,60 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use libtest_mimic::Completion;
 use serde_json::json;
 use vltava_client::security::ClientSecurity;
-use vltava_tests::harness::http::{Answer, ask};
+use vltava_tests::harness::http::{Response, request};
 use vltava_tests::harness::{
     Broker, BrokerOptions, RawBatch, RawClient, Tested, now_ms, paths, process, requests, toolchain,
 };
 
 use super::rights::{ALTER_CONFIGS, CLUSTER, DELETE, DESCRIBE, GROUP, READ, Rules, TOPIC, WRITE};
-use super::{BINARY, PASSWORD, new_user};
+use super::{PASSWORD, new_user};
+use crate::suite::BINARY;
 
 /// How long the browser may take.
 const BROWSER_DEADLINE: Duration = Duration::from_mins(3);
 
 /// A request, the right that it needs, and the status without and with it.
-type Row = (Door, &'static str, (i8, i8), u16, u16);
+type Case = (Listener, &'static str, (i8, i8), u16, u16);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Door {
+enum Listener {
     /// The admin listener.
     Admin,
     /// The REST API for records.
     Rest,
 }
 
-const ROWS: [Row; 14] = [
-    (Door::Admin, "GET /metrics", (CLUSTER, DESCRIBE), 403, 200),
-    (Door::Admin, "GET /pipelines", (CLUSTER, DESCRIBE), 403, 200),
+const CASES: [Case; 14] = [
+    (Listener::Admin, "GET /metrics", (CLUSTER, DESCRIBE), 403, 200),
+    (Listener::Admin, "GET /pipelines", (CLUSTER, DESCRIBE), 403, 200),
     // With the right, there is no such pipeline.
-    (Door::Admin, "GET /pipelines/NAME", (GROUP, DESCRIBE), 403, 404),
-    (Door::Admin, "GET /pipelines/NAME/explain", (GROUP, DESCRIBE), 403, 404),
-    (Door::Admin, "GET /pipelines/NAME/stores/s", (TOPIC, READ), 403, 404),
-    (Door::Admin, "POST /pipelines/NAME/pause", (GROUP, ALTER_CONFIGS), 403, 404),
-    (Door::Admin, "POST /pipelines/NAME/begin-anew", (GROUP, DELETE), 403, 404),
-    (Door::Admin, "GET /groups/NAME", (GROUP, DESCRIBE), 404, 200),
-    (Door::Admin, "GET /console/api/groups/NAME", (GROUP, DESCRIBE), 404, 200),
-    (Door::Admin, "GET /console/api/topics/NAME", (TOPIC, DESCRIBE), 404, 200),
-    (Door::Rest, "GET /topics/NAME", (TOPIC, DESCRIBE), 404, 200),
-    (Door::Rest, "GET /topics/NAME/partitions/0/records", (TOPIC, READ), 404, 200),
-    (Door::Rest, "POST /topics/NAME", (TOPIC, WRITE), 404, 200),
-    (Door::Rest, "POST /topics/NAME/partitions/0", (TOPIC, WRITE), 404, 200),
+    (Listener::Admin, "GET /pipelines/NAME", (GROUP, DESCRIBE), 403, 404),
+    (Listener::Admin, "GET /pipelines/NAME/explain", (GROUP, DESCRIBE), 403, 404),
+    (Listener::Admin, "GET /pipelines/NAME/stores/s", (TOPIC, READ), 403, 404),
+    (Listener::Admin, "POST /pipelines/NAME/pause", (GROUP, ALTER_CONFIGS), 403, 404),
+    (Listener::Admin, "POST /pipelines/NAME/begin-anew", (GROUP, DELETE), 403, 404),
+    (Listener::Admin, "GET /groups/NAME", (GROUP, DESCRIBE), 404, 200),
+    (Listener::Admin, "GET /console/api/groups/NAME", (GROUP, DESCRIBE), 404, 200),
+    (Listener::Admin, "GET /console/api/topics/NAME", (TOPIC, DESCRIBE), 404, 200),
+    (Listener::Rest, "GET /topics/NAME", (TOPIC, DESCRIBE), 404, 200),
+    (Listener::Rest, "GET /topics/NAME/partitions/0/records", (TOPIC, READ), 404, 200),
+    (Listener::Rest, "POST /topics/NAME", (TOPIC, WRITE), 404, 200),
+    (Listener::Rest, "POST /topics/NAME/partitions/0", (TOPIC, WRITE), 404, 200),
 ];
 
-fn request(broker: &Broker, door: Door, line: &str, credentials: &str) -> Tested<Answer> {
-    let address = if door == Door::Admin { broker.admin() } else { broker.http()? };
+fn request_as(
+    broker: &Broker,
+    listener: Listener,
+    line: &str,
+    credentials: &str,
+) -> Tested<Response> {
+    let address = if listener == Listener::Admin { broker.admin() } else { broker.http()? };
     let body = json!({ "records": [{ "value": "over HTTP" }] }).to_string();
     let body = if line.starts_with("POST") { body.as_str() } else { "" };
     let headers = [("authorization", credentials), ("content-type", "application/json")];
-    ask(address, line, &headers, body)
+    request(address, line, &headers, body)
 }
 
 fn basic(user: &str, password: &str) -> String {
@@ -68,9 +73,9 @@ pub(crate) fn every_page(broker: &Broker) -> Tested {
     super::rights::new_group(broker.bootstrap(), &name)?;
     let (right, wrong) = (basic(&user, PASSWORD), basic(&user, "eraser"));
     let mut rules = Rules::of(broker, &user)?;
-    for (door, line, (resource, operation), without, with) in ROWS {
+    for (listener, line, (resource, operation), without, with) in CASES {
         let line = line.replace("NAME", &name);
-        let status = |credentials| Ok(request(broker, door, &line, credentials)?.status);
+        let status = |credentials| Ok(request_as(broker, listener, &line, credentials)?.status);
         let check = |got: Tested<u16>, expected: u16, what: &str| -> Tested {
             assert_eq!(got?, expected, "{line} {what}");
             Ok(())
@@ -86,10 +91,10 @@ pub(crate) fn every_page(broker: &Broker) -> Tested {
     rules.clear()?;
     for (finds, operation) in [(false, DESCRIBE), (true, READ)] {
         rules.allow(TOPIC, operation)?;
-        let found = request(broker, Door::Admin, &search, &right)?;
+        let found = request_as(broker, Listener::Admin, &search, &right)?;
         assert_eq!(found.body.contains("value-0"), finds, "{}", found.body);
     }
-    let health = request(broker, Door::Admin, "GET /health", &right)?;
+    let health = request_as(broker, Listener::Admin, "GET /health", &right)?;
     assert_eq!(
         (health.status, health.body.as_str()),
         (200, "ok\n"),
@@ -110,7 +115,7 @@ pub(crate) fn action(broker: &Broker) -> Tested {
     let credentials = basic(&user, PASSWORD);
     let status = |credentials: &str| -> Tested<u16> {
         let headers = [("authorization", credentials), ("content-type", "application/json")];
-        Ok(ask(broker.admin(), "POST /console/api/act", &headers, &body)?.status)
+        Ok(request(broker.admin(), "POST /console/api/act", &headers, &body)?.status)
     };
     assert_eq!((status("")?, status(&credentials)?), (401, 403));
     rules.allow(TOPIC, ALTER_CONFIGS)?;
@@ -125,13 +130,13 @@ pub(crate) fn token(broker: &Broker) -> Tested {
     let log_in = |password: &str| {
         let body = json!({ "user": user, "password": password }).to_string();
         let headers = [("content-type", "application/json")];
-        ask(broker.admin(), "POST /console/api/login", &headers, body)
+        request(broker.admin(), "POST /console/api/login", &headers, body)
     };
     assert_eq!(log_in("eraser")?.status, 401);
     let answer = log_in(PASSWORD)?.json()?;
     let token = answer["token"].as_str().ok_or("no token")?;
     let status = |token: &str| -> Tested<u16> {
-        Ok(request(broker, Door::Admin, "GET /metrics", &format!("Bearer {token}"))?.status)
+        Ok(request_as(broker, Listener::Admin, "GET /metrics", &format!("Bearer {token}"))?.status)
     };
     assert_eq!(status(token)?, 200);
     let (payload, _) = token.split_once('.').ok_or("a token has two parts")?;
@@ -142,11 +147,8 @@ pub(crate) fn token(broker: &Broker) -> Tested {
 }
 
 /// With the form of the console: `tests/clients/browser/login.py`.
-pub(crate) fn browser(_: &Broker) -> Tested<Completion> {
-    let (browser, python) = match toolchain::browser()? {
-        Ok(found) => found,
-        Err(missing) => return missing.into_completion(),
-    };
+pub(crate) fn browser() -> Tested {
+    let (browser, python) = toolchain::browser()?;
     let broker = Broker::start(BrokerOptions::new(BINARY).argument("--secure"))?;
     let settings = std::fs::read_to_string(broker.client_settings())?;
     let security = ClientSecurity::from_properties(&settings)?;
@@ -155,5 +157,5 @@ pub(crate) fn browser(_: &Broker) -> Tested<Completion> {
     let mut command = Command::new(python);
     command.arg(script).arg(format!("http://{}/", broker.admin())).args([browser, user, password]);
     process::succeed(&mut command, b"", BROWSER_DEADLINE)?;
-    Ok(Completion::Completed)
+    Ok(())
 }

@@ -7,14 +7,13 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use libtest_mimic::Completion;
 use vltava_tests::harness::toolchain::{self, Java};
 use vltava_tests::harness::{
     Broker, RawBatch, RawClient, Tested, now_ms, paths, process, requests,
 };
 
 use super::PASSWORD;
-use super::commands::{settings_of, vltava_as_admin};
+use super::commands::{run_as_admin, settings_of};
 
 const DEADLINE: Duration = Duration::from_mins(3);
 
@@ -28,9 +27,9 @@ fn user_with<'a>(
     rights: impl Iterator<Item = &'a Right>,
 ) -> Tested<String> {
     let user = requests::unique("program");
-    vltava_as_admin(broker, &format!("user add {user}"))?;
+    run_as_admin(broker, &format!("user add {user}"))?;
     for (right, _) in rights {
-        vltava_as_admin(broker, &format!("acl allow User:{user} {right}"))?;
+        run_as_admin(broker, &format!("acl allow User:{user} {right}"))?;
     }
     write(&directory.join(user.clone()), &settings_of(broker, &user, PASSWORD)?)
 }
@@ -47,7 +46,7 @@ fn needs_exactly(
     rights: &[Right],
     program: impl Fn(&str) -> Tested<Command>,
     has_worked: impl Fn() -> Tested<bool>,
-) -> Tested<Completion> {
+) -> Tested {
     let scratch = paths::fresh("program")?;
     for missing in rights.iter().map(Some).chain([None]) {
         let granted = rights.iter().filter(|right| Some(*right) != missing);
@@ -74,15 +73,12 @@ fn needs_exactly(
         running.wait()?;
         outcome?;
     }
-    Ok(Completion::Completed)
+    Ok(())
 }
 
 /// The docs of Kafka Streams ask for all rights to topics and groups that begin with the application's id.
-pub(crate) fn streams(broker: &Broker) -> Tested<Completion> {
-    let java = match toolchain::java()? {
-        Ok(java) => java,
-        Err(missing) => return missing.into_completion(),
-    };
+pub(crate) fn streams(broker: &Broker) -> Tested {
+    let java = toolchain::java()?;
     let mut client = RawClient::connect(broker.bootstrap())?;
     let input = requests::create_topic(&mut client, "words", 1, &[])?;
     let output = requests::create_topic(&mut client, "counts", 1, &[])?;
@@ -114,11 +110,8 @@ pub(crate) fn streams(broker: &Broker) -> Tested<Completion> {
 }
 
 /// A worker copies lines from a file to a topic, and from there to another file.
-pub(crate) fn connect(broker: &Broker) -> Tested<Completion> {
-    let java = match toolchain::maven("connect")? {
-        Ok(java) => java,
-        Err(missing) => return missing.into_completion(),
-    };
+pub(crate) fn connect(broker: &Broker) -> Tested {
+    let java = toolchain::maven("connect")?;
     let topic = requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "t", 1, &[])?;
     let (scratch, sink) = (paths::fresh("connect")?, requests::unique("sink"));
     let file = |name: &str| scratch.path().join(name);
@@ -168,11 +161,8 @@ pub(crate) fn connect(broker: &Broker) -> Tested<Completion> {
 }
 
 /// The console tools of Kafka 2.8 log in with each mechanism, write and read.
-pub(crate) fn old_client(broker: &Broker) -> Tested<Completion> {
-    let java = match toolchain::maven("java-2")? {
-        Ok(java) => java,
-        Err(missing) => return missing.into_completion(),
-    };
+pub(crate) fn old_client(broker: &Broker) -> Tested {
+    let java = toolchain::maven("java-2")?;
     let scratch = paths::fresh("old-client")?;
     let topic =
         requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "old", 1, &[])?;
@@ -205,5 +195,5 @@ pub(crate) fn old_client(broker: &Broker) -> Tested<Completion> {
         let read = run(&java, "ConsoleConsumer", &arguments, "")?;
         assert_eq!(read.lines().last(), Some(mechanism), "{read}");
     }
-    Ok(Completion::Completed)
+    Ok(())
 }

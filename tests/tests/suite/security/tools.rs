@@ -1,16 +1,12 @@
 //! Kafka's own tools with a login: users, rules, and topics.
 
-use libtest_mimic::Completion;
 use vltava_tests::harness::tools::Tools;
 use vltava_tests::harness::{Broker, Tested, requests};
 
 use super::commands::settings_of;
 
-pub(crate) fn users_and_rules(broker: &Broker) -> Tested<Completion> {
-    let mut tools = match Tools::open(broker, "guarded")? {
-        Ok(tools) => tools,
-        Err(missing) => return missing.into_completion(),
-    };
+pub(crate) fn users_and_rules(broker: &Broker) -> Tested {
+    let mut tools = Tools::open(broker, "guarded")?;
     tools.connect_to(broker.listener("SASL_SSL")?);
     let admin = broker.client_settings().display().to_string();
     let (user, password) = (requests::unique("bob"), "a-long-password");
@@ -56,5 +52,5 @@ pub(crate) fn users_and_rules(broker: &Broker) -> Tested<Completion> {
         "",
     )?;
     says(&list, "")?;
-    Ok(Completion::Completed)
+    Ok(())
 }

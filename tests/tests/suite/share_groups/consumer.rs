@@ -12,12 +12,11 @@ use kafka_protocol::messages::{
     ShareGroupHeartbeatRequest,
 };
 use kafka_protocol::protocol::{Encodable, StrBytes};
-use libtest_mimic::Failed;
 use uuid::Uuid;
 use vltava_protocol::ErrorCode;
-use vltava_tests::harness::{RawClient, Tested, raw, requests};
+use vltava_tests::harness::{Failed, RawClient, Tested, raw, requests};
 
-use crate::DEADLINE;
+use super::DEADLINE;
 
 /// `AcknowledgeType`s.
 pub(crate) const ACCEPT: i8 = 1;
@@ -124,7 +123,7 @@ impl Consumer {
         Err(Failed::from("no records"))
     }
 
-    fn acknowledge(&self, offset: i64, kind: i8) -> ShareAcknowledgeRequest {
+    fn acknowledge_request(&self, offset: i64, kind: i8) -> ShareAcknowledgeRequest {
         let batch = AcknowledgementBatch::default()
             .with_first_offset(offset)
             .with_last_offset(offset)
@@ -142,8 +141,8 @@ impl Consumer {
     }
 
     /// Says what became of a record. Returns the error.
-    pub(crate) fn try_say(&mut self, offset: i64, kind: i8) -> Tested<ErrorCode> {
-        let response = self.client.call(1, &self.acknowledge(offset, kind))?;
+    pub(crate) fn try_acknowledge(&mut self, offset: i64, kind: i8) -> Tested<ErrorCode> {
+        let response = self.client.call(1, &self.acknowledge_request(offset, kind))?;
         Ok(self.outcome(&response))
     }
 
@@ -152,7 +151,7 @@ impl Consumer {
     /// That takes version 2, which `kafka-protocol` lacks: one more field in each direction.
     pub(crate) fn try_renew(&mut self, offset: i64) -> Tested<ErrorCode> {
         let mut body = Vec::new();
-        self.acknowledge(offset, RENEW).encode(&mut body, 1)?;
+        self.acknowledge_request(offset, RENEW).encode(&mut body, 1)?;
         // `IsRenewAck` follows two short strings and the epoch.
         body.insert(1 + self.group.len() + 1 + self.member.len() + 4, 1);
         self.client.send_frame(&raw::with_header::<ShareAcknowledgeRequest>(2, 0, &body)?)?;
@@ -169,8 +168,8 @@ impl Consumer {
         }
     }
 
-    pub(crate) fn say(&mut self, offset: i64, kind: i8) -> Tested {
-        assert_eq!(self.try_say(offset, kind)?, ErrorCode::None, "offset {offset}");
+    pub(crate) fn acknowledge(&mut self, offset: i64, kind: i8) -> Tested {
+        assert_eq!(self.try_acknowledge(offset, kind)?, ErrorCode::None, "offset {offset}");
         Ok(())
     }
 

@@ -2,30 +2,28 @@
 //!
 //! Workers write what they did before they acknowledge it. So the audit sees every record at least once,
 //! and in what order the records of each key were worked on.
-//!
-//! `VLTAVA_TEST_SEED` repeats the choice of the victims, `VLTAVA_SHARE_ROUNDS` sets the number of kills.
 #![allow(clippy::disallowed_methods, reason = "workers write to real files")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use libtest_mimic::{Completion, Failed};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use rdkafka::config::ClientConfig;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 use tempfile::TempDir;
 use vltava_tests::harness::{
-    self, Cluster, RawClient, Tested, paths, process, requests, toolchain,
+    self, Cluster, Failed, Need, RawClient, Suite, Tested, paths, process, requests, toolchain,
 };
+
+use crate::suite::{BINARY, vltava};
 
 mod consumer;
 mod rules;
 
-const BINARY: &str = env!("CARGO_BIN_EXE_vltava-under-test");
 const PARTITIONS: i32 = 3;
 const KEYS: usize = 7;
 const RECORDS: usize = 2_100;
@@ -35,16 +33,17 @@ const ROUNDS: u32 = 6;
 const ROUND: Duration = Duration::from_millis(1_500);
 const DEADLINE: Duration = Duration::from_mins(3);
 
-type Test = fn() -> Tested<Completion>;
-
-fn main() -> ExitCode {
-    let tests: [(&str, Test); 3] = [
-        ("locks_are_renewed", locks_are_renewed),
-        ("keys_keep_their_order", keys_keep_their_order),
-        ("a_poisoned_record_is_redriven", a_poisoned_record_is_redriven),
-    ];
-    let trials = tests.map(|(name, test)| libtest_mimic::Trial::ignorable_test(name, test));
-    harness::run(trials.into_iter().chain(rules::trials()).collect(), 1)
+pub(super) fn add(suite: &mut Suite) {
+    for (name, test, seconds) in [
+        ("locks_are_renewed", locks_are_renewed as fn() -> Tested, 10),
+        ("keys_keep_their_order", keys_keep_their_order, 30),
+        ("rejected_record_is_redriven", a_poisoned_record_is_redriven, 10),
+    ] {
+        suite.add(name, test).needs(&[Need::JAVA]).takes(seconds, 50);
+    }
+    for (name, test) in rules::TESTS {
+        suite.add(name, test).takes(2, 30);
+    }
 }
 
 /// A line of a worker.
@@ -77,7 +76,7 @@ impl Workers {
     fn start(&mut self, java: &toolchain::Java) -> Tested {
         let file = File::options().create(true).append(true).open(self.path(self.running.len()))?;
         let mut command = java.command("ShareWorker");
-        process::without_our_variables(&mut command).args(&self.arguments);
+        command.args(&self.arguments);
         self.running.push(command.stdin(Stdio::null()).stdout(file).spawn()?);
         Ok(())
     }
@@ -131,9 +130,9 @@ impl Drop for Workers {
     }
 }
 
-fn vltava(bootstrap: &str, arguments: &[&str]) -> Tested<String> {
-    let mut command = Command::new(BINARY);
-    process::without_our_variables(&mut command).args(arguments).args(["--bootstrap", bootstrap]);
+fn run(bootstrap: &str, arguments: &[&str]) -> Tested<String> {
+    let mut command = vltava();
+    command.args(arguments).args(["--bootstrap", bootstrap]);
     let output = process::run(&mut command, b"", DEADLINE)?;
     if output.status.success() {
         Ok(output.stdout)
@@ -148,23 +147,20 @@ fn producer(bootstrap: &str) -> Tested<ThreadedProducer<DefaultProducerContext>>
     Ok(config.create()?)
 }
 
-fn keys_keep_their_order() -> Tested<Completion> {
-    let java = match toolchain::java()? {
-        Ok(java) => java,
-        Err(missing) => return missing.into_completion(),
-    };
-    let mut random = ChaCha8Rng::seed_from_u64(harness::seed("share groups"));
+fn keys_keep_their_order() -> Tested {
+    let java = toolchain::java()?;
+    let mut random = ChaCha8Rng::seed_from_u64(harness::seed());
     let mut cluster = Cluster::start(BINARY, 3)?;
     let mut client = RawClient::connect(&cluster.bootstrap())?;
     let topic = requests::create_topic(&mut client, "jobs", PARTITIONS, &[])?;
     let settings = "config alter group workers --set share.order=key \
                     --set share.auto.offset.reset=earliest --set share.record.lock.duration.ms=6000 \
                     --set share.delivery.count.limit=1000";
-    vltava(&cluster.bootstrap(), &settings.split_whitespace().collect::<Vec<_>>())?;
+    run(&cluster.bootstrap(), &settings.split_whitespace().collect::<Vec<_>>())?;
     let mut workers = Workers::new(cluster.bootstrap(), "workers", &topic)?;
     (0..WORKERS).try_for_each(|_| workers.start(&java))?;
     let producer = producer(&cluster.bootstrap())?;
-    let rounds = harness::rounds("VLTAVA_SHARE_ROUNDS", ROUNDS) as usize;
+    let rounds = harness::rounds(ROUNDS) as usize;
     let share = RECORDS / rounds;
     for round in 0..rounds {
         for number in round * share..(round + 1) * share {
@@ -195,7 +191,7 @@ fn keys_keep_their_order() -> Tested<Completion> {
         Failed::from(format!("{why} of {count}\n{}", cluster.stderr_tails()))
     })?;
     check_order(work)?;
-    Ok(Completion::Completed)
+    Ok(())
 }
 
 /// No record was worked on before the one before it with the same key was done.
@@ -220,17 +216,14 @@ fn check_order(mut work: Vec<Work>) -> Tested {
 }
 
 /// A consumer may work on a record for longer than the lock lasts, if it renews the lock.
-fn locks_are_renewed() -> Tested<Completion> {
-    let java = match toolchain::java()? {
-        Ok(java) => java,
-        Err(missing) => return missing.into_completion(),
-    };
+fn locks_are_renewed() -> Tested {
+    let java = toolchain::java()?;
     let cluster = Cluster::start(BINARY, 1)?;
     let bootstrap = cluster.bootstrap();
     let topic = requests::create_topic(&mut RawClient::connect(&bootstrap)?, "jobs", 1, &[])?;
     let settings = "config alter group workers --set share.auto.offset.reset=earliest \
                     --set share.record.lock.duration.ms=2000";
-    vltava(&bootstrap, &settings.split_whitespace().collect::<Vec<_>>())?;
+    run(&bootstrap, &settings.split_whitespace().collect::<Vec<_>>())?;
     let producer = producer(&bootstrap)?;
     producer.send(BaseRecord::to(&topic).key("k").payload("long")).map_err(|(error, _)| error)?;
     producer.flush(DEADLINE)?;
@@ -238,27 +231,24 @@ fn locks_are_renewed() -> Tested<Completion> {
     (0..2).try_for_each(|_| workers.start(&java))?;
     let work = workers.await_work("the long one", |work| !work.is_empty())?;
     assert!(work.len() == 1 && work[0].end - work[0].begin > 4_000_000_000, "{work:?}");
-    Ok(Completion::Completed)
+    Ok(())
 }
 
-fn a_poisoned_record_is_redriven() -> Tested<Completion> {
+fn a_poisoned_record_is_redriven() -> Tested {
     // More than the worker with the slow record can have fetched, also in advance.
     const QUICK: usize = 200;
-    let java = match toolchain::java()? {
-        Ok(java) => java,
-        Err(missing) => return missing.into_completion(),
-    };
+    let java = toolchain::java()?;
     let mut cluster = Cluster::start(BINARY, 1)?;
     let bootstrap = cluster.bootstrap();
     let mut client = RawClient::connect(&bootstrap)?;
     let topic = requests::create_topic(&mut client, "jobs", 1, &[])?;
     let settings = "config alter group workers --set share.auto.offset.reset=earliest \
                     --set share.dead.letter.topic=dead";
-    vltava(&bootstrap, &settings.split_whitespace().collect::<Vec<_>>())?;
+    run(&bootstrap, &settings.split_whitespace().collect::<Vec<_>>())?;
     let mut workers = Workers::new(bootstrap.clone(), "workers", &topic)?;
     (0..2).try_for_each(|_| workers.start(&java))?;
     let admin = cluster.node(1).admin().to_owned();
-    let explain = || vltava(&bootstrap, &["group", "explain", "workers", "--admin", &admin]);
+    let explain = || run(&bootstrap, &["group", "explain", "workers", "--admin", &admin]);
     cluster.await_that(|_| Ok(explain().ok().filter(|it| it.contains("members 2"))))?;
     let producer = producer(&bootstrap)?;
     let send = |value: &str| -> Tested {
@@ -278,11 +268,11 @@ fn a_poisoned_record_is_redriven() -> Tested<Completion> {
     }
 
     let copied = ["consume", "dead", "--from-beginning", "--max", "1", "--format", "%v %h"];
-    let copy = vltava(&bootstrap, &copied)?;
+    let copy = run(&bootstrap, &copied)?;
     assert!(copy.starts_with("bad ") && copy.contains("dead-letter-reason=rejected"), "{copy}");
     let explained = explain()?;
     assert!(explained.contains("rejected"), "{explained}");
-    vltava(&bootstrap, &["group", "redrive", "workers"])?;
+    run(&bootstrap, &["group", "redrive", "workers"])?;
     workers.await_work("the record again", |work| done(work, "bad") == 2)?;
-    Ok(Completion::Completed)
+    Ok(())
 }

@@ -2,34 +2,35 @@
 
 use std::time::{Duration, Instant};
 
-use libtest_mimic::Trial;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, Producer};
 use vltava_protocol::ErrorCode;
 use vltava_tests::harness::{self, Cluster, Tested};
 
-use crate::consumer::{ACCEPT, Consumer, REJECT, RELEASE};
-use crate::{BINARY, DEADLINE, producer, vltava};
+use super::consumer::{ACCEPT, Consumer, REJECT, RELEASE};
+use super::{DEADLINE, producer, run};
+use crate::suite::{BINARY, PlainTest};
 
 const NAME: &str = "jobs";
 /// Longer than any test, so that no lock runs out.
 const LONG_LOCK: &str = "share.record.lock.duration.ms=3600000";
 
-pub(crate) fn trials() -> Vec<Trial> {
-    vec![
-        harness::trial("only_the_culprit_ages", only_the_culprit_ages),
-        harness::trial("a_dead_consumer_takes_nothing", a_dead_consumer_takes_nothing),
-        harness::trial("a_busy_consumer_gets_a_suspect", a_busy_consumer_gets_a_suspect),
-        harness::trial("a_key_stays_with_a_lost_connection", a_key_stays_with_a_lost_connection),
-        harness::trial("a_member_that_left_acknowledges", a_member_that_left_acknowledges),
-        harness::trial("retries_are_delayed", retries_are_delayed),
-        harness::trial("a_header_delays_a_record", a_header_delays_a_record),
-        harness::trial("a_redriven_record_waits_for_its_key", a_redriven_record_waits_for_its_key),
-        harness::trial("a_live_group_is_reset", a_live_group_is_reset),
-        harness::trial("a_reset_frees_nobody_for_a_suspect", a_reset_frees_nobody_for_a_suspect),
-        harness::trial("a_new_group_is_reset", a_new_group_is_reset),
-    ]
-}
+pub(super) const TESTS: &[PlainTest] = &[
+    ("only_the_fatal_record_uses_up_attempts", only_the_fatal_record_uses_up_attempts),
+    ("dead_consumer_acquires_nothing", dead_consumer_acquires_nothing),
+    ("a_busy_consumer_gets_a_suspect", a_busy_consumer_gets_a_suspect),
+    ("key_stays_locked_after_a_lost_connection", key_stays_locked_after_a_lost_connection),
+    ("a_member_that_left_acknowledges", a_member_that_left_acknowledges),
+    ("retries_are_delayed", retries_are_delayed),
+    ("a_header_delays_a_record", a_header_delays_a_record),
+    ("a_redriven_record_waits_for_its_key", a_redriven_record_waits_for_its_key),
+    ("a_live_group_is_reset", a_live_group_is_reset),
+    (
+        "member_gets_no_suspect_until_its_reset_delivery_ends",
+        member_gets_no_suspect_until_its_reset_delivery_ends,
+    ),
+    ("a_new_group_is_reset", a_new_group_is_reset),
+];
 
 /// A broker with a topic and a share group of the same name.
 struct Queue {
@@ -50,7 +51,7 @@ impl Queue {
     }
 
     fn run(&self, command: &str) -> Tested<String> {
-        vltava(&self.cluster.bootstrap(), &command.split_whitespace().collect::<Vec<_>>())
+        run(&self.cluster.bootstrap(), &command.split_whitespace().collect::<Vec<_>>())
     }
 
     fn explain(&self) -> Tested<String> {
@@ -85,7 +86,7 @@ impl Queue {
 }
 
 /// A record kills every consumer that gets it. The others come again at once, and keep all their attempts.
-fn only_the_culprit_ages() -> Tested {
+fn only_the_fatal_record_uses_up_attempts() -> Tested {
     const CULPRIT: i64 = 2;
     let queue = Queue::start(&["share.delivery.count.limit=3", "share.dead.letter.topic=dead"])?;
     queue.run("topic create dead")?;
@@ -97,7 +98,7 @@ fn only_the_culprit_ages() -> Tested {
     let mut consumer = queue.join()?;
     for offset in 0..CULPRIT {
         assert_eq!(consumer.take()?, [(offset, 3)]);
-        consumer.say(offset, ACCEPT)?;
+        consumer.acknowledge(offset, ACCEPT)?;
     }
     assert_eq!(consumer.take()?, [(CULPRIT, 3)]);
     // Not even a client that fetches ahead gets another one.
@@ -107,7 +108,7 @@ fn only_the_culprit_ages() -> Tested {
     let mut consumer = queue.join()?;
     for deliveries in 3..6 {
         assert_eq!(consumer.take()?, [(3, deliveries)]);
-        consumer.say(3, RELEASE)?;
+        consumer.acknowledge(3, RELEASE)?;
     }
     queue.cluster.await_that(|_| {
         Ok((queue.explain()?.matches("undeliverable").count() == 2).then_some(()))
@@ -123,7 +124,7 @@ fn only_the_culprit_ages() -> Tested {
 }
 
 /// Its request would take a suspect, which would then be blamed for the death.
-fn a_dead_consumer_takes_nothing() -> Tested {
+fn dead_consumer_acquires_nothing() -> Tested {
     let queue = Queue::start(&[])?;
     for behind in [0, 1, 300] {
         queue.join()?.die_waiting(behind)?;
@@ -144,15 +145,15 @@ fn a_busy_consumer_gets_a_suspect() -> Tested {
     queue.await_row("jobs-0 0 2 1 1 0 0")?;
     queue.append(&[None])?;
     assert_eq!(busy.poll()?, []);
-    busy.say(0, ACCEPT)?;
+    busy.acknowledge(0, ACCEPT)?;
     assert_eq!(busy.take()?, [(1, 2)]);
-    busy.say(1, ACCEPT)?;
+    busy.acknowledge(1, ACCEPT)?;
     assert_eq!(busy.take()?, [(2, 1)]);
     Ok(())
 }
 
 /// Its consumer may be alive, and still at work.
-fn a_key_stays_with_a_lost_connection() -> Tested {
+fn key_stays_locked_after_a_lost_connection() -> Tested {
     let queue = Queue::start(&["share.order=key", "share.record.lock.duration.ms=3000"])?;
     queue.append(&[None; 2])?;
     let begun = Instant::now();
@@ -169,8 +170,8 @@ fn a_member_that_left_acknowledges() -> Tested {
     let mut consumer = queue.join()?;
     assert_eq!(consumer.take()?, [(0, 1), (1, 1)]);
     consumer.leave()?;
-    consumer.say(1, ACCEPT)?;
-    assert_eq!(consumer.try_say(1, ACCEPT)?, ErrorCode::InvalidRecordState);
+    consumer.acknowledge(1, ACCEPT)?;
+    assert_eq!(consumer.try_acknowledge(1, ACCEPT)?, ErrorCode::InvalidRecordState);
     let described: serde_json::Value =
         serde_json::from_str(&queue.run(&format!("group describe {NAME} --json"))?)?;
     assert!(described.to_string().contains(r#""lag":1"#), "{described}");
@@ -186,7 +187,7 @@ fn retries_are_delayed() -> Tested {
     assert_eq!(consumer.take()?, [(0, 1)]);
     for (deliveries, delay_ms) in [(2, 300), (3, 600), (4, 1_200)] {
         let released = Instant::now();
-        consumer.say(0, RELEASE)?;
+        consumer.acknowledge(0, RELEASE)?;
         assert_eq!(consumer.take()?, [(0, deliveries)]);
         // The broker's clock has whole milliseconds.
         assert!(released.elapsed() >= Duration::from_millis(delay_ms - 2));
@@ -207,7 +208,7 @@ fn a_header_delays_a_record() -> Tested {
     assert!(explained.contains("jobs-0: 1 record delayed"), "{explained}");
     assert!(explained.contains("invalid-deliver-at"), "{explained}");
     queue.cluster.await_that(|cluster| {
-        let findings = cluster.ask_admin(1, "/console/api/overview")?;
+        let findings = cluster.get_admin(1, "/console/api/overview")?;
         Ok(findings.contains("jobs has set aside 1 record").then_some(()))
     })?;
     queue.run(&format!("group redrive {NAME}"))?;
@@ -228,7 +229,7 @@ fn a_redriven_record_waits_for_its_key() -> Tested {
     queue.append(&[None; 3])?;
     let (mut first, mut second) = (queue.join()?, queue.join()?);
     assert_eq!(first.take()?, [(0, 1)]);
-    first.say(0, REJECT)?;
+    first.acknowledge(0, REJECT)?;
     queue.run("consume dead --from-beginning --max 1")?;
     assert_eq!(first.take()?, [(1, 1)]);
     queue.run(&format!("group redrive {NAME}"))?;
@@ -236,9 +237,9 @@ fn a_redriven_record_waits_for_its_key() -> Tested {
     let explained = queue.explain()?;
     assert!(explained.contains("offset 1 blocks 2 records"), "{explained}");
     assert!(explained.contains("offset 1 is held by member-"), "{explained}");
-    first.say(1, ACCEPT)?;
+    first.acknowledge(1, ACCEPT)?;
     assert_eq!(second.take()?, [(0, 1)]);
-    second.say(0, REJECT)?;
+    second.acknowledge(0, REJECT)?;
     let dead = queue.run("consume dead --from-beginning --max 2 --format %h")?;
     assert_eq!(dead.matches("dead-letter-offset=0").count(), 2, "{dead}");
     Ok(())
@@ -251,7 +252,7 @@ fn a_live_group_is_reset() -> Tested {
     let (mut first, mut second) = (queue.join()?, queue.join()?);
     for offset in 0..2 {
         assert_eq!(first.take()?, [(offset, 1)]);
-        first.say(offset, ACCEPT)?;
+        first.acknowledge(offset, ACCEPT)?;
     }
     assert_eq!(first.take()?, [(2, 1)]);
     assert_eq!(first.try_renew(2)?, ErrorCode::None);
@@ -259,13 +260,13 @@ fn a_live_group_is_reset() -> Tested {
     // A renewal is refused, but says that the member is still at work.
     assert_eq!(first.try_renew(2)?, ErrorCode::InvalidRecordState);
     assert_eq!([first.poll()?, second.poll()?], [[], []]);
-    assert_eq!(first.try_say(2, ACCEPT)?, ErrorCode::InvalidRecordState);
+    assert_eq!(first.try_acknowledge(2, ACCEPT)?, ErrorCode::InvalidRecordState);
     assert_eq!(first.take()?, [(1, 1)]);
     Ok(())
 }
 
 /// It may die of the record that it had before the reset.
-fn a_reset_frees_nobody_for_a_suspect() -> Tested {
+fn member_gets_no_suspect_until_its_reset_delivery_ends() -> Tested {
     let queue = Queue::start(&["share.delivery.count.limit=2"])?;
     queue.run(&format!("topic alter {NAME} --partitions 2"))?;
     queue.append_to(1, &[None])?;
@@ -278,7 +279,7 @@ fn a_reset_frees_nobody_for_a_suspect() -> Tested {
     busy = busy.reading(0);
     assert_eq!(busy.poll()?, []);
     busy = busy.reading(1);
-    assert_eq!(busy.try_say(0, ACCEPT)?, ErrorCode::InvalidRecordState);
+    assert_eq!(busy.try_acknowledge(0, ACCEPT)?, ErrorCode::InvalidRecordState);
     assert_eq!(busy.take()?, [(0, 2)]);
     Ok(())
 }

@@ -14,8 +14,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use libtest_mimic::{Completion, Failed};
-use vltava_tests::harness::{Broker, RawClient, Tested, paths, process, requests, toolchain};
+use vltava_tests::harness::{
+    Broker, Failed, RawClient, Tested, paths, process, requests, toolchain,
+};
 
 /// The time limit for the whole program.
 const DEADLINE: Duration = Duration::from_mins(3);
@@ -71,24 +72,21 @@ struct Section<'a> {
 }
 
 /// Compares or records the transcript.
-pub(crate) fn transcript(broker: &Broker) -> Tested<Completion> {
-    let java = match toolchain::java()? {
-        Ok(java) => java,
-        Err(missing) => return missing.into_completion(),
-    };
+pub(crate) fn transcript(broker: &Broker) -> Tested {
+    let java = toolchain::java()?;
     let mut command = java.command("AdminTranscript");
     let output = process::succeed(command.arg(broker.bootstrap()), b"", DEADLINE)?;
     let recorded = paths::tests_crate().join("clients/java/admin.transcript");
     if std::env::var_os(RECORD).is_some() {
         std::fs::write(recorded, output.stdout)?;
-        return Ok(Completion::Completed);
+        return Ok(());
     }
     let recorded = std::fs::read_to_string(recorded)?;
     let mut client = RawClient::connect(broker.bootstrap())?;
     let advertised = requests::advertised(&mut client)?;
     let found = compare(&sections(&recorded)?, &sections(&output.stdout)?, &advertised);
     if found.is_empty() {
-        return Ok(Completion::Completed);
+        return Ok(());
     }
     Err(Failed::from(found.join("\n")))
 }

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use libtest_mimic::Completion;
 use serde_json::Value;
 use vltava_tests::harness::tools::{Tools, lines};
 use vltava_tests::harness::{Broker, Tested, http};
@@ -11,11 +10,8 @@ const DEADLINE: Duration = Duration::from_mins(1);
 
 /// kafka-console-producer and kafka-console-consumer: all records are read back, with assigned partitions,
 /// and in a group that continues where it stopped.
-pub(crate) fn console(broker: &Broker) -> Tested<Completion> {
-    let mut tools = match Tools::open(broker, "console")? {
-        Ok(tools) => tools,
-        Err(missing) => return missing.into_completion(),
-    };
+pub(crate) fn console(broker: &Broker) -> Tested {
+    let mut tools = Tools::open(broker, "console")?;
     tools.check("topics --create --topic {topic} --partitions 1", &["Created topic {topic}."])?;
     let sent: Vec<String> = (0..100).map(|i| format!("key-{i}\tvalue-{i}")).collect();
     let produce = "console-producer --topic {topic} --reader-property parse.key=true \
@@ -42,15 +38,12 @@ pub(crate) fn console(broker: &Broker) -> Tested<Completion> {
         sent[..70]
     );
     assert_eq!(printed(&mut tools, "--group {group} --max-messages 30")?, sent[70..]);
-    Ok(Completion::Completed)
+    Ok(())
 }
 
 /// kafka-producer-perf-test and kafka-consumer-perf-test: every record that they count exists.
-pub(crate) fn perf(broker: &Broker) -> Tested<Completion> {
-    let mut tools = match Tools::open(broker, "perf")? {
-        Ok(tools) => tools,
-        Err(missing) => return missing.into_completion(),
-    };
+pub(crate) fn perf(broker: &Broker) -> Tested {
+    let mut tools = Tools::open(broker, "perf")?;
     tools.check("topics --create --topic {topic} --partitions 1", &["Created topic {topic}."])?;
     let produce = "producer-perf-test --topic {topic} --num-records 20000 --record-size 200 \
                    --throughput -1 --command-property acks=all";
@@ -66,15 +59,12 @@ pub(crate) fn perf(broker: &Broker) -> Tested<Completion> {
     let at = names.iter().position(|name| *name == "data.consumed.in.nMsg");
     let counted = columns[1].split(", ").nth(at.ok_or("a column of counts")?);
     assert_eq!(counted, Some("20000"), "{said:#?}");
-    Ok(Completion::Completed)
+    Ok(())
 }
 
 /// Kafka's own clients push the metrics to which somebody has subscribed (KIP-714).
-pub(crate) fn client_metrics(broker: &Broker) -> Tested<Completion> {
-    let mut tools = match Tools::open(broker, "telemetry")? {
-        Ok(tools) => tools,
-        Err(missing) => return missing.into_completion(),
-    };
+pub(crate) fn client_metrics(broker: &Broker) -> Tested {
+    let mut tools = Tools::open(broker, "telemetry")?;
     tools.check("topics --create --topic {topic} --partitions 1", &["Created topic {topic}."])?;
     let subscribe = "configs --alter --entity-type client-metrics --entity-name {topic} \
                      --add-config metrics=org.apache.kafka.producer.,interval.ms=100";
@@ -84,9 +74,9 @@ pub(crate) fn client_metrics(broker: &Broker) -> Tested<Completion> {
     tools.start("verifiable-producer --topic {topic} --throughput 10", "")?;
     let end = Instant::now() + DEADLINE;
     loop {
-        let page = http::ask(broker.admin(), "GET /metrics", &[], "")?.body;
+        let page = http::request(broker.admin(), "GET /metrics", &[], "")?.body;
         if page.contains("vltava_telemetry_producer_") {
-            return Ok(Completion::Completed);
+            return Ok(());
         }
         assert!(Instant::now() < end, "the producer pushes no metrics");
         std::thread::sleep(Duration::from_millis(100));
@@ -95,11 +85,8 @@ pub(crate) fn client_metrics(broker: &Broker) -> Tested<Completion> {
 
 /// kafka-verifiable-producer and kafka-verifiable-consumer: the consumer reads everything that was
 /// acknowledged to the producer.
-pub(crate) fn verifiable(broker: &Broker) -> Tested<Completion> {
-    let mut tools = match Tools::open(broker, "verifiable")? {
-        Ok(tools) => tools,
-        Err(missing) => return missing.into_completion(),
-    };
+pub(crate) fn verifiable(broker: &Broker) -> Tested {
+    let mut tools = Tools::open(broker, "verifiable")?;
     tools.check("topics --create --topic {topic} --partitions 3", &["Created topic {topic}."])?;
     // It prints the acknowledged records when its virtual machine exits, so it needs a separate one.
     let produce = "verifiable-producer --topic {topic} --max-messages 500 --acks -1";
@@ -118,7 +105,7 @@ pub(crate) fn verifiable(broker: &Broker) -> Tested<Completion> {
     let assigned = events.iter().find(|event| event["name"] == "partitions_assigned");
     let partitions = assigned.and_then(|event| event["partitions"].as_array());
     assert_eq!(partitions.map(Vec::len), Some(3), "{said:#?}");
-    Ok(Completion::Completed)
+    Ok(())
 }
 
 /// The events that a verifiable tool prints, one per line.

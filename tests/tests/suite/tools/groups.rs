@@ -3,7 +3,6 @@
 
 use std::time::{Duration, Instant};
 
-use libtest_mimic::Completion;
 use vltava_tests::harness::tools::{Tools, lines};
 use vltava_tests::harness::{Broker, Tested};
 
@@ -49,11 +48,8 @@ fn ends(tools: &mut Tools) -> Tested<(i64, i64)> {
 }
 
 /// A group without members: describe, list, reset in every way, delete offsets, delete.
-pub(crate) fn empty(broker: &Broker) -> Tested<Completion> {
-    let mut tools = match Tools::open(broker, "empty-group")? {
-        Ok(tools) => tools,
-        Err(missing) => return missing.into_completion(),
-    };
+pub(crate) fn empty(broker: &Broker) -> Tested {
+    let mut tools = Tools::open(broker, "empty-group")?;
     prepare(&mut tools)?;
     let (first, second) = ends(&mut tools)?;
     let tools = &mut tools;
@@ -102,7 +98,7 @@ pub(crate) fn empty(broker: &Broker) -> Tested<Completion> {
                    org.apache.kafka.common.errors.GroupIdNotFoundException: The group id does \
                    not exist.";
     assert!(lines(&said.out).iter().any(|line| line == missing), "{said:#?}");
-    Ok(Completion::Completed)
+    Ok(())
 }
 
 /// The common part of every reset of the whole topic.
@@ -160,12 +156,9 @@ fn reset(tools: &mut Tools, first: i64, second: i64) -> Tested {
 }
 
 /// A group with a member: its description, and what is rejected while the member exists.
-pub(crate) fn live(broker: &Broker) -> Tested<Completion> {
-    let opened = (Tools::open(broker, "live-group")?, Tools::open(broker, "member")?);
-    let (mut tools, mut member) = match opened {
-        (Ok(tools), Ok(member)) => (tools, member),
-        (Err(missing), _) | (_, Err(missing)) => return missing.into_completion(),
-    };
+pub(crate) fn live(broker: &Broker) -> Tested {
+    let (mut tools, mut member) =
+        (Tools::open(broker, "live-group")?, Tools::open(broker, "member")?);
     prepare(&mut tools)?;
     let (first, second) = ends(&mut tools)?;
     let (topic, group) = (&tools.topic, &tools.group);
@@ -205,5 +198,5 @@ pub(crate) fn live(broker: &Broker) -> Tested<Completion> {
     drop(member);
     let gone = [STATE, "{group} {bootstrap} (1) - Empty 0"];
     tools.await_lines(&format!("{describe} --state"), &gone)?;
-    Ok(Completion::Completed)
+    Ok(())
 }

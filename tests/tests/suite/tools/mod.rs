@@ -7,26 +7,28 @@ mod groups;
 mod topics;
 mod transactions;
 
-use std::process::ExitCode;
+use vltava_tests::harness::{Broker, BrokerOptions, Need, Shared, Suite};
 
-use vltava_tests::harness::{BrokerOptions, Rows};
+use crate::suite::{BINARY, BrokerTest};
 
-/// The number of parallel tests: each starts a Java virtual machine and then mostly waits.
-const THREADS: usize = 3;
+const TESTS: &[BrokerTest] = &[
+    ("admin_client", admin_client::transcript),
+    ("consumer_groups", groups::empty),
+    ("consumer_groups_live", groups::live),
+    ("console", flow::console),
+    ("perf", flow::perf),
+    ("verifiable", flow::verifiable),
+    ("client_metrics", flow::client_metrics),
+    ("topics", topics::topics),
+    ("configs", topics::configs),
+    ("records_and_offsets", topics::records_and_offsets),
+    ("cluster", topics::cluster),
+    ("transactions", transactions::open_transaction),
+];
 
-fn main() -> ExitCode {
-    let mut rows = Rows::default();
-    rows.add("admin_client", admin_client::transcript);
-    rows.add("consumer_groups", groups::empty);
-    rows.add("consumer_groups_live", groups::live);
-    rows.add("console", flow::console);
-    rows.add("perf", flow::perf);
-    rows.add("verifiable", flow::verifiable);
-    rows.add("client_metrics", flow::client_metrics);
-    rows.add("topics", topics::topics);
-    rows.add("configs", topics::configs);
-    rows.add("records_and_offsets", topics::records_and_offsets);
-    rows.add("cluster", topics::cluster);
-    rows.add("transactions", transactions::open_transaction);
-    rows.run(BrokerOptions::new(env!("CARGO_BIN_EXE_vltava-under-test")), THREADS)
+pub(super) fn add(suite: &mut Suite) {
+    let broker = Shared::new(3, || Broker::start(BrokerOptions::new(BINARY)));
+    for (name, test) in TESTS {
+        suite.add_with(&broker, name, test).needs(&[Need::JAVA]).portable(true).takes(8, 60);
+    }
 }

@@ -1,16 +1,12 @@
 //! The tools for topics, configs, records, offsets, log directories and the cluster.
 
-use libtest_mimic::Completion;
 use serde_json::Value;
 use vltava_tests::harness::tools::{NOTHING, Tools, lines};
 use vltava_tests::harness::{Broker, RawClient, Tested, requests};
 
 /// kafka-topics: create, describe, alter, list, delete, and errors.
-pub(crate) fn topics(broker: &Broker) -> Tested<Completion> {
-    let mut tools = match Tools::open(broker, "topics")? {
-        Ok(tools) => tools,
-        Err(missing) => return missing.into_completion(),
-    };
+pub(crate) fn topics(broker: &Broker) -> Tested {
+    let mut tools = Tools::open(broker, "topics")?;
     let create = "topics --create --topic {topic} --partitions 3 --replication-factor 1 \
                   --config retention.ms=7200000";
     tools.check(create, &["Created topic {topic}."])?;
@@ -27,7 +23,7 @@ pub(crate) fn topics(broker: &Broker) -> Tested<Completion> {
     tools.await_lines("topics --list --topic {topic}", &NOTHING)?;
     tools
         .refuse("topics --delete --topic {topic}", "Topic '{topic}' does not exist as expected")?;
-    Ok(Completion::Completed)
+    Ok(())
 }
 
 fn check_description(tools: &mut Tools, partitions: usize) -> Tested {
@@ -50,11 +46,8 @@ fn check_description(tools: &mut Tools, partitions: usize) -> Tested {
 }
 
 /// kafka-configs: topics and brokers, set, describe with synonyms, delete, and errors.
-pub(crate) fn configs(broker: &Broker) -> Tested<Completion> {
-    let mut tools = match Tools::open(broker, "configs")? {
-        Ok(tools) => tools,
-        Err(missing) => return missing.into_completion(),
-    };
+pub(crate) fn configs(broker: &Broker) -> Tested {
+    let mut tools = Tools::open(broker, "configs")?;
     tools.check("topics --create --topic {topic} --partitions 1", &["Created topic {topic}."])?;
     let topic = "configs --entity-type topics --entity-name {topic}";
     let completed = ["Completed updating config for topic {topic}."];
@@ -91,15 +84,12 @@ pub(crate) fn configs(broker: &Broker) -> Tested<Completion> {
     let refused = "Cannot update these configs dynamically: [process.roles]";
     let one = "configs --entity-type brokers --entity-name 1";
     tools.refuse(&format!("{one} --alter --add-config process.roles=broker"), refused)?;
-    Ok(Completion::Completed)
+    Ok(())
 }
 
 /// kafka-get-offsets, kafka-delete-records and kafka-log-dirs report the same content of a topic.
-pub(crate) fn records_and_offsets(broker: &Broker) -> Tested<Completion> {
-    let mut tools = match Tools::open(broker, "records")? {
-        Ok(tools) => tools,
-        Err(missing) => return missing.into_completion(),
-    };
+pub(crate) fn records_and_offsets(broker: &Broker) -> Tested {
+    let mut tools = Tools::open(broker, "records")?;
     tools.check("topics --create --topic {topic} --partitions 1", &["Created topic {topic}."])?;
     let input = (0..20).map(|i| format!("value-{i}\n")).collect::<Vec<_>>().concat();
     assert_eq!(tools.run_with("console-producer --topic {topic}", &input)?.code, 0);
@@ -138,16 +128,13 @@ pub(crate) fn records_and_offsets(broker: &Broker) -> Tested<Completion> {
     assert!(partition["size"].as_u64().is_some(), "{said:#?}");
     assert_eq!(partition["offsetLag"], 0, "{said:#?}");
     assert_eq!(partition["isFuture"], false, "{said:#?}");
-    Ok(Completion::Completed)
+    Ok(())
 }
 
 /// kafka-cluster, kafka-broker-api-versions, kafka-features, kafka-metadata-quorum: what the broker reports
 /// about itself.
-pub(crate) fn cluster(broker: &Broker) -> Tested<Completion> {
-    let mut tools = match Tools::open(broker, "cluster")? {
-        Ok(tools) => tools,
-        Err(missing) => return missing.into_completion(),
-    };
+pub(crate) fn cluster(broker: &Broker) -> Tested {
+    let mut tools = Tools::open(broker, "cluster")?;
     let said = tools.run("cluster cluster-id")?;
     let id = said.out.trim().strip_prefix("Cluster ID: ").map(str::to_owned);
     let id = id.ok_or_else(|| format!("no cluster id: {said:#?}"))?;
@@ -186,5 +173,5 @@ pub(crate) fn cluster(broker: &Broker) -> Tested<Completion> {
     let replication = lines(&said.out);
     assert_eq!(replication.len(), 2, "{said:#?}");
     assert!(replication[1].starts_with("1 ") && replication[1].ends_with(" Leader"), "{said:#?}");
-    Ok(Completion::Completed)
+    Ok(())
 }

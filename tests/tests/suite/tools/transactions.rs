@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use libtest_mimic::Completion;
 use rdkafka::config::ClientConfig;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 use vltava_tests::harness::tools::{NOTHING, Tools, lines};
@@ -16,11 +15,8 @@ const DESCRIBED: &str = "CoordinatorId TransactionalId ProducerId ProducerEpoch 
 const PRODUCERS: &str = "ProducerId ProducerEpoch LatestCoordinatorEpoch LastSequence LastTimestamp \
                          CurrentTransactionStartOffset";
 
-pub(crate) fn open_transaction(broker: &Broker) -> Tested<Completion> {
-    let mut tools = match Tools::open(broker, "transactions")? {
-        Ok(tools) => tools,
-        Err(missing) => return missing.into_completion(),
-    };
+pub(crate) fn open_transaction(broker: &Broker) -> Tested {
+    let mut tools = Tools::open(broker, "transactions")?;
     tools.check("topics --create --topic {topic} --partitions 1", &["Created topic {topic}."])?;
     let producer: ThreadedProducer<DefaultProducerContext> = ClientConfig::new()
         .set("bootstrap.servers", broker.bootstrap())
@@ -61,7 +57,7 @@ pub(crate) fn open_transaction(broker: &Broker) -> Tested<Completion> {
 
     tools.check("transactions forceTerminateTransaction --transactionalId {group}", &NOTHING)?;
     assert!(producer.commit_transaction(TIMEOUT).is_err(), "the producer is fenced");
-    Ok(Completion::Completed)
+    Ok(())
 }
 
 /// The output of a tool without the columns of some times.

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka_protocol::messages::{GroupId, OffsetFetchRequest};
 use kafka_protocol::protocol::StrBytes;
-use libtest_mimic::Failed;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use rdkafka::config::ClientConfig;
@@ -22,12 +21,12 @@ use rdkafka::message::Message;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 use rdkafka::{Offset, TopicPartitionList};
 use tempfile::TempDir;
-use vltava_tests::harness::toolchain::Toolchain;
 use vltava_tests::harness::{
-    self, BrokerOptions, Cluster, RawClient, Tested, Volume, paths, requests,
+    self, BrokerOptions, Cluster, Failed, Need, RawClient, Tested, Volume, paths, requests,
 };
 
-use super::{BINARY, NODES};
+use super::NODES;
+use crate::suite::BINARY;
 
 pub(crate) const PARTITIONS: i32 = 3;
 pub(crate) const DEADLINE: Duration = Duration::from_mins(3);
@@ -61,7 +60,8 @@ pub(crate) enum Faults {
 pub(crate) struct Scenario {
     /// It gets the bootstrap address, source, target and the number of the instance. The environment variable
     /// `COPIER_STATE` names a directory that outlives it.
-    pub program: fn() -> Toolchain<Command>,
+    pub program: fn() -> Tested<Command>,
+    pub needs: &'static [Need],
     /// How many of it run at a time.
     pub instances: usize,
     pub source: Source,
@@ -191,7 +191,7 @@ impl Scenario {
     }
 
     pub(crate) fn run(&self, program: &Command) -> Tested {
-        let mut random = ChaCha8Rng::seed_from_u64(harness::seed("transactions"));
+        let mut random = ChaCha8Rng::seed_from_u64(harness::seed());
         let (mut cluster, mut power) = self.start_cluster()?;
         let durability = if power.is_some() { "page-cache" } else { "fsync" };
         let mut client = RawClient::connect(&cluster.bootstrap())?;
@@ -217,7 +217,7 @@ impl Scenario {
         };
         let arguments = [cluster.bootstrap(), source.clone(), target.clone()];
         let mut instances = Instances { program, arguments, state: &state, running: Vec::new() };
-        let rounds = harness::rounds("VLTAVA_TRANSACTION_ROUNDS", ROUNDS) as usize;
+        let rounds = harness::rounds(ROUNDS) as usize;
         let share = RECORDS / rounds;
         for round in 0..rounds {
             (round * share..(round + 1) * share).try_for_each(|number| feed.write(number))?;

@@ -1,69 +1,59 @@
 //! Transactions with real clients on three nodes, while clients and nodes are killed.
-//!
-//! `VLTAVA_TEST_SEED` repeats the choice of the victims, `VLTAVA_TRANSACTION_ROUNDS` sets the number of
-//! faults.
 
-mod copier;
+mod basics;
+pub(super) mod copier;
 mod exactly_once;
 mod streams_smoke;
 
 use std::collections::BTreeMap;
-use std::process::{Command, ExitCode};
+use std::process::Command;
 use std::time::Instant;
 
-use kafka_protocol::messages::{DeleteTopicsRequest, InitProducerIdRequest, TransactionalId};
-use kafka_protocol::protocol::StrBytes;
-use libtest_mimic::{Completion, Trial};
+use exactly_once::{DEADLINE, Faults, PARTITIONS, Scenario, Source, read_committed};
+use kafka_protocol::messages::DeleteTopicsRequest;
 use rdkafka::config::ClientConfig;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
-use vltava_tests::harness::toolchain::{self, Toolchain};
 use vltava_tests::harness::{
-    self, BrokerOptions, Cluster, RawClient, Tested, Volume, paths, requests,
+    BrokerOptions, Cluster, Need, RawClient, Suite, Tested, paths, requests, toolchain,
 };
 
-use exactly_once::{DEADLINE, Faults, PARTITIONS, Scenario, Source, read_committed};
+use crate::suite::BINARY;
 
-const BINARY: &str = env!("CARGO_BIN_EXE_vltava-under-test");
-/// Makes this test's own executable run a [`copier`].
-const AS_COPIER: &str = "VLTAVA_TEST_AS_COPIER";
+/// Makes the test program run a [`copier`].
+pub(super) const AS_COPIER: &str = "VLTAVA_TEST_AS_COPIER";
 const NODES: usize = 3;
-/// The code of `COORDINATOR_NOT_AVAILABLE`.
-const COORDINATOR_NOT_AVAILABLE: i16 = 15;
 
-fn main() -> ExitCode {
-    if std::env::var_os(AS_COPIER).is_some() {
-        return copier::main();
+pub(super) fn add(suite: &mut Suite) {
+    suite
+        .add(
+            "only_committed_records_are_read_after_failover",
+            basics::only_committed_records_are_read,
+        )
+        .takes(8, 30);
+    for (name, scenario) in scenarios() {
+        let is_jvm = matches!(scenario.needs, [Need::Maven(_)]);
+        suite
+            .add(name, move || scenario.run(&(scenario.program)()?))
+            .system()
+            .needs(scenario.needs)
+            .takes(40, if is_jvm { 90 } else { 25 });
     }
-    let trials = scenarios().into_iter().map(|(name, scenario)| {
-        Trial::ignorable_test(name, move || {
-            if scenario.faults == Faults::PowerCuts
-                && let Some(skipped) = Volume::unavailable()
-            {
-                return skipped;
-            }
-            match (scenario.program)()? {
-                Ok(command) => {
-                    scenario.run(&command)?;
-                    Ok(Completion::Completed)
-                }
-                Err(missing) => missing.into_completion(),
-            }
+    suite
+        .add("kafka_streams_passes_its_own_smoke_test", || {
+            streams_smoke::run(&toolchain::maven("streams-smoke")?)
         })
-    });
-    let mut trials: Vec<_> = trials.collect();
-    trials.push(Trial::ignorable_test("kafka_streams_passes_its_own_smoke_test", || {
-        match toolchain::maven("streams-smoke")? {
-            Ok(java) => streams_smoke::run(&java).map(|()| Completion::Completed),
-            Err(missing) => missing.into_completion(),
-        }
-    }));
-    trials.push(Trial::test("a_hanging_transaction_is_aborted", a_hanging_transaction_is_aborted));
-    harness::run(trials, 1)
+        .needs(&[Need::Maven("streams-smoke")])
+        .takes(70, 100);
+    suite
+        .add("hanging_transaction_is_aborted", a_hanging_transaction_is_aborted)
+        .system()
+        .takes(30, 15);
 }
 
 fn scenarios() -> Vec<(&'static str, Scenario)> {
     let copier = Scenario {
         program: itself,
+        needs: &[],
         instances: 2,
         source: Source::Topic,
         group: Some("copiers"),
@@ -75,19 +65,29 @@ fn scenarios() -> Vec<(&'static str, Scenario)> {
         ("librdkafka_copies_exactly_once", copier),
         (
             "librdkafka_copies_exactly_once_through_power_cuts",
-            Scenario { faults: Faults::PowerCuts, ..copier },
+            Scenario { faults: Faults::PowerCuts, needs: &[Need::Mounts], ..copier },
         ),
-        ("java_copies_exactly_once", Scenario { program: || java("java", "Copier"), ..copier }),
-        ("franz_go_copies_exactly_once", Scenario { program: || go("franz"), ..copier }),
+        (
+            "java_copies_exactly_once",
+            Scenario { program: || java("java", "Copier"), needs: &[Need::JAVA], ..copier },
+        ),
+        (
+            "franz_go_copies_exactly_once",
+            Scenario { program: || go("franz"), needs: &[Need::Go], ..copier },
+        ),
         (
             "confluent_kafka_go_copies_exactly_once",
-            Scenario { program: || go("confluent"), ..copier },
+            Scenario { program: || go("confluent"), needs: &[Need::Go], ..copier },
         ),
-        ("confluent_kafka_python_copies_exactly_once", Scenario { program: python, ..copier }),
+        (
+            "confluent_kafka_python_copies_exactly_once",
+            Scenario { program: python, needs: &[Need::Python], ..copier },
+        ),
         (
             "kafka_streams_counts_exactly_once",
             Scenario {
                 program: || java("java", "StreamsCounter"),
+                needs: &[Need::JAVA],
                 group: Some("counter"),
                 // How often the record's key has occurred.
                 result: |number| {
@@ -102,6 +102,7 @@ fn scenarios() -> Vec<(&'static str, Scenario)> {
             "kafka_connect_copies_a_file_exactly_once",
             Scenario {
                 program: || java("connect", "ConnectCopier"),
+                needs: &[Need::Maven("connect")],
                 source: Source::File,
                 group: None,
                 ..copier
@@ -111,6 +112,7 @@ fn scenarios() -> Vec<(&'static str, Scenario)> {
             "flink_copies_exactly_once",
             Scenario {
                 program: || java("flink", "FlinkCopier"),
+                needs: &[Need::Maven("flink")],
                 instances: 1,
                 // Its position is in its checkpoints.
                 group: None,
@@ -133,30 +135,26 @@ fn a_short_changelog(cluster: &Cluster) -> Tested {
     }
 }
 
-fn itself() -> Toolchain<Command> {
+fn itself() -> Tested<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command.env(AS_COPIER, "1");
-    Ok(Ok(command))
+    Ok(command)
 }
 
-fn java(project: &str, class: &str) -> Toolchain<Command> {
-    Ok(toolchain::maven(project)?.map(|java| java.command(class)))
+fn java(project: &str, class: &str) -> Tested<Command> {
+    Ok(toolchain::maven(project)?.command(class))
 }
 
-fn go(library: &str) -> Toolchain<Command> {
-    Ok(toolchain::go()?.map(|program| {
-        let mut command = Command::new(program);
-        command.args([library, "copy"]);
-        command
-    }))
+fn go(library: &str) -> Tested<Command> {
+    let mut command = Command::new(toolchain::go()?);
+    command.args([library, "copy"]);
+    Ok(command)
 }
 
-fn python() -> Toolchain<Command> {
-    Ok(toolchain::python()?.map(|interpreter| {
-        let mut command = Command::new(interpreter);
-        command.arg("-B").arg(paths::tests_crate().join("clients/python/copier.py"));
-        command
-    }))
+fn python() -> Tested<Command> {
+    let mut command = Command::new(toolchain::python()?);
+    command.arg("-B").arg(paths::tests_crate().join("clients/python/copier.py"));
+    Ok(command)
 }
 
 /// The coordinators' topic is deleted while a transaction is open, so nobody knows it any more.

@@ -8,14 +8,14 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use libtest_mimic::Failed;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_tests::harness::toolchain::Java;
-use vltava_tests::harness::{self, Cluster, RawClient, Tested, paths, process, requests};
+use vltava_tests::harness::{self, Cluster, Failed, RawClient, Tested, paths, process, requests};
 
+use super::NODES;
 use super::exactly_once::{DEADLINE, PARTITIONS, read_committed};
-use super::{BINARY, NODES};
+use crate::suite::BINARY;
 
 const TOPICS: &str = "data fk echo max min min-raw min-suppressed dif sum sws-raw sws-suppressed \
                       cnt avg tagg";
@@ -46,7 +46,7 @@ pub(crate) fn run(java: &Java) -> Tested {
     driver.arg(cluster.bootstrap());
     let output = std::thread::scope(|scope| {
         let driver = scope.spawn(|| process::succeed(&mut driver, b"", DRIVER_DEADLINE));
-        // Said at once, because the driver takes minutes to give up.
+        // ToolOutput at once, because the driver takes minutes to give up.
         let killed = kill_in_turns(&mut cluster, &mut processors, start)
             .inspect_err(|failed| eprintln!("{}", failed.message().unwrap_or("no message")));
         killed.and(driver.join().map_err(|_| "the driver's thread has panicked")?)
@@ -85,7 +85,7 @@ fn kill_in_turns(
     processors: &mut [Processor],
     start: impl Fn() -> Tested<Processor>,
 ) -> Tested {
-    let mut random = ChaCha8Rng::seed_from_u64(harness::seed("transactions"));
+    let mut random = ChaCha8Rng::seed_from_u64(harness::seed());
     let share = RECORDS / ROUNDS;
     for round in 0..ROUNDS {
         await_echoes(cluster, processors, round * share + 1)?;

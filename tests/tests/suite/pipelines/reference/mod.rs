@@ -8,16 +8,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use libtest_mimic::{Completion, Failed};
+use differences::Differences;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use topologies::NAMES;
 use vltava_protocol::ids::Timestamp;
 use vltava_streams::testing::{TestDriver, TestRecord};
-use vltava_tests::harness::toolchain;
-use vltava_tests::harness::{self, Tested, paths, process};
-
-use differences::Differences;
-use topologies::NAMES;
+use vltava_tests::harness::{self, Failed, Tested, paths, process, toolchain};
 
 /// The number of histories per topology.
 const HISTORIES: usize = 25;
@@ -41,12 +38,9 @@ type Made = (String, i64, String);
 /// The number of output records. Or the number of the input records before a difference, and a description.
 type Compared = Result<usize, (usize, String)>;
 
-pub(crate) fn same_as_kafka_streams() -> Tested<Completion> {
-    let java = match toolchain::java()? {
-        Ok(java) => java,
-        Err(missing) => return missing.into_completion(),
-    };
-    let mut random = ChaCha8Rng::seed_from_u64(harness::seed("reference"));
+pub(crate) fn same_as_kafka_streams() -> Tested {
+    let java = toolchain::java()?;
+    let mut random = ChaCha8Rng::seed_from_u64(harness::seed());
     let names = NAMES.iter().flat_map(|name| std::iter::repeat_n(*name, HISTORIES));
     let histories: Vec<_> = names.map(|name| (name, records(name, &mut random))).collect();
     let mut input = String::new();
@@ -82,7 +76,7 @@ pub(crate) fn same_as_kafka_streams() -> Tested<Completion> {
     }
     println!("{count} records of {} histories are those of Kafka Streams", histories.len());
     if shortest.is_empty() {
-        return Ok(Completion::Completed);
+        return Ok(());
     }
     let shortest: Vec<_> = shortest.into_values().map(|(_, difference)| difference).collect();
     Err(Failed::from(shortest.join("\n")))

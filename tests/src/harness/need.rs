@@ -1,0 +1,125 @@
+//! What system tests need from the machine, and the Debian packages that provide it.
+//!
+//! `.ci/run` installs the same packages.
+
+use std::fmt;
+use std::process::Command;
+use std::time::Duration;
+
+use rustix::process::{Resource, geteuid, getrlimit};
+
+use super::{Network, Tested, Volume, process, toolchain};
+
+/// A tool or a permission.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Need {
+    /// The clients in `tests/clients/python`.
+    Python,
+    /// Chromium, and its driver in `tests/clients/browser`.
+    Browser,
+    /// A Maven project in `tests/clients`, by the name of its directory.
+    Maven(&'static str),
+    /// The clients in `tests/clients/go`.
+    Go,
+    /// The clients in `tests/clients/node`.
+    Node,
+    /// A program, and its Debian package.
+    Program(&'static str, &'static str),
+    /// Permission to mount a [`Volume`].
+    Mounts,
+    /// Permission to create a [`Network`].
+    Namespaces,
+    /// This many open files in one process.
+    OpenFiles(u64),
+}
+
+/// Why a test cannot run on this machine.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Missing {
+    /// No installation can provide this, so it is not a failure in continuous integration.
+    Root,
+    Package(&'static str),
+    Other(String),
+}
+
+type Installer = Box<dyn FnOnce() -> Tested + Send>;
+
+impl Need {
+    /// Apache Kafka's broker, clients and tools, with our programs that use them.
+    pub const JAVA: Self = Self::Maven("java");
+
+    pub(super) fn check(self) -> Result<(), Missing> {
+        match self {
+            Self::Python => {
+                let mut python = Command::new("python3");
+                python.args(["-c", "import ensurepip"]);
+                let imported = process::succeed(&mut python, b"", Duration::from_mins(1));
+                imported.map(drop).map_err(|_| Missing::Package("python3-venv"))
+            }
+            Self::Browser => {
+                toolchain::chromium().ok_or(Missing::Package("chromium"))?;
+                Self::Python.check()
+            }
+            Self::Maven(_) => programs(&[("javac", "default-jdk-headless"), ("mvn", "maven")]),
+            Self::Go => programs(&[("go", "golang")]),
+            Self::Node => programs(&[("node", "nodejs"), ("npm", "npm")]),
+            Self::Program(program, package) => programs(&[(program, package)]),
+            Self::Mounts | Self::Namespaces if !geteuid().is_root() => Err(Missing::Root),
+            Self::Mounts => {
+                programs(&[
+                    ("mkfs.ext4", "e2fsprogs"),
+                    ("mount", "mount"),
+                    ("python3", "python3"),
+                ])?;
+                let mounted = Volume::tmpfs(64 << 20)
+                    .and_then(|below| Volume::ext4(&below.path(), 64 << 20).map(drop));
+                permitted("mount a file system", mounted)
+            }
+            Self::Namespaces => {
+                programs(&[("ip", "iproute2"), ("tc", "iproute2")])?;
+                permitted("create a network namespace", Network::new(1).map(drop))
+            }
+            Self::OpenFiles(count) => match getrlimit(Resource::Nofile).current {
+                Some(limit) if limit < count => {
+                    Err(Missing::Other(format!("needs `ulimit -n {count}`")))
+                }
+                _ => Ok(()),
+            },
+        }
+    }
+
+    /// What must be downloaded or compiled before the first test: a name, and the function that does it.
+    pub(super) fn installer(self) -> Option<(&'static str, Installer)> {
+        Some(match self {
+            Self::Python => ("python", Box::new(|| toolchain::python().map(drop))),
+            Self::Browser => ("browser", Box::new(|| toolchain::browser().map(drop))),
+            Self::Maven(name) => (name, Box::new(move || toolchain::maven(name).map(drop))),
+            Self::Go => ("go", Box::new(|| toolchain::go().map(drop))),
+            Self::Node => ("node", Box::new(|| toolchain::node().map(drop))),
+            Self::Program(..) | Self::Mounts | Self::Namespaces | Self::OpenFiles(_) => {
+                return None;
+            }
+        })
+    }
+}
+
+fn programs(programs: &[(&str, &'static str)]) -> Result<(), Missing> {
+    let missing = programs.iter().find(|(program, _)| process::find(program).is_none());
+    missing.map_or(Ok(()), |(_, package)| Err(Missing::Package(package)))
+}
+
+fn permitted(what: &str, tried: Tested) -> Result<(), Missing> {
+    tried.map_err(|failed| {
+        Missing::Other(format!("cannot {what}: {}", failed.message().unwrap_or("no message")))
+    })
+}
+
+impl fmt::Display for Missing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Root => f.write_str("needs root"),
+            Self::Package(package) => write!(f, "needs the Debian package {package}"),
+            Self::Other(reason) => f.write_str(reason),
+        }
+    }
+}

@@ -1,0 +1,514 @@
+//! Writes and reads records over HTTP, with curl and raw sockets, and compares them with what Kafka clients
+//! see.
+
+use std::io::Write;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rdkafka::config::ClientConfig;
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::message::{Headers, Message};
+use rdkafka::producer::{BaseRecord, Producer, ThreadedProducer};
+use serde_json::{Value, json};
+use vltava_tests::harness::http::{Response, Stream, request};
+use vltava_tests::harness::{
+    Broker, BrokerOptions, Cluster, Need, RawClient, Shared, Suite, Tested, eventually, process,
+    requests,
+};
+
+use crate::suite::{BINARY, BrokerTest, PlainTest};
+
+const PARTITIONS: i32 = 4;
+const DEADLINE: Duration = Duration::from_mins(1);
+const JSON: (&str, &str) = ("content-type", "application/json");
+const BINARY_V2: (&str, &str) = ("content-type", "application/vnd.kafka.binary.v2+json");
+
+/// The listener, on a free port.
+fn listening(options: BrokerOptions) -> BrokerOptions {
+    options.argument("--http").argument("127.0.0.1:0")
+}
+
+const WITH_SHARED_BROKER: &[BrokerTest] = &[
+    ("kafka_clients_share_the_records", shared_with_kafka),
+    ("describes_topics", describes),
+    ("answers_each_record", answers_each_record),
+    ("status_is_422_if_nothing_was_written", nothing_written),
+    ("stream_is_answered_while_it_is_sent", stream),
+    ("readers_wait_for_records", long_poll),
+    ("same_request_writes_once", same_request),
+    ("refuses_foreign_hosts_and_origins", foreign_origins),
+    ("refuses_malformed_requests", hostile),
+];
+const WITH_OWN_BROKERS: &[PlainTest] = &[
+    ("reads_records_of_other_nodes", read_elsewhere),
+    ("same_request_writes_once_after_sigkill", after_sigkill),
+    ("same_request_writes_once_on_any_node", on_any_node),
+    ("status_is_429_before_the_body_if_memory_is_full", back_pressure),
+];
+
+pub(super) fn add(suite: &mut Suite) {
+    let broker = Shared::new(4, || Broker::start(listening(BrokerOptions::new(BINARY))));
+    for (name, test) in WITH_SHARED_BROKER {
+        suite.add_with(&broker, name, test);
+    }
+    for (name, test) in WITH_OWN_BROKERS {
+        suite.add(name, test).takes(3, 50);
+    }
+    suite.add_with(&broker, "curl_writes_and_reads", curl).needs(&[Need::Program("curl", "curl")]);
+}
+
+fn topic(bootstrap: &str, partitions: i32) -> Tested<String> {
+    requests::create_topic(&mut RawClient::connect(bootstrap)?, "http", partitions, &[])
+}
+
+fn post(broker: &Broker, path: &str, headers: &[(&str, &str)], body: &Value) -> Tested<Response> {
+    request(broker.http()?, &format!("POST {path}"), headers, body.to_string())
+}
+
+fn get(broker: &Broker, path: &str) -> Tested<Response> {
+    request(broker.http()?, &format!("GET {path}"), &[], "")
+}
+
+/// The offsets in a response without errors.
+fn offsets(answer: &Response) -> Tested<Vec<(i64, i64)>> {
+    let answer = answer.json()?;
+    let rows = answer["offsets"].as_array().ok_or_else(|| format!("no offsets: {answer}"))?;
+    let row = |row: &Value| Some((row["partition"].as_i64()?, row["offset"].as_i64()?));
+    let rows: Option<Vec<_>> = rows.iter().map(row).collect();
+    Ok(rows.ok_or_else(|| format!("not all are written: {answer}"))?)
+}
+
+fn end_offset(broker: &Broker, topic: &str, partition: i32) -> Tested<i64> {
+    let page =
+        get(broker, &format!("/topics/{topic}/partitions/{partition}/records?offset=latest"))?;
+    Ok(page.json()?["high_watermark"].as_i64().ok_or("no high watermark")?)
+}
+
+/// Records go to the same partitions as with Kafka clients, and both sides can read each other's records
+/// unchanged.
+fn shared_with_kafka(broker: &Broker) -> Tested {
+    let topic = topic(broker.bootstrap(), PARTITIONS)?;
+    let keys: Vec<String> = (0..20).map(|number| format!("key-{number}")).collect();
+    let base64 = |text: &str| STANDARD.encode(text);
+    let records: Vec<_> =
+        keys.iter().map(|key| json!({ "key": base64(key), "value": base64("by HTTP") })).collect();
+    let answer =
+        post(broker, &format!("/topics/{topic}"), &[BINARY_V2], &json!({ "records": records }))?;
+    assert_eq!(answer.header("content-type"), Some("application/vnd.kafka.v2+json"));
+    let by_http: Vec<i64> = offsets(&answer)?.into_iter().map(|(partition, _)| partition).collect();
+
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", broker.bootstrap()).set("partitioner", "murmur2_random");
+    let producer: ThreadedProducer<_> = config.create()?;
+    for key in &keys {
+        let record = BaseRecord::to(&topic).key(key).payload(r#"{"by":"Kafka"}"#);
+        producer.send(record).map_err(|(error, _)| error)?;
+    }
+    producer.flush(DEADLINE)?;
+
+    let mut found = 0;
+    for partition in 0..PARTITIONS {
+        let page =
+            get(broker, &format!("/topics/{topic}/partitions/{partition}/records"))?.json()?;
+        for record in page["records"].as_array().ok_or("no records")? {
+            assert_eq!(record["key"]["type"], "STRING");
+            let key = record["key"]["data"].as_str().ok_or("no key")?;
+            let place = keys.iter().position(|known| known == key).ok_or("another key")?;
+            assert_eq!(by_http[place], i64::from(partition), "{key}");
+            let value = &record["value"];
+            let expected = [
+                json!({ "type": "STRING", "data": "by HTTP" }),
+                json!({ "type": "JSON", "data": { "by": "Kafka" } }),
+            ];
+            assert!(expected.contains(value), "{value}");
+            found += 1;
+        }
+    }
+    assert_eq!(found, 2 * keys.len());
+
+    let line = format!("POST /v3/clusters/{}/topics/{topic}/records", cluster(broker)?);
+    let record = json!({
+        "partition_id": 3, "timestamp": "2026-01-02T03:04:05.678Z",
+        "headers": [{ "name": "trace", "value": base64("7f") }, { "name": "none" }],
+        "key": { "type": "STRING", "data": "k" }, "value": { "type": "JSON", "data": [1, 2.50] },
+    });
+    let answer = request(broker.http()?, &line, &[JSON], record.to_string())?.json()?;
+    assert_eq!(answer["error_code"], 200, "{answer}");
+    let consumer: BaseConsumer =
+        config.set("group.id", &topic).set("enable.auto.commit", "false").create()?;
+    let mut from = rdkafka::TopicPartitionList::new();
+    let offset = rdkafka::Offset::Offset(answer["offset"].as_i64().ok_or("no offset")?);
+    from.add_partition_offset(&topic, 3, offset)?;
+    consumer.assign(&from)?;
+    let record = consumer.poll(DEADLINE).ok_or("no record")??;
+    assert_eq!((record.key(), record.payload()), (Some(&b"k"[..]), Some(&b"[1,2.5]"[..])));
+    assert_eq!(record.timestamp().to_millis(), Some(1_767_323_045_678));
+    let headers = record.headers().ok_or("no headers")?;
+    let headers: Vec<_> = headers.iter().map(|header| (header.key, header.value)).collect();
+    assert_eq!(headers, [("trace", Some(&b"7f"[..])), ("none", None)]);
+    Ok(())
+}
+
+fn cluster(broker: &Broker) -> Tested<String> {
+    let clusters = get(broker, "/v3/clusters")?.json()?;
+    Ok(clusters["data"][0]["cluster_id"].as_str().ok_or("no cluster")?.to_owned())
+}
+
+/// The commands from the guide, unchanged.
+fn curl(broker: &Broker) -> Tested {
+    let topic = topic(broker.bootstrap(), 1)?;
+    let url = format!("http://{}/topics/{topic}", broker.http()?);
+    let run = |arguments: &[&str], input: &str| -> Tested<Value> {
+        let mut command = process::isolated("curl");
+        let command = command.arg("-sS").args(arguments);
+        let output = process::succeed(command, input.as_bytes(), DEADLINE)?;
+        Ok(serde_json::from_str(&output.stdout)?)
+    };
+    let record = r#"{"records":[{"key":"prague","value":{"bridges":18}}]}"#;
+    let written = run(&[&url, "-H", "content-type: application/json", "-d", record], "")?;
+    assert_eq!(written["offsets"][0]["offset"], 0, "{written}");
+    let read = run(&[&format!("{url}/partitions/0/records?offset=0")], "")?;
+    assert_eq!(read["records"][0]["value"]["data"]["bridges"], 18, "{read}");
+    // Long enough for curl to send `Expect: 100-continue` before the body.
+    let long = json!({ "records": vec![json!({ "value": "x".repeat(500_000) }); 4] }).to_string();
+    let arguments = [&url, "-H", "content-type: application/json", "--data-binary", "@-"];
+    let written = run(&arguments, &long)?;
+    assert_eq!(written["offsets"][3]["offset"], 4);
+    Ok(())
+}
+
+fn describes(broker: &Broker) -> Tested {
+    let topic = topic(broker.bootstrap(), 2)?;
+    let topics = get(broker, "/topics")?.json()?;
+    assert!(topics.as_array().is_some_and(|topics| topics.contains(&json!(topic))), "{topics}");
+    assert!(!topics.to_string().contains("__"), "{topics}");
+    let described = get(broker, &format!("/topics/{topic}"))?.json()?;
+    assert_eq!(described["configs"]["cleanup.policy"], "delete");
+    let replicas = json!([{ "broker": 1, "leader": true, "in_sync": true }]);
+    let partition = json!({ "partition": 1, "leader": 1, "replicas": replicas });
+    assert_eq!(described["partitions"][1], partition);
+    // Each documented path exists, with exactly the documented methods.
+    let openapi = get(broker, "/openapi.json")?.json()?;
+    for (path, methods) in openapi["paths"].as_object().ok_or("no paths")? {
+        let real = path.replace("{topic}", &topic).replace("{partition}", "0");
+        let real = real.replace("{cluster}", &cluster(broker)?);
+        for method in ["get", "post", "put", "delete"] {
+            let line = format!("{} {real}", method.to_uppercase());
+            let status = request(broker.http()?, &line, &[JSON], "")?.status;
+            assert_eq!(status != 405, methods[method].is_object(), "{line}: {status}");
+            assert_ne!(status, 404, "{line}");
+        }
+    }
+    Ok(())
+}
+
+fn answers_each_record(broker: &Broker) -> Tested {
+    let topic = topic(broker.bootstrap(), 2)?;
+    let too_long = "x".repeat(1_100_000);
+    let records = json!({ "records": [
+        { "value": 1, "partition": 0 },
+        { "value": 2, "partition": 7 },
+        { "value": too_long, "partition": 0 },
+        { "value": 3, "partition": 0 },
+    ] });
+    let answer = post(broker, &format!("/topics/{topic}"), &[JSON], &records)?.json()?;
+    let codes: Vec<_> =
+        (0..4).map(|place| answer["offsets"][place]["error_code"].clone()).collect();
+    assert_eq!(codes, [json!(null), json!(40_402), json!(50_002), json!(null)], "{answer}");
+    assert_eq!(answer["offsets"][3]["offset"], 1, "{answer}");
+    Ok(())
+}
+
+/// A client that retries until it gets status 200 must not get it before something is written.
+fn nothing_written(broker: &Broker) -> Tested {
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let topic = requests::create_topic(&mut client, "http", 1, &[("cleanup.policy", "compact")])?;
+    let (key, cluster) = (("idempotency-key", "order-17"), cluster(broker)?);
+    let records = r#"{"records":[{"value":"MQ=="},{"value":"Mg=="}]}"#;
+    let v2 = format!("/topics/{topic}");
+    let v3 = format!("/v3/clusters/{cluster}{v2}/records");
+    for (path, headers, body) in [
+        (&v2, &[JSON][..], records),
+        (&v2, &[JSON, key], records),
+        (&v2, &[BINARY_V2], records),
+        (&v3, &[JSON], "{}{}"),
+        (&v3, &[JSON, key], "{}"),
+    ] {
+        let answer = request(broker.http()?, &format!("POST {path}"), headers, body)?;
+        assert_eq!(answer.status, 422, "{path} {headers:?}: {}", answer.body);
+        assert_eq!(answer.header("retry-after"), None, "{path} {headers:?}");
+        assert!(answer.body.contains(r#""error_code":5000"#), "{}", answer.body);
+    }
+    Ok(())
+}
+
+/// The client reads the response to one object before it sends the next one.
+fn stream(broker: &Broker) -> Tested {
+    let topic = topic(broker.bootstrap(), 1)?;
+    let line = format!("POST /v3/clusters/{}/topics/{topic}/records", cluster(broker)?);
+    let mut stream =
+        Stream::open(broker.http()?, &line, &[JSON, ("transfer-encoding", "chunked")])?;
+    assert_eq!(stream.head()?.0, 200, "before anything was sent");
+    for number in 0..5 {
+        let object = json!({ "value": { "type": "JSON", "data": number } }).to_string();
+        // The object may be split anywhere.
+        let (first, second) = object.split_at(3 * number);
+        if !first.is_empty() {
+            stream.send(first)?;
+        }
+        stream.send(second)?;
+        let answer: Value = serde_json::from_str(&stream.piece()?)?;
+        assert_eq!((&answer["error_code"], &answer["offset"]), (&json!(200), &json!(number)));
+    }
+    // Several objects at once, one of them invalid: none of the later ones is lost.
+    stream.send(r#"{"value":{"type":"JSON","data":5}}{"valeu":1}{"partition_id":9} {}"#)?;
+    let mut codes = Vec::new();
+    while codes.len() < 4 {
+        for line in stream.piece()?.lines() {
+            codes.push(serde_json::from_str::<Value>(line)?["error_code"].clone());
+        }
+    }
+    assert_eq!(codes, [200, 400, 40_402, 200]);
+    stream.send("garbage")?;
+    assert!(stream.piece()?.contains("expected an object"));
+    assert_eq!(stream.piece()?, "", "nothing can be found behind it");
+    assert_eq!(end_offset(broker, &topic, 0)?, 7);
+    Ok(())
+}
+
+fn long_poll(broker: &Broker) -> Tested {
+    let topic = topic(broker.bootstrap(), 1)?;
+    let path = format!("/topics/{topic}/partitions/0/records");
+    assert_eq!(get(broker, &format!("{path}?offset=0"))?.json()?["next_offset"], 0);
+    let waiting = Stream::open(broker.http()?, &format!("GET {path}?offset=0&wait_ms=60000"), &[])?;
+    let records = json!({ "records": [{ "value": 0.10 }, { "value": null }, { "value": "c" }] });
+    post(broker, &format!("/topics/{topic}"), &[JSON], &records)?;
+    let page = waiting.response()?.json()?;
+    assert_eq!(page["next_offset"], 3, "{page}");
+    assert_eq!(page["records"][1]["value"], json!(null));
+    let page = get(broker, &format!("{path}?offset=1&limit=1"))?.json()?;
+    assert_eq!((&page["next_offset"], &page["high_watermark"]), (&json!(2), &json!(3)));
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    delete_records(&mut client, &topic, 2)?;
+    assert_eq!(get(broker, &format!("{path}?offset=1"))?.status, 410);
+    assert_eq!(get(broker, &format!("{path}?offset=4"))?.status, 416);
+    assert_eq!(get(broker, &path)?.json()?["records"][0]["offset"], 2);
+    Ok(())
+}
+
+/// Every node can read a partition whose only replica is on another node, and wait for records there.
+fn read_elsewhere() -> Tested {
+    const NODES: usize = 3;
+    let mut cluster = Cluster::start_with(BINARY, NODES, |options, _| listening(options))?;
+    let topic = requests::unique("http");
+    let mut request = requests::create_topic_request(&topic, 1, &[]);
+    request.topics[0].replication_factor = 1;
+    RawClient::connect(&cluster.bootstrap())?.call(7, &request)?;
+    requests::leaders(&cluster.bootstrap(), &topic, 1)?;
+    let path = format!("/topics/{topic}/partitions/0/records");
+    let wait = format!("GET {path}?offset=0&wait_ms=60000");
+    let waiting = (1..=NODES).map(|node| Stream::open(cluster.node(node).http()?, &wait, &[]));
+    let waiting = waiting.collect::<Tested<Vec<_>>>()?;
+    let records = json!({ "records": [{ "key": "a", "value": 1 }, { "value": 2 }] });
+    post(cluster.node(1), &format!("/topics/{topic}"), &[JSON], &records)?;
+    for waiting in waiting {
+        let page = waiting.response()?.json()?;
+        assert_eq!(page["records"][0]["value"]["data"], 1, "{page}");
+    }
+    for node in 1..=NODES {
+        let node = cluster.node(node);
+        let page = get(node, &format!("{path}?offset=1"))?.json()?;
+        assert_eq!((&page["next_offset"], &page["high_watermark"]), (&json!(2), &json!(2)));
+        assert_eq!(get(node, &format!("{path}?offset=latest"))?.json()?["next_offset"], 2);
+        assert_eq!(get(node, &format!("{path}?offset=3"))?.status, 416);
+    }
+    Ok(())
+}
+
+fn delete_records(client: &mut RawClient, topic: &str, before: i64) -> Tested {
+    use kafka_protocol::messages::delete_records_request::{
+        DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+    };
+    let partition = DeleteRecordsPartition::default().with_partition_index(0).with_offset(before);
+    let topic = DeleteRecordsTopic::default()
+        .with_name(requests::topic_name(topic))
+        .with_partitions(vec![partition]);
+    let request = DeleteRecordsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
+    let response = client.call(2, &request)?;
+    assert_eq!(response.topics[0].partitions[0].error_code, 0);
+    Ok(())
+}
+
+fn orders(value: i32) -> Value {
+    let record = |number: i32| json!({ "key": number, "value": { "cents": value } });
+    json!({ "records": (0..8).map(record).collect::<Vec<_>>() })
+}
+
+fn same_request(broker: &Broker) -> Tested {
+    let topic = topic(broker.bootstrap(), PARTITIONS)?;
+    let (path, key) = (format!("/topics/{topic}"), ("idempotency-key", "order-17"));
+    let first = offsets(&post(broker, &path, &[JSON, key], &orders(100))?)?;
+    assert_eq!(offsets(&post(broker, &path, &[JSON, key], &orders(100))?)?, first);
+    let refused = post(broker, &path, &[JSON, key], &orders(200))?;
+    assert_eq!(refused.status, 422, "{}", refused.body);
+    let other = offsets(&post(broker, &path, &[JSON, ("idempotency-key", "18")], &orders(100))?)?;
+    assert_ne!(other, first);
+    let written: i64 =
+        (0..PARTITIONS).map(|index| end_offset(broker, &topic, index)).sum::<Tested<i64>>()?;
+    assert_eq!(written, 16);
+    // Records without a key go to the same partition, and a stream numbers its objects.
+    let line = format!("POST /v3/clusters/{}/topics/{topic}/records", cluster(broker)?);
+    let objects = r#"{"value":{"type":"JSON","data":1}}{"value":{"type":"JSON","data":1}}"#;
+    let write = || request(broker.http()?, &line, &[JSON, key], objects);
+    let (first, again) = (write()?.body, write()?.body);
+    assert_eq!(first, again);
+    assert_eq!(first.matches(r#""error_code":200"#).count(), 2, "{first}");
+    Ok(())
+}
+
+fn after_sigkill() -> Tested {
+    let mut broker = Broker::start(listening(BrokerOptions::new(BINARY)))?;
+    let topic = topic(broker.bootstrap(), PARTITIONS)?;
+    let (path, key) = (format!("/topics/{topic}"), ("idempotency-key", "order-17"));
+    let first = offsets(&post(&broker, &path, &[JSON, key], &orders(100))?)?;
+    broker.kill9()?;
+    broker.restart()?;
+    assert_eq!(offsets(&post(&broker, &path, &[JSON, key], &orders(100))?)?, first);
+    assert_eq!(post(&broker, &path, &[JSON, key], &orders(1))?.status, 422);
+    Ok(())
+}
+
+fn on_any_node() -> Tested {
+    let mut cluster = Cluster::start_with(BINARY, 3, |options, _| listening(options))?;
+    let topic = topic(&cluster.bootstrap(), PARTITIONS)?;
+    let (path, key) = (format!("/topics/{topic}"), ("idempotency-key", "order-17"));
+    let first = offsets(&post(cluster.node(1), &path, &[JSON, key], &orders(100))?)?;
+    for node in [2, 3] {
+        assert_eq!(offsets(&post(cluster.node(node), &path, &[JSON, key], &orders(100))?)?, first);
+        assert_eq!(post(cluster.node(node), &path, &[JSON, key], &orders(1))?.status, 422);
+    }
+    // The next leader knows it, too, and clients find that leader.
+    let leader = cluster.leader(&topic, 0)?;
+    cluster.node(leader).kill9()?;
+    let other = leader % 3 + 1;
+    assert_eq!(offsets(&post(cluster.node(other), &path, &[JSON, key], &orders(100))?)?, first);
+    let page = format!("{path}/partitions/{}/records?wait_ms=30000", first[0].0);
+    let read = get(cluster.node(other), &page)?.json()?;
+    assert_eq!(read["records"][0]["value"]["data"]["cents"], 100, "{read}");
+    assert_eq!(
+        get(cluster.node(other), &format!("{path}/partitions/0/records?offset=99"))?.status,
+        416
+    );
+    // A single remaining replica returns what it has, and does not claim that there is nothing more.
+    let third = 6 - leader - other;
+    cluster.node(third).kill9()?;
+    eventually("the last replica has no leader", || {
+        let end = format!("{path}/partitions/{}/records?offset=latest", first[0].0);
+        Ok(get(cluster.node(other), &end)?.json()?["error_code"] == 40_404)
+    })?;
+    let read = get(cluster.node(other), &page)?.json()?;
+    assert_eq!(read["records"][0]["value"]["data"]["cents"], 100, "{read}");
+    Ok(())
+}
+
+fn foreign_origins(broker: &Broker) -> Tested {
+    let topic = topic(broker.bootstrap(), 1)?;
+    let (line, body) = (format!("POST /topics/{topic}"), orders(1).to_string());
+    let own = format!("http://{}", broker.http()?);
+    for (headers, status) in [
+        (&[JSON, ("origin", "http://evil.example")][..], 403),
+        (&[JSON, ("origin", "null")], 403),
+        (&[JSON, ("host", "evil.example")], 403),
+        (&[("content-type", "text/plain")], 415),
+        (&[("content-type", "application/x-www-form-urlencoded")], 415),
+        (&[("content-type", "application/vnd.kafka.avro.v2+json")], 415),
+        (&[], 415),
+        (&[JSON, ("origin", &own)], 200),
+        (&[("content-type", "application/json; charset=utf-8")], 200),
+    ] {
+        let answer = request(broker.http()?, &line, headers, &body)?;
+        assert_eq!(answer.status, status, "{headers:?}: {}", answer.body);
+        assert_eq!(answer.header("access-control-allow-origin"), None);
+    }
+    let headers = [("origin", "http://evil.example"), ("access-control-request-method", "POST")];
+    let preflight = request(broker.http()?, &format!("OPTIONS /topics/{topic}"), &headers, "")?;
+    assert_eq!(preflight.status, 403);
+    assert_eq!(end_offset(broker, &topic, 0)?, 16);
+    Ok(())
+}
+
+fn hostile(broker: &Broker) -> Tested {
+    let topic = topic(broker.bootstrap(), 1)?;
+    let (path, http) = (format!("/topics/{topic}"), broker.http()?);
+    let deep = format!(r#"{{"records":[{{"value":{}"#, "[".repeat(1_000_000));
+    let many = format!(r#"{{"records":[{}{{}}]}}"#, "{},".repeat(200_000));
+    for (path, body, status, code) in [
+        (path.as_str(), "", 400, 400),
+        (&path, "{\"records\":[{\"value\":", 400, 400),
+        (&path, "{\"records\":[{\"value\":\"\u{0}\"}]}", 400, 400),
+        (&path, &deep, 400, 400),
+        (&path, &many, 422, 422),
+        (&path, r#"{"records":[]}"#, 422, 422),
+        (&path, r#"{"records":{"value":1}}"#, 422, 422),
+        (&path, r#"{"records":[{"value":1}],"value_schema":"{}"}"#, 422, 422),
+        ("/topics/no-such-topic", r#"{"records":[{"value":1}]}"#, 404, 40_401),
+        ("/topics/__consumer_offsets", r#"{"records":[{"value":1}]}"#, 404, 40_401),
+        ("/topics/%2e%2e%2fetc", r#"{"records":[{"value":1}]}"#, 404, 40_401),
+        (&format!("{path}/partitions/5"), r#"{"records":[{"value":1}]}"#, 404, 40_402),
+        (&format!("{path}/partitions/-1"), r#"{"records":[{"value":1}]}"#, 404, 40_402),
+        ("/v3/clusters/another/topics/x/records", "{}", 404, 404),
+        ("/nowhere", "{}", 404, 404),
+    ] {
+        let answer = request(http, &format!("POST {path}"), &[JSON], body)?;
+        let shown = body.chars().take(50).collect::<String>();
+        assert_eq!(answer.status, status, "{path} {shown}: {}", answer.body);
+        assert_eq!(answer.json()?["error_code"], code, "{path} {shown}: {}", answer.body);
+    }
+    let announced = [JSON, ("content-length", "99999999999")];
+    assert_eq!(Stream::open(http, &format!("POST {path}"), &announced)?.response()?.status, 413);
+    let long = "x".repeat(300_000);
+    assert_eq!(Stream::open(http, "GET /topics", &[("x", &long)])?.response()?.status, 431);
+    for bytes in [&b"\0\0\0\x1f\0\x12\0\x04"[..], b"GET / HTTP/9.9\r\n\r\n", b"\xff\xfe\r\n\r\n"] {
+        let mut socket = std::net::TcpStream::connect(http)?;
+        socket.write_all(bytes)?;
+        socket.shutdown(std::net::Shutdown::Write)?;
+        let mut answer = Vec::new();
+        // It is rejected, or the connection is closed.
+        let _ = std::io::Read::read_to_end(&mut socket, &mut answer);
+        assert!(!answer.starts_with(b"HTTP/1.1 2"), "{}", String::from_utf8_lossy(&answer));
+    }
+    assert_eq!(end_offset(broker, &topic, 0)?, 0);
+    Ok(())
+}
+
+/// Endless bodies use all memory for requests: new clients get an error before they send theirs.
+fn back_pressure() -> Tested {
+    const BODY_BYTES: usize = 16_000_000;
+    let broker = Broker::start(listening(BrokerOptions::new(BINARY)))?;
+    let topic = topic(broker.bootstrap(), 1)?;
+    let line = format!("POST /topics/{topic}");
+    let length = (BODY_BYTES + 1).to_string();
+    let mut greedy = Vec::new();
+    for _ in 0..8 {
+        let headers = [JSON, ("content-length", length.as_str())];
+        let mut stream = Stream::open(broker.http()?, &line, &headers)?;
+        stream.writer.write_all(&vec![b' '; BODY_BYTES])?;
+        greedy.push(stream);
+    }
+    // The last data may still be in transit. The server gives up on a body that does not arrive.
+    let headers = [JSON, ("content-length", "12000000")];
+    eventually("a new client is refused", || {
+        let mut stream = Stream::open(broker.http()?, &line, &headers)?;
+        stream.writer.shutdown(std::net::Shutdown::Write)?;
+        let Ok((status, headers)) = stream.head() else { return Ok(false) };
+        let is_told = headers.contains(&("retry-after".to_owned(), "1".to_owned()));
+        Ok(status == 429 && is_told)
+    })?;
+    drop(greedy);
+    let path = format!("/topics/{topic}");
+    eventually("a new client is served", || {
+        let records = json!({ "records": [{ "value": "x".repeat(1_000_000) }] });
+        Ok(post(&broker, &path, &[JSON], &records)?.status == 200)
+    })
+}

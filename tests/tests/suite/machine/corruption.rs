@@ -1,0 +1,231 @@
+//! Flipped bits and missing bytes on the disk.
+
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use vltava_tests::harness::{
+    Broker, BrokerOptions, RawClient, Tested, batch, eventually, process, requests,
+};
+
+use super::{STORAGE_ERROR, TIMEOUT, health};
+use crate::suite::{BINARY, vltava};
+
+/// `CORRUPT_MESSAGE`: clients report it to their users.
+const CORRUPT_MESSAGE: i16 = 2;
+
+/// Changes the first occurrence of `from` in a segment.
+fn change(broker: &Broker, from: &[u8], to: &[u8]) -> Tested<PathBuf> {
+    let mut changed = None;
+    for replica in std::fs::read_dir(broker.data_dir().join("logs"))? {
+        for file in std::fs::read_dir(replica?.path())? {
+            let path = file?.path();
+            let mut bytes = std::fs::read(&path)?;
+            let is_segment = path.extension().is_some_and(|extension| extension == "log");
+            let found = bytes.windows(from.len()).position(|window| window == from);
+            if let Some(at) = found.filter(|_| is_segment) {
+                bytes[at..at + to.len()].copy_from_slice(to);
+                std::fs::write(&path, &bytes)?;
+                changed = Some(path);
+            }
+        }
+    }
+    Ok(changed.ok_or("no segment has these bytes")?)
+}
+
+fn name_of(path: &Path) -> Tested<&str> {
+    Ok(path.file_name().and_then(|name| name.to_str()).ok_or("a name in UTF-8")?)
+}
+
+/// If a changed byte gave a topic another name, the topic would look empty to its clients.
+pub(crate) fn metadata() -> Tested {
+    let mut broker = Broker::start(BrokerOptions::new(BINARY))?;
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let topic = requests::create_topic(&mut client, "named", 1, &[])?;
+    requests::create_topic(&mut client, "behind-it", 1, &[])?;
+    broker.terminate()?;
+    let changed = change(&broker, topic.as_bytes(), topic.to_uppercase().as_bytes())?;
+    let failed = broker.restart().expect_err("it does not start");
+    let message = failed.message().unwrap_or_default();
+    for told in [name_of(&changed)?, "is damaged at position", "checksum"] {
+        assert!(message.contains(told), "{told} is not told: {message}");
+    }
+    Ok(())
+}
+
+/// A changed offset would cause a silent gap, or duplicate reads.
+pub(crate) fn offsets() -> Tested {
+    let mut broker = Broker::start(BrokerOptions::new(BINARY))?;
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let topic = requests::create_topic(&mut client, "read", 1, &[])?;
+    for offset in 0..2 {
+        assert_eq!(super::produce(&mut client, &topic, 100)?, Ok(offset));
+    }
+    let consume = |broker: &Broker| {
+        let mut command = vltava();
+        command.args(["consume", &topic, "--group", "readers-of-it", "--max", "1"]);
+        command.args(["--from-beginning", "--bootstrap", broker.bootstrap()]);
+        process::run(&mut command, b"", TIMEOUT)
+    };
+    for _ in 0..2 {
+        let output = consume(&broker)?;
+        assert!(output.status.success(), "{}", output.stderr);
+    }
+    broker.terminate()?;
+    change(&broker, b"readers-of-it", b"readers-of-IT")?;
+    broker.restart()?;
+    eventually("health tells of it", || {
+        let told = health(&broker)?;
+        Ok(told.contains("groups of 1 coordinator partitions") && told.contains("checksum"))
+    })
+}
+
+/// A topic with forty records in segments of up to ten. Returns the segments in the order of their offsets.
+fn forty_records(broker: &Broker) -> Tested<(String, Vec<PathBuf>)> {
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let topic = requests::create_topic(&mut client, "cut", 1, &[("segment.bytes", "1048576")])?;
+    for offset in 0..40 {
+        assert_eq!(super::produce(&mut client, &topic, 100_000)?, Ok(offset));
+    }
+    let mut segments = Vec::new();
+    for replica in std::fs::read_dir(broker.data_dir().join("logs"))? {
+        for file in std::fs::read_dir(replica?.path())? {
+            let path = file?.path();
+            let is_segment = path.extension().is_some_and(|extension| extension == "log");
+            segments.extend((is_segment && path.metadata()?.len() > 900_000).then_some(path));
+        }
+    }
+    segments.sort();
+    Ok((topic, segments))
+}
+
+/// Reads from the start until an error. Returns the number of records and the error.
+fn read_to_error(client: &mut RawClient, topic: &str) -> Tested<(i64, i16)> {
+    let mut next = 0;
+    loop {
+        let answer = requests::fetch(client, topic, next)?;
+        if answer.error_code != 0 {
+            return Ok((next, answer.error_code));
+        }
+        let batches = batch::split(&answer.records.unwrap_or_default())?;
+        next = batches.last().ok_or(format!("nothing at {next}, and no error"))?.end_offset();
+    }
+}
+
+/// The header of a batch changes while the broker runs. Everything before it is served, even if a response
+/// would extend into the damaged part.
+pub(crate) fn while_running() -> Tested {
+    let broker = Broker::start(BrokerOptions::new(BINARY))?;
+    let (topic, segments) = forty_records(&broker)?;
+    let second = std::fs::OpenOptions::new().write(true).open(&segments[1])?;
+    second.write_all_at(&[0, 255, 255, 255], 72)?;
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let (read, error) = read_to_error(&mut client, &topic)?;
+    assert!((5..15).contains(&read), "{read} records");
+    assert_eq!(error, CORRUPT_MESSAGE);
+    Ok(())
+}
+
+/// The newest file is deleted after a crash. Its offsets must not be assigned to other records.
+pub(crate) fn gone() -> Tested {
+    let mut broker = Broker::start(BrokerOptions::new(BINARY))?;
+    let (topic, segments) = forty_records(&broker)?;
+    broker.kill9()?;
+    std::fs::remove_file(segments.last().ok_or("a segment")?)?;
+    broker.restart()?;
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    requests::await_leaders(&mut client, &topic, 1)?;
+    let (read, error) = read_to_error(&mut client, &topic)?;
+    assert!((25..40).contains(&read), "{read} records");
+    assert_eq!(error, CORRUPT_MESSAGE);
+    assert_eq!(super::produce(&mut client, &topic, 100)?, Err(STORAGE_ERROR));
+    Ok(())
+}
+
+/// A byte is missing in the middle. The records before it can be read, but nothing can be written, until an
+/// operator accepts the loss of everything after it.
+pub(crate) fn repair() -> Tested {
+    let mut broker = Broker::start(BrokerOptions::new(BINARY))?;
+    let (topic, segments) = forty_records(&broker)?;
+    broker.terminate()?;
+    let second = std::fs::OpenOptions::new().write(true).open(&segments[1])?;
+    second.set_len(second.metadata()?.len() - 1)?;
+
+    broker.restart()?;
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    requests::await_leaders(&mut client, &topic, 1)?;
+    let (intact, error) = read_to_error(&mut client, &topic)?;
+    assert_eq!(error, CORRUPT_MESSAGE);
+    assert_eq!(super::produce(&mut client, &topic, 100)?, Err(STORAGE_ERROR));
+    for (time, expected) in [(-2, 0), (-1, intact), (0, 0)] {
+        let found =
+            requests::list_offsets(&mut client, requests::LIST_OFFSETS_VERSION, &topic, time)?;
+        assert_eq!((found.error_code, found.offset), (0, expected), "time {time}");
+    }
+    // A consumer that was further ahead keeps its position.
+    assert_eq!(requests::fetch(&mut client, &topic, 39)?.error_code, CORRUPT_MESSAGE);
+    let told = health(&broker)?;
+    for part in [format!("{topic}-0 is damaged from offset {intact} on"), "log repair".into()] {
+        assert!(told.contains(&part), "{part} is not told: {told}");
+    }
+    let metrics = super::get_admin(&broker, "/metrics")?;
+    assert!(metrics.contains("vltava_raft_groups_fenced_total 1"), "{metrics}");
+    broker.terminate()?;
+    let data_dir = broker.data_dir().to_str().ok_or("paths are UTF-8 here")?.to_owned();
+    let repair = |more: &[&str]| {
+        let mut command = vltava();
+        command.args(["log", "repair", "--data-dir", &data_dir]).args(more);
+        process::succeed(&mut command, b"", TIMEOUT)
+    };
+    for _ in 0..2 {
+        let told = repair(&[])?.stdout;
+        assert!(told.contains("is damaged at") && told.contains("nothing was changed"), "{told}");
+    }
+    let told = repair(&["--execute"])?.stdout;
+    let kept = told.split("before ").nth(1).and_then(|rest| rest.split_whitespace().next());
+    let kept: i64 = kept.ok_or("an offset")?.parse()?;
+    assert_eq!(kept, intact, "{told}");
+    assert!((10..40).contains(&kept), "{told}");
+    broker.restart()?;
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    requests::await_leaders(&mut client, &topic, 1)?;
+    assert_eq!(vltava_tests::harness::load::read(&mut client, &topic, 0)?.len() as i64, kept);
+    assert_eq!(super::produce(&mut client, &topic, 100)?, Ok(kept));
+    assert_eq!(health(&broker)?, "");
+    broker.terminate()?;
+    assert!(repair(&[])?.stdout.contains("no damaged logs found"));
+    Ok(())
+}
+
+/// A topic without other replicas has lost its information about the producers of deleted records. It
+/// continues to serve, and reports the loss.
+pub(crate) fn producers() -> Tested {
+    let mut broker = Broker::start(BrokerOptions::new(BINARY))?;
+    let (topic, _) = forty_records(&broker)?;
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let deleted = client.call(2, &requests::delete_records_request(&topic, 35))?;
+    assert_eq!(deleted.topics[0].partitions[0].low_watermark, 35);
+    broker.terminate()?;
+    let mut changed = 0;
+    for replica in std::fs::read_dir(broker.data_dir().join("logs"))? {
+        for file in std::fs::read_dir(replica?.path())? {
+            let path = file?.path();
+            if path.extension().is_some_and(|extension| extension == "producers") {
+                let mut bytes = std::fs::read(&path)?;
+                bytes[20] ^= 1;
+                std::fs::write(&path, &bytes)?;
+                changed += 1;
+            }
+        }
+    }
+    assert!(changed > 0, "producers are kept in files");
+    broker.restart()?;
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    requests::await_leaders(&mut client, &topic, 1)?;
+    assert_eq!(super::produce(&mut client, &topic, 100)?, Ok(40));
+    let told = super::get_admin(&broker, "/health")?;
+    assert!(told.starts_with("HTTP/1.1 200"), "{told}");
+    assert!(told.contains(&format!("{topic}-0 lost the state of some producers")), "{told}");
+    broker.restart()?;
+    assert!(super::get_admin(&broker, "/health")?.ends_with("\r\n\r\nok\n"));
+    Ok(())
+}

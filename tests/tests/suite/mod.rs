@@ -1,0 +1,69 @@
+//! All tests with real processes, a folder per area. Two programs run them: `processes` the quick ones, and
+//! `system` those that need a tool or root, or take long. Each test declares this where it is added.
+
+mod admin;
+mod cli;
+mod clients;
+mod cluster;
+mod databases;
+mod groups;
+mod hostile;
+mod http;
+mod machine;
+mod orders;
+mod pipelines;
+mod security;
+mod share_groups;
+mod tools;
+mod transactions;
+
+use std::process::{Command, ExitCode};
+
+use vltava_tests::harness::{Broker, Suite, Tested, Tier, process};
+
+/// The binary under test.
+const BINARY: &str = env!("CARGO_BIN_EXE_vltava-under-test");
+/// A broker with the pipelines of [`vltava_tests::numbers`] and [`vltava_tests::fragile`].
+const PIPELINES_BINARY: &str = env!("CARGO_BIN_EXE_vltava-pipelines");
+
+/// As in the shipped binary, for the brokers that run in this process.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The name and the function of a test that starts its own brokers.
+type PlainTest = (&'static str, fn() -> Tested);
+/// The name and the function of a test that uses a shared broker.
+type BrokerTest = (&'static str, fn(&Broker) -> Tested);
+
+/// Runs the tests of one tier.
+pub(crate) fn main(tier: Tier) -> ExitCode {
+    // Tests start this program again as a client that they can kill.
+    if std::env::var_os(clients::AS_RUST_CLIENT).is_some() {
+        return clients::rust_client::main();
+    }
+    if std::env::var_os(transactions::AS_COPIER).is_some() {
+        return transactions::copier::main();
+    }
+    let mut suite = Suite::default();
+    suite.add_area("admin", admin::add);
+    suite.add_area("cli", cli::add);
+    suite.add_area("clients", clients::add);
+    suite.add_area("cluster", cluster::add);
+    suite.add_area("databases", databases::add);
+    suite.add_area("groups", groups::add);
+    suite.add_area("hostile", hostile::add);
+    suite.add_area("http", http::add);
+    suite.add_area("machine", machine::add);
+    suite.add_area("orders", orders::add);
+    suite.add_area("pipelines", pipelines::add);
+    suite.add_area("security", security::add);
+    suite.add_area("share_groups", share_groups::add);
+    suite.add_area("tools", tools::add);
+    suite.add_area("transactions", transactions::add);
+    suite.run(tier)
+}
+
+/// A command for the binary under test, with a clean environment.
+fn vltava() -> Command {
+    process::isolated(BINARY)
+}
