@@ -44,7 +44,7 @@ pub struct FindArgs {
     #[arg(long)]
     topic: Option<String>,
     /// Search only recent records, such as the last 90s, 30m, 2h or 7d.
-    #[arg(long, value_name = "TIME", value_parser = since)]
+    #[arg(long, value_name = "TIME", value_parser = time::short_duration_ms)]
     since: Option<i64>,
     /// Stop after this many records.
     #[arg(long, visible_alias = "max", value_name = "N", default_value_t = 50)]
@@ -157,36 +157,4 @@ fn print(record: Match) -> Result<(), CommandError> {
     let (key, value) = (key.unwrap_or_default(), value.unwrap_or_default());
     let note = transaction.map(|state| format!(" ({state})")).unwrap_or_default();
     output::line(&format!("{at} {topic}-{partition}:{offset} {key} {value}{note}"))
-}
-
-/// `90s`, `30m`, `2h`, `7d`, or ISO 8601, in milliseconds.
-fn since(text: &str) -> Result<i64, String> {
-    let units = [('s', 1_000), ('m', 60_000), ('h', 3_600_000), ('d', 86_400_000)];
-    let short = units.iter().find_map(|(unit, ms)| {
-        let number: i64 = text.strip_suffix(*unit)?.parse().ok().filter(|number| *number >= 0)?;
-        number.checked_mul(*ms)
-    });
-    short
-        .map_or_else(|| time::duration_ms(text), Ok)
-        .map_err(|_| "expected a duration such as 90s, 30m, 2h or 7d".to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn durations_are_parsed() {
-        for (text, ms) in [
-            ("90s", Some(90_000)),
-            ("2h", Some(7_200_000)),
-            ("7d", Some(604_800_000)),
-            ("PT5M", Some(300_000)),
-            ("-5m", None),
-            ("5", None),
-            ("99999999999999999d", None),
-        ] {
-            assert_eq!(since(text).ok(), ms, "{text}");
-        }
-    }
 }

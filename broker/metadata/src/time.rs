@@ -1,16 +1,9 @@
 //! Points in time and durations as text: ISO 8601.
 
-use std::fmt::Write as _;
-
 use jiff::SpanRelativeTo;
 use jiff::fmt::temporal::{Pieces, SpanParser};
 use jiff::tz::Offset;
 use vltava_protocol::ids::Timestamp;
-
-const SECOND_MS: i64 = 1_000;
-const MINUTE_MS: i64 = 60 * SECOND_MS;
-const HOUR_MS: i64 = 60 * MINUTE_MS;
-const DAY_MS: i64 = 24 * HOUR_MS;
 
 /// A text is not a point in time or a duration. The message shows the expected form.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -66,31 +59,6 @@ pub fn show(timestamp: Timestamp) -> String {
         Ok(at) => format!("{at:.3}"),
         Err(_) => timestamp.to_string(),
     }
-}
-
-/// Writes a length of time in at most two units: `2h 5m`, `3.2s`, `17ms`.
-pub fn show_ms(ms: i64) -> String {
-    let mut shown = String::new();
-    let (sign, ms) = if ms < 0 { ("-", ms.saturating_neg()) } else { ("", ms) };
-    let two = |large: i64, small: i64| (ms / large, ms % large / small);
-    let written = match ms {
-        ..SECOND_MS => write!(shown, "{sign}{ms}ms"),
-        SECOND_MS..MINUTE_MS => write!(shown, "{sign}{}.{}s", ms / SECOND_MS, ms % SECOND_MS / 100),
-        MINUTE_MS..HOUR_MS => {
-            let (minutes, seconds) = two(MINUTE_MS, SECOND_MS);
-            write!(shown, "{sign}{minutes}m {seconds}s")
-        }
-        HOUR_MS..DAY_MS => {
-            let (hours, minutes) = two(HOUR_MS, MINUTE_MS);
-            write!(shown, "{sign}{hours}h {minutes}m")
-        }
-        DAY_MS.. => {
-            let (days, hours) = two(DAY_MS, HOUR_MS);
-            write!(shown, "{sign}{days}d {hours}h")
-        }
-    };
-    written.expect("a string takes everything");
-    shown
 }
 
 #[cfg(test)]
@@ -180,21 +148,6 @@ mod tests {
             "2100-03-01T00:00:00.000Z",
         ] {
             assert_eq!(show(datetime(text).unwrap()), text);
-        }
-    }
-
-    #[test]
-    fn lengths_of_time_are_written_short() {
-        for (ms, expected) in [
-            (0, "0ms"),
-            (999, "999ms"),
-            (3_250, "3.2s"),
-            (125_000, "2m 5s"),
-            (7_500_000, "2h 5m"),
-            (180_000_000, "2d 2h"),
-            (-1_500, "-1.5s"),
-        ] {
-            assert_eq!(show_ms(ms), expected);
         }
     }
 }
