@@ -1,4 +1,4 @@
-# Alerts for Prometheus. `VltavaFinding` alone tells all that the console knows; the others also work when no node leads
+# Alerts for Prometheus. `VltavaFinding` alone covers all that the console knows; the others also work when no node leads
 # the cluster's metadata.
 groups:
   - name: vltava
@@ -11,7 +11,7 @@ groups:
           summary: "{{ $labels.instance }} does not answer"
           description: "Restart it. To see what is affected: vltava cluster explain"
       - alert: VltavaFinding
-        expr: max by (rule, level, kind, name) (vltava_finding{level=~"now|soon"}) > 0
+        expr: max by (rule, level, kind, name) (vltava_finding{level=~"critical|warning"}) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.rule }}: {{ $labels.kind }} {{ $labels.name }}"

@@ -9,7 +9,7 @@ use serde::Serialize;
 use vltava_client::admin::{ConfigChange, Resource};
 use vltava_client::cluster::{Election, Quorum};
 use vltava_client::{Client, ClientError, ClusterPartition, ClusterTopic, ClusterView};
-use vltava_findings::words::plural;
+use vltava_findings::text::plural;
 use vltava_protocol::ids::NodeId;
 
 use super::{ClientArgs, CommandError, output};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
-use vltava_findings::answers::Overview;
+use vltava_findings::overview::Overview;
 use vltava_findings::rules::{Finding, Level};
-use vltava_findings::words::plural;
+use vltava_findings::text::plural;
 
 use super::{CommandError, output};
 use crate::admin::{get, read};
@@ -19,7 +19,7 @@ const MEASURED_MS_MIN: i64 = 10_000;
 
 /// `vltava doctor`.
 #[derive(Debug, Args)]
-#[command(after_help = "The exit status is 1 if a problem needs attention now or soon.
+#[command(after_help = "The exit status is 1 if there is a finding of level critical or warning.
 
 Examples:
   vltava doctor
@@ -35,13 +35,13 @@ pub struct DoctorArgs {
 
 pub async fn run(args: DoctorArgs) -> Result<(), CommandError> {
     let mut overview = fetch_overview(&args.admin).await?;
-    let is_behind = overview.groups.iter().any(|group| group.urgency != "fine");
+    let is_behind = overview.groups.iter().any(|group| group.level.is_some());
     if is_behind && overview.measured_ms < MEASURED_MS_MIN {
         eprintln!("Measuring for {} s whether lagging groups catch up.", SAMPLE_INTERVAL.as_secs());
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         overview = fetch_overview(&args.admin).await?;
     }
-    let urgent = overview.findings.iter().filter(|it| it.level != Level::Watch).count();
+    let urgent = overview.findings.iter().filter(|it| it.level != Level::Info).count();
     if args.json {
         output::json(&overview)?;
     } else {
@@ -72,7 +72,7 @@ fn print(overview: &Overview) -> Result<(), CommandError> {
             plural(overview.more_findings, "less urgent finding")
         ))?;
     }
-    for node in &overview.unheard {
+    for node in &overview.unresponsive {
         output::line(&format!("Node {node} does not respond, so its findings are missing."))?;
     }
     let Overview { groups_total, groups_late, topics, nodes, .. } = overview;
@@ -83,7 +83,7 @@ fn print(overview: &Overview) -> Result<(), CommandError> {
 }
 
 fn paragraph(finding: &Finding) -> String {
-    let mark = if finding.level == Level::Watch { "-" } else { "!" };
+    let mark = if finding.level == Level::Info { "-" } else { "!" };
     let steps = finding.steps.iter().map(|step| format!("  {}\n    {}\n", step.text, step.command));
-    format!("{mark} {}\n  {}\n{}", finding.title, finding.why, steps.collect::<String>())
+    format!("{mark} {}\n  {}\n{}", finding.title, finding.cause, steps.collect::<String>())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::Deserialize;
 use serde_json::Value;
-use vltava_findings::words::plural;
+use vltava_findings::text::plural;
 use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
 

@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use vltava_findings::words::{plural, printable};
-
+use json::{Entry, FileEntry};
+use vltava_findings::text::{plural, printable};
 use vltava_storage::paths::parse_wal_file_name;
 use vltava_storage::segment::SegmentHeader;
 use vltava_storage::segment_header::HeaderError;
@@ -27,7 +27,6 @@ use vltava_storage::segment_header::HeaderError;
 use super::CommandError;
 use super::output::to_json;
 use super::progress::Progress;
-use json::{Entry, FileEntry};
 
 #[derive(Debug, Subcommand)]
 pub enum LogCommand {

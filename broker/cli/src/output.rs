@@ -8,7 +8,7 @@ use std::io::Write;
 use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
 use serde_json::Value;
-use vltava_findings::words::printable;
+use vltava_findings::text::printable;
 
 use super::CommandError;
 

@@ -4,8 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
-use vltava_findings::words::{plural, span};
-
+use vltava_findings::text::{duration, plural};
 use vltava_streams::{Missing, PipelineStatus};
 
 use super::{CommandError, output};
@@ -240,7 +239,7 @@ fn describe(
             task.topic,
             task.partition,
             task.position,
-            span(i64::try_from(task.working_ms).unwrap_or(i64::MAX))
+            duration(i64::try_from(task.working_ms).unwrap_or(i64::MAX))
         ))?;
     }
     for task in status.tasks.iter().filter(|task| task.stopped.is_none()) {
@@ -256,7 +255,7 @@ fn describe(
         ];
         for (missing, how) in missing {
             let Some(Missing { records, ago_ms }) = missing else { continue };
-            let ago = span(i64::try_from(ago_ms).unwrap_or(i64::MAX));
+            let ago = duration(i64::try_from(ago_ms).unwrap_or(i64::MAX));
             output::line(&format!(
                 "{}-{}: up to {} {how}, most recently {ago} ago",
                 task.topic,

@@ -13,7 +13,7 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 use tokio::sync::mpsc;
 use vltava_client::{ClientError, ClusterTopic, Outgoing, partition_of_key};
-use vltava_findings::words::plural;
+use vltava_findings::text::plural;
 use vltava_node::clock::Clock;
 use vltava_protocol::ids::PartitionIndex;
 use vltava_protocol::record::compression::Codec;

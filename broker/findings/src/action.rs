@@ -3,32 +3,20 @@
 use serde::{Deserialize, Serialize};
 
 /// A change to the cluster. It is data: the console first shows what it would change, and then applies it
-/// with the visitor's rights.
+/// with the user's rights.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "do")]
 pub enum Action {
     /// A group continues at this offset. Its members start again from there.
-    SetOffset {
-        group: String,
-        topic: String,
-        partition: i32,
-        offset: i64,
-    },
-    SetRetention {
-        topic: String,
-        retention_ms: i64,
-    },
-    PausePipeline {
-        pipeline: String,
-    },
-    ResumePipeline {
-        pipeline: String,
-    },
+    SetOffset { group: String, topic: String, partition: i32, offset: i64 },
+    /// Sets `retention.ms` of a topic.
+    SetRetention { topic: String, retention_ms: i64 },
+    /// Pauses a pipeline on all nodes.
+    PausePipeline { pipeline: String },
+    /// Resumes a paused or stopped pipeline on all nodes.
+    ResumePipeline { pipeline: String },
     /// Moves all partitions of a node to others.
-    DrainNode {
-        node: i32,
-    },
-    UndrainNode {
-        node: i32,
-    },
+    DrainNode { node: i32 },
+    /// Allows a drained node to hold partitions again.
+    UndrainNode { node: i32 },
 }

@@ -34,6 +34,7 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The body of a response with an error status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorReport {
     /// The message, in one line.
@@ -87,13 +88,13 @@ pub struct SharedReport {
     pub start: i64,
     /// New records begin here.
     pub end: i64,
-    /// Records that consumers have.
+    /// Records that consumers have acquired.
     pub held: u64,
     /// The first of them.
     pub first_held: Option<HeldReport>,
-    /// Records that were given back, and that the next consumer gets.
+    /// Records that were released, and are available to the next consumer.
     pub ready: u64,
-    /// Records that wait for their time.
+    /// Records whose delivery is delayed.
     pub delayed: u64,
     /// When the first of them is due.
     pub next_due_in_ms: Option<i64>,
@@ -109,13 +110,13 @@ pub struct SharedReport {
     pub newest_set_aside: Vec<SetAsideReport>,
 }
 
-/// A record that a consumer has.
+/// A record that a consumer has acquired.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HeldReport {
     pub offset: i64,
     pub member_id: String,
-    /// The time until its lock runs out.
+    /// The time until its lock expires.
     pub locked_ms: i64,
 }
 
@@ -232,7 +233,7 @@ mod tests {
 
     /// Versions of the broker and the command may differ.
     #[test]
-    fn fields_may_be_absent_and_unknown() {
+    fn missing_and_unknown_fields_are_tolerated() {
         let text = r#"{"group":"g","rebalances":[{"cause":"member left","invented":1}]}"#;
         let report: GroupReport = serde_json::from_str(text).unwrap();
         assert_eq!((report.group.as_str(), report.generation), ("g", 0));

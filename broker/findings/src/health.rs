@@ -1,8 +1,8 @@
-//! The problems that a node reports about itself, on `/health` and in its figures.
+//! The problems that a node reports about itself, on `/health` and in its statistics.
 
 use serde::{Deserialize, Serialize};
 
-/// A problem.
+/// One problem of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HealthProblem {
     pub kind: ProblemKind,
@@ -17,7 +17,7 @@ pub enum ProblemKind {
     /// The node cannot apply the cluster's metadata.
     Metadata,
     /// Other nodes reject this one.
-    Refused,
+    RejectedByPeers,
     /// Too many nodes are down.
     NodesMissing,
     /// The disk is full.
@@ -29,13 +29,13 @@ pub enum ProblemKind {
     /// Partitions are out of service until a restart.
     OutOfService,
     /// Consumer groups or transactions are unavailable.
-    Groups,
+    Coordinators,
     /// Retries of old batches may be duplicated.
     ProducersLost,
     /// The node is close to its partition limit.
-    Crowded,
+    NearPartitionLimit,
     /// Some nodes do not use TLS for their links.
-    OpenLinks,
+    LinksWithoutTls,
     /// Reported by a newer node.
     #[serde(other)]
     Other,
@@ -45,6 +45,6 @@ impl ProblemKind {
     /// Whether the node still serves clients. A load balancer should keep using it, and a restart would not
     /// help.
     pub fn is_warning(self) -> bool {
-        matches!(self, Self::ProducersLost | Self::Crowded | Self::OpenLinks)
+        matches!(self, Self::ProducersLost | Self::NearPartitionLimit | Self::LinksWithoutTls)
     }
 }

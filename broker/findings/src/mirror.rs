@@ -1,25 +1,25 @@
-//! What a running `vltava mirror` tells about the topics that it copies to this cluster. It is a client like
-//! any other, so it leaves that as metadata of committed offsets.
+//! The progress of a running `vltava mirror` on the topics that it copies to this cluster. The mirror is an
+//! ordinary client, so it stores its progress as the metadata of committed offsets.
 
 use serde::{Deserialize, Serialize};
 
-use crate::words::{name, plural, span};
+use crate::text::{duration, name, plural};
 
 /// The group of `vltava mirror`. It reads nothing, so it has no progress.
 pub const GROUP: &str = "vltava-mirror";
 
-/// The group in which a mirror notes what it has committed for another group.
+/// The group in which a mirror records what it has committed for another group.
 pub fn mirror_group_of(group: &str) -> String {
     format!("{GROUP}/{group}")
 }
 
-/// Whether a group is one of a mirror.
+/// Whether a group belongs to a mirror.
 pub fn is_of_mirror(group: &str) -> bool {
     group.strip_prefix(GROUP).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// A mirror reports every few seconds.
-const SILENT_MS: i64 = 30_000;
+/// A mirror reports every few seconds. After this long without a report, it counts as stopped.
+const STOPPED_AFTER_MS: i64 = 30_000;
 
 /// The metadata of the offset of partition 0 of each topic.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -27,15 +27,15 @@ const SILENT_MS: i64 = 30_000;
 pub struct MirrorState {
     /// The brokers of the other cluster.
     pub from: String,
-    /// The id of the original topic. If it was deleted and created again, the copy is of no use.
+    /// The id of the original topic. If it was deleted and created again, the copy is invalid.
     pub topic: String,
-    /// When the topic was copied last.
+    /// When the topic was last copied.
     pub at_ms: i64,
     /// The number of records of this topic that are not copied yet.
     pub behind: i64,
     /// The number of groups in the other cluster that read topics of this mirror.
     pub groups: usize,
-    /// How many of them have read further than the copy is.
+    /// How many of them have read beyond the end of the copy.
     pub waiting: usize,
     /// How many of them have members or positions of their own here.
     pub switched: usize,
@@ -48,17 +48,17 @@ pub struct MirrorState {
 #[serde(default)]
 pub struct MirrorReport {
     pub state: MirrorState,
-    /// How old it is.
-    pub silent_ms: i64,
+    /// The age of the report.
+    pub age_ms: i64,
 }
 
-/// What is missing before clients can switch to this cluster.
+/// Sentences on the state of the mirror, and on whether clients can switch to this cluster.
 pub fn explain(report: &MirrorReport) -> Vec<String> {
     let state = &report.state;
     let MirrorState { from, behind, groups, waiting, switched, .. } = state;
     let from = name(from);
-    if report.silent_ms > SILENT_MS {
-        let since = span(report.silent_ms);
+    if report.age_ms > STOPPED_AFTER_MS {
+        let since = duration(report.age_ms);
         return vec![format!(
             "The mirror from {from} stopped {since} ago. If you have not moved all clients yet, start it again."
         )];
@@ -67,26 +67,26 @@ pub fn explain(report: &MirrorReport) -> Vec<String> {
         return vec![format!("The mirror from {from} has a problem: {}.", state.problem)];
     }
     let records = |count: i64| plural(count, "record");
-    let mut said = vec![match behind {
+    let mut sentences = vec![match behind {
         0 => format!("A mirror copies this topic from {from}. It is in sync."),
         _ => format!("A mirror copies this topic from {from}. It is {} behind.", records(*behind)),
     }];
     let of_groups = |count: usize| plural(i64::try_from(count).unwrap_or(i64::MAX), "group");
     if *waiting > 0 {
-        said.push(format!(
+        sentences.push(format!(
             "Do not switch consumers yet: the copy has not reached the positions of {}.",
             of_groups(*waiting)
         ));
     } else if *groups > *switched {
-        said.push(format!(
-            "The positions of {} are here: consumers that switch go on where they were.",
+        sentences.push(format!(
+            "The positions of {} are here: consumers that switch continue where they were.",
             of_groups(*groups - *switched)
         ));
     }
     if *switched > 0 {
-        said.push(format!("Already switched: {}.", of_groups(*switched)));
+        sentences.push(format!("Already switched: {}.", of_groups(*switched)));
     }
-    said
+    sentences
 }
 
 #[cfg(test)]
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mirror_tells_when_to_switch() {
+    fn report_says_whether_consumers_can_switch() {
         let state = MirrorState {
             topic: "id".into(),
             at_ms: 0,
@@ -105,9 +105,8 @@ mod tests {
             switched: 0,
             problem: String::new(),
         };
-        let report = |state: &MirrorState, silent_ms| {
-            explain(&MirrorReport { state: state.clone(), silent_ms })
-        };
+        let report =
+            |state: &MirrorState, age_ms| explain(&MirrorReport { state: state.clone(), age_ms });
         assert_eq!(
             report(&state, 0),
             [
@@ -120,7 +119,7 @@ mod tests {
             report(&state, 0),
             [
                 "A mirror copies this topic from kafka:9092. It is in sync.",
-                "The positions of 2 groups are here: consumers that switch go on where they were.",
+                "The positions of 2 groups are here: consumers that switch continue where they were.",
                 "Already switched: 1 group."
             ]
         );

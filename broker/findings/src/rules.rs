@@ -1,22 +1,21 @@
-//! Findings for operators: what is wrong, what causes it, and the command that helps. They are pure
-//! functions of the figures, so that the console, `vltava doctor` and tests show the same.
+//! The rules that turn statistics into findings: what is wrong, what causes it, and the command that helps.
 //!
 //! A finding must be something that an operator can act on. A lag that shrinks, a single restart of a
-//! client, or a failure that the cluster repairs without loss is none.
-
-use std::collections::BTreeMap;
+//! client, or a failure that the cluster repairs without loss is not a finding.
+//!
+//! To add one, add a row to the table of [`Rule`], a function that checks the statistics, and a test.
 
 use serde::{Deserialize, Serialize};
 use vltava_metadata::shell::{argument, word};
 
 pub use self::rule::Rule;
-use super::figures::{
-    DiskFigures, NodeFigures, PipelineFigures, Relief, TransactionFigures, UnevenTopic,
-};
-use super::words::{bytes, count, list, name, plural, span};
 use crate::action::Action;
-use crate::figures::all_clients;
 use crate::health::{HealthProblem, ProblemKind};
+use crate::stats::{
+    DiskStats, GroupKind, NodeStats, PipelineState, PipelineStats, SpaceSaving, TransactionStats,
+    UnevenTopic, all_clients,
+};
+use crate::text::{bytes, count, duration, list, name, plural};
 
 mod clients;
 mod groups;
@@ -26,39 +25,41 @@ mod rule;
 pub const FINDINGS_MAX: usize = 20;
 /// A group counts as behind from this lag on. Clients commit every five seconds.
 pub const LATE_MS: i64 = 10_000;
-/// A disk that is full sooner is a finding.
-const DISK_SOON_MS: i64 = 2 * 86_400_000;
+/// A disk that will be full within this time is a finding.
+const DISK_FILLING_MS: i64 = 2 * 86_400_000;
 
+/// How urgent a finding is, the most urgent level first. The names are `PagerDuty`'s severities.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
     /// Data is lost, or something does not work.
-    Now,
-    /// That will happen unless somebody acts.
-    Soon,
+    Critical,
+    /// Data will be lost, or something will stop working, unless somebody acts.
+    Warning,
     /// It works, but could be better.
-    Watch,
+    Info,
 }
 
 impl Level {
-    /// The name in labels.
+    /// The name in alerts, metrics and JSON.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Now => "now",
-            Self::Soon => "soon",
-            Self::Watch => "watch",
+            Self::Critical => "critical",
+            Self::Warning => "warning",
+            Self::Info => "info",
         }
     }
 }
 
+/// A problem, its cause, and what to do about it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Finding {
     pub level: Level,
-    #[serde(default)]
     pub rule: Rule,
+    /// What is wrong, in one line.
     pub title: String,
-    /// The cause, with figures, in one or two sentences.
-    pub why: String,
+    /// The cause, with numbers, in one or two sentences.
+    pub cause: String,
     /// What to do, the best option first.
     pub steps: Vec<Step>,
     pub about: About,
@@ -69,7 +70,7 @@ pub struct Finding {
 pub struct Step {
     pub text: String,
     pub command: String,
-    /// The same, for the page's button.
+    /// The same change as data, for a button in the console.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub action: Option<Action>,
 }
@@ -79,13 +80,15 @@ impl Step {
         Self { text: text.into(), command, action: None }
     }
 
+    /// Adds the action that does the same as the command.
     #[must_use]
-    pub fn doing(self, action: Action) -> Self {
+    pub fn with_action(self, action: Action) -> Self {
         Self { action: Some(action), ..self }
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+/// The subject of a finding.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase", tag = "kind", content = "name")]
 pub enum About {
     Group(String),
@@ -110,7 +113,7 @@ impl About {
     }
 }
 
-/// The addresses for commands; empty where the defaults work.
+/// Builds `vltava` command lines for a cluster. An address is empty if the default works.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Commands {
     pub bootstrap: String,
@@ -126,14 +129,14 @@ impl Commands {
     /// `vltava WHAT`.
     pub fn plain(&self, what: &str) -> String {
         let mut command = format!("vltava {what}");
-        let of_admin = ["pipeline", "find", "doctor", "group explain"];
-        let is_of_admin = of_admin.iter().any(|it| what.starts_with(it));
+        let admin_commands = ["pipeline", "find", "doctor", "group explain"];
+        let uses_admin = admin_commands.iter().any(|it| what.starts_with(it));
         let options = [
-            ("bootstrap", &self.bootstrap, !is_of_admin || what.starts_with("group")),
-            ("admin", &self.admin, is_of_admin),
+            ("bootstrap", &self.bootstrap, !uses_admin || what.starts_with("group")),
+            ("admin", &self.admin, uses_admin),
         ];
-        for (option, value, is_taken) in options {
-            if is_taken && !value.is_empty() {
+        for (option, value, applies) in options {
+            if applies && !value.is_empty() {
                 command.extend([" --", option, " ", &word(value)]);
             }
         }
@@ -142,22 +145,25 @@ impl Commands {
 }
 
 /// All findings, the most urgent first. `down` are the nodes that are down.
-pub fn findings(nodes: &[NodeFigures], down: &[i32], commands: &Commands) -> Vec<Finding> {
+pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<Finding> {
     let mut found = Vec::new();
     for node in nodes {
         found.extend(node.problems.iter().map(|problem| health(node, problem, commands)));
         found.extend(disk(node.node, &node.disk, commands));
         found.extend(node.uneven.iter().map(|topic| uneven(topic, commands)));
         found.extend(node.transactions.iter().map(|it| transaction(it, commands)));
-        let groups = node.groups.iter().filter(|group| group.state != "Pipeline");
+        let groups = node.groups.iter().filter(|group| group.kind != GroupKind::Pipeline);
         found.extend(groups.flat_map(|it| groups::group(it, commands)));
         found.extend(node.pipelines.iter().flat_map(|it| pipeline(it, commands)));
     }
     found.extend(all_clients(nodes).iter().flat_map(|it| clients::client(it, commands)));
     found.extend(leaderless(nodes, commands));
     found.extend(replication(nodes, down, commands));
-    found.sort_by(|a, b| (a.level, a.rule, &a.title).cmp(&(b.level, b.rule, &b.title)));
-    // Several nodes may report the same.
+    found.sort_unstable_by(|a, b| {
+        (a.level, a.rule, &a.title, &a.about, &a.cause)
+            .cmp(&(b.level, b.rule, &b.title, &b.about, &b.cause))
+    });
+    // Several nodes may report the same finding.
     found.dedup();
     found
 }
@@ -167,7 +173,7 @@ fn step(text: impl Into<String>, command: String) -> Step {
 }
 
 /// A problem from `/health`, with a recommendation.
-fn health(node: &NodeFigures, problem: &HealthProblem, commands: &Commands) -> Finding {
+fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Finding {
     let id = node.node;
     let log = "journalctl -u vltava -n 100".to_owned();
     let rule = match problem.kind {
@@ -181,14 +187,15 @@ fn health(node: &NodeFigures, problem: &HealthProblem, commands: &Commands) -> F
     let (title, step) = match problem.kind {
         ProblemKind::DiskFull => {
             let title = format!("The disk of node {id} is full");
-            let (why, steps) = (sentence(&problem.line), less_data(&node.disk, commands));
-            return Finding { level: Level::Now, rule, title, why, steps, about };
+            let (cause, steps) =
+                (sentence(&problem.line), space_saving_steps(&node.disk, commands));
+            return Finding { level: Level::Critical, rule, title, cause, steps, about };
         }
         ProblemKind::Metadata => (
             format!("Node {id} cannot apply the cluster's metadata"),
             step("To see the nodes of the cluster:", commands.plain("cluster status")),
         ),
-        ProblemKind::Refused => (
+        ProblemKind::RejectedByPeers => (
             format!("Other nodes reject node {id}"),
             step("To see the state of the cluster:", commands.plain("cluster explain")),
         ),
@@ -199,7 +206,7 @@ fn health(node: &NodeFigures, problem: &HealthProblem, commands: &Commands) -> F
         ProblemKind::DiskFailed => (
             format!("The disk of node {id} is failing"),
             step(
-                "Look for disk errors in the kernel log:",
+                "Check the kernel log for disk errors:",
                 "dmesg --level=err,warn | tail -n 20".to_owned(),
             ),
         ),
@@ -214,25 +221,25 @@ fn health(node: &NodeFigures, problem: &HealthProblem, commands: &Commands) -> F
             format!("Partitions on node {id} are out of service"),
             step("Restart the node to recover them. For the cause, see its log:", log),
         ),
-        ProblemKind::Groups => (
+        ProblemKind::Coordinators => (
             format!("Coordinators on node {id} are unavailable"),
             step("For details, see its log:", log),
         ),
         ProblemKind::ProducersLost => (
             format!("Node {id} has lost the state of producers"),
             step(
-                "No records were lost. Look for disk errors in the kernel log:",
+                "No records were lost. Check the kernel log for disk errors:",
                 "dmesg --level=err,warn | tail -n 20".to_owned(),
             ),
         ),
-        ProblemKind::Crowded => (
+        ProblemKind::NearPartitionLimit => (
             format!("Node {id} is close to its partition limit"),
             step(
                 "Raise the limit, or add a node. To see how partitions are spread:",
                 commands.plain("cluster status"),
             ),
         ),
-        ProblemKind::OpenLinks => (
+        ProblemKind::LinksWithoutTls => (
             "Some nodes do not use TLS".to_owned(),
             step("Restart them with the secret. To see which:", commands.plain("cluster status")),
         ),
@@ -240,9 +247,9 @@ fn health(node: &NodeFigures, problem: &HealthProblem, commands: &Commands) -> F
             (format!("Node {id} has a problem"), step("For details, see its log:", log))
         }
     };
-    let why = sentence(&problem.line);
-    let level = if problem.kind.is_warning() { Level::Soon } else { Level::Now };
-    Finding { level, rule, title, why, steps: vec![step], about }
+    let cause = sentence(&problem.line);
+    let level = if problem.kind.is_warning() { Level::Warning } else { Level::Critical };
+    Finding { level, rule, title, cause, steps: vec![step], about }
 }
 
 /// Turns a log line into a sentence.
@@ -253,22 +260,22 @@ fn sentence(line: &str) -> String {
 }
 
 /// How to free space on a disk, the least harmful option first.
-fn less_data(disk: &DiskFigures, commands: &Commands) -> Vec<Step> {
-    let keep_less = |relief: &Relief| {
-        let (retention_ms, freed) = relief.shorter?;
-        let topic = name(&relief.topic);
+fn space_saving_steps(disk: &DiskStats, commands: &Commands) -> Vec<Step> {
+    let shorten_retention = |saving: &SpaceSaving| {
+        let (retention_ms, freed) = saving.shorter_retention?;
+        let topic = name(&saving.topic);
         let text = format!(
             "Keep only the last {} of {topic}, to free {}:",
-            span(retention_ms),
+            duration(retention_ms),
             bytes(freed)
         );
         let alter = format!("topic alter --config retention.ms={retention_ms}");
-        let action = Action::SetRetention { topic: relief.topic.clone(), retention_ms };
-        Some(step(text, commands.about(&alter, &relief.topic)).doing(action))
+        let action = Action::SetRetention { topic: saving.topic.clone(), retention_ms };
+        Some(step(text, commands.about(&alter, &saving.topic)).with_action(action))
     };
-    let mut steps: Vec<_> = disk.reliefs.iter().filter_map(keep_less).take(2).collect();
-    match disk.reliefs.first() {
-        Some(Relief { topic, bytes: size, .. }) => steps.push(step(
+    let mut steps: Vec<_> = disk.savings.iter().filter_map(shorten_retention).take(2).collect();
+    match disk.savings.first() {
+        Some(SpaceSaving { topic, bytes: size, .. }) => steps.push(step(
             format!("If {} is no longer needed, delete it to free {}:", name(topic), bytes(*size)),
             commands.about("topic delete", topic),
         )),
@@ -280,35 +287,35 @@ fn less_data(disk: &DiskFigures, commands: &Commands) -> Vec<Step> {
     steps
 }
 
-fn disk(node: i32, disk: &DiskFigures, commands: &Commands) -> Option<Finding> {
-    let full_in_ms = disk.full_in_ms.filter(|ms| *ms < DISK_SOON_MS)?;
+fn disk(node: i32, disk: &DiskStats, commands: &Commands) -> Option<Finding> {
+    let full_in_ms = disk.full_in_ms.filter(|ms| *ms < DISK_FILLING_MS)?;
     Some(Finding {
-        level: Level::Soon,
+        level: Level::Warning,
         rule: Rule::DiskFilling,
-        title: format!("The disk of node {node} will be full in {}", span(full_in_ms)),
-        why: format!(
+        title: format!("The disk of node {node} will be full in {}", duration(full_in_ms)),
+        cause: format!(
             "{} of {} are free. At the current growth of topics, that is used up before retention deletes \
              enough.",
             bytes(disk.free_bytes),
             bytes(disk.total_bytes)
         ),
-        steps: less_data(disk, commands),
+        steps: space_saving_steps(disk, commands),
         about: About::Node(node),
     })
 }
 
 /// Partitions without a leader, as reported by the node that knows the most leaders.
-fn leaderless(nodes: &[NodeFigures], commands: &Commands) -> Option<Finding> {
+fn leaderless(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
     let partitions = nodes.iter().map(|node| node.leaderless).min().filter(|it| *it > 0)?;
     let (title, them, their) = match partitions {
         1 => ("1 partition has no leader".to_owned(), "it", "its"),
         more => (format!("{} partitions have no leader", count(more as i64)), "them", "their"),
     };
     Some(Finding {
-        level: Level::Now,
+        level: Level::Critical,
         rule: Rule::PartitionsLeaderless,
         title,
-        why: format!("Clients cannot use {them} until a majority of {their} replicas is up."),
+        cause: format!("Clients cannot use {them} until a majority of {their} replicas is up."),
         steps: vec![
             step("To see which nodes are down:", commands.plain("cluster explain")),
             step("If their disks are lost for good:", commands.plain("cluster recover")),
@@ -318,58 +325,64 @@ fn leaderless(nodes: &[NodeFigures], commands: &Commands) -> Option<Finding> {
 }
 
 /// Nodes that are down, and replicas that are not in sync.
-fn replication(nodes: &[NodeFigures], down: &[i32], commands: &Commands) -> Vec<Finding> {
-    let mut behind: BTreeMap<i32, i64> = down.iter().map(|node| (*node, 0)).collect();
-    for (node, replicas) in nodes.iter().flat_map(|node| &node.behind) {
-        *behind.entry(*node).or_default() += *replicas as i64;
-    }
-    let finding = |(node, replicas): (i32, i64)| {
+fn replication(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<Finding> {
+    let behind = || nodes.iter().flat_map(|node| &node.behind);
+    let mut affected: Vec<i32> = behind().map(|(node, _)| node).chain(down).copied().collect();
+    affected.sort_unstable();
+    affected.dedup();
+    let finding = |node: i32| {
+        let replicas = behind().filter(|(it, _)| *it == node).map(|(_, count)| *count as i64).sum();
         let partitions = match replicas {
             0 => "No partition with a leader is under-replicated".to_owned(),
             1 => "1 partition is under-replicated".to_owned(),
             more => format!("{} partitions are under-replicated", count(more)),
         };
         let is_down = down.contains(&node);
-        let (level, title, why, todo) = if is_down {
+        let (level, title, cause, advice) = if is_down {
             let title = format!("Node {node} is down");
-            (Level::Soon, title, format!("{partitions}."), "Restart it. To see what is affected:")
+            (
+                Level::Warning,
+                title,
+                format!("{partitions}."),
+                "Restart it. To see what is affected:",
+            )
         } else {
             let title = format!("Node {node} is catching up");
-            let why = format!("{partitions}. The other nodes are sending the missing records.");
-            (Level::Watch, title, why, "To see how long it takes:")
+            let cause = format!("{partitions}. The other nodes are sending the missing records.");
+            (Level::Info, title, cause, "To see how long it takes:")
         };
-        let steps = vec![step(todo, commands.plain("cluster explain"))];
+        let steps = vec![step(advice, commands.plain("cluster explain"))];
         let rule = if is_down { Rule::NodeDown } else { Rule::NodeCatchingUp };
-        Finding { level, rule, title, why, steps, about: About::Node(node) }
+        Finding { level, rule, title, cause, steps, about: About::Node(node) }
     };
-    behind.into_iter().map(finding).collect()
+    affected.into_iter().map(finding).collect()
 }
 
-fn pipeline(pipeline: &PipelineFigures, commands: &Commands) -> Vec<Finding> {
+fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
     let shown = name(&pipeline.name);
     let about = About::Pipeline(pipeline.name.clone());
     let mut found = Vec::new();
     if let Some(stopped) = &pipeline.stopped {
         found.push(Finding {
-            level: Level::Now,
+            level: Level::Critical,
             rule: Rule::PipelineStopped,
             title: format!("{shown} has stopped"),
-            why: sentence(&name(stopped)),
+            cause: sentence(&name(stopped)),
             steps: vec![
                 step(
                     "Fix the cause, and resume the pipeline where it stopped:",
                     commands.about("pipeline resume", &pipeline.name),
                 )
-                .doing(Action::ResumePipeline { pipeline: pipeline.name.clone() }),
+                .with_action(Action::ResumePipeline { pipeline: pipeline.name.clone() }),
             ],
             about: about.clone(),
         });
-    } else if pipeline.state == "stuck" {
+    } else if pipeline.state == PipelineState::Stuck {
         found.push(Finding {
-            level: Level::Soon,
+            level: Level::Warning,
             rule: Rule::PipelineHangs,
             title: format!("{shown} hangs"),
-            why: "It has been processing the same records for more than 10 s: its code blocks or loops."
+            cause: "It has been processing the same records for more than 10 s: its code blocks or loops."
                 .to_owned(),
             steps: vec![step(
                 "To see which partition is affected:",
@@ -381,10 +394,10 @@ fn pipeline(pipeline: &PipelineFigures, commands: &Commands) -> Vec<Finding> {
     found.extend(missing(pipeline, commands));
     if pipeline.group_taken {
         found.push(Finding {
-            level: Level::Now,
+            level: Level::Critical,
             rule: Rule::PipelineOffsetsBlocked,
             title: format!("{shown} cannot commit its offsets"),
-            why: "Consumers are members of the group with its name. After a restart, it would continue at \
+            cause: "Consumers are members of the group with its name. After a restart, it would continue at \
                   their offsets."
                 .to_owned(),
             steps: vec![step(
@@ -396,10 +409,10 @@ fn pipeline(pipeline: &PipelineFigures, commands: &Commands) -> Vec<Finding> {
     }
     if !pipeline.scattered.is_empty() {
         found.push(Finding {
-            level: Level::Soon,
-            rule: Rule::PipelineScattered,
+            level: Level::Warning,
+            rule: Rule::PipelineNotCopartitioned,
             title: format!("{shown} reads topics that are not co-partitioned"),
-            why: format!(
+            cause: format!(
                 "Records with equal keys reach {} from different partitions, so its results are incomplete. \
                  The producers use different partitioners, as Java and librdkafka do by default.",
                 list(&pipeline.scattered)
@@ -412,16 +425,16 @@ fn pipeline(pipeline: &PipelineFigures, commands: &Commands) -> Vec<Finding> {
             about: about.clone(),
         });
     }
-    let a_minute = (pipeline.rejects_per_s * 60.0).round() as i64;
+    let per_minute = (pipeline.rejects_per_s * 60.0).round() as i64;
     // A record at which it has stopped is counted, too, but was not set aside.
-    if a_minute > 0 && pipeline.stopped.is_none() {
-        found.push(rejects(pipeline, a_minute, about, commands));
+    if per_minute > 0 && pipeline.stopped.is_none() {
+        found.push(rejects(pipeline, per_minute, about, commands));
     }
     found
 }
 
 /// Records that were deleted before a pipeline read them, or lost after it did.
-fn missing(pipeline: &PipelineFigures, commands: &Commands) -> impl Iterator<Item = Finding> {
+fn missing(pipeline: &PipelineStats, commands: &Commands) -> impl Iterator<Item = Finding> {
     let shown = name(&pipeline.name);
     let records = |count: u64| plural(i64::try_from(count).unwrap_or(i64::MAX), "record");
     let (unread, lost) = (pipeline.deleted_unread, pipeline.lost_after_reading);
@@ -433,26 +446,26 @@ fn missing(pipeline: &PipelineFigures, commands: &Commands) -> impl Iterator<Ite
     });
     let lost = (lost > 0).then(|| {
         (
-            format!("{shown} has read {} that later got lost", records(lost)),
+            format!("{shown} has read {} that the log lost later", records(lost)),
             "A source topic lost its newest records in a power failure or a recovery. The outputs that were \
              made from them remain.",
         )
     });
     let about = About::Pipeline(pipeline.name.clone());
     let command = commands.about("pipeline describe", &pipeline.name);
-    unread.into_iter().chain(lost).map(move |(title, why)| Finding {
-        level: Level::Watch,
+    unread.into_iter().chain(lost).map(move |(title, cause)| Finding {
+        level: Level::Info,
         rule: Rule::RecordsMissed,
         title,
-        why: why.to_owned(),
+        cause: cause.to_owned(),
         steps: vec![step("To see which partitions are affected:", command.clone())],
         about: about.clone(),
     })
 }
 
 fn rejects(
-    pipeline: &PipelineFigures,
-    a_minute: i64,
+    pipeline: &PipelineStats,
+    per_minute: i64,
     about: About,
     commands: &Commands,
 ) -> Finding {
@@ -475,33 +488,33 @@ fn rejects(
         )],
     };
     Finding {
-        level: Level::Watch,
+        level: Level::Info,
         rule: Rule::PipelineRejects,
         title: format!(
             "{} rejects {} per minute",
             name(&pipeline.name),
-            plural(a_minute, "record")
+            plural(per_minute, "record")
         ),
-        why: format!("That is {share:.1} % of its input{because}."),
+        cause: format!("That is {share:.1} % of its input{because}."),
         steps,
         about,
     }
 }
 
-/// A transaction that holds readers up.
-fn transaction(transaction: &TransactionFigures, commands: &Commands) -> Finding {
+/// A transaction that blocks readers.
+fn transaction(transaction: &TransactionStats, commands: &Commands) -> Finding {
     let id = &transaction.transactional_id;
-    let (shown, open) = (name(id), span(transaction.open_ms));
+    let (shown, open) = (name(id), duration(transaction.open_ms));
     let waiting = if transaction.topics.is_empty() {
-        "Consumers that ask for its offsets wait for it".to_owned()
+        "Consumers that fetch its offsets wait for it".to_owned()
     } else {
         let topics = list(&transaction.topics);
         format!("Consumers of {topics} that read only committed records wait for it")
     };
     let describe = commands.about("txn describe", id);
-    let (level, rule, title, why, steps) = if transaction.is_ending {
+    let (level, rule, title, cause, steps) = if transaction.is_ending {
         (
-            Level::Now,
+            Level::Critical,
             Rule::TransactionStuck,
             format!("The transaction of {shown} cannot end"),
             format!("{waiting}. It was decided, but some of its partitions have no leader."),
@@ -512,13 +525,13 @@ fn transaction(transaction: &TransactionFigures, commands: &Commands) -> Finding
         )
     } else {
         (
-            Level::Watch,
+            Level::Info,
             Rule::TransactionOpen,
             format!("{shown} has kept a transaction open for {open}"),
             format!(
                 "{waiting}. If producer {} does not end it, it is aborted in {}.",
                 transaction.producer_id,
-                span(transaction.left_ms)
+                duration(transaction.left_ms)
             ),
             vec![
                 step("To see its partitions:", describe),
@@ -527,7 +540,7 @@ fn transaction(transaction: &TransactionFigures, commands: &Commands) -> Finding
         )
     };
     let about = transaction.topics.first().cloned().map_or(About::Cluster, About::Topic);
-    Finding { level, rule, title, why, steps, about }
+    Finding { level, rule, title, cause, steps, about }
 }
 
 fn uneven(uneven: &UnevenTopic, commands: &Commands) -> Finding {
@@ -537,10 +550,10 @@ fn uneven(uneven: &UnevenTopic, commands: &Commands) -> Finding {
         format!(" {:.0} % of its newest records have the key {}.", 100.0 * share, name(key))
     });
     Finding {
-        level: Level::Watch,
+        level: Level::Info,
         rule: Rule::PartitionsUneven,
         title: format!("The partitions of {shown} are uneven"),
-        why: format!(
+        cause: format!(
             "Partition {partition} of {partitions} has {:.0} % of the records. More consumers do not help, \
              because a single one reads all of them.{}",
             100.0 * share,

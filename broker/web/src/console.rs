@@ -61,7 +61,7 @@ pub mod watch;
 /// The console for one caller. Clones share what they measure.
 #[derive(Clone)]
 pub struct Console {
-    /// For figures.
+    /// For statistics.
     node: Arc<Node>,
     /// For records and names: what the caller may see.
     access: Access,

@@ -75,10 +75,10 @@ def pause_and_resume(browser):
     tab.set_default_timeout(PATIENCE_S * 1000)
     open_page(tab, "pipelines")
     for does, then in [("pauses on all nodes", "To resume it:"), ("continues where it stopped", "To pause it:")]:
-        tab.click("main button.act")
-        until(tab, f"document.querySelector('dialog.act').textContent.includes('{does}')")
-        tab.click("dialog.act button.main")
-        until(tab, f"!document.querySelector('dialog.act') && document.querySelector('main').textContent.includes('{then}')")
+        tab.click("main button.action")
+        until(tab, f"document.querySelector('dialog.action').textContent.includes('{does}')")
+        tab.click("dialog.action button.main")
+        until(tab, f"!document.querySelector('dialog.action') && document.querySelector('main').textContent.includes('{then}')")
     tab.close()
 
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use vltava_client::Client;
 use vltava_client::cluster::Move;
-use vltava_findings::words::plural;
+use vltava_findings::text::plural;
 use vltava_protocol::ids::NodeId;
 
 use super::{ClientArgs, CommandError, down, findings, full, loads, output};

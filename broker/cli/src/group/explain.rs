@@ -12,12 +12,11 @@ use std::time::Duration;
 
 use clap::Args;
 use findings::{Findings, MemberLag};
-use vltava_findings::words::span;
-
 use vltava_client::ClientError;
 use vltava_findings::group_report::{
     GroupReport, MemberReport, RebalanceReport, SharedReport, TopicReport,
 };
+use vltava_findings::text::duration;
 use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
 

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use serde::Serialize;
-use vltava_findings::words::plural;
+use vltava_findings::text::plural;
 
 use super::scope::{Scope, resolve};
 use crate::{ClientArgs, CommandError, output};

@@ -15,7 +15,7 @@ use vltava_client::group::protocol::Partitions;
 use vltava_client::group::share::SHARE;
 use vltava_client::group::{Committed, Offsets};
 use vltava_client::{Client, ClientError, EARLIEST, LATEST};
-use vltava_findings::words::plural;
+use vltava_findings::text::plural;
 use vltava_metadata::time;
 use vltava_node::clock::Clock;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
-use vltava_findings::words::plural;
+use vltava_findings::text::plural;
 use vltava_metadata::image::keeps_metadata;
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::batch::{split_batches, verify_crc};

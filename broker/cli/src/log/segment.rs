@@ -1,8 +1,7 @@
 //! Shows a segment file, and checks that each batch continues the one before.
 
 use bytes::Bytes;
-use vltava_findings::words::plural;
-
+use vltava_findings::text::plural;
 use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, verify_crc};

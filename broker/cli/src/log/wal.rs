@@ -5,8 +5,7 @@
 //! file.
 
 use bytes::Bytes;
-use vltava_findings::words::plural;
-
+use vltava_findings::text::plural;
 use vltava_storage::wal::{self, Dumped, DumpedHeader, Record};
 
 use super::json::Entry;

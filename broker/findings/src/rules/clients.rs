@@ -4,38 +4,38 @@ use vltava_metadata::shell::{argument, word};
 use vltava_protocol::error_code::ErrorCode;
 
 use super::{About, Commands, Finding, Level, Rule, step};
-use crate::figures::{ClientFigures, ForeignRecords, RefusedFigures, WrongTimes};
-use crate::words::{name, plural, span};
+use crate::stats::{ClientStats, NonJsonRecords, RefusedWrites, WrongTimestamps};
+use crate::text::{duration, name, plural};
 
 /// A larger `max.message.bytes`, for producers that need one.
 const LARGER_BYTES: u32 = 10 << 20;
 /// New connections per minute.
 const CONNECTS_MIN: i64 = 20;
 
-pub(super) fn client(client: &ClientFigures, commands: &Commands) -> Vec<Finding> {
+pub(super) fn client(client: &ClientStats, commands: &Commands) -> Vec<Finding> {
     let found = [
         refused(client, commands),
-        foreign(client, commands),
-        wrong_times(client, commands),
+        non_json(client, commands),
+        wrong_timestamps(client, commands),
         reconnects(client, commands),
     ];
     found.into_iter().flatten().collect()
 }
 
 /// A client that does not keep its connections.
-fn reconnects(client: &ClientFigures, commands: &Commands) -> Option<Finding> {
-    let a_minute = (60.0 * client.connects_per_s).round() as i64;
-    // After a deployment or a restart of a node, many connect, and stay.
-    if a_minute < CONNECTS_MIN || client.connections as i64 * 4 > a_minute {
+fn reconnects(client: &ClientStats, commands: &Commands) -> Option<Finding> {
+    let per_minute = (60.0 * client.connects_per_s).round() as i64;
+    // After a deployment or a restart of a node, many clients connect at once, and stay connected.
+    if per_minute < CONNECTS_MIN || client.connections as i64 * 4 > per_minute {
         return None;
     }
     let shown = name(&client.client_id);
     let port = commands.bootstrap.rsplit_once(':').map_or("9092", |(_, port)| port);
     Some(Finding {
-        level: Level::Watch,
+        level: Level::Info,
         rule: Rule::ClientReconnects,
-        title: format!("{shown} connects {a_minute} times per minute"),
-        why: "It does not keep its connections. Each new one costs more than many records."
+        title: format!("{shown} connects {per_minute} times per minute"),
+        cause: "It does not keep its connections. Each new one costs more than many records."
             .to_owned(),
         steps: vec![step(
             format!(
@@ -49,17 +49,17 @@ fn reconnects(client: &ClientFigures, commands: &Commands) -> Option<Finding> {
 }
 
 /// A client whose records are refused, and would be again.
-pub(super) fn refused(client: &ClientFigures, commands: &Commands) -> Option<Finding> {
-    let RefusedFigures { topic, code, batches, ahead_ms } = client.refused.as_ref()?;
+pub(super) fn refused(client: &ClientStats, commands: &Commands) -> Option<Finding> {
+    let RefusedWrites { topic, code, batches, ahead_ms } = client.refused.as_ref()?;
     let code = ErrorCode::from_code(*code)?;
     let (shown, named) = (name(&client.client_id), name(topic));
     let describe = || commands.about("topic describe", topic);
-    let (why, step) = match code {
+    let (cause, step) = match code {
         ErrorCode::InvalidTimestamp if *ahead_ms > 0 => (
             format!(
-                "Their timestamps are {} ahead. Its clock is, or it sets them on purpose, which \
+                "Their timestamps are {} ahead. Its clock is ahead, or it sets them on purpose, which \
                  message.timestamp.after.max.ms can allow",
-                span(*ahead_ms)
+                duration(*ahead_ms)
             ),
             step(
                 format!(
@@ -99,38 +99,38 @@ pub(super) fn refused(client: &ClientFigures, commands: &Commands) -> Option<Fin
             step("To see whether the topic is compacted:", describe()),
         ),
         _ => (
-            "They were damaged on the way: their checksum is wrong".to_owned(),
-            step("Look for network errors on both machines:", "ip -s link".to_owned()),
+            "They were damaged in transit: their checksum is wrong".to_owned(),
+            step("Check both machines for network errors:", "ip -s link".to_owned()),
         ),
     };
     Some(Finding {
-        level: Level::Now,
+        level: Level::Critical,
         rule: Rule::RecordsRefused,
         title: format!("Records of {shown} are refused"),
-        why: format!("{why}. Its last {} to {named} failed.", plural(*batches as i64, "write")),
+        cause: format!("{cause}. Its last {} to {named} failed.", plural(*batches as i64, "write")),
         steps: vec![step],
         about: About::Client(client.client_id.clone()),
     })
 }
 
-/// A client that writes something else than JSON to a topic of JSON.
-fn foreign(client: &ClientFigures, commands: &Commands) -> Option<Finding> {
-    let ForeignRecords { share, since_ms, example } = client.foreign.as_ref()?;
+/// A client that writes records that are not JSON to a topic whose other records are.
+fn non_json(client: &ClientStats, commands: &Commands) -> Option<Finding> {
+    let NonJsonRecords { share, since_ms, example } = client.non_json.as_ref()?;
     let (shown, topic) = (name(&client.client_id), name(&example.topic));
     let percent = (100.0 * share).round();
-    let much = if percent < 1.0 { "Less than 1".to_owned() } else { percent.to_string() };
+    let share_text = if percent < 1.0 { "Less than 1".to_owned() } else { percent.to_string() };
     let consume = format!(
         "consume --partition {} --offset {} --max-messages 1",
         example.partition, example.offset
     );
     Some(Finding {
-        level: Level::Watch,
-        rule: Rule::RecordsForeign,
+        level: Level::Info,
+        rule: Rule::RecordsNotJson,
         title: format!("{shown} writes records to {topic} that are not JSON"),
-        why: format!(
-            "{much} % of its records there are affected, for {}. Most others in the topic are JSON, so \
+        cause: format!(
+            "{share_text} % of its records there are affected, for {}. Most others in the topic are JSON, so \
              consumers may fail at these.",
-            span(*since_ms)
+            duration(*since_ms)
         ),
         steps: vec![step("To see the last one:", commands.about(&consume, &example.topic))],
         about: About::Client(client.client_id.clone()),
@@ -138,12 +138,12 @@ fn foreign(client: &ClientFigures, commands: &Commands) -> Option<Finding> {
 }
 
 /// A client whose timestamps are wrong, all in the same way.
-fn wrong_times(client: &ClientFigures, commands: &Commands) -> Option<Finding> {
-    let WrongTimes { topic, age_ms, are_seconds } = client.wrong_times.as_ref()?;
-    let (shown, named, off) = (name(&client.client_id), name(topic), span(age_ms.abs()));
-    let look = "To see whether the clock is synchronized, on";
-    let clock = || step(format!("{look} {}:", name(&client.address)), "timedatectl".to_owned());
-    let (title, why, step) = if *are_seconds {
+fn wrong_timestamps(client: &ClientStats, commands: &Commands) -> Option<Finding> {
+    let WrongTimestamps { topic, age_ms, are_seconds } = client.wrong_timestamps.as_ref()?;
+    let (shown, named, off) = (name(&client.client_id), name(topic), duration(age_ms.abs()));
+    let advice = "To see whether the clock is synchronized, on";
+    let clock = || step(format!("{advice} {}:", name(&client.address)), "timedatectl".to_owned());
+    let (title, cause, step) = if *are_seconds {
         (
             format!("{shown} writes timestamps in seconds"),
             format!(
@@ -157,7 +157,7 @@ fn wrong_times(client: &ClientFigures, commands: &Commands) -> Option<Finding> {
         )
     } else if *age_ms > 0 {
         (
-            format!("Records of {shown} are {off} old when they come"),
+            format!("Records of {shown} are {off} old when they arrive"),
             format!(
                 "Its clock is behind, or it copies records with their timestamps. Retention deletes them early \
                  from {named}, and windows count them where they belong by their timestamp."
@@ -174,10 +174,10 @@ fn wrong_times(client: &ClientFigures, commands: &Commands) -> Option<Finding> {
         )
     };
     Some(Finding {
-        level: Level::Watch,
+        level: Level::Info,
         rule: Rule::TimestampsWrong,
         title,
-        why,
+        cause,
         steps: vec![step],
         about: About::Client(client.client_id.clone()),
     })

@@ -1,63 +1,111 @@
-//! The rules behind findings.
+//! The table of rules: the name and the meaning of each.
 
 use serde::{Deserialize, Serialize};
 
-/// The rule that made a finding, for alerts. In the order of their urgency within a level: losses come
-/// first, and causes before their effects.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum Rule {
-    /// Records were deleted before a group or a pipeline read them, or lost after that.
-    RecordsMissed,
-    /// Retention is about to delete unread records.
-    RecordsAtRisk,
-    /// A producer sends records that the broker refuses, again and again.
-    RecordsRefused,
-    /// A producer writes something else than JSON to a topic of JSON.
-    RecordsForeign,
-    DataDamaged,
-    DiskFailing,
-    DiskFull,
-    DiskFilling,
-    NodesMissing,
-    NodeDown,
-    PartitionsLeaderless,
-    /// A node cannot do a part of its work.
-    NodeProblem,
-    NodeCatchingUp,
-    TransactionStuck,
-    TransactionOpen,
-    PipelineStopped,
-    PipelineHangs,
-    PipelineOffsetsBlocked,
-    PipelineScattered,
-    PipelineRejects,
-    /// A consumer ends again and again at the same record.
-    ConsumerFailsAtRecord,
-    ConsumerHangs,
-    /// A group has members, but has never committed an offset.
-    NothingCommitted,
-    GroupStuck,
-    GroupBehind,
-    GroupStopped,
-    GroupRestless,
-    /// The timestamps of a producer are wrong, all in the same way.
-    TimestampsWrong,
-    /// A client opens a new connection again and again.
-    ClientReconnects,
-    /// Members of different services get each other's records.
-    GroupShared,
-    /// A share group has given up on records.
-    RecordsSetAside,
-    PartitionsUneven,
-    /// A rule of a newer version.
-    #[default]
-    #[serde(other)]
-    Other,
+macro_rules! rules {
+    ($($name:ident: $description:literal,)*) => {
+        /// The rule that produced a finding. Findings of the same level are sorted in this order: losses
+        /// first, and causes before their effects.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+        pub enum Rule {
+            $(#[doc = $description] $name,)*
+            /// A rule of a newer node.
+            #[serde(other)]
+            Other,
+        }
+
+        impl Rule {
+            /// All rules in their order, without [`Rule::Other`].
+            pub const ALL: &[Self] = &[$(Self::$name),*];
+
+            /// The name in alerts, metrics and JSON, such as `GroupStuck`.
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$name => stringify!($name),)*
+                    Self::Other => "Other",
+                }
+            }
+
+            /// What a finding of this rule means: one sentence, in Markdown.
+            pub const fn description(self) -> &'static str {
+                match self {
+                    $(Self::$name => $description,)*
+                    Self::Other => "A newer node reports a finding that this version does not know.",
+                }
+            }
+        }
+    };
 }
 
-impl Rule {
-    /// The name in alerts, such as `GroupStuck`.
-    pub fn name(self) -> String {
-        format!("{self:?}")
+rules! {
+    RecordsMissed:
+        "Records were deleted before a group or a pipeline read them, or were lost after a \
+         pipeline had read them.",
+    RecordsAtRisk: "Retention is about to delete records that a group has not read.",
+    RecordsRefused:
+        "The broker refuses the records of a producer, for a reason that a retry does not fix.",
+    RecordsNotJson:
+        "A producer writes records that are not JSON to a topic whose other records are.",
+    DataDamaged: "A log on the disk of a node is damaged.",
+    DiskFailing: "The disk of a node returns errors.",
+    DiskFull: "The disk of a node is full, so the node accepts no records.",
+    DiskFilling: "At the current growth, the disk of a node will be full within two days.",
+    NodesMissing:
+        "The metadata or some partitions cannot elect a leader, usually because too many nodes \
+         are down.",
+    NodeDown: "A node is down.",
+    PartitionsLeaderless: "Partitions have no leader, so clients cannot use them.",
+    NodeProblem: "A node reports a problem on `/health` that no other rule covers.",
+    NodeCatchingUp: "A node is up, but some of its replicas are not in sync.",
+    TransactionStuck:
+        "A transaction was decided, but its markers cannot be written to all of its partitions.",
+    TransactionOpen:
+        "A transaction has been open for over a minute, and blocks consumers with \
+         `read_committed`.",
+    PipelineStopped:
+        "A pipeline has stopped because of an error, and waits for an operator to resume it.",
+    PipelineHangs:
+        "The code of a pipeline has been processing the same records for more than 10 seconds.",
+    PipelineOffsetsBlocked:
+        "A pipeline cannot commit its offsets, because consumers have joined the group with its \
+         name.",
+    PipelineNotCopartitioned:
+        "Records with equal keys reach an operator of a pipeline from different partitions.",
+    PipelineRejects: "A pipeline rejects records, or fails to process them.",
+    ConsumerFailsAtRecord: "A consumer restarts repeatedly, and never gets past the same record.",
+    ConsumerHangs:
+        "A member of a group sends heartbeats and has unread records, but commits no progress.",
+    NothingCommitted: "A group has members and new records, but has never committed an offset.",
+    GroupStuck: "A group has members and unread records, but commits no progress.",
+    GroupBehind: "A group reads fewer records than are produced, so its lag grows.",
+    GroupStopped:
+        "A group with unread records has lost its last member, or stopped committing, within the \
+         last day.",
+    GroupRebalancing:
+        "One client joins and leaves a group repeatedly, and each time causes a rebalance.",
+    TimestampsWrong:
+        "The timestamps of a producer are consistently wrong: too old, in the future, or in \
+         seconds.",
+    ClientReconnects: "A client opens new connections repeatedly instead of keeping one.",
+    GroupShared: "Different services use the same group, so each gets only a part of the records.",
+    RecordsSetAside:
+        "A share group has set records aside, because they were rejected or failed too often.",
+    PartitionsUneven: "One partition of a topic has far more records than the others.",
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_is_the_serialized_form() {
+        for rule in Rule::ALL {
+            assert_eq!(serde_json::to_value(rule).unwrap(), rule.name());
+        }
+    }
+
+    #[test]
+    fn rule_of_newer_node_is_read_as_other() {
+        assert_eq!(serde_json::from_str::<Rule>(r#""Invented""#).unwrap(), Rule::Other);
     }
 }

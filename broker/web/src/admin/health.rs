@@ -17,7 +17,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         );
     }
     for line in node.peers.refusals() {
-        add(ProblemKind::Refused, line);
+        add(ProblemKind::RejectedByPeers, line);
     }
     for line in missing_leaders(node) {
         add(ProblemKind::NodesMissing, line);
@@ -63,7 +63,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         let line = format!(
             "the consumer groups of {count} coordinator partitions are unavailable: {failure}"
         );
-        add(ProblemKind::Groups, line);
+        add(ProblemKind::Coordinators, line);
     }
     let broken: Vec<_> =
         node.transactions.contexts().iter().filter_map(|it| it.failure()).collect();
@@ -72,13 +72,13 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         let line = format!(
             "the transactions of {count} coordinator partitions are unavailable: {failure}"
         );
-        add(ProblemKind::Groups, line);
+        add(ProblemKind::Coordinators, line);
     }
     let without_secret = node.follower.image().controllers.without_secret();
     if !without_secret.is_empty() {
         let named = without_secret.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         add(
-            ProblemKind::OpenLinks,
+            ProblemKind::LinksWithoutTls,
             format!("links without TLS: node {named} has no cluster.secret.file"),
         );
     }
@@ -90,7 +90,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
     }
     problems.extend(lost_producers(node));
     if let Some(line) = node.partitions.crowded() {
-        problems.push(HealthProblem { kind: ProblemKind::Crowded, line });
+        problems.push(HealthProblem { kind: ProblemKind::NearPartitionLimit, line });
     }
     problems
 }

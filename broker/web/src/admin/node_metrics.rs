@@ -77,10 +77,10 @@ impl Collector for PartitionMetrics {
         let topics = self.by_topic();
         for (name, help, kind, value) in FIGURES {
             let mut family = encoder.encode_descriptor(name, help, None, *kind)?;
-            for (topic, figures) in &topics {
+            for (topic, stats) in &topics {
                 let labels = [("topic", topic.as_str())];
                 let mut metric = family.encode_family(&labels)?;
-                let value = value(figures);
+                let value = value(stats);
                 match kind {
                     MetricType::Counter => {
                         metric.encode_counter::<NoLabelSet, _, u64>(&value, None)?;

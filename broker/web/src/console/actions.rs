@@ -16,7 +16,7 @@ use vltava_coordinator::group::request::{ByTopic, OffsetCommitRequest, OffsetToC
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_findings::action::Action;
 use vltava_findings::rules;
-use vltava_findings::words::{bytes, count, name, plural, span};
+use vltava_findings::text::{bytes, count, duration, name, plural};
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
 use vltava_metadata::security::{Operation, Resource, TopicKey};
 use vltava_node::access::Metadata;
@@ -175,7 +175,8 @@ async fn preview_retention(
     let (image, shown) = (console.node.follower.image(), name(topic));
     let known = image.topic(topic).ok_or_else(|| format!("{shown} does not exist."))?;
     let now_ms = console.node.partitions.effective(&image, known).retention_ms;
-    let long = |ms: i64| if ms < 0 { "for ever".to_owned() } else { format!("for {}", span(ms)) };
+    let long =
+        |ms: i64| if ms < 0 { "for ever".to_owned() } else { format!("for {}", duration(ms)) };
     let mut changes = vec![format!(
         "{shown} keeps records {}. Now, it keeps them {}.",
         long(retention_ms),
@@ -192,7 +193,7 @@ async fn preview_retention(
         changes.push(format!("Retention deletes {records} ({size}) at once."));
     }
     let metadata = console.access.metadata();
-    if !answers.unheard.is_empty()
+    if !answers.unresponsive.is_empty()
         || !metadata.may(Operation::Describe, Resource::Topic(TopicKey::Name(topic)))
     {
         changes.push("It may delete more, which cannot be seen from here.".to_owned());

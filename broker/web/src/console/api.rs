@@ -16,10 +16,11 @@ use axum::{Json, Router};
 use serde::Deserialize;
 use serde_json::json;
 use vltava_findings::action::Action;
-use vltava_findings::answers::{Cluster, group_steps};
 use vltava_findings::group_report::{ErrorReport, GroupReport};
+use vltava_findings::overview::{Cluster, group_steps};
 use vltava_findings::rules::{About, Commands, Step};
-use vltava_findings::words;
+use vltava_findings::stats::PipelineState;
+use vltava_findings::text;
 use vltava_metadata::image::{TopicImage, TopicKind};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::error_code::ErrorCode;
@@ -114,11 +115,11 @@ pub(super) fn pages(console: &Arc<Console>) -> Router {
 }
 
 fn missing(what: &str, name: &str) -> Response {
-    let error = format!("The {what} {} does not exist.", words::name(name));
+    let error = format!("The {what} {} does not exist.", text::name(name));
     (StatusCode::NOT_FOUND, Json(json!({ "error": error }))).into_response()
 }
 
-/// Figures may be public, but records may not.
+/// Statistics may be public, but records may not.
 const RECORDS_CLOSED: &str = "Records are hidden, because other machines can reach this listener, and nobody \
     has to log in. Set authorizer.class.name, use an admin listener on 127.0.0.1 through ssh -L or kubectl \
     port-forward, or set console.records.public=true.";
@@ -137,8 +138,8 @@ fn closed(console: &Console) -> Option<Response> {
 }
 
 impl Console {
-    async fn figures(self: &Arc<Self>, headers: &HeaderMap) -> (Cluster, Vec<i32>) {
-        let Answers { parts, unheard } = self.ask(queries::Figures).await;
+    async fn stats(self: &Arc<Self>, headers: &HeaderMap) -> (Cluster, Vec<i32>) {
+        let Answers { parts, unresponsive } = self.ask(queries::Figures).await;
         let metadata = self.access.metadata();
         let sees_records = closed(self).is_none();
         let parts =
@@ -147,7 +148,7 @@ impl Console {
         for finding in &mut cluster.findings {
             self.allow_actions(&mut finding.steps);
         }
-        (cluster, unheard)
+        (cluster, unresponsive)
     }
 
     /// The addresses for commands: the host name that the browser uses.
@@ -173,12 +174,12 @@ impl Console {
 }
 
 async fn overview(Visitor(console): Visitor, headers: HeaderMap) -> Response {
-    let (cluster, unheard) = console.figures(&headers).await;
+    let (cluster, unresponsive) = console.stats(&headers).await;
     let metadata = console.access.metadata();
     let own = metadata.topics(Operation::Describe).filter(|topic| topic.kind() == TopicKind::Data);
     let (topics, partitions) =
         own.fold((0, 0), |(topics, all), topic| (topics + 1, all + topic.partitions.len()));
-    Json(cluster.overview(topics, partitions, unheard)).into_response()
+    Json(cluster.overview(topics, partitions, unresponsive)).into_response()
 }
 
 async fn groups(
@@ -186,10 +187,10 @@ async fn groups(
     headers: HeaderMap,
     Query(rows): Query<Rows>,
 ) -> Response {
-    let (cluster, _) = console.figures(&headers).await;
+    let (cluster, _) = console.stats(&headers).await;
     let mut groups = cluster.groups();
     let part = rows.q.to_lowercase();
-    groups.retain(|group| group.figures.name.to_lowercase().contains(&part));
+    groups.retain(|group| group.stats.name.to_lowercase().contains(&part));
     let total = groups.len();
     groups.truncate(rows.limit.unwrap_or(ROWS_MAX).min(ROWS_MAX));
     Json(json!({ "groups": groups, "total": total })).into_response()
@@ -235,15 +236,15 @@ async fn group(
     report.offsets.sort_by_key(|offset| std::cmp::Reverse(offset.lag_ms));
     report.offsets.truncate(ROWS_MAX);
     report.members.truncate(ROWS_MAX);
-    let (cluster, _) = console.figures(&headers).await;
-    let row = cluster.groups().into_iter().find(|group| group.figures.name == name);
+    let (cluster, _) = console.stats(&headers).await;
+    let row = cluster.groups().into_iter().find(|group| group.stats.name == name);
     let steps = group_steps(&console.commands(&headers), &report);
     let findings = cluster.about(&About::Group(name));
     Json(json!({ "row": row, "report": report, "findings": findings, "steps": steps }))
         .into_response()
 }
 
-/// The busiest topics with the figures of all nodes.
+/// The busiest topics with the statistics of all nodes.
 async fn busiest(console: &Arc<Console>, part: String, limit: usize) -> Vec<TopicRow> {
     let asked = console.ask(queries::Topics { part, limit }).await;
     if asked.parts.len() == 1 {
@@ -266,17 +267,16 @@ async fn topics(
     };
     let total = console.access.metadata().topics(Operation::Describe).filter(is_asked).count();
     let found = busiest(&console, rows.q, limit).await;
-    let (cluster, _) = console.figures(&headers).await;
+    let (cluster, _) = console.stats(&headers).await;
     let groups = cluster.groups();
     let with_readers = |row: &TopicRow| {
-        let readers = groups.iter().filter(|group| group.figures.topics.contains(&row.name));
-        let (count, slowest) =
-            (readers.clone().count(), readers.max_by_key(|it| it.figures.lag_ms));
+        let readers = groups.iter().filter(|group| group.stats.topics.contains(&row.name));
+        let (count, slowest) = (readers.clone().count(), readers.max_by_key(|it| it.stats.lag_ms));
         let slowest = slowest.map(|group| {
             json!({
-                "name": group.figures.name,
-                "lag_ms": group.figures.lag_ms,
-                "urgency": group.urgency,
+                "name": group.stats.name,
+                "lag_ms": group.stats.lag_ms,
+                "level": group.level,
             })
         });
         json!({ "row": row, "readers": count, "slowest": slowest })
@@ -315,15 +315,15 @@ async fn topic(
         part.going.clear();
     }
     partitions.truncate(ROWS_MAX);
-    let (cluster, _) = console.figures(&headers).await;
+    let (cluster, _) = console.stats(&headers).await;
     let pipelines = cluster.pipelines();
     let mut groups = cluster.groups();
     groups.retain_mut(|group| {
-        let reader = readers.iter().find(|reader| reader.group == group.figures.name);
+        let reader = readers.iter().find(|reader| reader.group == group.stats.name);
         if let Some(reader) = reader {
             // Only for this topic.
-            group.figures.lag_ms = reader.lag_ms;
-            group.figures.lag_records = reader.lag_records;
+            group.stats.lag_ms = reader.lag_ms;
+            group.stats.lag_records = reader.lag_records;
         }
         reader.is_some()
     });
@@ -350,16 +350,16 @@ async fn topic(
 }
 
 async fn pipelines(Visitor(console): Visitor, headers: HeaderMap) -> Response {
-    let (cluster, _) = console.figures(&headers).await;
+    let (cluster, _) = console.stats(&headers).await;
     let commands = console.commands(&headers);
-    let with_command = |pipeline: vltava_findings::figures::PipelineFigures| {
+    let with_command = |pipeline: vltava_findings::stats::PipelineStats| {
         let name = pipeline.name.clone();
-        let (text, what, action) = if pipeline.state == "running" {
+        let (text, what, action) = if pipeline.state == PipelineState::Running {
             ("To pause it:", "pipeline pause", Action::PausePipeline { pipeline: name })
         } else {
             ("To resume it:", "pipeline resume", Action::ResumePipeline { pipeline: name })
         };
-        let step = Step::new(text, commands.about(what, &pipeline.name)).doing(action);
+        let step = Step::new(text, commands.about(what, &pipeline.name)).with_action(action);
         let mut steps = [step];
         console.allow_actions(&mut steps);
         json!({ "pipeline": pipeline, "steps": steps })
@@ -370,9 +370,9 @@ async fn pipelines(Visitor(console): Visitor, headers: HeaderMap) -> Response {
 /// The data flow map: the busiest topics, with their producers and readers.
 async fn flow(Visitor(console): Visitor, headers: HeaderMap) -> Response {
     let mut topics = busiest(&console, String::new(), MAP_TOPICS_MAX).await;
-    let (cluster, _) = console.figures(&headers).await;
+    let (cluster, _) = console.stats(&headers).await;
     let mut used: BTreeSet<String> = BTreeSet::new();
-    used.extend(cluster.groups().into_iter().flat_map(|group| group.figures.topics));
+    used.extend(cluster.groups().into_iter().flat_map(|group| group.stats.topics));
     used.extend(cluster.clients().into_iter().flat_map(|client| client.writes));
     used.extend(
         cluster.pipelines().into_iter().flat_map(|it| it.reads.into_iter().chain(it.writes)),
@@ -384,7 +384,7 @@ async fn flow(Visitor(console): Visitor, headers: HeaderMap) -> Response {
     }
     let is_shown = |names: &[String]| topics.iter().any(|topic| names.contains(&topic.name));
     let mut groups = cluster.groups();
-    groups.retain(|group| is_shown(&group.figures.topics));
+    groups.retain(|group| is_shown(&group.stats.topics));
     groups.truncate(MAP_TOPICS_MAX);
     let mut clients = cluster.clients();
     clients.retain(|client| is_shown(&client.writes));
@@ -402,26 +402,26 @@ async fn flow(Visitor(console): Visitor, headers: HeaderMap) -> Response {
 }
 
 async fn cluster(Visitor(console): Visitor, headers: HeaderMap) -> Response {
-    let (cluster, unheard) = console.figures(&headers).await;
+    let (cluster, unresponsive) = console.stats(&headers).await;
     let gone = console.gone();
     let metadata = console.access.metadata();
     let controllers = console.access.cluster(Operation::Describe).map(|it| it.controllers());
     let members = controllers.iter().flat_map(|it| &it.members).map(|member| {
         let address = metadata.brokers().iter().find(|(node, _)| node.0 == member.node);
-        let figures = cluster.nodes.iter().find(|node| node.node == member.node);
-        let behind: u64 =
-            cluster.nodes.iter().filter_map(|node| node.behind.get(&member.node)).sum();
+        let stats = cluster.nodes.iter().find(|node| node.node == member.node);
+        let behind = cluster.nodes.iter().flat_map(|node| &node.behind);
+        let behind: u64 = behind.filter(|(node, _)| *node == member.node).map(|(_, n)| n).sum();
         json!({
             "node": member.node,
             "address": address.map(|(_, info)| format!("{}:{}", info.host, info.port)),
             "rack": address.and_then(|(_, info)| info.rack.clone()),
             "is_there": !gone.contains(&member.node),
-            "leads": figures.map(|it| it.leads),
-            "replicas": figures.map(|it| it.replicas),
+            "leads": stats.map(|it| it.leads),
+            "replicas": stats.map(|it| it.replicas),
             "behind": behind,
-            "connections": figures.map(|it| it.connections),
-            "bytes_in_per_s": figures.map(|it| it.bytes_in_per_s),
-            "disk": figures.map(|it| &it.disk),
+            "connections": stats.map(|it| it.connections),
+            "bytes_in_per_s": stats.map(|it| it.bytes_in_per_s),
+            "disk": stats.map(|it| &it.disk),
             "action": drain(&console, member.node),
         })
     });
@@ -431,7 +431,7 @@ async fn cluster(Visitor(console): Visitor, headers: HeaderMap) -> Response {
         "controller": console.access.controller_id().map(|node| node.0),
         "nodes": members.collect::<Vec<_>>(),
         "moving": cluster.nodes.iter().map(|node| node.moving).sum::<u64>(),
-        "unheard": unheard,
+        "unheard": unresponsive,
         "findings": cluster.about_cluster(),
         "clients": cluster.clients(),
         "command": console.commands(&headers).plain("cluster explain"),
@@ -465,9 +465,9 @@ async fn history(Visitor(console): Visitor, Query(Time { at }): Query<Time>) -> 
     };
     let late = day_around(at_ms, now_ms);
     let query = queries::History { events: at_ms - DAYS_MS..=at_ms, late: late.clone() };
-    let Answers { parts, mut unheard } = console.ask(query).await;
-    unheard.extend(console.gone());
-    Json(History::new(parts, &late, unheard)).into_response()
+    let Answers { parts, mut unresponsive } = console.ask(query).await;
+    unresponsive.extend(console.gone());
+    Json(History::new(parts, &late, unresponsive)).into_response()
 }
 
 async fn search(Visitor(console): Visitor, Query(query): Query<SearchQuery>) -> Response {
@@ -540,8 +540,8 @@ async fn names(
         metadata.topics(Operation::Describe).filter(|topic| topic.kind() == TopicKind::Data);
     let mut named: Vec<(&str, String)> =
         topics.map(|topic| ("topic", topic.name.to_string())).collect();
-    let (cluster, _) = console.figures(&headers).await;
-    named.extend(cluster.groups().into_iter().map(|group| ("group", group.figures.name)));
+    let (cluster, _) = console.stats(&headers).await;
+    named.extend(cluster.groups().into_iter().map(|group| ("group", group.stats.name)));
     named.extend(cluster.pipelines().into_iter().map(|pipeline| ("pipeline", pipeline.name)));
     named.retain(|(_, name)| name.to_lowercase().contains(&part));
     // Names that start with the text first.

@@ -4,8 +4,8 @@
 use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
-use vltava_findings::answers::GroupRow;
-use vltava_findings::words::{bytes, count, name, plural, span};
+use vltava_findings::overview::GroupRow;
+use vltava_findings::text::{bytes, count, duration, name, plural};
 use vltava_metadata::config::TopicConfig;
 use vltava_node::partition::Partition;
 use vltava_protocol::ids::{Offset, Timestamp};
@@ -165,12 +165,12 @@ fn retention(
             said.push("Retention deletes nothing, because it has no limit.".to_owned());
             return;
         }
-        (ms, ..0) => format!("Retention keeps records for {}.", span(ms)),
+        (ms, ..0) => format!("Retention keeps records for {}.", duration(ms)),
         (..0, limit) => format!("Retention keeps {} of each partition.", size(limit)),
         (ms, limit) => {
             format!(
                 "Retention keeps records for {}, and {} of each partition.",
-                span(ms),
+                duration(ms),
                 size(limit)
             )
         }
@@ -185,7 +185,7 @@ fn retention(
     };
     let when = match next.at_ms - now_ms {
         ..=0 => "Now".to_owned(),
-        ms => format!("In {}", span(ms)),
+        ms => format!("In {}", duration(ms)),
     };
     let unread = next.unread.iter().max_by_key(|(_, records)| **records);
     let unread = unread.map(|(group, records)| {
@@ -204,7 +204,7 @@ fn completed(config: &TopicConfig) -> String {
     let log = config.log_config(0);
     format!(
         "The newest one ends with the first write after {}, or at {}.",
-        span(log.segment_ms),
+        duration(log.segment_ms),
         bytes(log.segment_bytes)
     )
 }
@@ -241,7 +241,7 @@ fn compaction(
             let left = oldest.saturating_add(config.max_compaction_lag_ms) - now_ms;
             said.push(format!(
                 "With max.compaction.lag.ms, it starts in {} at the latest.",
-                span(left)
+                duration(left)
             ));
         }
     }
@@ -256,12 +256,12 @@ fn compaction(
     if config.min_compaction_lag_ms > 0 {
         said.push(format!(
             "Compaction skips records of the last {}.",
-            span(config.min_compaction_lag_ms)
+            duration(config.min_compaction_lag_ms)
         ));
     }
     said.push(format!(
         "A tombstone stays for {} after all replicas have compacted it. A later compaction removes it.",
-        span(config.delete_retention_ms)
+        duration(config.delete_retention_ms)
     ));
 }
 
@@ -293,18 +293,18 @@ fn other_policies(config: &TopicConfig, partitions: &[PartitionRow], said: &mut 
 /// What the deletion of a topic would free, and who reads it.
 pub(super) fn without_it(partitions: &[PartitionRow], groups: &[GroupRow]) -> String {
     let size = bytes(partitions.iter().map(|it| it.bytes).sum());
-    let readers: Vec<_> = groups.iter().filter(|it| it.figures.members > 0).collect();
-    let unread = groups.iter().max_by_key(|it| it.figures.lag_records);
-    let unread = unread.filter(|it| it.figures.lag_records > 0).map(|it| {
-        let records = plural(it.figures.lag_records, "record");
-        format!(" {} would miss {records}.", name(&it.figures.name))
+    let readers: Vec<_> = groups.iter().filter(|it| it.stats.members > 0).collect();
+    let unread = groups.iter().max_by_key(|it| it.stats.lag_records);
+    let unread = unread.filter(|it| it.stats.lag_records > 0).map(|it| {
+        let records = plural(it.stats.lag_records, "record");
+        format!(" {} would miss {records}.", name(&it.stats.name))
     });
     let readers = match &readers[..] {
         [] => "No group with members reads it.".to_owned(),
-        [one] => format!("{} reads it.", name(&one.figures.name)),
+        [one] => format!("{} reads it.", name(&one.stats.name)),
         [first, others @ ..] => {
             let others = plural(others.len() as i64, "other group");
-            format!("{} and {others} read it.", name(&first.figures.name))
+            format!("{} and {others} read it.", name(&first.stats.name))
         }
     };
     format!(

@@ -1,7 +1,7 @@
 //! The clients that are connected, and the topics that they write to. Kafka's own tools cannot show
 //! producers.
 
-use vltava_findings::figures::{ClientFigures, RefusedFigures, WrongTimes};
+use vltava_findings::stats::{ClientStats, RefusedWrites, WrongTimestamps};
 use vltava_node::Node;
 use vltava_node::telemetry::metrics::clients::{ClientCounts, ClientNature, RefusedRecords};
 use vltava_protocol::ids::Timestamp;
@@ -21,7 +21,7 @@ const CONNECTS_MS_MIN: i64 = 30_000;
 const CLIENTS_MAX: usize = 50;
 
 /// The clients that are connected to this node, or were in the last minute, the busiest first.
-pub(super) fn figures(node: &Node, window: &Window, formats: &mut Formats) -> Vec<ClientFigures> {
+pub(super) fn stats(node: &Node, window: &Window, formats: &mut Formats) -> Vec<ClientStats> {
     let now = node.clock.steady();
     let grown = |client_id: &str, of: fn(&ClientCounts) -> u64| {
         let count = |sample: &Sample| sample.clients.get(client_id).map(of);
@@ -34,9 +34,9 @@ pub(super) fn figures(node: &Node, window: &Window, formats: &mut Formats) -> Ve
     let connected: Vec<_> =
         connected.map(|(id, count, traffic)| (id, count, traffic.nature())).collect();
     formats.update(node, connected.iter().map(|(id, _, nature)| (&**id, nature)));
-    let figures = |(client_id, connections, nature): (String, usize, ClientNature)| {
+    let stats = |(client_id, connections, nature): (String, usize, ClientNature)| {
         let recent = nature.writes.iter().filter(|it| now.0 - it.last.0 < WRITES_MS);
-        ClientFigures {
+        ClientStats {
             bytes_in_per_s: window.per_s(grown(&client_id, |it| it.bytes_in)),
             bytes_out_per_s: window.per_s(grown(&client_id, |it| it.bytes_out)),
             // Each client opens some at its start.
@@ -47,11 +47,11 @@ pub(super) fn figures(node: &Node, window: &Window, formats: &mut Formats) -> Ve
             },
             connections: connections as u64,
             writes: recent.map(|it| it.topic.to_string()).collect(),
-            foreign: formats.foreign(&client_id, &nature, now),
-            wrong_times: wrong_times(&nature, now),
+            non_json: formats.non_json(&client_id, &nature, now),
+            wrong_timestamps: wrong_timestamps(&nature, now),
             refused: nature.refused.filter(|it| now.0 - it.last.0 < REFUSED_MS).map(|it| {
                 let RefusedRecords { topic, code, batches, ahead_ms, .. } = it;
-                RefusedFigures { topic, code: code.code(), batches, ahead_ms }
+                RefusedWrites { topic, code: code.code(), batches, ahead_ms }
             }),
             software: nature.software,
             address: nature.address,
@@ -59,21 +59,21 @@ pub(super) fn figures(node: &Node, window: &Window, formats: &mut Formats) -> Ve
             client_id,
         }
     };
-    let mut clients: Vec<_> = connected.into_iter().map(figures).collect();
+    let mut clients: Vec<_> = connected.into_iter().map(stats).collect();
     clients.sort_by(|a, b| {
-        let traffic = |it: &ClientFigures| it.bytes_in_per_s + it.bytes_out_per_s;
+        let traffic = |it: &ClientStats| it.bytes_in_per_s + it.bytes_out_per_s;
         traffic(b).total_cmp(&traffic(a)).then_with(|| a.client_id.cmp(&b.client_id))
     });
     clients.truncate(CLIENTS_MAX);
     clients
 }
 
-fn wrong_times(nature: &ClientNature, now: Timestamp) -> Option<WrongTimes> {
+fn wrong_timestamps(nature: &ClientNature, now: Timestamp) -> Option<WrongTimestamps> {
     let recent = nature.writes.iter().filter(|it| now.0 - it.last.0 < REFUSED_MS);
     let wrong = recent.filter_map(|it| {
         let (age_ms, are_seconds) = (it.steady_age_ms()?, it.are_seconds);
         let is_wrong = are_seconds || age_ms.abs() > CLOCK_ERROR_MS;
-        is_wrong.then(|| WrongTimes { topic: it.topic.to_string(), age_ms, are_seconds })
+        is_wrong.then(|| WrongTimestamps { topic: it.topic.to_string(), age_ms, are_seconds })
     });
     wrong.max_by_key(|it| (it.are_seconds, it.age_ms.abs()))
 }

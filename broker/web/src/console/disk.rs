@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 
-use vltava_findings::figures::{DiskFigures, Relief};
+use vltava_findings::stats::{DiskStats, SpaceSaving};
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::image::TopicKind;
 use vltava_node::Node;
@@ -22,7 +22,7 @@ const HALVINGS: usize = 50;
 /// A rate over less time is meaningless.
 const MEASURED_MS_MIN: i64 = 10_000;
 /// Topics for which a shorter retention is considered, the largest ones.
-const RELIEFS_MAX: usize = 3;
+const SAVINGS_MAX: usize = 3;
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
 /// Values of `retention.ms` that are recommended.
@@ -72,31 +72,31 @@ pub(super) fn space(node: &Node) -> Option<(u64, u64)> {
     Some((disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize))
 }
 
-pub(super) fn figures(
+pub(super) fn stats(
     node: &Node,
     window: &Window,
     growth: &[Growth],
     sizes: &HashMap<TopicName, u64>,
-) -> DiskFigures {
+) -> DiskStats {
     let path = node.config.flags.data_dir.display().to_string();
     let Some((free_bytes, total_bytes)) = window.now.space else {
-        return DiskFigures { path, ..DiskFigures::default() };
+        return DiskStats { path, ..DiskStats::default() };
     };
     let taken = window.before.space.map_or(0, |(free, _)| free.saturating_sub(free_bytes));
     let measured = (window.ms() >= MEASURED_MS_MIN).then(|| taken as f64 / window.ms() as f64);
     let full_in_ms = full_in_ms(free_bytes, growth, measured.unwrap_or(0.0));
-    DiskFigures { path, free_bytes, total_bytes, full_in_ms, reliefs: reliefs(node, sizes) }
+    DiskStats { path, free_bytes, total_bytes, full_in_ms, savings: savings(node, sizes) }
 }
 
 /// How the largest topics could shrink, the largest first.
-fn reliefs(node: &Node, sizes: &HashMap<TopicName, u64>) -> Vec<Relief> {
+fn savings(node: &Node, sizes: &HashMap<TopicName, u64>) -> Vec<SpaceSaving> {
     let of_users =
         |(topic, size): &(&TopicName, &u64)| TopicKind::of(topic) == TopicKind::Data && **size > 0;
     let mut largest: Vec<_> = sizes.iter().filter(of_users).collect();
     largest.sort_by_key(|(topic, size)| (std::cmp::Reverse(**size), *topic));
-    largest.truncate(RELIEFS_MAX);
+    largest.truncate(SAVINGS_MAX);
     let now_ms = node.clock.now().0;
-    let relief = |(topic, bytes): (&TopicName, &u64)| {
+    let saving = |(topic, bytes): (&TopicName, &u64)| {
         let mut retention_ms = i64::MAX;
         let mut segments = Vec::new();
         let partitions = node.partitions.all();
@@ -110,9 +110,9 @@ fn reliefs(node: &Node, sizes: &HashMap<TopicName, u64>) -> Vec<Relief> {
             segments.extend(pieces.map(|it| (now_ms - it.max_timestamp.0, it.bytes)));
         }
         let shorter = shorter_retention(&segments, retention_ms);
-        Relief { topic: topic.to_string(), bytes: *bytes, shorter }
+        SpaceSaving { topic: topic.to_string(), bytes: *bytes, shorter_retention: shorter }
     };
-    largest.into_iter().map(relief).collect()
+    largest.into_iter().map(saving).collect()
 }
 
 /// The longest retention below the current one that deletes at least half of a topic, and how much it

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use vltava_coordinator::group::ids::GroupId;
-use vltava_findings::figures::HungMember;
+use vltava_findings::stats::HungMember;
 use vltava_node::Node;
 use vltava_node::access::lag::{Lag, lags};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName, TopicPartition};
@@ -30,7 +30,7 @@ struct Start {
     at_ms: i64,
     /// The sum of the end offsets of all partitions.
     end: i64,
-    figures: HungMember,
+    stats: HungMember,
 }
 
 /// What a group reads.
@@ -62,8 +62,8 @@ impl FirstCommits {
             let known = before.remove(&group.id).filter(|it| it.changed_at == group.last_active);
             let start = match (known, end) {
                 (Some(mut start), Some(end)) => {
-                    start.figures.lag_records = (end - start.end).max(0);
-                    start.figures.silent_ms = now_ms - start.at_ms;
+                    start.stats.lag_records = (end - start.end).max(0);
+                    start.stats.idle_ms = now_ms - start.at_ms;
                     start
                 }
                 // A partition is unavailable.
@@ -71,8 +71,8 @@ impl FirstCommits {
                 (None, None) => continue,
                 (None, Some(end)) => {
                     let partitions = partitions.len() as u64;
-                    let figures = HungMember { client_id, partitions, ..HungMember::default() };
-                    Start { changed_at: group.last_active, at_ms: now_ms, end, figures }
+                    let stats = HungMember { client_id, partitions, ..HungMember::default() };
+                    Start { changed_at: group.last_active, at_ms: now_ms, end, stats }
                 }
             };
             self.0.insert(group.id.clone(), start);
@@ -81,9 +81,9 @@ impl FirstCommits {
 
     /// One client of the group, and all that the group has not committed for too long.
     pub(super) fn missing(&self, group: &GroupId) -> Option<HungMember> {
-        let figures = &self.0.get(group)?.figures;
-        let is_missing = figures.lag_records > 0 && figures.silent_ms > SILENT_MS_MIN;
-        is_missing.then(|| figures.clone())
+        let stats = &self.0.get(group)?.stats;
+        let is_missing = stats.lag_records > 0 && stats.idle_ms > SILENT_MS_MIN;
+        is_missing.then(|| stats.clone())
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use serde::de::IgnoredAny;
 use vltava_coordinator::replay::payload;
-use vltava_findings::figures::{ForeignRecords, Place, rounded};
+use vltava_findings::stats::{NonJsonRecords, RecordPosition, rounded};
 use vltava_node::Node;
 use vltava_node::partition::Partition;
 use vltava_node::telemetry::metrics::clients::ClientNature;
@@ -59,7 +59,7 @@ struct ClientFormat {
     judged: Timestamp,
     /// The number of records that it had written then.
     records: u64,
-    foreign: Option<Foreign>,
+    non_json: Option<Foreign>,
 }
 
 /// Records that are no JSON.
@@ -132,26 +132,27 @@ impl Formats {
     }
 
     /// The records of a client that do not fit their topic.
-    pub(super) fn foreign(
+    pub(super) fn non_json(
         &self,
         client: &str,
         nature: &ClientNature,
         now: Timestamp,
-    ) -> Option<ForeignRecords> {
+    ) -> Option<NonJsonRecords> {
         nature.writes.iter().find_map(|written| {
             let topic = &written.topic;
             let format = self.clients.get(&(client.to_owned(), topic.clone()))?;
-            let foreign = format.foreign.as_ref()?;
-            let is_reported = self.topics.get(topic)?.is_json && now.0 - foreign.last.0 < EXPIRY_MS;
-            is_reported.then(|| ForeignRecords {
+            let non_json = format.non_json.as_ref()?;
+            let is_reported =
+                self.topics.get(topic)?.is_json && now.0 - non_json.last.0 < EXPIRY_MS;
+            is_reported.then(|| NonJsonRecords {
                 share: rounded(
                     f64::from(format.counts.other) / f64::from(format.counts.all().max(1)),
                 ),
-                since_ms: now.0 - foreign.first.0,
-                example: Place {
+                since_ms: now.0 - non_json.first.0,
+                example: RecordPosition {
                     topic: topic.to_string(),
-                    partition: foreign.partition.0,
-                    offset: foreign.offset.0,
+                    partition: non_json.partition.0,
+                    offset: non_json.offset.0,
                 },
             })
         })
@@ -180,9 +181,9 @@ impl ClientFormat {
     fn add(&mut self, is_json: bool, at: Timestamp, (partition, offset): (PartitionIndex, Offset)) {
         self.counts.add(is_json);
         if !is_json {
-            let before = self.foreign.take().filter(|it| at.0 - it.last.0 < EXPIRY_MS);
+            let before = self.non_json.take().filter(|it| at.0 - it.last.0 < EXPIRY_MS);
             let first = before.map_or(at, |it| it.first);
-            self.foreign = Some(Foreign { first, last: at, partition, offset });
+            self.non_json = Some(Foreign { first, last: at, partition, offset });
         }
     }
 }

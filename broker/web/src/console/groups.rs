@@ -1,4 +1,4 @@
-//! Figures of the groups that this node coordinates: how far they are behind, whether they catch up, and
+//! Statistics of the groups that this node coordinates: how far they are behind, whether they catch up, and
 //! what retention takes from them.
 
 use std::cmp::Reverse;
@@ -9,7 +9,9 @@ use vltava_coordinator::group::history::Cause;
 use vltava_coordinator::group::ids::GroupId;
 use vltava_coordinator::group::modern::Kind;
 use vltava_coordinator::group::request::Client;
-use vltava_findings::figures::{GroupFigures, HungMember, Loss, Place, Restless};
+use vltava_findings::stats::{
+    GroupKind, GroupStats, HungMember, RebalanceCause, RecordLoss, RecordPosition,
+};
 use vltava_node::Node;
 use vltava_protocol::ids::Timestamp;
 
@@ -17,7 +19,7 @@ use super::samples::{GroupCounts, Window};
 use crate::admin::explain::members;
 use crate::admin::progress::{self, GroupProgress, PartitionProgress, measure};
 
-/// Groups in the figures of a node: those with the greatest lag.
+/// Groups in the statistics of a node: those with the greatest lag.
 const GROUPS_MAX: usize = 1_000;
 /// Rebalances are counted over this time.
 const RESTLESS_MS: i64 = 300_000;
@@ -80,45 +82,45 @@ impl Rhythms {
     }
 }
 
-/// The figures of one group, which is `lag_ms` behind.
-pub(super) fn figures(
+/// The statistics of one group, which is `lag_ms` behind.
+pub(super) fn stats(
     node: &Node,
     group: &GroupProgress,
     lag_ms: i64,
     rhythms: &Rhythms,
     window: &Window,
-) -> GroupFigures {
+) -> GroupStats {
     let (now, counts) = (node.clock.steady(), GroupCounts::of(group));
-    let mut figures = GroupFigures {
+    let mut stats = GroupStats {
         name: group.id.to_string(),
         state: group.state.to_owned(),
         members: group.members as u64,
-        is_unmanaged: group.is_unmanaged,
+        kind: if group.is_unmanaged { GroupKind::Unmanaged } else { GroupKind::Managed },
         partitions: counts.partitions,
         lag_records: group.lag_records(),
         lag_ms,
-        silent_ms: (now.0 - group.last_active.0).max(0),
-        restless: restless(node, group, now),
+        idle_ms: (now.0 - group.last_active.0).max(0),
+        rebalance_cause: rebalance_cause(node, group, now),
         hung: hung(node, group, rhythms.patience_ms(&group.id), now),
         services: services(node, group),
         set_aside: set_aside(node, group, now),
-        ..GroupFigures::default()
+        ..GroupStats::default()
     };
     for partition in &group.partitions {
         let topic = partition.tp.topic.as_str();
-        if figures.topics.len() < TOPICS_MAX && figures.topics.last().is_none_or(|it| it != topic) {
-            figures.topics.push(topic.to_owned());
+        if stats.topics.len() < TOPICS_MAX && stats.topics.last().is_none_or(|it| it != topic) {
+            stats.topics.push(topic.to_owned());
         }
     }
-    add_losses(group, &mut figures);
+    add_losses(group, &mut stats);
     let before = window.before.groups.get(&group.id);
     // A changed number of partitions would look like traffic.
     if let Some(before) = before.filter(|before| before.partitions == counts.partitions) {
-        figures.measured_ms = window.ms();
-        figures.records_per_s = window.per_s(counts.committed.saturating_sub(before.committed));
-        figures.arriving_per_s = window.per_s(counts.end.saturating_sub(before.end));
+        stats.measured_ms = window.ms();
+        stats.records_per_s = window.per_s(counts.committed.saturating_sub(before.committed));
+        stats.produced_per_s = window.per_s(counts.end.saturating_sub(before.end));
     }
-    figures
+    stats
 }
 
 /// How many records a share group has set aside lately.
@@ -182,12 +184,12 @@ fn service_of(client_id: &str) -> Option<&str> {
 }
 
 /// What retention has deleted before the group had read it, and what it deletes next.
-fn add_losses(group: &GroupProgress, figures: &mut GroupFigures) {
+fn add_losses(group: &GroupProgress, stats: &mut GroupStats) {
     for partition in &group.partitions {
         let Some(lag) = partition.lag.filter(|lag| lag.records > 0) else { continue };
         let topic = partition.tp.topic.as_str();
-        let add = |sum: &mut Option<Loss>, records, in_ms| {
-            let sum = sum.get_or_insert_with(|| Loss {
+        let add = |sum: &mut Option<RecordLoss>, records, in_ms| {
+            let sum = sum.get_or_insert_with(|| RecordLoss {
                 topic: topic.to_owned(),
                 records: 0,
                 in_ms,
@@ -200,16 +202,16 @@ fn add_losses(group: &GroupProgress, figures: &mut GroupFigures) {
             }
         };
         if lag.lost > 0 {
-            add(&mut figures.lost, lag.lost, 0);
+            add(&mut stats.missed, lag.lost, 0);
         }
         if let Some((records, in_ms)) = lag.going {
-            add(&mut figures.losing, records, in_ms);
+            add(&mut stats.at_risk, records, in_ms);
         }
     }
 }
 
 /// The client that caused the most rebalances recently.
-fn restless(node: &Node, group: &GroupProgress, now: Timestamp) -> Option<Restless> {
+fn rebalance_cause(node: &Node, group: &GroupProgress, now: Timestamp) -> Option<RebalanceCause> {
     let context = node.groups.context_of(&group.id).ok()?;
     context.look(|shard| most_restless(shard.group(&group.id)?, &group.partitions, now)).ok()?
 }
@@ -218,7 +220,7 @@ fn most_restless(
     group: &Group,
     partitions: &[PartitionProgress],
     now: Timestamp,
-) -> Option<Restless> {
+) -> Option<RebalanceCause> {
     let mut clients: BTreeMap<(&str, &str), Vec<Timestamp>> = BTreeMap::new();
     let mut waited_ms = 0;
     for rebalance in group.rebalances().filter(|it| now.0 - it.started.0 < RESTLESS_MS) {
@@ -238,11 +240,11 @@ fn most_restless(
     // A share group finds such a record itself, and it need not be the oldest.
     let is_shared = matches!(group, Group::Modern(group) if group.kind == Kind::Share);
     let since = times.len().checked_sub(FAILS_TIMES).filter(|_| !is_shared).map(|at| times[at]);
-    Some(Restless {
+    Some(RebalanceCause {
         client_id: client.to_owned(),
-        times: times.len() as u64,
+        rebalances: times.len() as u64,
         replicas: clients_of(group).into_iter().filter(is_it).count() as u64,
-        waited_ms,
+        paused_ms: waited_ms,
         fails_at: since.and_then(|since| place_of_failure(partitions, since, now)),
     })
 }
@@ -252,11 +254,11 @@ fn place_of_failure(
     partitions: &[PartitionProgress],
     since: Timestamp,
     now: Timestamp,
-) -> Option<Place> {
+) -> Option<RecordPosition> {
     let mut unread = partitions.iter().filter(|it| it.lag.is_some_and(|lag| lag.records > 0));
     let (only, None) = (unread.next()?, unread.next()) else { return None };
     let was_there = only.lag?.ms? > now.0 - since.0;
-    (was_there && only.committed.commit_timestamp < since).then(|| Place {
+    (was_there && only.committed.commit_timestamp < since).then(|| RecordPosition {
         topic: only.tp.topic.to_string(),
         partition: only.tp.partition.0,
         offset: only.committed.offset.0,
@@ -294,13 +296,13 @@ fn hung(
         let last = own.iter().map(|it| it.committed.commit_timestamp).max();
         let waiting = own.iter().filter_map(|it| waited_ms(it)).min();
         let (Some(last), Some(waiting_ms)) = (last, waiting) else { continue };
-        let silent_ms = now.0 - last.0;
-        if waiting_ms.min(silent_ms) > patience_ms {
+        let idle_ms = now.0 - last.0;
+        if waiting_ms.min(idle_ms) > patience_ms {
             hung.push(HungMember {
                 client_id: member.client_id,
                 partitions: own.len() as u64,
                 lag_records: own.iter().filter_map(|it| Some(it.lag?.records)).sum(),
-                silent_ms,
+                idle_ms,
                 is_unusual,
             });
         }

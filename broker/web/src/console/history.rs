@@ -43,7 +43,7 @@ pub(super) struct History {
     point_ms: i64,
     late: Vec<LateGroup>,
     /// Nodes whose part is missing.
-    unheard: Vec<i32>,
+    unresponsive: Vec<i32>,
 }
 
 /// The lags of one group over the day; 0 where it was not late.
@@ -64,7 +64,7 @@ impl History {
     pub(super) fn new(
         parts: Vec<HistoryPart>,
         day: &RangeInclusive<i64>,
-        unheard: Vec<i32>,
+        unresponsive: Vec<i32>,
     ) -> Self {
         let (mut events, mut minutes) = (Vec::new(), Vec::new());
         for part in parts {
@@ -77,7 +77,7 @@ impl History {
         let open = open(&events);
         events.truncate(EVENTS_MAX);
         let late = late(&minutes, *day.start());
-        Self { open, events, from_ms: *day.start(), point_ms: POINT_MS, late, unheard }
+        Self { open, events, from_ms: *day.start(), point_ms: POINT_MS, late, unresponsive }
     }
 }
 
@@ -128,10 +128,10 @@ mod tests {
             at_ms,
             what,
             since_ms: at_ms,
-            level: Some(Level::Soon),
+            level: Some(Level::Warning),
             rule,
             title: String::new(),
-            why: String::new(),
+            cause: String::new(),
             command: None,
             about: About::Group("mailer".to_owned()),
         }
@@ -143,13 +143,13 @@ mod tests {
             event(5, What::Begun, Rule::GroupBehind),
             event(4, What::Changed, Rule::Other),
             event(3, What::Begun, Rule::GroupStuck),
-            event(2, What::Over, Rule::GroupRestless),
-            event(1, What::Begun, Rule::GroupRestless),
+            event(2, What::Over, Rule::GroupRebalancing),
+            event(1, What::Begun, Rule::GroupRebalancing),
         ];
         let rules = |events: &[Event]| open(events).iter().map(|it| it.rule).collect::<Vec<_>>();
         assert_eq!(rules(&events), [Rule::GroupStuck, Rule::GroupBehind]);
         assert_eq!(rules(&events[2..]), [Rule::GroupStuck]);
-        assert_eq!(rules(&events[4..]), [Rule::GroupRestless]);
+        assert_eq!(rules(&events[4..]), [Rule::GroupRebalancing]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What Kafka's first alerts need, from the same figures as the console.
+//! What Kafka's first alerts need, from the same statistics as the console.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -28,15 +28,15 @@ impl fmt::Debug for FigureMetrics {
 impl Collector for FigureMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let Some(sampler) = self.0.upgrade() else { return Ok(()) };
-        let figures = sampler.look();
+        let stats = sampler.look();
         let gauges = [
             (
                 "partitions_leaderless",
                 "Partitions without a leader, as this node knows",
-                figures.leaderless,
+                stats.leaderless,
             ),
-            ("disk_free_bytes", "Free space on the disk of the data", figures.disk.free_bytes),
-            ("disk_size_bytes", "Size of the disk of the data", figures.disk.total_bytes),
+            ("disk_free_bytes", "Free space on the disk of the data", stats.disk.free_bytes),
+            ("disk_size_bytes", "Size of the disk of the data", stats.disk.total_bytes),
         ];
         for (name, help, value) in gauges {
             let gauge = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
@@ -45,15 +45,15 @@ impl Collector for FigureMetrics {
         let help = "Replicas on a node that lack records, of partitions led here";
         let mut family =
             encoder.encode_descriptor("replicas_behind", help, None, MetricType::Gauge)?;
-        for (node, replicas) in &figures.behind {
+        for (node, replicas) in &stats.behind {
             let labels = [("node", node.to_string())];
             ConstGauge::new(*replicas).encode(family.encode_family(&labels)?)?;
         }
         let help = "Records that were deleted before a group read them";
         let mut family =
             encoder.encode_descriptor("group_records_missed", help, None, MetricType::Gauge)?;
-        for group in &figures.groups {
-            if let Some(lost) = &group.lost {
+        for group in &stats.groups {
+            if let Some(lost) = &group.missed {
                 let labels = [("group", group.name.as_str())];
                 ConstGauge::new(lost.records).encode(family.encode_family(&labels)?)?;
             }

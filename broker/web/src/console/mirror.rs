@@ -19,7 +19,7 @@ pub(super) fn look(node: &Node, topic: &str) -> Option<MirrorReport> {
     let known = context.look(|shard| GroupProgress::of(shard, &id, &metadata, is_wanted));
     let known = known.ok()??;
     let committed = &known.partitions.first()?.committed;
-    let silent_ms = (node.clock.steady().0 - committed.commit_timestamp.0).max(0);
+    let age_ms = (node.clock.steady().0 - committed.commit_timestamp.0).max(0);
     let state = serde_json::from_str(&committed.metadata).ok()?;
-    (silent_ms < FORGOTTEN_MS).then_some(MirrorReport { state, silent_ms })
+    (age_ms < FORGOTTEN_MS).then_some(MirrorReport { state, age_ms })
 }

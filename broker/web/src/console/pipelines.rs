@@ -1,9 +1,9 @@
-//! Figures of the pipelines in this process: the rates of their operators, and why records are rejected.
+//! Statistics of the pipelines in this process: the rates of their operators, and why records are rejected.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use vltava_coordinator::replay::payload;
-use vltava_findings::figures::{PipelineFigures, PipelineNode, rounded};
+use vltava_findings::stats::{PipelineNode, PipelineState, PipelineStats, rounded};
 use vltava_metadata::image::TopicKind;
 use vltava_node::Node;
 use vltava_node::partition::Partition;
@@ -23,24 +23,24 @@ const REASONS_MAX: usize = 10;
 /// How long missing records are reported.
 const MISSING_SHOWN_MS: u64 = 24 * 3_600_000;
 
-/// The figures of all pipelines. Reads files.
-pub(super) fn figures(
+/// The statistics of all pipelines. Reads files.
+pub(super) fn stats(
     node: &Node,
     statuses: Vec<PipelineStatus>,
     window: &Window,
     sizes: &HashMap<TopicName, u64>,
-) -> Vec<PipelineFigures> {
+) -> Vec<PipelineStats> {
     let with_state = |status: PipelineStatus| {
         // There is one changelog for each source topic.
         let sources: BTreeSet<_> = status.tasks.iter().map(|task| &task.topic).collect();
         let logs = sources.iter().map(|it| format!("{CHANGELOG_PREFIX}{}.{it}", status.name));
-        let kept_bytes = logs.filter_map(|log| sizes.get(&*log)).sum();
-        PipelineFigures { kept_bytes, ..of_one(node, status, window) }
+        let state_bytes = logs.filter_map(|log| sizes.get(&*log)).sum();
+        PipelineStats { state_bytes, ..of_one(node, status, window) }
     };
     statuses.into_iter().map(with_state).collect()
 }
 
-fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineFigures {
+fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats {
     let now = window.now.pipelines.get(&status.name);
     // A pipeline that was just started has no earlier counters.
     let before = window.before.pipelines.get(&status.name).or(now);
@@ -84,7 +84,7 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineFigur
     };
     let scattered = status.nodes.iter().filter(|node| node.scattered > 0);
     let came = nodes.iter().filter(|node| node.input.is_none() && node.operator != "dead_letters");
-    PipelineFigures {
+    PipelineStats {
         stopped: tasks.iter().find_map(|task| task.stopped.clone()),
         lag_records: tasks.iter().map(|task| task.lag).sum(),
         lag_ms: tasks.iter().map(|task: &TaskInfo| task.lag_ms).max().unwrap_or(0),
@@ -97,14 +97,20 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineFigur
         busy_share: per_s(&|it| it.busy_ms) / 1e3,
         writes: writes.cloned().collect::<BTreeSet<_>>().into_iter().collect(),
         reads: reads.into_iter().collect(),
-        kept_bytes: 0,
+        state_bytes: 0,
         deleted_unread: missing(|task| task.deleted_unread),
         lost_after_reading: missing(|task| task.lost_after_reading),
         group_taken: status.group_taken,
         scattered: scattered.map(|node| node.name.clone()).collect(),
         nodes,
         name: status.name,
-        state: status.state,
+        state: match status.state.as_str() {
+            "running" => PipelineState::Running,
+            "paused" => PipelineState::Paused,
+            "stopped" => PipelineState::Stopped,
+            "stuck" => PipelineState::Stuck,
+            _ => PipelineState::Other,
+        },
     }
 }
 

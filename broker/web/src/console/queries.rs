@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
-use vltava_findings::figures::NodeFigures;
 use vltava_findings::group_report::GroupReport;
 use vltava_findings::rules::About;
+use vltava_findings::stats::NodeStats;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
 use vltava_node::peers::hello::Purpose;
 use vltava_node::peers::request::{PeerApi, PeerRequest};
@@ -106,7 +106,7 @@ macro_rules! peer_request {
     };
 }
 
-peer_request!(Figures -> NodeFigures, ConsoleFigures);
+peer_request!(Figures -> NodeStats, ConsoleFigures);
 peer_request!(Topics -> Vec<TopicRow>, ConsoleTopics);
 peer_request!(TopicsNamed -> Vec<TopicRow>, ConsoleTopicsNamed);
 peer_request!(Topic -> TopicPart, ConsoleTopic);
@@ -126,8 +126,8 @@ impl PeerRequest for Search {
 }
 
 impl ConsoleQuery for Figures {
-    fn look_up(&self, console: &Console, _: &Weak<()>) -> NodeFigures {
-        NodeFigures::clone(&console.sampler.look())
+    fn look_up(&self, console: &Console, _: &Weak<()>) -> NodeStats {
+        NodeStats::clone(&console.sampler.look())
     }
 }
 
@@ -211,7 +211,7 @@ pub(super) struct Answers<T> {
     /// The result of this node comes first.
     pub(super) parts: Vec<T>,
     /// Live nodes that did not respond, or whose response could not be read.
-    pub(super) unheard: Vec<i32>,
+    pub(super) unresponsive: Vec<i32>,
 }
 
 impl Console {
@@ -224,16 +224,16 @@ impl Console {
             asked.spawn(async move { (node, peers.ask_as(caller, node, &query).await.ok()) });
         }
         let own = self.look_up(query).await;
-        let (mut parts, mut unheard) = (Vec::from_iter(own), Vec::new());
+        let (mut parts, mut unresponsive) = (Vec::from_iter(own), Vec::new());
         let mut others = asked.join_all().await;
         others.sort_by_key(|(node, _)| *node);
         for (node, answer) in others {
             match answer {
                 Some(part) => parts.push(part),
-                None => unheard.push(node.0),
+                None => unresponsive.push(node.0),
             }
         }
-        Answers { parts, unheard }
+        Answers { parts, unresponsive }
     }
 
     /// The other nodes of the cluster, live or not.

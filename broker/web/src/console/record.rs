@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use vltava_findings::figures::PipelineFigures;
+use vltava_findings::stats::PipelineStats;
 use vltava_metadata::security::Operation;
 use vltava_protocol::ids::{Offset, PartitionIndex};
 use vltava_streams::{NODE_HEADER, ORIGIN_HEADER, Pipeline, REASON_HEADER};
@@ -121,15 +121,15 @@ pub(super) async fn fate(
     let done: BTreeMap<&String, bool> =
         parts.iter().flat_map(|part| &part.pipelines).map(|(name, done)| (name, *done)).collect();
     let all = nodes.iter().flat_map(|node| &node.pipelines);
-    let known: BTreeMap<&String, &PipelineFigures> = all.map(|it| (&it.name, it)).collect();
+    let known: BTreeMap<&String, &PipelineStats> = all.map(|it| (&it.name, it)).collect();
     let outputs = if done.is_empty() {
         Vec::new()
     } else {
         outputs(console, &record, known.values().copied()).await
     };
     let pipelines = done.iter().map(|(name, is_done)| {
-        let figures = known.get(name).copied();
-        pipeline_fate(name, *is_done, &record, figures, &outputs)
+        let stats = known.get(name).copied();
+        pipeline_fate(name, *is_done, &record, stats, &outputs)
     });
     let groups = nodes.iter().flat_map(|node| &node.groups);
     let members: BTreeMap<_, _> = groups.map(|it| (&it.name, it.members)).collect();
@@ -148,7 +148,7 @@ pub(super) async fn fate(
 async fn outputs(
     console: &Arc<Console>,
     record: &RecordView,
-    pipelines: impl Iterator<Item = &PipelineFigures>,
+    pipelines: impl Iterator<Item = &PipelineStats>,
 ) -> Vec<RecordView> {
     let pipelines = pipelines.filter(|it| it.reads.contains(&record.topic));
     let topics: Vec<_> = pipelines.flat_map(|it| it.writes.iter().cloned()).collect();
@@ -181,10 +181,10 @@ fn pipeline_fate(
     name: &str,
     is_done: bool,
     record: &RecordView,
-    figures: Option<&PipelineFigures>,
+    stats: Option<&PipelineStats>,
     outputs: &[RecordView],
 ) -> PipelineTrace {
-    let writes = |topic: &String| figures.is_some_and(|it| it.writes.contains(topic));
+    let writes = |topic: &String| stats.is_some_and(|it| it.writes.contains(topic));
     let said = |of: &RecordView, name: &str| {
         of.headers.iter().find(|(header, _)| header == name).map(|(_, value)| value.clone())
     };

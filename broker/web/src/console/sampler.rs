@@ -1,14 +1,14 @@
-//! The figures of this node, computed only on request. There is no thread, no timer and no counter on the
+//! The statistics of this node, computed only on request. There is no thread, no timer and no counter on the
 //! request path, so an unused console costs nothing.
 //!
 //! The first request already returns everything that the logs, the coordinators and the disk provide. Only
 //! rates need an earlier sample (`samples`).
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use vltava_findings::figures::{GroupFigures, NodeFigures, UnevenTopic, rounded};
+use vltava_findings::stats::{GroupKind, GroupStats, NodeStats, UnevenTopic, rounded};
 use vltava_metadata::image::{PartitionImage, TopicImage, TopicKind};
 use vltava_node::Node;
 use vltava_node::partition::Partition;
@@ -25,7 +25,7 @@ use super::{clients, groups, pipelines, transactions};
 use crate::admin::health::health_problems;
 use crate::admin::progress::GroupProgress;
 
-/// Requests within this time get the same figures.
+/// Requests within this time get the same statistics.
 const SAMPLE_INTERVAL_MS: i64 = 1_000;
 /// With fewer records, partitions may be uneven by chance: producers fill one after the other.
 const UNEVEN_RECORDS_MIN: i64 = 100_000;
@@ -47,7 +47,7 @@ struct State {
     rhythms: Rhythms,
     first_commits: FirstCommits,
     formats: Formats,
-    figures: Arc<NodeFigures>,
+    stats: Arc<NodeStats>,
 }
 
 impl Sampler {
@@ -55,9 +55,9 @@ impl Sampler {
         Self { node, state: Mutex::default() }
     }
 
-    /// The latest figures. Reads files, so it must run on a thread that may block.
-    pub(super) fn look(&self) -> Arc<NodeFigures> {
-        self.with_recent(|state| state.figures.clone())
+    /// The latest statistics. Reads files, so it must run on a thread that may block.
+    pub(super) fn look(&self) -> Arc<NodeStats> {
+        self.with_recent(|state| state.stats.clone())
     }
 
     /// The latest counters, and earlier ones.
@@ -101,19 +101,19 @@ impl Sampler {
         let window = state.samples.window();
         let group = |group: &GroupProgress| {
             let lag_ms = state.time_lags.ms(&group.id);
-            let figures = groups::figures(node, group, lag_ms, &state.rhythms, &window);
+            let stats = groups::stats(node, group, lag_ms, &state.rhythms, &window);
             let uncommitted = state.first_commits.missing(&group.id);
             // Pipelines commit their offsets as groups do.
-            let is_pipeline = statuses.iter().any(|status| status.name == figures.name);
-            let state = if is_pipeline { "Pipeline".to_owned() } else { figures.state };
-            GroupFigures { state, uncommitted, ..figures }
+            let is_pipeline = statuses.iter().any(|status| status.name == stats.name);
+            let kind = if is_pipeline { GroupKind::Pipeline } else { stats.kind };
+            GroupStats { kind, uncommitted, ..stats }
         };
         let mut groups: Vec<_> = groups.iter().map(group).collect();
         groups.sort_by(|a, b| a.name.cmp(&b.name));
         let (total, total_before) = (window.now.total, window.before.total);
         let per_s =
             |of: fn(TrafficCounts) -> u64| window.per_s(of(total).saturating_sub(of(total_before)));
-        state.figures = Arc::new(NodeFigures {
+        state.stats = Arc::new(NodeStats {
             node: node.node_id.0,
             now_ms: node.clock.now().0,
             measured_ms: window.ms(),
@@ -123,7 +123,7 @@ impl Sampler {
             bytes_out_per_s: per_s(|it| it.bytes_out),
             history_in: state.samples.history(),
             connections: node.metrics.connections.open.get(),
-            disk: disk::figures(node, &window, &survey.growth, &survey.sizes),
+            disk: disk::stats(node, &window, &survey.growth, &survey.sizes),
             leaderless: survey.leaderless(),
             leads: survey.leads,
             replicas: survey.replicas,
@@ -131,9 +131,9 @@ impl Sampler {
             uneven: survey.uneven(&window),
             behind: survey.behind,
             groups,
-            pipelines: pipelines::figures(node, statuses, &window, &survey.sizes),
-            clients: clients::figures(node, &window, &mut state.formats),
-            transactions: transactions::figures(node),
+            pipelines: pipelines::stats(node, statuses, &window, &survey.sizes),
+            clients: clients::stats(node, &window, &mut state.formats),
+            transactions: transactions::stats(node),
         });
     }
 }
@@ -150,7 +150,7 @@ struct Survey<'a> {
     /// Records by partition, of topics whose first partition is led here.
     records: HashMap<TopicName, Vec<(PartitionIndex, i64)>>,
     growth: Vec<Growth>,
-    behind: BTreeMap<i32, u64>,
+    behind: Vec<(i32, u64)>,
     leads: u64,
     replicas: u64,
     moving: u64,
@@ -167,7 +167,7 @@ impl<'a> Survey<'a> {
             sizes: HashMap::new(),
             records: HashMap::new(),
             growth: Vec::new(),
-            behind: BTreeMap::new(),
+            behind: Vec::new(),
             leads: 0,
             replicas: 0,
             moving: 0,
@@ -199,7 +199,10 @@ impl<'a> Survey<'a> {
     fn compare_replicas(&mut self, partition: &Partition) {
         let in_sync = partition.in_sync_nodes();
         for node in partition.nodes().iter().filter(|node| !in_sync.contains(node)) {
-            *self.behind.entry(node.0).or_default() += 1;
+            match self.behind.binary_search_by_key(&node.0, |(node, _)| *node) {
+                Ok(at) => self.behind[at].1 += 1,
+                Err(at) => self.behind.insert(at, (node.0, 1)),
+            }
         }
         let image = self.node.follower.image();
         let topic = image.topic(&partition.tp().topic);

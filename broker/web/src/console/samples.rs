@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use vltava_coordinator::group::ids::GroupId;
-use vltava_findings::figures::rounded;
+use vltava_findings::stats::rounded;
 use vltava_node::partition::Partition;
 use vltava_node::telemetry::metrics::clients::ClientCounts;
 use vltava_protocol::ids::TopicName;

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use vltava_findings::figures::rounded;
 use vltava_findings::mirror::MirrorReport;
+use vltava_findings::stats::rounded;
 use vltava_metadata::image::{TopicImage, TopicKind};
 use vltava_node::Node;
 use vltava_protocol::ids::PartitionIndex;

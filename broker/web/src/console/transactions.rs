@@ -3,19 +3,19 @@
 use std::cmp::Reverse;
 
 use vltava_coordinator::transaction::records::{TransactionMetadata, TransactionState};
-use vltava_findings::figures::TransactionFigures;
+use vltava_findings::stats::TransactionStats;
 use vltava_metadata::image::TopicKind;
 use vltava_node::Node;
 
 /// Younger transactions are normal: the usual timeout of producers is a minute.
 const OPEN_MS_MIN: i64 = 60_000;
-/// Transactions in the figures of a node.
+/// Transactions in the statistics of a node.
 const TRANSACTIONS_MAX: usize = 20;
 /// Topics that are listed for a transaction.
 const TOPICS_MAX: usize = 20;
 
 /// The oldest open transactions that this node coordinates.
-pub(super) fn figures(node: &Node) -> Vec<TransactionFigures> {
+pub(super) fn stats(node: &Node) -> Vec<TransactionStats> {
     let now = node.clock.steady();
     let mut open = Vec::new();
     for context in node.transactions.contexts() {
@@ -36,11 +36,11 @@ pub(super) fn figures(node: &Node) -> Vec<TransactionFigures> {
     open
 }
 
-fn of(id: &str, metadata: &TransactionMetadata, open_ms: i64) -> TransactionFigures {
+fn of(id: &str, metadata: &TransactionMetadata, open_ms: i64) -> TransactionStats {
     let topics = metadata.partitions.iter().map(|partition| &partition.topic);
     let mut topics: Vec<_> = topics.filter(|topic| !TopicKind::of(topic).is_internal()).collect();
     topics.dedup();
-    TransactionFigures {
+    TransactionStats {
         transactional_id: id.to_owned(),
         producer_id: metadata.producer_id.0,
         is_ending: metadata.state.is_prepared(),

@@ -1,4 +1,4 @@
-//! Identifies the user behind a request of the console, and filters the figures by the user's rights.
+//! Identifies the user behind a request of the console, and filters the statistics by the user's rights.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use serde_json::json;
-use vltava_findings::figures::NodeFigures;
+use vltava_findings::stats::NodeStats;
 use vltava_metadata::security::{Operation, Principal, Resource, TopicKey};
 use vltava_node::access::Metadata;
 
@@ -58,32 +58,32 @@ pub(super) async fn log_in(
     }
 }
 
-/// The figures that a caller may see. The right to describe the cluster grants everything but records.
+/// The statistics that a caller may see. The right to describe the cluster grants everything but records.
 pub(super) fn visible(
-    mut figures: NodeFigures,
+    mut stats: NodeStats,
     metadata: &Metadata<'_>,
     sees_records: bool,
-) -> NodeFigures {
+) -> NodeStats {
     let may_read =
         |name: &str| metadata.may(Operation::Read, Resource::Topic(TopicKey::Name(name)));
-    for uneven in &mut figures.uneven {
+    for uneven in &mut stats.uneven {
         uneven.key = uneven.key.take().filter(|_| sees_records && may_read(&uneven.topic));
     }
     if metadata.may(Operation::Describe, Resource::Cluster) {
-        return figures;
+        return stats;
     }
     let sees_group = |name: &str| metadata.may(Operation::Describe, Resource::Group(name));
     let sees_topic =
         |name: &str| metadata.may(Operation::Describe, Resource::Topic(TopicKey::Name(name)));
-    figures.groups.retain(|group| sees_group(&group.name));
-    figures.pipelines.retain(|pipeline| sees_group(&pipeline.name));
-    figures.uneven.retain(|uneven| sees_topic(&uneven.topic));
-    figures.transactions.retain(|transaction| {
+    stats.groups.retain(|group| sees_group(&group.name));
+    stats.pipelines.retain(|pipeline| sees_group(&pipeline.name));
+    stats.uneven.retain(|uneven| sees_topic(&uneven.topic));
+    stats.transactions.retain(|transaction| {
         let id = Resource::TransactionalId(&transaction.transactional_id);
         metadata.may(Operation::Describe, id)
     });
-    figures.clients.clear();
-    figures.problems.clear();
-    figures.disk = vltava_findings::figures::DiskFigures::default();
-    figures
+    stats.clients.clear();
+    stats.problems.clear();
+    stats.disk = vltava_findings::stats::DiskStats::default();
+    stats
 }

@@ -1,7 +1,7 @@
 //! Watches the cluster while nobody looks: findings come to the operator.
 //!
 //! ```text
-//! figures of all nodes ──▶ findings ──▶ begun, or over ──▶ log · webhook · journal · /metrics
+//! statistics of all nodes ──▶ findings ──▶ begun, or over ──▶ log · webhook · journal · /metrics
 //! metadata, clients ─────▶ changes ──────────────────────▶ journal
 //! lags ──────────────────▶ the greatest of each minute ──▶ journal
 //! ```
@@ -163,9 +163,9 @@ impl Watcher {
         events.sort_by_key(|event| std::cmp::Reverse(event.at_ms));
         let told = history::open(&events).into_iter().map(|event| {
             let key = (event.rule, event.about.labels());
-            let Event { since_ms, rule, title, why, about, .. } = event;
-            let level = event.level.unwrap_or(Level::Watch);
-            let finding = Finding { level, rule, title, why, steps: Vec::new(), about };
+            let Event { since_ms, rule, title, cause, about, .. } = event;
+            let level = event.level.unwrap_or(Level::Info);
+            let finding = Finding { level, rule, title, cause, steps: Vec::new(), about };
             (key, Open { finding, since_ms, seen: LOOKS, missed: 0 })
         });
         self.open.0.lock().extend(told);
@@ -273,7 +273,7 @@ impl Event {
             level: None,
             rule: Rule::Other,
             title: format!("Node {node} became the controller"),
-            why: String::new(),
+            cause: String::new(),
             command: None,
             about: About::Node(node.0),
         }
@@ -287,20 +287,20 @@ impl Event {
             level: Some(finding.level),
             rule: finding.rule,
             title: finding.title.clone(),
-            why: finding.why.clone(),
+            cause: finding.cause.clone(),
             command: finding.steps.first().map(|step| step.command.clone()),
             about: finding.about.clone(),
         }
     }
 
     fn log(&self) {
-        let Self { title, why, .. } = self;
+        let Self { title, cause, .. } = self;
         match (self.what, self.level) {
-            (What::Begun, Some(Level::Now | Level::Soon)) => {
+            (What::Begun, Some(Level::Critical | Level::Warning)) => {
                 let command = self.command.as_deref().unwrap_or_default();
-                tracing::warn!(finding = ?self.rule, %command, "{title}. {why}");
+                tracing::warn!(finding = ?self.rule, %command, "{title}. {cause}");
             }
-            (What::Begun, _) => tracing::info!(finding = ?self.rule, "{title}. {why}"),
+            (What::Begun, _) => tracing::info!(finding = ?self.rule, "{title}. {cause}"),
             (What::Over, _) => {
                 let lasted_s = (self.at_ms - self.since_ms) / 1000;
                 tracing::info!(finding = ?self.rule, lasted_s, "no longer: {title}");
@@ -322,7 +322,7 @@ impl Collector for FindingMetrics {
         for ((rule, (kind, name)), known) in &*open.0.lock() {
             if known.has_begun() {
                 let (rule, level) = (rule.name(), known.finding.level.name());
-                let labels = [("level", level), ("rule", &rule), ("kind", kind), ("name", name)];
+                let labels = [("level", level), ("rule", rule), ("kind", kind), ("name", name)];
                 ConstGauge::new(1_u64).encode(family.encode_family(&labels)?)?;
             }
         }
@@ -338,10 +338,10 @@ mod tests {
     fn a_finding_is_told_once_and_its_end_too() {
         let open = OpenFindings::default();
         let lag = |title: &str| Finding {
-            level: Level::Soon,
+            level: Level::Warning,
             rule: Rule::GroupBehind,
             title: title.to_owned(),
-            why: String::new(),
+            cause: String::new(),
             steps: Vec::new(),
             about: About::Group("mailer".to_owned()),
         };
@@ -355,7 +355,7 @@ mod tests {
         assert_eq!(open.all(3)[0].title, "30 s");
         assert_eq!(told(&[], 4), []);
         assert_eq!(told(&[lag("40 s")], 5), [], "it was gone for a moment");
-        let worse = Finding { level: Level::Now, ..lag("50 s") };
+        let worse = Finding { level: Level::Critical, ..lag("50 s") };
         assert_eq!(told(&[worse], 6), [(What::Begun, "50 s".to_owned())]);
         assert_eq!(told(&[], 7), []);
         assert_eq!(told(&[], 8), [(What::Over, "50 s".to_owned())]);

@@ -81,7 +81,7 @@ pub(super) fn finding() -> Tested {
     );
     let (_, metrics) = request(&broker, "GET", "/metrics", "")?;
     let finding =
-        r#"vltava_finding{level="soon",rule="RecordsMissed",kind="group",name="mailer"} 1"#;
+        r#"vltava_finding{level="warning",rule="RecordsMissed",kind="group",name="mailer"} 1"#;
     assert!(metrics.contains(finding), "{metrics}");
     assert!(metrics.contains(r#"vltava_group_records_missed{group="mailer"} 6"#), "{metrics}");
     assert!(

@@ -42,7 +42,7 @@ pub(super) fn are_reported() -> Tested {
     hanging.subscribe(&[&payments])?;
 
     let mut missing = BTreeSet::from([
-        "Records of meter are 2 days old when they come".to_owned(),
+        "Records of meter are 2 days old when they arrive".to_owned(),
         format!("gateway writes records to {payments} that are not JSON"),
         "hanging has never committed an offset".to_owned(),
         "newcomer connects".to_owned(),

@@ -143,7 +143,7 @@ fn missed_records_are_reported_with_cause_and_command(broker: &Broker) -> Tested
     })?;
     let title = finding["title"].as_str().ok_or("no title")?;
     assert!(title.ends_with("has missed 5 records"), "{finding:#}");
-    let why = finding["why"].as_str().ok_or("no cause")?;
+    let why = finding["cause"].as_str().ok_or("no cause")?;
     assert!(
         why.contains(&format!("5 records of {topic} were deleted before it read them")),
         "{why}"
@@ -168,7 +168,7 @@ pub(super) fn uneven_partitions() -> Tested {
         let findings = overview["findings"].as_array().ok_or("no findings")?;
         let title = format!("The partitions of {topic} are uneven");
         let found = findings.iter().find(|it| it["title"] == *title);
-        let why = found.and_then(|it| it["why"].as_str());
+        let why = found.and_then(|it| it["cause"].as_str());
         assert!(why.is_none_or(|why| why.starts_with("Partition 0 of 3 has 100 %")), "{why:?}");
         Ok(found.is_some())
     })

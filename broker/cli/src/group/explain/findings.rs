@@ -7,7 +7,7 @@ use vltava_client::group::share::SHARE;
 use vltava_findings::group_report::{
     BacklogReport, GroupReport, HeldReport, RebalanceReport, SharedReport,
 };
-use vltava_findings::words::{plural, span};
+use vltava_findings::text::{duration, plural};
 
 /// The lag of one member, and its part in rebalances.
 #[derive(Serialize)]
@@ -82,7 +82,7 @@ impl Findings {
         let mut sentences = Vec::new();
         if report.lag_records > 0 {
             let time = if report.lag_ms > 0 {
-                format!(", and the oldest unread one is {} old", span(report.lag_ms))
+                format!(", and the oldest unread one is {} old", duration(report.lag_ms))
             } else {
                 String::new()
             };
@@ -143,12 +143,12 @@ fn why_waiting(shared: &SharedReport) -> impl Iterator<Item = String> {
         )
     });
     let delayed = shared.next_due_in_ms.map(|ms| {
-        format!("{} delayed; the next one is due in {}", plural(*delayed, "record"), span(ms))
+        format!("{} delayed; the next one is due in {}", plural(*delayed, "record"), duration(ms))
     });
     let held = shared.first_held.as_ref().map(|HeldReport { offset, member_id, locked_ms }| {
         format!(
             "offset {offset} is held by {member_id}, whose lock expires in {}",
-            span(*locked_ms)
+            duration(*locked_ms)
         )
     });
     let reasons =
@@ -163,7 +163,7 @@ fn is_rebalancing(report: &GroupReport) -> bool {
 
 /// How long a rebalance has lasted, and which members it waits for, as far as known.
 fn awaited(report: &GroupReport) -> String {
-    let since = report.rebalancing_ms.map(|ms| format!(" for {}", span(ms)));
+    let since = report.rebalancing_ms.map(|ms| format!(" for {}", duration(ms)));
     let mut missing = report.members.iter().filter(|member| member.is_awaited);
     let who = missing.next().map(|first| match missing.count() {
         0 => format!(", waiting for {}", first.member_id),

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use vltava_findings::figures::NodeFigures;
 use vltava_findings::rules::{About, Rule};
-use vltava_findings::words::{list, name, plural};
+use vltava_findings::stats::NodeStats;
+use vltava_findings::text::{list, name, plural};
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::layers::Overrides;
 use vltava_metadata::config::resource::ResourceKind;
@@ -33,7 +33,7 @@ impl Seen {
     pub(super) fn changes(
         &mut self,
         image: &Arc<MetadataImage>,
-        nodes: &[NodeFigures],
+        nodes: &[NodeStats],
         now_ms: i64,
     ) -> Vec<Event> {
         let before = self.image.replace(Arc::clone(image));
@@ -46,7 +46,7 @@ impl Seen {
             level: None,
             rule: Rule::Other,
             title,
-            why: String::new(),
+            cause: String::new(),
             command: None,
             about,
         };
@@ -54,7 +54,7 @@ impl Seen {
     }
 
     /// Clients with other software than before: somebody has deployed them.
-    fn of_clients(&mut self, nodes: &[NodeFigures]) -> Changes {
+    fn of_clients(&mut self, nodes: &[NodeStats]) -> Changes {
         let mut changes = Changes::new();
         for client in nodes.iter().flat_map(|node| &node.clients) {
             if client.software.is_empty() || self.software.len() >= CLIENTS_MAX {

@@ -26,17 +26,12 @@ pub struct Event {
     pub at_ms: i64,
     pub what: What,
     /// When a finding began.
-    #[serde(default)]
     pub since_ms: i64,
-    #[serde(default)]
     pub level: Option<Level>,
-    #[serde(default)]
     pub rule: Rule,
     pub title: String,
-    #[serde(default)]
-    pub why: String,
+    pub cause: String,
     /// The first recommendation.
-    #[serde(default)]
     pub command: Option<String>,
     pub about: About,
 }
@@ -168,7 +163,7 @@ mod tests {
             level: None,
             rule: Rule::Other,
             title: "orders was created\n".to_owned(),
-            why: String::new(),
+            cause: String::new(),
             command: None,
             about: About::Topic("orders".to_owned()),
         };

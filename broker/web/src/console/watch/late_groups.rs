@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use vltava_findings::figures::NodeFigures;
 use vltava_findings::rules::LATE_MS;
+use vltava_findings::stats::NodeStats;
 
 use super::journal::Entry;
 
@@ -37,7 +37,7 @@ pub(super) struct Minute {
 
 impl Minute {
     /// Notes the lags now. Returns the last minute when it is over.
-    pub(super) fn note(&mut self, nodes: &[NodeFigures], now_ms: i64) -> Option<LateGroups> {
+    pub(super) fn note(&mut self, nodes: &[NodeStats], now_ms: i64) -> Option<LateGroups> {
         let at_ms = now_ms / MINUTE_MS * MINUTE_MS;
         let new = LateGroups { at_ms, ..LateGroups::default() };
         let over = (at_ms != self.late.at_ms).then(|| std::mem::replace(&mut self.late, new));
@@ -63,7 +63,7 @@ impl Minute {
 
 #[cfg(test)]
 mod tests {
-    use vltava_findings::figures::GroupFigures;
+    use vltava_findings::stats::GroupStats;
 
     use super::*;
 
@@ -72,8 +72,8 @@ mod tests {
         let mut minute = Minute::default();
         let mut note = |now_ms, lag_ms| {
             let name = "mailer".to_owned();
-            let groups = vec![GroupFigures { name, lag_ms, ..GroupFigures::default() }];
-            minute.note(&[NodeFigures { groups, ..NodeFigures::default() }], now_ms)
+            let groups = vec![GroupStats { name, lag_ms, ..GroupStats::default() }];
+            minute.note(&[NodeStats { groups, ..NodeStats::default() }], now_ms)
         };
         assert_eq!(note(60_000, 20_000), None);
         assert_eq!(note(65_000, 50_000), None);

@@ -99,7 +99,7 @@ impl Webhook {
         let text = if is_over {
             format!("No longer: {}", event.title)
         } else {
-            format!("*{}*\n{}{command}", event.title, event.why)
+            format!("*{}*\n{}{command}", event.title, event.cause)
         };
         json!({
             "text": text,
@@ -110,7 +110,7 @@ impl Webhook {
                 "summary": event.title,
                 "source": "vltava",
                 "severity": severity(event.level),
-                "custom_details": { "why": event.why, "command": event.command },
+                "custom_details": { "cause": event.cause, "command": event.command },
             },
         })
     }
@@ -127,7 +127,7 @@ fn alert(event: &Event) -> Value {
         },
         "annotations": {
             "summary": event.title,
-            "description": event.why,
+            "description": event.cause,
             "command": event.command.clone().unwrap_or_default(),
         },
     })
@@ -135,11 +135,7 @@ fn alert(event: &Event) -> Value {
 
 /// Names that PagerDuty knows.
 fn severity(level: Option<Level>) -> &'static str {
-    match level {
-        Some(Level::Now) => "critical",
-        Some(Level::Soon) => "warning",
-        _ => "info",
-    }
+    level.unwrap_or(Level::Info).name()
 }
 
 #[cfg(test)]
@@ -154,10 +150,10 @@ mod tests {
             at_ms: 5,
             what: What::Begun,
             since_ms: 1,
-            level: Some(Level::Now),
+            level: Some(Level::Critical),
             rule: Rule::GroupStuck,
             title: "mailer is stuck".to_owned(),
-            why: "It does not go on.".to_owned(),
+            cause: "It does not go on.".to_owned(),
             command: Some("vltava group explain mailer".to_owned()),
             about: About::Group("mailer".to_owned()),
         };

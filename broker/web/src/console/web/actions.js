@@ -6,7 +6,7 @@ async function ask(action) {
   const said = h("div", null, h("p", { class: "soft" }, "Loading…"));
   const go = h("button", { type: "button", class: "main", disabled: "" }, "Apply");
   const cancel = h("button", { type: "button", onclick: () => dialog.close() }, "Cancel");
-  const dialog = h("dialog", { class: "act", "aria-label": "Confirm a change" }, h("h2", null, "This will change"), said, h("p", null, go, " ", cancel));
+  const dialog = h("dialog", { class: "action", "aria-label": "Confirm a change" }, h("h2", null, "This will change"), said, h("p", null, go, " ", cancel));
   dialog.onclose = () => dialog.remove();
   document.body.append(dialog);
   dialog.showModal();
@@ -34,4 +34,4 @@ async function ask(action) {
 
 /** A button, if the visitor may do this. */
 export const act = (action, text = "Apply…") =>
-  action && h("button", { type: "button", class: "act", onclick: () => ask(action) }, text);
+  action && h("button", { type: "button", class: "action", onclick: () => ask(action) }, text);

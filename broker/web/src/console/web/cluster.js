@@ -11,7 +11,7 @@ export async function cluster() {
   const there = c.nodes.filter((node) => node.is_there).length;
   const known = (value, show) => (value == null ? "unknown" : show(value));
   const row = (node) => [
-    [sign(node.is_there ? (node.behind ? "watch" : "fine") : "act"), ` Node ${node.node}`],
+    [sign(node.is_there ? (node.behind ? "info" : "ok") : "critical"), ` Node ${node.node}`],
     node.is_there ? (node.behind ? `${plural(node.behind, "replica")} out of sync` : "in sync") : "down",
     known(node.leads, count),
     known(node.replicas, count),
@@ -23,7 +23,7 @@ export async function cluster() {
   const isClosed = c.clients.some((it) => it.user && it.user !== "ANONYMOUS");
   const client = (it) => [
     it.client_id || "(no name)",
-    ...(isClosed ? [it.user === "ANONYMOUS" ? h("span", { class: "watch" }, "no login") : it.user] : []),
+    ...(isClosed ? [it.user === "ANONYMOUS" ? h("span", { class: "info" }, "no login") : it.user] : []),
     it.writes.length
       ? it.writes.map((topic, at) => [at ? ", " : "", h("a", { href: link("topic", topic) }, topic)])
       : h("span", { class: "soft" }, "nothing"),

@@ -150,7 +150,7 @@ function pipelineFate(fate, query) {
   return h(
     "li",
     null,
-    sign(fate.reason ? "watch" : fate.is_done ? "fine" : "wait"),
+    sign(fate.reason ? "info" : fate.is_done ? "ok" : "pending"),
     h("a", { href: "#/pipelines" }, fate.pipeline),
     ` ${said}`,
     made > 0 && h("ul", null, fate.outputs.map(output)),
@@ -163,7 +163,7 @@ function readerFate(fate) {
   return h(
     "li",
     null,
-    sign(fate.has_read ? "fine" : fate.has_members ? "wait" : "act"),
+    sign(fate.has_read ? "ok" : fate.has_members ? "pending" : "critical"),
     h("a", { href: link("group", fate.group) }, fate.group),
     ` ${fate.has_read ? "has read it" : unread}`,
   );

@@ -1,6 +1,6 @@
 // A map of producers, topics, pipelines and groups.
 import { h } from "./dom.js";
-import { link, note } from "./parts.js";
+import { isUrgent, link, note } from "./parts.js";
 import { api, bytes, count, plural, rate, span } from "./words.js";
 
 const WIDTH = 1160;
@@ -31,7 +31,7 @@ function graph(f) {
   for (const p of f.pipelines) box("pipeline", p.name, 2, `${rate(p.records_per_s)}, ${late(p.lag_ms)}`, p.stopped);
   for (const g of f.groups) {
     const sub = g.members ? late(g.lag_ms) : "no members";
-    box("group", g.name, heads.length - 1, sub, g.urgency === "act" || g.lag_ms > LATE_MS);
+    box("group", g.name, heads.length - 1, sub, isUrgent(g.level) || g.lag_ms > LATE_MS);
   }
   const join = (a, b, flow) => {
     const old = lines.find((line) => line.a === a && line.b === b);
@@ -189,7 +189,7 @@ function draw(f) {
       { svg: true, href: it.href, "data-id": it.id, "data-row": "", "aria-label": `${it.name}, ${it.sub}`, ...lights },
       h("rect", { x: at, y: it.y, width: BOX.width, height: BOX.height, rx: 8 }),
       h("text", { class: "name", x: at + 12, y: it.y + 17 }, name),
-      h("text", { class: it.isLate ? "sub late-act" : "sub", x: at + 12, y: it.y + 33 }, it.sub),
+      h("text", { class: it.isLate ? "sub urgent" : "sub", x: at + 12, y: it.y + 33 }, it.sub),
     );
   };
   const svg = h(
@@ -215,7 +215,7 @@ function line(f, t) {
   ];
   const reader = ([name, late], at) => [
     at ? ", " : "",
-    late ? h("span", { class: late.urgency === "fine" ? "watch" : late.urgency }, `${name} (${span(late.lag_ms)} behind)`) : name,
+    late ? h("span", { class: late.level ?? "info" }, `${name} (${span(late.lag_ms)} behind)`) : name,
   ];
   return h(
     "li",

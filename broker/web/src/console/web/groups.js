@@ -26,7 +26,7 @@ function members(report, hung) {
     const reads = member.assignment.map((it) => `${it.topic} ${it.partitions.join(", ")}`).join("; ");
     const stuck = hung.find((it) => it.client_id === member.client_id);
     return [
-      stuck ? [sign("act"), ` ${member.client_id} has committed nothing for ${span(stuck.silent_ms)}`] : member.client_id,
+      stuck ? [sign("warning"), ` ${member.client_id} has committed nothing for ${span(stuck.idle_ms)}`] : member.client_id,
       reads || "nothing (more members than partitions)",
       count(own.reduce((sum, offset) => sum + (offset.lag_records ?? 0), 0)),
       span(Math.max(0, ...own.map((offset) => offset.lag_ms ?? 0))),

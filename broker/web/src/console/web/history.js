@@ -1,14 +1,14 @@
 // What was wrong at a time, what happened before it, and which groups were late that day.
 import { h } from "./dom.js";
-import { command, link, note, sign } from "./parts.js";
+import { command, isUrgent, link, note, sign } from "./parts.js";
 import { DAY, api, list, minute, plural, span, when } from "./words.js";
 
 const KINDS = { begun: "Began", over: "Over", changed: "Changed" };
 const HOUR = 3600e3;
 
 function row(event) {
-  const isUrgent = event.what === "begun" && event.level !== "watch";
-  const kind = event.what === "begun" ? (isUrgent ? "act" : "watch") : event.what === "over" ? "fine" : "wait";
+  const needsAction = event.what === "begun" && isUrgent(event.level);
+  const kind = event.what === "begun" ? event.level : event.what === "over" ? "ok" : "pending";
   const lasted = event.what === "over" && ` It lasted ${span(event.at_ms - event.since_ms)}.`;
   return h(
     "li",
@@ -19,9 +19,9 @@ function row(event) {
       null,
       h("p", { class: "soft" }, `${when(event.at_ms)} · ${KINDS[event.what]}`),
       h("h2", null, h("a", { href: link(event.about.kind, event.about.name), "data-row": "" }, event.title)),
-      event.what === "begun" && h("p", null, event.why),
+      event.what === "begun" && h("p", null, event.cause),
       lasted && h("p", null, lasted),
-      isUrgent && event.command && h("details", null, h("summary", null, "What to do"), command(event.command)),
+      needsAction && event.command && h("details", null, h("summary", null, "What to do"), command(event.command)),
     ),
   );
 }
@@ -84,13 +84,13 @@ function lags({ late, from_ms: from, point_ms: point, events }, at) {
 export async function history(query) {
   const at = query.get("at") && Number(query.get("at"));
   const past = await api("history", { at });
-  const { open, events, late, unheard } = past;
+  const { open, events, late, unresponsive } = past;
   return [
     "History",
     h("h1", null, at ? `${when(at)}: ${open.length ? plural(open.length, "finding") : "no findings"}` : "History"),
     choice(at),
-    unheard.length > 0 &&
-      h("p", null, h("strong", null, `The part of ${list(unheard.map((node) => `node ${node}`))} is missing.`)),
+    unresponsive.length > 0 &&
+      h("p", null, h("strong", null, `The part of ${list(unresponsive.map((node) => `node ${node}`))} is missing.`)),
     at && open.length > 0 && rows(open),
     late.length > 0 && [h("h2", null, "Late groups"), lags(past, at)],
     h("h2", null, at ? "Before that" : "Events"),

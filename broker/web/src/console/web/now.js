@@ -1,10 +1,10 @@
 // The overview: problems first.
 import { h } from "./dom.js";
-import { findings, lateness, spark } from "./parts.js";
+import { findings, isUrgent, lateness, spark } from "./parts.js";
 import { DAY, api, bytes, count, list, plural, rate, span } from "./words.js";
 
 function headline(all) {
-  const urgent = all.filter((finding) => finding.level !== "watch").length;
+  const urgent = all.filter((finding) => isUrgent(finding.level)).length;
   if (urgent) return `${plural(urgent, "problem")} to fix`;
   return all.length ? `No urgent problems, ${plural(all.length, "suggestion")}` : "No problems";
 }
@@ -13,11 +13,11 @@ function lead(o) {
   const groups = o.groups_total
     ? `${count(o.groups_total - o.groups_late)} of ${plural(o.groups_total, "group")} up to date.`
     : "No consumer groups yet.";
-  const unheard = o.unheard.map((node) => `node ${node}`);
+  const unresponsive = o.unresponsive.map((node) => `node ${node}`);
   return [
     `${groups} ${plural(o.topics, "topic")} with ${plural(o.partitions, "partition")}.`,
-    unheard.length > 0 &&
-      h("strong", null, ` Data of ${list(unheard)} is missing, because there was no response in time.`),
+    unresponsive.length > 0 &&
+      h("strong", null, ` Data of ${list(unresponsive)} is missing, because there was no response in time.`),
   ];
 }
 
@@ -37,7 +37,7 @@ function facts(o) {
       fact("Records in", rate(o.records_in_per_s), spark(o.history_in), peak(o.history_in)),
       fact("Written, read", bytes(o.bytes_in_per_s), small("/s, "), bytes(o.bytes_out_per_s), small("/s")),
     ],
-    fact(o.nodes > 1 ? `Disk of node ${o.fullest}` : "Disk", bytes(o.free_bytes), small(" free", h("br"), lasts)),
+    fact(o.nodes > 1 ? `Disk of node ${o.fullest_node}` : "Disk", bytes(o.free_bytes), small(" free", h("br"), lasts)),
     fact("Connections", count(o.connections)),
     fact("Nodes", h("a", { href: "#/cluster" }, count(o.nodes))),
   );

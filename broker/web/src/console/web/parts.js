@@ -3,11 +3,16 @@ import { act } from "./actions.js";
 import { h } from "./dom.js";
 import { DAY, encode, rate, span } from "./words.js";
 
+/** Whether a finding of this level needs an operator. */
+export const isUrgent = (level) => level === "critical" || level === "warning";
+
+const TRIANGLE = "M8 0l8 14.5H0z";
 const SIGNS = {
-  act: "M8 0l8 14.5H0z",
-  watch: "M8 0l8 8-8 8-8-8z",
-  wait: "M8 2a6 6 0 110 12A6 6 0 018 2zm0 2a4 4 0 100 8 4 4 0 000-8z",
-  fine: "M6.2 13.5L.8 8.2l2-2 3.4 3.3L13.2 2.6l2 2z",
+  critical: TRIANGLE,
+  warning: TRIANGLE,
+  info: "M8 0l8 8-8 8-8-8z",
+  pending: "M8 2a6 6 0 110 12A6 6 0 018 2zm0 2a4 4 0 100 8 4 4 0 000-8z",
+  ok: "M6.2 13.5L.8 8.2l2-2 3.4 3.3L13.2 2.6l2 2z",
 };
 
 /** A sign differs in its shape, not in its colour alone. */
@@ -45,18 +50,17 @@ const tied = (text) => text.replace(/(\d) (?=%|(ms|s|min|h|[kMGT]?B)\b)/g, "$1\u
 /** Findings whose commands are shown at once. */
 const OPEN_FINDINGS = 2;
 
-function finding({ level, title, why, steps: todo, about }, at) {
-  const isUrgent = level !== "watch";
+function finding({ level, title, cause, steps: todo, about }, at) {
   return h(
     "li",
     null,
-    sign(isUrgent ? "act" : "watch"),
+    sign(level),
     h(
       "div",
       null,
       h("h2", null, h("a", { href: link(about.kind, about.name), "data-row": "" }, title)),
-      h("p", null, tied(why)),
-      isUrgent && at < OPEN_FINDINGS ? steps(todo) : h("details", null, h("summary", null, "What to do"), steps(todo)),
+      h("p", null, tied(cause)),
+      isUrgent(level) && at < OPEN_FINDINGS ? steps(todo) : h("details", null, h("summary", null, "What to do"), steps(todo)),
     ),
   );
 }
@@ -112,7 +116,7 @@ export function lateness(groups, edge) {
       h("a", { href: link("group", group.name), "data-row": "", title: group.name }, group.name),
       h(
         "svg",
-        { class: group.urgency, "aria-hidden": "true" },
+        { class: group.level ?? "ok", "aria-hidden": "true" },
         edge && h("rect", { class: "gone", x: 0, width: x(edge), y: 0, height: 18 }),
         h("line", { class: "bed", x1: 0, x2: "100%", y1: 9, y2: 9 }),
         h("line", { class: "run", x1: x(group.lag_ms), x2: "100%", y1: 9, y2: 9 }),

@@ -18,11 +18,11 @@ const DOES = {
 const DEEPEST = 4;
 
 function state(pipeline) {
-  if (pipeline.stopped) return h("p", { class: "act" }, pipeline.stopped);
+  if (pipeline.stopped) return h("p", { class: "critical" }, pipeline.stopped);
   const lag = pipeline.lag_ms < 1000 ? "up to date" : `${span(pipeline.lag_ms)} behind`;
   const runs = `${pipeline.state[0].toUpperCase()}${pipeline.state.slice(1)}, ${lag}.`;
   const times = `Latency: p50 ${(pipeline.p50_us / 1000).toFixed(2)} ms, p99 ${(pipeline.p99_us / 1000).toFixed(1)} ms.`;
-  const kept = pipeline.kept_bytes > 0 ? ` and ${bytes(pipeline.kept_bytes)} of state` : "";
+  const kept = pipeline.state_bytes > 0 ? ` and ${bytes(pipeline.state_bytes)} of state` : "";
   const cost = `Uses ${(100 * pipeline.busy_share).toFixed(2)} % of a core${kept}.`;
   return h("p", { class: "soft" }, [runs, pipeline.p50_us > 0 && times, cost].filter(Boolean).join(" "));
 }
@@ -60,7 +60,7 @@ function node(pipeline, most) {
         "span",
         { class: "why" },
         aside &&
-          h("span", { class: "watch" }, `rejects ${rate(it.rejects_per_s)}${reasons ? `: ${reasons}` : ""}`),
+          h("span", { class: "info" }, `rejects ${rate(it.rejects_per_s)}${reasons ? `: ${reasons}` : ""}`),
       ),
     );
   };

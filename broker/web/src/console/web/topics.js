@@ -33,8 +33,8 @@ export async function topics(query) {
     if (!slowest) return soft("no groups");
     const lag = slowest.lag_ms > 3000 ? `, ${span(slowest.lag_ms)} behind` : "";
     const who = count === 1 ? slowest.name : `${count}, slowest ${slowest.name}`;
-    if (slowest.urgency === "fine") return h("span", null, who, lag);
-    return h("span", { class: slowest.urgency }, sign(slowest.urgency), " ", who, lag);
+    if (!slowest.level) return h("span", null, who, lag);
+    return h("span", { class: slowest.level }, sign(slowest.level), " ", who, lag);
   };
   const row = ({ row: topic, readers: count, slowest }) => [
     h("a", { href: link("topic", topic.name), "data-row": "" }, topic.name),
@@ -59,7 +59,7 @@ export async function topics(query) {
 function deletions(t) {
   const unread = (deletion) => {
     const all = Object.entries(deletion.unread).map(([group, records]) => `${group}: ${count(records)}`);
-    return all.length ? h("span", { class: "act" }, all.join(", ")) : h("span", { class: "soft" }, "read by all groups");
+    return all.length ? h("span", { class: "critical" }, all.join(", ")) : h("span", { class: "soft" }, "read by all groups");
   };
   const row = (deletion) => [goes(deletion, t.now_ms), count(deletion.records), bytes(deletion.bytes), unread(deletion)];
   return table(["When", ">Records", "~>Size", "Unread by"], t.deletions.map(row));

@@ -1,21 +1,20 @@
-//! The figures of a node. Findings are computed from them, and nodes exchange them, so that every node can
+//! The statistics of a node. Findings are computed from them, and nodes exchange them, so that every node can
 //! show the whole cluster.
 //!
 //! Nodes of different versions exchange them as JSON: fields are only added, and each may be missing. `_ms`
 //! are milliseconds, for points in time since the Unix epoch. `_per_s` are means over
-//! [`NodeFigures::measured_ms`].
+//! [`NodeStats::measured_ms`].
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::health::HealthProblem;
 
-/// One node.
+/// The statistics of one node.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct NodeFigures {
+pub struct NodeStats {
     pub node: i32,
     pub now_ms: i64,
     /// The time over which rates were measured; 0 for the first sample, which has none.
@@ -24,12 +23,13 @@ pub struct NodeFigures {
     pub records_in_per_s: f64,
     pub bytes_in_per_s: f64,
     pub bytes_out_per_s: f64,
-    /// Records a second over the last minutes, if the console was open, the oldest first.
+    /// Records per second between the samples of the last minutes, the oldest first.
     pub history_in: Vec<f64>,
     pub connections: i64,
-    pub disk: DiskFigures,
-    /// The number of replicas on each node that are not in sync, for partitions led here.
-    pub behind: BTreeMap<i32, u64>,
+    pub disk: DiskStats,
+    /// Node ids in ascending order, each with the number of its replicas that are not in sync, for partitions
+    /// led here.
+    pub behind: Vec<(i32, u64)>,
     /// Partitions of the cluster without a leader, as far as this node knows.
     pub leaderless: u64,
     /// Partitions led here, and replicas stored here.
@@ -38,20 +38,20 @@ pub struct NodeFigures {
     /// Partitions led here that are moving to other nodes.
     pub moving: u64,
     /// Groups that are coordinated here; of many, those with the greatest lag.
-    pub groups: Vec<GroupFigures>,
-    pub pipelines: Vec<PipelineFigures>,
+    pub groups: Vec<GroupStats>,
+    pub pipelines: Vec<PipelineStats>,
     /// The clients with the most traffic.
-    pub clients: Vec<ClientFigures>,
+    pub clients: Vec<ClientStats>,
     /// Topics in which one partition has far more than its share.
     pub uneven: Vec<UnevenTopic>,
-    /// Transactions that this node coordinates and that have been open for long, the oldest first.
-    pub transactions: Vec<TransactionFigures>,
+    /// Transactions that this node coordinates and that have been open for a long time, the oldest first.
+    pub transactions: Vec<TransactionStats>,
 }
 
 /// The disk of a node.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct DiskFigures {
+pub struct DiskStats {
     /// The data directory.
     pub path: String,
     pub free_bytes: u64,
@@ -59,30 +59,29 @@ pub struct DiskFigures {
     /// When it will be full at the current growth; none if retention prevents that.
     pub full_in_ms: Option<i64>,
     /// The largest topics, and how they could shrink.
-    pub reliefs: Vec<Relief>,
+    pub savings: Vec<SpaceSaving>,
 }
 
 /// How a topic could shrink.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Relief {
+pub struct SpaceSaving {
     pub topic: String,
     /// Its size on this disk.
     pub bytes: u64,
     /// A shorter `retention.ms`, and how much it would free here; none if that is little.
-    pub shorter: Option<(i64, u64)>,
+    pub shorter_retention: Option<(i64, u64)>,
 }
 
 /// One consumer group, or the offsets of a pipeline.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct GroupFigures {
+pub struct GroupStats {
     pub name: String,
-    /// Kafka's name of the state, or `Pipeline`.
+    pub kind: GroupKind,
+    /// Kafka's name of the state, such as `Stable`.
     pub state: String,
     pub members: u64,
-    /// Whether it never had members: its consumers choose their partitions themselves.
-    pub is_unmanaged: bool,
     /// Partitions for which it has committed offsets.
     pub partitions: u64,
     /// Some of their topics.
@@ -93,16 +92,16 @@ pub struct GroupFigures {
     /// The time over which the two rates were measured; 0 if they are unknown.
     pub measured_ms: i64,
     pub records_per_s: f64,
-    pub arriving_per_s: f64,
+    pub produced_per_s: f64,
     /// The time since its last commit.
-    pub silent_ms: i64,
+    pub idle_ms: i64,
     /// Records that were deleted before it read them.
-    pub lost: Option<Loss>,
+    pub missed: Option<RecordLoss>,
     /// Unread records that retention deletes next.
-    pub losing: Option<Loss>,
+    pub at_risk: Option<RecordLoss>,
     /// The client that causes the most rebalances.
-    pub restless: Option<Restless>,
-    /// Members that are there, but do not go on; the one with the most unread records first.
+    pub rebalance_cause: Option<RebalanceCause>,
+    /// Members that send heartbeats but make no progress; the one with the most unread records first.
     pub hung: Vec<HungMember>,
     /// One of its clients, if it has committed nothing at all, with the sums of the whole group.
     pub uncommitted: Option<HungMember>,
@@ -112,22 +111,37 @@ pub struct GroupFigures {
     pub set_aside: i64,
 }
 
-/// A member of a group that has unread records, and has committed nothing for long.
+/// Who commits the offsets of a group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum GroupKind {
+    /// A pipeline with the name of the group.
+    Pipeline,
+    /// Consumers that choose their partitions themselves: the group never had members.
+    Unmanaged,
+    /// Members of the group. Also stands for a kind that only newer nodes know.
+    #[default]
+    #[serde(other)]
+    Managed,
+}
+
+/// A member of a group that has unread records, and has committed nothing for a long time.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HungMember {
     pub client_id: String,
     pub partitions: u64,
     pub lag_records: i64,
-    pub silent_ms: i64,
-    /// Whether the group commits more often as a rule.
+    /// The time since its last commit.
+    pub idle_ms: i64,
+    /// Whether the group usually commits more often.
     pub is_unusual: bool,
 }
 
-/// A record.
+/// The position of a record.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Place {
+pub struct RecordPosition {
     pub topic: String,
     pub partition: i32,
     pub offset: i64,
@@ -136,7 +150,7 @@ pub struct Place {
 /// Records that a group misses.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Loss {
+pub struct RecordLoss {
     pub topic: String,
     pub records: i64,
     /// When the first of them are deleted.
@@ -148,24 +162,24 @@ pub struct Loss {
 /// The rebalances of the last minutes that one client caused.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Restless {
+pub struct RebalanceCause {
     pub client_id: String,
-    pub times: u64,
-    /// Members with its id on the same host. They cannot be told apart.
+    /// How often it joined or left.
+    pub rebalances: u64,
+    /// Members with its id on the same host. They are indistinguishable.
     pub replicas: u64,
-    /// How long the members waited in all recent rebalances.
-    pub waited_ms: i64,
+    /// How long the members paused in all recent rebalances.
+    pub paused_ms: i64,
     /// Where it starts each time, if it has made no progress since the first of them.
-    pub fails_at: Option<Place>,
+    pub fails_at: Option<RecordPosition>,
 }
 
 /// One pipeline on one node.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PipelineFigures {
+pub struct PipelineStats {
     pub name: String,
-    /// `running`, `paused`, `stopped` or `stuck`.
-    pub state: String,
+    pub state: PipelineState,
     /// Why it has stopped, if it has.
     pub stopped: Option<String>,
     /// Consumers are members of its group, so it cannot commit offsets.
@@ -185,17 +199,34 @@ pub struct PipelineFigures {
     /// The share of a core that its operators use.
     pub busy_share: f64,
     /// The size of its changelogs.
-    pub kept_bytes: u64,
+    pub state_bytes: u64,
     /// Records that were deleted before it read them, and records that a log lost afterwards, if found
     /// within the last day.
     pub deleted_unread: u64,
     pub lost_after_reading: u64,
     /// Operators that need equal keys in one partition, and find them in several.
     pub scattered: Vec<String>,
-    /// In the order in which they were made.
+    /// Its topology, in the order in which the operators were added.
     pub nodes: Vec<PipelineNode>,
     pub reads: Vec<String>,
     pub writes: Vec<String>,
+}
+
+/// What a pipeline is doing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PipelineState {
+    #[default]
+    Running,
+    /// An operator has paused it.
+    Paused,
+    /// A task has stopped because of an error.
+    Stopped,
+    /// A task has been processing the same records for too long.
+    Stuck,
+    /// A state of a newer node.
+    #[serde(other)]
+    Other,
 }
 
 /// One node of a pipeline's topology.
@@ -213,7 +244,7 @@ pub struct PipelineNode {
 /// One client id on one node.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ClientFigures {
+pub struct ClientStats {
     pub client_id: String,
     /// The user of its latest connection; `ANONYMOUS` without a login.
     pub user: String,
@@ -228,30 +259,30 @@ pub struct ClientFigures {
     /// Topics that it wrote to in the last minutes.
     pub writes: Vec<String>,
     /// Records that were refused in the last minutes.
-    pub refused: Option<RefusedFigures>,
-    /// Records that are no JSON, in a topic where the others are.
-    pub foreign: Option<ForeignRecords>,
-    pub wrong_times: Option<WrongTimes>,
+    pub refused: Option<RefusedWrites>,
+    /// Records that are not JSON, in a topic where the others are.
+    pub non_json: Option<NonJsonRecords>,
+    pub wrong_timestamps: Option<WrongTimestamps>,
 }
 
-/// Records of a client that have another format than the rest of their topic.
+/// Records of a client that are not JSON, in a topic whose other records are.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ForeignRecords {
+pub struct NonJsonRecords {
     /// The share of the client's records in this topic.
     pub share: f64,
     /// The time since the first one.
     pub since_ms: i64,
     /// The last one.
-    pub example: Place,
+    pub example: RecordPosition,
 }
 
 /// A topic to which a client writes records whose timestamps are wrong, all in the same way.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct WrongTimes {
+pub struct WrongTimestamps {
     pub topic: String,
-    /// How old records are when they come; negative if they are from the future.
+    /// How old records are when they arrive; negative if they are from the future.
     pub age_ms: i64,
     /// They are in seconds instead of milliseconds.
     pub are_seconds: bool,
@@ -260,7 +291,7 @@ pub struct WrongTimes {
 /// Records of a producer that were refused, and would be again.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct RefusedFigures {
+pub struct RefusedWrites {
     pub topic: String,
     /// Kafka's code of the error.
     pub code: i16,
@@ -269,10 +300,10 @@ pub struct RefusedFigures {
     pub ahead_ms: i64,
 }
 
-/// A transaction that has been open for long. Readers of committed records wait for it.
+/// A transaction that has been open for a long time. Readers of committed records wait for it.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct TransactionFigures {
+pub struct TransactionStats {
     pub transactional_id: String,
     pub producer_id: i64,
     /// Whether its end is decided, but not yet written to all partitions.
@@ -302,11 +333,11 @@ pub fn rounded(value: f64) -> f64 {
 }
 
 /// The clients of all nodes, the busiest first. One may be connected to several.
-pub fn all_clients(nodes: &[NodeFigures]) -> Vec<ClientFigures> {
-    let mut all: BTreeMap<&str, ClientFigures> = BTreeMap::new();
+pub fn all_clients(nodes: &[NodeStats]) -> Vec<ClientStats> {
+    let mut all: Vec<ClientStats> = Vec::new();
     for part in nodes.iter().flat_map(|node| &node.clients) {
-        let Some(whole) = all.get_mut(&*part.client_id) else {
-            all.insert(&part.client_id, part.clone());
+        let Some(whole) = all.iter_mut().find(|it| it.client_id == part.client_id) else {
+            all.push(part.clone());
             continue;
         };
         whole.connections += part.connections;
@@ -317,11 +348,13 @@ pub fn all_clients(nodes: &[NodeFigures]) -> Vec<ClientFigures> {
         whole.writes.sort_unstable();
         whole.writes.dedup();
         whole.refused = whole.refused.take().or_else(|| part.refused.clone());
-        whole.foreign = whole.foreign.take().or_else(|| part.foreign.clone());
-        whole.wrong_times = whole.wrong_times.take().or_else(|| part.wrong_times.clone());
+        whole.non_json = whole.non_json.take().or_else(|| part.non_json.clone());
+        whole.wrong_timestamps =
+            whole.wrong_timestamps.take().or_else(|| part.wrong_timestamps.clone());
     }
-    let mut all: Vec<_> = all.into_values().collect();
-    // Coarse, so that rows do not swap all the time.
-    all.sort_by_key(|it| Reverse((it.bytes_in_per_s + it.bytes_out_per_s + 1.0).log10() as u32));
+    // Coarse, so that rows do not swap on small changes.
+    let rank =
+        |it: &ClientStats| Reverse((it.bytes_in_per_s + it.bytes_out_per_s + 1.0).log10() as u32);
+    all.sort_unstable_by(|a, b| (rank(a), &a.client_id).cmp(&(rank(b), &b.client_id)));
     all
 }

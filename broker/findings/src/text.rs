@@ -1,5 +1,5 @@
-//! Formats numbers and names for sentences. Names and records are untrusted, and must not contain control
-//! characters there.
+//! Formats durations, counts and names for people. Names and records are untrusted, so they pass through
+//! [`name`] before they become part of a sentence.
 
 use vltava_metadata::shell::is_hidden;
 
@@ -11,7 +11,7 @@ const DAY_MS: i64 = 24 * HOUR_MS;
 const QUOTED_CHARS_MAX: usize = 80;
 
 /// A duration: `41 s`, `6 min`, `3 h`, `12 days`.
-pub fn span(ms: i64) -> String {
+pub fn duration(ms: i64) -> String {
     let rounded = |unit: i64| (ms + unit / 2) / unit;
     match ms {
         ..SECOND_MS => format!("{} ms", ms.max(0)),
@@ -86,8 +86,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_said_as_people_do() {
-        for (ms, said) in [
+    fn durations_counts_sizes_and_lists_are_formatted() {
+        for (ms, expected) in [
             (-5, "0 ms"),
             (999, "999 ms"),
             (59_999, "59 s"),
@@ -96,7 +96,7 @@ mod tests {
             (86_400_000, "1 day"),
             (10 * 86_400_000 - 1, "10 days"),
         ] {
-            assert_eq!(span(ms), said);
+            assert_eq!(duration(ms), expected);
         }
         assert_eq!(
             (count(999), count(1_000), count(-1_234_567)),
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn names_hide_nothing_in_a_sentence() {
+    fn name_replaces_hidden_characters_and_truncates() {
         assert_eq!(name("a\u{1b}[31mb\nc\u{202e}d"), "a\u{fffd}[31mb\u{fffd}c\u{fffd}d");
         assert_eq!(name(&"x".repeat(500)).chars().count(), QUOTED_CHARS_MAX + 1);
     }

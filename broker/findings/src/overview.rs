@@ -1,15 +1,13 @@
-//! Combines the figures of all nodes for the console and the commands, and limits them to what is shown.
-
-use std::collections::BTreeMap;
+//! Combines the statistics of all nodes for the console and the commands, limited to what they show.
 
 use serde::{Deserialize, Serialize};
 
-use super::figures::{
-    ClientFigures, GroupFigures, NodeFigures, PipelineFigures, PipelineNode, rounded,
-};
-use crate::figures::all_clients;
 use crate::group_report::GroupReport;
 use crate::rules::{About, Commands, FINDINGS_MAX, Finding, LATE_MS, Level, Step, findings};
+use crate::stats::{
+    ClientStats, GroupKind, GroupStats, NodeStats, PipelineNode, PipelineState, PipelineStats,
+    all_clients, rounded,
+};
 
 /// Groups on the first page: those with the greatest lag.
 const GROUPS_SHOWN: usize = 50;
@@ -29,8 +27,8 @@ pub struct Overview {
     pub topics: usize,
     pub partitions: usize,
     pub nodes: usize,
-    /// Nodes that are up but did not respond, so that their figures are missing.
-    pub unheard: Vec<i32>,
+    /// Nodes that are up but did not respond, so that their statistics are missing.
+    pub unresponsive: Vec<i32>,
     /// The time over which rates were measured; 0 for the first request.
     pub measured_ms: i64,
     pub records_in_per_s: f64,
@@ -41,7 +39,7 @@ pub struct Overview {
     /// On the node with the least.
     pub free_bytes: u64,
     /// That node.
-    pub fullest: i32,
+    pub fullest_node: i32,
     /// For the disk that is full first.
     pub full_in_ms: Option<i64>,
 }
@@ -51,101 +49,100 @@ pub struct Overview {
 #[serde(default)]
 pub struct GroupRow {
     #[serde(flatten)]
-    pub figures: GroupFigures,
+    pub stats: GroupStats,
     /// How much its lag grows each minute; negative if it catches up, none if unknown.
     pub growth_ms_per_min: Option<i64>,
-    /// `act`, `watch` or `fine`.
-    pub urgency: String,
+    /// The level of its most urgent finding. Without one, `Info` if it is late, and otherwise none.
+    pub level: Option<Level>,
 }
 
-/// The figures of all nodes, with their findings.
+/// The statistics of all nodes, with their findings.
 pub struct Cluster {
-    pub nodes: Vec<NodeFigures>,
+    pub nodes: Vec<NodeStats>,
     pub findings: Vec<Finding>,
 }
 
 impl Cluster {
-    pub fn new(nodes: Vec<NodeFigures>, gone: &[i32], commands: &Commands) -> Self {
-        let findings = findings(&nodes, gone, commands);
+    /// Computes the findings. `down` are the ids of the nodes that are down.
+    pub fn new(nodes: Vec<NodeStats>, down: &[i32], commands: &Commands) -> Self {
+        let findings = findings(&nodes, down, commands);
         Self { nodes, findings }
     }
 
     /// All groups except those of pipelines, the greatest lag first.
     pub fn groups(&self) -> Vec<GroupRow> {
         let groups = self.nodes.iter().flat_map(|node| &node.groups);
-        let groups = groups.filter(|group| group.state != "Pipeline");
+        let groups = groups.filter(|group| group.kind != GroupKind::Pipeline);
         let mut rows: Vec<_> = groups.map(|group| self.row(group)).collect();
-        rows.sort_by(|a, b| {
-            let key = |row: &GroupRow| lateness(row.figures.lag_ms);
-            (key(b), &a.figures.name).cmp(&(key(a), &b.figures.name))
+        rows.sort_unstable_by(|a, b| {
+            let key = |row: &GroupRow| lag_rank(row.stats.lag_ms);
+            (key(b), &a.stats.name).cmp(&(key(a), &b.stats.name))
         });
         rows
     }
 
-    fn row(&self, group: &GroupFigures) -> GroupRow {
+    fn row(&self, group: &GroupStats) -> GroupRow {
         let about = self.about(&About::Group(group.name.clone()));
-        let urgency = match about.iter().map(|finding| finding.level).min() {
-            Some(Level::Now | Level::Soon) => "act",
-            Some(Level::Watch) => "watch",
-            None if group.lag_ms > LATE_MS => "watch",
-            None => "fine",
-        };
+        let level = about.iter().map(|finding| finding.level).min();
         GroupRow {
-            figures: group.clone(),
+            stats: group.clone(),
             growth_ms_per_min: growth_ms_per_min(group),
-            urgency: urgency.to_owned(),
+            level: level.or((group.lag_ms > LATE_MS).then_some(Level::Info)),
         }
     }
 
-    /// About nodes and clients, or the whole cluster.
+    /// The findings about nodes and clients, or the whole cluster.
     pub fn about_cluster(&self) -> Vec<&Finding> {
-        let is_it = |finding: &&Finding| {
+        let is_relevant = |finding: &&Finding| {
             matches!(finding.about, About::Cluster | About::Node(_) | About::Client(_))
         };
-        self.findings.iter().filter(is_it).collect()
+        self.findings.iter().filter(is_relevant).collect()
     }
 
-    /// About a topic, or a client that writes to it.
+    /// The findings about a topic, or a client that writes to it.
     pub fn about_topic(&self, name: &str, writers: &[String]) -> Vec<&Finding> {
-        let is_it = |finding: &&Finding| match &finding.about {
+        let is_relevant = |finding: &&Finding| match &finding.about {
             About::Topic(topic) => topic == name,
             About::Client(id) => writers.contains(id),
             _ => false,
         };
-        self.findings.iter().filter(is_it).collect()
+        self.findings.iter().filter(is_relevant).collect()
     }
 
+    /// The findings about exactly this subject.
     pub fn about(&self, about: &About) -> Vec<&Finding> {
         self.findings.iter().filter(|finding| finding.about == *about).collect()
     }
 
-    /// The pipelines of all nodes. Each node does a part of the work.
-    pub fn pipelines(&self) -> Vec<PipelineFigures> {
-        let mut all: BTreeMap<&str, PipelineFigures> = BTreeMap::new();
+    /// The pipelines of all nodes, by name. Each node does a part of the work.
+    pub fn pipelines(&self) -> Vec<PipelineStats> {
+        let mut all: Vec<PipelineStats> = Vec::new();
         for part in self.nodes.iter().flat_map(|node| &node.pipelines) {
-            match all.get_mut(&*part.name) {
-                Some(whole) => add(whole, part),
-                None => drop(all.insert(&part.name, part.clone())),
+            match all.binary_search_by(|it| it.name.cmp(&part.name)) {
+                Ok(at) => add(&mut all[at], part),
+                Err(at) => all.insert(at, part.clone()),
             }
         }
-        all.into_values().collect()
+        all
     }
 
-    pub fn clients(&self) -> Vec<ClientFigures> {
+    /// The clients of all nodes, the busiest first.
+    pub fn clients(&self) -> Vec<ClientStats> {
         all_clients(&self.nodes)
     }
 
-    pub fn overview(self, topics: usize, partitions: usize, unheard: Vec<i32>) -> Overview {
+    /// The first page of the console, for a cluster with these numbers of topics and partitions.
+    pub fn overview(self, topics: usize, partitions: usize, unresponsive: Vec<i32>) -> Overview {
         let mut groups = self.groups();
-        let sum = |of: fn(&NodeFigures) -> f64| rounded(self.nodes.iter().map(of).sum());
-        let fullest = self.nodes.iter().min_by_key(|node| node.disk.free_bytes);
+        let sum = |of: fn(&NodeStats) -> f64| rounded(self.nodes.iter().map(of).sum());
+        let fullest_node = self.nodes.iter().min_by_key(|node| node.disk.free_bytes);
         // The newest points of all nodes are from about the same time.
         let points = self.nodes.iter().map(|node| node.history_in.len()).min().unwrap_or(0);
         let point = |back: usize| {
-            let of = |node: &NodeFigures| node.history_in[node.history_in.len() - back];
+            let of = |node: &NodeStats| node.history_in[node.history_in.len() - back];
             rounded(self.nodes.iter().map(of).sum())
         };
-        let groups_late = groups.iter().filter(|group| group.figures.lag_ms > LATE_MS).count();
+        let groups_late = groups.iter().filter(|group| group.stats.lag_ms > LATE_MS).count();
         let groups_total = groups.len();
         groups.truncate(GROUPS_SHOWN);
         Overview {
@@ -156,15 +153,15 @@ impl Cluster {
             topics,
             partitions,
             nodes: self.nodes.len(),
-            unheard,
+            unresponsive,
             measured_ms: self.nodes.iter().map(|node| node.measured_ms).min().unwrap_or(0),
             records_in_per_s: sum(|node| node.records_in_per_s),
             bytes_in_per_s: sum(|node| node.bytes_in_per_s),
             bytes_out_per_s: sum(|node| node.bytes_out_per_s),
             history_in: (1..=points).rev().map(point).collect(),
             connections: self.nodes.iter().map(|node| node.connections).sum(),
-            free_bytes: fullest.map_or(0, |node| node.disk.free_bytes),
-            fullest: fullest.map_or(0, |node| node.node),
+            free_bytes: fullest_node.map_or(0, |node| node.disk.free_bytes),
+            fullest_node: fullest_node.map_or(0, |node| node.node),
             full_in_ms: self.nodes.iter().filter_map(|node| node.disk.full_in_ms).min(),
             findings: self.findings.into_iter().take(FINDINGS_MAX).collect(),
         }
@@ -172,18 +169,18 @@ impl Cluster {
 }
 
 /// A coarse key to sort by lag, so that rows do not swap on small changes.
-fn lateness(lag_ms: i64) -> i64 {
+fn lag_rank(lag_ms: i64) -> i64 {
     if lag_ms < LATE_MS { 0 } else { (4.0 * (lag_ms as f64).log2()).round() as i64 }
 }
 
 /// How much the lag of a group grows each minute; negative if it catches up.
-fn growth_ms_per_min(group: &GroupFigures) -> Option<i64> {
+fn growth_ms_per_min(group: &GroupStats) -> Option<i64> {
     const MINUTE_MS: f64 = 60_000.0;
     if group.measured_ms == 0 || group.lag_records == 0 {
         return None;
     }
     // A group that reads half of what is written falls half a minute further behind each minute.
-    let share = match (group.records_per_s, group.arriving_per_s) {
+    let share = match (group.records_per_s, group.produced_per_s) {
         (0.0, _) => 0.0,
         (_, 0.0) => 2.0,
         (read, written) => (read / written).min(2.0),
@@ -192,17 +189,17 @@ fn growth_ms_per_min(group: &GroupFigures) -> Option<i64> {
 }
 
 /// Adds the part of another node to a pipeline.
-fn add(whole: &mut PipelineFigures, part: &PipelineFigures) {
+fn add(whole: &mut PipelineStats, part: &PipelineStats) {
     whole.stopped = whole.stopped.take().or_else(|| part.stopped.clone());
-    if part.state != "running" {
-        whole.state.clone_from(&part.state);
+    if part.state != PipelineState::Running {
+        whole.state = part.state;
     }
     whole.lag_records += part.lag_records;
     whole.lag_ms = whole.lag_ms.max(part.lag_ms);
     whole.records_per_s += part.records_per_s;
     whole.rejects_per_s += part.rejects_per_s;
     whole.busy_share += part.busy_share;
-    whole.kept_bytes = whole.kept_bytes.max(part.kept_bytes);
+    whole.state_bytes = whole.state_bytes.max(part.state_bytes);
     whole.deleted_unread += part.deleted_unread;
     whole.lost_after_reading += part.lost_after_reading;
     whole.writes.extend(part.writes.iter().cloned());
@@ -223,13 +220,13 @@ fn add(whole: &mut PipelineFigures, part: &PipelineFigures) {
     }
 }
 
-/// Commands for a group.
+/// The commands that are useful for a group in its current state.
 pub fn group_steps(commands: &Commands, report: &GroupReport) -> Vec<Step> {
     let group = &report.group;
     let step = |text: &str, what: &str| Step::new(text, commands.about(what, group));
     let mut steps = Vec::new();
     if report.shared.iter().any(|partition| partition.set_aside > 0) {
-        steps.push(step("Deliver the records again that were set aside:", "group redrive"));
+        steps.push(step("Redeliver the records that were set aside:", "group redrive"));
     }
     if report.members.is_empty() {
         let reset = "group reset-offsets --all-topics --to-latest";
