@@ -5,6 +5,7 @@
 
 mod apis;
 mod cli;
+mod findings;
 mod links;
 mod metrics;
 mod settings;
@@ -26,10 +27,10 @@ fn check_page(name: &str, text: &str) {
         "<!-- Generated from the code. To update: {UPDATE_COMMAND} -->\n\n{}\n",
         text.trim_end()
     );
-    if std::env::var_os("UPDATE_DOCS").is_some_and(|value| value == "1") {
+    let actual = std::fs::read_to_string(&path).unwrap_or_default();
+    if actual != expected && std::env::var_os("UPDATE_DOCS").is_some_and(|value| value == "1") {
         return std::fs::write(path, expected).unwrap();
     }
-    let actual = std::fs::read_to_string(path).unwrap_or_default();
     let same = actual.lines().zip(expected.lines()).take_while(|(old, new)| old == new).count();
     assert!(
         actual == expected,

@@ -165,6 +165,9 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
     });
     // Several nodes may report the same finding.
     found.dedup();
+    for Finding { rule, level, .. } in &found {
+        debug_assert!(rule.levels().contains(level), "the row of {rule:?} lacks {level:?}");
+    }
     found
 }
 

@@ -77,10 +77,9 @@ fn row(setting: &Setting) -> [String; 4] {
     if !setting.inherits.is_empty() {
         meaning.push(format!("Inherits {}.", code_list(setting.inherits.iter().copied())));
     }
-    match setting.option {
-        Some(option) => meaning.push(format!("*Set with `{option}`.*")),
-        None if setting.read_only => meaning.push("*Requires a restart.*".to_owned()),
-        None => {}
+    // The description of such a key names its option.
+    if setting.read_only && setting.option.is_none() {
+        meaning.push("*Requires a restart.*".to_owned());
     }
     let values = escaped(&setting.values.replace('|', ", "));
     [

@@ -1,9 +1,11 @@
-//! The table of rules: the name and the meaning of each.
+//! The table of rules: the name, the possible levels and the meaning of each.
 
 use serde::{Deserialize, Serialize};
 
+use super::Level;
+
 macro_rules! rules {
-    ($($name:ident: $description:literal,)*) => {
+    ($($name:ident [$($level:ident),+]: $description:literal,)*) => {
         /// The rule that produced a finding. Findings of the same level are sorted in this order: losses
         /// first, and causes before their effects.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -26,6 +28,14 @@ macro_rules! rules {
                 }
             }
 
+            /// The levels that a finding of this rule can have, the most urgent one first.
+            pub const fn levels(self) -> &'static [Level] {
+                match self {
+                    $(Self::$name => &[$(Level::$level),+],)*
+                    Self::Other => &[Level::Critical, Level::Warning, Level::Info],
+                }
+            }
+
             /// What a finding of this rule means: one sentence, in Markdown.
             pub const fn description(self) -> &'static str {
                 match self {
@@ -38,59 +48,76 @@ macro_rules! rules {
 }
 
 rules! {
-    RecordsMissed:
+    RecordsMissed [Critical, Warning, Info]:
         "Records were deleted before a group or a pipeline read them, or were lost after a \
          pipeline had read them.",
-    RecordsAtRisk: "Retention is about to delete records that a group has not read.",
-    RecordsRefused:
+    RecordsAtRisk [Warning]:
+        "Retention is about to delete records that a group has not read.",
+    RecordsRefused [Critical]:
         "The broker refuses the records of a producer, for a reason that a retry does not fix.",
-    RecordsNotJson:
+    RecordsNotJson [Info]:
         "A producer writes records that are not JSON to a topic whose other records are.",
-    DataDamaged: "A log on the disk of a node is damaged.",
-    DiskFailing: "The disk of a node returns errors.",
-    DiskFull: "The disk of a node is full, so the node accepts no records.",
-    DiskFilling: "At the current growth, the disk of a node will be full within two days.",
-    NodesMissing:
+    DataDamaged [Critical]:
+        "A log on the disk of a node is damaged.",
+    DiskFailing [Critical]:
+        "The disk of a node returns errors.",
+    DiskFull [Critical]:
+        "The disk of a node is full, so the node accepts no records.",
+    DiskFilling [Warning]:
+        "At the current growth, the disk of a node will be full within two days.",
+    NodesMissing [Critical]:
         "The metadata or some partitions cannot elect a leader, usually because too many nodes \
          are down.",
-    NodeDown: "A node is down.",
-    PartitionsLeaderless: "Partitions have no leader, so clients cannot use them.",
-    NodeProblem: "A node reports a problem on `/health` that no other rule covers.",
-    NodeCatchingUp: "A node is up, but some of its replicas are not in sync.",
-    TransactionStuck:
+    NodeDown [Warning]:
+        "A node is down.",
+    PartitionsLeaderless [Critical]:
+        "Partitions have no leader, so clients cannot use them.",
+    NodeProblem [Critical, Warning]:
+        "A node reports a problem on `/health` that no other rule covers.",
+    NodeCatchingUp [Info]:
+        "A node is up, but some of its replicas are not in sync.",
+    TransactionStuck [Critical]:
         "A transaction was decided, but its markers cannot be written to all of its partitions.",
-    TransactionOpen:
+    TransactionOpen [Info]:
         "A transaction has been open for over a minute, and blocks consumers with \
          `read_committed`.",
-    PipelineStopped:
+    PipelineStopped [Critical]:
         "A pipeline has stopped because of an error, and waits for an operator to resume it.",
-    PipelineHangs:
+    PipelineHangs [Warning]:
         "The code of a pipeline has been processing the same records for more than 10 seconds.",
-    PipelineOffsetsBlocked:
+    PipelineOffsetsBlocked [Critical]:
         "A pipeline cannot commit its offsets, because consumers have joined the group with its \
          name.",
-    PipelineNotCopartitioned:
+    PipelineNotCopartitioned [Warning]:
         "Records with equal keys reach an operator of a pipeline from different partitions.",
-    PipelineRejects: "A pipeline rejects records, or fails to process them.",
-    ConsumerFailsAtRecord: "A consumer restarts repeatedly, and never gets past the same record.",
-    ConsumerHangs:
+    PipelineRejects [Info]:
+        "A pipeline rejects records, or fails to process them.",
+    ConsumerFailsAtRecord [Warning]:
+        "A consumer restarts repeatedly, and never gets past the same record.",
+    ConsumerHangs [Warning, Info]:
         "A member of a group sends heartbeats and has unread records, but commits no progress.",
-    NothingCommitted: "A group has members and new records, but has never committed an offset.",
-    GroupStuck: "A group has members and unread records, but commits no progress.",
-    GroupBehind: "A group reads fewer records than are produced, so its lag grows.",
-    GroupStopped:
+    NothingCommitted [Warning]:
+        "A group has members and new records, but has never committed an offset.",
+    GroupStuck [Warning]:
+        "A group has members and unread records, but commits no progress.",
+    GroupBehind [Warning]:
+        "A group reads fewer records than are produced, so its lag grows.",
+    GroupStopped [Info]:
         "A group with unread records has lost its last member, or stopped committing, within the \
          last day.",
-    GroupRebalancing:
+    GroupRebalancing [Info]:
         "One client joins and leaves a group repeatedly, and each time causes a rebalance.",
-    TimestampsWrong:
+    TimestampsWrong [Info]:
         "The timestamps of a producer are consistently wrong: too old, in the future, or in \
          seconds.",
-    ClientReconnects: "A client opens new connections repeatedly instead of keeping one.",
-    GroupShared: "Different services use the same group, so each gets only a part of the records.",
-    RecordsSetAside:
+    ClientReconnects [Info]:
+        "A client opens new connections repeatedly instead of keeping one.",
+    GroupShared [Info]:
+        "Different services use the same group, so each gets only a part of the records.",
+    RecordsSetAside [Info]:
         "A share group has set records aside, because they were rejected or failed too often.",
-    PartitionsUneven: "One partition of a topic has far more records than the others.",
+    PartitionsUneven [Info]:
+        "One partition of a topic has far more records than the others.",
 }
 
 #[cfg(test)]

@@ -351,7 +351,7 @@ type NodeMetric = (&'static str, &'static str, fn(&vltava_streams::NodeStatus) -
 
 const NODE_METRICS: &[NodeMetric] = &[
     ("pipeline_node_records", "Records that an operator received", |node| node.records),
-    ("pipeline_node_bytes", "Bytes of their keys and values", |node| node.bytes),
+    ("pipeline_node_bytes", "Key and value bytes that an operator received", |node| node.bytes),
     ("pipeline_node_rejects", "Records that an operator rejected", |node| node.rejects),
     ("pipeline_node_faults", "Records that failed in an operator", |node| node.faults),
 ];
@@ -374,15 +374,19 @@ const PIPELINE_METRICS: &[PipelineMetric] = &[
         "Median latency from the record's timestamp to its readable output",
         |p| p.latency_us.p50 as f64 / 1e6,
     ),
-    ("pipeline_latency_p99_seconds", "99th percentile of the same latency", |p| {
-        p.latency_us.p99 as f64 / 1e6
-    }),
+    (
+        "pipeline_latency_p99_seconds",
+        "99th percentile of the latency from the record's timestamp to its readable output",
+        |p| p.latency_us.p99 as f64 / 1e6,
+    ),
     ("pipeline_turnaround_p50_seconds", "Median time that a record takes in the pipeline", |p| {
         p.turnaround_us.p50 as f64 / 1e6
     }),
-    ("pipeline_turnaround_p99_seconds", "99th percentile of the same time", |p| {
-        p.turnaround_us.p99 as f64 / 1e6
-    }),
+    (
+        "pipeline_turnaround_p99_seconds",
+        "99th percentile of the time that a record takes in the pipeline",
+        |p| p.turnaround_us.p99 as f64 / 1e6,
+    ),
     ("pipeline_busy_seconds", "Time spent in operators", |p| p.busy_seconds),
 ];
 
