@@ -21,14 +21,14 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} partitions have no leader"
+          summary: "Partitions without a leader: {{ $value }}"
           description: "Clients cannot use them. To see which nodes are down: vltava cluster explain"
       - alert: VltavaReplicasBehind
         expr: sum by (node) (vltava_replicas_behind) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} replicas on node {{ $labels.node }} lack records"
+          summary: "Replicas on node {{ $labels.node }} that lack records: {{ $value }}"
           description: "Another lost node may stop their partitions. vltava cluster explain"
       - alert: VltavaDiskFullSoon
         expr: predict_linear(vltava_disk_free_bytes[30m], 4 * 3600) < 0
@@ -42,7 +42,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} partitions of {{ $labels.topic }} take no records"
+          summary: "Partitions of {{ $labels.topic }} that reject writes: {{ $value }}"
           description: "/health on the admin port says why"
       - alert: VltavaGroupLate
         expr: max by (group) (vltava_group_lag_seconds) > 300
@@ -55,7 +55,7 @@ groups:
         expr: max by (group) (vltava_group_records_missed) > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} records were deleted before {{ $labels.group }} read them"
+          summary: "Records deleted before {{ $labels.group }} read them: {{ $value }}"
           description: "Keep the topic for longer: vltava doctor has the command"
       - alert: VltavaProducersRefused
         expr: sum by (error) (rate(vltava_request_errors_total{api="Produce",error!~"NOT_LEADER.*"}[5m])) > 0
