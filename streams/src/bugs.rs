@@ -52,13 +52,19 @@ pub(crate) enum Bug {
     OthersTimersDropped,
     /// A task continues with its tables although tombstones were removed before it read them.
     TableKeptOverDropped,
+    /// A task notes in its state that it has read its global tables, but appends no entry for that.
+    TablesReadNotWritten,
 }
 
 #[cfg(test)]
 impl Bug {
     /// The bugs that every test run plants.
-    pub(crate) const QUICK: &[Self] =
-        &[Self::OutputBeforeCommit, Self::StateKeptAfterLoss, Self::DeliveredWhenAppended];
+    pub(crate) const QUICK: &[Self] = &[
+        Self::OutputBeforeCommit,
+        Self::StateKeptAfterLoss,
+        Self::DeliveredWhenAppended,
+        Self::TablesReadNotWritten,
+    ];
 
     pub(crate) const ALL: &[Self] = &[
         Self::OutputBeforeCommit,
@@ -84,6 +90,7 @@ impl Bug {
         Self::OthersForgotten,
         Self::OthersTimersDropped,
         Self::TableKeptOverDropped,
+        Self::TablesReadNotWritten,
     ];
 }
 

@@ -5,8 +5,14 @@
 //! gives one history. [`checker`] has the invariants, [`programs`] the expected results after all faults have
 //! ended.
 //!
-//! `VLTAVA_SIM_SEED=n cargo test -p vltava-streams --lib simulation` runs one seed again, and
-//! `VLTAVA_SIM_SEEDS=n` runs that many new ones.
+//! `cargo test -p vltava-streams --lib simulation` always runs the same seeds. Variables select others:
+//!
+//! | variable | effect |
+//! | --- | --- |
+//! | `VLTAVA_SIM_SEED=n` | runs that seed |
+//! | `VLTAVA_SIM_SEEDS=n` | runs that many random seeds, and plants every bug with up to that many seeds |
+//! | `VLTAVA_SIM_PROGRAM=name` | chooses only random seeds that run this [`Program`] |
+//! | `VLTAVA_SIM_BUG=name` | plants only the bugs whose names contain this |
 
 use std::collections::hash_map::RandomState;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -37,13 +43,14 @@ mod programs;
 mod replica;
 mod traffic;
 
-/// How many seeds every test run tries: the same ones each time, and new ones.
+/// Every test run tries the seeds below this.
 const SEEDS: u64 = 60;
-const FRESH_SEEDS: u64 = 20;
+/// Seeds that have failed once. Every test run tries them too.
+const REGRESSION_SEEDS: &[u64] = &[157_997_743_449_766];
 /// The number of steps with faults.
 const STEPS: usize = 1500;
 /// How soon after the last fault everything must be processed.
-const PATIENCE_MS: u64 = 200_000;
+const RECOVERY_MS_MAX: u64 = 200_000;
 const DAY_MS: u64 = 24 * 3_600_000;
 
 /// A running node. The threads are dropped first, so that a crash leaves work unfinished.
@@ -78,7 +85,7 @@ struct World {
 impl World {
     fn new(seed: u64) -> Self {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let program = Program::ALL[random.random_range(0..Program::ALL.len())];
+        let program = draw_program(&mut random);
         let partitions = random.random_range(1..=2);
         let nodes = if random.random_ratio(1, 5) { 1 } else { 3 };
         let built = program.build();
@@ -307,7 +314,7 @@ impl World {
                 }
                 if let Some((at, rows)) = task.known() {
                     let at = at.map(|at| at.offset);
-                    checker.compare(&task.log(), at, partitions, checker::hash_all(rows));
+                    checker.compare(&task.log(), at, partitions, rows);
                 }
             });
         }
@@ -395,7 +402,7 @@ impl World {
         let end = {
             let mut state = self.cluster.0.lock();
             state.is_unruly = false;
-            state.now + PATIENCE_MS
+            state.now + RECOVERY_MS_MAX
         };
         loop {
             let mut is_idle = true;
@@ -456,14 +463,31 @@ fn number_in(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|text| text.parse().expect("a number"))
 }
 
+/// The first draw of a history.
+fn draw_program(random: &mut ChaCha8Rng) -> Program {
+    Program::ALL[random.random_range(0..Program::ALL.len())]
+}
+
+/// Seeds that differ from run to run.
+fn random_seeds(count: u64) -> Vec<u64> {
+    let name = std::env::var("VLTAVA_SIM_PROGRAM").ok();
+    let only = name.map(|name| {
+        let found = Program::ALL.into_iter().find(|program| format!("{program:?}") == name);
+        found.expect("VLTAVA_SIM_PROGRAM is the name of a program")
+    });
+    let is_wanted = |seed: &u64| {
+        only.is_none_or(|only| only == draw_program(&mut ChaCha8Rng::seed_from_u64(*seed)))
+    };
+    let first = RandomState::new().build_hasher().finish() >> 16;
+    (first..u64::MAX).filter(is_wanted).take(count as usize).collect()
+}
+
 #[test]
-fn whatever_fails_each_record_counts_once() {
-    let only = number_in("VLTAVA_SIM_SEED");
-    let fresh = RandomState::new().build_hasher().finish() >> 16;
-    let seeds: Vec<u64> = match (only, number_in("VLTAVA_SIM_SEEDS")) {
+fn each_record_is_processed_exactly_once_under_faults() {
+    let seeds = match (number_in("VLTAVA_SIM_SEED"), number_in("VLTAVA_SIM_SEEDS")) {
         (Some(seed), _) => vec![seed],
-        (None, Some(count)) => (fresh..fresh + count).collect(),
-        (None, None) => (0..SEEDS).chain(fresh..fresh + FRESH_SEEDS).collect(),
+        (None, Some(count)) => random_seeds(count),
+        (None, None) => (0..SEEDS).chain(REGRESSION_SEEDS.iter().copied()).collect(),
     };
     let mut failed = BTreeMap::new();
     for seed in seeds {
@@ -478,21 +502,21 @@ fn whatever_fails_each_record_counts_once() {
 }
 
 /// Each planted bug must be found within this many seeds.
-const HUNT: u64 = 300;
+const PLANTED_SEEDS_MAX: u64 = 300;
 
-/// `VLTAVA_SIM_SEEDS=n` plants all bugs, and `VLTAVA_SIM_BUG=name` only the matching ones.
 #[test]
 fn planted_bugs_are_caught() {
     let (bugs, seeds) = match number_in("VLTAVA_SIM_SEEDS") {
         Some(seeds) => (Bug::ALL, seeds),
-        None => (Bug::QUICK, HUNT),
+        None => (Bug::QUICK, PLANTED_SEEDS_MAX),
     };
     let only = std::env::var("VLTAVA_SIM_BUG").unwrap_or_default();
     let bugs = bugs.iter().filter(|bug| format!("{bug:?}").contains(&only));
     let mut missed = Vec::new();
     for bug in bugs {
         plant(Some(*bug));
-        let caught = (0..seeds).find_map(|seed| Some((seed, run(seed).err()?)));
+        let mut seeds = REGRESSION_SEEDS.iter().copied().chain(0..seeds);
+        let caught = seeds.find_map(|seed| Some((seed, run(seed).err()?)));
         plant(None);
         match caught {
             Some((seed, wrong)) => println!("{bug:?}: seed {seed}: {wrong}"),

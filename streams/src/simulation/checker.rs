@@ -7,7 +7,7 @@
 //!   starts at a later log start.
 //! - The log start never moves past an undelivered output, and the log is not much longer than the rows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
@@ -101,7 +101,7 @@ fn hash_of(key: &[u8], value: &[u8]) -> u64 {
     hasher.finish()
 }
 
-pub(super) fn hash_all(rows: &StateStore) -> u64 {
+fn hash_all(rows: &StateStore) -> u64 {
     let hashes = rows.behind(b"").map(|(key, value)| hash_of(key, value));
     hashes.fold(0, u64::wrapping_add)
 }
@@ -233,14 +233,13 @@ impl Checker {
         }
     }
 
-    /// Checks the state of a task on a node: the hash of its rows, at an offset of its log, or in the epoch
-    /// in which it runs.
+    /// Checks the rows of a task on a node: at an offset of its changelog, or in the epoch in which it runs.
     pub(super) fn compare(
         &mut self,
         log: &TopicPartition,
         at: Result<Offset, LeaderEpoch>,
         partitions: &[Partition],
-        sum: u64,
+        rows: &StateStore,
     ) {
         self.apply_committed(partitions);
         let task = self.tasks.iter().find(|task| partitions[task.log].tp == *log);
@@ -252,8 +251,15 @@ impl Checker {
             Err(epoch) if partitions[task.log].epoch() > epoch.0 => return,
             Err(_) => task.folds.values().next_back(),
         };
-        if fold != Some(&sum) {
-            self.fail(format!("{log}: a task has not what its log says at {at:?}"));
+        if fold != Some(&hash_all(rows)) {
+            let keys = rows.behind(b"").chain(task.rows.behind(b"")).map(|(key, _)| key);
+            let differs = |key: &&[u8]| rows.get(key) != task.rows.get(key);
+            let keys = keys.filter(|key| !key.starts_with(DELIVERED)).filter(differs);
+            let keys: BTreeSet<_> = keys.map(|key| key.escape_ascii().to_string()).collect();
+            self.fail(format!(
+                "{log}: a task's state does not match its changelog at {at:?}; \
+                 these rows differ from the changelog's end: {keys:?}"
+            ));
         }
     }
 

@@ -95,6 +95,8 @@ impl StatefulExecutor {
         known.extend(missing.iter().map(|table| table.topic.to_string()));
         let row = serde_json::to_vec(&known).expect("they are texts");
         self.task.state().put(changelog::TABLES_READ, Some(&row));
+        // The row needs an entry even if no record follows.
+        self.has_news |= !planted(Bug::TablesReadNotWritten);
         true
     }
 }
