@@ -29,6 +29,7 @@ use crate::state::store::budget::StateBudget;
 #[cfg_attr(all(target_os = "linux", not(feature = "portable")), path = "runtime/linux.rs")]
 mod unix;
 
+mod blocking;
 #[cfg(test)]
 mod by_hand;
 mod committer;
@@ -39,14 +40,20 @@ mod output_topics;
 pub(crate) mod pipeline;
 mod purger;
 pub(crate) mod query;
+mod shared;
 mod silence;
 mod sink;
+mod sink_status;
 mod stamp;
 pub(crate) mod stateful;
 pub(crate) mod status;
+mod store_request;
 mod table_repair;
 mod task_manager;
+mod task_status;
 
+/// The pause before a task retries: see [`Pause::Retry`].
+const RETRY: Duration = Duration::from_millis(100);
 /// A thread sleeps once this much rest is due. Shorter sleeps cost more than they save.
 const REST_MIN: Duration = Duration::from_millis(1);
 /// If ready jobs wait this long without any of them getting a turn, another thread starts.
@@ -118,6 +125,16 @@ pub(crate) enum Turn {
     WaitUntil(Instant),
     /// Never: the job is dropped.
     Done,
+}
+
+/// Why a turn ends early.
+pub(crate) enum Pause {
+    /// A waker will call the task.
+    Woken,
+    /// No waker will call the task: retry soon.
+    Retry,
+    /// A timer is due at this time.
+    Until(Instant),
 }
 
 pub(crate) trait Job: Send {

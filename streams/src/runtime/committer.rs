@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use vltava_protocol::ErrorCode;
 
 use crate::log_access::{Pending, Position};
-use crate::runtime::pipeline::Shared;
-use crate::runtime::status::TaskStatus;
+use crate::runtime::shared::Shared;
+use crate::runtime::task_status::TaskStatus;
 use crate::runtime::{Job, Turn};
 
 /// The time between two commits. About this much is processed again after a crash.

@@ -19,7 +19,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Poll, Waker};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use vltava_protocol::ids::{LeaderEpoch, Timestamp, TopicPartition};
 
@@ -27,15 +27,13 @@ use crate::crash_notes::TaskNotes;
 use crate::log_access::truncation::{Continuity, epoch_of};
 use crate::log_access::{AppendError, Committed, PartitionAccess, Pending, Position, Role, Watch};
 use crate::runtime::output_topics::OutputTopics;
-use crate::runtime::pipeline::Shared;
+use crate::runtime::shared::Shared;
 use crate::runtime::stamp::Stamp;
-use crate::runtime::status::TaskStatus;
-use crate::runtime::{Job, TaskBudget, Turn};
+use crate::runtime::task_status::TaskStatus;
+use crate::runtime::{Job, Pause, RETRY, TaskBudget, Turn};
 use crate::state::output::OutputBatch;
 use crate::task::StreamTask;
 
-/// The pause before a retry.
-pub(crate) const RETRY: Duration = Duration::from_millis(100);
 /// The only input. Tasks with several inputs have state, and run in [`stateful`](super::stateful).
 const INPUT: usize = 0;
 /// A stateless task has no timers, so all of them have run.
@@ -82,16 +80,6 @@ struct Sent {
     ticket: Pending<AppendError>,
     /// See [`TaskExecutor::since`].
     since: Instant,
-}
-
-/// Why a turn ends early.
-pub(crate) enum Pause {
-    /// A waker will call the task.
-    Woken,
-    /// No waker will call the task: retry soon.
-    Retry,
-    /// A timer is due at this time.
-    Until(Instant),
 }
 
 impl TaskExecutor {

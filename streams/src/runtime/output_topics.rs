@@ -6,8 +6,8 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::TopicName;
 
 use crate::log_access::Pending;
-use crate::runtime::executor::Pause;
-use crate::runtime::pipeline::Shared;
+use crate::runtime::Pause;
+use crate::runtime::shared::Shared;
 use crate::task::StreamTask;
 
 /// See the module.

@@ -7,8 +7,8 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use crate::log_access::{Committed, Role};
-use crate::runtime::pipeline::Shared;
-use crate::runtime::status::TaskStatus;
+use crate::runtime::shared::Shared;
+use crate::runtime::task_status::TaskStatus;
 use crate::runtime::{Job, Turn};
 
 /// Like `repartition.purge.interval.ms` in Kafka Streams.

@@ -5,7 +5,7 @@
 //! state from which it was made. If the task runs on another node, the request is forwarded.
 
 use std::collections::BTreeSet;
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::mpsc::sync_channel;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -15,9 +15,10 @@ use vltava_protocol::record::partitioner::{librdkafka_partition_of_key, partitio
 
 use crate::operators::{Held, window_rows, windows_between};
 use crate::repartition::is_repartition;
-use crate::runtime::pipeline::{Pipeline, wait};
+use crate::runtime::blocking::wait;
+use crate::runtime::pipeline::Pipeline;
+use crate::runtime::store_request::{PendingRequest, RowRange, StoreReply, StoreRequest};
 use crate::state::changelog::{global_prefix, name_of, store_prefix};
-use crate::state::store::StateStore;
 
 /// How long to wait for an answer: a task may be replaying its changelog.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -78,74 +79,11 @@ pub struct StoreReader<'p> {
     format: &'static str,
 }
 
-/// A request about the stores of a task.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum StoreRequest {
-    /// Read these rows.
-    Rows(RowRange),
-    /// Remove the store of this name. The reply has one row if it existed.
-    Forget(String),
-}
-
-/// The rows between two keys, both inclusive.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct RowRange {
-    pub(crate) first: Vec<u8>,
-    pub(crate) last: Vec<u8>,
-    pub(crate) limit: usize,
-    /// Whether the limit keeps the last rows instead of the first.
-    pub(crate) from_end: bool,
-}
-
-impl RowRange {
-    /// Reads the rows from the store of a task that has read its inputs up to `positions`.
-    pub(crate) fn read<'t>(
-        &self,
-        all: &StateStore,
-        positions: impl Iterator<Item = (&'t TopicPartition, Offset)>,
-    ) -> StoreReply {
-        let owned = |(row, value): (&[u8], &[u8])| (row.to_vec(), value.to_vec());
-        let rows = || all.between(&self.first, &self.last);
-        let rows = if self.first > self.last {
-            // The caller may have swapped the bounds.
-            Vec::new()
-        } else if self.from_end {
-            let mut rows: Vec<_> = rows().rev().take(self.limit).map(owned).collect();
-            rows.reverse();
-            rows
-        } else {
-            rows().take(self.limit).map(owned).collect()
-        };
-        let position =
-            |(tp, at): (&TopicPartition, Offset)| (tp.topic.to_string(), tp.partition.0, at.0);
-        StoreReply { rows, positions: positions.map(position).collect(), refusal: None }
-    }
-}
-
-/// A request to a task on this node.
-#[derive(Debug)]
-pub(crate) struct PendingRequest {
-    pub(crate) request: StoreRequest,
-    pub(crate) reply: SyncSender<StoreReply>,
-}
-
-/// A task's reply.
-#[derive(Default, Debug, Serialize, Deserialize)]
-pub(crate) struct StoreReply {
-    /// Sorted by key.
-    pub(crate) rows: Vec<(Vec<u8>, Vec<u8>)>,
-    /// Topic, partition and offset.
-    pub(crate) positions: Vec<(String, i32, i64)>,
-    /// Why the task has rejected the request.
-    pub(crate) refusal: Option<String>,
-}
-
 /// A request to another node.
 #[derive(Serialize, Deserialize)]
 struct ForwardedRequest {
     topic: String,
     partition: i32,
-    #[serde(rename = "asked")]
     request: StoreRequest,
 }
 
@@ -353,27 +291,5 @@ impl StoreReader<'_> {
         let start = start.first_chunk().map(|start| crate::state::timers::from_ordered(*start));
         let value = Held::decode(&value)?.value?;
         Some(Kept { key: key.to_vec(), start: start.map(Timestamp), value })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_range_is_limited_at_either_end_and_may_be_empty() {
-        let mut rows = StateStore::default();
-        for key in [b"a", b"b", b"c", b"d"] {
-            rows.put(key, Some(b""));
-        }
-        let found = |first: &[u8], last: &[u8], limit, from_end| {
-            let range = RowRange { first: first.to_vec(), last: last.to_vec(), limit, from_end };
-            let reply = range.read(&rows, std::iter::empty());
-            reply.rows.into_iter().flat_map(|(key, _)| key).collect::<Vec<_>>()
-        };
-        assert_eq!(found(b"a", b"c", 9, false), b"abc");
-        assert_eq!(found(b"a", b"c", 2, false), b"ab");
-        assert_eq!(found(b"a", b"c", 2, true), b"bc");
-        assert_eq!(found(b"c", b"a", 9, false), b"");
     }
 }

@@ -4,9 +4,7 @@ use crate::topology::sink::{Sink, SinkConnection, SinkError, SinkNode, SinkSourc
 
 mod chunk;
 mod narrowing;
-mod status;
 mod task;
-mod tasks;
+mod threads;
 
-pub(crate) use status::SinkStatus;
-pub(crate) use tasks::{SinkTasks, SinkThreads};
+pub(crate) use threads::SinkThreads;

@@ -20,8 +20,10 @@ use std::time::{Duration, Instant};
 use vltava_protocol::ErrorCode;
 
 use crate::log_access::{Committed, Pending, Position, TopicIdPartition};
-use crate::runtime::pipeline::Shared;
-use crate::runtime::status::TaskStatus;
+use crate::runtime::executor::TaskExecutor;
+use crate::runtime::shared::Shared;
+use crate::runtime::stateful::StatefulExecutor;
+use crate::runtime::task_status::TaskStatus;
 use crate::runtime::{Job, Spawner, Turn};
 use crate::state::changelog;
 
@@ -214,7 +216,8 @@ impl TaskManager {
             let (pipeline, source) = (self.pipeline.name(), &partition.tp);
             let from = task.committable_offset();
             tracing::info!(pipeline, %source, %from, "a new partition gets a task");
-            self.pipeline.adopt(task, &self.threads);
+            self.pipeline.add_task(task.clone());
+            start_task(&self.pipeline, task, &self.threads);
         }
         Turn::Again
     }
@@ -240,4 +243,53 @@ impl Drop for TaskManager {
         self.pipeline.running.fetch_sub(1, Ordering::AcqRel);
         self.pipeline.ended();
     }
+}
+
+/// Starts the executor of a partition's task.
+pub(crate) fn start_task(pipeline: &Arc<Shared>, status: Arc<TaskStatus>, threads: &Spawner) {
+    let (program, access, budget) = (pipeline.program(), pipeline.access(), threads.budget());
+    let job: Box<dyn Job> = if program.has_state() {
+        // The last of the partitions that are read together starts the task.
+        let Some(inputs) = pipeline.read_with(&status) else {
+            let partitions = |topic| access.topic(topic).map_or(0, |it| it.partitions);
+            let mut others = program.read_with(&status.tp.topic).iter();
+            if let Some(other) = others.find(|it| partitions(it) <= status.tp.partition.0) {
+                status.stop(&format!("{other}, with which it is read, has no such partition"));
+            }
+            return;
+        };
+        let (read, state) = (inputs.clone(), threads.state());
+        let Some(executor) = StatefulExecutor::new(pipeline.clone(), inputs, budget, state) else {
+            let first = &program.read_with(&status.tp.topic)[0];
+            let name = changelog::name_of(pipeline.name(), first);
+            let log = access.topic(&name);
+            let Some(log) = log.filter(|log| log.partitions <= status.tp.partition.0) else {
+                // The changelog is being created again, and will get other tasks.
+                for status in &read {
+                    status.retire();
+                }
+                return;
+            };
+            // A later changelog with this name may have enough partitions.
+            for status in &read {
+                status.set_log(&name, log.id);
+            }
+            let (source, name) = (&status.tp, pipeline.name());
+            status.stop(&keys_have_moved(name));
+            tracing::error!(pipeline = name, %source, "a partition has no log for its task");
+            return;
+        };
+        Box::new(executor)
+    } else {
+        Box::new(TaskExecutor::new(pipeline.clone(), status, budget))
+    };
+    pipeline.spawn(job, threads);
+}
+
+/// Why a new partition has no task.
+fn keys_have_moved(pipeline: &str) -> String {
+    format!(
+        "its topic has got more partitions, so keys have moved away from their state: put `repartition` behind its \
+         stream, and start over with `vltava pipeline reset {pipeline} --to-earliest`"
+    )
 }

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, PartitionIndex, TopicName, TopicPartition};
 
-use super::{ASK_AGAIN, Pipeline, RunError, Shared, wait};
+use super::{ASK_AGAIN, Pipeline, RunError};
 use crate::log_access::{LogAccess, Topic, TopicIdPartition};
 use crate::repartition::is_repartition;
+use crate::runtime::blocking::wait;
 use crate::state::changelog;
 use crate::topology::Program;
 
@@ -22,12 +23,12 @@ impl Pipeline {
     /// committed offsets. Call this while the pipeline is paused on all nodes. Blocks, so do not call it on
     /// an async worker.
     pub fn begin_anew(&self) -> Result<(), RunError> {
-        let Shared { program, access, .. } = &*self.shared;
+        let (program, access) = (self.program(), self.access());
         let mut topics = program.own_topics();
         topics.retain(|topic| access.topic(topic).is_some());
-        delete(access.as_ref(), topics)?;
-        source_partitions(program, access.as_ref())?;
-        create_changelogs(program, access.as_ref())
+        delete(access, topics)?;
+        source_partitions(program, access)?;
+        create_changelogs(program, access)
     }
 }
 
@@ -192,12 +193,4 @@ pub(super) fn create_changelogs(program: &Program, access: &dyn LogAccess) -> Re
         }
     }
     Ok(())
-}
-
-/// Why a new partition has no task.
-pub(super) fn keys_have_moved(pipeline: &str) -> String {
-    format!(
-        "its topic has got more partitions, so keys have moved away from their state: put `repartition` behind its \
-         stream, and start over with `vltava pipeline reset {pipeline} --to-earliest`"
-    )
 }

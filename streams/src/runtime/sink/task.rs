@@ -11,11 +11,13 @@ use vltava_protocol::ids::{Offset, TopicName};
 
 use super::chunk::Chunk;
 use super::narrowing::Narrowing;
-use super::{Sink, SinkConnection, SinkError, SinkNode, SinkSource, SinkStatus};
+use super::{Sink, SinkConnection, SinkError, SinkNode, SinkSource};
 use crate::log_access::truncation::Continuity;
 use crate::log_access::{Position, Role, Watch};
 use crate::record::RawRecord;
-use crate::runtime::pipeline::{Shared, Signal, wait};
+use crate::runtime::blocking::{Signal, wait};
+use crate::runtime::shared::Shared;
+use crate::runtime::sink_status::SinkStatus;
 use crate::task::outputs::Outputs;
 use crate::task::panic_message;
 use crate::task::processor::{OnFault, ProcessorId};

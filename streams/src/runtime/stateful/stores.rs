@@ -1,7 +1,7 @@
 //! Checks the task's stores against those that the program expects, and answers queries.
 
 use super::StatefulExecutor;
-use crate::runtime::query::{PendingRequest, StoreReply, StoreRequest};
+use crate::runtime::store_request::{PendingRequest, StoreReply, StoreRequest};
 use crate::state::schema::{self, SchemaChange};
 
 impl StatefulExecutor {

@@ -10,7 +10,7 @@ use super::StatefulExecutor;
 use crate::bugs::{Bug, planted};
 use crate::log_access::PartitionAccess;
 use crate::repartition::{RepartitionInput, UNSEEN, is_repartition};
-use crate::runtime::pipeline::Shared;
+use crate::runtime::shared::Shared;
 
 /// For each repartition input and each of its writers: the user partitions that the writer reads.
 pub(super) struct Writers(Vec<Vec<Vec<Arc<dyn PartitionAccess>>>>);

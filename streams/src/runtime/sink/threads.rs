@@ -2,48 +2,20 @@
 //! the end of the pipeline.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-
+use super::SinkNode;
 use super::task::SinkTask;
-use super::{SinkNode, SinkStatus};
 use crate::log_access::TopicIdPartition;
-use crate::runtime::pipeline::Shared;
-use crate::runtime::status::TaskStatus;
+use crate::runtime::shared::Shared;
+use crate::runtime::sink_status::SinkStatus;
+use crate::runtime::task_status::TaskStatus;
 use crate::runtime::{Job, Spawner, Turn};
 
 /// The pause before looking again for a partition that does not exist yet.
 const RETRY: Duration = Duration::from_secs(1);
-
-/// The sink tasks of a pipeline.
-#[derive(Default)]
-pub(crate) struct SinkTasks {
-    tasks: Mutex<Vec<Arc<SinkStatus>>>,
-    /// The number of threads that have not ended.
-    running: AtomicUsize,
-}
-
-impl SinkTasks {
-    pub(crate) fn all(&self) -> Vec<Arc<SinkStatus>> {
-        self.tasks.lock().clone()
-    }
-
-    pub(crate) fn are_running(&self) -> bool {
-        self.running.load(Ordering::Acquire) > 0
-    }
-
-    /// Makes all waiting or stopped tasks retry at once.
-    pub(crate) fn try_again(&self) {
-        self.all().iter().for_each(|task| task.try_again());
-    }
-
-    pub(super) fn ended(&self) {
-        self.running.fetch_sub(1, Ordering::AcqRel);
-    }
-}
 
 /// Starts a thread for each partition of the sinks' topics, and ends those of deleted topics.
 pub(crate) struct SinkThreads {

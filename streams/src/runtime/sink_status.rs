@@ -1,13 +1,14 @@
-//! The status of a sink's task.
+//! The status of a pipeline's sink tasks.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use crate::runtime::status::TaskStatus;
+use crate::runtime::task_status::TaskStatus;
 
-/// See the module.
+/// The status of the task that writes one partition to a sink.
 pub(crate) struct SinkStatus {
     /// The sink's name.
     pub(crate) sink: String,
@@ -19,7 +20,7 @@ pub(crate) struct SinkStatus {
 }
 
 impl SinkStatus {
-    pub(super) fn new(sink: &str, task: Arc<TaskStatus>) -> Self {
+    pub(crate) fn new(sink: &str, task: Arc<TaskStatus>) -> Self {
         let (error, not_before) = (Mutex::default(), Mutex::default());
         Self { sink: sink.to_owned(), task, error, not_before }
     }
@@ -29,14 +30,14 @@ impl SinkStatus {
     }
 
     /// Clears the error after a success.
-    pub(super) fn succeed(&self) {
+    pub(crate) fn succeed(&self) {
         self.error.lock().take();
         self.task.begin_again();
     }
 
     /// Records an error, whether the task stops because of it, and when it retries. Returns whether the error
     /// differs from the last one.
-    pub(super) fn fail(&self, error: &str, is_stop: bool, not_before: Instant) -> bool {
+    pub(crate) fn fail(&self, error: &str, is_stop: bool, not_before: Instant) -> bool {
         *self.not_before.lock() = Some(not_before);
         let last = self.error.lock().replace(error.to_owned());
         let is_news = last.as_deref() != Some(error);
@@ -49,13 +50,40 @@ impl SinkStatus {
         is_news
     }
 
-    pub(super) fn not_before(&self) -> Option<Instant> {
+    pub(crate) fn not_before(&self) -> Option<Instant> {
         *self.not_before.lock()
     }
 
     /// Allows an attempt at once, even if the task has stopped.
-    pub(super) fn try_again(&self) {
+    pub(crate) fn try_again(&self) {
         self.not_before.lock().take();
         self.task.begin_again();
+    }
+}
+
+/// The sink tasks of a pipeline.
+#[derive(Default)]
+pub(crate) struct SinkTasks {
+    pub(crate) tasks: Mutex<Vec<Arc<SinkStatus>>>,
+    /// The number of threads that have not ended.
+    pub(crate) running: AtomicUsize,
+}
+
+impl SinkTasks {
+    pub(crate) fn all(&self) -> Vec<Arc<SinkStatus>> {
+        self.tasks.lock().clone()
+    }
+
+    pub(crate) fn are_running(&self) -> bool {
+        self.running.load(Ordering::Acquire) > 0
+    }
+
+    /// Makes all waiting or stopped tasks retry at once.
+    pub(crate) fn try_again(&self) {
+        self.all().iter().for_each(|task| task.try_again());
+    }
+
+    pub(crate) fn ended(&self) {
+        self.running.fetch_sub(1, Ordering::AcqRel);
     }
 }

@@ -1,0 +1,92 @@
+//! Requests to a task about its stores, and its replies.
+
+use std::sync::mpsc::SyncSender;
+
+use serde::{Deserialize, Serialize};
+use vltava_protocol::ids::{Offset, TopicPartition};
+
+use crate::state::store::StateStore;
+
+/// A request about the stores of a task.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum StoreRequest {
+    /// Read these rows.
+    Rows(RowRange),
+    /// Remove the store of this name. The reply has one row if it existed.
+    Forget(String),
+}
+
+/// The rows between two keys, both inclusive.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct RowRange {
+    pub(crate) first: Vec<u8>,
+    pub(crate) last: Vec<u8>,
+    pub(crate) limit: usize,
+    /// Whether the limit keeps the last rows instead of the first.
+    pub(crate) from_end: bool,
+}
+
+impl RowRange {
+    /// Reads the rows from the store of a task that has read its inputs up to `positions`.
+    pub(crate) fn read<'t>(
+        &self,
+        all: &StateStore,
+        positions: impl Iterator<Item = (&'t TopicPartition, Offset)>,
+    ) -> StoreReply {
+        let owned = |(row, value): (&[u8], &[u8])| (row.to_vec(), value.to_vec());
+        let rows = || all.between(&self.first, &self.last);
+        let rows = if self.first > self.last {
+            // The caller may have swapped the bounds.
+            Vec::new()
+        } else if self.from_end {
+            let mut rows: Vec<_> = rows().rev().take(self.limit).map(owned).collect();
+            rows.reverse();
+            rows
+        } else {
+            rows().take(self.limit).map(owned).collect()
+        };
+        let position =
+            |(tp, at): (&TopicPartition, Offset)| (tp.topic.to_string(), tp.partition.0, at.0);
+        StoreReply { rows, positions: positions.map(position).collect(), refusal: None }
+    }
+}
+
+/// A request to a task on this node.
+#[derive(Debug)]
+pub(crate) struct PendingRequest {
+    pub(crate) request: StoreRequest,
+    pub(crate) reply: SyncSender<StoreReply>,
+}
+
+/// A task's reply.
+#[derive(Default, Debug, Serialize, Deserialize)]
+pub(crate) struct StoreReply {
+    /// Sorted by key.
+    pub(crate) rows: Vec<(Vec<u8>, Vec<u8>)>,
+    /// Topic, partition and offset.
+    pub(crate) positions: Vec<(String, i32, i64)>,
+    /// Why the task has rejected the request.
+    pub(crate) refusal: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_is_limited_at_either_end_and_may_be_empty() {
+        let mut rows = StateStore::default();
+        for key in [b"a", b"b", b"c", b"d"] {
+            rows.put(key, Some(b""));
+        }
+        let found = |first: &[u8], last: &[u8], limit, from_end| {
+            let range = RowRange { first: first.to_vec(), last: last.to_vec(), limit, from_end };
+            let reply = range.read(&rows, std::iter::empty());
+            reply.rows.into_iter().flat_map(|(key, _)| key).collect::<Vec<_>>()
+        };
+        assert_eq!(found(b"a", b"c", 9, false), b"abc");
+        assert_eq!(found(b"a", b"c", 2, false), b"ab");
+        assert_eq!(found(b"a", b"c", 2, true), b"bc");
+        assert_eq!(found(b"c", b"a", 9, false), b"");
+    }
+}

@@ -1,0 +1,262 @@
+//! The position and the state of a task, shared with its pipeline.
+
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use vltava_protocol::ids::{Offset, PartitionIndex, TopicId, TopicName, TopicPartition};
+
+use crate::log_access::{LogAccess, PartitionAccess, Position, TopicIdPartition};
+use crate::runtime::store_request::PendingRequest;
+
+/// What a task shares with its pipeline. One input partition.
+pub(crate) struct TaskStatus {
+    pub(crate) tp: TopicPartition,
+    access: Arc<dyn PartitionAccess>,
+    position: AtomicI64,
+    committable: Mutex<Position>,
+    /// The last committed position, or [`Position::NONE`] if it must be committed again.
+    committed: Mutex<Position>,
+    /// The position to which an operator has reset the task.
+    moved_to: Mutex<Option<Position>>,
+    stop: Mutex<Option<String>>,
+    /// The start of its work on the last read, while it is working.
+    works_since: Mutex<Option<Instant>>,
+    /// Its topic was deleted.
+    is_retired: AtomicBool,
+    /// Another node leads the partition and runs the task.
+    is_standby: AtomicBool,
+    /// The size of its state store.
+    kept_bytes: AtomicU64,
+    /// Requests about its stores that the task has not taken yet.
+    requests: Mutex<Vec<PendingRequest>>,
+    /// The changelog topic of its task, if it has state.
+    log: OnceLock<(TopicName, TopicId)>,
+    pub(crate) deleted_unread: MissingRecords,
+    pub(crate) lost_after_reading: MissingRecords,
+}
+
+impl TaskStatus {
+    /// The task for a partition, starting at the committed offset, or else at the start of the log. `None` if
+    /// this node cannot access the partition.
+    pub(crate) fn open(
+        logs: &dyn LogAccess,
+        partition: &TopicIdPartition,
+        committed: Option<Position>,
+    ) -> Option<Arc<Self>> {
+        let access = logs.open(&partition.tp)?;
+        if access.topic_id() != partition.topic_id {
+            return None;
+        }
+        let begin = committed.unwrap_or_else(|| Position::at(access.view().log_start_offset));
+        Some(Arc::new(Self {
+            tp: partition.tp.clone(),
+            access,
+            position: AtomicI64::new(begin.offset.0),
+            committable: Mutex::new(begin),
+            committed: Mutex::new(Position::NONE),
+            moved_to: Mutex::default(),
+            stop: Mutex::new(None),
+            works_since: Mutex::new(None),
+            is_retired: AtomicBool::new(false),
+            is_standby: AtomicBool::new(false),
+            kept_bytes: AtomicU64::new(0),
+            requests: Mutex::default(),
+            log: OnceLock::new(),
+            deleted_unread: MissingRecords::default(),
+            lost_after_reading: MissingRecords::default(),
+        }))
+    }
+
+    pub(crate) fn access(&self) -> &Arc<dyn PartitionAccess> {
+        &self.access
+    }
+
+    /// The changelog topic of its task. A later topic with that name belongs to another task.
+    pub(crate) fn log(&self) -> Option<&(TopicName, TopicId)> {
+        self.log.get()
+    }
+
+    /// The partition whose leader runs the task.
+    pub(crate) fn led(&self) -> TopicPartition {
+        let topic = self.log().map_or(&self.tp.topic, |(log, _)| log);
+        TopicPartition::new(topic.clone(), self.tp.partition)
+    }
+
+    /// Called once, when the task starts.
+    pub(crate) fn set_log(&self, name: &TopicName, id: TopicId) {
+        self.log.get_or_init(|| (name.clone(), id));
+    }
+
+    pub(crate) fn partition(&self) -> TopicIdPartition {
+        TopicIdPartition { topic_id: self.access.topic_id(), tp: self.tp.clone() }
+    }
+
+    /// The key of its crash notes.
+    pub(crate) fn notes_key(&self) -> (TopicId, PartitionIndex) {
+        (self.access.topic_id(), self.tp.partition)
+    }
+
+    /// Records the start of its work on a read, or that it is done.
+    pub(crate) fn set_works_since(&self, since: Option<Instant>) {
+        *self.works_since.lock() = since;
+    }
+
+    /// How long it has worked on its last read; zero if it is done.
+    pub(crate) fn working_time(&self) -> Duration {
+        self.works_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// The offset of the next record that it reads.
+    pub(crate) fn position(&self) -> Offset {
+        Offset(self.position.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn set_position(&self, position: Offset) {
+        self.position.store(position.0, Ordering::Release);
+    }
+
+    /// The outputs of all records before this are committed.
+    pub(crate) fn committable(&self) -> Position {
+        *self.committable.lock()
+    }
+
+    pub(crate) fn committable_offset(&self) -> Offset {
+        self.committable().offset
+    }
+
+    pub(crate) fn set_committable(&self, position: Position) {
+        *self.committable.lock() = position;
+    }
+
+    pub(crate) fn committed(&self) -> Position {
+        *self.committed.lock()
+    }
+
+    pub(crate) fn set_committed(&self, position: Position) {
+        *self.committed.lock() = position;
+    }
+
+    /// Whether the outputs of everything it has read are committed, and its offset too.
+    pub(crate) fn is_fully_committed(&self) -> bool {
+        let committable = self.committable();
+        self.position() == committable.offset && self.committed() == committable
+    }
+
+    /// Makes the task continue at `position`, which is committed.
+    pub(crate) fn move_to(&self, position: Position) {
+        self.set_committed(position);
+        *self.moved_to.lock() = Some(position);
+    }
+
+    /// Whether it has not moved there yet.
+    pub(crate) fn is_moving(&self) -> bool {
+        self.moved_to.lock().is_some()
+    }
+
+    /// Takes the position to continue at, and clears the reason why the task has stopped.
+    pub(crate) fn take_move(&self) -> Option<Position> {
+        if !self.is_moving() {
+            return None;
+        }
+        // First, so that a caller who waits for the move does not see the old reason.
+        self.begin_again();
+        self.moved_to.lock().take()
+    }
+
+    /// Records that unread records were deleted.
+    pub(crate) fn on_deleted_unread(&self, pipeline: &str, from: Offset, to: Offset) {
+        let source = &self.tp;
+        tracing::warn!(pipeline, %source, %from, %to, "records were deleted unread");
+        self.deleted_unread.add(from, to);
+    }
+
+    /// Records that the log has lost records between these offsets which the task had read.
+    pub(crate) fn on_lost_end(&self, pipeline: &str, from: Offset, to: Offset) {
+        let source = &self.tp;
+        tracing::error!(
+            pipeline, %source, %from, %to,
+            "the log has lost records that were read: the task goes on where it ended"
+        );
+        self.lost_after_reading.add(from, to);
+    }
+
+    /// Sets whether another node runs the task.
+    pub(crate) fn set_standby(&self, is_standby: bool) {
+        self.is_standby.store(is_standby, Ordering::Release);
+    }
+
+    pub(crate) fn is_standby(&self) -> bool {
+        self.is_standby.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn kept_bytes(&self) -> u64 {
+        self.kept_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_kept_bytes(&self, bytes: usize) {
+        self.kept_bytes.store(bytes as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn ask(&self, request: PendingRequest) {
+        self.requests.lock().push(request);
+    }
+
+    pub(crate) fn take_requests(&self) -> Vec<PendingRequest> {
+        std::mem::take(&mut *self.requests.lock())
+    }
+
+    /// Records why the task has stopped. Returns whether it was running before.
+    pub(crate) fn stop(&self, reason: &str) -> bool {
+        let mut stop = self.stop.lock();
+        let is_news = stop.is_none();
+        stop.get_or_insert_with(|| reason.to_owned());
+        is_news
+    }
+
+    pub(crate) fn stop_reason(&self) -> Option<String> {
+        self.stop.lock().clone()
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stop.lock().is_some()
+    }
+
+    /// Clears the reason why the task has stopped, because it returns to its committable offset. If the
+    /// problem persists, it will stop again.
+    pub(crate) fn begin_again(&self) {
+        if !self.is_retired() {
+            *self.stop.lock() = None;
+        }
+    }
+
+    /// Ends the task because its topic or changelog was deleted. Returns whether that was not known before.
+    pub(crate) fn retire(&self) -> bool {
+        let is_news = !self.is_retired.swap(true, Ordering::AcqRel);
+        // Earlier reasons for a stop no longer matter.
+        *self.stop.lock() = Some(format!("topic {} was deleted", self.tp.topic));
+        is_news
+    }
+
+    pub(crate) fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::Acquire)
+    }
+}
+
+/// Counts the records that are missing in a task's source.
+#[derive(Default)]
+pub(crate) struct MissingRecords(Mutex<Option<(u64, Instant)>>);
+
+impl MissingRecords {
+    /// How many are missing, and when that was last noticed.
+    pub(crate) fn get(&self) -> Option<(u64, Instant)> {
+        *self.0.lock()
+    }
+
+    fn add(&self, from: Offset, to: Offset) {
+        let missing = &mut *self.0.lock();
+        let records = missing.map_or(0, |(records, _)| records) + from.0.abs_diff(to.0);
+        *missing = Some((records, Instant::now()));
+    }
+}
