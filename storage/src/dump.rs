@@ -8,7 +8,7 @@ use crate::epochs::EpochStart;
 use crate::ids::{FileId, Generation, LogIndex, ReplicaId, SegmentId};
 use crate::index::SegmentIndex;
 use crate::producers::ProducerTable;
-use crate::segment::SegmentHeader;
+use crate::segment_header::SegmentHeader;
 use crate::side_file;
 
 /// The content of a side file.

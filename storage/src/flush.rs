@@ -12,23 +12,14 @@ use bytes::Bytes;
 
 use crate::disk::DiskFile;
 use crate::ids::{FileId, LogIndex, ReplicaId};
-use crate::log::SpareFile;
 use crate::node::NodeState;
 use crate::paths::parse_replica_dir_name;
 use crate::producers::TableSnapshot;
-use crate::segment::{Segment, SegmentHeader};
+use crate::segment::Segment;
+use crate::segment_file::SegmentFile;
+use crate::segment_header::SegmentHeader;
+use crate::spare_file::SpareFile;
 use crate::state::ReplicaState;
-
-/// An open segment file, with what the flusher needs.
-#[derive(Clone, Debug)]
-pub struct SegmentFile {
-    /// The segment's id.
-    pub id: FileId,
-    /// Its path on the disk; the parent is the replica's directory.
-    pub path: PathBuf,
-    /// The open file.
-    pub file: Arc<dyn DiskFile>,
-}
 
 /// A file next to a log. It is written in the same round that makes it durable.
 #[derive(Clone, Debug)]

@@ -28,7 +28,7 @@ use crate::flush::{FlushItem, SideFileChange, Unwritten};
 use crate::ids::{FileId, Place, ReplicaId};
 use crate::node::NodeState;
 use crate::paths::{parse_replica_dir_name, parse_segment_file_name, replica_dir, segment_path};
-use crate::segment::SEGMENT_HEADER_BYTES;
+use crate::segment_header::SEGMENT_HEADER_BYTES;
 use crate::state::ReplicaState;
 use crate::wal::{Failure, Record, Recovered, RoundBuilder, Wal};
 

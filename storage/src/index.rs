@@ -20,11 +20,11 @@ use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::control::InternalKind;
 
 use self::entries::{ENTRY_BYTES, Entries, IndexEntry};
+use crate::control::Control;
 use crate::disk::{Disk, DiskFile};
 use crate::epochs::EpochStart;
 use crate::ids::LogIndex;
-use crate::log::Control;
-use crate::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
+use crate::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::side_file::{self, Magic};
 
 mod entries;

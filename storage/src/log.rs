@@ -32,20 +32,21 @@ use crate::bugs::{Bug, planted};
 use crate::compaction::LoadedSet;
 use crate::disk::Disk;
 use crate::epochs::Epochs;
-use crate::flush::{FlushItem, SegmentFile};
+use crate::flush::FlushItem;
 use crate::ids::{Generation, LogIndex, Place, ReplicaId, SegmentId};
 use crate::index::BatchStart;
 use crate::noted_end;
 use crate::paths::replica_dir;
 use crate::producers::{Admission, ProducerError, ProducerState, ProducerTable};
 use crate::read_view::{ReadView, ViewCell};
-use crate::segment::{SEGMENT_HEADER_BYTES, Segment};
+use crate::segment::Segment;
+use crate::segment_file::SegmentFile;
+use crate::segment_header::SEGMENT_HEADER_BYTES;
+use crate::spare_file::SpareFile;
 use crate::state::{LostTail, Membership, ReplicaState, VoteState};
 
 mod append;
 mod compacted;
-mod config;
-mod control;
 mod failed_segments;
 mod log_start;
 mod questions;
@@ -59,12 +60,13 @@ mod truncate;
 mod write_back;
 
 pub use compacted::{CompactionState, Followed};
-pub use config::{AppendError, Durability, LogConfig, LogError, ReadError};
 pub use skip_offsets::{OFFSETS_SKIPPED, next_after_loss};
-pub use spare::SpareFile;
+
+pub use crate::config::{Durability, LogConfig};
+pub use crate::error::{AppendError, LogError, ReadError};
 
 pub(crate) use append::{Created, create_segment};
-pub(crate) use control::Control;
+pub(crate) use replace::Checked;
 pub(crate) use side_files::{
     check_covers, newest_snapshot, producers_as_of, producers_in, replay_producers,
 };
@@ -546,11 +548,6 @@ impl PartitionLog {
         };
         self.recent = self.recent.max(behind);
     }
-}
-
-/// Converts an error to text, so that the message can outlive it.
-pub(crate) fn damaged(segment: SegmentId, position: u64, reason: &impl ToString) -> ReadError {
-    ReadError::Damaged { segment, position, reason: reason.to_string() }
 }
 
 /// Whether a planted bug drops the log start.

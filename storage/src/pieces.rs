@@ -4,7 +4,8 @@
 use vltava_protocol::ids::{Offset, Timestamp};
 
 use crate::read_view::ReadView;
-use crate::segment::{SEGMENT_HEADER_BYTES, Segment};
+use crate::segment::Segment;
+use crate::segment_header::SEGMENT_HEADER_BYTES;
 
 /// The readable part of a segment, which retention deletes as a whole.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

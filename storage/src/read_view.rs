@@ -12,13 +12,13 @@ use parking_lot::RwLock;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 
 use crate::bugs::{Bug, planted};
+use crate::error::{ReadError, damaged};
 use crate::ids::{LogIndex, Place};
 use crate::index::BatchStart;
-use crate::log::{ReadError, damaged};
-use crate::recovery::epochs_of;
 use crate::scan::Access;
-use crate::segment::{SEGMENT_HEADER_BYTES, Segment};
-use crate::segments::{Trail, read_batches};
+use crate::segment::Segment;
+use crate::segment_header::SEGMENT_HEADER_BYTES;
+use crate::segments::{Trail, epochs_of, read_batches};
 use crate::slice::LogSlice;
 
 pub use crate::index::AbortedTransaction;

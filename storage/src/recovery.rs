@@ -40,13 +40,14 @@ use vltava_protocol::ids::Offset;
 
 use crate::bugs::{Bug, planted};
 use crate::compaction::LoadedSet;
+use crate::config::{Durability, LogConfig};
 use crate::disk::{Disk, write_again};
-use crate::flush::{FlushItem, SegmentFile};
+use crate::error::ReadError;
+use crate::flush::FlushItem;
 use crate::ids::{FileId, Generation, LogIndex, Place, ReplicaId, SegmentId};
 use crate::index::{BatchStart, SegmentIndex};
 use crate::log::{
-    Durability, Ids, LogConfig, PartitionLog, Parts, ReadError, create_segment,
-    log_start_forgotten, producers_as_of, producers_in,
+    Ids, PartitionLog, Parts, create_segment, log_start_forgotten, producers_as_of, producers_in,
 };
 use crate::noted_end;
 use crate::paths::{
@@ -54,8 +55,10 @@ use crate::paths::{
     replica_dir, segment_path,
 };
 use crate::scan::read_at;
-use crate::segment::{SEGMENT_HEADER_BYTES, Segment, SegmentHeader};
-use crate::segment_header::HeaderError;
+use crate::segment::Segment;
+use crate::segment_file::SegmentFile;
+use crate::segment_header::{HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader};
+use crate::segments::epochs_of;
 use crate::side_file;
 use crate::state::ReplicaState;
 
@@ -63,7 +66,6 @@ mod ends;
 mod intact;
 mod tail;
 
-pub(crate) use ends::epochs_of;
 use ends::{UncommittedEnd, check_last_batch, ends_after};
 use tail::has_content;
 pub(crate) use tail::scan_batches;

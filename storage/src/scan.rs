@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchError, BatchHeader};
 
-use crate::flush::SegmentFile;
+use crate::segment_file::SegmentFile;
 
 /// The size of the first window. It is small, because the first batch is often the wanted one.
 const WINDOW_BYTES_MIN: u64 = 1024;

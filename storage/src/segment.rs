@@ -17,27 +17,10 @@ use parking_lot::{Mutex, RwLock};
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 
 use crate::disk::Disk;
-use crate::flush::SegmentFile;
-use crate::ids::{FileId, Generation, LogIndex};
+use crate::ids::LogIndex;
 use crate::index::SegmentIndex;
-
-/// The number of bytes before the first batch of a segment.
-pub const SEGMENT_HEADER_BYTES: u64 = 64;
-
-/// The content of a segment's first [`SEGMENT_HEADER_BYTES`]. Written once, at its creation.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SegmentHeader {
-    /// The segment's id, to detect a file under a wrong name.
-    pub id: FileId,
-    /// The set of segments it belongs to.
-    pub generation: Generation,
-    /// The index of its first batch.
-    pub base_index: LogIndex,
-    /// The offset of its first record.
-    pub base_offset: Offset,
-    /// The epoch of the batch before the first one.
-    pub epoch_before: LeaderEpoch,
-}
+use crate::segment_file::SegmentFile;
+use crate::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
 /// A segment, shared by the log and its readers.
 ///
@@ -104,4 +87,17 @@ impl Segment {
     pub(crate) fn bytes(&self) -> u64 {
         self.index.read().end().position - SEGMENT_HEADER_BYTES
     }
+}
+
+/// A segment as a snapshot's manifest or the list of a compacted part describes it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ManifestSegment {
+    /// The index of its first batch, which identifies the segment.
+    pub base_index: LogIndex,
+    /// The offset of its first record.
+    pub base_offset: Offset,
+    /// The epoch of the batch before the first one.
+    pub epoch_before: LeaderEpoch,
+    /// The end of the last included batch in the file, counting the header.
+    pub end_position: u64,
 }

@@ -13,13 +13,30 @@ use bytes::{Buf, BufMut};
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 
 use crate::ids::{FileId, Generation, LogIndex, ReplicaId, SegmentId};
-use crate::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
+
+/// The number of bytes before the first batch of a segment.
+pub const SEGMENT_HEADER_BYTES: u64 = 64;
 
 const MAGIC: u32 = u32::from_be_bytes(*b"VSEG");
 const VERSION: u16 = 1;
 const CRC_POSITION: usize = 60;
 
 const _: () = assert!(CRC_POSITION + 4 == SEGMENT_HEADER_BYTES as usize);
+
+/// The content of a segment's first [`SEGMENT_HEADER_BYTES`]. Written once, at its creation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SegmentHeader {
+    /// The segment's id, to detect a file under a wrong name.
+    pub id: FileId,
+    /// The set of segments it belongs to.
+    pub generation: Generation,
+    /// The index of its first batch.
+    pub base_index: LogIndex,
+    /// The offset of its first record.
+    pub base_offset: Offset,
+    /// The epoch of the batch before the first one.
+    pub epoch_before: LeaderEpoch,
+}
 
 /// Why bytes are not a valid segment header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use vltava_protocol::ids::LeaderEpoch;
 use vltava_protocol::record::batch::{BatchHeader, verify_crc};
 
-use crate::epochs::EpochStart;
+use crate::epochs::{EpochStart, Epochs};
+use crate::error::{ReadError, damaged};
 use crate::ids::{LogIndex, Place};
 use crate::index::BatchStart;
-use crate::log::{ReadError, damaged};
 use crate::scan::{Access, WalkError, Walker};
 use crate::segment::Segment;
 
@@ -186,6 +186,19 @@ pub(crate) fn read_batches(
         }
         _ => Ok(batches),
     }
+}
+
+/// The leader epochs in the segments.
+pub(crate) fn epochs_of(segments: &[Arc<Segment>], first_index: LogIndex) -> Epochs {
+    let first = segments[0].header;
+    let mut epochs = Epochs::new(first.epoch_before, first.base_index);
+    for segment in segments {
+        for start in segment.index.read().epochs() {
+            epochs.push(start.epoch, start.first_index, start.first_offset);
+        }
+    }
+    epochs.advance(first_index);
+    epochs
 }
 
 /// The error for a failed walk in a segment of the log, where every batch should be intact.

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::flush::SegmentFile;
 use crate::ids::FileId;
+use crate::segment_file::SegmentFile;
 
 /// Whole batches of one segment, none of them internal.
 ///

@@ -12,7 +12,7 @@ use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader};
 use vltava_protocol::record::compression::INFLATED_BYTES_MAX;
 use vltava_protocol::record::inflating::{Inflating, RecordHeads};
 
-use crate::log::{ReadError, damaged};
+use crate::error::{ReadError, damaged};
 use crate::read_view::ReadView;
 use crate::segment::Segment;
 

@@ -11,11 +11,12 @@ use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_storage::bugs::{Bug, plant};
 use vltava_storage::disk::Disk;
 use vltava_storage::disk::sim::SimDisk;
-use vltava_storage::flush::{FlushItem, SegmentFile};
+use vltava_storage::flush::FlushItem;
 use vltava_storage::flusher::{FlushQueue, Flusher};
 use vltava_storage::ids::{FileId, Generation, LogIndex, ReplicaId, SegmentId};
 use vltava_storage::paths::{replica_dir, segment_path};
-use vltava_storage::segment::SegmentHeader;
+use vltava_storage::segment_file::SegmentFile;
+use vltava_storage::segment_header::SegmentHeader;
 use vltava_storage::state::{ReplicaState, VoteState};
 use vltava_storage::wal::{WalConfig, recover};
 

@@ -21,8 +21,7 @@ use clap::{Args, Subcommand};
 use json::{Entry, FileEntry};
 use vltava_findings::text::{plural, printable};
 use vltava_storage::paths::parse_wal_file_name;
-use vltava_storage::segment::SegmentHeader;
-use vltava_storage::segment_header::HeaderError;
+use vltava_storage::segment_header::{HeaderError, SegmentHeader};
 
 use super::CommandError;
 use super::output::to_json;

@@ -15,13 +15,13 @@ use vltava_protocol::record::record::Record;
 use super::Compaction;
 use super::set::{CompactedSet, LoadedSet};
 use crate::bugs::{Bug, planted};
-use crate::flush::SegmentFile;
 use crate::ids::{FileId, LogIndex, SegmentId};
 use crate::index::{SEGMENT_BYTES_MAX, SegmentIndex};
 use crate::paths::{index_file_name, list_file_name, segment_path};
-use crate::segment::{SEGMENT_HEADER_BYTES, Segment, SegmentHeader};
+use crate::segment::{ManifestSegment, Segment};
+use crate::segment_file::SegmentFile;
+use crate::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::side_file;
-use crate::snapshot::ManifestSegment;
 
 /// Small neighbours are merged up to this size.
 const MERGED_BYTES_MAX: usize = 64 << 10;

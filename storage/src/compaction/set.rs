@@ -8,15 +8,15 @@ use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::batch::verify_crc;
 
 use crate::disk::Disk;
-use crate::flush::SegmentFile;
+use crate::error::{ReadError, damaged};
 use crate::ids::{FileId, Generation, LogIndex, ReplicaId, SegmentId};
 use crate::index::SegmentIndex;
-use crate::log::{ReadError, damaged};
 use crate::paths::{index_file_name, list_file_name, replica_dir, segment_path};
 use crate::scan::{Access, WalkError, Walker};
-use crate::segment::{Segment, SegmentHeader};
+use crate::segment::{ManifestSegment, Segment};
+use crate::segment_file::SegmentFile;
+use crate::segment_header::SegmentHeader;
 use crate::side_file::{self, Magic};
-use crate::snapshot::ManifestSegment;
 
 const MAGIC: Magic = Magic(*b"VCPT");
 /// Where a segment is. So far, always in the replica's directory.

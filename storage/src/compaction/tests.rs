@@ -18,8 +18,9 @@ use super::{Compacted, CompactionError};
 use crate::disk::sim::{Fault, FaultPlan};
 use crate::log::Followed;
 use crate::log::model::{Harness, Rng, small};
+use crate::manifest::SnapshotManifest;
 use crate::read_view::ReadView;
-use crate::snapshot::{SnapshotInstall, SnapshotManifest};
+use crate::snapshot::SnapshotInstall;
 
 const KEYS: u64 = 9;
 const SEEDS: u64 = 300;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::flush::SegmentFile;
 use crate::ids::{FileId, ReplicaId, SegmentId};
+use crate::segment_file::SegmentFile;
 
 /// How many bytes accumulate before the kernel is asked to write a segment back. So it is nearly clean when
 /// its write-ahead file is retired, and the system stays far below its limit of dirty pages.

@@ -8,9 +8,11 @@ use bytes::Bytes;
 
 use crate::bugs::{Bug, planted};
 use crate::disk::DiskFile;
-use crate::flush::{FlushItem, SegmentFile, SideFileChange};
+use crate::flush::{FlushItem, SideFileChange};
 use crate::ids::{FileId, ReplicaId};
-use crate::segment::{Segment, SegmentHeader};
+use crate::segment::Segment;
+use crate::segment_file::SegmentFile;
+use crate::segment_header::SegmentHeader;
 use crate::state::ReplicaState;
 use crate::wal::{Record, WalConfig};
 

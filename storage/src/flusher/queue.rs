@@ -197,8 +197,8 @@ mod tests {
     use super::*;
     use crate::disk::Disk;
     use crate::disk::sim::SimDisk;
-    use crate::flush::SegmentFile;
     use crate::ids::{FileId, ReplicaId};
+    use crate::segment_file::SegmentFile;
 
     fn write(length: usize) -> FlushItem {
         let path = PathBuf::from(format!("{length}"));

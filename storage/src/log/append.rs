@@ -8,15 +8,20 @@ use vltava_protocol::ids::{LeaderEpoch, Timestamp};
 use vltava_protocol::record::batch::{BATCH_PREFIX_BYTES, BatchError, BatchHeader};
 use vltava_protocol::record::control::{InternalBatch, InternalKind};
 
+use super::PartitionLog;
 use super::ring::RingEntry;
-use super::{AppendError, Control, Durability, LogConfig, PartitionLog};
 use crate::bugs::{Bug, planted};
+use crate::config::{Durability, LogConfig};
+use crate::control::Control;
 use crate::disk::{Disk, DiskFile};
-use crate::flush::{FlushItem, SegmentFile};
+use crate::error::AppendError;
+use crate::flush::FlushItem;
 use crate::ids::{FileId, Generation, LogIndex, Place, ReplicaId, SegmentId};
 use crate::index::{BatchStart, SEGMENT_BYTES_MAX, SegmentIndex};
 use crate::paths::segment_path;
-use crate::segment::{SEGMENT_HEADER_BYTES, Segment, SegmentHeader};
+use crate::segment::Segment;
+use crate::segment_file::SegmentFile;
+use crate::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
 /// The most batches written with one call.
 const RUN_BATCHES_MAX: usize = 256;

@@ -11,9 +11,11 @@ use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::control::{InternalBatch, InternalKind};
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec};
 
-use super::{AppendError, LogConfig, PartitionLog};
+use super::PartitionLog;
+use crate::config::LogConfig;
 use crate::disk::Disk;
 use crate::disk::sim::SimDisk;
+use crate::error::AppendError;
 use crate::flush::{FlushItem, SideFileChange};
 use crate::flusher::{FlushQueue, Flusher, side_files};
 use crate::ids::{FileId, LogIndex, ReplicaId, SegmentId};

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::control::InternalKind;
 
-use super::{PartitionLog, ReadError};
+use super::PartitionLog;
 use crate::epochs::{Epochs, end_offset_in};
+use crate::error::ReadError;
 use crate::ids::{LogIndex, Place};
 use crate::segments::read_batches;
 use crate::state::Membership;

@@ -7,17 +7,32 @@ use std::sync::Arc;
 use vltava_protocol::ids::Offset;
 
 use super::ring::Ring;
-use super::{EndingTransactions, Ids, PartitionLog, ReadError};
+use super::{EndingTransactions, Ids, PartitionLog};
+use crate::compaction::LoadedSet;
 use crate::disk::Disk;
+use crate::epochs::Epochs;
+use crate::error::ReadError;
 use crate::flush::{FlushItem, SideFileChange};
 use crate::ids::{Generation, LogIndex, Place, SegmentId};
+use crate::manifest::SnapshotManifest;
 use crate::producers::ProducerTable;
 use crate::read_view::ReadView;
 use crate::scan::Access;
-use crate::segment::SEGMENT_HEADER_BYTES;
+use crate::segment::Segment;
+use crate::segment_file::SegmentFile;
+use crate::segment_header::SEGMENT_HEADER_BYTES;
 use crate::segments::walk_indexes;
-use crate::snapshot::Checked;
-use crate::snapshot::SnapshotManifest;
+
+/// A complete snapshot that was verified and synced.
+#[derive(Debug)]
+pub(crate) struct Checked {
+    pub(crate) segments: Vec<Arc<Segment>>,
+    pub(crate) active: Arc<SegmentFile>,
+    pub(crate) created: FlushItem,
+    pub(crate) epochs: Epochs,
+    pub(crate) producers: ProducerTable,
+    pub(crate) compacted: Option<LoadedSet>,
+}
 
 impl PartitionLog {
     pub(crate) fn ids(&self) -> &Ids {

@@ -11,9 +11,11 @@ use std::iter::once;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{Control, PartitionLog, ReadError, transactions};
+use super::{PartitionLog, transactions};
+use crate::control::Control;
 use crate::disk::{Disk, DiskFile, write_again};
 use crate::epochs::Epochs;
+use crate::error::ReadError;
 use crate::flush::{FlushItem, ProducerSnapshot, SideFileChange};
 use crate::flusher::side_files::producer_snapshots;
 use crate::ids::{LogIndex, Place, SegmentId};

@@ -4,7 +4,8 @@ use vltava_protocol::ids::Offset;
 use vltava_protocol::record::Codec;
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 
-use super::{AppendError, PartitionLog};
+use super::PartitionLog;
+use crate::error::AppendError;
 
 /// After a loss, a log continues at the next multiple of this. Consumers, groups and sinks that had read the
 /// lost records are past the log's end, but before that offset, so they miss nothing new.

@@ -5,9 +5,10 @@ use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::control::{InternalBatch, InternalKind};
 
 use super::model::{Harness, REPLICA, Rng, client_batch, idempotent_batch, small};
-use super::{AppendError, Durability, LogConfig};
+use crate::config::{Durability, LogConfig};
 use crate::disk::Disk;
 use crate::disk::sim::{Fault, FaultPlan};
+use crate::error::AppendError;
 use crate::flush::{FlushItem, SideFileChange, Unwritten};
 use crate::flusher::side_files;
 use crate::ids::LogIndex;

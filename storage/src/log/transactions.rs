@@ -10,8 +10,9 @@ use std::collections::VecDeque;
 use vltava_protocol::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
 use vltava_protocol::record::batch::BatchHeader;
 
-use super::{Control, PartitionLog};
+use super::PartitionLog;
 use crate::bugs::{Bug, planted};
+use crate::control::Control;
 use crate::ids::LogIndex;
 use crate::producers::{EndedTransaction, ProducerTable};
 

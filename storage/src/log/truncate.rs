@@ -1,12 +1,13 @@
 //! Truncates uncommitted batches.
 
+use super::PartitionLog;
 use super::append::FailedWrite;
 use super::side_files::producers_as_of;
-use super::{AppendError, PartitionLog, ReadError};
+use crate::error::{AppendError, ReadError};
 use crate::flush::{FlushItem, SideFileChange};
 use crate::ids::LogIndex;
 use crate::index::BatchStart;
-use crate::segment::SEGMENT_HEADER_BYTES;
+use crate::segment_header::SEGMENT_HEADER_BYTES;
 
 impl PartitionLog {
     /// Truncates the log at `from`, by starting a new segment there. None of the removed batches may be

@@ -6,10 +6,11 @@ use vltava_protocol::ids::Offset;
 use vltava_protocol::record::batch::verify_crc;
 
 use super::{RecoverError, damaged};
-use crate::epochs::Epochs;
+use crate::control::Control;
+use crate::error::ReadError;
 use crate::ids::{LogIndex, Place};
 use crate::index::BatchStart;
-use crate::log::{Control, EndingTransactions, ReadError};
+use crate::log::EndingTransactions;
 use crate::scan::Access;
 use crate::segment::Segment;
 use crate::segments::{Trail, walk_indexes};
@@ -36,19 +37,6 @@ pub(super) fn check_last_batch(segments: &[Arc<Segment>]) -> Result<(), RecoverE
         return Err(damaged(id, position, "the last batch does not fit its checksum"));
     }
     Ok(())
-}
-
-/// The leader epochs in the segments.
-pub(crate) fn epochs_of(segments: &[Arc<Segment>], first_index: LogIndex) -> Epochs {
-    let first = segments[0].header;
-    let mut epochs = Epochs::new(first.epoch_before, first.base_index);
-    for segment in segments {
-        for start in segment.index.read().epochs() {
-            epochs.push(start.epoch, start.first_index, start.first_offset);
-        }
-    }
-    epochs.advance(first_index);
-    epochs
 }
 
 /// The end of a log that may not be committed.

@@ -7,12 +7,13 @@ use vltava_protocol::ids::LeaderEpoch;
 
 use super::{Found, RecoverError, Recovery, RecoveryReport};
 use crate::compaction::LoadedSet;
+use crate::config::LogConfig;
 use crate::disk::Disk;
 use crate::ids::{FileId, LogIndex, Place, ReplicaId, SegmentId};
-use crate::log::LogConfig;
 use crate::paths::parse_segment_file_name;
 use crate::read_view::ReadView;
-use crate::segment::{SEGMENT_HEADER_BYTES, Segment};
+use crate::segment::Segment;
+use crate::segment_header::SEGMENT_HEADER_BYTES;
 use crate::state::ReplicaState;
 
 impl ReadView {

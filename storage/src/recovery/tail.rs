@@ -6,12 +6,12 @@ use std::sync::Arc;
 use vltava_protocol::record::batch::{BatchHeader, verify_crc};
 
 use super::TAIL_CHUNK_BYTES;
+use crate::control::Control;
 use crate::epochs::Epochs;
-use crate::flush::SegmentFile;
 use crate::ids::LogIndex;
 use crate::index::{BatchStart, SegmentIndex};
-use crate::log::Control;
 use crate::scan::{Access, WalkError, Walker, read_at};
+use crate::segment_file::SegmentFile;
 
 /// Adds the batches of a file to its index, up to `limit` or `length`. Verifies only headers below the
 /// position `durable`, checksums too above it and at the limit, and always that the epoch is in the list.

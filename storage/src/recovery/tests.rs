@@ -7,11 +7,12 @@ use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::control::InternalKind;
 
 use super::RecoverError;
+use crate::config::{Durability, LogConfig};
 use crate::disk::Disk;
+use crate::error::{AppendError, ReadError};
 use crate::flush::FlushItem;
 use crate::ids::{FileId, LogIndex, Place, ReplicaId, SegmentId};
 use crate::log::model::{Harness, REPLICA, client_batch, idempotent_batch, open_wal, small};
-use crate::log::{AppendError, Durability, LogConfig, ReadError};
 use crate::paths::{index_file_name, replica_dir, segment_path};
 use crate::read_view::ReadView;
 use crate::side_file;

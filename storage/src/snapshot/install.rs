@@ -4,22 +4,23 @@ use std::io::{self, IoSlice};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::{ManifestSegment, SnapshotManifest};
 use crate::compaction::{LoadedSet, open_segment};
+use crate::config::LogConfig;
 use crate::disk::Disk;
-use crate::epochs::Epochs;
-use crate::flush::{FlushItem, SegmentFile};
+use crate::error::{AppendError, ReadError};
 use crate::ids::{FileId, Generation, LogIndex, ReplicaId, SegmentId};
 use crate::index::{BatchStart, SegmentIndex};
-use crate::log::{
-    AppendError, Created, Ids, LogConfig, PartitionLog, ReadError, create_segment, replay_producers,
-};
+use crate::log::{Checked, Created, Ids, PartitionLog, create_segment, replay_producers};
+use crate::manifest::SnapshotManifest;
 use crate::paths::{
     index_file_name, list_file_name, producers_file_name, replica_dir, segment_path,
 };
 use crate::producers::ProducerTable;
-use crate::recovery::{epochs_of, scan_batches};
-use crate::segment::{SEGMENT_HEADER_BYTES, Segment};
+use crate::recovery::scan_batches;
+use crate::segment::{ManifestSegment, Segment};
+use crate::segment_file::SegmentFile;
+use crate::segment_header::SEGMENT_HEADER_BYTES;
+use crate::segments::epochs_of;
 use crate::side_file;
 
 /// Why a snapshot cannot be installed.
@@ -74,17 +75,6 @@ pub struct SnapshotInstall {
     /// The part being written.
     writing: Option<(usize, Arc<Segment>, Arc<SegmentFile>)>,
     checked: Option<Checked>,
-}
-
-/// A complete snapshot that was verified and synced.
-#[derive(Debug)]
-pub(crate) struct Checked {
-    pub(crate) segments: Vec<Arc<Segment>>,
-    pub(crate) active: Arc<SegmentFile>,
-    pub(crate) created: FlushItem,
-    pub(crate) epochs: Epochs,
-    pub(crate) producers: ProducerTable,
-    pub(crate) compacted: Option<LoadedSet>,
 }
 
 impl SnapshotInstall {
@@ -310,7 +300,7 @@ impl SnapshotInstall {
         let file = self.disk.open(&path, described.end_position)?;
         let id = FileId { replica: self.replica, segment: self.parts[part].0 };
         let file = Arc::new(SegmentFile { id, path, file });
-        let header = crate::segment::SegmentHeader {
+        let header = crate::segment_header::SegmentHeader {
             id,
             generation: self.generation,
             base_index: described.base_index,

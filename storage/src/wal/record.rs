@@ -37,8 +37,7 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, Topic
 use crate::epochs::Epochs;
 use crate::ids::{FileId, Generation, LogIndex, Place, ReplicaId, SegmentId};
 use crate::node::{MetadataReplica, NodeState};
-use crate::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
-use crate::segment_header::HeaderError;
+use crate::segment_header::{HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::state::{LogStart, LostTail, Membership, ReplicaState, VoteState};
 
 /// A change of the disk's content.

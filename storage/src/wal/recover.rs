@@ -33,7 +33,7 @@ use crate::paths::{
     LOGS_DIR, WAL_DIR, parse_replica_dir_name, parse_wal_file_name, replica_dir, segment_path,
     wal_path,
 };
-use crate::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
+use crate::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::state::ReplicaState;
 
 /// The most segments that are open during redo.

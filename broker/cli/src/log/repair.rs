@@ -19,7 +19,7 @@ use vltava_storage::ids::{FileId, Place, ReplicaId, SegmentId};
 use vltava_storage::log::{LogConfig, PartitionLog};
 use vltava_storage::paths::{parse_segment_file_name, replica_dir, segment_path};
 use vltava_storage::recovery::RecoverError;
-use vltava_storage::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
+use vltava_storage::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use vltava_storage::wal::{self, Recovered, WalConfig};
 
 use crate::{CommandError, output};

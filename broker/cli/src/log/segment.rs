@@ -8,7 +8,7 @@ use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, verify_crc
 use vltava_protocol::record::compression::{Codec, decompress};
 use vltava_protocol::record::control::{InternalBatch, InternalKind};
 use vltava_protocol::record::record::{Record, Records};
-use vltava_storage::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
+use vltava_storage::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
 use super::json::{Batch, BatchContent, BatchProducer, Entry};
 use super::{Line, Printer, Shown};

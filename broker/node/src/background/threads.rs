@@ -385,9 +385,10 @@ mod tests {
 
     use vltava_storage::disk::Disk;
     use vltava_storage::disk::mapped::MappedDisk;
-    use vltava_storage::flush::{FlushItem, SegmentFile};
+    use vltava_storage::flush::FlushItem;
     use vltava_storage::ids::FileId;
     use vltava_storage::log::Durability;
+    use vltava_storage::segment_file::SegmentFile;
 
     use super::*;
     use crate::log_dir::append_quota::UNWRITTEN_BYTES_MAX;

@@ -11,12 +11,13 @@ use vltava_protocol::ids::{LeaderEpoch, Offset};
 
 use crate::disk::sim::{Fault, FaultPlan, SimDisk};
 use crate::disk::{Disk, DiskFile, write_again};
-use crate::flush::{FlushItem, SegmentFile};
+use crate::flush::FlushItem;
 use crate::flusher::{FlushError, FlushQueue, Flusher, Round};
 use crate::ids::{FileId, Generation, LogIndex, ReplicaId, SegmentId};
 use crate::node::NodeState;
 use crate::paths::{LOGS_DIR, replica_dir, segment_path};
-use crate::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
+use crate::segment_file::SegmentFile;
+use crate::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::state::{LogStart, Membership, ReplicaState, VoteState};
 use crate::wal::{Recovered, WalConfig, WalError, recover};
 

@@ -200,11 +200,12 @@ fn on_a_real_disk() {
 
     use crate::disk::Disk;
     use crate::disk::mapped::MappedDisk;
-    use crate::flush::{FlushItem, SegmentFile};
+    use crate::flush::FlushItem;
     use crate::flusher::{FlushQueue, Flusher};
     use crate::ids::{FileId, Generation, LogIndex, ReplicaId, SegmentId};
     use crate::paths::{replica_dir, segment_path};
-    use crate::segment::SegmentHeader;
+    use crate::segment_file::SegmentFile;
+    use crate::segment_header::SegmentHeader;
     use crate::state::ReplicaState;
     use crate::wal::{WalConfig, recover};
 

@@ -8,11 +8,12 @@ use vltava_protocol::ids::{LeaderEpoch, Offset};
 
 use crate::disk::sim::SimDisk;
 use crate::disk::{Disk, DiskFile};
-use crate::flush::{FlushItem, SegmentFile};
+use crate::flush::FlushItem;
 use crate::flusher::{FlushQueue, Flusher};
 use crate::ids::{FileId, Generation, LogIndex, ReplicaId, SegmentId};
 use crate::paths::{WAL_DIR, replica_dir, segment_path};
-use crate::segment::SegmentHeader;
+use crate::segment_file::SegmentFile;
+use crate::segment_header::SegmentHeader;
 use crate::state::{ReplicaState, VoteState};
 use crate::wal::{WalConfig, recover};
 

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use crate::disk::Disk;
 use crate::disk::sim::{Fault, FaultPlan, SimDisk};
-use crate::flush::{FlushItem, SegmentFile, Unwritten};
+use crate::flush::{FlushItem, Unwritten};
 use crate::flusher::{FlushError, FlushQueue, Flusher};
 use crate::ids::{FileId, ReplicaId};
 use crate::paths::replica_dir;
+use crate::segment_file::SegmentFile;
 use crate::state::ReplicaState;
 use crate::wal::{WalConfig, recover};
 

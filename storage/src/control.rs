@@ -7,7 +7,7 @@ use vltava_protocol::record::control::{
     EndTxnMarker, InternalBatch, InternalKind, TransactionResult,
 };
 
-use super::AppendError;
+use crate::error::AppendError;
 use crate::ids::LogIndex;
 use crate::producers::EndedTransaction;
 

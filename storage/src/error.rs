@@ -1,4 +1,4 @@
-//! The settings of a log, and its errors.
+//! The errors of a log.
 
 use std::io;
 
@@ -7,45 +7,6 @@ use vltava_protocol::record::batch::BatchError;
 use vltava_protocol::record::control::ControlError;
 
 use crate::ids::{LogIndex, SegmentId};
-
-/// When data of a topic counts as durable.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Durability {
-    /// After a sync of every batch.
-    #[default]
-    Fsync,
-    /// After the write, as with Kafka's defaults: data batches are not passed to the flusher. Internal
-    /// batches, rows and new segments are still synced.
-    PageCache,
-}
-
-/// Settings of a log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LogConfig {
-    /// `segment.bytes`: the maximum size of a segment. Default 1 GiB.
-    pub segment_bytes: u64,
-    /// `segment.ms`: the longest time that a segment may span, by the timestamps of its records. Default 7
-    /// days.
-    pub segment_ms: i64,
-    /// `index.interval.bytes`: the longest distance between two entries of the sparse index.
-    pub index_interval_bytes: u32,
-    /// When data is durable.
-    pub durability: Durability,
-    /// `producer.id.expiration.ms`: how long an idle producer is remembered. Default 1 day.
-    pub producer_expiration_ms: i64,
-}
-
-impl Default for LogConfig {
-    fn default() -> Self {
-        Self {
-            segment_bytes: 1 << 30,
-            segment_ms: 7 * 24 * 60 * 60 * 1000,
-            index_interval_bytes: 4096,
-            durability: Durability::Fsync,
-            producer_expiration_ms: 24 * 60 * 60 * 1000,
-        }
-    }
-}
 
 /// Why a log could not be created or closed.
 #[derive(Debug, thiserror::Error)]
@@ -59,7 +20,7 @@ pub enum LogError {
 #[derive(Debug, thiserror::Error)]
 pub enum AppendError {
     /// The disk failed or is full. If the write of a batch failed, see
-    /// [`has_failed_write`](super::PartitionLog::has_failed_write).
+    /// [`has_failed_write`](crate::log::PartitionLog::has_failed_write).
     #[error("disk: {0}")]
     Io(#[from] io::Error),
     /// An earlier write of this epoch has failed, and is not durably invalidated yet.
@@ -135,4 +96,9 @@ pub enum ReadError {
         "no snapshot of the producers is left as of batch {0} or later, and those before are deleted"
     )]
     ProducersLost(LogIndex),
+}
+
+/// Converts an error to text, so that the message can outlive it.
+pub(crate) fn damaged(segment: SegmentId, position: u64, reason: &impl ToString) -> ReadError {
+    ReadError::Damaged { segment, position, reason: reason.to_string() }
 }

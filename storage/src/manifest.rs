@@ -1,0 +1,219 @@
+//! The manifest of a snapshot: what the leader sends before the segments, and its encoding.
+
+use bytes::{Buf, BufMut, Bytes};
+use vltava_protocol::ids::{LeaderEpoch, Offset};
+
+use crate::compaction::CompactedSet;
+use crate::epochs::Epochs;
+use crate::ids::{LogIndex, ReplicaId};
+use crate::segment::ManifestSegment;
+use crate::segment_header::SEGMENT_HEADER_BYTES;
+use crate::side_file::{self, Magic};
+use crate::state::{LogStart, Membership};
+
+const MAGIC: Magic = Magic(*b"VSNP");
+/// The manifest of a log with a compacted part. Earlier builds reject it.
+const MAGIC_COMPACTED: Magic = Magic(*b"VSNC");
+/// The most segments in a snapshot.
+const SEGMENTS_MAX: u32 = 1 << 20;
+/// The most replicas in a membership.
+const MEMBERS_MAX: u32 = 1 << 12;
+
+/// The content of a snapshot.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SnapshotManifest {
+    /// The last batch that it includes.
+    pub index: LogIndex,
+    /// The epoch of that batch.
+    pub epoch: LeaderEpoch,
+    /// The offset after that batch.
+    pub end_offset: Offset,
+    /// The start of the log.
+    pub log_start: LogStart,
+    /// The membership in effect at `index`, and since when; empty if the group has none yet.
+    pub memberships: Vec<(LogIndex, Membership)>,
+    /// The segments, oldest first; empty if nothing was ever committed.
+    pub segments: Vec<ManifestSegment>,
+    /// The leader epochs of the log up to `index`.
+    pub epochs: Epochs,
+    /// The producer state up to a batch at or before `index`, as a file; or empty. The later batches have the
+    /// rest.
+    pub producers: Bytes,
+    /// The compacted part, if there is one.
+    pub compacted: Option<CompactedSet>,
+    /// See [`ReplicaState::tombstones_dropped`](crate::state::ReplicaState::tombstones_dropped).
+    pub tombstones_dropped: Offset,
+}
+
+/// The bytes are not a valid manifest.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("not the manifest of a snapshot")]
+pub struct ManifestError;
+
+impl SnapshotManifest {
+    /// The membership in effect at the snapshot's index.
+    pub fn membership(&self) -> Option<&Membership> {
+        self.memberships.last().map(|(_, membership)| membership)
+    }
+
+    /// The size of all segments.
+    pub fn bytes(&self) -> u64 {
+        self.all_segments().map(|segment| segment.end_position - SEGMENT_HEADER_BYTES).sum()
+    }
+
+    /// The segments to transfer, by base index: the replicated log, then the compacted part.
+    pub(crate) fn all_segments(&self) -> impl Iterator<Item = &ManifestSegment> {
+        let compacted = self.compacted.iter().flat_map(|compacted| &compacted.segments);
+        self.segments.iter().chain(compacted)
+    }
+
+    /// Encodes the manifest, with a checksum.
+    pub fn encode(&self) -> Bytes {
+        let mut body = Vec::new();
+        body.put_u64(self.index.0);
+        body.put_i32(self.epoch.0);
+        body.put_i64(self.end_offset.0);
+        body.put_u64(self.log_start.first_index.0);
+        body.put_i32(self.log_start.epoch_before.0);
+        body.put_i64(self.log_start.offset.0);
+        body.put_u32(count(self.memberships.len()));
+        for (index, membership) in &self.memberships {
+            body.put_u64(index.0);
+            for replicas in [
+                &membership.voters,
+                &membership.outgoing,
+                &membership.learners,
+                &membership.learners_next,
+            ] {
+                body.put_u32(count(replicas.len()));
+                for replica in replicas {
+                    body.put_u64(replica.0);
+                }
+            }
+            body.put_u8(membership.auto_leave.into());
+        }
+        body.put_u32(count(self.segments.len()));
+        for segment in &self.segments {
+            body.put_u64(segment.base_index.0);
+            body.put_i64(segment.base_offset.0);
+            body.put_i32(segment.epoch_before.0);
+            body.put_u64(segment.end_position);
+        }
+        self.epochs.encode(&mut body);
+        if self.compacted.is_none() && self.tombstones_dropped == Offset::ZERO {
+            body.put_slice(&self.producers);
+            return side_file::encode(MAGIC, &body);
+        }
+        body.put_u32(count(self.producers.len()));
+        body.put_slice(&self.producers);
+        body.put_i64(self.tombstones_dropped.0);
+        if let Some(compacted) = &self.compacted {
+            compacted.encode_body(&mut body);
+        }
+        side_file::encode(MAGIC_COMPACTED, &body)
+    }
+
+    /// Decodes the result of [`SnapshotManifest::encode`].
+    pub fn decode(bytes: &Bytes) -> Result<Self, ManifestError> {
+        let decoded = match side_file::decode(MAGIC_COMPACTED, bytes) {
+            Some(body) => Self::decode_body(body, true),
+            None => side_file::decode(MAGIC, bytes).and_then(|body| Self::decode_body(body, false)),
+        };
+        decoded.filter(Self::is_sound).ok_or(ManifestError)
+    }
+
+    fn decode_body(mut body: Bytes, is_compacted: bool) -> Option<Self> {
+        let index = LogIndex(body.try_get_u64().ok()?);
+        let epoch = LeaderEpoch(body.try_get_i32().ok()?);
+        let end_offset = Offset(body.try_get_i64().ok()?);
+        let log_start = LogStart {
+            first_index: LogIndex(body.try_get_u64().ok()?),
+            epoch_before: LeaderEpoch(body.try_get_i32().ok()?),
+            offset: Offset(body.try_get_i64().ok()?),
+        };
+        let mut memberships = Vec::new();
+        for _ in 0..body.try_get_u32().ok().filter(|count| *count <= MEMBERS_MAX)? {
+            let index = LogIndex(body.try_get_u64().ok()?);
+            let membership = Membership {
+                voters: replicas(&mut body)?,
+                outgoing: replicas(&mut body)?,
+                learners: replicas(&mut body)?,
+                learners_next: replicas(&mut body)?,
+                auto_leave: body.try_get_u8().ok()? != 0,
+            };
+            memberships.push((index, membership));
+        }
+        let mut segments = Vec::new();
+        for _ in 0..body.try_get_u32().ok().filter(|count| *count <= SEGMENTS_MAX)? {
+            segments.push(ManifestSegment {
+                base_index: LogIndex(body.try_get_u64().ok()?),
+                base_offset: Offset(body.try_get_i64().ok()?),
+                epoch_before: LeaderEpoch(body.try_get_i32().ok()?),
+                end_position: body.try_get_u64().ok()?,
+            });
+        }
+        let epochs = Epochs::decode(&mut body)?;
+        let (mut producers, mut compacted, mut tombstones_dropped) = (body, None, Offset::ZERO);
+        if is_compacted {
+            let length = producers.try_get_u32().ok()? as usize;
+            let mut rest = (length <= producers.len()).then(|| producers.split_off(length))?;
+            tombstones_dropped = Offset(rest.try_get_i64().ok()?);
+            if rest.has_remaining() {
+                compacted = Some(CompactedSet::decode_body(&mut rest)?);
+            }
+        }
+        Some(Self {
+            index,
+            epoch,
+            end_offset,
+            log_start,
+            memberships,
+            segments,
+            epochs,
+            producers,
+            compacted,
+            tombstones_dropped,
+        })
+    }
+
+    /// Whether the parts are consistent, as far as this can be checked without the batches.
+    fn is_sound(&self) -> bool {
+        let rises = self.segments.windows(2).all(|pair| {
+            pair[0].base_index < pair[1].base_index
+                && pair[0].base_offset <= pair[1].base_offset
+                && pair[0].epoch_before <= pair[1].epoch_before
+        });
+        let positions =
+            self.segments.iter().all(|segment| segment.end_position > SEGMENT_HEADER_BYTES);
+        let start = self.log_start;
+        let compacted_end = self.compacted.as_ref().map_or(Offset::ZERO, |compacted| compacted.end);
+        let bounds = match (self.segments.first(), self.segments.last()) {
+            (Some(first), Some(last)) => {
+                first.base_index == start.first_index
+                    && first.epoch_before == start.epoch_before
+                    && last.base_index <= self.index
+                    && last.base_offset <= self.end_offset
+                    && first.base_offset <= start.offset.max(compacted_end)
+            }
+            _ => start.first_index == self.index.next() && start.epoch_before == self.epoch,
+        };
+        let epochs = self.epochs.start() == (start.first_index, start.epoch_before)
+            && self.epochs.last() == self.epoch
+            && self.epochs.starts().last().is_none_or(|last| last.first_index <= self.index);
+        rises
+            && positions
+            && bounds
+            && epochs
+            && start.offset.max(compacted_end) <= self.end_offset
+            && start.offset.0 >= 0
+    }
+}
+
+fn count(length: usize) -> u32 {
+    u32::try_from(length).expect("bounded by memory that holds it")
+}
+
+fn replicas(body: &mut Bytes) -> Option<Vec<ReplicaId>> {
+    let count = body.try_get_u32().ok().filter(|count| *count <= MEMBERS_MAX)?;
+    (0..count).map(|_| body.try_get_u64().ok().map(ReplicaId)).collect()
+}
