@@ -29,7 +29,7 @@ use crate::side_file::{self, Magic};
 
 mod entries;
 
-const MAGIC: Magic = Magic(*b"VIX2");
+const MAGIC: Magic = Magic(*b"VIDX");
 /// Entries are relative to the segment's base and positions are `u32`, so a segment must be smaller.
 pub(crate) const SEGMENT_BYTES_MAX: u64 = 2 << 30;
 /// The entries of a finished segment stay in memory up to this size; larger ones are read through a map.

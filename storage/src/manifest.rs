@@ -12,8 +12,6 @@ use crate::side_file::{self, Magic};
 use crate::state::{LogStart, Membership};
 
 const MAGIC: Magic = Magic(*b"VSNP");
-/// The manifest of a log with a compacted part. Earlier builds reject it.
-const MAGIC_COMPACTED: Magic = Magic(*b"VSNC");
 /// The most segments in a snapshot.
 const SEGMENTS_MAX: u32 = 1 << 20;
 /// The most replicas in a membership.
@@ -100,29 +98,23 @@ impl SnapshotManifest {
             body.put_u64(segment.end_position);
         }
         self.epochs.encode(&mut body);
-        if self.compacted.is_none() && self.tombstones_dropped == Offset::ZERO {
-            body.put_slice(&self.producers);
-            return side_file::encode(MAGIC, &body);
-        }
         body.put_u32(count(self.producers.len()));
         body.put_slice(&self.producers);
         body.put_i64(self.tombstones_dropped.0);
+        body.put_u8(self.compacted.is_some().into());
         if let Some(compacted) = &self.compacted {
             compacted.encode_body(&mut body);
         }
-        side_file::encode(MAGIC_COMPACTED, &body)
+        side_file::encode(MAGIC, &body)
     }
 
     /// Decodes the result of [`SnapshotManifest::encode`].
     pub fn decode(bytes: &Bytes) -> Result<Self, ManifestError> {
-        let decoded = match side_file::decode(MAGIC_COMPACTED, bytes) {
-            Some(body) => Self::decode_body(body, true),
-            None => side_file::decode(MAGIC, bytes).and_then(|body| Self::decode_body(body, false)),
-        };
+        let decoded = side_file::decode(MAGIC, bytes).and_then(Self::decode_body);
         decoded.filter(Self::is_sound).ok_or(ManifestError)
     }
 
-    fn decode_body(mut body: Bytes, is_compacted: bool) -> Option<Self> {
+    fn decode_body(mut body: Bytes) -> Option<Self> {
         let index = LogIndex(body.try_get_u64().ok()?);
         let epoch = LeaderEpoch(body.try_get_i32().ok()?);
         let end_offset = Offset(body.try_get_i64().ok()?);
@@ -153,15 +145,14 @@ impl SnapshotManifest {
             });
         }
         let epochs = Epochs::decode(&mut body)?;
-        let (mut producers, mut compacted, mut tombstones_dropped) = (body, None, Offset::ZERO);
-        if is_compacted {
-            let length = producers.try_get_u32().ok()? as usize;
-            let mut rest = (length <= producers.len()).then(|| producers.split_off(length))?;
-            tombstones_dropped = Offset(rest.try_get_i64().ok()?);
-            if rest.has_remaining() {
-                compacted = Some(CompactedSet::decode_body(&mut rest)?);
-            }
-        }
+        let length = body.try_get_u32().ok()? as usize;
+        let producers = (length <= body.len()).then(|| body.split_to(length))?;
+        let tombstones_dropped = Offset(body.try_get_i64().ok()?);
+        let compacted = match body.try_get_u8().ok()? {
+            0 => None,
+            1 => Some(CompactedSet::decode_body(&mut body)?),
+            _ => return None,
+        };
         Some(Self {
             index,
             epoch,

@@ -312,12 +312,6 @@ impl ProducerTable {
         self.open.first().map(|(first, _)| *first)
     }
 
-    /// Whether the log has, or had, transactional batches.
-    pub(crate) fn has_transactions(&self) -> bool {
-        let is_transactional = |entry: &Entry| entry.transaction.is_some() || entry.ended.is_some();
-        self.entries.iter().any(|(_, entry)| is_transactional(entry))
-    }
-
     /// The first offset of a producer's open transaction, its epoch, and the last transaction that has ended.
     pub fn transaction_of(
         &self,

@@ -87,8 +87,6 @@ pub struct ReplicaState {
     pub unsynced: bool,
     /// The log has diverged from its group's. The replica no longer participates, and must be replaced.
     pub has_parted: bool,
-    /// The log has, or had, transactional batches. A build that does not support them does not open it.
-    pub has_transactions: bool,
     /// The newest epochs of the log. An epoch is saved in the row before its first batch is written, so every
     /// batch can be checked against this list. It may contain epochs after the end of a log that has lost a
     /// tail.

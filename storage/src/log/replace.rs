@@ -89,7 +89,6 @@ impl PartitionLog {
         self.ring = Ring::new(index, manifest.end_offset);
         self.epochs = checked.epochs;
         self.replace_compacted(checked.compacted, manifest.tombstones_dropped);
-        self.state.has_transactions |= checked.producers.has_transactions();
         self.producers = checked.producers;
         self.ending = EndingTransactions::default();
         self.committed = index;

@@ -101,11 +101,6 @@ impl PartitionLog {
         control: Option<Control>,
         now: Option<Timestamp>,
     ) {
-        if header.attributes.is_transactional() && !self.state.has_transactions {
-            // Before the batch: a build that does not support transactions must not open the log.
-            self.state.has_transactions = true;
-            self.save_state();
-        }
         apply(&mut self.producers, header, control, now);
         if let Some(control) = control {
             self.ending.push(index, control);

@@ -12,17 +12,17 @@
 //! file  = replica u64, segment u64        text = length u32, UTF-8
 //! node  = node_id i32, clean u8, cluster_id text, boot_id text, directory_id text,
 //!        directory_epoch u64, followed i64, is_founder u8,
-//!        controllers: count u32 of { replica u64, node i32, directory_id text, address text },
+//!        controllers: count u32 of { replica u64, node i32, directory_id text, address text, key text },
 //!        peer_epochs: count u32 of { directory_id text, epoch u64 },
-//!        peer_epochs_at: count u32 of { directory_id text, time i64 },
-//!        for each of controllers: key text
+//!        peer_epochs_at: count u32 of { directory_id text, time i64 }
 //! state = generation u32, term u64, vote u64, commit u64,
 //!        first_index u64, epoch_before i32, offset i64,
 //!        memberships: count u32 of { index u64, 4 lists of ids, auto_leave u8 },
 //!        vote_suspended: 0 | 1, committed u64, epochs;
-//!        unsynced | has_parted << 1 | has_transactions << 2 u8,
+//!        unsynced | has_parted << 1 u8,
 //!        durable: 0 | 1, segment u64, position u64, epochs,
-//!        partition: 0 | 1, topic id u128, index i32
+//!        partition: 0 | 1, topic id u128, index i32,
+//!        compacted list u32 (0: none), tombstones_dropped i64
 //!
 //! epochs = first_index u64, before i32, count u32 of { epoch i32, first_index u64, offset i64 }
 //! ```
@@ -204,6 +204,7 @@ fn put_node(to: &mut Vec<u8>, node: &NodeState) {
         to.put_i32(controller.node);
         put_text(to, &controller.directory_id);
         put_text(to, &controller.address);
+        put_text(to, &controller.key);
     }
     to.put_u32(u32::try_from(node.peer_epochs.len()).expect("a cluster has few nodes"));
     for (directory_id, epoch) in &node.peer_epochs {
@@ -214,9 +215,6 @@ fn put_node(to: &mut Vec<u8>, node: &NodeState) {
     for (directory_id, at) in &node.peer_epochs_at {
         put_text(to, directory_id);
         to.put_i64(at.0);
-    }
-    for controller in &node.controllers {
-        put_text(to, &controller.key);
     }
 }
 
@@ -252,12 +250,7 @@ fn put_state(to: &mut Vec<u8>, state: &ReplicaState) {
             lost.epochs.encode(to);
         }
     }
-    to.put_u8(
-        u8::from(state.unsynced)
-            | u8::from(state.has_parted) << 1
-            | u8::from(state.has_transactions) << 2
-            | u8::from(is_compacted(state)) << 3,
-    );
+    to.put_u8(u8::from(state.unsynced) | u8::from(state.has_parted) << 1);
     match state.durable {
         None => to.put_u8(0),
         Some(place) => {
@@ -275,15 +268,8 @@ fn put_state(to: &mut Vec<u8>, state: &ReplicaState) {
             to.put_i32(partition.0);
         }
     }
-    if is_compacted(state) {
-        to.put_u32(state.compacted.map_or(0, |list| list.0));
-        to.put_i64(state.tombstones_dropped.0);
-    }
-}
-
-/// Whether a build without compaction would misread the log.
-fn is_compacted(state: &ReplicaState) -> bool {
-    state.compacted.is_some() || state.tombstones_dropped > Offset::ZERO
+    to.put_u32(state.compacted.map_or(0, |list| list.0));
+    to.put_i64(state.tombstones_dropped.0);
 }
 
 fn take_replica(from: &mut Bytes) -> Option<ReplicaId> {
@@ -328,35 +314,22 @@ fn take_create(from: &mut Bytes) -> Result<Record, RecordError> {
 }
 
 fn take_node(from: &mut Bytes) -> Option<NodeState> {
-    let node_id = from.try_get_i32().ok()?;
-    let clean = take_flag(from)?;
-    let cluster_id = take_text(from)?;
-    let boot_id = take_text(from)?;
-    let mut node = NodeState { node_id, cluster_id, boot_id, clean, ..NodeState::default() };
-    if from.has_remaining() {
-        node.directory_id = take_text(from)?;
-        node.directory_epoch = from.try_get_u64().ok()?;
-        node.followed = Offset(from.try_get_i64().ok()?);
-        node.is_founder = take_flag(from)?;
-        let count = from.try_get_u32().ok()?;
-        node.controllers = (0..count).map(|_| take_controller(from)).collect::<Option<_>>()?;
-    }
-    if from.has_remaining() {
-        let count = from.try_get_u32().ok()?;
-        let mut epoch = || Some((take_text(from)?, from.try_get_u64().ok()?));
-        node.peer_epochs = (0..count).map(|_| epoch()).collect::<Option<_>>()?;
-    }
-    if from.has_remaining() {
-        let count = from.try_get_u32().ok()?;
-        let mut at = || Some((take_text(from)?, Timestamp(from.try_get_i64().ok()?)));
-        node.peer_epochs_at = (0..count).map(|_| at()).collect::<Option<_>>()?;
-    }
-    if from.has_remaining() {
-        for controller in &mut node.controllers {
-            controller.key = take_text(from)?;
-        }
-    }
-    Some(node)
+    let peer_epoch = |from: &mut Bytes| Some((take_text(from)?, from.try_get_u64().ok()?));
+    let peer_epoch_at =
+        |from: &mut Bytes| Some((take_text(from)?, Timestamp(from.try_get_i64().ok()?)));
+    Some(NodeState {
+        node_id: from.try_get_i32().ok()?,
+        clean: take_flag(from)?,
+        cluster_id: take_text(from)?,
+        boot_id: take_text(from)?,
+        directory_id: take_text(from)?,
+        directory_epoch: from.try_get_u64().ok()?,
+        followed: Offset(from.try_get_i64().ok()?),
+        is_founder: take_flag(from)?,
+        controllers: take_list(from, take_controller)?,
+        peer_epochs: take_list(from, peer_epoch)?,
+        peer_epochs_at: take_list(from, peer_epoch_at)?,
+    })
 }
 
 fn take_controller(from: &mut Bytes) -> Option<MetadataReplica> {
@@ -365,24 +338,27 @@ fn take_controller(from: &mut Bytes) -> Option<MetadataReplica> {
         node: from.try_get_i32().ok()?,
         directory_id: take_text(from)?,
         address: take_text(from)?,
-        key: String::new(),
+        key: take_text(from)?,
         leaves: false,
     })
 }
 
-fn take_ids(from: &mut Bytes) -> Option<Vec<ReplicaId>> {
+fn take_list<T, C: FromIterator<T>>(
+    from: &mut Bytes,
+    take: impl Fn(&mut Bytes) -> Option<T>,
+) -> Option<C> {
     let count = from.try_get_u32().ok()?;
     // Collected one by one, so that a wrong count reserves no memory.
-    (0..count).map(|_| take_replica(from)).collect()
+    (0..count).map(|_| take(from)).collect()
 }
 
 fn take_membership(from: &mut Bytes) -> Option<(LogIndex, Membership)> {
     let index = LogIndex(from.try_get_u64().ok()?);
     let membership = Membership {
-        voters: take_ids(from)?,
-        outgoing: take_ids(from)?,
-        learners: take_ids(from)?,
-        learners_next: take_ids(from)?,
+        voters: take_list(from, take_replica)?,
+        outgoing: take_list(from, take_replica)?,
+        learners: take_list(from, take_replica)?,
+        learners_next: take_list(from, take_replica)?,
         auto_leave: take_flag(from)?,
     };
     Some((index, membership))
@@ -400,15 +376,14 @@ fn take_state(from: &mut Bytes) -> Option<ReplicaState> {
         epoch_before: LeaderEpoch(from.try_get_i32().ok()?),
         offset: Offset(from.try_get_i64().ok()?),
     };
-    let count = from.try_get_u32().ok()?;
-    let memberships = (0..count).map(|_| take_membership(from)).collect::<Option<_>>()?;
+    let memberships = take_list(from, take_membership)?;
     let vote_suspended = if take_flag(from)? {
         let committed = LogIndex(from.try_get_u64().ok()?);
         Some(Box::new(LostTail { committed, epochs: Epochs::decode(from)? }))
     } else {
         None
     };
-    let flags = from.try_get_u8().ok().filter(|flags| *flags < 16)?;
+    let flags = from.try_get_u8().ok().filter(|flags| *flags < 4)?;
     let durable = if take_flag(from)? {
         let segment = SegmentId(from.try_get_u64().ok()?);
         Some(Place { segment, position: from.try_get_u64().ok()? })
@@ -416,19 +391,15 @@ fn take_state(from: &mut Bytes) -> Option<ReplicaState> {
         None
     };
     let epochs = Epochs::decode(from)?;
-    // Rows of earlier versions do not have it.
-    let partition = if from.has_remaining() && take_flag(from)? {
+    let partition = if take_flag(from)? {
         let topic = TopicId::from_bits(from.try_get_u128().ok()?);
         Some((topic, PartitionIndex(from.try_get_i32().ok()?)))
     } else {
         None
     };
-    let (mut compacted, mut tombstones_dropped) = (None, Offset::ZERO);
-    if flags & 8 != 0 {
-        // No list has the number 0.
-        compacted = Some(Generation(from.try_get_u32().ok()?)).filter(|list| list.0 > 0);
-        tombstones_dropped = Offset(from.try_get_i64().ok()?);
-    }
+    // No list has the number 0.
+    let compacted = Some(Generation(from.try_get_u32().ok()?)).filter(|list| list.0 > 0);
+    let tombstones_dropped = Offset(from.try_get_i64().ok()?);
     Some(ReplicaState {
         partition,
         generation,
@@ -438,7 +409,6 @@ fn take_state(from: &mut Bytes) -> Option<ReplicaState> {
         vote_suspended,
         unsynced: flags & 1 != 0,
         has_parted: flags & 2 != 0,
-        has_transactions: flags & 4 != 0,
         epochs,
         durable,
         compacted,
@@ -479,7 +449,6 @@ mod tests {
             })),
             unsynced: true,
             has_parted: true,
-            has_transactions: true,
             epochs,
             durable: Some(Place { segment: SegmentId(4), position: 4096 }),
             compacted: Some(Generation(8)),

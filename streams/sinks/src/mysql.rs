@@ -31,8 +31,6 @@ const POSITIONS: &str = "CREATE TABLE vltava_positions (sink VARCHAR(500), topic
                          next BIGINT NOT NULL, epoch INT NOT NULL, generation INT NOT NULL, \
                          PRIMARY KEY (sink, topic_id, part)) \
                          ENGINE = InnoDB CHARACTER SET utf8mb4 COLLATE utf8mb4_bin";
-/// For a table that was made when positions had no leader epoch.
-const EPOCHS: &str = "ALTER TABLE vltava_positions ADD epoch INT NOT NULL DEFAULT -1";
 const POSITION: &str = "WHERE sink = ? AND topic_id = ? AND part = ?";
 
 const TYPES: TypeNames = TypeNames {
@@ -345,9 +343,6 @@ fn no_positions(error: mysql::Error) -> SinkError {
     match &error {
         mysql::Error::MySqlError(found) if found.state == "42S02" => {
             to_run("there is no table for the positions", POSITIONS)
-        }
-        mysql::Error::MySqlError(found) if found.state == "42S22" => {
-            to_run("the table for the positions has no epochs", EPOCHS)
         }
         _ => self::error(error),
     }

@@ -38,8 +38,6 @@ const SESSION: &str = "SET timezone = 'UTC'; SET lock_timeout = '5s'; SET statem
 const POSITIONS: &str = "CREATE TABLE vltava_positions (sink text, topic_id text, part int, \
                          next bigint NOT NULL, epoch int NOT NULL, generation int NOT NULL, \
                          PRIMARY KEY (sink, topic_id, part))";
-/// For a table that was made when positions had no leader epoch.
-const EPOCHS: &str = "ALTER TABLE vltava_positions ADD epoch int NOT NULL DEFAULT -1";
 const POSITION: &str = "WHERE sink = $1 AND topic_id = $2 AND part = $3";
 
 const TYPES: TypeNames = TypeNames {
@@ -347,7 +345,6 @@ impl Failure {
 fn no_positions(error: Failure) -> SinkError {
     match error.code() {
         "42P01" => to_run("there is no table for the positions", POSITIONS),
-        "42703" => to_run("the table for the positions has no epochs", EPOCHS),
         _ => self::error(error),
     }
 }

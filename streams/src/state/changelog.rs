@@ -92,13 +92,13 @@ pub(crate) fn number(rows: &StateStore, key: &[u8]) -> i64 {
 /// The position of a task in a partition, if it has read a topic with this id.
 ///
 /// ```text
-/// offset i64 | topic id 16 bytes | leader epoch i32, missing in rows of earlier versions
+/// offset i64 | topic id 16 bytes | leader epoch i32
 /// ```
 pub(crate) fn position(rows: &StateStore, tp: &TopicPartition, topic: TopicId) -> Option<Position> {
     let row = rows.get(&MetadataRow::Position.key(tp))?;
     let (offset, rest) = row.split_first_chunk()?;
-    let epoch = rest.strip_prefix(topic.0.as_bytes())?.first_chunk().copied();
-    let leader_epoch = epoch.map_or(LeaderEpoch::NONE, |it| LeaderEpoch(i32::from_be_bytes(it)));
+    let epoch = rest.strip_prefix(topic.0.as_bytes())?.first_chunk()?;
+    let leader_epoch = LeaderEpoch(i32::from_be_bytes(*epoch));
     Some(Position { offset: Offset(i64::from_be_bytes(*offset)), leader_epoch })
 }
 
