@@ -24,9 +24,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerId};
-use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, verify_crc};
-use vltava_protocol::record::compression::{Codec, INFLATED_BYTES_MAX, decompress};
-use vltava_protocol::record::record::{Record, Records};
+use vltava_protocol::record::batch::{BatchHeader, verify_crc};
+use vltava_protocol::record::record::Record;
 
 use self::key_map::KeyMap;
 use self::rewriter::Rewriter;
@@ -221,7 +220,6 @@ impl Compaction {
             for_each(header, batch, &mut inflated, |offset, record| {
                 kept += i32::from(is_kept(offset, record));
             })?;
-            let codec = header.attributes.codec().unwrap_or_default();
             if kept == header.record_count && rewriter.takes_whole(header) {
                 let mut tombstones = Vec::new();
                 for_each(header, batch, &mut inflated, |offset, record| {
@@ -231,10 +229,9 @@ impl Compaction {
                 })?;
                 rewriter.add_whole(header, batch, &tombstones)?;
             } else if kept > 0 {
-                let payload = payload(codec, batch, &mut inflated)?;
-                for record in Records::new(payload, header.record_count) {
+                for record in header.records(batch, &mut inflated).map_err(invalid)? {
                     let record = record.map_err(invalid)?;
-                    let offset = header.base_offset + i64::from(record.offset_delta);
+                    let offset = header.offset_of(record.offset_delta);
                     if is_kept(offset, &record) {
                         rewriter.add(header, offset, &record)?;
                     }
@@ -314,27 +311,11 @@ fn for_each(
     inflated: &mut Vec<u8>,
     mut visit: impl FnMut(Offset, &Record<'_>),
 ) -> Result<(), CompactionError> {
-    let codec = header.attributes.codec().unwrap_or_default();
-    let payload = payload(codec, batch, inflated)?;
-    for record in Records::new(payload, header.record_count) {
+    for record in header.records(batch, inflated).map_err(invalid)? {
         let record = record.map_err(invalid)?;
-        visit(header.base_offset + i64::from(record.offset_delta), &record);
+        visit(header.offset_of(record.offset_delta), &record);
     }
     Ok(())
-}
-
-fn payload<'a>(
-    codec: Codec,
-    batch: &'a Bytes,
-    inflated: &'a mut Vec<u8>,
-) -> Result<&'a [u8], CompactionError> {
-    let packed = &batch[BATCH_HEADER_BYTES..];
-    if codec == Codec::None {
-        return Ok(packed);
-    }
-    inflated.clear();
-    decompress(codec, packed, INFLATED_BYTES_MAX, inflated).map_err(invalid)?;
-    Ok(inflated)
 }
 
 /// The checksum was right, so the batch was accepted as it is.

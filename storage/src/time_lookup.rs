@@ -136,7 +136,7 @@ fn first_record(
     let inflating = inflating.map_err(|error| error.to_string())?;
     for record in RecordHeads::new(inflating, header.record_count) {
         let record = record.map_err(|error| error.to_string())?;
-        let offset = header.base_offset + i64::from(record.offset_delta);
+        let offset = header.offset_of(record.offset_delta);
         let at = header.timestamp_of(record.timestamp_delta);
         if at >= timestamp && offset >= from {
             return Ok(Some((offset, at)));

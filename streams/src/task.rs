@@ -13,8 +13,8 @@ use bytes::Bytes;
 use vltava_protocol::ids::{
     LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicName, TopicPartition,
 };
-use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches};
-use vltava_protocol::record::compression::{self, Codec, INFLATED_BYTES_MAX};
+use vltava_protocol::record::batch::{BatchHeader, split_batches};
+use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::record::{Headers, RecordError, Records};
 
 use crate::bugs::{Bug, planted};
@@ -158,7 +158,7 @@ impl StreamTask {
             }
             match batch {
                 Ok((header, bytes)) => {
-                    let next = self.take(input, &header, &bytes[BATCH_HEADER_BYTES..], until);
+                    let next = self.take(input, &header, &bytes, until);
                     self.leave();
                     if next.is_some() {
                         return next;
@@ -175,7 +175,7 @@ impl StreamTask {
         &mut self,
         input: usize,
         header: &BatchHeader,
-        payload: &[u8],
+        batch: &[u8],
         until: Timestamp,
     ) -> Option<Timestamp> {
         let this = &mut self.inputs[input];
@@ -193,7 +193,7 @@ impl StreamTask {
         let is_plain = header.attributes.codec() == Some(Codec::None);
         let payload = match known {
             Some(_) if !is_plain => Ok(&scratch[..]),
-            _ => decompressed(header, payload, &mut scratch),
+            _ => header.payload(batch, &mut scratch),
         };
         let mut next = None;
         match payload {
@@ -217,7 +217,7 @@ impl StreamTask {
                     (part.record_count, bytes) = (rest.records, rest.bytes);
                 }
             }
-            Err(error) => self.stop = Some(Stop::Compressed(error)),
+            Err(error) => self.stop = Some(Stop::Compressed(error.to_string())),
         }
         if next.is_none() {
             // Few batches need more.
@@ -264,7 +264,7 @@ impl StreamTask {
         loop {
             let before = records.rest();
             let offset = match records.next() {
-                Some(Ok(record)) => header.base_offset + i64::from(record.offset_delta),
+                Some(Ok(record)) => header.offset_of(record.offset_delta),
                 Some(Err(error)) => {
                     *stop = Some(Stop::Batch(error));
                     return None;
@@ -552,22 +552,6 @@ impl StreamTask {
             meter.drain_to(sum);
         }
     }
-}
-
-/// The records of a batch, decompressed into `scratch` if necessary.
-pub(crate) fn decompressed<'a>(
-    header: &BatchHeader,
-    payload: &'a [u8],
-    scratch: &'a mut Vec<u8>,
-) -> Result<&'a [u8], String> {
-    let codec = header.attributes.codec().ok_or("the codec is unknown")?;
-    if codec == Codec::None {
-        return Ok(payload);
-    }
-    scratch.clear();
-    compression::decompress(codec, payload, INFLATED_BYTES_MAX, scratch)
-        .map_err(|error| error.to_string())?;
-    Ok(scratch)
 }
 
 /// Runs a batch through a stage. If a record panics, it fails and the rest continue.

@@ -13,9 +13,9 @@ use vltava_protocol::messages::fetch_response::PartitionData;
 use vltava_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches};
-use vltava_protocol::record::compression::{Codec, decompress};
-use vltava_protocol::record::record::Records;
+use vltava_protocol::record::batch::{BatchHeader, split_batches};
+use vltava_protocol::record::compression::Codec;
+use vltava_protocol::record::record::PayloadError;
 
 use super::connection::Versions;
 use super::producer::by_leader;
@@ -363,7 +363,7 @@ pub fn read(
     mut aborted: Aborted,
     position: &mut Offset,
     records: &mut Vec<ConsumedRecord>,
-) -> Result<(), String> {
+) -> Result<(), PayloadError> {
     for batch in split_batches(bytes) {
         let Ok((header, batch)) = batch else { return Ok(()) };
         let is_of = |(producer, first): &(ProducerId, Offset)| {
@@ -387,20 +387,10 @@ fn read_batch(
     batch: &Bytes,
     position: Offset,
     records: &mut Vec<ConsumedRecord>,
-) -> Result<(), String> {
-    let payload = &batch[BATCH_HEADER_BYTES..];
-    let codec = header.attributes.codec().ok_or("unknown compression codec")?;
-    let mut inflated = Vec::new();
-    let payload = if codec == Codec::None {
-        payload
-    } else {
-        decompress(codec, payload, INFLATED_BYTES_MAX, &mut inflated)
-            .map_err(|error| error.to_string())?;
-        inflated.as_slice()
-    };
-    for record in Records::new(payload, header.record_count) {
-        let record = record.map_err(|error| error.to_string())?;
-        let offset = header.base_offset + i64::from(record.offset_delta);
+) -> Result<(), PayloadError> {
+    for record in header.records(batch, &mut Vec::new())? {
+        let record = record?;
+        let offset = header.offset_of(record.offset_delta);
         if offset < position {
             continue;
         }

@@ -6,7 +6,8 @@
 
 use bytes::Bytes;
 
-use super::compression::Codec;
+use super::compression::{Codec, CompressionError, INFLATED_BYTES_MAX, decompress};
+use super::record::Records;
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
 /// The size of the header, which is followed by the first record.
@@ -241,6 +242,40 @@ impl BatchHeader {
     /// The time from which on the tombstones of a compacted batch may be removed.
     pub fn delete_horizon(&self) -> Option<Timestamp> {
         self.attributes.has_delete_horizon().then_some(self.base_timestamp)
+    }
+
+    /// The records of `batch`, which is the whole batch with this header. They borrow from `batch`, or, if it
+    /// is compressed, from `buffer`. Reuse the buffer for the next batch.
+    pub fn records<'a>(
+        &self,
+        batch: &'a [u8],
+        buffer: &'a mut Vec<u8>,
+    ) -> Result<Records<'a>, CompressionError> {
+        Ok(Records::new(self.payload(batch, buffer)?, self.record_count))
+    }
+
+    /// The uncompressed bytes of the [records](Self::records), at most [`INFLATED_BYTES_MAX`].
+    #[inline]
+    pub fn payload<'a>(
+        &self,
+        batch: &'a [u8],
+        buffer: &'a mut Vec<u8>,
+    ) -> Result<&'a [u8], CompressionError> {
+        let payload = &batch[BATCH_HEADER_BYTES..];
+        match self.attributes.codec().ok_or(CompressionError::UnknownCodec)? {
+            Codec::None => Ok(payload),
+            codec => {
+                buffer.clear();
+                decompress(codec, payload, INFLATED_BYTES_MAX, buffer)?;
+                Ok(buffer)
+            }
+        }
+    }
+
+    /// The offset of a record in this batch, given its delta.
+    #[inline]
+    pub fn offset_of(&self, offset_delta: i32) -> Offset {
+        self.base_offset + i64::from(offset_delta)
     }
 
     /// The timestamp of a record in this batch, given its delta. Wraps around for

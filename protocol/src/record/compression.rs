@@ -58,6 +58,9 @@ pub enum CompressionError {
     /// The result exceeds the caller's limit. The buffer holds a part of it.
     #[error("payload inflates to more than {0} bytes")]
     TooLarge(usize),
+    /// The attributes of a batch name a codec that Kafka does not have.
+    #[error("unknown compression codec")]
+    UnknownCodec,
     /// Snappy data that is cut off or declares an impossible length.
     #[error("malformed snappy data")]
     Snappy(#[source] Option<snap::Error>),

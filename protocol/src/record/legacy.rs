@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use crc_fast::crc32_iso_hdlc;
 
 use super::builder::{BatchBuilder, BatchFields};
-use super::compression::{Codec, INFLATED_BYTES_MAX, decompress};
+use super::compression::{Codec, CompressionError, INFLATED_BYTES_MAX, decompress};
 use super::record::{Headers, Record};
 use crate::ids::{Offset, Timestamp};
 
@@ -19,6 +19,24 @@ const MESSAGE_BYTES_MIN: usize = 14;
 const LZ4_CHECKSUM_AT: usize = 6;
 /// Messages are joined to batches of this size.
 const BATCH_BYTES_MAX: usize = 64 << 10;
+
+/// Why a message set cannot be converted.
+#[derive(Debug, thiserror::Error)]
+pub enum LegacyError {
+    #[error("the message at offset {0} is too short")]
+    TooShort(Offset),
+    #[error("the message at offset {0} is malformed")]
+    Malformed(Offset),
+    #[error("the message at offset {0} fails its checksum")]
+    Checksum(Offset),
+    #[error("the message at offset {0} is compressed twice")]
+    CompressedTwice(Offset),
+    /// The offsets do not ascend, or are too far apart for one batch.
+    #[error("offset {offset} cannot follow offset {previous}")]
+    Order { offset: Offset, previous: Offset },
+    #[error(transparent)]
+    Compression(#[from] CompressionError),
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Message<'m> {
@@ -34,10 +52,7 @@ struct Message<'m> {
 
 /// Converts message sets to batches, which may follow on them. An entry that is cut off at the end is
 /// dropped.
-///
-/// # Errors
-/// If an entry is malformed, fails its checksum, or cannot be decompressed.
-pub fn upgraded(records: &Bytes) -> Result<Bytes, String> {
+pub fn upgraded(records: &Bytes) -> Result<Bytes, LegacyError> {
     if !is_legacy(records) {
         return Ok(records.clone());
     }
@@ -66,17 +81,17 @@ fn is_legacy(records: &[u8]) -> bool {
 }
 
 /// The messages in a compressed one.
-fn inner(outer: &Message<'_>) -> Result<Batch, String> {
+fn inner(outer: &Message<'_>) -> Result<Batch, LegacyError> {
     let set = inflate(outer)?;
     let (mut rest, mut messages) = (&set[..], Vec::new());
     while let Some(message) = next(&mut rest)? {
         if message.codec != Codec::None {
-            return Err(format!("the message at offset {} is compressed twice", outer.offset));
+            return Err(LegacyError::CompressedTwice(outer.offset));
         }
         messages.push(message);
     }
     // In format 1, the offsets are relative, and the outer message has that of the last one.
-    let last = messages.last().ok_or("an empty message set")?.offset;
+    let last = messages.last().ok_or(LegacyError::Malformed(outer.offset))?.offset;
     let base = if outer.magic == 1 { outer.offset - last } else { 0 };
     let mut batch = Batch::new(outer.codec);
     for message in &messages {
@@ -87,7 +102,7 @@ fn inner(outer: &Message<'_>) -> Result<Batch, String> {
     Ok(batch)
 }
 
-fn inflate(outer: &Message<'_>) -> Result<Vec<u8>, String> {
+fn inflate(outer: &Message<'_>) -> Result<Vec<u8>, LegacyError> {
     let (compressed, mut set) = (outer.value.unwrap_or_default(), Vec::new());
     let inflated = decompress(outer.codec, compressed, INFLATED_BYTES_MAX, &mut set);
     let Err(error) = inflated else { return Ok(set) };
@@ -102,20 +117,20 @@ fn inflate(outer: &Message<'_>) -> Result<Vec<u8>, String> {
             }
         }
     }
-    Err(error.to_string())
+    Err(error.into())
 }
 
 /// The next entry of a message set. `None` at its end, or if the rest is cut off or in another format.
-fn next<'m>(rest: &mut &'m [u8]) -> Result<Option<Message<'m>>, String> {
+fn next<'m>(rest: &mut &'m [u8]) -> Result<Option<Message<'m>>, LegacyError> {
     if !is_legacy(rest) {
         return Ok(None);
     }
     let mut head = *rest;
     let (offset, size) = (Offset(head.get_i64()), head.get_i32());
     let size = usize::try_from(size).ok().filter(|size| *size >= MESSAGE_BYTES_MIN);
-    let size = size.ok_or_else(|| format!("the message at offset {offset} is too short"))?;
+    let size = size.ok_or(LegacyError::TooShort(offset))?;
     if offset < Offset::ZERO {
-        return Err(format!("{offset} is not an offset"));
+        return Err(LegacyError::Malformed(offset));
     }
     if head.len() < size {
         *rest = &[];
@@ -125,12 +140,12 @@ fn next<'m>(rest: &mut &'m [u8]) -> Result<Option<Message<'m>>, String> {
     *rest = left;
     let crc = message.get_u32();
     if crc32_iso_hdlc(message) != crc {
-        return Err(format!("the message at offset {offset} fails its checksum"));
+        return Err(LegacyError::Checksum(offset));
     }
     let magic = message.get_i8();
     let attributes = message.get_u8();
-    let codec = Codec::from_id(attributes & 7).ok_or("an unknown codec")?;
-    let malformed = || format!("the message at offset {offset} is malformed");
+    let codec = Codec::from_id(attributes & 7).ok_or(CompressionError::UnknownCodec)?;
+    let malformed = || LegacyError::Malformed(offset);
     let timestamp = if magic == 1 {
         Timestamp(message.try_get_i64().map_err(|_| malformed())?)
     } else {
@@ -168,26 +183,27 @@ impl Batch {
         message: &Message<'_>,
         offset: Offset,
         timestamp: Timestamp,
-    ) -> Result<(), String> {
+    ) -> Result<(), LegacyError> {
         if self.builder.is_empty() {
             self.base = offset;
         } else if offset <= self.last {
-            return Err(format!("offset {offset} follows on {}", self.last));
+            return Err(LegacyError::Order { offset, previous: self.last });
         }
         let Message { key, value, .. } = *message;
         let (attributes, timestamp_delta, offset_delta) = (0, 0, 0);
         let headers = Headers::default();
         let record = Record { attributes, timestamp_delta, offset_delta, key, value, headers };
-        let delta = i32::try_from(offset - self.base).map_err(|error| error.to_string())?;
+        let delta = i32::try_from(offset - self.base)
+            .map_err(|_| LegacyError::Order { offset, previous: self.last })?;
         self.builder.append_record(delta, timestamp, &record);
         self.last = offset;
         Ok(())
     }
 
-    fn close(&mut self, out: &mut BytesMut) -> Result<(), String> {
+    fn close(&mut self, out: &mut BytesMut) -> Result<(), LegacyError> {
         if !self.builder.is_empty() {
             let fields = BatchFields { base_offset: self.base, ..BatchFields::default() };
-            let batch = self.builder.build(&fields).map_err(|error| error.to_string())?;
+            let batch = self.builder.build(&fields)?;
             out.extend_from_slice(&batch);
         }
         Ok(())
@@ -198,9 +214,8 @@ impl Batch {
 mod tests {
     use bytes::BufMut;
 
-    use super::super::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches};
+    use super::super::batch::{BatchHeader, split_batches};
     use super::super::compression::compress;
-    use super::super::record::Records;
     use super::*;
 
     fn message(magic: i8, attributes: u8, offset: i64, time: i64, value: &[u8]) -> Vec<u8> {
@@ -220,17 +235,14 @@ mod tests {
     }
 
     /// Offset, timestamp and value of each record.
-    fn records(set: Vec<u8>) -> Result<Vec<(i64, i64, String)>, String> {
+    fn records(set: Vec<u8>) -> Result<Vec<(i64, i64, String)>, LegacyError> {
         let mut all = Vec::new();
         for batch in split_batches(&upgraded(&Bytes::from(set))?) {
             let (header, batch): (BatchHeader, Bytes) = batch.unwrap();
-            let mut payload = Vec::new();
-            let codec = header.attributes.codec().unwrap();
-            decompress(codec, &batch[BATCH_HEADER_BYTES..], 1_000, &mut payload).unwrap();
-            for record in Records::new(&payload, header.record_count) {
+            for record in header.records(&batch, &mut Vec::new()).unwrap() {
                 let record = record.unwrap();
                 all.push((
-                    header.base_offset.0 + i64::from(record.offset_delta),
+                    header.offset_of(record.offset_delta).0,
                     header.timestamp_of(record.timestamp_delta).0,
                     String::from_utf8(record.value.unwrap().to_vec()).unwrap(),
                 ));
@@ -278,11 +290,11 @@ mod tests {
     fn damage_is_an_error() {
         let mut set = message(1, 0, 5, 0, b"a");
         *set.last_mut().unwrap() ^= 1;
-        assert!(records(set).unwrap_err().contains("checksum"));
+        assert!(matches!(records(set), Err(LegacyError::Checksum(Offset(5)))));
         let set = [message(1, 0, 5, 0, b"a"), message(1, 0, 5, 0, b"a")].concat();
-        assert!(records(set).unwrap_err().contains("follows on"));
+        assert!(matches!(records(set), Err(LegacyError::Order { .. })));
         let mut short = message(1, 0, 5, 0, b"a");
         short[11] = 3;
-        assert!(records(short).unwrap_err().contains("too short"));
+        assert!(matches!(records(short), Err(LegacyError::TooShort(Offset(5)))));
     }
 }

@@ -36,5 +36,5 @@ pub use compression::Codec;
 pub use control::{
     EndTxnMarker, InternalBatch, InternalKind, MarkedTransaction, TransactionResult,
 };
-pub use record::{Header, Headers, Record, RecordError, Records};
+pub use record::{Header, Headers, PayloadError, Record, RecordError, Records};
 pub use validate::{Rejected, Scratch, Validated, ValidationRules, validate};

@@ -10,7 +10,7 @@ use super::batch::{Attributes, BatchHeader, verify_crc};
 use super::builder::{BatchBuilder, BatchFields};
 use super::compression::Codec;
 use super::inflating::{Inflating, RecordHeads};
-use super::record::Records;
+use super::record::PayloadError;
 use super::validate::{Rejected, Validated};
 use crate::error_code::ErrorCode;
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
@@ -54,12 +54,12 @@ pub fn empty(base_offset: Offset, leader_epoch: LeaderEpoch, end: Offset) -> Byt
 }
 
 /// The records of a batch from `from` on, as a batch that begins there.
-pub fn cut(header: &BatchHeader, payload: &[u8], from: Offset) -> Result<Bytes, String> {
+pub fn cut(header: &BatchHeader, batch: &[u8], from: Offset) -> Result<Bytes, PayloadError> {
     let codec = header.attributes.codec().unwrap_or_default();
     let mut builder = BatchBuilder::new(codec, None);
-    for record in Records::new(payload, header.record_count) {
-        let record = record.map_err(|error| error.to_string())?;
-        let offset = header.base_offset + i64::from(record.offset_delta);
+    for record in header.records(batch, &mut Vec::new())? {
+        let record = record?;
+        let offset = header.offset_of(record.offset_delta);
         if let Ok(delta) = u32::try_from(offset - from) {
             let timestamp = header.timestamp_of(record.timestamp_delta);
             builder.append_record(delta as i32, timestamp, &record);
@@ -74,7 +74,7 @@ pub fn cut(header: &BatchHeader, payload: &[u8], from: Offset) -> Result<Bytes, 
         ..BatchFields::default()
     };
     let last_offset_delta = span(from, header.end_offset());
-    builder.build_spanning(&fields, last_offset_delta).map_err(|error| error.to_string())
+    Ok(builder.build_spanning(&fields, last_offset_delta)?)
 }
 
 /// Validates a batch that a mirror has sent. Unlike in batches of other clients, offsets may be missing.
@@ -157,7 +157,7 @@ mod tests {
         let checked = check(&plain).unwrap().header;
         assert_eq!((checked.base_offset, checked.end_offset()), (Offset(10), Offset(100)));
         assert_eq!((checked.record_count, checked.leader_epoch), (3, LeaderEpoch(4)));
-        let cut = cut(&header, &of_producer[BATCH_HEADER_BYTES..], Offset(12)).unwrap();
+        let cut = cut(&header, &of_producer, Offset(12)).unwrap();
         let checked = check(&cut).unwrap().header;
         assert_eq!((checked.base_offset, checked.end_offset()), (Offset(12), Offset(13)));
         assert_eq!(checked.record_count, 1);

@@ -10,10 +10,8 @@
 //! can be read without another check.
 
 use super::builder::put_nullable;
+use super::compression::CompressionError;
 use super::varint::{read_varint, read_varlong};
-
-/// Minimum length of a record: length, attributes, two deltas, two lengths and a header count.
-pub const RECORD_BYTES_MIN: usize = 7;
 
 /// Why a payload does not hold the expected records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,6 +31,17 @@ pub enum RecordError {
     /// There are bytes after the last record.
     #[error("{0} bytes follow the last record")]
     Trailing(usize),
+}
+
+/// Why the records of a batch cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum PayloadError {
+    /// The payload cannot be decompressed.
+    #[error(transparent)]
+    Compression(#[from] CompressionError),
+    /// A record is malformed.
+    #[error(transparent)]
+    Record(#[from] RecordError),
 }
 
 /// A record header. Keys need not be unique or valid UTF-8.
@@ -68,7 +77,8 @@ pub struct Record<'a> {
     pub headers: Headers<'a>,
 }
 
-/// Iterator over the records of an uncompressed payload; ends after the first error.
+/// Iterator over the records of an uncompressed payload; ends after the first error. For a batch with any
+/// codec, use [`BatchHeader::records`](super::BatchHeader::records).
 #[derive(Clone, Debug)]
 pub struct Records<'a> {
     rest: &'a [u8],

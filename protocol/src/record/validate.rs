@@ -300,7 +300,9 @@ impl From<CompressionError> for Rejected {
     fn from(error: CompressionError) -> Self {
         let code = match error {
             CompressionError::TooLarge(_) => ErrorCode::MessageTooLarge,
-            CompressionError::Snappy(_) | CompressionError::Codec(..) => ErrorCode::CorruptMessage,
+            CompressionError::UnknownCodec
+            | CompressionError::Snappy(_)
+            | CompressionError::Codec(..) => ErrorCode::CorruptMessage,
         };
         Self::new(code, error.to_string())
     }

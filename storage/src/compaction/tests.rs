@@ -265,7 +265,7 @@ fn records(header: &BatchHeader, batch: &Bytes, found: &mut Vec<(Offset, Written
     decompress(codec, &batch[BATCH_HEADER_BYTES..], 1 << 20, &mut payload).unwrap();
     for record in Records::new(&payload, header.record_count) {
         let record = record.unwrap();
-        let offset = header.base_offset + i64::from(record.offset_delta);
+        let offset = header.offset_of(record.offset_delta);
         let value = record.value.map(<[u8]>::to_vec);
         let timestamp = header.timestamp_of(record.timestamp_delta).0;
         found.push((offset, Written { key: record.key.unwrap()[0], value, timestamp }));

@@ -13,13 +13,12 @@ use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
 use vltava_protocol::ids::{Offset, TopicPartition};
-use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, split_batches};
-use vltava_protocol::record::record::Records;
+use vltava_protocol::record::batch::split_batches;
 
 use crate::log_access::PartitionAccess;
 use crate::operators::table::key_of_version;
 use crate::state::changelog::{global_prefix, store_prefix};
-use crate::task::{StreamTask, decompressed};
+use crate::task::StreamTask;
 use crate::topology::{SourceTable, TableKind};
 
 /// How many bytes of the topic are read per turn.
@@ -78,8 +77,7 @@ impl TableRepair {
         for batch in split_batches(batches) {
             let (header, bytes) = batch.ok()?;
             if !header.attributes.is_control() {
-                let payload = decompressed(&header, &bytes[BATCH_HEADER_BYTES..], &mut scratch);
-                for record in Records::new(payload.ok()?, header.record_count) {
+                for record in header.records(&bytes, &mut scratch).ok()? {
                     self.keys.extend(record.ok()?.key.map(|key| self.hasher.hash_one(key)));
                 }
             }

@@ -84,7 +84,7 @@ pub(super) fn records<'a>(batches: impl Iterator<Item = &'a Bytes>) -> Vec<(Offs
             let (Some(key), Some(value)) = (record.key, record.value) else { continue };
             let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
             let time = header.timestamp_of(record.timestamp_delta);
-            let offset = header.base_offset + i64::from(record.offset_delta);
+            let offset = header.offset_of(record.offset_delta);
             found.push((offset, Plain { time, key: text(key), value: text(value) }));
         }
     }

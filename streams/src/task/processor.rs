@@ -339,7 +339,7 @@ impl<'a> InputBatch<'a> {
     fn raw(&self, record: &WireRecord<'a>) -> RawRecord<'a> {
         RawRecord {
             source: self.source,
-            offset: self.header.base_offset + i64::from(record.offset_delta),
+            offset: self.header.offset_of(record.offset_delta),
             timestamp: self.header.timestamp_of(record.timestamp_delta),
             key: record.key,
             value: record.value,

@@ -120,7 +120,7 @@ pub(super) struct CommittedBatches {
 pub(super) fn committed(fetched: &FetchedBatches) -> Result<CommittedBatches, String> {
     let mut committed = CommittedBatches { batches: Vec::new(), end: Offset::ZERO };
     let mut aborted = fetched.aborted.clone();
-    for batch in split_batches(&upgraded(&fetched.batches)?) {
+    for batch in split_batches(&upgraded(&fetched.batches).map_err(|error| error.to_string())?) {
         let (header, batch) = match batch {
             Ok(whole) => whole,
             // The last batch may be cut off.
@@ -204,7 +204,7 @@ struct Plain {
 impl Plain {
     fn add(&mut self, mut header: BatchHeader, mut batch: Bytes) -> Result<(), String> {
         if header.base_offset < self.at && self.open.is_none() {
-            batch = cut(&header, &payload(&(header, batch))?, self.at)?;
+            batch = cut(&header, &batch, self.at).map_err(|error| error.to_string())?;
             header = BatchHeader::parse(&batch).map_err(|error| error.to_string())?;
         }
         self.close(header.base_offset);

@@ -3,12 +3,11 @@
 use bytes::Bytes;
 use vltava_protocol::ids::{LeaderEpoch, Offset, TopicPartition};
 use vltava_protocol::record::Codec;
-use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches};
+use vltava_protocol::record::batch::{BatchHeader, split_batches};
 
 use super::SinkError;
 use crate::log_access::{PartitionAccess, Position};
 use crate::record::RawRecord;
-use crate::task::decompressed;
 use crate::task::processor::InputBatch;
 
 /// See the module.
@@ -39,9 +38,8 @@ impl Chunk {
                 |reason: &str| SinkError::Stop(format!("a batch cannot be read: {reason}"));
             let (header, bytes) = batch.map_err(|error| broken(&error.to_string()))?;
             let mut scratch = Vec::new();
-            let payload = &bytes[BATCH_HEADER_BYTES..];
             let payload =
-                decompressed(&header, payload, &mut scratch).map_err(|error| broken(&error))?;
+                header.payload(&bytes, &mut scratch).map_err(|error| broken(&error.to_string()))?;
             // Copy it: borrowed data keeps its log file, and the sink may be down for long.
             let is_borrowed = header.attributes.codec() == Some(Codec::None);
             let copy = if is_borrowed { Bytes::copy_from_slice(payload) } else { scratch.into() };
