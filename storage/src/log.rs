@@ -25,7 +25,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use vltava_protocol::ids::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
+use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_protocol::record::batch::BatchHeader;
 
 use crate::bugs::{Bug, planted};
@@ -478,11 +478,6 @@ impl PartitionLog {
     /// The state of each producer.
     pub fn producers(&self) -> impl Iterator<Item = ProducerState> {
         self.producers.states()
-    }
-
-    /// The epoch and the last sequence of a producer.
-    pub fn last_of_producer(&self, producer: ProducerId) -> Option<(ProducerEpoch, Sequence)> {
-        self.producers.last_of(producer)
     }
 
     /// Drops memberships older than the one at the saved commit, because they are never requested again.
