@@ -8,8 +8,8 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_streams::{Topology, raw, utf8};
 
-use crate::memory_log::MemoryLog;
-use crate::{counting, runtime, start, until};
+use super::memory_log::MemoryLog;
+use super::{counting, runtime, start, until};
 
 const SEEDS: u64 = 10;
 const RECORDS: usize = 600;

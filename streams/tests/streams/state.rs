@@ -1,9 +1,5 @@
 //! Operators that keep something of their own, in the test driver.
 
-#![allow(clippy::unwrap_used)]
-
-use std::time::Duration;
-
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
@@ -17,9 +13,7 @@ use vltava_streams::{
     int64, nullable, per_second, tumbling, typed, utf8,
 };
 
-const fn ms(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}
+use crate::ms;
 
 fn send(driver: &mut TestDriver, at: i64, key: &str, value: &str) {
     driver.send("in", TestRecord::new(key, value).at(Timestamp(at)));

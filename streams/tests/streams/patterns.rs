@@ -1,8 +1,6 @@
 //! Patterns, in the test driver: published examples, where we differ from Flink on purpose, and what
 //! happens to matches that are not complete.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use vltava_protocol::ids::Timestamp;
@@ -12,14 +10,12 @@ use vltava_streams::{
     Utf8, WINDOW_HEADER, in_any_order, int64, json, one_of, raw, step, utf8,
 };
 
+use crate::ms;
+
 mod flink;
 mod nexmark;
 
 type Text = Pattern<Utf8, Utf8>;
-
-const fn ms(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}
 
 /// A step that takes records with this letter in them.
 fn on(letter: &str) -> Text {

@@ -1,7 +1,5 @@
 //! Frequent items, products that go together and clusters, in the test driver.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};

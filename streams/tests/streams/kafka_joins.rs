@@ -3,8 +3,6 @@
 //! A line is the time of a record, its topic, its key and its value; then what each join makes of it. `-` is
 //! a null that is sent, and `null` what is written for one.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use vltava_protocol::ids::Timestamp;

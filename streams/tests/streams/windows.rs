@@ -1,9 +1,6 @@
 //! Windows, in the test driver: examples, and random records against a plain look at all of them.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -14,9 +11,7 @@ use vltava_streams::{
     utf8,
 };
 
-const fn ms(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}
+use crate::ms;
 
 /// Adds a record's value to what is there.
 fn append(before: Option<&str>, value: &str, out: &mut Buffer) {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use vltava_protocol::ids::Timestamp;
 use vltava_streams::{NodeStatus, Pipeline, RunError, Topology, int64, nullable, tumbling, utf8};
 
-use crate::memory_log::MemoryLog;
-use crate::{runtime, start, until};
+use super::memory_log::MemoryLog;
+use super::{runtime, start, until};
 
 /// Orders with their customer, found by key and by what the order says.
 fn joins() -> Topology {

@@ -1,7 +1,5 @@
 //! Joins, in the test driver: examples, and random records against a plain look at all of them.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -12,9 +10,7 @@ use vltava_protocol::record::partitioner::librdkafka_partition_of_key;
 use vltava_streams::testing::{TestDriver, TestRecord};
 use vltava_streams::{Buffer, OnFault, REASON_HEADER, Topology, int64, nullable, utf8, within};
 
-const fn ms(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}
+use crate::ms;
 
 /// A driver whose tasks die all the time; with some seeds, one whose tasks keep all on the disk.
 fn driver(topology: Topology, seed: u64) -> TestDriver {

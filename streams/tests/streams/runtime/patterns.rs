@@ -8,8 +8,8 @@ use rand_chacha::ChaCha8Rng;
 use vltava_protocol::ids::Timestamp;
 use vltava_streams::{Topology, raw, utf8};
 
-use crate::memory_log::MemoryLog;
-use crate::{runtime, start, until};
+use super::memory_log::MemoryLog;
+use super::{runtime, start, until};
 
 const SEEDS: u64 = 6;
 const RECORDS: usize = 300;

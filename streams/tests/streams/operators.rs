@@ -1,7 +1,5 @@
 //! What each operator makes of its input, in the test driver.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use bytes::Bytes;

@@ -1,5 +1,4 @@
 //! Batches against other implementations: Apache Kafka's own bytes, and the wire crate's encoder.
-#![allow(clippy::unwrap_used)] // the configured exception knows only `#[test]` functions
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::indexmap::IndexMap;
@@ -14,9 +13,6 @@ use vltava_protocol::record::{
     Attributes, BatchBuilder, BatchFields, BatchHeader, Codec, EndTxnMarker, Header, Records,
     TransactionResult,
 };
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn kafkas(name: &str) -> Bytes {
     let lines = include_str!("testdata/kafka_batches.txt").lines();

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use vltava_streams::{Pipeline, Runtime, RuntimeConfig, Topology, raw, utf8};
 
-use crate::memory_log::MemoryLog;
-use crate::{start, until};
+use super::memory_log::MemoryLog;
+use super::{start, until};
 
 const KEYS: usize = 1_500;
 /// Less than a quarter of what they take.

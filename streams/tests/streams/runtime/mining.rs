@@ -8,8 +8,8 @@ use serde_json::Value;
 use vltava_protocol::ids::Timestamp;
 use vltava_streams::{Topology, k_means, raw, rules, tumbling, utf8};
 
-use crate::memory_log::MemoryLog;
-use crate::{runtime, start, until};
+use super::memory_log::MemoryLog;
+use super::{runtime, start, until};
 
 const RECORDS: usize = 1000;
 

@@ -1,7 +1,6 @@
 //! Every parser against damaged input: whatever the bytes, an answer and never a panic.
 //!
 //! Deterministic: the seeds are fixed, so a failure repeats.
-#![allow(clippy::unwrap_used)] // the configured exception knows only `#[test]` functions
 
 use bytes::{Buf, Bytes, BytesMut};
 use vltava_protocol::frame::{FrameDecoder, parse_head};
@@ -13,10 +12,6 @@ use vltava_protocol::record::{
     BatchBuilder, BatchFields, BatchHeader, Codec, EndTxnMarker, Header, InternalBatch,
     InternalKind, Records, Scratch, TimestampType, TransactionResult, ValidationRules, validate,
 };
-
-// A hostile array count reserves memory that the system's allocator may refuse to promise.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const MUTATIONS: usize = 3000;
 

@@ -10,8 +10,8 @@ use vltava_protocol::ids::{PartitionIndex, Timestamp};
 use vltava_protocol::record::partitioner::{librdkafka_partition_of_key, partition_of_key};
 use vltava_streams::{Excess, Topology, nullable, per_second, utf8, within};
 
-use crate::memory_log::MemoryLog;
-use crate::{runtime, start, until};
+use super::memory_log::MemoryLog;
+use super::{runtime, start, until};
 
 const SEEDS: u64 = 5;
 const CHANGES: usize = 400;

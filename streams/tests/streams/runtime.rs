@@ -1,7 +1,5 @@
 //! Pipelines at work on the stream threads, over a log in memory that can refuse and lose batches.
 
-#![allow(clippy::unwrap_used)]
-
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -533,5 +531,5 @@ fn a_source_that_is_missing_is_named() {
     let program = shouting().build().unwrap();
     let error = Pipeline::start(program, log, &runtime).unwrap_err();
     assert!(matches!(&error, RunError::MissingSource { node, .. } if node == "stream-0"));
-    assert!(error.to_string().contains("main.rs:"), "{error}");
+    assert!(error.to_string().contains("runtime.rs:"), "{error}");
 }

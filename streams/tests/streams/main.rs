@@ -1,0 +1,18 @@
+//! Tests of the public API: topologies in the test driver, and pipelines on the stream threads.
+
+#![allow(clippy::unwrap_used)] // The configured exception covers only `#[test]` functions.
+
+use std::time::Duration;
+
+mod joins;
+mod kafka_joins;
+mod mining;
+mod operators;
+mod patterns;
+mod runtime;
+mod state;
+mod windows;
+
+const fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
