@@ -179,13 +179,21 @@ mod tests {
     use super::super::resident::RESIDENT_BYTES_MAX;
     use super::*;
 
+    /// Whether the file system of `dir` has reads that never block. Without them, nothing counts as cached.
+    fn supports_nowait(dir: &Path) -> bool {
+        let file = tempfile::tempfile_in(dir).unwrap();
+        preadv2(&file, &mut [IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT)
+            != Err(Errno::OPNOTSUPP)
+    }
+
     #[test]
     fn what_was_written_is_cached() {
         let dir = tempfile::tempdir().unwrap();
         let disk = MappedDisk::open(dir.path()).unwrap();
         let file = disk.create(Path::new("a"), 1 << 20).unwrap();
         file.write_at(0, &[IoSlice::new(b"abcdef")]).unwrap();
-        assert!(file.is_cached(0..6) && file.is_cached(2..2));
+        assert_eq!(file.is_cached(0..6), supports_nowait(dir.path()));
+        assert!(file.is_cached(2..2));
         // Nothing can be read there, so the result is unknown.
         assert!(!file.is_cached(0..7));
     }
@@ -205,8 +213,12 @@ mod tests {
         file.forget_cached(0..4 << 20);
         let is_cached = file.is_cached(0..1);
         assert!(file.read_once(1 << 20..2 << 20).unwrap()[..] == bytes[1 << 20..2 << 20]);
+        // A probe starts a read, which may be complete before it returns. So one miss is enough. The probes
+        // run backwards, against the kernel's read-ahead.
+        let mut probes = (16..32).rev().map(|at: u64| at << 16);
+        let has_miss = probes.any(|at| !file.is_cached(at..at + 1));
         // Some file systems are in memory.
-        assert!(is_cached || !file.is_cached((1 << 20) + 500_000..(1 << 20) + 500_001));
+        assert!(is_cached || has_miss);
     }
 
     #[test]

@@ -20,8 +20,10 @@ mod topics;
 
 use memory_log::MemoryLog;
 
-/// Generous: a test fails by this, never passes by it.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Ends a test that hangs. No test passes because of it.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause between two checks of a condition. Spinning would starve the stream threads.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 fn runtime() -> Runtime {
     Runtime::start(RuntimeConfig { threads: 2, ..RuntimeConfig::default() }).unwrap()
@@ -44,8 +46,8 @@ fn start(topology: Topology, log: &Arc<MemoryLog>, runtime: &Runtime) -> Pipelin
 fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !is_so() {
-        assert!(begun.elapsed() < PATIENCE, "waited in vain for {what}");
-        std::thread::yield_now();
+        assert!(begun.elapsed() < TIMEOUT, "timed out waiting for {what}");
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

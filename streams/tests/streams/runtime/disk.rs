@@ -88,8 +88,8 @@ fn a_disk_that_fails_does_no_harm_once_it_is_mended() {
         tempfile::Builder::new().prefix("state").rand_bytes(0).tempfile_in(&directory).unwrap();
     append(&log);
     let pipeline = start(counting(), &log, &threads);
-    until("an attempt", || pipeline.status().tasks[0].position > 0);
-    until("the next one", || pipeline.status().tasks[0].position == 0);
+    // Only a task that starts over reads more records than there are.
+    until("a second attempt", || pipeline.status().nodes[0].records > KEYS as u64);
     assert_eq!(pipeline.status().tasks[0].stopped, None);
     drop(file);
     until("the counts", || log.values("out").len() >= KEYS);

@@ -1,6 +1,6 @@
 //! What several tasks find together, while appends fail and the process ends at any time.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -11,12 +11,18 @@ use vltava_streams::{Topology, k_means, raw, rules, tumbling, utf8};
 use super::memory_log::MemoryLog;
 use super::{runtime, start, until};
 
+const PARTITIONS: i32 = 3;
 const RECORDS: usize = 1000;
+/// The distance between the timestamps of two records.
+const STEP_MS: i64 = 10;
+/// A task's time advances in real time while its input is silent. With this grace, that makes no record late.
+const GRACE: Duration = Duration::from_hours(1);
+const JUMP_MS: i64 = 2 * GRACE.as_millis() as i64;
 
 fn topology() -> Topology {
     let t = Topology::new("mining");
     t.stream("in", (raw(), utf8()))
-        .window(tumbling(Duration::from_millis(700)).grace(Duration::from_millis(500)))
+        .window(tumbling(Duration::from_millis(700)).grace(GRACE))
         .top_items("best", 3, |sale, items| items.add(sale.value))
         .map_values(utf8(), |item, out| {
             out.text(&item.window().unwrap().start.to_string());
@@ -55,32 +61,34 @@ fn counted(log: &MemoryLog) -> u64 {
 #[test]
 fn tasks_that_fail_count_each_record_once() {
     let mut random = ChaCha8Rng::seed_from_u64(1);
-    let log = MemoryLog::new(&[("in", 3), ("out", 1), ("clusters", 1)]);
+    let log = MemoryLog::new(&[("in", PARTITIONS), ("out", 1), ("clusters", 1)]);
     log.set_faults(Some(1));
-    let (mut made, begun) = (0, Instant::now());
+    let mut made = 0;
     while made < RECORDS {
         let threads = runtime();
         let pipeline = start(topology(), &log, &threads);
         for _ in 0..random.random_range(1..RECORDS / 2) {
-            // The tasks' clocks go on while nothing comes, and the records' times with them.
-            let now = Timestamp(1_000_000 + begun.elapsed().as_millis() as i64);
-            log.append_at(now, "in", random.random_range(0..3), ["a", "b", "c"][made % 3]);
+            // Every hundredth record is so much later that it closes the earlier windows.
+            let now = Timestamp(made as i64 * STEP_MS + (made / 100) as i64 * JUMP_MS);
+            log.append_at(now, "in", random.random_range(0..PARTITIONS), ["a", "b", "c"][made % 3]);
             made += 1;
         }
         if random.random() {
-            let seen = log.values("out").len();
-            until("something new", || log.values("out").len() > seen);
+            until("a record to be processed", || pipeline.status().nodes[0].records > 0);
         }
         // Its threads end, and nobody finishes anything.
         drop(threads);
         drop(pipeline);
     }
     log.set_faults(None);
+    // These close all earlier windows; their own stays open.
+    let end = Timestamp((made / 100 + 2) as i64 * JUMP_MS);
+    (0..PARTITIONS).for_each(|partition| log.append_at(end, "in", partition, "a"));
     let threads = runtime();
     let _pipeline = start(topology(), &log, &threads);
     until("all records", || counted(&log) >= made as u64);
     assert_eq!(counted(&log), made as u64);
-    until("the clusters of all records", || clustered(&log) == made as u64);
+    until("the clusters of all records", || clustered(&log) == made as u64 + PARTITIONS as u64);
 }
 
 #[test]
