@@ -258,9 +258,8 @@ impl Client {
             && let Some(bytes) = &answer.records
         {
             let aborted = aborted_in(answer);
-            read(partition, bytes, aborted, &mut position, &mut records).map_err(|reason| {
-                ClientError::Records { topic: topic.name.clone(), partition, reason }
-            })?;
+            read(partition, bytes, aborted, &mut position, &mut records)
+                .map_err(|error| unreadable(&topic.name, partition, &error))?;
         }
         Ok(records.first().map(|record| record.timestamp))
     }
@@ -297,9 +296,8 @@ impl Client {
                 continue;
             };
             let aborted = aborted_in(answer);
-            read(partition, records, aborted, position, &mut consumed.records).map_err(
-                |reason| ClientError::Records { topic: topic.name.clone(), partition, reason },
-            )?;
+            read(partition, records, aborted, position, &mut consumed.records)
+                .map_err(|error| unreadable(&topic.name, partition, &error))?;
         }
         Ok(())
     }
@@ -350,6 +348,10 @@ fn fetch_request(
         .with_session_epoch(-1)
         .with_isolation_level(READ_COMMITTED)
         .with_topics(vec![asked])
+}
+
+fn unreadable(topic: &str, partition: PartitionIndex, error: &PayloadError) -> ClientError {
+    ClientError::Records { topic: topic.to_owned(), partition, reason: error.to_string() }
 }
 
 /// The aborted transactions in a Fetch response: their producers, and the offsets of their first records.

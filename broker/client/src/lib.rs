@@ -110,7 +110,7 @@ pub enum ClientError {
         /// The partition.
         partition: PartitionIndex,
         /// What is wrong.
-        reason: PayloadError,
+        reason: String,
     },
 }
 
