@@ -39,7 +39,7 @@ use crate::ids::{Generation, ReplicaId};
 use crate::read_view::ReadView;
 use crate::scan::Access;
 use crate::segment::Segment;
-use crate::segments::Trail;
+use crate::segments::BatchCursor;
 
 mod key_map;
 mod rewriter;
@@ -161,8 +161,8 @@ impl Compaction {
             start,
             |_| true,
             |header, batch| {
-                let has_room = dirty.keys.has_room(header.record_count, header.end_offset());
-                if header.base_offset > start && !has_room {
+                let fits = dirty.keys.fits(header.record_count, header.end_offset());
+                if header.base_offset > start && !fits {
                     is_full = true;
                     return Ok(false);
                 }
@@ -268,14 +268,14 @@ fn visit_segment(
     visit: &mut impl FnMut(&BatchHeader, &Bytes) -> Result<bool, CompactionError>,
 ) -> Result<bool, CompactionError> {
     let begin = segment.index.read().before_offset(from.max(segment.header.base_offset));
-    let mut trail = Trail::begin(segment, begin, Access::Pread)?;
-    while let Some(header) = trail.here()? {
+    let mut cursor = BatchCursor::begin(segment, begin, Access::Pread)?;
+    while let Some(header) = cursor.here()? {
         if header.base_offset >= limit {
             return Ok(false);
         }
         if header.end_offset() > from && !header.is_internal() && is_wanted(&header) {
-            let position = trail.at().position;
-            let batch = trail.whole(position, header.size())?;
+            let position = cursor.at().position;
+            let batch = cursor.whole(position, header.size())?;
             if !verify_crc(&batch) {
                 let reason = "a batch does not fit its checksum";
                 return Err(damaged(segment.header.id.segment, position, &reason).into());
@@ -284,7 +284,7 @@ fn visit_segment(
                 return Ok(false);
             }
         }
-        trail.pass(&header);
+        cursor.pass(&header);
     }
     Ok(true)
 }

@@ -346,7 +346,7 @@ impl Flusher {
             let state = self.with_durable(replica, state);
             round.push(&Record::State { replica, state });
         }
-        if !self.wal.has_room(round.framed_bytes()) {
+        if !self.wal.fits(round.framed_bytes()) {
             self.wal.rotate()?;
         }
         let Retired { oldest, rewritten } = self.retire(&mut round, plan, retire_all)?;
@@ -358,7 +358,7 @@ impl Flusher {
             round.push(&Record::Node(node));
         }
         self.wal.append(&round, oldest)?;
-        self.entries.said_again(oldest, self.wal.sequence());
+        self.entries.on_rerecorded(oldest, self.wal.sequence());
         if holds_node && self.node.is_some() {
             self.node_sequence = Some(self.wal.sequence());
         }

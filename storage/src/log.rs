@@ -49,7 +49,7 @@ mod append;
 mod compacted;
 mod failed_segments;
 mod log_start;
-mod questions;
+mod queries;
 mod replace;
 mod ring;
 mod side_files;
@@ -66,7 +66,7 @@ pub use crate::config::{Durability, LogConfig};
 pub use crate::error::{AppendError, LogError, ReadError};
 
 pub(crate) use append::{Created, create_segment};
-pub(crate) use replace::Checked;
+pub(crate) use replace::VerifiedSnapshot;
 pub(crate) use side_files::{
     check_covers, newest_snapshot, producers_as_of, producers_in, replay_producers,
 };
@@ -81,7 +81,7 @@ use write_back::WriteBack;
 /// How many bytes before the end count as certainly in memory, if this process wrote them.
 const RECENT_BYTES: u64 = 16 << 20;
 
-/// See the module.
+/// One replica's log: appends, truncates and commits batches, and collects what must be flushed.
 #[derive(Debug)]
 pub struct PartitionLog {
     disk: Arc<dyn Disk>,

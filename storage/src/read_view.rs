@@ -18,7 +18,7 @@ use crate::index::BatchStart;
 use crate::scan::Access;
 use crate::segment::Segment;
 use crate::segment_header::SEGMENT_HEADER_BYTES;
-use crate::segments::{Trail, epochs_of, read_batches};
+use crate::segments::{BatchCursor, epochs_of, read_batches};
 use crate::slice::LogSlice;
 
 pub use crate::index::AbortedTransaction;
@@ -51,7 +51,7 @@ impl ViewCell {
     }
 }
 
-/// See the module.
+/// A log's segments and offsets at one moment, for reads without the log's lock.
 #[derive(Clone, Debug)]
 pub struct ReadView {
     /// The replicated log.
@@ -223,17 +223,17 @@ impl ReadView {
         compacted.chain(replicated.iter().map(move |segment| (segment, rest)))
     }
 
-    pub(crate) fn trail<'a>(
+    pub(crate) fn cursor<'a>(
         &self,
         segment: &'a Segment,
         from: BatchStart,
-    ) -> Result<Trail<'a>, ReadError> {
+    ) -> Result<BatchCursor<'a>, ReadError> {
         let access = if is_recent(segment, from.position, self.recent) {
             Access::Mapped
         } else {
             Access::Pread
         };
-        Ok(Trail::begin(segment, from, access)?)
+        Ok(BatchCursor::begin(segment, from, access)?)
     }
 
     /// The batches of one segment from `from` to `limit`, at most `budget` bytes.
@@ -246,18 +246,18 @@ impl ReadView {
         force: bool,
     ) -> Result<Option<Part>, ReadError> {
         let begin = segment.index.read().before_offset(from.max(segment.header.base_offset));
-        let mut trail = self.trail(segment, begin)?;
+        let mut cursor = self.cursor(segment, begin)?;
         let first = loop {
-            let Some(header) = trail.here()? else { return Ok(None) };
+            let Some(header) = cursor.here()? else { return Ok(None) };
             if header.end_offset() > from && !header.is_internal() {
                 break header;
             }
-            trail.pass(&header);
+            cursor.pass(&header);
         };
         if first.base_offset >= limit {
             return Ok(None);
         }
-        let (start, end) = (trail.at().position, trail.end());
+        let (start, end) = (cursor.at().position, cursor.end());
         let hard = start.saturating_add(budget);
         if start + first.size() as u64 > hard {
             let end = if force { start + first.size() as u64 } else { start };
@@ -274,16 +274,16 @@ impl ReadView {
             if by_offset.position < by_bytes.position { by_offset } else { by_bytes }
         };
         if stop.position > start {
-            trail.skip_to(stop);
+            cursor.skip_to(stop);
         }
-        while let Some(header) = trail.here()? {
-            let next = trail.at().position + header.size() as u64;
+        while let Some(header) = cursor.here()? {
+            let next = cursor.at().position + header.size() as u64;
             if header.base_offset >= limit || next > hard {
                 break;
             }
-            trail.pass(&header);
+            cursor.pass(&header);
         }
-        Ok(Some(Part { range: start..trail.at().position, full: true }))
+        Ok(Some(Part { range: start..cursor.at().position, full: true }))
     }
 }
 

@@ -20,7 +20,7 @@ const BATCHES_MAX: usize = 4096;
 
 /// A batch found on a walk.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Met {
+pub(crate) struct VisitedBatch {
     pub(crate) index: LogIndex,
     pub(crate) position: u64,
     pub(crate) header: BatchHeader,
@@ -33,7 +33,7 @@ pub(crate) struct Met {
 /// start where the index says, the next batch starts where this one ends, and the last one ends where the
 /// index does.
 #[derive(Debug)]
-pub(crate) struct Trail<'a> {
+pub(crate) struct BatchCursor<'a> {
     segment: &'a Segment,
     walker: Walker,
     at: BatchStart,
@@ -42,8 +42,8 @@ pub(crate) struct Trail<'a> {
     epochs: Vec<EpochStart>,
 }
 
-impl<'a> Trail<'a> {
-    /// A trail from `at`, a position from the segment's index, to the end of the segment.
+impl<'a> BatchCursor<'a> {
+    /// A cursor from `at`, a position from the segment's index, to the end of the segment.
     pub(crate) fn begin(segment: &'a Segment, at: BatchStart, access: Access) -> io::Result<Self> {
         let (end, epochs) = {
             let sparse = segment.index.read();
@@ -60,7 +60,7 @@ impl<'a> Trail<'a> {
         self.at
     }
 
-    /// The end of the segment when the trail was started.
+    /// The end of the segment when the cursor was created.
     pub(crate) fn end(&self) -> BatchStart {
         self.end
     }
@@ -102,7 +102,7 @@ impl<'a> Trail<'a> {
         });
     }
 
-    /// The bytes of a batch found on this trail.
+    /// The bytes of a batch that the cursor has reached.
     pub(crate) fn whole(&mut self, position: u64, size: usize) -> io::Result<Bytes> {
         self.walker.whole(position, size)
     }
@@ -113,7 +113,7 @@ pub(crate) fn walk_indexes(
     segments: &[Arc<Segment>],
     range: Range<LogIndex>,
     access: Access,
-    mut visit: impl FnMut(Met, &mut Walker) -> io::Result<bool>,
+    mut visit: impl FnMut(VisitedBatch, &mut Walker) -> io::Result<bool>,
 ) -> Result<(), ReadError> {
     let mut next = range.start;
     if range.is_empty() {
@@ -125,18 +125,18 @@ pub(crate) fn walk_indexes(
         if next >= range.end || at.index >= range.end {
             break;
         }
-        let mut trail = Trail::begin(segment, at, access)?;
-        while trail.at().index < range.end
-            && let Some(header) = trail.here()?
+        let mut cursor = BatchCursor::begin(segment, at, access)?;
+        while cursor.at().index < range.end
+            && let Some(header) = cursor.here()?
         {
-            let BatchStart { index, position, .. } = trail.at();
+            let BatchStart { index, position, .. } = cursor.at();
             if index >= next {
-                if !visit(Met { index, position, header }, &mut trail.walker)? {
+                if !visit(VisitedBatch { index, position, header }, &mut cursor.walker)? {
                     return Ok(());
                 }
                 next = index.next();
             }
-            trail.pass(&header);
+            cursor.pass(&header);
         }
     }
     Ok(())
@@ -163,26 +163,26 @@ pub(crate) fn read_batches(
             Place { segment: segment.header.id.segment, position } < recent
         });
     let access = if cold { Access::Pread } else { Access::Mapped };
-    walk_indexes(segments, range, access, |met, walker| {
-        let size = met.header.size();
+    walk_indexes(segments, range, access, |visited, walker| {
+        let size = visited.header.size();
         if !batches.is_empty() && bytes + size as u64 > max_bytes || batches.len() == BATCHES_MAX {
             return Ok(false);
         }
         bytes += size as u64;
-        let batch = walker.whole(met.position, size)?;
+        let batch = walker.whole(visited.position, size)?;
         if cold && !verify_crc(&batch) {
-            bad = Some(met);
+            bad = Some(visited);
             return Ok(false);
         }
-        batches.push((met.index, met.header.leader_epoch, batch));
+        batches.push((visited.index, visited.header.leader_epoch, batch));
         Ok(true)
     })?;
     match bad {
         // The earlier batches are intact. The next read at this position returns the error.
-        Some(met) if batches.is_empty() => {
-            let at = segments.partition_point(|segment| segment.header.base_index <= met.index);
+        Some(visited) if batches.is_empty() => {
+            let at = segments.partition_point(|segment| segment.header.base_index <= visited.index);
             let segment = segments[at.saturating_sub(1)].header.id.segment;
-            Err(damaged(segment, met.position, &"a batch does not fit its checksum"))
+            Err(damaged(segment, visited.position, &"a batch does not fit its checksum"))
         }
         _ => Ok(batches),
     }

@@ -73,15 +73,15 @@ impl ReadView {
                 (sparse.before_offset(first), None)
             }
         };
-        let mut trail = self.trail(segment, from)?;
-        while let Some(header) = trail.here()? {
+        let mut cursor = self.cursor(segment, from)?;
+        while let Some(header) = cursor.here()? {
             if header.base_offset >= self.high_watermark {
                 break;
             }
             if !header.is_internal() && header.end_offset() > first {
                 greatest = greatest.max(Some(header.max_timestamp));
             }
-            trail.pass(&header);
+            cursor.pass(&header);
         }
         Ok(greatest)
     }
@@ -98,8 +98,8 @@ impl ReadView {
             let by_offset = sparse.before_offset(first);
             if by_time.position > by_offset.position { by_time } else { by_offset }
         };
-        let mut trail = self.trail(segment, from)?;
-        while let Some(header) = trail.here()? {
+        let mut cursor = self.cursor(segment, from)?;
+        while let Some(header) = cursor.here()? {
             if header.base_offset >= self.high_watermark {
                 break;
             }
@@ -107,15 +107,15 @@ impl ReadView {
                 && header.end_offset() > first
                 && header.max_timestamp >= timestamp;
             if candidate {
-                let position = trail.at().position;
-                let batch = trail.whole(position, header.size())?;
+                let position = cursor.at().position;
+                let batch = cursor.whole(position, header.size())?;
                 let found = first_record(&header, &batch, timestamp, first)
                     .map_err(|reason| damaged(segment.header.id.segment, position, &reason))?;
                 if let Some((offset, at)) = found {
                     return Ok(Some((offset, at, header.leader_epoch)));
                 }
             }
-            trail.pass(&header);
+            cursor.pass(&header);
         }
         Ok(None)
     }

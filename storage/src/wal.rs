@@ -193,7 +193,7 @@ impl Wal {
     }
 
     /// Whether a round of this size fits into the current file.
-    pub(crate) fn has_room(&self, framed_bytes: u64) -> bool {
+    pub(crate) fn fits(&self, framed_bytes: u64) -> bool {
         self.position == 0 || self.position + framed_bytes <= self.current.size
     }
 

@@ -39,13 +39,13 @@ pub(crate) enum Bug {
     /// After a failed read, the changelog is replayed again on top of the existing state.
     ReplayedTwice,
     /// A task with several inputs ignores one that has no contact with its leader.
-    UnheardInputIgnored,
+    InputWithoutContactIgnored,
     /// After an input has lost its end and grown again, the task continues at the same offset.
     LostEndIgnored,
     /// An idle task does not report that it still has open windows.
     IdleThoughDue,
     /// A writer counts as idle though it has received records since it reported this.
-    RousedNotSeen,
+    NewInputOfIdleWriterIgnored,
     /// A version of the program removes stores that only another version has.
     OthersForgotten,
     /// Timers that belong to another version of the program are dropped.
@@ -83,10 +83,10 @@ impl Bug {
         Self::CommittableWhenAppended,
         Self::OldLeaderBelieved,
         Self::ReplayedTwice,
-        Self::UnheardInputIgnored,
+        Self::InputWithoutContactIgnored,
         Self::LostEndIgnored,
         Self::IdleThoughDue,
-        Self::RousedNotSeen,
+        Self::NewInputOfIdleWriterIgnored,
         Self::OthersForgotten,
         Self::OthersTimersDropped,
         Self::TableKeptOverDropped,

@@ -37,14 +37,14 @@ const CRASHES_MAX: u32 = 2;
 const RANGE_TIME: Duration = Duration::from_micros(100);
 const RANGE_MAX: i64 = 256;
 /// How long a task that took over from a dead node processes one record at a time.
-const CAREFUL: Duration = Duration::from_secs(1);
+const SINGLE_STEP_TIME: Duration = Duration::from_secs(1);
 /// How long a record waits for another one that must run alone, and may never end.
 const ALONE_WAIT: Duration = Duration::from_secs(1);
 /// How long a record with a known crash waits in any case, and the longest wait for missing nodes.
-const CALM: Duration = Duration::from_secs(1);
-const DOUBT: Duration = Duration::from_mins(1);
+const SUSPECT_WAIT_MIN: Duration = Duration::from_secs(1);
+const SUSPECT_WAIT_MAX: Duration = Duration::from_mins(1);
 /// The most crashes that are sent to other nodes.
-const TOLD_MAX: usize = 100;
+const SENT_MAX: usize = 100;
 /// The most crashes that are kept for a partition, newest first.
 const KNOWN_MAX: usize = 4;
 
@@ -148,7 +148,7 @@ impl CrashNotes {
     pub fn own(&self) -> Vec<CrashNote> {
         let known = self.known.lock();
         let own = known.own.iter().map(|(note, _)| note).filter(|note| !note.crashes.is_empty());
-        own.take(TOLD_MAX).cloned().collect()
+        own.take(SENT_MAX).cloned().collect()
     }
 
     /// Stores the crashes of another node.
@@ -198,8 +198,8 @@ impl CrashNotes {
             heard: 0,
             length: 1,
             noted: None,
-            careful_until: None,
-            doubted: None,
+            single_step_until: None,
+            suspected_since: None,
             is_alone: false,
         }
     }
@@ -261,9 +261,9 @@ pub(crate) struct TaskNotes {
     /// The number of records per note, and when the last one was written in this turn.
     length: i64,
     noted: Option<Instant>,
-    careful_until: Option<Instant>,
+    single_step_until: Option<Instant>,
     /// When it started to wait for other nodes.
-    doubted: Option<Instant>,
+    suspected_since: Option<Instant>,
     is_alone: bool,
 }
 
@@ -283,7 +283,7 @@ impl TaskNotes {
             return false;
         }
         let mut until = at + 1;
-        if crashes > 0 || self.is_careful() {
+        if crashes > 0 || self.is_single_step() {
             self.be_alone();
         } else {
             let took = self.noted.map_or(RANGE_TIME, |noted| now - noted).as_nanos().max(1);
@@ -301,7 +301,7 @@ impl TaskNotes {
     /// Call this before a timer runs, with the offset of the next record. Returns whether it may run. The
     /// note expires once the task's committed time is past `due`.
     pub(crate) fn admit_timer(&mut self, offset: Offset, due: Timestamp, timer: &[u8]) -> bool {
-        if self.suspected().next().is_none() && !self.is_careful() {
+        if self.suspected().next().is_none() && !self.is_single_step() {
             return self.admit(offset);
         }
         let mut hasher = DefaultHasher::new();
@@ -344,11 +344,11 @@ impl TaskNotes {
             (next < 0 || next >= position.0) && self.crashes(next) < CRASHES_MAX
         };
         if !self.suspected().any(is_open) {
-            self.doubted = None;
+            self.suspected_since = None;
             return false;
         }
-        let since = *self.doubted.get_or_insert_with(Instant::now);
-        since.elapsed() < CALM || since.elapsed() < DOUBT && !are_all_here()
+        let since = *self.suspected_since.get_or_insert_with(Instant::now);
+        since.elapsed() < SUSPECT_WAIT_MIN || since.elapsed() < SUSPECT_WAIT_MAX && !are_all_here()
     }
 
     /// Clears the note, because its work is done.
@@ -369,12 +369,12 @@ impl TaskNotes {
 
     /// Call this when the task starts to run on this node.
     pub(crate) fn on_activation(&mut self, are_all_here: bool) {
-        let is_careful = self.notes.write.is_some() && !are_all_here;
-        self.careful_until = is_careful.then(|| Instant::now() + CAREFUL);
+        let is_single_step = self.notes.write.is_some() && !are_all_here;
+        self.single_step_until = is_single_step.then(|| Instant::now() + SINGLE_STEP_TIME);
     }
 
     /// Allows one more attempt at the records, at an operator's request.
-    pub(crate) fn forgive(&mut self) {
+    pub(crate) fn allow_retry(&mut self) {
         self.others.clear();
         for crash in &mut self.note.crashes {
             crash.times = crash.times.min(CRASHES_MAX - 1);
@@ -389,8 +389,8 @@ impl TaskNotes {
         times(self.suspected(), at)
     }
 
-    fn is_careful(&self) -> bool {
-        self.careful_until.is_some_and(|until| Instant::now() < until)
+    fn is_single_step(&self) -> bool {
+        self.single_step_until.is_some_and(|until| Instant::now() < until)
     }
 
     fn be_alone(&mut self) {
@@ -527,7 +527,7 @@ mod tests {
         let file = File::default();
         let first = file.process();
         let mut task = notes(&first, 0);
-        task.careful_until = Some(Instant::now() + Duration::from_mins(1));
+        task.single_step_until = Some(Instant::now() + Duration::from_mins(1));
         assert!(task.admit_timer(Offset(7), Timestamp(50), b"timer"));
         task.leave();
 
@@ -551,7 +551,7 @@ mod tests {
         // It takes over from a dead node, so it processes records one by one.
         let process = second.process();
         let mut task = notes(&process, 0);
-        task.careful_until = Some(Instant::now() + Duration::from_mins(1));
+        task.single_step_until = Some(Instant::now() + Duration::from_mins(1));
         work(&mut task, 0..100);
         task.leave();
 

@@ -235,8 +235,8 @@ impl WatermarkSchedule {
         let is_idle = self.silent.is_some_and(|silent| now - silent >= interval);
         let progress = Progress { idle: progress.idle.filter(|_| is_idle), ..progress };
         let is_due = self.last.is_none_or(|last| now - last >= interval);
-        let is_news = !is_idle || self.sent.as_ref() != Some(&progress);
-        let is_for_all = is_idle != self.is_idle || is_due && is_news;
+        let is_new = !is_idle || self.sent.as_ref() != Some(&progress);
+        let is_for_all = is_idle != self.is_idle || is_due && is_new;
         if is_for_all {
             (self.last, self.is_idle, self.sent) = (Some(now), is_idle, Some(progress.clone()));
         }

@@ -30,12 +30,12 @@ use crate::state::store::budget::StateBudget;
 mod unix;
 
 mod blocking;
-#[cfg(test)]
-mod by_hand;
 mod committer;
 mod delivery;
 mod executor;
 mod inputs;
+#[cfg(test)]
+mod manual;
 mod output_topics;
 pub(crate) mod pipeline;
 mod purger;
@@ -57,7 +57,7 @@ const RETRY: Duration = Duration::from_millis(100);
 /// A thread sleeps once this much rest is due. Shorter sleeps cost more than they save.
 const REST_MIN: Duration = Duration::from_millis(1);
 /// If ready jobs wait this long without any of them getting a turn, another thread starts.
-const NEGLECTED_AFTER: Duration = Duration::from_millis(100);
+const STARVED_AFTER: Duration = Duration::from_millis(100);
 /// The most threads, however many are blocked.
 const THREADS_MAX: usize = 64;
 
@@ -148,7 +148,8 @@ pub(crate) trait Job: Send {
     }
 }
 
-/// See the module. When it is dropped, the threads end after their current turns.
+/// The threads that run the tasks of a node's pipelines.
+/// When it is dropped, the threads end after their current turns.
 #[derive(Debug)]
 pub struct Runtime {
     spawner: Spawner,
@@ -168,8 +169,8 @@ struct Queue {
     state: Mutex<QueueState>,
     /// Signals that a job is ready or the threads should end.
     changed: Condvar,
-    /// The same for the thread that watches for neglected jobs.
-    neglected: Condvar,
+    /// The same for the thread that watches for starved jobs.
+    starved: Condvar,
 }
 
 #[derive(Default)]
@@ -185,7 +186,7 @@ struct QueueState {
     idle: usize,
     /// The number of turns started.
     turns: u64,
-    /// A thread is watching for neglected jobs.
+    /// A thread is watching for starved jobs.
     is_watched: bool,
     is_ending: bool,
 }
@@ -224,9 +225,9 @@ impl Runtime {
     pub fn start(config: RuntimeConfig) -> io::Result<Self> {
         let count = config.threads.max(1);
         let state = Mutex::new(QueueState { threads: count, ..QueueState::default() });
-        let (changed, neglected) = (Condvar::new(), Condvar::new());
+        let (changed, starved) = (Condvar::new(), Condvar::new());
         let kept = StateBudget::new(config.state_memory_bytes, config.state_directory.as_deref())?;
-        let queue = Arc::new(Queue { config, kept, state, changed, neglected });
+        let queue = Arc::new(Queue { config, kept, state, changed, starved });
         let spawner = Spawner { queue: queue.clone() };
         let mut runtime = Self { spawner, threads: Vec::with_capacity(count + 1) };
         for _ in 0..count {
@@ -291,7 +292,7 @@ impl Drop for Runtime {
         let queue = &self.spawner.queue;
         queue.state.lock().is_ending = true;
         queue.changed.notify_all();
-        queue.neglected.notify_all();
+        queue.starved.notify_all();
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
                 tracing::error!("a stream thread ended with a panic");
@@ -317,10 +318,10 @@ impl QueueState {
         }
     }
 
-    /// Wakes the thread that watches for neglected jobs, if all others are busy.
+    /// Wakes the thread that watches for starved jobs, if all others are busy.
     fn call_watch(&self, queue: &Queue) {
         if self.idle == 0 && !self.ready.is_empty() && !self.is_watched {
-            queue.neglected.notify_one();
+            queue.starved.notify_one();
         }
     }
 
@@ -431,14 +432,13 @@ impl Queue {
         let mut state = self.state.lock();
         while !state.is_ending {
             if state.ready.is_empty() {
-                self.neglected.wait(&mut state);
+                self.starved.wait(&mut state);
                 continue;
             }
             let turns = state.turns;
-            let patience = Instant::now() + NEGLECTED_AFTER;
+            let deadline = Instant::now() + STARVED_AFTER;
             state.is_watched = true;
-            while !state.is_ending && !self.neglected.wait_until(&mut state, patience).timed_out() {
-            }
+            while !state.is_ending && !self.starved.wait_until(&mut state, deadline).timed_out() {}
             state.is_watched = false;
             let is_stuck = state.turns == turns && !state.ready.is_empty();
             if is_stuck && !state.is_ending && state.threads < THREADS_MAX {

@@ -75,7 +75,7 @@ struct World {
     /// Batches that clients must send again, because no leader has accepted them.
     unsent: VecDeque<(TopicPartition, Bytes)>,
     /// When one node should get the leadership of all partitions, if possible.
-    favoured: Option<(u64, usize)>,
+    preferred_leader: Option<(u64, usize)>,
     /// The longest duration of a step.
     pace_ms: u64,
     /// The rate of each kind of fault: one in this many steps; 0 for never.
@@ -131,7 +131,7 @@ impl World {
             sent: 0,
             batch_max,
             unsent: VecDeque::new(),
-            favoured: None,
+            preferred_leader: None,
             pace_ms,
             faults,
         }
@@ -143,7 +143,7 @@ impl World {
 
     fn start(&mut self, node: usize) {
         self.cluster.0.lock().nodes[node].is_up = true;
-        let runtime = Runtime::by_hand(self.budget);
+        let runtime = Runtime::manual(self.budget);
         let logs = Arc::new(NodeLogs { node, cluster: self.cluster.clone() });
         let is_upgraded = self.program != Program::Upgraded || self.is_upgraded;
         let program = self.program.build_version(is_upgraded || self.random.random());
@@ -229,10 +229,10 @@ impl World {
             let leader = state.partitions[at].leader().filter(|_| self.random.random());
             let node = leader.unwrap_or(node);
             state.partitions[at].replicas[node].stuck = until + 10 * lasting;
-            self.favoured = Some((state.now + self.random.random_range(1..=1000), node));
+            self.preferred_leader = Some((state.now + self.random.random_range(1..=1000), node));
         }
         // The old leader may not notice it where it is stuck.
-        if let Some((_, node)) = self.favoured.take_if(|(at, _)| *at <= state.now) {
+        if let Some((_, node)) = self.preferred_leader.take_if(|(at, _)| *at <= state.now) {
             (0..state.partitions.len()).for_each(|at| state.elect(at, node));
         }
     }
@@ -262,7 +262,7 @@ impl World {
     fn records(&mut self) -> (TopicPartition, Bytes) {
         let topics = self.program.sources();
         let topic = topics[self.random.random_range(0..topics.len())];
-        // The keys of tables go out of use, or a later record would mend a wrong row.
+        // The keys of tables go out of use, or a later record would correct a wrong row.
         let is_table = self.program == Program::Tables;
         let first = if is_table { self.sent / (10 * self.batch_max) } else { 0 };
         let key = format!("k{}", first + self.random.random_range(0..7));
@@ -304,9 +304,9 @@ impl World {
     }
 
     /// Compares the state of the tasks with their logs. No task has a reason to stop.
-    fn look(&self) {
+    fn check_tasks(&self) {
         for process in self.processes.iter().flatten() {
-            process.runtime.look(|job| {
+            process.runtime.visit_jobs(|job| {
                 let Some(task) = job.task() else { return };
                 let State { checker, partitions, .. } = &mut *self.cluster.0.lock();
                 if task.is_stopped() {
@@ -324,7 +324,7 @@ impl World {
         (0..self.processes.len()).for_each(|node| self.start(node));
         for step in 0..STEPS {
             if step == STEPS / 2 {
-                self.rest()?;
+                self.run_quiet_phase()?;
             }
             let passed = if self.random.random_ratio(1, 20) { 200 } else { self.pace_ms };
             self.cluster.0.lock().now += self.random.random_range(1..=passed);
@@ -337,7 +337,7 @@ impl World {
             let most = self.random.random_range(0..8);
             self.turns(most)?;
             if step % 50 == 0 {
-                self.look();
+                self.check_tasks();
                 let State { checker, partitions, .. } = &mut *self.cluster.0.lock();
                 checker.measure(partitions);
             }
@@ -347,13 +347,13 @@ impl World {
 
     /// Checks that a follower of an input without contact to the leader does not count as silent, while
     /// nothing else happens.
-    fn rest(&mut self) -> Result<(), String> {
+    fn run_quiet_phase(&mut self) -> Result<(), String> {
         self.start_all();
         // Few records are sent, because delayed ones would be late.
         self.unsent.clear();
         {
             let state = &mut *self.cluster.0.lock();
-            state.is_unruly = false;
+            state.has_mid_turn_faults = false;
             let replicas = state.partitions.iter_mut().flat_map(|it| &mut it.replicas);
             replicas.for_each(|replica| replica.stuck = 0);
             let inputs = &state.topics[&TopicName::new("in")].1;
@@ -372,7 +372,7 @@ impl World {
             self.cluster.0.lock().exchange();
             self.turns(10)?;
         }
-        self.cluster.0.lock().is_unruly = true;
+        self.cluster.0.lock().has_mid_turn_faults = true;
         Ok(())
     }
 
@@ -401,7 +401,7 @@ impl World {
         }
         let end = {
             let mut state = self.cluster.0.lock();
-            state.is_unruly = false;
+            state.has_mid_turn_faults = false;
             state.now + RECOVERY_MS_MAX
         };
         loop {
@@ -413,7 +413,7 @@ impl World {
             }
             let result = self.check_results();
             if result.is_ok() && is_idle {
-                self.look();
+                self.check_tasks();
                 return self.turns(0).map(drop);
             }
             if self.cluster.0.lock().now > end {

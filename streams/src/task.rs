@@ -41,7 +41,7 @@ const SCRATCH_BYTES_KEPT_MAX: usize = 4 << 20;
 /// The most timers per call of [`StreamTask::fire`].
 const FIRED_MAX: usize = 1000;
 
-/// See the module.
+/// Runs the operators of a topology on one partition of each input, without I/O.
 pub struct StreamTask {
     inputs: Vec<Input>,
     outputs: Outputs,
@@ -309,8 +309,8 @@ impl StreamTask {
     }
 
     /// Lets long searches run on their own threads.
-    pub(crate) fn search_aside(&mut self) {
-        self.outputs.searches_aside = true;
+    pub(crate) fn enable_search_threads(&mut self) {
+        self.outputs.has_search_threads = true;
     }
 
     /// Runs due timers, up to a limit. Each runs at the time at which it was due, so its outputs are not late
@@ -504,7 +504,7 @@ impl StreamTask {
 
     /// The state store.
     pub(crate) fn state(&mut self) -> &mut StateStore {
-        self.outputs.state.let_go();
+        self.outputs.state.release_cache();
         &mut self.outputs.state
     }
 

@@ -108,7 +108,7 @@ impl TestRecord {
     }
 }
 
-/// See the module.
+/// Runs a topology in memory and in virtual time: send records in, read the outputs.
 #[derive(Debug)]
 pub struct TestDriver {
     program: Program,

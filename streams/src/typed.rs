@@ -73,13 +73,13 @@ impl<T: DeserializeOwned + 'static> Borrowed for Typed<T> {
 fn fields_of<T: DeserializeOwned>() -> &'static [&'static str] {
     let mut fields: &'static [&'static str] = &[];
     // There is no input: the type only requests its fields.
-    T::deserialize(Asked(&mut fields)).err();
+    T::deserialize(FieldCollector(&mut fields)).err();
     fields
 }
 
-struct Asked<'f>(&'f mut &'static [&'static str]);
+struct FieldCollector<'f>(&'f mut &'static [&'static str]);
 
-impl<'de> Deserializer<'de> for Asked<'_> {
+impl<'de> Deserializer<'de> for FieldCollector<'_> {
     type Error = serde::de::value::Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Self::Error> {

@@ -178,7 +178,7 @@ impl Connection {
     }
 
     /// Sends one request that has no response (Produce with acks=0).
-    pub(super) async fn tell<R: Request>(
+    pub(super) async fn send_without_response<R: Request>(
         &mut self,
         versions: Versions,
         limit: Duration,

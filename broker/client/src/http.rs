@@ -13,7 +13,7 @@ use super::security::ClientSecurity;
 use super::stream::TLS_ALERT;
 
 /// Maximum size of a response.
-const ANSWER_BYTES_MAX: u64 = 64 << 20;
+const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 
 /// The status and the body of a response.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -77,7 +77,7 @@ async fn ask(
         let mut answer = Vec::new();
         let talk = async {
             stream.write_all(request.as_bytes()).await?;
-            stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await
+            stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut answer).await
         };
         talk.await.map_err(|error| ClientError::Broken { address: address.to_owned(), error })?;
         Ok(answer)

@@ -149,7 +149,7 @@ impl Client {
                 .with_topic_data(vec![data])
         };
         if acks == 0 {
-            self.node(leader).await?.tell(PRODUCE, timeout, build).await?;
+            self.node(leader).await?.send_without_response(PRODUCE, timeout, build).await?;
             return Ok(partitions.into_iter().map(|partition| (partition, Ok(None))).collect());
         }
         let response = match self.ask_node(leader, PRODUCE, build).await {

@@ -25,7 +25,7 @@ pub struct InSync {
     pub nodes: Vec<NodeId>,
     /// The replicas of `nodes`. A node whose disk was replaced has a new replica.
     replicas: Vec<ReplicaId>,
-    patience_ticks: u32,
+    lag_ticks_max: u32,
     /// The commit index at the last tick.
     committed: LogIndex,
     behind: Vec<Behind>,
@@ -42,10 +42,10 @@ struct Behind {
 
 impl InSync {
     /// Starts with all voters whose nodes are alive. A replica that stays in sync has everything that was
-    /// committed twice `patience_ticks` ago.
+    /// committed twice `lag_ticks_max` ago.
     pub fn new(
         epoch: LeaderEpoch,
-        patience_ticks: u32,
+        lag_ticks_max: u32,
         assignment: &[(ReplicaId, NodeId)],
         voters: &[ReplicaId],
         is_alive: impl Fn(NodeId) -> bool,
@@ -53,7 +53,7 @@ impl InSync {
         let is_in_sync =
             |(replica, node): &&(ReplicaId, NodeId)| voters.contains(replica) && is_alive(*node);
         let (replicas, nodes) = assignment.iter().filter(is_in_sync).copied().unzip();
-        Self { epoch, nodes, replicas, patience_ticks, ..Self::default() }
+        Self { epoch, nodes, replicas, lag_ticks_max, ..Self::default() }
     }
 
     /// Returns the leader's announcement to all nodes.
@@ -81,7 +81,7 @@ impl InSync {
         let keeps_up = |replica: ReplicaId| match behind.iter().find(|it| it.replica == replica) {
             None => true,
             Some(_) if planted(Bug::InSyncTooLarge) => true,
-            Some(it) => self.replicas.contains(&replica) && it.ticks <= self.patience_ticks,
+            Some(it) => self.replicas.contains(&replica) && it.ticks <= self.lag_ticks_max,
         };
         let is_in_sync = |(replica, node): &&(ReplicaId, NodeId)| {
             voters.contains(replica) && is_alive(*node) && keeps_up(*replica)

@@ -54,7 +54,7 @@ impl KeyMap {
     }
 
     /// Whether there is room for a batch of this many records that ends at `end`.
-    pub(super) fn has_room(&self, records: i32, end: Offset) -> bool {
+    pub(super) fn fits(&self, records: i32, end: Offset) -> bool {
         let words = usize::try_from((end - self.start) / 64).unwrap_or(usize::MAX);
         self.last.len() + records.unsigned_abs() as usize <= self.keys_max && words <= self.keys_max
     }
@@ -133,7 +133,7 @@ mod tests {
         ] {
             assert_eq!(keys.replaced_in(Offset(from), Offset(until)), replaced, "{from}..{until}");
         }
-        assert!(keys.has_room(50, Offset(400)) && !keys.has_room(51, Offset(400)));
-        assert!(!keys.has_room(1, Offset(100 + 64 * 201)));
+        assert!(keys.fits(50, Offset(400)) && !keys.fits(51, Offset(400)));
+        assert!(!keys.fits(1, Offset(100 + 64 * 201)));
     }
 }

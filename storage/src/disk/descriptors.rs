@@ -18,11 +18,11 @@ use super::at_once::at_once;
 const OPEN_MAX: usize = 1 << 20;
 /// The most files that are checked to find one to close, so that the cost of opening a file does not depend
 /// on their number.
-const LOOKS_MAX: usize = 16;
+const CHECKS_MAX: usize = 16;
 /// How many files are synced at a time so that they can be closed. Together they take little longer than one.
 const SYNCED_AT_ONCE: usize = 256;
 /// One file in this many can be opened before a sync is needed for it.
-const ROOM_SHARE: usize = 8;
+const CLEAN_SHARE: usize = 8;
 
 /// The open files of a disk.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(super) struct Descriptors {
     most: usize,
     open: Mutex<Open>,
     /// Held while files are synced to make room, so that all waiting threads share the sync.
-    making_room: Mutex<()>,
+    closing: Mutex<()>,
     /// Such a sync has failed.
     has_failed: AtomicBool,
 }
@@ -93,8 +93,8 @@ impl Descriptors {
     }
 
     fn with(most: usize) -> Arc<Self> {
-        let (open, making_room) = (Mutex::default(), Mutex::default());
-        Arc::new(Self { most, open, making_room, has_failed: false.into() })
+        let (open, closing) = (Mutex::default(), Mutex::default());
+        Arc::new(Self { most, open, closing, has_failed: false.into() })
     }
 
     /// The most open files.
@@ -108,7 +108,7 @@ impl Descriptors {
         path: PathBuf,
         options: &OpenOptions,
     ) -> io::Result<Arc<OpenFile>> {
-        self.make_room();
+        self.close_idle_files();
         let file = RwLock::new(Some(options.open(&path)?));
         let (is_used, is_dirty, is_lost) = (true.into(), false.into(), false.into());
         let (place, all) = (AtomicU64::new(0), Arc::clone(self));
@@ -118,9 +118,9 @@ impl Descriptors {
     }
 
     /// Closes files until one more may be open. Returns how many were checked.
-    fn make_room(&self) -> usize {
+    fn close_idle_files(&self) -> usize {
         let mut looks = 0;
-        while looks < LOOKS_MAX {
+        while looks < CHECKS_MAX {
             let open = self.open.lock();
             if open.len() < self.most {
                 break;
@@ -132,7 +132,7 @@ impl Descriptors {
                     looks += 1;
                     // A recently used file gets a second chance, while enough other files can still be
                     // checked.
-                    let has_chance = looks <= LOOKS_MAX / 2;
+                    let has_chance = looks <= CHECKS_MAX / 2;
                     if has_chance && file.is_used.swap(false, Ordering::Relaxed) || !file.close() {
                         self.open.lock().put(&file);
                     }
@@ -141,7 +141,7 @@ impl Descriptors {
                 Some(None) => std::thread::yield_now(),
                 None => {
                     looks += 1;
-                    let _one = self.making_room.lock();
+                    let _one = self.closing.lock();
                     let needs_sync = self.open.lock().clean.is_empty();
                     // The next `keep_room` reports an error.
                     if needs_sync && !self.sync_oldest().is_ok_and(|synced| synced > 0) {
@@ -155,14 +155,14 @@ impl Descriptors {
     }
 
     /// Syncs the files with the oldest writes if only few could be closed without a sync. Fails if a sync has
-    /// failed, now or earlier in `make_room`.
+    /// failed, now or earlier in `close_idle_files`.
     pub(super) fn keep_room(&self) -> io::Result<()> {
         let is_short = || {
             let open = self.open.lock();
-            self.most.saturating_sub(open.dirty.len()) < self.most / ROOM_SHARE
+            self.most.saturating_sub(open.dirty.len()) < self.most / CLEAN_SHARE
         };
         if is_short() {
-            let _one = self.making_room.lock();
+            let _one = self.closing.lock();
             if is_short() {
                 self.sync_oldest()?;
             }
@@ -203,7 +203,7 @@ impl OpenFile {
             if let Some(file) = self.if_open() {
                 return Ok(file);
             }
-            self.all.make_room();
+            self.all.close_idle_files();
             let mut file = self.file.write();
             if file.is_none() {
                 *file = Some(OpenOptions::new().read(true).write(true).open(&self.path)?);
@@ -327,13 +327,13 @@ mod tests {
         let mut files: Vec<_> = (0..MOST).map(open).collect();
         assert_eq!(counts(), (MOST, MOST));
         // Without preparation, some are synced together, and still only few files are checked.
-        assert!(all.make_room() <= LOOKS_MAX);
+        assert!(all.close_idle_files() <= CHECKS_MAX);
         assert_eq!(counts(), (MOST - 1, MOST - SYNCED_AT_ONCE));
         for at in MOST..3 * MOST {
             all.keep_room().unwrap();
             let (_, dirty) = counts();
-            assert!(MOST - dirty >= MOST / ROOM_SHARE, "{dirty} of {MOST} need a sync");
-            assert!(all.make_room() <= LOOKS_MAX);
+            assert!(MOST - dirty >= MOST / CLEAN_SHARE, "{dirty} of {MOST} need a sync");
+            assert!(all.close_idle_files() <= CHECKS_MAX);
             assert_eq!(counts().1, dirty, "it needed no sync");
             files.push(open(at));
             assert!(counts().0 <= MOST);

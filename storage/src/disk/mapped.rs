@@ -288,7 +288,7 @@ impl Map {
     }
 
     /// Unmaps its pages. They stay in the page cache, and are mapped again when they are read.
-    pub(super) fn let_go(&self) {
+    pub(super) fn release_pages(&self) {
         self.is_listed.store(false, Ordering::Relaxed);
         let start = self.bytes.as_ptr().cast_mut().cast();
         // SAFETY: the range is a whole map of ours, read-only and backed by a file, so all readers, now or

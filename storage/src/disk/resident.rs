@@ -46,7 +46,7 @@ impl Resident {
         let bytes = bytes.next_multiple_of(PAGE_BYTES);
         let now = self.handed_out.fetch_add(bytes, Ordering::Relaxed);
         if now >= self.due.load(Ordering::Relaxed) {
-            self.let_go(now);
+            self.release_pages(now);
         }
         if map.list() {
             let mut maps = self.maps.lock();
@@ -55,7 +55,7 @@ impl Resident {
         }
     }
 
-    fn let_go(&self, now: u64) {
+    fn release_pages(&self, now: u64) {
         let mut maps = self.maps.lock();
         let mut over = Vec::with_capacity(AT_A_TIME);
         while over.len() < AT_A_TIME && maps.front().is_some_and(|(due, _)| *due <= now) {
@@ -65,7 +65,7 @@ impl Resident {
         self.note_due(&maps);
         drop(maps);
         for map in over {
-            map.let_go();
+            map.release_pages();
         }
     }
 

@@ -131,7 +131,7 @@ impl Entries {
     }
 
     /// The deletions recorded in files before `oldest` were recorded again in the file `sequence`.
-    pub(super) fn said_again(&mut self, oldest: u64, sequence: u64) {
+    pub(super) fn on_rerecorded(&mut self, oldest: u64, sequence: u64) {
         let count = self.removals.partition_point(|(of, _)| *of < oldest);
         for (_, removal) in self.removals.drain(..count).collect::<Vec<_>>() {
             self.gone(removal, sequence);

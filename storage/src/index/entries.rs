@@ -37,7 +37,8 @@ impl IndexEntry {
     }
 }
 
-/// See the module. For a large finished segment, the entries are a slice of the memory-mapped index file,
+/// The entries of a sparse index.
+/// For a large finished segment, the entries are a slice of the memory-mapped index file,
 /// which the kernel can drop and read again.
 #[derive(Clone, Debug)]
 pub(super) enum Entries {

@@ -196,7 +196,7 @@ impl PartitionLog {
         assert_eq!(*index, self.tail.index, "batches are appended in order");
         let header = check_next(self.tail, *epoch, first)?;
         self.roll_past_failed_write(*epoch)?;
-        self.make_room(&header, None)?;
+        self.roll_if_needed(&header, None)?;
         let mut at = self.tail;
         let mut run = Vec::new();
         for (index, epoch, batch) in batches.iter().take(RUN_BATCHES_MAX) {
@@ -274,7 +274,7 @@ impl PartitionLog {
         self.roll_past_failed_write(epoch)?;
         header.base_offset = self.tail.offset;
         header.leader_epoch = epoch;
-        self.make_room(&header, now)?;
+        self.roll_if_needed(&header, now)?;
         let prefix = BatchHeader::encode_prefix(header.base_offset, header.batch_length, epoch);
         let rest = &batch[BATCH_PREFIX_BYTES..];
         let position = self.tail.position;
@@ -368,7 +368,7 @@ impl PartitionLog {
     }
 
     /// Starts a new segment if the last one has no room for a batch, or is too old.
-    fn make_room(&mut self, header: &BatchHeader, now: Option<Timestamp>) -> io::Result<()> {
+    fn roll_if_needed(&mut self, header: &BatchHeader, now: Option<Timestamp>) -> io::Result<()> {
         let bytes = header.size() as u64;
         if self.tail.position == SEGMENT_HEADER_BYTES {
             // A batch larger than a segment gets a segment of its own size.

@@ -25,7 +25,7 @@ use crate::segments::walk_indexes;
 
 /// A complete snapshot that was verified and synced.
 #[derive(Debug)]
-pub(crate) struct Checked {
+pub(crate) struct VerifiedSnapshot {
     pub(crate) segments: Vec<Arc<Segment>>,
     pub(crate) active: Arc<SegmentFile>,
     pub(crate) created: FlushItem,
@@ -61,7 +61,7 @@ impl PartitionLog {
         &mut self,
         manifest: &SnapshotManifest,
         generation: Generation,
-        checked: Checked,
+        checked: VerifiedSnapshot,
     ) {
         let index = manifest.index;
         assert!(index >= self.committed, "a snapshot never takes back what is committed");
@@ -138,8 +138,8 @@ impl PartitionLog {
             return Ok((entry.place.position, offset));
         }
         let mut end = None;
-        walk_indexes(&self.segments, next..next.next(), Access::Pread, |met, _| {
-            end = Some((met.position, met.header.base_offset));
+        walk_indexes(&self.segments, next..next.next(), Access::Pread, |visited, _| {
+            end = Some((visited.position, visited.header.base_offset));
             Ok(false)
         })?;
         let (first, last) = (self.first_index(), self.last_index());

@@ -21,7 +21,7 @@ pub(super) struct RingEntry {
     pub(super) place: Place,
 }
 
-/// See the module.
+/// The positions and end offsets of the newest batches, by index.
 #[derive(Clone, Debug)]
 pub(super) struct Ring {
     base: LogIndex,

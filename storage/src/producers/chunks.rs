@@ -6,7 +6,7 @@ use std::sync::Arc;
 /// The most entries per chunk.
 const CHUNK_ENTRIES_MAX: usize = 128;
 
-/// See the module.
+/// An ordered copy-on-write map whose clones share their chunks.
 #[derive(Clone, Debug)]
 pub(super) struct Chunks<K, V> {
     /// In order; no chunk is empty.

@@ -13,7 +13,7 @@ use crate::index::BatchStart;
 use crate::log::EndingTransactions;
 use crate::scan::Access;
 use crate::segment::Segment;
-use crate::segments::{Trail, walk_indexes};
+use crate::segments::{BatchCursor, walk_indexes};
 
 /// Verifies the whole last batch. In the middle of a log, a damaged header does not match the next one. Here,
 /// nothing follows, and everything appended later would get wrong offsets.
@@ -25,14 +25,14 @@ pub(super) fn check_last_batch(segments: &[Arc<Segment>]) -> Result<(), RecoverE
         let index = segment.index.read();
         index.before_index(index.end().index.prev())
     };
-    let mut trail = Trail::begin(segment, from, Access::Pread)?;
+    let mut cursor = BatchCursor::begin(segment, from, Access::Pread)?;
     let mut last = None;
-    while let Some(header) = trail.here()? {
-        last = Some((trail.at().position, header.size()));
-        trail.pass(&header);
+    while let Some(header) = cursor.here()? {
+        last = Some((cursor.at().position, header.size()));
+        cursor.pass(&header);
     }
     if let Some((position, size)) = last
-        && !verify_crc(&trail.whole(position, size)?)
+        && !verify_crc(&cursor.whole(position, size)?)
     {
         return Err(damaged(id, position, "the last batch does not fit its checksum"));
     }
@@ -66,15 +66,15 @@ pub(super) fn ends_after(
             continue;
         }
         let this = std::slice::from_ref(segment);
-        walk_indexes(this, from..to, Access::Pread, |met, walker| {
-            high_watermark.get_or_insert(met.header.base_offset);
-            let place = Place { segment: id, position: met.position };
-            batches.push((place, met.header.end_offset()));
-            if met.header.attributes.is_control() {
-                let bytes = walker.bytes(met.position, met.header.size())?;
-                let control = Control::of(met.index, &met.header, &bytes).ok().flatten();
+        walk_indexes(this, from..to, Access::Pread, |visited, walker| {
+            high_watermark.get_or_insert(visited.header.base_offset);
+            let place = Place { segment: id, position: visited.position };
+            batches.push((place, visited.header.end_offset()));
+            if visited.header.attributes.is_control() {
+                let bytes = walker.bytes(visited.position, visited.header.size())?;
+                let control = Control::of(visited.index, &visited.header, &bytes).ok().flatten();
                 if let Some(control) = control {
-                    ending.push(met.index, control);
+                    ending.push(visited.index, control);
                 }
             }
             Ok(true)

@@ -10,7 +10,7 @@ use crate::disk::Disk;
 use crate::error::{AppendError, ReadError};
 use crate::ids::{FileId, Generation, LogIndex, ReplicaId, SegmentId};
 use crate::index::{BatchStart, SegmentIndex};
-use crate::log::{Checked, Created, Ids, PartitionLog, create_segment, replay_producers};
+use crate::log::{Created, Ids, PartitionLog, VerifiedSnapshot, create_segment, replay_producers};
 use crate::manifest::SnapshotManifest;
 use crate::paths::{
     index_file_name, list_file_name, producers_file_name, replica_dir, segment_path,
@@ -74,7 +74,7 @@ pub struct SnapshotInstall {
     active: SegmentId,
     /// The part being written.
     writing: Option<(usize, Arc<Segment>, Arc<SegmentFile>)>,
-    checked: Option<Checked>,
+    checked: Option<VerifiedSnapshot>,
 }
 
 impl SnapshotInstall {
@@ -175,7 +175,8 @@ impl SnapshotInstall {
         segments.push(made.segment);
         let epochs = epochs_of(&segments, self.manifest.log_start.first_index);
         let (active, created) = (made.file, made.item);
-        self.checked = Some(Checked { segments, active, created, epochs, producers, compacted });
+        self.checked =
+            Some(VerifiedSnapshot { segments, active, created, epochs, producers, compacted });
         Ok(())
     }
 
@@ -237,7 +238,7 @@ impl SnapshotInstall {
         }
     }
 
-    pub(crate) fn into_checked(self) -> (SnapshotManifest, Generation, Checked) {
+    pub(crate) fn into_verified(self) -> (SnapshotManifest, Generation, VerifiedSnapshot) {
         let checked = self.checked.expect("a snapshot is finished before it is installed");
         (self.manifest, self.generation, checked)
     }
@@ -357,7 +358,7 @@ impl PartitionLog {
             install.abandon();
             return Err(error.into());
         }
-        let (manifest, generation, checked) = install.into_checked();
+        let (manifest, generation, checked) = install.into_verified();
         self.replace(&manifest, generation, checked);
         Ok(())
     }

@@ -44,7 +44,7 @@ fn two_files(disk: &SimDisk) -> Wal {
     for term in 1..=3 {
         wal.append(&row(term), 1).unwrap();
     }
-    assert!(!wal.has_room(row(4).framed_bytes()));
+    assert!(!wal.fits(row(4).framed_bytes()));
     wal.rotate().unwrap();
     wal.append(&row(4), 1).unwrap();
     wal.append(&row(5), 1).unwrap();

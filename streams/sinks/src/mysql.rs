@@ -16,7 +16,7 @@ use crate::tls::Authorities;
 use crate::value::Kind;
 
 /// How long the server may take for an answer. Statements wait for locks for five seconds.
-const ANSWER_WAIT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_WAIT: Duration = Duration::from_secs(5);
 /// A statement takes at most this many rows, a power of two, and this many values.
 const ROWS_MAX: usize = 512;
@@ -67,8 +67,8 @@ impl MySql {
             .ssl_opts(tls)
             .prefer_socket(false)
             .tcp_connect_timeout(Some(CONNECT_WAIT))
-            .read_timeout(Some(ANSWER_WAIT))
-            .write_timeout(Some(ANSWER_WAIT))
+            .read_timeout(Some(RESPONSE_TIMEOUT))
+            .write_timeout(Some(RESPONSE_TIMEOUT))
             // An update says whether there is such a row, also if that is as it should be.
             .additional_capabilities(CapabilityFlags::CLIENT_FOUND_ROWS)
             .init(vec![SESSION, NAMES]);

@@ -30,7 +30,7 @@ use crate::value::Kind;
 
 const CONNECT_WAIT: Duration = Duration::from_secs(5);
 /// A server that is silent is given up after so long: longer than a statement may take.
-const ANSWER_WAIT: Duration = Duration::from_secs(40);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A writer that hangs holds its locks for 20 seconds, not for ever.
 const SESSION: &str = "SET timezone = 'UTC'; SET lock_timeout = '5s'; SET statement_timeout = '30s'; \
@@ -116,8 +116,8 @@ struct Server {
 
 /// Why there is no answer.
 enum Failure {
-    Told(Error),
-    Silence,
+    Server(Error),
+    Timeout,
 }
 
 impl Server {
@@ -138,8 +138,8 @@ impl Server {
 }
 
 async fn within<T>(answer: impl Future<Output = Result<T, Error>>) -> Result<T, Failure> {
-    let answer = timeout(ANSWER_WAIT, answer).await;
-    answer.map_err(|_| Failure::Silence)?.map_err(Failure::Told)
+    let answer = timeout(RESPONSE_TIMEOUT, answer).await;
+    answer.map_err(|_| Failure::Timeout)?.map_err(Failure::Server)
 }
 
 async fn open<T>(config: &Config, tls: T) -> Result<Client, Failure>
@@ -336,8 +336,8 @@ impl Failure {
     /// The server's code, if it has told one.
     fn code(&self) -> &str {
         match self {
-            Self::Told(error) => error.code().map_or("", SqlState::code),
-            Self::Silence => "",
+            Self::Server(error) => error.code().map_or("", SqlState::code),
+            Self::Timeout => "",
         }
     }
 }
@@ -358,8 +358,8 @@ fn with_cause(error: &Error) -> String {
 #[allow(clippy::needless_pass_by_value)] // For `map_err`.
 fn error(failure: Failure) -> SinkError {
     let text = match &failure {
-        Failure::Silence => "the server does not answer".to_owned(),
-        Failure::Told(error) => match error.as_db_error() {
+        Failure::Timeout => "the server does not answer".to_owned(),
+        Failure::Server(error) => match error.as_db_error() {
             Some(told) => format!("{} ({})", told.message(), told.code().code()),
             None => with_cause(error),
         },

@@ -71,7 +71,7 @@ impl<const N: usize> Scale<N> {
     }
 }
 
-/// See the module.
+/// Weighted centers that summarize points with `N` features.
 #[derive(Clone, Debug)]
 pub(crate) struct Summary<const N: usize> {
     pub(crate) centres: Vec<Centre<N>>,

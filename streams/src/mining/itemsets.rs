@@ -8,7 +8,7 @@
 use std::collections::HashMap;
 
 /// The most items scanned per basket: enough for all pairs if baskets have 19 items on average.
-const LOOKS_PER_BASKET: usize = 200;
+const SCANS_PER_BASKET: usize = 200;
 /// The most sets found.
 const SETS_MAX: usize = 20_000;
 
@@ -87,9 +87,9 @@ impl<'b> Baskets<'b> {
         }
         let holders = vec![Vec::new(); order.len()];
         let (least, sets) = (least.max(1) as usize, HashMap::new());
-        let (set, looks, looks_max) = (Vec::new(), 0, self.len() * LOOKS_PER_BASKET);
+        let (set, scans, scans_max) = (Vec::new(), 0, self.len() * SCANS_PER_BASKET);
         let mut search =
-            Search { items, order, least, length, holders, set, sets, looks, looks_max };
+            Search { items, order, least, length, holders, set, sets, scans, scans_max };
         let is_complete = search.extend(search.order.len(), &spans);
         Itemsets { sets: search.sets, baskets: self.ends.len() as u32, is_complete }
     }
@@ -108,16 +108,16 @@ struct Search {
     /// The current set.
     set: Vec<u32>,
     sets: HashMap<Vec<u32>, u32>,
-    looks: usize,
-    looks_max: usize,
+    scans: usize,
+    scans_max: usize,
 }
 
 impl Search {
     /// Finds extensions of the set among the ranks before `below`. `spans` are the parts of its baskets with
     /// such ranks. Returns false if the search has become too long.
     fn extend(&mut self, below: usize, spans: &[(usize, usize)]) -> bool {
-        self.looks += spans.iter().map(|(start, end)| end - start).sum::<usize>();
-        if self.looks > self.looks_max {
+        self.scans += spans.iter().map(|(start, end)| end - start).sum::<usize>();
+        if self.scans > self.scans_max {
             return false;
         }
         self.holders[..below].iter_mut().for_each(Vec::clear);

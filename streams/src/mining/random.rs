@@ -3,7 +3,7 @@
 
 const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// See the module.
+/// The state of a `SplitMix64` generator.
 #[derive(Clone, Debug)]
 pub(crate) struct Random(u64);
 

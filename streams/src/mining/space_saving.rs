@@ -38,7 +38,7 @@ pub(crate) struct Tally {
     counters: u64,
 }
 
-/// See the module.
+/// Approximate counts of the most frequent items, in a bounded number of counters.
 pub(crate) struct SpaceSaving<'r> {
     rows: &'r mut StateStore,
     /// The prefix of its rows.

@@ -17,7 +17,7 @@ use crate::windows::TimeWindows;
 /// The most distinct items that count per basket, because the number of pairs grows with the square.
 const ITEMS_MAX: usize = 50;
 /// The most items of a basket that are searched for distinct ones.
-const LOOKED_AT_MAX: usize = 1000;
+const SCANNED_ITEMS_MAX: usize = 1000;
 /// The default number of baskets kept. Searching them takes about ten milliseconds, as long as a step may
 /// take; larger samples are searched on another thread. If a rule holds in up to 7 % of all baskets, the
 /// error is half a percentage point.
@@ -174,7 +174,7 @@ fn basket_of(items: &Items) -> (Vec<u8>, bool) {
         if kept.contains(&item) {
             continue;
         }
-        if kept.len() == ITEMS_MAX || at >= LOOKED_AT_MAX {
+        if kept.len() == ITEMS_MAX || at >= SCANNED_ITEMS_MAX {
             return (encode(&kept), true);
         }
         kept.push(item);

@@ -156,7 +156,7 @@ struct Refer<R> {
 }
 
 impl<R> Refer<R> {
-    fn tell<N: Processor<Raw, Blob>>(
+    fn notify<N: Processor<Raw, Blob>>(
         &mut self,
         to: Option<&[u8]>,
         message: &Message<'_>,
@@ -211,14 +211,14 @@ where
         let before = before.and_then(|row| Some(row.strip_prefix(&[1])?.to_vec()));
         let Some(value) = origin.value else {
             let message = Message { change, what: What::Gone, key, value: &[] };
-            return self.tell(before.as_deref(), &message, next, (origin, cx));
+            return self.notify(before.as_deref(), &message, next, (origin, cx));
         };
         if before.is_some() && before != refers_to {
             let message = Message { change, what: What::Leaves, key, value: &[] };
-            self.tell(before.as_deref(), &message, next, (origin, cx))?;
+            self.notify(before.as_deref(), &message, next, (origin, cx))?;
         }
         let message = Message { change, what: What::Refers, key, value };
-        self.tell(refers_to.as_deref(), &message, next, (origin, cx))
+        self.notify(refers_to.as_deref(), &message, next, (origin, cx))
     }
 }
 

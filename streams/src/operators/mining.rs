@@ -33,7 +33,7 @@ use crate::windows::{TimeWindows, Window, millis};
 
 /// How long to wait for the parts of a window. A task without new records follows its clock, not the
 /// timestamps of other tasks.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PARTS_WAIT: Duration = Duration::from_secs(2);
 /// Late parts count for as long as the window is long, and at least this many milliseconds: a task whose
 /// clock restarted after a crash can be that late.
 const LATE_MS_MIN: i64 = 60_000;
@@ -41,7 +41,7 @@ const LATE_MS_MIN: i64 = 60_000;
 const REMOVED_MAX: usize = 2000;
 const REMOVED_EVERY_MS: i64 = 100;
 /// How often to check whether a search has finished, in milliseconds.
-const LOOK_EVERY_MS: i64 = 10;
+const POLL_INTERVAL_MS: i64 = 10;
 /// The longest item, in bytes. Every counted item is kept.
 const ITEM_BYTES_MAX: usize = 255;
 
@@ -226,7 +226,7 @@ impl<C: Chain> Windowed<C, TimeWindows> {
         let count = Count { windows, kept, finding: finding.clone(), one, items, parts };
         let parts =
             self.stream.then("count_items", count).keeps_windows(&counted, &windows.shape(), late);
-        let parts = parts.repartition(&format!("{store}.parts")).window(windows.grace(PATIENCE));
+        let parts = parts.repartition(&format!("{store}.parts")).window(windows.grace(PARTS_WAIT));
         let (windows, kept) = (parts.windows, parts.store(store, bytes()));
         let (searches, found) = (Searches::default(), Results::default());
         let combine = Combine { windows, kept, finding, searches, found };
@@ -281,7 +281,7 @@ impl<T: Finding> Combine<T> {
                 let mut state =
                     WindowState { rows: &mut cx.outputs.state, key: &key, start, partition };
                 match self.finding.find(&mut state, &mut self.found) {
-                    Some(search) if cx.outputs.searches_aside => {
+                    Some(search) if cx.outputs.has_search_threads => {
                         self.searches.begin(start, search);
                         return false;
                     }
@@ -449,7 +449,7 @@ impl<T: Finding> Operator<Blob, Blob> for Combine<T> {
             WindowState { rows: &mut cx.outputs.state, key: &key, start: start.0, partition };
         self.finding.combine(&mut state, record.value);
         // What comes late corrects what was passed on, but once for many parts.
-        let patience = millis(PATIENCE);
+        let patience = millis(PARTS_WAIT);
         let next_round = now.0.div_euclid(patience).saturating_add(1).saturating_mul(patience);
         let due = if now < closes { closes } else { Timestamp(next_round) };
         self.kept.set_timer(&mut cx.outputs.state, due, CLOSE, start.0);
@@ -468,7 +468,7 @@ impl<T: Finding> Operator<Blob, Blob> for Combine<T> {
         self.found.clear();
         if *kind == CLOSE {
             if !self.find(start, cx) {
-                let then = Timestamp(self.kept.now(cx.outputs).0.saturating_add(LOOK_EVERY_MS));
+                let then = Timestamp(self.kept.now(cx.outputs).0.saturating_add(POLL_INTERVAL_MS));
                 self.kept.set_timer(&mut cx.outputs.state, then, CLOSE, start);
                 return Ok(true);
             }

@@ -344,7 +344,7 @@ where
     }
 
     /// Joins the matches of a piece.
-    fn go_on<N: Processor<K, V>>(
+    fn join_piece<N: Processor<K, V>>(
         &mut self,
         row: &[u8],
         piece: &[u8],
@@ -482,7 +482,7 @@ where
         let row = [&self.prefix, place].concat();
         let Some(kept) = cx.outputs.state.take(&row) else { return Ok(true) };
         if place.first() == Some(&PIECES) {
-            return self.go_on(&row, &kept, next, cx).map(|()| true);
+            return self.join_piece(&row, &kept, next, cx).map(|()| true);
         }
         cx.outputs.savepoint();
         let (Some((side, rest)), Some((0, value))) = (place.split_first(), kept.split_first())

@@ -67,17 +67,17 @@ where
     /// headers that say why and where it was rejected, and which record it was.
     #[track_caller]
     pub fn rejects_to(self, topic: &str) -> Stream<Then<C, TryMap<V, F>>> {
-        self.go_on(Some(topic))
+        self.finish(Some(topic))
     }
 
     /// Drops rejected records. They are still counted.
     #[track_caller]
     pub fn drop_rejects(self) -> Stream<Then<C, TryMap<V, F>>> {
-        self.go_on(None)
+        self.finish(None)
     }
 
     #[track_caller]
-    fn go_on(self, rejects_topic: Option<&str>) -> Stream<Then<C, TryMap<V, F>>> {
+    fn finish(self, rejects_topic: Option<&str>) -> Stream<Then<C, TryMap<V, F>>> {
         let Self { stream, value: format, write, keys } = self;
         let (value, topic) = (Buffer::default(), rejects_topic.map(ToOwned::to_owned));
         let operator = TryMap { format, write, value, rejects_topic: topic, rejects: None, keys };

@@ -19,7 +19,7 @@ use crate::runtime::{Job, Turn};
 /// The time between two commits. About this much is processed again after a crash.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// See the module.
+/// The job that commits a pipeline's offsets.
 pub(crate) struct Committer {
     pipeline: Arc<Shared>,
     under_way: Option<Commit>,

@@ -16,16 +16,16 @@ use crate::state::output::Output;
 
 /// Why nothing more can be delivered now.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Trouble {
+pub(crate) enum DeliveryError {
     /// Temporary: retry soon.
     Passing,
     /// Permanent: an operator has to act.
-    Lasting(String),
+    Permanent(String),
     /// Permanent, unless the leader that reports it has been deposed.
     Lost(String),
 }
 
-/// See the module.
+/// The undelivered outputs of a stateful task, by partition.
 #[derive(Default)]
 pub(crate) struct Delivery {
     senders: BTreeMap<TopicPartition, Sender>,
@@ -67,16 +67,16 @@ impl Delivery {
         &mut self,
         access: &dyn LogAccess,
         waker: &Waker,
-    ) -> (Vec<Output>, Option<Trouble>) {
-        let (mut delivered, mut trouble) = (Vec::new(), None);
+    ) -> (Vec<Output>, Option<DeliveryError>) {
+        let (mut delivered, mut failure) = (Vec::new(), None);
         for (tp, sender) in &mut self.senders {
             if let Err(error) = sender.advance(access, tp, waker, &mut delivered) {
                 let found = sender.on_refused(error, self.epoch, &mut delivered);
-                trouble = trouble.or(Some(found));
+                failure = failure.or(Some(found));
             }
         }
         self.bytes -= delivered.iter().map(|output| output.bytes.len()).sum::<usize>();
-        (delivered, trouble)
+        (delivered, failure)
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -162,7 +162,7 @@ impl Sender {
         error: AppendError,
         task_epoch: ProducerEpoch,
         delivered: &mut Vec<Output>,
-    ) -> Trouble {
+    ) -> DeliveryError {
         (self.sink, self.known_epoch) = (None, None);
         for (output, _) in self.sent.drain(..).rev() {
             self.waiting.push_front(output);
@@ -171,13 +171,13 @@ impl Sender {
         for output in self.passed.drain(..).rev() {
             self.waiting.push_front(output);
         }
-        let Some(first) = self.waiting.front() else { return Trouble::Passing };
+        let Some(first) = self.waiting.front() else { return DeliveryError::Passing };
         let (tp, sequence, epoch) = (&first.tp, first.first, first.producer_epoch());
         match error {
             AppendError::OutOfOrder { last } => {
                 let last = first.near(last);
                 if last < sequence - 1 {
-                    return Trouble::Lost(format!(
+                    return DeliveryError::Lost(format!(
                         "{tp} has lost records that were delivered: it ends with {last} of this task, and \
                          {sequence} comes next"
                     ));
@@ -188,18 +188,18 @@ impl Sender {
                 }
                 let first = self.waiting.front().expect("one was left");
                 if last >= first.first && last < first.end() - 1 {
-                    return Trouble::Lost(format!(
+                    return DeliveryError::Lost(format!(
                         "{} ends with {last} of this task, in the middle of the batch from {} on: it has records \
                          that this task has lost",
                         first.tp, first.first
                     ));
                 }
                 if last < first.end() {
-                    return Trouble::Passing;
+                    return DeliveryError::Passing;
                 }
                 // The partition is ahead of the task's log, so it may no longer recognize this batch.
                 if epoch == task_epoch {
-                    return Trouble::Lost(format!(
+                    return DeliveryError::Lost(format!(
                         "{} has records that this task does not know: it ends with {last}, and {} comes next",
                         first.tp, first.first
                     ));
@@ -207,7 +207,7 @@ impl Sender {
                 // The log has lost its end since these were written.
                 delivered.append(&mut self.passed);
                 delivered.extend(self.waiting.pop_front());
-                Trouble::Passing
+                DeliveryError::Passing
             }
             AppendError::Fenced if epoch < task_epoch => {
                 while let Some(earlier) =
@@ -215,14 +215,16 @@ impl Sender {
                 {
                     delivered.push(earlier);
                 }
-                Trouble::Passing
+                DeliveryError::Passing
             }
-            AppendError::Full | AppendError::Elsewhere(_) => Trouble::Passing,
+            AppendError::Full | AppendError::Elsewhere(_) => DeliveryError::Passing,
             // Another node may run this task by now, in a later epoch.
-            AppendError::Fenced => Trouble::Lost(format!(
+            AppendError::Fenced => DeliveryError::Lost(format!(
                 "{tp} has records of a later epoch of this task than {epoch}"
             )),
-            AppendError::Invalid(_) => Trouble::Lasting(format!("{tp} refuses a batch: {error}")),
+            AppendError::Invalid(_) => {
+                DeliveryError::Permanent(format!("{tp} refuses a batch: {error}"))
+            }
         }
     }
 }

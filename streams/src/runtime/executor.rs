@@ -39,7 +39,7 @@ const INPUT: usize = 0;
 /// A stateless task has no timers, so all of them have run.
 const NO_TIMERS: Timestamp = Timestamp(i64::MAX);
 
-/// See the module.
+/// The job that runs a stateless task.
 pub(crate) struct TaskExecutor {
     pipeline: Arc<Shared>,
     status: Arc<TaskStatus>,
@@ -119,7 +119,7 @@ impl TaskExecutor {
     fn advance(&mut self, waker: &Waker) -> Result<bool, Pause> {
         self.check_leadership(waker)?;
         if let Some(position) = self.status.take_move() {
-            self.notes.iter_mut().for_each(TaskNotes::forgive);
+            self.notes.iter_mut().for_each(TaskNotes::allow_retry);
             self.go_to(position);
         }
         self.drain_committed(waker)?;
@@ -256,7 +256,7 @@ impl TaskExecutor {
         tracing::info!(pipeline = self.pipeline.name(), %source, %from, "the task begins again");
         let task = new_task(&self.pipeline, &self.status);
         let former = std::mem::replace(&mut self.task, task);
-        OutputTopics::hand_on(&self.pipeline, &former, &mut self.task);
+        OutputTopics::copy_known(&self.pipeline, &former, &mut self.task);
         self.unsent.clear();
         self.in_flight.clear();
         self.in_flight_bytes = 0;

@@ -21,7 +21,7 @@ use crate::state::store::budget::StateBudget;
 use crate::task::StreamTask;
 use crate::topology::{Program, SourceTable};
 
-/// See the module.
+/// The input partitions of a stateful task, and the batches that were read ahead.
 pub(crate) struct Inputs {
     all: Vec<Input>,
     /// The memory budget of its state store.
@@ -84,7 +84,7 @@ impl Inputs {
         let partitions = fewest_partitions(pipeline, topics.iter().map(|(topic, _)| topic));
         task.set_place(first.partition, partitions.unwrap_or(0));
         task.set_step_bytes_max(STEP_BYTES_MAX);
-        task.search_aside();
+        task.enable_search_threads();
         *task.state() = StateStore::within(&self.state);
         self.count_writers(pipeline, &mut task);
         task
@@ -169,7 +169,8 @@ impl Inputs {
                 input.read(at, task, pipeline, bytes_max)?;
             }
         }
-        let waits = |input: &Input| (input.is_table || are_tables_read) && input.is_unheard();
+        let waits =
+            |input: &Input| (input.is_table || are_tables_read) && input.is_out_of_contact();
         Ok(self.all.iter().any(|input| !input.ahead.is_empty()) && !self.all.iter().any(waits))
     }
 
@@ -192,9 +193,9 @@ impl Inputs {
                 continue;
             }
             input.ahead.pop_front();
-            input.look();
+            input.peek_timestamp();
             let view = input.status.access().view();
-            let has_more = task.position(at) < view.high_watermark || input.is_unheard();
+            let has_more = task.position(at) < view.high_watermark || input.is_out_of_contact();
             if input.ahead.is_empty() && has_more {
                 return;
             }
@@ -214,8 +215,8 @@ fn fewest_partitions<'t>(
 impl Input {
     /// Whether nothing is read ahead and this node has no contact with the leader. Then records may still
     /// arrive that are older than those of the other inputs.
-    fn is_unheard(&self) -> bool {
-        let is_ignored = planted(Bug::UnheardInputIgnored);
+    fn is_out_of_contact(&self) -> bool {
+        let is_ignored = planted(Bug::InputWithoutContactIgnored);
         self.ahead.is_empty() && !self.status.access().view().is_current && !is_ignored
     }
 
@@ -264,7 +265,7 @@ impl Input {
         match position.continuity(access.as_ref(), epoch_of(&batches)) {
             Continuity::Whole => {
                 self.ahead.extend(batches);
-                self.look();
+                self.peek_timestamp();
                 Ok(())
             }
             Continuity::LostFrom(offset) => {
@@ -281,7 +282,7 @@ impl Input {
     }
 
     /// Sets the approximate timestamp of the next record. The task returns the exact one when it stops there.
-    fn look(&mut self) {
+    fn peek_timestamp(&mut self) {
         let first = self.ahead.front().and_then(|batches| split_batches(batches).next()?.ok());
         let first: Option<BatchHeader> = first.map(|(header, _)| header);
         self.next = first.map_or(Timestamp::NONE, |header| header.base_timestamp);

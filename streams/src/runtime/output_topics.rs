@@ -10,7 +10,7 @@ use crate::runtime::Pause;
 use crate::runtime::shared::Shared;
 use crate::task::StreamTask;
 
-/// See the module.
+/// Looks up and creates the output topics of a task.
 #[derive(Default)]
 pub(crate) struct OutputTopics {
     /// The topic that is being created.
@@ -85,7 +85,7 @@ impl OutputTopics {
     }
 
     /// Copies the known topics from the previous task to a new one.
-    pub(crate) fn hand_on(pipeline: &Shared, former: &StreamTask, task: &mut StreamTask) {
+    pub(crate) fn copy_known(pipeline: &Shared, former: &StreamTask, task: &mut StreamTask) {
         for name in former.known_topics() {
             if let Some(topic) = pipeline.access().topic(name) {
                 task.know_topic(name, topic.partitions, topic.batch_bytes_max);

@@ -30,9 +30,9 @@ mod topics;
 use topics::{create_changelogs, source_partitions};
 
 /// How long a start waits for each response of the node.
-const ANSWER_WAIT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before a rejected request is repeated.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Where a topology can run: a broker, or a replacement for one in tests.
 pub trait Host {
@@ -349,7 +349,7 @@ fn committed(
     access: &dyn LogAccess,
     partitions: &[TopicIdPartition],
 ) -> Result<Vec<Option<Position>>, RunError> {
-    let deadline = Instant::now() + ANSWER_WAIT;
+    let deadline = Instant::now() + RESPONSE_TIMEOUT;
     loop {
         let answer = wait(access.committed(application, partitions).as_mut(), deadline);
         match answer.unwrap_or(Err(ErrorCode::RequestTimedOut)) {
@@ -358,7 +358,7 @@ fn committed(
                 let application = application.to_owned();
                 return Err(RunError::CommittedOffsets { application, code });
             }
-            Err(_) => std::thread::sleep(ASK_AGAIN),
+            Err(_) => std::thread::sleep(RETRY_BACKOFF),
         }
     }
 }

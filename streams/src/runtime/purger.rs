@@ -14,7 +14,7 @@ use crate::runtime::{Job, Turn};
 /// Like `repartition.purge.interval.ms` in Kafka Streams.
 const INTERVAL: Duration = Duration::from_secs(30);
 
-/// See the module.
+/// The job that deletes processed records from repartition topics and drained topics.
 pub(crate) struct Purger {
     pipeline: Arc<Shared>,
     /// When it looks the next time. `None` before its first turn.

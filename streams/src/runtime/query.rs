@@ -21,7 +21,7 @@ use crate::runtime::store_request::{PendingRequest, RowRange, StoreReply, StoreR
 use crate::state::changelog::{global_prefix, name_of, store_prefix};
 
 /// How long to wait for an answer: a task may be replaying its changelog.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before the next attempt, because the leader may be changing.
 const RETRY: Duration = Duration::from_millis(50);
 /// The most rows per answer.
@@ -121,7 +121,7 @@ impl Pipeline {
         // A newer version may send requests that this one does not support.
         let ForwardedRequest { topic, partition, request } = serde_json::from_str(question).ok()?;
         let tp = TopicPartition::new(TopicName::new(&topic), PartitionIndex(partition));
-        let reply = self.ask_here(&tp, request, Instant::now() + PATIENCE)?;
+        let reply = self.ask_here(&tp, request, Instant::now() + TIMEOUT)?;
         Some(serde_json::to_string(&reply).expect("texts and numbers are JSON"))
     }
 
@@ -167,7 +167,7 @@ impl Pipeline {
         tp: &TopicPartition,
         request: &StoreRequest,
     ) -> Result<StoreReply, QueryError> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         let log = TopicPartition::new(name_of(self.name(), &tp.topic), tp.partition);
         let (topic, partition) = (tp.topic.to_string(), tp.partition.0);
         let forwarded = ForwardedRequest { topic, partition, request: request.clone() };

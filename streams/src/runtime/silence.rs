@@ -10,37 +10,38 @@ use crate::bugs::{Bug, planted};
 pub(crate) const TICK: Duration = Duration::from_secs(1);
 const TICK_MAX: Duration = Duration::from_mins(1);
 
-/// See the module. The clock is monotonic, and time advances only as far as planned: a node that was
+/// A task's time while its inputs are silent.
+/// The clock is monotonic, and time advances only as far as planned: a node that was
 /// suspended does not know whether the inputs were silent.
 pub(crate) struct Silence {
     /// The task's time when the silence started.
     from: Timestamp,
     lasts: Duration,
-    looked: Instant,
+    checked_at: Instant,
     /// The length of the last planned pause.
     planned: Duration,
 }
 
 impl Silence {
     pub(crate) fn new(from: Timestamp, now: Instant) -> Self {
-        Self { from, lasts: Duration::ZERO, looked: now, planned: Duration::ZERO }
+        Self { from, lasts: Duration::ZERO, checked_at: now, planned: Duration::ZERO }
     }
 
     /// The task's time.
     pub(crate) fn time(&mut self, now: Instant) -> Timestamp {
-        let passed = now - self.looked;
+        let passed = now - self.checked_at;
         let is_planned = !planted(Bug::SilenceWhileStill);
         self.lasts += if is_planned { passed.min(self.planned + TICK) } else { passed };
-        self.looked = now;
+        self.checked_at = now;
         let lasts = i64::try_from(self.lasts.as_millis()).unwrap_or(i64::MAX);
         Timestamp(self.from.0.saturating_add(lasts))
     }
 
     /// When to check again if a timer is due after `left_ms`. The further away it is, the longer the
     /// interval.
-    pub(crate) fn look_again(&mut self, left_ms: u64) -> Instant {
+    pub(crate) fn next_check(&mut self, left_ms: u64) -> Instant {
         let left = Duration::from_millis(left_ms);
         self.planned = if left <= TICK { left } else { (left / 4).clamp(TICK, TICK_MAX) };
-        self.looked + self.planned
+        self.checked_at + self.planned
     }
 }

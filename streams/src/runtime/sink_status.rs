@@ -40,14 +40,14 @@ impl SinkStatus {
     pub(crate) fn fail(&self, error: &str, is_stop: bool, not_before: Instant) -> bool {
         *self.not_before.lock() = Some(not_before);
         let last = self.error.lock().replace(error.to_owned());
-        let is_news = last.as_deref() != Some(error);
-        if is_news {
+        let is_new = last.as_deref() != Some(error);
+        if is_new {
             self.task.begin_again();
         }
         if is_stop {
             self.task.stop(error);
         }
-        is_news
+        is_new
     }
 
     pub(crate) fn not_before(&self) -> Option<Instant> {

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-/// See the module.
+/// A waker that records when it was called.
 pub(crate) struct Stamp {
     first: Mutex<Option<Instant>>,
     task: Waker,

@@ -26,7 +26,7 @@ use crate::crash_notes::TaskNotes;
 use crate::log_access::truncation::{Continuity, epoch_of};
 use crate::log_access::{AppendError, PartitionAccess, Position, Role, Watch};
 use crate::repartition::{WatermarkSchedule, is_repartition};
-use crate::runtime::delivery::{Delivery, Trouble};
+use crate::runtime::delivery::{Delivery, DeliveryError};
 use crate::runtime::inputs::{Inputs, Unreadable};
 use crate::runtime::output_topics::OutputTopics;
 use crate::runtime::shared::Shared;
@@ -57,7 +57,7 @@ const CLEARED_BYTES: usize = 1 << 20;
 /// A leader that was deposed while its node was suspended notices it within this time.
 const DEPOSED_MAX: Duration = Duration::from_secs(5);
 
-/// See the module.
+/// The job that runs a stateful task, or follows its changelog.
 pub(crate) struct StatefulExecutor {
     pipeline: Arc<Shared>,
     inputs: Inputs,
@@ -78,7 +78,7 @@ pub(crate) struct StatefulExecutor {
     /// Stores are being cleared, or parked timers restored.
     is_clearing: bool,
     /// Something has changed since the last entry.
-    has_news: bool,
+    has_changes: bool,
     steps: Steps,
     delivery: Delivery,
     /// Replies to queries, each with the step that must be committed before it is sent.
@@ -142,7 +142,7 @@ impl StatefulExecutor {
             replaying: None,
             reset: None,
             is_clearing: false,
-            has_news: false,
+            has_changes: false,
             steps: Steps::default(),
             delivery: Delivery::default(),
             replies: VecDeque::new(),
@@ -172,20 +172,20 @@ impl StatefulExecutor {
         let moves: Vec<_> = self.inputs.statuses().map(|status| status.take_move()).collect();
         if moves.iter().any(Option::is_some) {
             self.reset = Some(moves);
-            self.notes.iter_mut().for_each(TaskNotes::forgive);
+            self.notes.iter_mut().for_each(TaskNotes::allow_retry);
             self.inputs.statuses().for_each(|status| status.begin_again());
             self.resign();
             return Ok(true);
         }
         self.drain_committed(waker)?;
         self.reply();
-        let trouble = self.deliver(waker);
+        let failure = self.deliver(waker);
         self.end_compaction();
         self.write(waker)?;
-        match &trouble {
-            Some(Trouble::Lasting(reason)) => self.stop(reason),
-            Some(Trouble::Lost(reason)) => self.on_reported_loss(reason),
-            Some(Trouble::Passing) | None => {}
+        match &failure {
+            Some(DeliveryError::Permanent(reason)) => self.stop(reason),
+            Some(DeliveryError::Lost(reason)) => self.on_reported_loss(reason),
+            Some(DeliveryError::Passing) | None => {}
         }
         let is_held = self.pipeline.is_paused()
             || self.pipeline.is_ending()
@@ -194,7 +194,7 @@ impl StatefulExecutor {
             || self.delivery.bytes() > self.budget.uncommitted_bytes;
         if self.is_clearing && !is_held {
             self.is_clearing = !changelog::prepare_some(self.task.state(), CLEARED_BYTES);
-            self.has_news = true;
+            self.has_changes = true;
             self.write(waker)?;
             return Ok(true);
         }
@@ -204,13 +204,13 @@ impl StatefulExecutor {
             (more, due) = self.pass_time();
         }
         self.write(waker)?;
-        let trouble = if self.pipeline.program().is_at_least_once() {
-            self.deliver(waker).or(trouble)
+        let failure = if self.pipeline.program().is_at_least_once() {
+            self.deliver(waker).or(failure)
         } else {
-            trouble
+            failure
         };
-        match (trouble, due) {
-            (Some(Trouble::Passing | Trouble::Lost(_)), _) => Err(Pause::Retry),
+        match (failure, due) {
+            (Some(DeliveryError::Passing | DeliveryError::Lost(_)), _) => Err(Pause::Retry),
             _ if is_held => Err(Pause::Woken),
             (_, Some(due)) if !more => Err(Pause::Until(due)),
             _ => Ok(more),
@@ -258,13 +258,13 @@ impl StatefulExecutor {
         self.inputs.forget();
         let task = self.inputs.task(&self.pipeline);
         let mut former = std::mem::replace(&mut self.task, task);
-        OutputTopics::hand_on(&self.pipeline, &former, &mut self.task);
+        OutputTopics::copy_known(&self.pipeline, &former, &mut self.task);
         if planted(Bug::StateKeptAfterLoss) {
             std::mem::swap(self.task.state(), former.state());
         }
         self.delivery = Delivery::default();
         self.replies.clear();
-        (self.replaying, self.has_news) = (None, false);
+        (self.replaying, self.has_changes) = (None, false);
         self.compactor = ChangelogCompactor::default();
     }
 
@@ -342,7 +342,7 @@ impl StatefulExecutor {
             self.delivery.add(output);
         }
         let reset = self.reset.take();
-        self.has_news = reset.is_some();
+        self.has_changes = reset.is_some();
         let (mut is_back, mut has_read) = (false, false);
         for (at, status) in self.inputs.statuses().enumerate() {
             let known =
@@ -399,17 +399,17 @@ impl StatefulExecutor {
         }
     }
 
-    fn deliver(&mut self, waker: &Waker) -> Option<Trouble> {
+    fn deliver(&mut self, waker: &Waker) -> Option<DeliveryError> {
         let access = self.pipeline.access().as_ref();
-        let (delivered, trouble) = self.delivery.advance(access, waker);
+        let (delivered, failure) = self.delivery.advance(access, waker);
         // Without a producer, only the changelog records that these were delivered.
         let has_plain = delivered.iter().any(|output| !output.has_producer);
-        self.has_news |= has_plain && self.delivery.bytes() == 0;
+        self.has_changes |= has_plain && self.delivery.bytes() == 0;
         for output in delivered {
             self.task.state().put(&output.delivered(), Some(&output.end().to_be_bytes()));
             self.pipeline.observe(output.first_timestamp, self.since.elapsed(), output.records);
         }
-        trouble
+        failure
     }
 
     /// Reads and processes what is available. Returns whether there may be more.
@@ -419,14 +419,14 @@ impl StatefulExecutor {
             return Err(Pause::Retry);
         }
         if self.inputs.repair_tables(&mut self.task).map_err(|_| Pause::Retry)? {
-            self.has_news = true;
+            self.has_changes = true;
             return Ok(true);
         }
         let are_tables_read = self.are_tables_read();
         let (pipeline, bytes_max) = (self.pipeline.name(), self.budget.pinned_bytes);
         let read = self.inputs.read(&mut self.task, pipeline, bytes_max, are_tables_read);
         // The position also moves past deleted records, or back after a loss, without any new record.
-        self.has_news |= self.positions() != before;
+        self.has_changes |= self.positions() != before;
         match read {
             Ok(true) => {}
             Ok(false) => return Ok(false),
@@ -452,7 +452,7 @@ impl StatefulExecutor {
         for (status, position) in self.inputs.statuses().zip(&positions) {
             status.set_position(position.offset);
         }
-        self.has_news |= positions != before;
+        self.has_changes |= positions != before;
         if let Some(stop) = self.task.stopped() {
             self.stop(&stop.to_string());
         }
@@ -468,7 +468,7 @@ impl StatefulExecutor {
         if let Some(step) = self.steps.take_refused() {
             self.append(step)?;
         }
-        if !self.has_news {
+        if !self.has_changes {
             return Ok(());
         }
         self.topics.refresh(&self.pipeline, &mut self.task);
@@ -478,7 +478,7 @@ impl StatefulExecutor {
             self.resign();
             return Err(Pause::Retry);
         }
-        self.has_news = false;
+        self.has_changes = false;
         let step = self.steps.begin();
         self.write_watermarks();
         let positions = self.positions();
@@ -576,7 +576,7 @@ impl StatefulExecutor {
         Result<Position, vltava_protocol::ids::LeaderEpoch>,
         &crate::state::store::StateStore,
     )> {
-        let is_settled = !self.has_news && self.steps.are_committed();
+        let is_settled = !self.has_changes && self.steps.are_committed();
         let at = match (&self.replaying, self.leadership.epoch()) {
             (Some((at, _)), _) => Ok(*at),
             (None, Some(epoch)) if is_settled => Err(epoch),
@@ -614,7 +614,7 @@ impl StatefulExecutor {
     fn is_over(&mut self, waker: &Waker) -> bool {
         let is_retired = self.inputs.statuses().any(|status| status.is_retired());
         let is_ending = is_retired || self.pipeline.is_ending();
-        let is_written = !self.has_news && self.steps.are_committed();
+        let is_written = !self.has_changes && self.steps.are_committed();
         is_ending
             && self.leadership.is_decided(waker)
             && (is_written && self.delivery.bytes() == 0

@@ -26,7 +26,7 @@ const READ_BYTES: usize = 4 << 20;
 /// How many rows are checked per turn.
 const ROWS_MAX: usize = 1000;
 
-/// See the module.
+/// The progress of a repair of the tables that are filled from one partition.
 pub(crate) struct TableRepair {
     /// Tombstones before this offset were removed when the repair started.
     dropped: Offset,

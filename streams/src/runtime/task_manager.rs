@@ -30,7 +30,7 @@ use crate::state::changelog;
 /// The pause before a retry.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// See the module.
+/// The job that starts, retires and resumes a pipeline's tasks.
 pub(crate) struct TaskManager {
     pipeline: Arc<Shared>,
     threads: Spawner,

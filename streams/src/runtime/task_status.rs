@@ -210,9 +210,9 @@ impl TaskStatus {
     /// Records why the task has stopped. Returns whether it was running before.
     pub(crate) fn stop(&self, reason: &str) -> bool {
         let mut stop = self.stop.lock();
-        let is_news = stop.is_none();
+        let is_new = stop.is_none();
         stop.get_or_insert_with(|| reason.to_owned());
-        is_news
+        is_new
     }
 
     pub(crate) fn stop_reason(&self) -> Option<String> {
@@ -233,10 +233,10 @@ impl TaskStatus {
 
     /// Ends the task because its topic or changelog was deleted. Returns whether that was not known before.
     pub(crate) fn retire(&self) -> bool {
-        let is_news = !self.is_retired.swap(true, Ordering::AcqRel);
+        let is_new = !self.is_retired.swap(true, Ordering::AcqRel);
         // Earlier reasons for a stop no longer matter.
         *self.stop.lock() = Some(format!("topic {} was deleted", self.tp.topic));
-        is_news
+        is_new
     }
 
     pub(crate) fn is_retired(&self) -> bool {

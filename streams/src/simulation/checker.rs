@@ -295,10 +295,10 @@ impl Checker {
             let Partition { tp, replicas, .. } = &partitions[task.log];
             let start = replicas.iter().map(|replica| replica.start).max().unwrap_or_default();
             let undelivered = task.outputs.values().filter_map(|(all, _)| {
-                let is_unheard = |(_, output): &&(Offset, Output)| {
+                let is_out_of_contact = |(_, output): &&(Offset, Output)| {
                     output.end() > changelog::number(&task.rows, &output.delivered())
                 };
-                all.iter().find(is_unheard)
+                all.iter().find(is_out_of_contact)
             });
             let held = undelivered.map(|(end, _)| *end).min();
             let end = held.unwrap_or(Offset(i64::MAX));

@@ -35,7 +35,7 @@ pub(super) struct Cluster(pub(super) Mutex<State>);
 pub(super) struct State {
     pub(super) random: ChaCha8Rng,
     /// Leaders also change in the middle of a task's turn.
-    pub(super) is_unruly: bool,
+    pub(super) has_mid_turn_faults: bool,
     /// The time since the start of the history.
     pub(super) now: u64,
     pub(super) nodes: Vec<Machine>,
@@ -78,7 +78,7 @@ impl Cluster {
     pub(super) fn new(seed: u64, nodes: usize, topics: &[TopicName], partitions: i32) -> Arc<Self> {
         let mut state = State {
             random: ChaCha8Rng::seed_from_u64(seed + 1),
-            is_unruly: true,
+            has_mid_turn_faults: true,
             now: 0,
             nodes: vec![Machine { is_up: true, ..Machine::default() }; nodes],
             topics: BTreeMap::new(),
@@ -168,7 +168,7 @@ impl State {
         self.late.extend(frames.into_iter().take(arriving));
         for (one, other, answer) in &self.asked {
             if (*one, *other) == (from, to) {
-                answer.tell(Err(AppendError::Elsewhere(None)));
+                answer.report(Err(AppendError::Elsewhere(None)));
             }
         }
         self.asked.retain(|(_, _, answer)| !answer.is_given());
@@ -362,7 +362,7 @@ impl PartitionAccess for Handle {
         };
         let answer = Answer::in_run(run);
         if run.is_broken.load(Ordering::Relaxed) {
-            answer.tell(Err(AppendError::Elsewhere(None)));
+            answer.report(Err(AppendError::Elsewhere(None)));
             return Ok(Box::new(answer));
         }
         let (batch, run) = (batch.clone(), run.clone());

@@ -24,10 +24,10 @@ const KNOWN_BATCHES: usize = 5;
 
 /// The result of an append. It is reported once.
 #[derive(Clone, Default)]
-pub(super) struct Answer(Arc<Mutex<Told>>, Option<Run>);
+pub(super) struct Answer(Arc<Mutex<Reported>>, Option<Run>);
 
 /// The reported result, and the waker of the sender.
-type Told = (Option<Result<(), AppendError>>, Option<Waker>);
+type Reported = (Option<Result<(), AppendError>>, Option<Waker>);
 
 /// The appends of one writer on one connection. After one was rejected, no later one is accepted.
 #[derive(Clone, Default)]
@@ -48,11 +48,11 @@ impl Answer {
         if let (Err(_), Some(run)) = (&result, &self.1) {
             run.is_ended.store(true, Ordering::Relaxed);
         }
-        self.tell(result);
+        self.report(result);
     }
 
     /// Reports a result to the writer, unless there was one before.
-    pub(super) fn tell(&self, result: Result<(), AppendError>) {
+    pub(super) fn report(&self, result: Result<(), AppendError>) {
         let waker = {
             let (known, waker) = &mut *self.0.lock();
             if known.is_some() {
@@ -183,12 +183,12 @@ impl Replica {
 
     /// Follows the leader of `epoch`.
     fn become_follower(&mut self, epoch: i32, leader: Option<usize>) {
-        let is_news = (self.epoch, self.leader) != (epoch, leader) || self.is_leader;
+        let is_new = (self.epoch, self.leader) != (epoch, leader) || self.is_leader;
         (self.epoch, self.leader, self.is_leader) = (epoch, leader, false);
         for (_, answer) in self.waiting.drain(..) {
             answer.give(Err(AppendError::Elsewhere(None)));
         }
-        if is_news {
+        if is_new {
             self.wake();
         }
     }

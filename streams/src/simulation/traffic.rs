@@ -47,12 +47,12 @@ impl State {
             let at = self.random.random_range(0..self.partitions.len());
             self.replicate(at);
         }
-        if self.is_unruly && self.random.random_ratio(1, 3000) {
+        if self.has_mid_turn_faults && self.random.random_ratio(1, 3000) {
             let at = self.random.random_range(0..self.partitions.len());
             let node = self.random.random_range(0..self.nodes.len());
             self.elect(at, node);
         }
-        if self.is_unruly && self.random.random_ratio(1, 3000) {
+        if self.has_mid_turn_faults && self.random.random_ratio(1, 3000) {
             self.hold_up(own);
         }
     }

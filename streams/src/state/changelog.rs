@@ -41,7 +41,7 @@ const GLOBAL: u8 = 4;
 pub(crate) const STEP_BYTES_MAX: usize = 4 << 20;
 
 /// How many rows to scan at once.
-const LOOKED_AT: usize = 1000;
+const SCAN_ROWS: usize = 1000;
 /// The changelog topic of the tasks whose first input topic is `source`. It has one partition per task.
 pub(crate) fn name_of(application: &str, source: &TopicName) -> TopicName {
     TopicName::new(&format!("{CHANGELOG_PREFIX}{application}.{source}"))
@@ -153,7 +153,7 @@ pub(crate) const RETURNING: &[u8] = &[OWN, b'r'];
 pub(crate) fn prepare_some(rows: &mut StateStore, bytes_max: usize) -> bool {
     if rows.get(CLEARING).is_some() {
         clear_some(rows, bytes_max);
-    } else if rows.get(RETURNING).is_some() && rows.unpark_some(LOOKED_AT) {
+    } else if rows.get(RETURNING).is_some() && rows.unpark_some(SCAN_ROWS) {
         rows.put(RETURNING, None);
     }
     rows.get(CLEARING).or_else(|| rows.get(RETURNING)).is_none()
@@ -190,9 +190,9 @@ pub(crate) fn clear_some(rows: &mut StateStore, bytes_max: usize) -> bool {
     };
     let (mut keys, mut bytes, mut last) = (Vec::new(), 0, vec![STORE]);
     while bytes <= bytes_max {
-        let some = rows.behind(&last).take(LOOKED_AT).map(|(key, _)| key.to_vec());
+        let some = rows.behind(&last).take(SCAN_ROWS).map(|(key, _)| key.to_vec());
         let some: Vec<_> = some.collect();
-        rows.let_go();
+        rows.release_cache();
         let Some(key) = some.last() else { break };
         last.clone_from(key);
         let gone = some.into_iter().filter(|key| is_gone(key)).take_while(|key| {

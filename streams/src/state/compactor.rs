@@ -18,7 +18,7 @@ const LOG_TO_ROWS: usize = 2;
 const REWRITTEN_PER_BYTE: usize = 2;
 const REWRITTEN_BYTES_MIN: usize = UNIT;
 
-/// See the module.
+/// Decides when a changelog is compacted, and which rows each entry rewrites.
 #[derive(Default)]
 pub(crate) struct ChangelogCompactor {
     /// Approximate size of the changelog.

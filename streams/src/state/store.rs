@@ -35,7 +35,7 @@ pub(crate) type Value = SmallVec<[u8; 16]>;
 /// The approximate memory overhead of a row: its slot in the tree, and the allocator's.
 const ROW_BYTES: usize = 64;
 
-/// See the module.
+/// A task's rows, ordered by key: in memory, and on the disk beyond the budget.
 #[derive(Debug)]
 pub(crate) struct StateStore {
     all: Table,
@@ -183,16 +183,16 @@ impl StateStore {
 
     /// Drops the cached rows from the disk.
     #[inline]
-    pub(crate) fn let_go(&mut self) {
+    pub(crate) fn release_cache(&mut self) {
         if let Table::Disk(table) = &mut self.all {
-            table.let_go();
+            table.release_cache();
         }
     }
 
     /// Starts a record: the changes of the previous one can no longer be rolled back.
     pub(crate) fn begin_record(&mut self) {
         self.touched.clear();
-        self.let_go();
+        self.release_cache();
     }
 
     /// Reverts the changes of the current record.

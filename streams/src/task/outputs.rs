@@ -46,7 +46,7 @@ pub const ORIGIN_HEADER: &str = "vltava.origin";
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct OutputId(usize);
 
-/// See the module.
+/// Collects the records that a task emits, in one batch per partition.
 #[derive(Debug)]
 pub struct Outputs {
     topics: Vec<Topic>,
@@ -80,7 +80,7 @@ pub struct Outputs {
     /// Whether the task stops when a record fails.
     pub(crate) stops_on_fault: bool,
     /// Whether long searches run on their own threads. Not in virtual time.
-    pub(crate) searches_aside: bool,
+    pub(crate) has_search_threads: bool,
     /// Key and value of the last record that a timer emitted, if that failed.
     pub(crate) failed: Option<(Vec<u8>, Option<Vec<u8>>)>,
     /// The message of a closure that has panicked for that record.
@@ -146,7 +146,7 @@ impl Outputs {
             records: 0,
             record_bytes: 0,
             stops_on_fault: false,
-            searches_aside: false,
+            has_search_threads: false,
             failed: None,
             panic: None,
             is_refused: false,

@@ -59,7 +59,7 @@ impl Placement {
     /// Checks that a key is in the partition where others expect it. Returns false if it would never be
     /// found.
     #[inline]
-    pub(crate) fn look(&self, by_key: ByKey, key: Option<&[u8]>, meter: &mut Meter) -> bool {
+    pub(crate) fn check(&self, by_key: ByKey, key: Option<&[u8]>, meter: &mut Meter) -> bool {
         let Some(key) = key.filter(|_| by_key != ByKey::No && self.partitions > 1) else {
             return true;
         };

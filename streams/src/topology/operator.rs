@@ -185,7 +185,7 @@ where
     fn process(&mut self, record: Record<'_, K, V>, cx: &mut TaskContext<'_>) -> Result<(), Fault> {
         let (begun, raw) = (self.meter.begin(), record.raw());
         self.meter.count(&raw);
-        if !cx.outputs.placement.look(self.by_key, raw.key, &mut self.meter) {
+        if !cx.outputs.placement.check(self.by_key, raw.key, &mut self.meter) {
             return Err(Fault { node: self.node, cause: FaultCause::Elsewhere });
         }
         let mut next = Next { node: self.node, meter: &mut self.meter, processor: &mut self.next };

@@ -24,7 +24,7 @@ use crate::task::processor::{ProcessorId, ProcessorNode};
 use crate::topology::Topology;
 
 /// The default of [`Sink::conflict_wait`].
-const PATIENCE: Duration = Duration::from_mins(2);
+const CONFLICT_WAIT: Duration = Duration::from_mins(2);
 
 /// Another system that follows a topic. See [`Topology::sink`].
 pub trait Sink: Send + Sync + 'static {
@@ -34,7 +34,7 @@ pub trait Sink: Send + Sync + 'static {
 
     /// How long to retry a record after [`SinkError::Conflict`].
     fn conflict_wait(&self) -> Duration {
-        PATIENCE
+        CONFLICT_WAIT
     }
 }
 

@@ -132,7 +132,8 @@ impl Member {
                 .with_protocol_type(text(CONSUMER))
                 .with_protocols(vec![protocol])
         };
-        let response = self.call(client, self.patience(client), Versions::of(1, 9), build).await?;
+        let response =
+            self.call(client, self.rebalance_wait(client), Versions::of(1, 9), build).await?;
         match ErrorCode::from_code(response.error_code) {
             Some(ErrorCode::None) => {}
             Some(ErrorCode::MemberIdRequired) => {
@@ -201,7 +202,8 @@ impl Member {
             let spoken = |name| (version >= 5).then(|| text(name));
             request.with_protocol_type(spoken(CONSUMER)).with_protocol_name(spoken(RANGE))
         };
-        let response = self.call(client, self.patience(client), Versions::of(0, 5), build).await?;
+        let response =
+            self.call(client, self.rebalance_wait(client), Versions::of(0, 5), build).await?;
         match ErrorCode::from_code(response.error_code) {
             Some(ErrorCode::None) => {
                 let malformed = || {
@@ -319,7 +321,7 @@ impl Member {
     }
 
     /// The timeout for requests in which the coordinator waits for other members.
-    fn patience(&self, client: &Client) -> Duration {
+    fn rebalance_wait(&self, client: &Client) -> Duration {
         self.options.rebalance_timeout + client.timeout()
     }
 

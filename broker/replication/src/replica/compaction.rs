@@ -80,8 +80,8 @@ impl CompactedReplicas {
         let ends = replicas.into_iter().map(|it| self.ends.get(&it).copied().unwrap_or_default());
         let end = ends.min().unwrap_or_default();
         self.covered = self.covered.filter(|(offset, _)| *offset <= end);
-        let has_news = end > dropped && state.first_tombstone.is_some_and(|it| it < end);
-        if has_news && self.covered.is_none() {
+        let has_new_tombstones = end > dropped && state.first_tombstone.is_some_and(|it| it < end);
+        if has_new_tombstones && self.covered.is_none() {
             self.covered = Some((end, now));
         }
         let (offset, _) =

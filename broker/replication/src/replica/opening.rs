@@ -18,7 +18,8 @@ use super::{Fenced, Output, Replica, State, panic_text};
 use crate::replica::raft_node::{GroupConfig, RaftNode};
 
 /// The reason shown for a replica that had diverged before the restart and must stay out of service.
-const PARTED: &str = "a leader lacks what was committed here: another replica is to take its place";
+const DIVERGED: &str =
+    "a leader lacks what was committed here: another replica is to take its place";
 
 impl<W> Replica<W> {
     /// Creates a replica. It does nothing before [`Replica::start`].
@@ -30,7 +31,7 @@ impl<W> Replica<W> {
     ) -> Self {
         let id = log.replica();
         if log.state().has_parted {
-            return Self::damaged(id, PARTED.to_owned(), log.view().read(), queue);
+            return Self::damaged(id, DIVERGED.to_owned(), log.view().read(), queue);
         }
         let suspension = log.state().vote_suspended.is_some().then(Box::default);
         let unpersisted = Unpersisted::new(log.state());

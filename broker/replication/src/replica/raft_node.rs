@@ -639,13 +639,13 @@ impl RaftNode {
                 };
             }
             EntryType::EntryConfChange => {
-                self.count_anew_behind(index);
+                self.forget_acks_after(index);
                 let mut change = ConfChange::default();
                 change.merge_from_bytes(&entry.data).expect("raft parsed it when it was proposed");
                 self.node.apply_conf_change(&change)
             }
             EntryType::EntryConfChangeV2 => {
-                self.count_anew_behind(index);
+                self.forget_acks_after(index);
                 let mut change = ConfChangeV2::default();
                 change.merge_from_bytes(&entry.data).expect("raft parsed it when it was proposed");
                 self.node.apply_conf_change(&change)

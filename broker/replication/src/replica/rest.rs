@@ -126,7 +126,7 @@ impl<W> Replica<W> {
         }
         self.quiet_ticks = self.quiet_ticks.saturating_add(1);
         if self.quiet_ticks < QUIET_TICKS
-            || !self.group().is_some_and(|group| group.hears_all_but(&self.away))
+            || !self.group().is_some_and(|group| group.has_contact_except(&self.away))
         {
             return;
         }

@@ -24,7 +24,7 @@ pub(super) const CHUNK_BYTES_MAX: u64 = 1 << 20;
 /// Ticks without a request or a chunk after which a transfer is given up.
 const STALL_TICKS_MAX: u32 = 100;
 /// Ticks without a chunk after which it is requested again.
-const ASK_AGAIN_TICKS: u32 = 10;
+const RETRY_TICKS: u32 = 10;
 
 /// The transfers that a leader serves.
 #[derive(Debug, Default)]
@@ -226,7 +226,7 @@ impl SnapshotReceived {
         if self.idle_ticks > STALL_TICKS_MAX {
             return Err(Stalled);
         }
-        Ok(if self.idle_ticks.is_multiple_of(ASK_AGAIN_TICKS) { self.request() } else { None })
+        Ok(if self.idle_ticks.is_multiple_of(RETRY_TICKS) { self.request() } else { None })
     }
 
     /// What raft must know about the complete snapshot.

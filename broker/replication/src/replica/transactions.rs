@@ -44,7 +44,7 @@ impl<W> Replica<W> {
         let is_ended = ended.is_some_and(is_known) && !planted(Bug::MarkerWithoutName)
             || end.first_offset.is_some_and(is_other);
         if !is_ended && end.started.is_none() {
-            check_by_hand(end, log.producer_epoch(end.producer), ended)?;
+            check_manual_abort(end, log.producer_epoch(end.producer), ended)?;
         }
         if is_ended {
             // The earlier marker may not be committed yet.
@@ -114,7 +114,7 @@ pub(super) fn check_batch(
 
 /// Kafka's checks for a marker that names no transaction (`ProducerAppendInfo.checkProducerEpoch`,
 /// `checkCoordinatorEpoch`).
-fn check_by_hand(
+fn check_manual_abort(
     end: &TransactionEnd,
     epoch: Option<ProducerEpoch>,
     ended: Option<EndedTransaction>,

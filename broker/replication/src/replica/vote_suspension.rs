@@ -27,7 +27,7 @@
 //! 3. *Quorums remember their membership.* An entry after `i` is committed under `D` only if a quorum of
 //!    `D` had `c` in their rows before they acknowledged it. Two rules ensure this: no step counts as
 //!    durable while an applied change is missing in the row, and a leader that applies `c` forgets all
-//!    acknowledgements after `i`, including its own (`RaftNode::count_anew_behind`). The leader that
+//!    acknowledgements after `i`, including its own (`RaftNode::forget_acks_after`). The leader that
 //!    proposed `c` cannot commit such an entry under `C` either (`RaftNode::count_ignorance`), unless it
 //!    is the only voter. Otherwise the entry could be on replicas that are not asked under `D`.
 //! 4. *All voters are asked.* Suppose that all voters of `C` have answered and none of them has named a

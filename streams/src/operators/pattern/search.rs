@@ -64,7 +64,7 @@ struct Fresh {
 
 /// What happens to a partial match if there are too many.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum Eviction {
     Stays,
     /// Dropped: another one makes it redundant.
     IsStoodFor,
@@ -72,13 +72,13 @@ enum Fate {
 }
 
 /// Caches which rules match the record. Most do not depend on the records taken so far, so they run once.
-struct Answers<'r, K: Format, V: Format> {
+struct RuleCache<'r, K: Format, V: Format> {
     record: Record<'r, K, V>,
     of_all: Vec<Option<bool>>,
     of_one: Vec<(RuleId, bool)>,
 }
 
-impl<K: Format, V: Format> Answers<'_, K, V> {
+impl<K: Format, V: Format> RuleCache<'_, K, V> {
     fn get(&mut self, pattern: &Compiled<K, V>, rule: RuleId, seen: Seen<'_, V>) -> bool {
         let own = self.of_one.iter().find(|(known, _)| *known == rule).map(|(_, holds)| *holds);
         if let Some(holds) = self.of_all[usize::from(rule)].or(own) {
@@ -130,7 +130,7 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
                 .partition(|partial| pattern.automaton.ends_with_time(&partial.transitions));
             let from = self.find(rows, complete, ends, ends.saturating_sub(1), writers);
             for half in halves.iter().filter(|half| half.begin >= from) {
-                self.set_aside(rows, half, ends, TIMED_OUT, writers);
+                self.emit_incomplete(rows, half, ends, TIMED_OUT, writers);
             }
         }
     }
@@ -144,7 +144,7 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
     ) -> Result<(), FaultCause> {
         let (pattern, at) = (self.pattern, record.timestamp().0);
         let of_all = vec![None; pattern.rules.len()];
-        let mut answers = Answers { record, of_all, of_one: Vec::new() };
+        let mut answers = RuleCache { record, of_all, of_one: Vec::new() };
         let (mut complete, mut young) = (Vec::new(), Vec::new());
         let mut old = std::mem::take(&mut self.partials);
         let (begin, transitions) = (self.before.next, pattern.automaton.start.clone());
@@ -181,7 +181,7 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
         self.partials = old;
         self.partials.append(&mut young);
         self.find(rows, complete, at, at, writers);
-        self.make_room(rows, at, writers);
+        self.evict_partials(rows, at, writers);
         Ok(())
     }
 
@@ -278,28 +278,28 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
     }
 
     /// Drops partial matches if there are too many: first the redundant ones, then the oldest.
-    fn make_room(&mut self, rows: &StateStore, at: i64, writers: &mut Writers<'_, K, V>) {
+    fn evict_partials(&mut self, rows: &StateStore, at: i64, writers: &mut Writers<'_, K, V>) {
         let too_many = self.partials.len().saturating_sub(self.pattern.most);
         if too_many == 0 {
             return;
         }
         self.partials.sort_by_key(|partial| (partial.begin, Reverse(partial.last)));
-        let mut fates = vec![Fate::Stays; self.partials.len()];
+        let mut fates = vec![Eviction::Stays; self.partials.len()];
         for at in self.stood_for().into_iter().take(too_many) {
-            fates[at] = Fate::IsStoodFor;
+            fates[at] = Eviction::IsStoodFor;
         }
-        let missing = too_many - fates.iter().filter(|fate| **fate != Fate::Stays).count();
-        let oldest = fates.iter_mut().filter(|fate| **fate == Fate::Stays).take(missing);
-        oldest.for_each(|fate| *fate = Fate::Goes);
+        let missing = too_many - fates.iter().filter(|fate| **fate != Eviction::Stays).count();
+        let oldest = fates.iter_mut().filter(|fate| **fate == Eviction::Stays).take(missing);
+        oldest.for_each(|fate| *fate = Eviction::Goes);
         let all = std::mem::take(&mut self.partials).into_iter().zip(fates);
-        let (rest, gone): (Vec<_>, Vec<_>) = all.partition(|(_, fate)| *fate == Fate::Stays);
+        let (rest, gone): (Vec<_>, Vec<_>) = all.partition(|(_, fate)| *fate == Eviction::Stays);
         self.partials = rest.into_iter().map(|(partial, _)| partial).collect();
         for (partial, fate) in &gone {
             let same = self.partials.binary_search_by_key(&partial.begin, |other| other.begin);
             // A match that starts at the same record can still be found.
             let goes_on = self.pattern.after_match != AfterMatch::NoSkip && same.is_ok();
-            if *fate == Fate::Goes && !goes_on {
-                self.set_aside(rows, partial, at, TOO_MANY, writers);
+            if *fate == Eviction::Goes && !goes_on {
+                self.emit_incomplete(rows, partial, at, TOO_MANY, writers);
             }
             if record_of(partial.last) != self.before.next {
                 self.uses.add(partial.last, -1);
@@ -326,7 +326,7 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
     }
 
     /// Reports an incomplete match, unless it was already found as a match.
-    fn set_aside(
+    fn emit_incomplete(
         &mut self,
         rows: &StateStore,
         partial: &Partial,

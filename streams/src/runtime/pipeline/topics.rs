@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, PartitionIndex, TopicName, TopicPartition};
 
-use super::{ASK_AGAIN, Pipeline, RunError};
+use super::{Pipeline, RETRY_BACKOFF, RunError};
 use crate::log_access::{LogAccess, Topic, TopicIdPartition};
 use crate::repartition::is_repartition;
 use crate::runtime::blocking::wait;
@@ -114,7 +114,7 @@ fn find_topic(program: &Program, access: &dyn LogAccess, name: &TopicName) -> Re
         if is_refused || Instant::now() >= deadline {
             return Err(missing(program, name));
         }
-        std::thread::sleep(ASK_AGAIN);
+        std::thread::sleep(RETRY_BACKOFF);
     }
     Ok(())
 }
@@ -162,7 +162,7 @@ fn create(
             let code = created.and_then(Result::err).unwrap_or(ErrorCode::RequestTimedOut);
             return Err(RunError::TaskLog { topic: name.clone(), code });
         }
-        std::thread::sleep(ASK_AGAIN);
+        std::thread::sleep(RETRY_BACKOFF);
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::log_access::{PartitionAccess, Position};
 use crate::record::RawRecord;
 use crate::task::processor::InputBatch;
 
-/// See the module.
+/// Consecutive batches of a partition, decompressed and copied out of the log.
 pub(super) struct Chunk {
     /// The leader epoch when it was read. The log of another leader may have other records.
     leader_epoch: LeaderEpoch,

@@ -8,7 +8,7 @@ use vltava_protocol::ids::Offset;
 /// The most records per transaction.
 const RECORDS_MAX: usize = 1000;
 
-/// See the module.
+/// A binary search for the record that a sink rejects.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Narrowing {
     /// The sink's last known position.
@@ -39,7 +39,7 @@ impl Narrowing {
     }
 
     /// The sink has committed everything before `next`.
-    pub(super) fn go_on(&mut self, next: Offset) {
+    pub(super) fn on_committed(&mut self, next: Offset) {
         (self.position, self.dead) = (next, None);
     }
 
@@ -83,7 +83,7 @@ mod tests {
             if let Some(offset) = narrowing.arrive(position) {
                 dead.push(offset);
                 position = offset + 1;
-                narrowing.go_on(position);
+                narrowing.on_committed(position);
                 continue;
             }
             let behind = log.iter().copied().filter(|offset| *offset >= position);
@@ -96,7 +96,7 @@ mod tests {
             }
             position = *batch.last().unwrap() + 1;
             taken.extend(batch);
-            narrowing.go_on(position);
+            narrowing.on_committed(position);
         }
         (taken, dead, transactions)
     }

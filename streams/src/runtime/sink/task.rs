@@ -26,7 +26,7 @@ use crate::task::processor::{OnFault, ProcessorId};
 const READ_BYTES: usize = 1 << 20;
 /// How often the sink's position is read when there are no new records, because a backup may have been
 /// restored. This also keeps the connection from being closed as idle.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum age of a connection, because the table definitions that it has cached may have changed.
 const CONNECTION_AGE_MAX: Duration = Duration::from_mins(1);
 /// The pause after the first error. It doubles with each further one.
@@ -37,7 +37,7 @@ const RETRY_STOPPED: Duration = Duration::from_secs(30);
 /// How long it waits until a dead letter is committed.
 const DEAD_LETTER_WAIT: Duration = Duration::from_secs(30);
 
-/// See the module.
+/// Writes one partition to a sink, on its own thread.
 pub(super) struct SinkTask {
     pipeline: Arc<Shared>,
     status: Arc<SinkStatus>,
@@ -51,7 +51,7 @@ pub(super) struct SinkTask {
     /// The offsets of the records in the last transaction.
     given: Vec<Offset>,
     /// When the position was last read.
-    looked: Option<Instant>,
+    polled_at: Option<Instant>,
     /// Errors since the last success.
     errors: u32,
     /// The first and the last conflict of a series.
@@ -76,7 +76,7 @@ impl SinkTask {
             chunk: Chunk::empty(),
             narrowing: Narrowing::new(Offset::NONE),
             given: Vec::new(),
-            looked: None,
+            polled_at: None,
             errors: 0,
             conflicts: None,
         }
@@ -111,20 +111,20 @@ impl SinkTask {
         // Two writers would do no harm, but one is enough.
         self.status.task.set_standby(!is_leader);
         if !is_leader || self.pipeline.is_paused() {
-            (self.connection, self.looked) = (None, None);
+            (self.connection, self.polled_at) = (None, None);
             if !is_leader {
                 // An error on this node does not matter any more.
                 self.status.succeed();
             }
-            return Some(LOOK_EVERY);
+            return Some(POLL_INTERVAL);
         }
         let pause = self.status.not_before().map(|at| at.saturating_duration_since(Instant::now()));
         if let Some(pause) = pause.filter(|pause| !pause.is_zero()) {
             return Some(pause);
         }
-        let since = self.looked.map_or(LOOK_EVERY, |looked| looked.elapsed());
-        if self.narrowing.position >= view.high_watermark && since < LOOK_EVERY {
-            return Some(LOOK_EVERY.saturating_sub(since));
+        let since = self.polled_at.map_or(POLL_INTERVAL, |polled_at| polled_at.elapsed());
+        if self.narrowing.position >= view.high_watermark && since < POLL_INTERVAL {
+            return Some(POLL_INTERVAL.saturating_sub(since));
         }
         self.given.clear();
         let done = catch_unwind(AssertUnwindSafe(|| self.transact())).unwrap_or_else(|panic| {
@@ -153,7 +153,7 @@ impl SinkTask {
         };
         let known = connection.begin()?;
         let position = self.follow_log(known)?;
-        self.looked = Some(begun);
+        self.polled_at = Some(begun);
         task.set_position(position.offset);
         task.set_committable(position);
         let (count, next) = match self.narrowing.arrive(position.offset) {
@@ -167,7 +167,7 @@ impl SinkTask {
         if position != known {
             task.on_lost_end(self.pipeline.name(), position.offset, known.offset);
         }
-        self.narrowing.go_on(next.offset);
+        self.narrowing.on_committed(next.offset);
         task.set_position(next.offset);
         task.set_committable(next);
         if !self.chunk.holds(next.offset, task.access().view().leader_epoch) {
@@ -264,10 +264,12 @@ impl SinkTask {
             return;
         }
         let error = match culprit {
-            Some(culprit) if !self.may_pass(&error) => match self.give_up(culprit, &error) {
-                Ok(()) => return,
-                Err(error) => error,
-            },
+            Some(culprit) if !self.may_pass(&error) => {
+                match self.handle_rejected(culprit, &error) {
+                    Ok(()) => return,
+                    Err(error) => error,
+                }
+            }
             _ => error,
         };
         self.errors += 1;
@@ -279,9 +281,9 @@ impl SinkTask {
             RETRY_MIN.saturating_mul(1 << self.errors.min(16)).min(RETRY_MAX)
         };
         let error = error.to_string();
-        let is_news = self.status.fail(&error, is_stop, Instant::now() + pause);
+        let is_new = self.status.fail(&error, is_stop, Instant::now() + pause);
         let sink = &self.status.sink;
-        match (is_stop, is_news) {
+        match (is_stop, is_new) {
             (true, true) => tracing::error!(pipeline, sink, %source, error, "the task stops"),
             (false, true) => tracing::warn!(pipeline, sink, %source, error, "beginning anew"),
             (_, false) => tracing::debug!(pipeline, sink, %source, error, "the same again"),
@@ -303,7 +305,7 @@ impl SinkTask {
     }
 
     /// Handles a record that the sink will never accept, as the topology's `on_fault` says.
-    fn give_up(&mut self, offset: Offset, error: &SinkError) -> Result<(), SinkError> {
+    fn handle_rejected(&mut self, offset: Offset, error: &SinkError) -> Result<(), SinkError> {
         let reason = error.to_string();
         match &self.pipeline.program().on_fault {
             OnFault::Stop => {

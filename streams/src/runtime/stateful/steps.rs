@@ -22,7 +22,7 @@ pub(super) struct Step {
     pub(super) fired_before: Timestamp,
 }
 
-/// See the module.
+/// The steps of a task whose changelog entries are not committed yet.
 ///
 /// **Invariant:** entries are appended and committed in the order of their steps. Each step is returned once,
 /// when its entry is committed.

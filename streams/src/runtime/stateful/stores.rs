@@ -12,7 +12,7 @@ impl StatefulExecutor {
         let expected = pipeline.program().expected_stores(&source.topic);
         match schema::reconcile(self.task.state(), &expected, has_read) {
             Ok(SchemaChange { is_new, back }) => {
-                self.has_news |= is_new;
+                self.has_changes |= is_new;
                 if !back.is_empty() {
                     let pipeline = pipeline.name();
                     tracing::warn!(
@@ -38,7 +38,7 @@ impl StatefulExecutor {
             if self.task.lost_rows().is_some() {
                 return;
             }
-            self.replies.push_back((self.steps.last() + u64::from(self.has_news), reply, found));
+            self.replies.push_back((self.steps.last() + u64::from(self.has_changes), reply, found));
         }
         let committed = self.steps.committed();
         while let Some((_, reply, rows)) = self.replies.pop_front_if(|it| it.0 <= committed) {
@@ -54,7 +54,7 @@ impl StatefulExecutor {
         let mut reply = StoreReply::default();
         match schema::forget(self.task.state(), &expected, store) {
             Ok(true) => {
-                (self.has_news, self.is_clearing) = (true, true);
+                (self.has_changes, self.is_clearing) = (true, true);
                 reply.rows.push((store.into(), Vec::new()));
             }
             Ok(false) => {}

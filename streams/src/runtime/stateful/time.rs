@@ -22,7 +22,7 @@ impl StatefulExecutor {
     pub(super) fn pass_time(&mut self) -> (bool, Option<Instant>) {
         self.update_writers();
         let has_fired = self.task.noted(&mut self.notes, StreamTask::fire);
-        self.has_news |= has_fired;
+        self.has_changes |= has_fired;
         if let Some(stop) = self.task.stopped() {
             self.stop(&stop.to_string());
             return (false, None);
@@ -41,7 +41,7 @@ impl StatefulExecutor {
         let next_watermark =
             self.watermarks.on_silence(self.task.repartitions(), &self.task.progress(), now);
         if next_watermark.is_some_and(|next| next <= now) {
-            self.has_news = true;
+            self.has_changes = true;
             return (true, None);
         }
         let Some(due) = self.task.next_due() else {
@@ -62,8 +62,8 @@ impl StatefulExecutor {
         let left_ms = due.0.saturating_sub(clock.0);
         let left_ms = if left_ms > 0 { left_ms } else { TICK.as_millis() as i64 };
         let unwritten = time.0.saturating_sub(self.written_time.0);
-        self.has_news |= unwritten > TIME_UNWRITTEN_MS && unwritten > left_ms / 4;
-        let next = silence.look_again(left_ms.unsigned_abs());
+        self.has_changes |= unwritten > TIME_UNWRITTEN_MS && unwritten > left_ms / 4;
+        let next = silence.next_check(left_ms.unsigned_abs());
         (false, Some(next_watermark.map_or(next, |watermark| watermark.min(next))))
     }
 
@@ -96,7 +96,7 @@ impl StatefulExecutor {
         let row = serde_json::to_vec(&known).expect("they are texts");
         self.task.state().put(changelog::TABLES_READ, Some(&row));
         // The row needs an entry even if no record follows.
-        self.has_news |= !planted(Bug::TablesReadNotWritten);
+        self.has_changes |= !planted(Bug::TablesReadNotWritten);
         true
     }
 }

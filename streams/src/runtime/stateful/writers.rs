@@ -55,7 +55,7 @@ impl StatefulExecutor {
         if inputs.is_empty() {
             return;
         }
-        if planted(Bug::RousedNotSeen) {
+        if planted(Bug::NewInputOfIdleWriterIgnored) {
             return self.task.apply_watermarks();
         }
         let writers = self.writers.get_or_insert_with(|| Writers::open(&self.pipeline, inputs));

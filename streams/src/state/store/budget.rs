@@ -22,7 +22,7 @@ const TABLE_PREFIX: &str = "rows-";
 /// The most open files.
 const OPEN_FILES_MAX: usize = 256;
 
-/// See the module.
+/// The memory limit that all state stores of a node share.
 pub(crate) struct StateBudget {
     bytes: usize,
     /// `None`: everything stays in memory.

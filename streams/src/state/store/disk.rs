@@ -38,7 +38,7 @@ impl From<lsm_tree::Error> for TableError {
     }
 }
 
-/// See the module.
+/// The rows of a state store that have spilled to an LSM tree.
 pub(super) struct DiskTable {
     tree: AnyTree,
     /// Numbers the changes.
@@ -94,7 +94,7 @@ impl DiskTable {
     }
 
     /// Drops the rows that were read.
-    pub(super) fn let_go(&mut self) {
+    pub(super) fn release_cache(&mut self) {
         if self.at_hand.count.get() > 0 {
             self.at_hand = AtHand::default();
         }
@@ -107,7 +107,7 @@ impl DiskTable {
         value: Option<&[u8]>,
     ) -> Result<Option<Value>, TableError> {
         check(key)?;
-        self.let_go();
+        self.release_cache();
         let before = self.tree.get(key, NOW)?.map(|before| Value::from_slice(&before));
         let buffered = match value {
             Some(value) => self.tree.insert(key, value, self.changes.next()).1,

@@ -32,7 +32,7 @@ impl RaftNode {
     /// Forgets all acknowledgements after `index`, where this leader has just applied a membership
     /// change. They were given without knowledge of the change, including the leader's own, and must not
     /// count for the new quorum.
-    pub(super) fn count_anew_behind(&mut self, index: LogIndex) {
+    pub(super) fn forget_acks_after(&mut self, index: LogIndex) {
         if self.role() == Role::Leader {
             for (_, progress) in self.node.raft.mut_prs().iter_mut() {
                 progress.matched = progress.matched.min(index.0);
@@ -118,7 +118,7 @@ impl RaftNode {
 
     /// Whether this leader has recently heard from all replicas except those that are `away`, and the
     /// remaining voters are a majority.
-    pub fn hears_all_but(&self, away: &[ReplicaId]) -> bool {
+    pub fn has_contact_except(&self, away: &[ReplicaId]) -> bool {
         let voters = &self.membership.voters;
         let there = voters.iter().filter(|voter| !away.contains(voter)).count();
         let others = self.node.raft.prs().iter().filter(|(id, _)| **id != self.id.0);

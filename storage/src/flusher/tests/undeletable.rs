@@ -20,12 +20,12 @@ use crate::wal::{WalConfig, recover};
 const REPLICA: ReplicaId = ReplicaId(1);
 
 #[derive(Debug)]
-struct Stubborn {
+struct UndeletableFile {
     disk: SimDisk,
     stays: PathBuf,
 }
 
-impl Disk for Stubborn {
+impl Disk for UndeletableFile {
     fn create(&self, path: &Path, capacity: u64) -> io::Result<Arc<dyn DiskFile>> {
         self.disk.create(path, capacity)
     }
@@ -92,7 +92,7 @@ fn a_file_that_cannot_be_removed_holds_up_nothing_and_is_not_forgotten() {
     let sim = SimDisk::new(1);
     let gone = FileId { replica: REPLICA, segment: SegmentId(1) };
     let stays = segment_path(gone);
-    let disk: Arc<dyn Disk> = Arc::new(Stubborn { disk: sim.clone(), stays: stays.clone() });
+    let disk: Arc<dyn Disk> = Arc::new(UndeletableFile { disk: sim.clone(), stays: stays.clone() });
     let queue = Arc::new(FlushQueue::default());
     let recovered = recover(disk.clone(), config()).unwrap();
     let mut flusher = Flusher::new(recovered, disk.clone(), queue.clone());

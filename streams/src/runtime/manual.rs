@@ -10,7 +10,7 @@ use crate::state::store::budget::StateBudget;
 
 impl Runtime {
     /// A runtime whose jobs get their turns from [`Runtime::give_turn`].
-    pub(crate) fn by_hand(budget: TaskBudget) -> Self {
+    pub(crate) fn manual(budget: TaskBudget) -> Self {
         let config = RuntimeConfig {
             threads: 0,
             niceness: 0,
@@ -21,8 +21,8 @@ impl Runtime {
         };
         let kept = StateBudget::new(config.state_memory_bytes, None).expect("there are no files");
         let state = Mutex::new(QueueState::default());
-        let (changed, neglected) = (Condvar::new(), Condvar::new());
-        let queue = Arc::new(Queue { config, kept, state, changed, neglected });
+        let (changed, starved) = (Condvar::new(), Condvar::new());
+        let queue = Arc::new(Queue { config, kept, state, changed, starved });
         Self { spawner: Spawner { queue }, threads: Vec::new() }
     }
 
@@ -46,13 +46,13 @@ impl Runtime {
         Ok(())
     }
 
-    /// Calls `look` for all jobs, in the order in which they were started.
-    pub(crate) fn look(&self, mut look: impl FnMut(&dyn Job)) {
+    /// Calls `visit` for all jobs, in the order in which they were started.
+    pub(crate) fn visit_jobs(&self, mut visit: impl FnMut(&dyn Job)) {
         let state = self.spawner.queue.state.lock();
         let mut jobs: Vec<_> = state.jobs.iter().collect();
         jobs.sort_unstable_by_key(|(id, _)| **id);
         for (_, slot) in jobs {
-            look(slot.job.as_ref());
+            visit(slot.job.as_ref());
         }
     }
 }
