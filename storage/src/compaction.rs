@@ -97,7 +97,7 @@ pub enum CompactionError {
     /// The log is damaged, or the disk has failed or is full.
     #[error(transparent)]
     Read(#[from] ReadError),
-    #[error("the compaction was ended")]
+    #[error("the compaction was canceled")]
     Ended,
 }
 
@@ -277,7 +277,7 @@ fn visit_segment(
             let position = cursor.at().position;
             let batch = cursor.whole(position, header.size())?;
             if !verify_crc(&batch) {
-                let reason = "a batch does not fit its checksum";
+                let reason = "a batch fails its checksum";
                 return Err(damaged(segment.header.id.segment, position, &reason).into());
             }
             if !visit(&header, &batch)? {

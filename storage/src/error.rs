@@ -92,9 +92,7 @@ pub enum ReadError {
         reason: String,
     },
     /// The producers of deleted batches are unknown, because every snapshot with them is missing or damaged.
-    #[error(
-        "no snapshot of the producers is left as of batch {0} or later, and those before are deleted"
-    )]
+    #[error("no producer snapshot exists for batch {0} or later, and earlier batches are deleted")]
     ProducersLost(LogIndex),
 }
 

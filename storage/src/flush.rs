@@ -86,7 +86,7 @@ impl Unwritten {
         let file = match segment.file() {
             Ok(file) => file,
             Err(error) => {
-                tracing::debug!(path = %segment.path().display(), %error, "a segment is not synced early");
+                tracing::debug!(path = %segment.path().display(), %error, "cannot open a segment to sync it early");
                 return Ok(None);
             }
         };

@@ -174,7 +174,7 @@ impl Flusher {
                 }
                 FlushItem::Spare(spare) => {
                     if let Err(error) = spare.make(&*self.disk) {
-                        tracing::debug!(%error, "the file of a next segment is not made ahead");
+                        tracing::debug!(%error, "cannot preallocate the next segment");
                     }
                 }
                 _ => {}
@@ -236,7 +236,7 @@ impl Flusher {
         match failure {
             Failure::Write(error) => FlushError::Write(error),
             Failure::Sync(error) => {
-                tracing::error!(%error, "a sync failed: the disk is given up");
+                tracing::error!(%error, "sync failed; taking the disk offline");
                 self.queue.poison();
                 FlushError::Poisoned
             }
@@ -266,7 +266,7 @@ impl Flusher {
         self.disk.keep_room().map_err(Failure::sync)?;
         // Files that cannot be removed now are removed later; the items are durable in any case.
         if let Err(error) = self.entries.remove(&*self.disk) {
-            tracing::warn!(%error, "a deleted file is still there");
+            tracing::warn!(%error, "cannot remove a deleted file");
         }
         Ok(Round { completed: plan.tickets.into_iter().collect(), stats })
     }
@@ -306,7 +306,7 @@ impl Flusher {
             let SideFileChange::Producers(newest) = side_file else { continue };
             match side_files::remove_needless(&*self.disk, newest) {
                 Err(Failure::Write(error)) => {
-                    tracing::warn!(replica = %newest.replica, %error, "old snapshots stay");
+                    tracing::warn!(replica = %newest.replica, %error, "cannot remove old producer snapshots");
                 }
                 done => done?,
             }

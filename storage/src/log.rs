@@ -454,7 +454,11 @@ impl PartitionLog {
     /// Saves that this replica may have lost an acknowledged tail, or that it was refilled.
     pub fn suspend_vote(&mut self, vote_suspended: Option<LostTail>) {
         if vote_suspended.is_none() {
-            best_effort(noted_end::forget(&*self.disk, &self.dir), "forgetting an end", &self.dir);
+            best_effort(
+                noted_end::forget(&*self.disk, &self.dir),
+                "remove the recorded log end",
+                &self.dir,
+            );
         }
         self.state.vote_suspended = vote_suspended.map(Box::new);
         self.save_state();
@@ -553,7 +557,7 @@ pub(crate) fn log_start_forgotten() -> bool {
 /// Logs a failure of an operation that can be repeated at any time.
 fn best_effort(result: io::Result<()>, what: &str, dir: &std::path::Path) {
     if let Err(error) = result {
-        tracing::warn!(dir = %dir.display(), %error, "{what} failed, it will be rebuilt");
+        tracing::warn!(dir = %dir.display(), %error, "cannot {what}");
     }
 }
 

@@ -116,7 +116,7 @@ pub enum RecoverError {
         reason: String,
     },
     /// The producers of deleted batches are unknown on this node. The replica must be replaced.
-    #[error("what was known of the producers of deleted records is damaged or missing")]
+    #[error("the producer state of deleted records is damaged or missing")]
     ProducersLost,
     /// A newer version wrote it.
     #[error("segment {segment}: {error}")]
@@ -309,7 +309,7 @@ impl Recovery<'_> {
                     // Its creation was not completed, or durable data is missing.
                     let is_named = self.state.durable.is_some_and(|at| at.segment == segment);
                     if is_named || self.known_to_set(segment) >= SEGMENT_HEADER_BYTES {
-                        return Err(damaged(segment, 0, "its header is gone"));
+                        return Err(damaged(segment, 0, "its header is missing"));
                     }
                     directory.leftovers.push(segment);
                 }
@@ -384,7 +384,7 @@ impl Recovery<'_> {
             self.report.scanned_bytes += scanned.bytes;
             let ends_here = limit.is_none_or(|limit| end.index != limit);
             if ends_here && end.position < durable {
-                let reason = scanned.bad.as_deref().unwrap_or("it ends before its durable place");
+                let reason = scanned.bad.as_deref().unwrap_or("it ends before its synced position");
                 return Err(damaged(id, end.position, reason));
             }
             if ends_here {
@@ -413,7 +413,7 @@ impl Recovery<'_> {
         // Its creation was durable, and everything before it too; only page-cache data may be lost.
         let created = dropped.iter().find(|id| self.durable(id.segment) > 0);
         if let Some(id) = created.filter(|_| self.must_have_all()) {
-            return Err(damaged(id.segment, 0, "what lies before it is gone"));
+            return Err(damaged(id.segment, 0, "the previous segment is missing"));
         }
         self.report.dropped_segments = dropped.len();
         Ok((log, torn, dropped))
@@ -432,7 +432,7 @@ impl Recovery<'_> {
             && next.base_offset == end.offset
             && next.epoch_before == end.epoch_before;
         if !joins && self.durable(next.id.segment) > 0 {
-            let reason = "it does not begin where the one before ends";
+            let reason = "it does not start where the previous segment ends";
             return Err(damaged(next.id.segment, 0, reason));
         }
         Ok(joins)
@@ -472,7 +472,7 @@ impl Recovery<'_> {
         let path = dir.join(index_file_name(header.id.segment));
         match side_file::write(&*self.disk, &path, &index.encode(header)) {
             Ok(file) => self.flush_items.push(FlushItem::Sync { file, dir }),
-            Err(error) => tracing::warn!(path = %path.display(), %error, "index not written"),
+            Err(error) => tracing::warn!(path = %path.display(), %error, "cannot write an index"),
         }
     }
 
@@ -559,7 +559,7 @@ impl Recovery<'_> {
         if self.state.durable.is_some()
             || self.state.vote.commit >= self.state.log_start.first_index
         {
-            return Err(damaged(last, 0, "every segment is gone"));
+            return Err(damaged(last, 0, "all segments are missing"));
         }
         let start = self.state.log_start;
         let at = BatchStart {
@@ -595,12 +595,12 @@ impl Recovery<'_> {
         check_last_batch(&segments)?;
         let epochs = epochs_of(&segments, first_index);
         if !epochs.agrees_with(&self.state.epochs, end.index) {
-            let reason = "the epochs of its indexes are not those of the row";
+            let reason = "the epochs in its indexes do not match the replica's state";
             return Err(damaged(segments[0].header.id.segment, 0, reason));
         }
         let committed = self.state.vote.commit.min(last).max(first_index.prev());
         if self.state.vote.commit > last {
-            let reason = "committed batches are gone";
+            let reason = "committed batches are missing";
             if !self.state.unsynced {
                 return Err(damaged(active.id.segment, end.position, reason));
             }

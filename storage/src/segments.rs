@@ -86,7 +86,7 @@ impl<'a> BatchCursor<'a> {
             && header.end_offset() == self.end.offset;
         if header.base_offset != offset || header.leader_epoch != epoch || (is_last && !ends_right)
         {
-            let reason = "the prefix of a batch is not what the index knows";
+            let reason = "the offset or epoch of a batch does not match the index";
             return Err(damaged(self.segment.header.id.segment, position, &reason));
         }
         Ok(Some(header))
@@ -182,7 +182,7 @@ pub(crate) fn read_batches(
         Some(visited) if batches.is_empty() => {
             let at = segments.partition_point(|segment| segment.header.base_index <= visited.index);
             let segment = segments[at.saturating_sub(1)].header.id.segment;
-            Err(damaged(segment, visited.position, &"a batch does not fit its checksum"))
+            Err(damaged(segment, visited.position, &"a batch fails its checksum"))
         }
         _ => Ok(batches),
     }

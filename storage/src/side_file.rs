@@ -89,8 +89,10 @@ pub(crate) fn read(disk: &dyn Disk, path: &Path, magic: Magic) -> io::Result<Opt
     };
     match parse(magic, &content(&*file)?) {
         Some((version, _)) if version != VERSION => {
-            let message =
-                format!("{} has format {version}, this program knows {VERSION}", path.display());
+            let message = format!(
+                "{} has format {version}; this program reads format {VERSION}",
+                path.display()
+            );
             Err(io::Error::new(io::ErrorKind::Unsupported, message))
         }
         parsed => Ok(parsed.map(|(_, body)| body)),

@@ -110,7 +110,7 @@ pub enum WalError {
     #[error("{} is missing", .0.display())]
     Missing(PathBuf),
     /// There are logs, but no write-ahead file contains a round.
-    #[error("the directory {WAL_DIR} holds nothing although there are logs")]
+    #[error("the directory {WAL_DIR} is empty, although there are logs")]
     Lost,
     /// Another version of this program has written a round.
     #[error("{}: {source}", path.display())]
@@ -249,7 +249,7 @@ impl Wal {
             match self.acquire() {
                 Ok(next) => self.next = Some(next),
                 Err(Failure::Write(error)) => {
-                    tracing::debug!(%error, "no next write-ahead file yet");
+                    tracing::debug!(%error, "cannot create the next write-ahead file");
                     return Ok(());
                 }
                 Err(error) => return Err(error),
@@ -261,7 +261,7 @@ impl Wal {
         if let Some(next) = &mut self.next
             && let Err(error) = next.fill(&*self.disk, until)
         {
-            tracing::debug!(%error, "the next write-ahead file is not filled");
+            tracing::debug!(%error, "cannot preallocate the next write-ahead file");
         }
         Ok(())
     }
@@ -286,7 +286,7 @@ impl Wal {
         if self.spare.is_none() {
             self.spare = Some(sequence);
         } else if let Err(error) = self.disk.remove(&wal_path(sequence)) {
-            tracing::debug!(%error, sequence, "a write-ahead file is left over");
+            tracing::debug!(%error, sequence, "cannot remove a write-ahead file");
         }
     }
 }

@@ -23,7 +23,7 @@ pub struct Malformed {
 
 /// There is no format with this name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("no format is called {0:?}; there are bytes, int32, int64, json, raw and utf8")]
+#[error("unknown format {0:?}; the formats are bytes, int32, int64, json, raw and utf8")]
 pub struct UnknownFormat(pub &'static str);
 
 /// How to read the bytes of a key or a value.
@@ -131,7 +131,7 @@ pub fn nullable<F: Format>(format: F) -> Nullable<F> {
 }
 
 fn present<'a>(bytes: Option<&'a [u8]>, expected: &'static str) -> Result<&'a [u8], Malformed> {
-    bytes.ok_or(Malformed { expected, reason: "there is none" })
+    bytes.ok_or(Malformed { expected, reason: "found null" })
 }
 
 fn array<const N: usize>(
@@ -139,7 +139,7 @@ fn array<const N: usize>(
     expected: &'static str,
 ) -> Result<[u8; N], Malformed> {
     let bytes = present(bytes, expected)?;
-    bytes.try_into().map_err(|_| Malformed { expected, reason: "the length is another" })
+    bytes.try_into().map_err(|_| Malformed { expected, reason: "wrong length" })
 }
 
 impl Format for Raw {
@@ -286,7 +286,7 @@ mod tests {
     fn views_are_the_bytes_or_say_why_not() {
         assert_eq!(raw().view(None), Ok(None));
         assert_eq!(bytes().view(Some(b"ab")), Ok(&b"ab"[..]));
-        assert_eq!(bytes().view(None).unwrap_err().to_string(), "bytes expected: there is none");
+        assert_eq!(bytes().view(None).unwrap_err().to_string(), "bytes expected: found null");
         assert_eq!(utf8().view(Some("žluť".as_bytes())), Ok("žluť"));
         assert!(utf8().view(Some(&[0xff])).is_err());
         assert_eq!(int32().view(Some(&[0, 0, 1, 0])), Ok(256));

@@ -222,7 +222,7 @@ pub enum Role {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AppendError {
     /// The leader epoch or the producer epoch is over.
-    #[error("the epoch is over")]
+    #[error("the epoch has ended")]
     Fenced,
     /// The batch does not follow the producer's last one: it is a duplicate, or there is a gap before it.
     #[error("the producer's last sequence is {last}")]
@@ -231,10 +231,10 @@ pub enum AppendError {
         last: Sequence,
     },
     /// The disk is full. Retry later.
-    #[error("the disk has no room")]
+    #[error("the disk is full")]
     Full,
     /// Another node leads the partition, or none does. Retry there.
-    #[error("the leader is elsewhere")]
+    #[error("this node is not the leader")]
     Elsewhere(Option<NodeId>),
     /// The topic does not accept this batch.
     #[error("{0:?}")]

@@ -43,7 +43,7 @@ pub enum PatternError {
     )]
     NoEnd,
     /// `times` is less than one.
-    #[error("`times` is to be one or more; what may be missing is `optional`")]
+    #[error("`times` must be at least 1; use `optional` for a part that may be missing")]
     Times,
     /// There are no parts.
     #[error("`one_of` and `in_any_order` need a part")]
@@ -52,13 +52,13 @@ pub enum PatternError {
     #[error("`in_any_order` takes four parts at most")]
     AnyOrder,
     /// It expands to too many steps.
-    #[error("it is too large: each turn of a `times` counts")]
+    #[error("it is too large: each repetition of `times` counts")]
     TooLarge,
     /// No step has this name.
-    #[error("`after_match` names {0:?}, which is no step")]
+    #[error("`after_match` names {0:?}, which is not a step")]
     NoStep(String),
     /// An option of the whole pattern was set on a part of it.
-    #[error("`within`, `after_match` and `most` are said of the whole pattern: write them last")]
+    #[error("`within`, `after_match` and `most` apply to the whole pattern: write them last")]
     OfPart,
 }
 

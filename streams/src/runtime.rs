@@ -279,7 +279,7 @@ impl Spawner {
         let niceness = self.queue.config.niceness;
         let thread = thread::Builder::new().name("streams-sink".into()).spawn(move || {
             if let Err(error) = unix::set_niceness(niceness) {
-                tracing::warn!(%error, "a stream thread keeps the priority of the others");
+                tracing::warn!(%error, "cannot set the priority of a stream thread");
             }
             work();
         });
@@ -358,7 +358,7 @@ impl Queue {
     /// Runs one thread: gives turns until the runtime ends, or until enough other threads are free.
     fn run(self: Arc<Self>) {
         if let Err(error) = unix::set_niceness(self.config.niceness) {
-            tracing::warn!(%error, "a stream thread keeps the priority of the others");
+            tracing::warn!(%error, "cannot set the priority of a stream thread");
         }
         let mut due = Duration::ZERO;
         let mut state = self.state.lock();
@@ -392,7 +392,7 @@ impl Queue {
         let job = &mut slot.job;
         let turn =
             catch_unwind(AssertUnwindSafe(|| job.turn(now(), &waker))).unwrap_or_else(|_| {
-                tracing::error!("a job of the stream runtime panicked and is given up");
+                tracing::error!("a job of the stream runtime panicked and is dropped");
                 Turn::Done
             });
         if turn == Turn::Done {
@@ -448,7 +448,7 @@ impl Queue {
                         others.retain(|thread| !thread.is_finished());
                         others.push(thread);
                     }
-                    Err(error) => tracing::warn!(%error, "no thread for pipelines that wait"),
+                    Err(error) => tracing::warn!(%error, "cannot start another stream thread"),
                 }
             }
         }

@@ -387,7 +387,7 @@ impl StreamTask {
         let (offset, timestamp, headers) = (Offset::NONE, outputs.time, Headers::default());
         let record = RawRecord { source, offset, timestamp, key: Some(key), value: None, headers };
         if let Err(cause) = outputs.write(output, &record) {
-            tracing::warn!(%source, %cause, "a deleted key stays in a global table");
+            tracing::warn!(%source, %cause, "cannot remove a deleted key from a global table");
         }
     }
 

@@ -332,7 +332,7 @@ impl Client {
     }
 
     pub(super) fn silence(&self, what: &str) -> ClientError {
-        ClientError::Missing(format!("{} said nothing about {what}", self.bootstrap()))
+        ClientError::Missing(format!("the response of {} omits {what}", self.bootstrap()))
     }
 }
 

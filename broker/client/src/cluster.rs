@@ -63,8 +63,8 @@ impl Client {
                 Some(controller) => break controller,
                 None if Instant::now() < deadline => tokio::time::sleep(CONTROLLER_PAUSE).await,
                 None => {
-                    let missing = "the cluster has no controller: most of its nodes must be there. On \
-                                   each that is, `vltava health` says who is missing";
+                    let missing = "the cluster has no controller: a majority of its nodes must be running. On \
+                                   any running node, `vltava health` lists the missing ones";
                     return Err(ClientError::Missing(missing.to_owned()));
                 }
             }
@@ -177,7 +177,9 @@ impl Client {
         let results = response.replica_election_results.iter();
         let mut results = results.flat_map(|topic| &topic.partition_result);
         let Some(result) = results.next() else {
-            return Err(ClientError::Missing("no answer for the metadata".to_owned()));
+            return Err(ClientError::Missing(
+                "the response omits the metadata partition".to_owned(),
+            ));
         };
         if result.error_code == ErrorCode::ElectionNotNeeded.code() {
             return Ok(false);

@@ -307,7 +307,7 @@ fn explained(error: io::Error) -> io::Error {
     let hint = match cause {
         Some(rustls::Error::InvalidMessage(_)) => "this port does not use TLS",
         Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-            "ssl.truststore.location does not have the authority of this broker"
+            "ssl.truststore.location lacks the certificate authority of this broker"
         }
         _ if error.kind() == io::ErrorKind::UnexpectedEof => {
             "the port was closed: it does not use TLS, or refuses this client"

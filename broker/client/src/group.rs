@@ -204,7 +204,7 @@ impl Client {
                 response.results.first().map_or(0, |result| result.error_code)
             })
             .await?;
-        let silent = || ClientError::Missing(format!("nothing was said about group {group}"));
+        let silent = || ClientError::Missing(format!("the response omits group {group}"));
         let result = response.results.first().ok_or_else(silent)?;
         ClientError::check(|| format!("group {group}"), result.error_code, None)
     }

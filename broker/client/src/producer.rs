@@ -117,7 +117,7 @@ impl Client {
             }
         };
         let mut answers = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-        let silent = || ClientError::Missing("the broker said nothing about a batch".to_owned());
+        let silent = || ClientError::Missing("the response omits a batch".to_owned());
         let answer = answers.next().ok_or_else(silent)?;
         let what = || format!("{}-{partition}", topic.name);
         ClientError::check(what, answer.error_code, answer.error_message.as_ref())?;

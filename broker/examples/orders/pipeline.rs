@@ -123,7 +123,7 @@ fn check(order: Option<&[u8]>) -> Result<Json<'_>, Reject> {
     let order = Json::checked(order).map_err(|error| Reject::new(error.to_string()))?;
     let text = |name: &str| {
         let field = order.get(name).ok_or_else(|| Reject::new(format!("{name} is missing")))?;
-        field.as_str().ok_or_else(|| Reject::new(format!("{name} is no text")))
+        field.as_str().ok_or_else(|| Reject::new(format!("{name} is not a string")))
     };
     let card = text("card")?;
     if card.len() != CARD_DIGITS || !card.bytes().all(|digit| digit.is_ascii_digit()) {

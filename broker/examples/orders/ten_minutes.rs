@@ -122,7 +122,7 @@ fn an_order_is_refused_with_a_reason_and_without_its_card() {
     };
     let mut driver = driver();
     for (order, reason) in [
-        (order(|order| order["card"] = 4111.into()), "card is no text"),
+        (order(|order| order["card"] = 4111.into()), "card is not a string"),
         (order(|order| order["card"] = "4111".into()), "card is no card number"),
         (order(|order| order["items"] = Value::Array(Vec::new())), "there are no items"),
         (

@@ -104,7 +104,7 @@ pub enum CodecError {
     #[error("membership change of {0} bytes is too long")]
     ConfChangeLength(u32),
     /// Bytes that belong to no head.
-    #[error("{0} bytes of the frame belong to nothing")]
+    #[error("{0} unexpected bytes at the end of the frame")]
     Excess(usize),
 }
 

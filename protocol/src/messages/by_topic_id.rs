@@ -129,17 +129,17 @@ fn length(body: &mut Bytes) -> Read<Option<usize>> {
 pub(super) fn nullable_text(body: &mut Bytes) -> Read<Option<StrBytes>> {
     let Some(length) = length(body)? else { return Ok(None) };
     if length > i16::MAX as usize {
-        return Err(Malformed("a text is too long"));
+        return Err(Malformed("a string is too long"));
     }
     if length > body.len() {
         return Err(SHORT);
     }
     let text = StrBytes::try_from(body.split_to(length));
-    text.map(Some).map_err(|_| Malformed("a text is not UTF-8"))
+    text.map(Some).map_err(|_| Malformed("a string is not UTF-8"))
 }
 
 fn text(body: &mut Bytes) -> Read<StrBytes> {
-    nullable_text(body)?.ok_or(Malformed("a text is null that must not be"))
+    nullable_text(body)?.ok_or(Malformed("a non-nullable string is null"))
 }
 
 /// Reserves no memory in advance, because the count may be hostile.
@@ -156,7 +156,7 @@ fn nullable_array<T>(
 }
 
 fn array<T>(body: &mut Bytes, element: impl FnMut(&mut Bytes) -> Read<T>) -> Read<Vec<T>> {
-    nullable_array(body, element)?.ok_or(Malformed("an array is null that must not be"))
+    nullable_array(body, element)?.ok_or(Malformed("a non-nullable array is null"))
 }
 
 /// Skips tagged fields: neither request defines any.

@@ -68,7 +68,7 @@ pub enum ControlError {
     #[error(transparent)]
     Record(#[from] RecordError),
     /// It is a data batch, or a marker instead of an internal batch, or vice versa.
-    #[error("not the expected sort of control batch")]
+    #[error("unexpected kind of control batch")]
     Sort,
     /// The key or the value of a marker is too short, or its version or type is unknown.
     #[error("malformed transaction marker")]

@@ -202,7 +202,11 @@ pub(crate) fn open_segment(
         let mut index = SegmentIndex::new(&header, interval_bytes);
         scan_compacted(&mut index, &file, end_position, &set.epochs)?;
         if !is_right(&index) {
-            return Err(damaged(id.segment, end_position, &"it does not end as its list says"));
+            return Err(damaged(
+                id.segment,
+                end_position,
+                &"its end does not match the list of compacted segments",
+            ));
         }
         side_file::write(&**disk, &index_path, &index.encode(&header))?.sync()?;
         index

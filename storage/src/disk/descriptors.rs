@@ -168,7 +168,7 @@ impl Descriptors {
             }
         }
         if self.has_failed.load(Ordering::Relaxed) {
-            return Err(io::Error::other("a file could not be synced to be closed"));
+            return Err(io::Error::other("cannot sync a file before closing it"));
         }
         Ok(())
     }

@@ -83,7 +83,7 @@ impl Reserve {
         }
         *is_kept = true;
         if self.is_short.swap(false, Ordering::Relaxed) {
-            tracing::info!("there is space on the disk again");
+            tracing::info!("the disk has free space again");
         }
         Ok(())
     }

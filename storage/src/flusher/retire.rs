@@ -75,7 +75,7 @@ impl Flusher {
             && let Err(error) = self.entries.remove(&*self.disk)
         {
             // A file that cannot be removed must not delay anything else.
-            tracing::debug!(%error, "a deleted file is still there, and is recorded again");
+            tracing::debug!(%error, "cannot remove a deleted file; recording its deletion again");
         }
         while syncs > 0
             && self.entries.sync_changed(&*self.disk, sequence).map_err(Failure::sync)?

@@ -31,7 +31,7 @@ pub(crate) fn apply(disk: &dyn Disk, side_file: &SideFileChange) -> Option<Arc<d
         }
     };
     done.unwrap_or_else(|error| {
-        tracing::warn!(replica = %side_file.replica(), %error, "a file beside a log is not written");
+        tracing::warn!(replica = %side_file.replica(), %error, "cannot write an index or a producer snapshot");
         None
     })
 }

@@ -102,7 +102,7 @@ fn begin_segment(
     if let Err(error) = file.write_at(0, &[IoSlice::new(&header.encode())]) {
         // The id is used up. Recovery ignores a segment without a complete header. If the header is complete,
         // the log must make sure that this segment never counts before it continues.
-        super::best_effort(disk.remove(&path), "removal of a failed segment", &path);
+        super::best_effort(disk.remove(&path), "remove a failed segment", &path);
         return Err(error);
     }
     let file = Arc::new(SegmentFile { id, path, file });

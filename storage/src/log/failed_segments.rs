@@ -33,7 +33,7 @@ impl FailedSegments {
         self.removed = true;
         self.stray = Some(id);
         if let Err(error) = self.clear_away(disk) {
-            tracing::warn!(segment = %id.segment, %error, "a failed segment is still there");
+            tracing::warn!(segment = %id.segment, %error, "cannot remove a failed segment");
         }
     }
 

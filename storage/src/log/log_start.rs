@@ -71,7 +71,7 @@ impl PartitionLog {
         // without one the segments are kept.
         let floor = self.segments[gone].header.base_index.prev();
         if let Err(error) = self.keep_producers(floor) {
-            tracing::warn!(dir = %self.dir.display(), %error, "deleted segments cannot go yet");
+            tracing::warn!(dir = %self.dir.display(), %error, "cannot write a producer snapshot; keeping the deleted segments");
             // On a full disk, removing these files makes room for it; they would be deleted with their
             // segments anyway.
             for segment in &self.segments[..gone] {
@@ -108,7 +108,7 @@ impl PartitionLog {
         let deleted = self.end_offset() <= self.state.log_start.offset;
         if has_records && deleted && self.unpublished.is_empty() && self.failed_write.is_none() {
             let started = self.start_segment(self.tail, 0);
-            best_effort(started, "leaving a deleted segment", &self.dir);
+            best_effort(started, "roll a segment whose records are all deleted", &self.dir);
             self.publish_view();
         }
     }

@@ -34,7 +34,7 @@ pub(super) fn check_last_batch(segments: &[Arc<Segment>]) -> Result<(), RecoverE
     if let Some((position, size)) = last
         && !verify_crc(&cursor.whole(position, size)?)
     {
-        return Err(damaged(id, position, "the last batch does not fit its checksum"));
+        return Err(damaged(id, position, "the last batch fails its checksum"));
     }
     Ok(())
 }

@@ -71,7 +71,7 @@ fn next_batch(
     }
     let bytes = walker.whole(at.position, header.size())?;
     if !verify_crc(&bytes) {
-        return Ok(Err("a batch does not fit its checksum".into()));
+        return Ok(Err("a batch fails its checksum".into()));
     }
     Ok(match Control::of(at.index, &header, &bytes) {
         Ok(control) => Ok((header, control)),

@@ -38,7 +38,7 @@ pub enum InstallError {
         committed: LogIndex,
     },
     /// The chunk was not requested.
-    #[error("a chunk of segment {base_index} at {position} was not asked for")]
+    #[error("a chunk of segment {base_index} at {position} was not requested")]
     Chunk {
         /// The segment.
         base_index: LogIndex,
@@ -46,7 +46,7 @@ pub enum InstallError {
         position: u64,
     },
     /// The received bytes do not match the manifest.
-    #[error("segment {base_index} is not as described, at {position}: {reason}")]
+    #[error("segment {base_index} does not match the manifest at {position}: {reason}")]
     Damaged {
         /// The segment.
         base_index: LogIndex,
@@ -216,7 +216,7 @@ impl SnapshotInstall {
         (checked.active, checked.created) = (made.file, made.item);
         if let Err(error) = self.disk.remove(&old) {
             // This is an empty segment that a newer one replaces.
-            tracing::debug!(path = %old.display(), %error, "it goes at the next start");
+            tracing::debug!(path = %old.display(), %error, "cannot remove an empty segment; the next start removes it");
         }
         Ok(())
     }
@@ -230,7 +230,7 @@ impl SnapshotInstall {
             for name in [crate::paths::segment_file_name(segment), index_file_name(segment)] {
                 match self.disk.remove(&self.dir.join(name)) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                        tracing::warn!(%error, "a part of a snapshot was not removed");
+                        tracing::warn!(%error, "cannot remove a file of an incomplete snapshot");
                     }
                     _ => {}
                 }

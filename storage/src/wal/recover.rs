@@ -267,7 +267,7 @@ impl FileSet {
         let dir = Path::new(WAL_DIR);
         disk.sync_dir(dir).map_err(WalError::io("sync", dir))?;
         if let Err(error) = current.fill(&*disk, config.first_file_bytes) {
-            tracing::debug!(%error, "the first write-ahead file is not filled");
+            tracing::debug!(%error, "cannot preallocate the first write-ahead file");
         }
         let mut wal = Wal {
             disk,
@@ -503,7 +503,7 @@ impl<'a> Redo<'a> {
     fn doubt(&mut self, replica: ReplicaId) -> Result<(), WalError> {
         let dir = replica_dir(replica);
         let is_new = noted_end::note(self.disk, &dir, noted_end::UNKNOWN);
-        if is_new.map_err(WalError::io("note the end of", &dir))? {
+        if is_new.map_err(WalError::io("record the end of", &dir))? {
             self.in_doubt.insert(replica);
         }
         Ok(())

@@ -153,7 +153,7 @@ impl Schema {
         let table = &mapping.table;
         let known: Vec<&str> = self.types.keys().map(String::as_str).collect();
         if let Some(statement) = mapping.missing(&known, rows, &TYPES, quoted) {
-            return Err(to_run(&format!("{table} has no place for the records"), &statement));
+            return Err(to_run(&format!("{table} lacks columns for the records"), &statement));
         }
         if !self.unique.contains(&mapping.key.to_lowercase()) {
             let statement =
@@ -162,7 +162,7 @@ impl Schema {
         }
         if !self.engine.eq_ignore_ascii_case("innodb") {
             let statement = format!("ALTER TABLE {} ENGINE = InnoDB", quoted(table));
-            return Err(to_run(&format!("{table} knows no transactions"), &statement));
+            return Err(to_run(&format!("{table} does not support transactions"), &statement));
         }
         Ok(())
     }
@@ -342,7 +342,7 @@ fn quoted(name: &str) -> String {
 fn no_positions(error: mysql::Error) -> SinkError {
     match &error {
         mysql::Error::MySqlError(found) if found.state == "42S02" => {
-            to_run("there is no table for the positions", POSITIONS)
+            to_run("the table vltava_positions does not exist", POSITIONS)
         }
         _ => self::error(error),
     }

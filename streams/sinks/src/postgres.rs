@@ -239,7 +239,7 @@ impl SinkConnection for Connection {
         if !changes.rows.is_empty() || !changes.deleted.is_empty() {
             let known: Vec<&str> = self.types.keys().map(String::as_str).collect();
             if let Some(statement) = mapping.missing(&known, &changes.rows, &TYPES, quoted) {
-                let what = format!("{} has no place for the records", mapping.table);
+                let what = format!("{} lacks columns for the records", mapping.table);
                 return Err(to_run(&what, &statement));
             }
         }
@@ -344,7 +344,7 @@ impl Failure {
 
 fn no_positions(error: Failure) -> SinkError {
     match error.code() {
-        "42P01" => to_run("there is no table for the positions", POSITIONS),
+        "42P01" => to_run("the table vltava_positions does not exist", POSITIONS),
         _ => self::error(error),
     }
 }
@@ -358,7 +358,7 @@ fn with_cause(error: &Error) -> String {
 #[allow(clippy::needless_pass_by_value)] // For `map_err`.
 fn error(failure: Failure) -> SinkError {
     let text = match &failure {
-        Failure::Timeout => "the server does not answer".to_owned(),
+        Failure::Timeout => "the server does not respond".to_owned(),
         Failure::Server(error) => match error.as_db_error() {
             Some(told) => format!("{} ({})", told.message(), told.code().code()),
             None => with_cause(error),

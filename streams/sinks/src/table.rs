@@ -163,7 +163,8 @@ impl Mapping {
     /// Under what its position is kept: that of another table is another one.
     pub(crate) fn position_key(&self, source: &SinkSource<'_>) -> Result<String, SinkError> {
         let key = format!("{}/{}", source.sink, self.table);
-        let unknown = |name| SinkError::Stop(format!("the program names no column {name} before"));
+        let unknown =
+            |name| SinkError::Stop(format!("column {name} is used before the program declares it"));
         self.unknown.as_ref().map_or(Ok(key), |name| Err(unknown(name)))
     }
 
@@ -274,7 +275,7 @@ impl Row<'_> {
 
 /// Somebody is to run a statement.
 pub(crate) fn to_run(what: &str, statement: &str) -> SinkError {
-    SinkError::Stop(format!("{what}. To be run there: {statement};"))
+    SinkError::Stop(format!("{what}. Run this in the database: {statement};"))
 }
 
 pub(crate) fn refused(offset: Offset, reason: &str) -> SinkError {

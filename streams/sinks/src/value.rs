@@ -47,7 +47,7 @@ pub(crate) fn text_in<'a>(
     match kind {
         Kind::Integer => match whole(&text) {
             Some(Ok(whole)) => Ok(whole.into()),
-            Some(Err(())) => refused("is no whole number"),
+            Some(Err(())) => refused("is not an integer"),
             None => Ok(text),
         },
         Kind::Date | Kind::Timestamp => {
@@ -62,7 +62,7 @@ pub(crate) fn text_in<'a>(
                 _ => parse(&text),
             };
             let Some(shown) = micros.and_then(show) else {
-                return refused("is no time such as 2024-04-05T10:00:00Z");
+                return refused("is not a time such as 2024-04-05T10:00:00Z");
             };
             match (kind, shown.split_once(' ')) {
                 (Kind::Date, Some((day, "00:00:00.000000"))) => Ok(day.to_owned().into()),
@@ -70,11 +70,13 @@ pub(crate) fn text_in<'a>(
                 _ => Ok(shown.into()),
             }
         }
-        Kind::TimeOfDay if time_of_day(&text).is_none() => refused("is no time such as 10:00:00"),
+        Kind::TimeOfDay if time_of_day(&text).is_none() => {
+            refused("is not a time such as 10:00:00")
+        }
         Kind::OneOf(texts)
             if number(&text, 0..=i64::MAX).is_some() && !texts.contains(&text.to_string()) =>
         {
-            refused("is none of the column's values")
+            refused("is not one of the column's values")
         }
         Kind::List(items) if cell.text().starts_with('[') => {
             list(cell, items, unit).map(Cow::Owned)

@@ -52,7 +52,7 @@ impl Format for AnyFormat {
             "json" => json().view(data).map(AnyView::Json),
             "raw" => raw().view(data).map(|data| data.map_or(AnyView::Null, AnyView::Bytes)),
             "utf8" => utf8().view(data).map(AnyView::Text),
-            _ => Err(Malformed { expected: "a known format", reason: "it has another name" }),
+            _ => Err(Malformed { expected: "a known format", reason: "unknown format name" }),
         }
     }
 

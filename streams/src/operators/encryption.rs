@@ -127,18 +127,18 @@ impl Keys {
         // Everything must parse, names too: what does not parse would be dropped silently.
         object
             .parse::<BTreeMap<String, LazyValue<'_>>>()
-            .map_err(|_| Reject::new("it is no object that can be read"))?;
+            .map_err(|_| Reject::new("it is not a valid JSON object"))?;
         let mut missing = fields.to_vec();
         let mut separator = "{";
         for (name, value) in object.fields() {
             // A second field of the same name would stay in plain text.
             let known = fields.contains(&&*name);
             if known && !missing.contains(&&*name) {
-                return Err(Reject::new(format!("{name} is there twice")));
+                return Err(Reject::new(format!("{name} occurs twice")));
             }
             missing.retain(|field| *field != &*name);
             if name.strip_suffix("_token").is_some_and(|field| fields.contains(&field)) {
-                return Err(Reject::new(format!("{name} is not for others to say")));
+                return Err(Reject::new(format!("{name} is reserved for the token")));
             }
             out.text(separator);
             out.json(&name);
@@ -148,7 +148,8 @@ impl Keys {
                 out.text(value.text());
                 continue;
             }
-            let text = value.as_str().ok_or_else(|| Reject::new(format!("{name} is no text")))?;
+            let text =
+                value.as_str().ok_or_else(|| Reject::new(format!("{name} is not a string")))?;
             out.json(&self.seal(&name, &text));
             out.text(",");
             out.json(&format!("{name}_token"));
@@ -286,11 +287,11 @@ mod tests {
         let open = format!(r#"{{"id":7,"card":"4\"1","card_token":"{token}","more":[1, 2]}}"#);
         assert_eq!(keys.reveal(&sealed), open);
         for (object, reason) in [
-            (r#"{"card":4111}"#, "card is no text"),
+            (r#"{"card":4111}"#, "card is not a string"),
             (r#"{"id":1}"#, "card is missing"),
-            (r#"{"card":"1","card":"2"}"#, "card is there twice"),
-            (r#"{"card":"1","card_token":"2"}"#, "card_token is not for others to say"),
-            ("[1]", "it is no object that can be read"),
+            (r#"{"card":"1","card":"2"}"#, "card occurs twice"),
+            (r#"{"card":"1","card_token":"2"}"#, "card_token is reserved for the token"),
+            ("[1]", "it is not a valid JSON object"),
         ] {
             assert_eq!(seal(object).unwrap_err().reason(), reason, "{object}");
         }

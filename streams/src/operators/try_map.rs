@@ -42,7 +42,7 @@ impl<C: Chain> Stream<C> {
 }
 
 /// A stream whose records may be rejected. See [`Stream::try_map`].
-#[must_use = "say with `rejects_to` or `drop_rejects` what becomes of the rejected records"]
+#[must_use = "handle the rejected records with `rejects_to` or `drop_rejects`"]
 #[derive(Debug)]
 pub struct Tried<C: Chain, V, F> {
     stream: Stream<C>,

@@ -30,7 +30,7 @@ impl<C: Chain> Stream<C> {
 }
 
 /// A stream in windows. See [`Stream::window`].
-#[must_use = "say with `aggregate` or `count` what becomes of the windows"]
+#[must_use = "reduce the windows with `aggregate` or `count`"]
 #[derive(Debug)]
 pub struct Windowed<C: Chain, W> {
     pub(super) stream: Stream<C>,

@@ -253,7 +253,7 @@ impl TaskExecutor {
     fn begin_again(&mut self) {
         let (source, position) = (&self.status.tp, self.status.committable());
         let from = position.offset;
-        tracing::info!(pipeline = self.pipeline.name(), %source, %from, "the task begins again");
+        tracing::info!(pipeline = self.pipeline.name(), %source, %from, "restarting the task");
         let task = new_task(&self.pipeline, &self.status);
         let former = std::mem::replace(&mut self.task, task);
         OutputTopics::copy_known(&self.pipeline, &former, &mut self.task);
@@ -293,7 +293,7 @@ impl TaskExecutor {
         }
         let exists = access.topic(&tp.topic).is_some_and(|topic| tp.partition.0 < topic.partitions);
         if !exists {
-            tracing::warn!(pipeline = self.pipeline.name(), %tp, "an output partition is gone");
+            tracing::warn!(pipeline = self.pipeline.name(), %tp, "an output partition no longer exists");
             self.begin_again();
         }
         Err(Pause::Retry)

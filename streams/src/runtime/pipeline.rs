@@ -54,7 +54,7 @@ pub enum RunError {
     #[error(transparent)]
     Build(#[from] BuildError),
     /// A source topic does not exist, and the node does not create it.
-    #[error("topic {topic} of node {node:?}, made at {site}, does not exist")]
+    #[error("topic {topic} of node {node:?}, defined at {site}, does not exist")]
     MissingSource {
         /// The topic.
         topic: TopicName,
@@ -109,7 +109,7 @@ pub enum RunError {
     #[error("partition {0} has no replica on this node")]
     NotHere(TopicPartition),
     /// Another pipeline with this name is running, or the node is stopping.
-    #[error("a pipeline called {0:?} runs already, or the node is stopping")]
+    #[error("a pipeline called {0:?} is already running, or the node is stopping")]
     NotNow(String),
     /// The node cannot start its stream threads.
     #[error("cannot start the stream threads: {0}")]

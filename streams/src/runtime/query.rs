@@ -63,7 +63,7 @@ pub enum QueryError {
     #[error("{0}")]
     Refused(String),
     /// No task has answered in time, here or on another node.
-    #[error("the task with this store does not answer now")]
+    #[error("the task with this store did not respond in time")]
     Unanswered,
 }
 

@@ -84,7 +84,7 @@ impl TaskManager {
                 tracing::warn!(
                     pipeline = program.name(),
                     ?code,
-                    "a new partition has to wait for its task"
+                    "cannot add a changelog partition for a new input partition"
                 );
                 return Err(Turn::WaitUntil(now + RETRY));
             }
@@ -215,7 +215,7 @@ impl TaskManager {
             };
             let (pipeline, source) = (self.pipeline.name(), &partition.tp);
             let from = task.committable_offset();
-            tracing::info!(pipeline, %source, %from, "a new partition gets a task");
+            tracing::info!(pipeline, %source, %from, "starting a task for a new partition");
             self.pipeline.add_task(task.clone());
             start_task(&self.pipeline, task, &self.threads);
         }
@@ -276,7 +276,7 @@ pub(crate) fn start_task(pipeline: &Arc<Shared>, status: Arc<TaskStatus>, thread
             }
             let (source, name) = (&status.tp, pipeline.name());
             status.stop(&keys_have_moved(name));
-            tracing::error!(pipeline = name, %source, "a partition has no log for its task");
+            tracing::error!(pipeline = name, %source, "cannot start a task: its partition has no changelog");
             return;
         };
         Box::new(executor)
@@ -289,7 +289,7 @@ pub(crate) fn start_task(pipeline: &Arc<Shared>, status: Arc<TaskStatus>, thread
 /// Why a new partition has no task.
 fn keys_have_moved(pipeline: &str) -> String {
     format!(
-        "its topic has got more partitions, so keys have moved away from their state: put `repartition` behind its \
+        "its topic has more partitions now, so keys have moved away from their state: put `repartition` after its \
          stream, and start over with `vltava pipeline reset {pipeline} --to-earliest`"
     )
 }

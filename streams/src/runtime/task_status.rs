@@ -177,7 +177,7 @@ impl TaskStatus {
         let source = &self.tp;
         tracing::error!(
             pipeline, %source, %from, %to,
-            "the log has lost records that were read: the task goes on where it ended"
+            "the log has lost records that were read: the task continues at the new end"
         );
         self.lost_after_reading.add(from, to);
     }

@@ -143,7 +143,7 @@ pub(crate) fn forget(
     let Some(StoredSchema { shape, .. }) = known.get(name) else { return Ok(false) };
     if wanted.here.get(name).is_some_and(|wanted| is_same(shape, wanted)) {
         return Err(format!(
-            "{} works with {name:?}: `vltava pipeline reset` has it forget all",
+            "{} uses {name:?}: `vltava pipeline reset` deletes all of its state",
             wanted.pipeline
         ));
     }
@@ -156,7 +156,7 @@ pub(crate) fn forget(
 fn known(rows: &StateStore) -> Result<BTreeMap<String, StoredSchema>, String> {
     let Some(row) = rows.get(SCHEMAS) else { return Ok(BTreeMap::new()) };
     serde_json::from_slice(row)
-        .map_err(|_| "what it keeps was written by another version of Vltava".to_owned())
+        .map_err(|_| "its state was written by another version of Vltava".to_owned())
 }
 
 fn write(rows: &mut StateStore, known: &BTreeMap<String, StoredSchema>) {

@@ -151,7 +151,7 @@ pub(crate) fn warn_of_scattered(pipeline: &str, nodes: &[ProcessorNode], meters:
         tracing::warn!(
             pipeline,
             node,
-            "equal keys lie in several partitions: the producers have different partitioners"
+            "equal keys are in several partitions: the producers have different partitioners"
         );
     }
     at.is_some()

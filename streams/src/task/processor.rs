@@ -72,25 +72,25 @@ pub struct Fault {
 pub enum FaultCause {
     #[error(transparent)]
     Malformed(#[from] Malformed),
-    #[error("it is meant for a topic with an impossible name")]
+    #[error("its output topic has an invalid name")]
     TopicName,
     #[error("its task writes to too many topics already")]
     TopicCount,
-    #[error("the topic takes no record that is so large")]
+    #[error("it is too large for its output topic")]
     TooLarge,
-    #[error("more than 32 MiB are made of it")]
+    #[error("its outputs exceed 32 MiB")]
     TooMuch,
-    #[error("it has no key, by which something is to be kept")]
+    #[error("it has no key, but the operator has state by key")]
     NoKey,
     #[error(
         "its key is in another partition than Kafka's default partitioner puts it in, and would not meet \
          those that `group_by` has placed: have its producer use `partitioner=murmur2_random`, or put \
-         `repartition` behind its stream"
+         `repartition` after its stream"
     )]
     Elsewhere,
-    #[error("it is too large to be kept by a pattern: `keep` says what is needed of it")]
+    #[error("it is too large to be kept by a pattern: use `keep` to store only the needed part")]
     TooLargeToKeep,
-    #[error("the process has crashed twice while it did this")]
+    #[error("the process has crashed twice while processing it")]
     Crashed,
     #[error("a closure has panicked")]
     Panicked,
@@ -375,10 +375,10 @@ pub enum Stop {
         reason: String,
     },
     /// A batch of the log is corrupt.
-    #[error("a batch of the log cannot be read: {0}")]
+    #[error("cannot read a batch of the log: {0}")]
     Batch(RecordError),
     /// A batch of the log cannot be decompressed.
-    #[error("a batch of the log cannot be decompressed: {0}")]
+    #[error("cannot decompress a batch of the log: {0}")]
     Compressed(String),
 }
 

@@ -20,7 +20,7 @@ use crate::topology::stream::Stream;
 #[derive(Clone, thiserror::Error)]
 pub enum BuildError {
     /// Two nodes have the same name or the same store.
-    #[error("two nodes are called {name:?}: one made at {first}, one at {second}")]
+    #[error("two nodes are called {name:?}: one defined at {first}, one at {second}")]
     Duplicate {
         /// The name.
         name: String,
@@ -31,7 +31,7 @@ pub enum BuildError {
     },
     /// The name has a dot, so its state could be confused with that of another topology.
     #[error(
-        "topology {topology:?}, made at {site}, keeps something, so there can be no dot in its name"
+        "topology {topology:?}, defined at {site}, has state, so its name cannot contain a dot"
     )]
     Dot {
         /// The topology's name.
@@ -40,7 +40,7 @@ pub enum BuildError {
         site: Site,
     },
     /// The topology has no source.
-    #[error("topology {topology:?}, made at {site}, has no source: call `stream`")]
+    #[error("topology {topology:?}, defined at {site}, has no source: call `stream`")]
     NoSource {
         /// The topology's name.
         topology: String,
@@ -48,7 +48,7 @@ pub enum BuildError {
         site: Site,
     },
     /// A stream has no end.
-    #[error("node {node:?}, made at {site}, leads nowhere: end the stream with `to`")]
+    #[error("node {node:?}, defined at {site}, leads nowhere: end the stream with `to`")]
     LeadsNowhere {
         /// The last node of the stream.
         node: String,
@@ -56,7 +56,7 @@ pub enum BuildError {
         site: Site,
     },
     /// The topic name is not valid.
-    #[error("node {node:?}, made at {site}, names an impossible topic: {error}")]
+    #[error("node {node:?}, defined at {site}, has an invalid topic name: {error}")]
     Topic {
         /// The node.
         node: String,
@@ -66,7 +66,7 @@ pub enum BuildError {
         error: InvalidTopicName,
     },
     /// The store name is not valid.
-    #[error("{name:?}, made at {site}, names nothing that can be kept: 1 to 100 bytes are allowed")]
+    #[error("{name:?}, defined at {site}, is not a valid store name: use 1 to 100 bytes")]
     Store {
         /// The name.
         name: String,
@@ -74,7 +74,7 @@ pub enum BuildError {
         site: Site,
     },
     /// The format does not exist.
-    #[error("node {node:?}, made at {site}: {error}")]
+    #[error("node {node:?}, defined at {site}: {error}")]
     Format {
         /// The node.
         node: String,
@@ -84,7 +84,7 @@ pub enum BuildError {
         error: UnknownFormat,
     },
     /// The pattern is not valid.
-    #[error("node {node:?}, made at {site}, looks for an impossible pattern: {error}")]
+    #[error("node {node:?}, defined at {site}, has an invalid pattern: {error}")]
     Pattern {
         /// The node.
         node: String,

@@ -311,7 +311,7 @@ fn what_is_not_complete_goes_aside() {
         });
         shown.collect::<Vec<_>>()
     };
-    let too_many = "too many matches of this key have begun".to_owned();
+    let too_many = "too many partial matches for this key".to_owned();
     let expected = [("a0".to_owned(), 3, too_many.clone()), ("a1".to_owned(), 4, too_many)];
     assert_eq!(reasons(&mut driver), expected);
     driver.advance(ms(9));

@@ -69,7 +69,7 @@ impl<W> Replica<W> {
         }
         let durable = self.log_end().index;
         if self.suspension.as_ref().is_some_and(|it| it.is_refilled(term, durable)) {
-            tracing::info!(replica = %self.id, "refilled by the leader, takes part again");
+            tracing::info!(replica = %self.id, "the leader has refilled the replica; it votes again");
             self.end_suspension();
         }
     }
@@ -116,7 +116,7 @@ impl<W> Replica<W> {
         let loss = TailLoss { known_committed: known.committed, end_index, end_offset };
         tracing::error!(
             replica = %self.id, %leader, ?loss,
-            "too few voters kept their log: what was acknowledged past this end is lost"
+            "too few voters kept their log: acknowledged records after this offset are lost"
         );
         output.losses.push(loss);
     }

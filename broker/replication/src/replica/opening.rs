@@ -18,8 +18,7 @@ use super::{Fenced, Output, Replica, State, panic_text};
 use crate::replica::raft_node::{GroupConfig, RaftNode};
 
 /// The reason shown for a replica that had diverged before the restart and must stay out of service.
-const DIVERGED: &str =
-    "a leader lacks what was committed here: another replica is to take its place";
+const DIVERGED: &str = "a leader lacks committed entries of this replica, which must be replaced";
 
 impl<W> Replica<W> {
     /// Creates a replica. It does nothing before [`Replica::start`].
@@ -89,7 +88,7 @@ impl<W> Replica<W> {
     }
 
     pub(super) fn begin_again_after(&mut self, error: &AppendError) {
-        tracing::warn!(replica = %self.id, %error, "a write failed, the replica begins again");
+        tracing::warn!(replica = %self.id, %error, "a write failed; restarting the replica");
         self.begin_again(|_| {});
     }
 

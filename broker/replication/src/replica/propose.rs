@@ -25,7 +25,7 @@ pub enum AppendRefused {
     #[error(transparent)]
     Producer(#[from] ProducerError),
     /// The log does not end where the batch must begin.
-    #[error("the log ends at another offset than that of the batch")]
+    #[error("the batch does not start at the log end offset")]
     OtherOffset,
     /// The log could not be written. Raft is untouched.
     #[error(transparent)]
@@ -287,7 +287,7 @@ impl<W> Replica<W> {
                 self.unpersisted.seal(ticket);
             }
             Err(error) => {
-                tracing::warn!(replica = %self.id, %error, "cannot begin a segment yet");
+                tracing::warn!(replica = %self.id, %error, "cannot create a segment yet");
             }
         }
     }

@@ -117,7 +117,7 @@ pub enum MessageRefused {
     },
     /// The leader lacks entries that were committed here. Too few voters of a page-cache topic kept their
     /// log, and this replica, which had more, was not asked. This replica must be replaced.
-    #[error("the leader {from} lacks what was committed here at index {index}")]
+    #[error("the leader {from} lacks committed entries of this replica, at index {index}")]
     Diverged {
         /// The leader.
         from: ReplicaId,

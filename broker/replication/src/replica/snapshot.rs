@@ -150,7 +150,7 @@ impl SnapshotReceived {
         let decoded = match SnapshotManifest::decode(&manifest) {
             Ok(decoded) => decoded,
             Err(error) => {
-                tracing::warn!(%from, %error, "the manifest of a snapshot cannot be read");
+                tracing::warn!(%from, %error, "cannot read the manifest of a snapshot");
                 return None;
             }
         };
@@ -213,7 +213,7 @@ impl SnapshotReceived {
         match self.install.finish() {
             Ok(()) => ChunkOutcome::Complete,
             Err(error) => {
-                tracing::warn!(from = %self.from, %error, "a received snapshot is not whole");
+                tracing::warn!(from = %self.from, %error, "cannot verify a received snapshot");
                 ChunkOutcome::Failed
             }
         }

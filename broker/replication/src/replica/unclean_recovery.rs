@@ -34,7 +34,7 @@ impl<W> Replica<W> {
         if !is_last_of_two || !is_gone(*others[0]) {
             return;
         }
-        tracing::warn!(replica = %self.id, gone = %others[0], "the other replica is lost for good: this one is the only voter now");
+        tracing::warn!(replica = %self.id, gone = %others[0], "the other replica is permanently lost: this one is the only voter now");
         let learners = learners.clone();
         let alone = Membership { voters: vec![self.id], learners, ..Membership::default() };
         self.begin_again(|log| {
@@ -81,7 +81,7 @@ impl<W> Replica<W> {
         let end_offset = group.log().end_offset();
         tracing::error!(
             replica = %self.id, %end_offset,
-            "unclean recovery: most replicas were given up, and what only they had from this offset on is lost"
+            "unclean recovery: a majority of the replicas is lost, and with it any records from this offset on"
         );
         let alone = Membership { voters: vec![self.id], ..Membership::default() };
         let mut skipped = Ok(());
@@ -101,7 +101,7 @@ impl<W> Replica<W> {
             }
         });
         if let Err(error) = &skipped {
-            tracing::warn!(replica = %self.id, %error, "the recovery must wait: the disk refuses a write");
+            tracing::warn!(replica = %self.id, %error, "cannot write to the disk; postponing the recovery");
         } else {
             self.suspension = None;
         }

@@ -30,12 +30,11 @@ impl Chunk {
         from: Offset,
         bytes_max: usize,
     ) -> Result<Self, SinkError> {
-        let unread = |code| SinkError::Passing(format!("the log cannot be read: {code:?}"));
+        let unread = |code| SinkError::Passing(format!("cannot read the log: {code:?}"));
         let leader_epoch = log.view().leader_epoch;
         let mut batches = Vec::new();
         for batch in log.read(from, bytes_max).map_err(unread)?.iter().flat_map(split_batches) {
-            let broken =
-                |reason: &str| SinkError::Stop(format!("a batch cannot be read: {reason}"));
+            let broken = |reason: &str| SinkError::Stop(format!("cannot read a batch: {reason}"));
             let (header, bytes) = batch.map_err(|error| broken(&error.to_string()))?;
             let mut scratch = Vec::new();
             let payload =
@@ -76,8 +75,7 @@ impl Chunk {
             // A control batch marks the end of a transaction and contains no user records.
             if !header.attributes.is_control() {
                 for record in (InputBatch { source, header, payload }).records() {
-                    let broken =
-                        |error| SinkError::Stop(format!("a record cannot be read: {error}"));
+                    let broken = |error| SinkError::Stop(format!("cannot read a record: {error}"));
                     let record = record.map_err(broken)?;
                     if record.offset < from.offset {
                         continue;

@@ -200,7 +200,7 @@ impl SinkTask {
             Continuity::Whole => Ok(position),
             Continuity::LostFrom(offset) => self.follow_log(Position { offset, ..position }),
             Continuity::Behind => {
-                Err(SinkError::Passing(format!("nobody has yet what is before offset {from}")))
+                Err(SinkError::Passing(format!("this replica has not reached offset {from} yet")))
             }
             Continuity::Beyond => Err(unreachable),
         }
@@ -285,8 +285,12 @@ impl SinkTask {
         let sink = &self.status.sink;
         match (is_stop, is_new) {
             (true, true) => tracing::error!(pipeline, sink, %source, error, "the task stops"),
-            (false, true) => tracing::warn!(pipeline, sink, %source, error, "beginning anew"),
-            (_, false) => tracing::debug!(pipeline, sink, %source, error, "the same again"),
+            (false, true) => {
+                tracing::warn!(pipeline, sink, %source, error, "the sink failed; retrying")
+            }
+            (_, false) => {
+                tracing::debug!(pipeline, sink, %source, error, "the sink failed with the same error")
+            }
         }
     }
 
@@ -316,7 +320,7 @@ impl SinkTask {
             OnFault::DeadLetter(topic) => self.write_dead_letter(topic, offset, &reason)?,
         }
         let (sink, source) = (&self.status.sink, &self.status.task.tp);
-        tracing::warn!(pipeline = self.pipeline.name(), sink, %source, %offset, reason, "a record is given up");
+        tracing::warn!(pipeline = self.pipeline.name(), sink, %source, %offset, reason, "the sink has rejected a record permanently");
         self.pipeline.state.lock().meters[self.node.0].faults += 1;
         self.narrowing.bury(offset);
         Ok(())
@@ -330,17 +334,19 @@ impl SinkTask {
         offset: Offset,
         reason: &str,
     ) -> Result<(), SinkError> {
-        let lost = |what: &str| SinkError::Passing(format!("no dead letter for {offset}: {what}"));
+        let lost = |what: &str| {
+            SinkError::Passing(format!("cannot write the dead letter for offset {offset}: {what}"))
+        };
         let (access, name) = (self.pipeline.access(), TopicName::new(topic));
         let (source, deadline) = (&self.status.task.tp, Instant::now() + DEAD_LETTER_WAIT);
         if access.topic(&name).is_none() {
             let created = wait(access.create_topic(&name, None).as_mut(), deadline);
-            tracing::debug!(topic, ?created, "the topic of dead letters did not exist");
+            tracing::debug!(topic, ?created, "the dead-letter topic did not exist");
         }
         let found = access.topic(&name).ok_or_else(|| lost("its topic does not exist"))?;
         let (records, _) = self.chunk.records(source, Position::at(offset), 1)?;
         let record = records.first().filter(|record| record.offset == offset);
-        let record = record.ok_or_else(|| lost("it has left the log"))?;
+        let record = record.ok_or_else(|| lost("the record was deleted from the log"))?;
 
         let mut outputs = Outputs::new(self.pipeline.program().nodes().into());
         let output = outputs.open(topic);
@@ -350,7 +356,8 @@ impl SinkTask {
         let mut batches = Vec::new();
         outputs.close(&mut batches);
         for batch in batches {
-            let partition = access.open(&batch.tp).ok_or_else(|| lost("nobody leads its topic"))?;
+            let partition =
+                access.open(&batch.tp).ok_or_else(|| lost("its topic has no leader"))?;
             let refused = |error| lost(&format!("{error}"));
             let mut ticket = partition.append(None, &batch.bytes).map_err(refused)?;
             let committed = wait(ticket.as_mut(), deadline).ok_or_else(|| lost("no answer"))?;

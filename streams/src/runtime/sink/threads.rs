@@ -64,7 +64,7 @@ impl SinkThreads {
         sinks.running.fetch_add(1, Ordering::AcqRel);
         // If the thread cannot start, the task is dropped, which decrements the count.
         if let Err(error) = self.threads.spawn_thread(move || task.run()) {
-            tracing::warn!(pipeline = self.pipeline.name(), %error, "no thread for a sink");
+            tracing::warn!(pipeline = self.pipeline.name(), %error, "cannot start a thread for a sink");
             return false;
         }
         sinks.tasks.lock().push(status);

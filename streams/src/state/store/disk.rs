@@ -170,7 +170,7 @@ impl Drop for DiskTable {
         // If this fails, the next start removes it.
         if let Err(error) = fs::remove_dir_all(&self.directory) {
             let directory = self.directory.display();
-            tracing::warn!(%directory, %error, "the files of a state store cannot be deleted");
+            tracing::warn!(%directory, %error, "cannot delete the files of a state store");
         }
     }
 }

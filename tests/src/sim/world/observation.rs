@@ -17,7 +17,7 @@ impl World {
         let Some(Slot::Open(live)) = broker.slots.get_mut(&id) else { return };
         let model = &mut models[live.group];
         let is_diverged = model.may_have_lost()
-            && live.replica.fenced().is_some_and(|why| why.0.contains("lacks what was committed"));
+            && live.replica.fenced().is_some_and(|why| why.0.contains("lacks committed entries"));
         if is_diverged {
             // The operator replaces it.
             let group = live.group;

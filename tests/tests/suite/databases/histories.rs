@@ -59,7 +59,7 @@ impl<'a> Case<'a> {
             let Some(stopped) = task.as_ref().and_then(|task| task.stopped.as_ref()) else {
                 return Ok(task.is_some_and(|task| task.committable_offset == 2));
             };
-            let (_, statement) = stopped.split_once("To be run there: ").unwrap();
+            let (_, statement) = stopped.split_once("Run this in the database: ").unwrap();
             self.run(statement);
             pipeline.resume();
             eventually("another try", || Ok(!pipeline.is_resuming()))?;
@@ -270,7 +270,7 @@ pub(crate) fn missing_columns_are_named(case: &Case<'_>) -> Tested {
     let stopped = || pipeline.status().tasks.first()?.stopped.clone();
     eventually("a reason", || Ok(stopped().is_some()))?;
     let reason = stopped().unwrap();
-    let (_, statement) = reason.split_once("To be run there: ").unwrap();
+    let (_, statement) = reason.split_once("Run this in the database: ").unwrap();
     let quoted = statement.replace(['`', '"'], "").to_lowercase();
     assert!(
         quoted.starts_with("alter table people add age bigint, add paid boolean, add tags json")

@@ -135,7 +135,9 @@ impl Shop {
             }
             assert!(begun.elapsed() < TIMEOUT, "waited in vain for the tables: {status:#}");
             let reason = sinks.find_map(|task| task["stopped"].as_str());
-            if let Some((_, statement)) = reason.and_then(|it| it.split_once("To be run there: ")) {
+            if let Some((_, statement)) =
+                reason.and_then(|it| it.split_once("Run this in the database: "))
+            {
                 // Another task may have asked for the same statement.
                 let _ = server.try_run("shop", statement);
                 http::request(&self.admin, "POST /pipelines/orders/resume", &[], "")?;

@@ -67,7 +67,7 @@ impl RaftNode {
                 if !reject && self.role() == Role::Leader && term == self.term() =>
             {
                 if index.0 > self.node.raft.raft_log.last_index() {
-                    return impossible("acknowledges what was never sent");
+                    return impossible("acknowledges entries that were never sent");
                 }
                 Ok(())
             }
