@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_what_is_there() {
+    fn lookup_finds_known_apis() {
         assert_eq!(KnownApi::find(88).unwrap().name, "StreamsGroupHeartbeat");
         assert_eq!(KnownApi::find(4), None);
         assert_eq!(KnownApi::find(-1), None);

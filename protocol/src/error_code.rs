@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn retriable_ones_are_kafkas() {
+    fn retriable_codes_match_kafka() {
         assert!(ErrorCode::NotLeaderOrFollower.is_retriable());
         assert!(ErrorCode::CorruptMessage.is_retriable());
         assert!(!ErrorCode::InvalidRecord.is_retriable());

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn splits_frames_as_they_become_whole() {
+    fn splits_frames_once_they_are_complete() {
         let mut decoder = FrameDecoder::new(100);
         let stream = [0, 0, 0, 2, b'a', b'b', 0, 0, 0, 1, b'c'];
         let mut buf = BytesMut::new();
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn each_api_has_its_limit_from_its_key_on() {
+    fn size_limit_applies_once_the_api_key_is_read() {
         let decoder = FrameDecoder::new(100);
         let max_bytes = |api_key| if api_key == 0 { usize::MAX } else { 10 };
         let refused = FrameError::TooLargeForApi { api_key: 3, len: 90, max: 10 };
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_requests_still_tell_whom_to_answer() {
+    fn rejected_requests_keep_their_correlation_id() {
         assert_eq!(
             head(&[0, 18, 0, 99, 0, 0, 0, 9]),
             Err(HeadError::UnsupportedVersion { api_key: 18, api_version: 99, correlation_id: 9 })

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn both_kinds_are_told_apart() {
+    fn indexes_and_producer_snapshots_are_distinguished() {
         let mut table = ProducerTable::default();
         table.apply(&batch(), None);
         let producers = table.encode(LogIndex(4), LeaderEpoch(2));
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_no_side_file() {
+    fn damaged_side_file_is_rejected() {
         let file = ProducerTable::default().encode(LogIndex(4), LeaderEpoch(2));
         for cut in 0..file.len() {
             assert_eq!(side_file(&file.slice(..cut)), None);

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_behind_a_lost_tail_is_remembered_until_it_is_written_anew() {
+    fn epochs_of_a_lost_tail_are_kept_until_it_is_rewritten() {
         let list = |starts: &[(i32, u64)]| {
             let mut list = Epochs::new(LeaderEpoch(1), LogIndex(2));
             for (epoch, index) in starts {
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_for_every_index() {
+    fn epoch_is_found_for_every_index() {
         let mut epochs = epochs();
         for (index, epoch) in
             [(0, None), (1, Some(1)), (2, Some(2)), (6, Some(2)), (7, Some(4)), (9, Some(7))]
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn ends_of_epochs_are_kafkas() {
+    fn epoch_end_offsets_match_kafka() {
         let check = |requested: i32, expected: (i32, i64)| {
             let got = epochs().end_offset_for(LeaderEpoch(requested), Offset(0), Offset(30));
             assert_eq!(got, (LeaderEpoch(expected.0), Offset(expected.1)), "epoch {requested}");
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_keeps_the_newest() {
+    fn row_keeps_the_newest_epochs() {
         let mut all = Epochs::new(LeaderEpoch(1), LogIndex(2));
         for epoch in 2..=600 {
             all.push(LeaderEpoch(epoch), LogIndex(3 * epoch as u64), Offset(0));

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn other_names_are_no_names() {
+    fn other_file_names_are_rejected() {
         for name in
             ["", "10.wal", "000000000000001G.wal", "000000000000001A.wal", "+00000000000001a.wal"]
         {

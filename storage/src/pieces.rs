@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_are_told_with_their_times() {
+    fn segments_are_listed_with_their_timestamps() {
         let view = log(1500, &[1000, 2000, 3000, 4000, 5000]);
         let pieces: Vec<_> = view.pieces().collect();
         assert!(pieces.len() > 1, "{pieces:?}");

@@ -529,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_kafkas() {
+    fn sequence_rules_match_kafka() {
         const MAX: i32 = i32::MAX;
         let five: &[(i16, i32, i32)] =
             &[(0, 0, 2), (0, 2, 1), (0, 3, 1), (0, 4, 1), (0, 5, 1), (0, 6, 3)];

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn takes_only_what_it_wrote() {
+    fn only_intact_files_of_the_right_kind_are_decoded() {
         let magic = Magic(*b"TEST");
         let file = encode(magic, b"the body");
         assert_eq!(decode(magic, &file).as_deref(), Some(&b"the body"[..]));

@@ -80,7 +80,7 @@ fn last_term_survives(seed: u64) -> bool {
 }
 
 #[test]
-fn every_planted_bug_breaks_a_promise() {
+fn every_planted_bug_loses_durable_data() {
     for (bug, survives) in [
         (Bug::CreationMissingFromWal, creation_survives as fn(u64) -> bool),
         (Bug::StaleRoundResurrected, last_term_survives),

@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_ends_two_processes() {
+    fn record_fails_after_two_crashes() {
         let file = File::default();
         let first = file.process();
         let mut other = notes(&first, 1);
@@ -512,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_in_order_leaves_nothing() {
+    fn clean_shutdown_leaves_no_notes() {
         let file = File::default();
         let first = file.process();
         let mut task = notes(&first, 0);
@@ -545,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_know_of_each_other() {
+    fn crashes_on_different_nodes_add_up() {
         let (first, second) = (File::default(), File::default());
         work(&mut notes(&first.process(), 0), 0..100);
         // It takes over from a dead node, so it processes records one by one.
@@ -612,7 +612,7 @@ mod tests {
     }
 
     #[test]
-    fn what_crashes_fails_in_the_third_process() {
+    fn crashing_record_fails_in_the_third_process() {
         for (at, behind) in
             [("57", ""), ("0", ""), ("99", ""), ("59", "window"), ("59", "suppress")]
         {

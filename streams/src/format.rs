@@ -283,7 +283,7 @@ mod tests {
     use crate::typed::typed;
 
     #[test]
-    fn views_are_the_bytes_or_say_why_not() {
+    fn views_borrow_the_bytes_or_report_an_error() {
         assert_eq!(raw().view(None), Ok(None));
         assert_eq!(bytes().view(Some(b"ab")), Ok(&b"ab"[..]));
         assert_eq!(bytes().view(None).unwrap_err().to_string(), "bytes expected: found null");
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_checked_where_it_shall_be() {
+    fn json_is_validated_unless_lazy() {
         let broken = br#"{"a":1,"b":tru}"#;
         assert!(json().view(Some(broken)).is_err());
         let lazy = lazy_json().view(Some(broken)).unwrap();

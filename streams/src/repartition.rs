@@ -264,7 +264,7 @@ mod tests {
     use crate::task::outputs::Outputs;
 
     #[test]
-    fn time_is_that_of_the_slowest_task_and_passes_nothing_that_is_to_come() {
+    fn time_follows_the_slowest_writer() {
         let mut rows = StateStore::default();
         let source = TopicPartition::new("t", PartitionIndex(1));
         let mut input = RepartitionInput { source, writers: 3, ends: vec![vec![Offset(7)]; 3] };
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_is_roused_by_a_record_that_does_not_move_time() {
+    fn idle_writer_becomes_active_without_advancing_time() {
         let source = TopicPartition::new("t", PartitionIndex(0));
         let (mut rows, input) = (
             StateStore::default(),
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn time_waits_for_what_cannot_be_seen_but_not_for_ever() {
+    fn wait_for_an_unobservable_writer_is_bounded() {
         let source = TopicPartition::new("t", PartitionIndex(0));
         let mut outputs = Outputs::new(Arc::default());
         let ends = vec![vec![UNSEEN], vec![Offset(7)]];

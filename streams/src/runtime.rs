@@ -517,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timer_that_finds_its_job_at_work_is_not_the_last() {
+    fn timer_due_during_a_turn_does_not_block_later_timers() {
         let runtime = Runtime::start(config(2)).unwrap();
         let (report, turns) = mpsc::channel();
         runtime.spawner().spawn(Box::new(Slow { turns: 0, report }));
@@ -561,7 +561,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_rests_in_proportion_to_what_it_has_used() {
+    fn thread_sleeps_in_proportion_to_its_cpu_time() {
         let config = RuntimeConfig { cpu_share: 0.25, ..config(1) };
         let runtime = Runtime::start(config).unwrap();
         let (report, turns) = mpsc::channel();
@@ -573,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_that_waits_holds_up_no_other_job() {
+    fn blocked_turn_delays_no_other_job() {
         struct Blocked(mpsc::Receiver<()>);
         impl Job for Blocked {
             fn turn(&mut self, _: Instant, _: &Waker) -> Turn {

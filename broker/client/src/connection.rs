@@ -334,7 +334,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_highest_common_version_is_spoken() {
+    fn highest_common_version_is_chosen() {
         let check = |ours: (i16, i16), broker: Option<(i16, i16)>, expected| {
             assert_eq!(Versions::of(ours.0, ours.1).agree(broker.as_ref()), expected);
         };

@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_read() {
+    fn http_responses_are_parsed() {
         let answer = b"HTTP/1.1 404 Not Found\r\ncontent-length: 2\r\n\r\n{}".to_vec();
         assert_eq!(parse(answer), Some(HttpAnswer { status: 404, body: b"{}".to_vec() }));
         for foreign in [&b""[..], b"HTTP/1.1 200 OK\r\n", b"\x00\x00\r\n\r\n", b"HTTP/1.1\r\n\r\n"]

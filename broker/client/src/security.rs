@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kafka_s_properties_are_read() {
+    fn kafka_properties_are_parsed() {
         let text = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=SCRAM-SHA-256\nretries=3\n\
                     sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required \\\n  \
                     username=\"ada\" password=\"a \\\\\"quoted\\\\\" one\";\n";

@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_lags_for_long_or_is_gone_falls_out() {
+    fn lagging_or_absent_replica_leaves_the_isr() {
         let assignment = [(ReplicaId(1), NodeId(1)), (ReplicaId(2), NodeId(2))];
         let voters = [ReplicaId(1), ReplicaId(2)];
         let matched = |second| [(ReplicaId(1), LogIndex(9)), (ReplicaId(2), LogIndex(second))];
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_always_a_little_behind_keeps_up() {
+    fn replica_with_a_constant_small_lag_stays_in_sync() {
         let assignment = [(ReplicaId(1), NodeId(1)), (ReplicaId(2), NodeId(2))];
         let voters = [ReplicaId(1), ReplicaId(2)];
         let mut in_sync = InSync::new(LeaderEpoch(2), 3, &assignment, &voters, |_| true);

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn lies_are_errors_and_reserve_nothing() {
+    fn false_lengths_are_errors_and_allocate_nothing() {
         for body in [
             &b"\x02g\0\0\0\x05\x02m\0\xff\xff\xff\xff\x0f"[..],
             b"\xff\xff\xff\xff\x0fg",

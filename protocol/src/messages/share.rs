@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn acknowledgements_know_the_lock_time() {
+    fn acknowledge_response_carries_the_lock_timeout() {
         let body = Bytes::from_static(b"\x02g\x02m\0\0\0\x07\x01\x01\0");
         let AnyShareAcknowledge(request) = AnyShareAcknowledge::read(body, 2).unwrap();
         assert_eq!(request.share_session_epoch, 7);

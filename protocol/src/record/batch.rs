@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_no_batch() {
+    fn rejects_invalid_batch_headers() {
         let check = |edit: &dyn Fn(&mut BatchHeader), expected: BatchError| {
             let mut edited = header();
             edit(&mut edited);

@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn builds_what_the_walk_reads_with_every_codec() {
+    fn built_batches_round_trip_with_every_codec() {
         for codec in Codec::ALL {
             let mut builder = BatchBuilder::new(codec, None);
             for round in 0..3 {

@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_lies_and_cuts() {
+    fn rejects_false_lengths_and_truncated_data() {
         // Raw snappy that claims 4 GiB, and one that claims more than its elements can make.
         let lies = [&[0xff, 0xff, 0xff, 0xff, 0x0f, 0][..], &[0xff, 0xff, 0x3f, 0, b'a']];
         for lie in lies {

@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn data_is_no_marker() {
+    fn data_batch_is_rejected_as_a_marker() {
         let mut builder = BatchBuilder::new(Codec::None, None);
         builder.append(Timestamp(0), Some(&[0, 0, 0, 1]), Some(&[0; 6]), &[]);
         let data = builder.build(&BatchFields::default()).unwrap();
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_no_internal_batch() {
+    fn damaged_internal_batch_is_rejected() {
         let batch = InternalBatch::encode(Offset(0), LeaderEpoch(1), InternalKind::Noop, b"x");
         let edited = |at: usize, byte: u8| {
             let mut bytes = batch.to_vec();

@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn sees_what_is_seen_of_the_whole_payload() {
+    fn streaming_yields_the_same_heads_as_the_whole_payload() {
         let (payload, count) = payload();
         let expected = read_whole(&payload, count).unwrap();
         for codec in Codec::ALL {
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn takes_no_byte_that_the_whole_payload_would_not_have() {
+    fn streaming_rejects_what_the_whole_payload_rejects() {
         let (payload, count) = payload();
         for at in (0..200).chain(payload.len() - 200..payload.len()) {
             for flip in [0x01, 0x02, 0x10, 0x80] {

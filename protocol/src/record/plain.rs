@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_batch_spans_what_is_missing() {
+    fn plain_batch_spans_missing_offsets() {
         let of_producer = batch();
         let header = BatchHeader::parse(&of_producer).unwrap();
         assert_eq!(check(&of_producer), Err(ErrorCode::InvalidRecord));

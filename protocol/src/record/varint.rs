@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_endless_and_cut_numbers() {
+    fn rejects_overlong_and_truncated_varints() {
         assert_eq!(read_varint(&mut &[][..]), None);
         assert_eq!(read_varint(&mut &[0x80, 0x80][..]), None);
         assert_eq!(read_varint(&mut &[0x80, 0x80, 0x80, 0x80, 0x80, 0][..]), None);

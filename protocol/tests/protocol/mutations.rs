@@ -106,7 +106,7 @@ fn batches_and_records() {
 }
 
 #[test]
-fn a_batch_let_in_is_sound() {
+fn accepted_batch_is_well_formed() {
     let mut noise = Noise(2);
     let mut scratch = Scratch::default();
     let codecs = [None, Some(Codec::None), Some(Codec::Lz4)];

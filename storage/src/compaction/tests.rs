@@ -273,7 +273,7 @@ fn records(header: &BatchHeader, batch: &Bytes, found: &mut Vec<(Offset, Written
 }
 
 #[test]
-fn a_table_stays_the_same() {
+fn compaction_preserves_the_table() {
     let mut compactions = 0;
     for seed in 0..SEEDS {
         let mut history = History::new(seed);
@@ -342,7 +342,7 @@ fn a_follower_gets_the_compacted_part() {
 
 /// An endless load on few keys stays within 1.5 times the size of the live data, but for the newest segment.
 #[test]
-fn an_endless_load_stays_small() {
+fn log_size_is_bounded_under_continuous_load() {
     let mut history = History::new(5);
     for round in 0..200 {
         for _ in 0..10 {
@@ -363,7 +363,7 @@ fn an_endless_load_stays_small() {
 
 /// New runs finish before the leftovers of earlier ones are deleted.
 #[test]
-fn a_steady_load_leaves_nothing_behind() {
+fn steady_load_leaves_no_stale_files() {
     let mut history = History::new(6);
     for round in 0..100 {
         for _ in 0..5 {
@@ -382,7 +382,7 @@ fn a_steady_load_leaves_nothing_behind() {
 
 /// What a run has replaced stays on the disk exactly as long as a reader has a view of it.
 #[test]
-fn replaced_files_go_with_their_last_reader() {
+fn replaced_files_are_deleted_after_their_last_reader() {
     let mut history = History::new(7);
     let mut files = Vec::new();
     for _ in 0..5 {
@@ -459,7 +459,7 @@ fn planted_bugs_are_caught() {
     use crate::bugs::{Bug, plant};
 
     let tests = [
-        a_table_stays_the_same,
+        compaction_preserves_the_table,
         a_table_read_from_two_replicas_is_the_true_one,
         a_crash_at_any_operation_loses_nothing,
     ];

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_cached() {
+    fn written_range_is_cached() {
         let dir = tempfile::tempdir().unwrap();
         let disk = MappedDisk::open(dir.path()).unwrap();
         let file = disk.create(Path::new("a"), 1 << 20).unwrap();
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn who_reads_once_leaves_the_page_cache_alone() {
+    fn read_once_bypasses_the_page_cache() {
         let dir = tempfile::tempdir().unwrap();
         let disk = MappedDisk::open(dir.path()).unwrap();
         let file = disk.create(Path::new("a"), 4 << 20).unwrap();
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_does_not_stay_mapped() {
+    fn resident_memory_of_maps_is_bounded() {
         let dir = tempfile::tempdir().unwrap();
         let disk = MappedDisk::open(dir.path()).unwrap();
         let part: Vec<u8> = (0..1 << 20).map(|at: u32| (at / 7) as u8).collect();

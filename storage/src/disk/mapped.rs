@@ -510,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_takes_what_it_has_room_for() {
+    fn send_resumes_after_partial_writes() {
         let (_dir, disk) = disk();
         let file = disk.create(Path::new("a"), 8 << 20).unwrap();
         let bytes: Vec<u8> = (0..8 << 20).map(|at: u32| (at / 7) as u8).collect();
@@ -538,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_sees_beyond_what_was_written() {
+    fn access_beyond_the_written_range_is_rejected() {
         let (_dir, disk) = disk();
         let file = disk.create(Path::new("a"), 8).unwrap();
         file.write_at(0, &[IoSlice::new(b"abcd")]).unwrap();
@@ -556,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_of_many_parts_is_whole() {
+    fn vectored_write_of_many_parts_is_complete() {
         let (_dir, disk) = disk();
         let file = disk.create(Path::new("a"), 1 << 20).unwrap();
         let bytes: Vec<u8> = (0..3000u32).map(|i| i as u8).collect();
@@ -573,7 +573,7 @@ mod tests {
 
     /// If a file was closed to make room and then deleted, nothing is left to wait for.
     #[test]
-    fn what_was_closed_was_written_back() {
+    fn sync_of_a_closed_and_deleted_file_succeeds() {
         let (_dir, disk) = disk();
         let file = disk.create(Path::new("a"), 10).unwrap();
         file.write_at(0, &[IoSlice::new(b"written")]).unwrap();

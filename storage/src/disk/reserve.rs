@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_spent_once_and_kept_again() {
+    fn reserve_is_released_once_and_restored() {
         let dir = tempfile::tempdir().unwrap();
         let reserve = Reserve::of(dir.path());
         let full = || Err::<(), _>(io::Error::from(ErrorKind::StorageFull));

@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn takes_up_to_the_limit_and_gives_bytes_back_when_done() {
+    fn queue_is_bounded_and_releases_bytes_after_a_round() {
         let queue = FlushQueue::default();
         queue.push([write(100), ticket(1), write(50), ticket(2)]);
         assert_eq!(queue.queued_bytes(), 150);
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn who_writes_little_does_not_wait_for_a_flood() {
+    fn small_writer_does_not_wait_for_a_large_one() {
         let of = |replica, length| {
             let FlushItem::Write { file, position, bytes } = write(length) else { unreachable!() };
             let id = FileId { replica: ReplicaId(replica), ..file.id };

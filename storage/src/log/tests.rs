@@ -52,7 +52,7 @@ fn step(log: &mut Harness, rng: &mut Rng) -> Result<(), AppendError> {
 }
 
 #[test]
-fn a_power_cut_takes_only_what_was_not_flushed() {
+fn power_cut_loses_only_unflushed_batches() {
     for seed in 0..120 {
         println!("seed {seed}");
         let mut rng = Rng::new(seed);
@@ -79,7 +79,7 @@ fn a_power_cut_takes_only_what_was_not_flushed() {
 }
 
 #[test]
-fn the_write_ahead_set_brings_back_what_was_flushed() {
+fn write_ahead_files_restore_flushed_batches() {
     for seed in 0..60 {
         println!("seed {seed}");
         let mut rng = Rng::new(seed);
@@ -102,7 +102,7 @@ fn the_write_ahead_set_brings_back_what_was_flushed() {
 }
 
 #[test]
-fn what_a_restart_found_is_durable() {
+fn batches_found_at_a_restart_become_durable() {
     for seed in 0..60 {
         println!("seed {seed}");
         let mut rng = Rng::new(seed);
@@ -156,7 +156,7 @@ fn a_failing_disk_changes_nothing_and_a_retry_works() {
 }
 
 #[test]
-fn a_failed_write_is_never_found_again() {
+fn failed_write_is_never_recovered() {
     let (attempt, other) = (client_batch(1, 50, 1), client_batch(1, 50, 2));
     for seed in 0..40 {
         let mut log = Harness::new(seed, small());
@@ -223,7 +223,7 @@ fn every_operation_of_a_recovery_may_fail() {
 }
 
 #[test]
-fn is_its_model() {
+fn log_matches_its_model() {
     for seed in 0..60 {
         let mut rng = Rng::new(seed);
         let mut log = Harness::new(seed, small());
@@ -387,7 +387,7 @@ fn deletes_a_producers_batch(seed: u64) -> (Harness, LogIndex, Offset) {
 
 /// The state of producers outlives their batches: if no snapshot can be written, the batches are kept.
 #[test]
-fn deleted_segments_go_when_their_producers_are_kept() {
+fn deleted_segments_are_removed_after_a_producer_snapshot() {
     for fault in [Fault::Io, Fault::Full] {
         let (mut log, index, offset) = deletes_a_producers_batch(1);
         // As if the snapshots had failed too when the segments were finished.
@@ -436,7 +436,7 @@ fn what_was_never_synced_keeps_no_producers() {
 
 /// The creation of a segment fails, at the end or for a truncation, but its header was written. The log
 /// continues as before, and the process crashes.
-fn goes_on_after_a_failed_segment(seed: u64, is_cut: bool, is_removed: bool) {
+fn continues_after_a_failed_segment(seed: u64, is_cut: bool, is_removed: bool) {
     let mut log = Harness::new(seed, small());
     log.append(&[client_batch(1, 500, 1), client_batch(1, 500, 1)]).unwrap();
     log.commit(LogIndex(2));
@@ -465,7 +465,7 @@ fn a_segment_that_failed_to_start_never_ends_the_log() {
     for seed in 0..30 {
         for (is_cut, is_removed) in [(false, false), (false, true), (true, false), (true, true)] {
             println!("seed {seed} cut {is_cut} removed {is_removed}");
-            goes_on_after_a_failed_segment(seed, is_cut, is_removed);
+            continues_after_a_failed_segment(seed, is_cut, is_removed);
         }
     }
 }
@@ -473,7 +473,7 @@ fn a_segment_that_failed_to_start_never_ends_the_log() {
 /// A page-cache log has finished a segment. Before the segment is synced, it is deleted, or no descriptor is
 /// available. This does not mean that the disk has failed.
 #[test]
-fn a_segment_that_cannot_be_opened_is_no_failed_sync() {
+fn failure_to_open_a_segment_is_not_a_failed_sync() {
     let config = LogConfig { durability: Durability::PageCache, ..small() };
     let mut log = Harness::new(1, config);
     for _ in 0..8 {

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_good_for_one_body() {
+    fn idempotency_key_is_valid_for_one_body() {
         let mut table = ProducerTable::default();
         assert_eq!(verdict(&table, &request(1, 70, 2, 0), 0), Ok(None));
         table.apply(&request(1, 70, 2, 5), Some(Timestamp(0)));
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_old_and_the_many_are_forgotten() {
+    fn old_and_excess_requests_are_evicted() {
         let mut table = ProducerTable::default();
         table.apply(&request(1, 70, 1, 0), Some(Timestamp(0)));
         assert_eq!(verdict(&table, &request(1, 71, 1, 0), REQUEST_EXPIRATION_MS - 1), Err(()));
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_keep_them_in_order() {
+    fn snapshots_keep_requests_in_order() {
         let mut table = ProducerTable::default();
         for (key, offset) in [(9, 0), (3, 1), (7, 2)] {
             table.apply(&request(key, 70, 1, offset), None);

@@ -39,7 +39,7 @@ fn config() -> LogConfig {
 }
 
 #[test]
-fn damage_below_the_durable_place_condemns_the_replica() {
+fn damage_below_the_synced_position_fails_recovery() {
     // Headers are always verified, payloads only where they may be torn.
     for segment in 1..=3 {
         for (position, is_seen) in [(3, true), (64 + 16, true), (64 + 150, false)] {
@@ -63,7 +63,7 @@ fn damage_below_the_durable_place_condemns_the_replica() {
 }
 
 #[test]
-fn what_lies_before_the_damage_can_be_read() {
+fn batches_before_the_damage_are_readable() {
     // Each segment has four records. In the last case, its file is missing.
     for (segment, position, intact) in [
         (1, Some(3), 0),
@@ -133,7 +133,7 @@ fn two_epochs() -> (Harness, Vec<(u64, u64)>) {
 }
 
 #[test]
-fn no_damaged_prefix_is_believed() {
+fn damaged_batch_prefix_is_always_detected() {
     let (whole, places) = two_epochs();
     assert_eq!(whole.log.all_segments().count(), 3);
     for (segment, at) in places {
@@ -235,7 +235,7 @@ fn a_bad_batch_above_the_durable_place_ends_the_log() {
 }
 
 #[test]
-fn a_page_cache_topic_drops_what_lies_behind_its_lost_tail() {
+fn page_cache_topic_drops_batches_after_a_lost_range() {
     let config = LogConfig { durability: Durability::PageCache, ..config() };
     let (mut log, _) = three_segments(config);
     log.flush(); // only creations and rows: data is not passed on
@@ -264,7 +264,7 @@ fn a_page_cache_topic_drops_what_lies_behind_its_lost_tail() {
 /// A log cannot be opened at the start, for example because the disk is full, and is opened later. Until
 /// then, its disk is in use, but must not report the unchecked log as complete.
 #[test]
-fn a_log_that_waits_to_be_opened_is_not_called_whole() {
+fn unopened_log_is_not_marked_clean() {
     for seed in 0..10 {
         let mut log =
             Harness::with_wal(seed, LogConfig { durability: Durability::PageCache, ..config() });
@@ -285,7 +285,7 @@ fn a_log_that_waits_to_be_opened_is_not_called_whole() {
 }
 
 #[test]
-fn page_cache_topics_hand_over_no_data_writes() {
+fn page_cache_topics_flush_no_data_writes() {
     let config = LogConfig { durability: Durability::PageCache, ..config() };
     let mut log = Harness::new(1, config);
     log.produce(&client_batch(1, 10, 1)).unwrap();
@@ -340,7 +340,7 @@ fn deleted_producers() -> (Harness, Vec<PathBuf>) {
 }
 
 #[test]
-fn producers_of_deleted_batches_are_never_forgotten_in_silence() {
+fn lost_producer_state_of_deleted_batches_is_reported() {
     let (_, snapshots) = deleted_producers();
     assert!(snapshots.len() > 1, "one alone is no test");
     let damage: [fn(&Harness, &PathBuf); 2] = [
@@ -372,7 +372,7 @@ fn producers_of_deleted_batches_are_never_forgotten_in_silence() {
 
 /// A truncation restores the table from a snapshot. A replica that cannot do that would retry forever.
 #[test]
-fn a_cut_behind_lost_producers_is_damage() {
+fn truncation_with_lost_producer_state_is_damage() {
     let (mut log, snapshots) = deleted_producers();
     log.produce(&client_batch(1, 10, 1)).unwrap();
     for path in &snapshots {
@@ -385,7 +385,7 @@ fn a_cut_behind_lost_producers_is_damage() {
 }
 
 #[test]
-fn producers_in_another_format_are_not_taken_for_missing() {
+fn producer_snapshot_of_another_version_is_an_error() {
     let (log, snapshots) = deleted_producers();
     let newest = snapshots.last().unwrap();
     let mut file = log.disk.tree()[newest].to_vec();

@@ -109,7 +109,7 @@ fn a_follower_gets_the_leaders_log() {
 
 /// Producer snapshots of the old log's tail must be removed, because only the newest snapshots are kept.
 #[test]
-fn producers_of_the_old_log_go_with_it() {
+fn install_removes_the_producers_of_the_old_log() {
     let (leader, mut follower) = (leader(), follower());
     let index = described(&leader).index;
     while follower.last_index() <= index {
@@ -129,7 +129,7 @@ fn producers_of_the_old_log_go_with_it() {
 }
 
 #[test]
-fn a_log_that_rolls_while_it_receives_goes_on_behind_the_snapshot() {
+fn log_that_rolls_during_an_install_continues_after_the_snapshot() {
     let leader = leader();
     let mut follower = Harness::with_wal(9, small());
     follower.append(&[client_batch(2, 30, 5)]).unwrap();
@@ -200,7 +200,7 @@ fn a_crash_at_any_operation_leaves_one_log_whole() {
 }
 
 #[test]
-fn damage_on_the_way_is_noticed() {
+fn damage_in_transit_is_detected() {
     let leader = leader();
     let follower = follower();
     let manifest = described(&leader);

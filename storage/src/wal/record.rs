@@ -521,7 +521,7 @@ mod tests {
 
     /// In both records, the second field is the length, after the kind, and in one case after an id.
     #[test]
-    fn what_a_later_version_adds_is_passed_over() {
+    fn fields_of_a_later_version_are_skipped() {
         for (sample, length_at) in [(&samples()[4], 9), (&samples()[7], 1)] {
             let mut longer = encoded(sample).to_vec();
             let length = longer.len() - length_at - 4;
@@ -535,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_guessed() {
+    fn unknown_kinds_and_invalid_values_are_errors() {
         let check = |bytes: &'static [u8], error| {
             assert_eq!(Record::decode(&mut Bytes::from_static(bytes)), Err(error));
         };

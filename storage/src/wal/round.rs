@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn dumps_rounds_and_what_is_wrong() {
+    fn dump_shows_rounds_and_damage() {
         let mut file = build(&[write(600)], &HEADER);
         let torn = file.len();
         file.extend(build(&[write(600)], &RoundHeader { number: 71, ..HEADER }));

@@ -56,7 +56,7 @@ fn overwrite(disk: &SimDisk, path: &Path, position: u64, bytes: &[u8]) {
 }
 
 #[test]
-fn an_empty_disk_begins_a_set_and_every_start_goes_on_with_it() {
+fn empty_disk_creates_files_that_later_starts_continue() {
     let disk = SimDisk::new(1);
     let first = start(&disk).unwrap();
     assert!(first.replicas.is_empty() && first.node.is_none() && first.durable.is_empty());
@@ -81,7 +81,7 @@ fn rounds_of_all_needed_files_count() {
 }
 
 #[test]
-fn a_torn_tail_is_dropped_and_damage_is_not() {
+fn torn_tail_is_dropped_but_damage_is_an_error() {
     let check = |file: u64, position: u64, expected: Result<u64, (u64, u64)>| {
         let disk = SimDisk::new(1);
         two_files(&disk);
@@ -115,7 +115,7 @@ fn a_damaged_last_round_of_an_earlier_file_is_noticed_by_the_next() {
 }
 
 #[test]
-fn files_that_are_missing_are_missed() {
+fn missing_files_are_detected() {
     let disk = SimDisk::new(1);
     two_files(&disk);
     disk.remove(&wal_path(1)).unwrap();
@@ -130,7 +130,7 @@ fn files_that_are_missing_are_missed() {
 }
 
 #[test]
-fn stale_rounds_of_a_recycled_file_are_dead() {
+fn stale_rounds_of_a_recycled_file_are_ignored() {
     let disk = SimDisk::new(1);
     let mut wal = two_files(&disk);
     // The first file is retired, renamed and reused: its old rounds are after the new one.
@@ -146,7 +146,7 @@ fn stale_rounds_of_a_recycled_file_are_dead() {
 }
 
 #[test]
-fn a_round_in_a_batch_is_not_a_round() {
+fn round_embedded_in_a_batch_is_ignored() {
     let disk = SimDisk::new(1);
     let mut wal = two_files(&disk);
     // A client writes exactly what the next rounds of this file would be, except for the salt.
@@ -165,7 +165,7 @@ fn a_round_in_a_batch_is_not_a_round() {
 }
 
 #[test]
-fn the_future_is_refused() {
+fn newer_format_is_rejected() {
     let disk = SimDisk::new(1);
     let mut wal = two_files(&disk);
     wal.append(&RoundBuilder::raw(vec![99]), 1).unwrap();
@@ -189,7 +189,7 @@ fn the_future_is_refused() {
 }
 
 #[test]
-fn a_failed_round_is_never_there_beside_its_second_attempt() {
+fn failed_round_is_never_recovered_with_its_retry() {
     use crate::disk::sim::{Fault, FaultPlan};
     let disk = SimDisk::new(1);
     let mut wal = start(&disk).unwrap().wal;

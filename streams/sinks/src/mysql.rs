@@ -381,7 +381,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_lengths_of_statements() {
+    fn statements_have_few_distinct_lengths() {
         let lengths = |count: usize, most| {
             let rows = vec![(); count];
             powers_of_two(&rows, most).map(<[()]>::len).collect::<Vec<_>>()
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_checked_and_its_password_is_not_told() {
+    fn address_is_validated_without_revealing_its_password() {
         let refused = MySql::at("mysql://me:secret@host:x/db").unwrap_err().to_string();
         assert!(!refused.contains("secret"), "{refused}");
         assert!(MySql::at("mysql://me@host").is_err());

@@ -383,7 +383,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_checked_and_its_password_is_not_told() {
+    fn address_is_validated_without_revealing_its_password() {
         let refused = Postgres::at("postgres://me:secret@host:x/db").unwrap_err().to_string();
         assert!(!refused.contains("secret"), "{refused}");
         let shown = format!("{:?}", Postgres::at("postgres://me:secret@host/db").unwrap());

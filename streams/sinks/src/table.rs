@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_object_is_refused_by_its_offset() {
+    fn non_object_value_is_rejected_with_its_offset() {
         for value in ["oops", "3", "[]", "{\"a\":1} x"] {
             with_changes(Some(value), |changes| {
                 let refused = changes.map(|_| ()).unwrap_err();

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_says_whom_to_believe() {
+    fn address_selects_the_trusted_authorities() {
         let split = |address| Authorities::split(address);
         let of = |file: &str| Some(Authorities::Of(file.into()));
         assert_eq!(split("mysql://a@h/b"), ("mysql://a@h/b".into(), None));

@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn days_are_those_of_the_calendar() {
+    fn days_convert_to_calendar_dates() {
         for (date, days) in [("1970-01-01", 0), ("2000-02-29", 11_016), ("1969-12-31", -1)] {
             assert_eq!(parse(date), Some(days * DAY_MICROS), "{date}");
         }
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_as_it_was_or_refused() {
+    fn value_is_converted_exactly_or_rejected() {
         let check = |kind: &Kind, unit, json: &str, expected: Option<&str>| {
             let found = text_in(Json::checked(json.as_bytes()).unwrap(), kind, unit);
             assert_eq!(found.as_deref().ok(), expected, "{json} for {kind:?}: {found:?}");

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_nested_too_deeply_is_no_value() {
+    fn too_deeply_nested_json_is_rejected() {
         let nested = |open: &str, close: &str, depth: usize| {
             let json = format!("{}1{}", open.repeat(depth), close.repeat(depth));
             (Json::lazy(json.as_bytes()).map(drop), Json::checked(json.as_bytes()).map(drop))

@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_has_lost_its_end_is_told_from_one_that_is_behind() {
+    fn truncated_log_is_distinguished_from_a_lagging_one() {
         use Continuity::{Behind, Beyond, LostFrom, Whole};
         use Role::{Follower, Leader};
         let check = |epochs, end, role, (offset, epoch), next: Option<i32>, expected| {

@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_figures_of_a_rule() {
+    fn rule_has_support_confidence_and_lift() {
         let rule = Rule {
             premise: vec![0],
             conclusion: vec![1],
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_that_becomes_too_long_ends_and_says_so() {
+    fn search_stops_at_its_limit_and_reports_it() {
         let basket: Vec<String> = (0..15).map(|item| item.to_string()).collect();
         let all = vec![basket; 2000];
         let baskets = of(&all);

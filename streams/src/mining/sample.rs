@@ -44,7 +44,7 @@ mod tests {
     use crate::mining::random::Random;
 
     #[test]
-    fn the_sample_of_all_is_made_of_what_tasks_pass_on() {
+    fn samples_of_tasks_merge_into_the_global_sample() {
         const SIZE: usize = 40;
         for seed in 0..50 {
             let mut random = Random::new(seed);

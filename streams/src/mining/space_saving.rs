@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn the_truth_is_between_the_bounds() {
+    fn true_count_is_within_the_bounds() {
         for seed in 0..20 {
             let mut rows = StateStore::default();
             let truth = count(&mut rows, &mut Random::new(seed), 30_000);
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn so_it_is_for_several_tasks_together() {
+    fn true_count_is_within_the_merged_bounds() {
         for seed in 0..10 {
             let mut random = Random::new(seed);
             let (mut whole, mut truth) = (StateStore::default(), Truth::new());

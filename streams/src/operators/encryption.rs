@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sealed_opens_with_its_key_alone() {
+    fn ciphertext_decrypts_only_with_its_key() {
         let (old, new) = (keys(&["a"]), keys(&["b", "a"]));
         let sealed = old.seal("card", "4111");
         assert_ne!(sealed, old.seal("card", "4111"), "another nonce");

@@ -380,7 +380,7 @@ fn random_part(random: &mut ChaCha8Rng, asks: &mut Vec<Ask>, depth: u32) -> Part
 }
 
 #[test]
-fn random_patterns_find_what_the_definition_says() {
+fn random_patterns_match_their_definition() {
     let (mut cases, mut with_matches) = (0, 0);
     for seed in 0..20_000 {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
@@ -423,7 +423,7 @@ fn random_patterns_find_what_the_definition_says() {
 }
 
 #[test]
-fn a_changed_pattern_begins_anew() {
+fn changed_pattern_drops_its_partial_matches() {
     let program = |second: &'static str| -> Program {
         let t = Topology::new("t");
         let on = |letter: &'static str| {

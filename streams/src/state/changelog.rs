@@ -284,7 +284,7 @@ mod tests {
     use crate::state::output::tests::{output, tp};
 
     #[test]
-    fn an_entry_brings_everything_back() {
+    fn replay_restores_rows_and_outputs() {
         let mut rows = StateStore::default();
         let topic: TopicId = "ASNFZ4mrze_-3LqYdlQyEA".parse().unwrap();
         rows.put(&[&store_prefix("s")[..], b"k"].concat(), Some(b"v"));

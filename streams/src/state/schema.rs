@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_version_keeps_stays() {
+    fn stores_of_another_version_are_kept() {
         let mut task = Task::new();
         let (old, new) =
             ([("a", "aggregate int64")], [("a", "aggregate int64"), ("b", "table json")]);
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_lost_or_misread_unless_somebody_says_so() {
+    fn incompatible_store_stops_the_task_unless_forgotten() {
         let mut task = Task::new();
         assert_eq!(task.reconcile(&[("a", "aggregate int64"), ("ab", "dedup ")]), Ok(vec![]));
         for store in ["a", "ab"] {
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_global_table_is_forgotten_though_all_else_is_emptied() {
+    fn global_table_can_be_forgotten_during_a_reset() {
         for is_reset_first in [false, true] {
             let mut rows = StateStore::default();
             for store in ["prices", "others"] {
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_is_forgotten_when_nobody_works_with_it() {
+    fn only_an_unused_store_can_be_forgotten() {
         let mut task = Task::new();
         task.reconcile(&[("a", "aggregate int64"), ("b", "table json")]).unwrap();
         for store in ["a", "b"] {
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shape_is_what_is_kept_and_not_how_the_code_looks() {
+    fn shape_depends_only_on_the_stored_data() {
         for (known, wanted, expected) in [
             ("aggregate int64", "aggregate int64", true),
             ("aggregate int64", "aggregate json", false),

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_due_comes_in_the_order_of_time() {
+    fn due_timers_fire_in_time_order() {
         let mut rows = StateStore::default();
         rows.put(&[2, 0], Some(b"another row"));
         for due in [7, -3, 40, 7] {

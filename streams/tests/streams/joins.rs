@@ -34,7 +34,7 @@ fn shown(driver: &mut TestDriver) -> Vec<String> {
 }
 
 #[test]
-fn a_record_meets_what_the_table_says_of_its_key() {
+fn record_is_joined_with_the_row_of_its_key() {
     let t = Topology::new("t");
     let names = t.table("names", (utf8(), utf8()));
     let orders = t.stream("orders", (utf8(), utf8()));
@@ -88,7 +88,7 @@ fn pair(left: Option<&str>, right: Option<&str>, out: &mut Buffer) {
 
 /// One payment for very many orders of a customer, or the other way round.
 #[test]
-fn a_record_may_meet_very_many() {
+fn record_joins_a_large_number_of_matches() {
     const ORDERS: usize = 40_000;
     for is_left in [true, false] {
         let t = Topology::new("t");
@@ -121,7 +121,7 @@ fn a_record_may_meet_very_many() {
 }
 
 #[test]
-fn a_pair_that_fails_takes_no_others_with_it() {
+fn failing_pair_does_not_affect_other_pairs() {
     let t = Topology::new("t").on_fault(OnFault::Skip);
     let (orders, payments) = (t.stream("o", (utf8(), utf8())), t.stream("p", (utf8(), utf8())));
     let write = |_: &str, order: &str, _: &str, out: &mut Buffer| {
@@ -137,7 +137,7 @@ fn a_pair_that_fails_takes_no_others_with_it() {
 }
 
 #[test]
-fn random_records_meet_those_that_are_near() {
+fn random_stream_joins_match_the_model() {
     const OLDER: i64 = 20;
     const NEWER: i64 = 7;
     for seed in 0..600 {
@@ -199,7 +199,7 @@ fn random_records_meet_those_that_are_near() {
 }
 
 #[test]
-fn a_versioned_table_says_what_was_so_at_a_time() {
+fn versioned_table_returns_the_row_as_of_a_timestamp() {
     let t = Topology::new("t");
     let prices = t.versioned_table("prices", (utf8(), utf8()), ms(100));
     let orders = t.stream("orders", (utf8(), utf8()));
@@ -281,7 +281,7 @@ fn random_tables_are_joined() {
 }
 
 #[test]
-fn to_delete_what_is_not_there_changes_nothing() {
+fn deleting_a_missing_row_changes_nothing() {
     let t = Topology::new("t");
     let text = (utf8(), nullable(utf8()));
     t.stream("l", text)
@@ -323,7 +323,7 @@ fn send_by_librdkafka(
 }
 
 #[test]
-fn a_record_that_cannot_meet_others_is_refused() {
+fn record_in_the_wrong_partition_is_rejected() {
     let t = Topology::new("t").on_fault(OnFault::DeadLetter("dead".to_owned()));
     let customers = t.table("customers", (utf8(), utf8()));
     t.stream("orders", (utf8(), utf8()))
@@ -344,7 +344,7 @@ fn a_record_that_cannot_meet_others_is_refused() {
 }
 
 #[test]
-fn a_row_may_change_that_very_many_name() {
+fn update_of_a_heavily_referenced_row_reaches_all_referrers() {
     const ORDERS: usize = 2500;
     let t = Topology::new("t");
     let (orders, customers) = (t.stream("o", (utf8(), utf8())), t.stream("c", (utf8(), utf8())));
@@ -373,7 +373,7 @@ fn a_row_may_change_that_very_many_name() {
 }
 
 #[test]
-fn random_rows_meet_those_that_they_name() {
+fn random_foreign_key_joins_match_the_model() {
     for seed in 0..300 {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let is_left_join = seed % 2 == 0;
@@ -470,7 +470,7 @@ fn every_task_has_all_of_a_global_table() {
 }
 
 #[test]
-fn two_streams_make_one_value() {
+fn cogroup_aggregates_two_streams() {
     let t = Topology::new("t");
     let (paid, spent) = (t.stream("paid", (utf8(), utf8())), t.stream("spent", (utf8(), utf8())));
     paid.cogroup(

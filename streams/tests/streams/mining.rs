@@ -46,7 +46,7 @@ fn top(count: usize) -> Topology {
 }
 
 #[test]
-fn the_best_of_all_partitions_are_found_once_a_window() {
+fn top_items_of_all_partitions_are_emitted_once_per_window() {
     let mut driver = driver(top(2));
     for (at, partition, sale) in
         [(0, 0, "beer crisps"), (1, 1, "crisps"), (2, 2, "soap"), (3, 1, "beer crisps")]
@@ -70,7 +70,7 @@ fn the_best_of_all_partitions_are_found_once_a_window() {
 }
 
 #[test]
-fn what_a_task_says_late_corrects_the_result() {
+fn late_partial_result_corrects_the_result() {
     let mut driver = driver(top(1));
     send(&mut driver, 5, 0, "beer");
     driver.advance(MINUTE / 2);
@@ -142,7 +142,7 @@ fn orders(random: &mut ChaCha8Rng, count: usize) -> Vec<String> {
 }
 
 #[test]
-fn what_is_bought_together_is_found_and_nothing_else() {
+fn only_true_association_rules_are_found() {
     let mut random = ChaCha8Rng::seed_from_u64(3);
     let orders = orders(&mut random, 3000);
     let mut driver = driver(together(20_000));
@@ -181,7 +181,7 @@ fn what_is_bought_together_is_found_and_nothing_else() {
 }
 
 #[test]
-fn of_many_baskets_a_fair_sample_is_kept() {
+fn baskets_are_sampled_uniformly() {
     let mut random = ChaCha8Rng::seed_from_u64(5);
     let mut driver = driver(together(1000));
     let orders = orders(&mut random, 8000);
@@ -201,7 +201,7 @@ fn of_many_baskets_a_fair_sample_is_kept() {
 }
 
 #[test]
-fn of_a_huge_basket_only_50_items_count() {
+fn large_basket_is_limited_to_50_items() {
     let mut driver = driver(together(1000));
     let huge: Vec<_> = (0..3000).map(|item| item.to_string()).collect();
     send(&mut driver, 5, 0, &huge.join(" "));
@@ -278,7 +278,7 @@ fn groups_of_customers_keep_their_numbers() {
 }
 
 #[test]
-fn as_many_groups_are_found_as_there_are() {
+fn number_of_clusters_is_detected() {
     let mut driver = driver(customers(linked(0.4)));
     let mut random = ChaCha8Rng::seed_from_u64(2);
     for at in 0..3000 {

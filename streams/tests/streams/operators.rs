@@ -43,7 +43,7 @@ fn filter_keeps_what_the_predicate_accepts() {
 }
 
 #[test]
-fn dedup_drops_what_was_there_within_the_time() {
+fn dedup_drops_duplicates_within_its_interval() {
     let t = Topology::new("t");
     t.stream("in", (raw(), utf8()))
         .dedup("seen", Duration::from_millis(10), |r, out| {
@@ -172,7 +172,7 @@ fn peek_sees_and_passes_on() {
 }
 
 #[test]
-fn rejects_keep_their_bytes_and_say_why() {
+fn rejected_records_keep_their_bytes_and_carry_a_reason() {
     let t = Topology::new("t");
     t.stream("in", (raw(), utf8()))
         .map_values(utf8(), |r, out| out.text(r.value.trim()))
@@ -288,7 +288,7 @@ fn batch(values: &[&str]) -> Bytes {
 }
 
 #[test]
-fn a_record_comes_out_whole_or_not_at_all() {
+fn outputs_of_a_record_are_atomic() {
     // The key that is missing from what is emitted is malformed for a node that wants text.
     let t = Topology::new("t");
     t.stream("in", (utf8(), utf8()))
@@ -332,7 +332,7 @@ fn a_task_stops_before_the_record_that_fails() {
 }
 
 #[test]
-fn nodes_count_what_goes_through() {
+fn nodes_count_their_records() {
     let t = Topology::new("t");
     t.stream("in", (raw(), bytes())).filter(|r| r.value.len() > 1).to("out");
     let mut driver = TestDriver::new(t.build().unwrap());

@@ -96,7 +96,7 @@ fn published_examples_of_steps() {
 
 /// From the same pages, "After Match Skip Strategy".
 #[test]
-fn published_examples_of_what_comes_after_a_match() {
+fn published_examples_of_after_match() {
     let found = |after| {
         let pattern = on("b").times(1..).next(on("c"));
         find("b1 b2 b3 c", "bc", pattern.after_match(after))
@@ -278,7 +278,7 @@ fn absence_is_found_by_time_alone() {
 }
 
 #[test]
-fn what_is_not_complete_goes_aside() {
+fn incomplete_matches_go_to_a_side_topic() {
     let t = Topology::new("t");
     t.stream("in", (utf8(), utf8()))
         .pattern(
@@ -355,7 +355,7 @@ fn a_long_match_keeps_its_beginning() {
 }
 
 #[test]
-fn what_fails_when_it_is_due_is_over_all_the_same() {
+fn failing_timer_does_not_fire_again() {
     let t = Topology::new("t").on_fault(OnFault::DeadLetter("dead".into()));
     let pattern = on("a").without("b", |record| record.value == "b").within(ms(10));
     t.stream("in", (utf8(), utf8()))
@@ -383,7 +383,7 @@ fn what_fails_when_it_is_due_is_over_all_the_same() {
 }
 
 #[test]
-fn what_is_kept_is_chosen_and_limited() {
+fn stored_records_are_projected_and_limited() {
     let t = Topology::new("t").on_fault(OnFault::DeadLetter("dead".into()));
     let keep = on("a").keep(|record, out| out.text(&record.value[..2]));
     t.stream("in", (utf8(), utf8()))
@@ -407,7 +407,7 @@ fn what_is_kept_is_chosen_and_limited() {
 }
 
 #[test]
-fn impossible_patterns_are_refused_with_their_place() {
+fn invalid_patterns_are_rejected_with_their_source_location() {
     let error = |pattern: Text| {
         let t = Topology::new("t");
         t.stream("in", (utf8(), utf8())).pattern("p", |_| pattern, utf8(), |_, _| {}).to("out");

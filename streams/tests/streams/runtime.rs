@@ -52,7 +52,7 @@ fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 }
 
 #[test]
-fn records_go_through_as_they_come() {
+fn records_are_processed_as_they_arrive() {
     let (log, runtime) = (MemoryLog::new(&[("in", 3)]), runtime());
     let pipeline = start(shouting(), &log, &runtime);
     for n in 0..100 {
@@ -84,7 +84,7 @@ fn counting() -> Topology {
 }
 
 #[test]
-fn a_changed_program_does_not_lose_what_is_kept() {
+fn changed_program_does_not_lose_state() {
     let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
     let pipeline = start(counting(), &log, &runtime);
     log.append("in", 0, "a");
@@ -112,7 +112,7 @@ fn a_changed_program_does_not_lose_what_is_kept() {
 }
 
 #[test]
-fn what_is_kept_survives_and_nothing_comes_twice() {
+fn state_survives_restarts_without_duplicates() {
     let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
     let mut expected = Vec::new();
     for round in 1..=5 {
@@ -155,7 +155,7 @@ fn the_turnaround_ends_with_the_commit() {
 }
 
 #[test]
-fn a_pipeline_goes_on_where_it_ended() {
+fn restarted_pipeline_continues_at_its_committed_offset() {
     let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
     for round in 0..3 {
         let pipeline = start(shouting(), &log, &runtime);
@@ -179,7 +179,7 @@ fn the_offsets_of_an_idle_pipeline_do_not_expire() {
 }
 
 #[test]
-fn a_paused_pipeline_rests() {
+fn paused_pipeline_processes_nothing() {
     let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
     let pipeline = start(shouting(), &log, &runtime);
     pipeline.pause();
@@ -218,7 +218,7 @@ fn a_refused_batch_is_appended_again() {
 }
 
 #[test]
-fn a_batch_that_is_refused_later_comes_again_with_those_behind_it() {
+fn late_rejection_resends_the_batch_and_its_successors() {
     let (log, runtime) = (MemoryLog::new(&[("in", 1), ("out", 2)]), runtime());
     log.refuse_later("out", &PASSING);
     log.hold_commits("out");
@@ -283,7 +283,7 @@ fn the_first_record_of_a_new_topic_may_be_too_large() {
 }
 
 #[test]
-fn a_closure_that_waits_holds_up_no_other_pipeline() {
+fn blocked_closure_delays_no_other_pipeline() {
     let (log, runtime) = (MemoryLog::new(&[("slow", 3), ("in", 2)]), runtime());
     let (release, wait) = std::sync::mpsc::channel::<()>();
     let wait = Arc::new(std::sync::Mutex::new(wait));
@@ -306,7 +306,7 @@ fn a_closure_that_waits_holds_up_no_other_pipeline() {
 }
 
 #[test]
-fn a_panic_is_the_records_fault_and_nobody_elses() {
+fn panic_fails_only_its_record() {
     let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
     let t = Topology::new("t");
     t.stream("in", (raw(), utf8())).peek(|r| assert_ne!(r.value, "bad")).named("check").to("out");
@@ -397,7 +397,7 @@ fn output_topics_may_grow_and_be_created_again() {
 }
 
 #[test]
-fn tasks_end_with_their_topic_and_say_so() {
+fn tasks_of_a_deleted_topic_stop_with_a_reason() {
     let (log, runtime) = (MemoryLog::new(&[("in", 2)]), runtime());
     let t = shouting();
     t.stream("other", (raw(), raw())).to("rest");
@@ -498,7 +498,7 @@ fn records_at_offsets_that_a_log_had_lost_are_read() {
 }
 
 #[test]
-fn what_was_deleted_unread_is_told() {
+fn records_deleted_unread_are_reported() {
     for topology in [shouting as fn() -> Topology, numbering] {
         let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
         for value in ["a", "b", "c"] {

@@ -59,7 +59,7 @@ fn a_closure_has_state_and_timers() {
 }
 
 #[test]
-fn what_fails_when_it_is_due_is_over_all_the_same() {
+fn failing_timer_does_not_fire_again() {
     let t = Topology::new("t").on_fault(OnFault::DeadLetter("dead".into()));
     t.stream("in", (utf8(), utf8()))
         .process("due", (utf8(), utf8()), utf8(), |event, _, work| match event {
@@ -121,7 +121,7 @@ fn silence_is_noticed_once() {
 }
 
 #[test]
-fn what_is_over_the_rate_goes_aside() {
+fn records_over_the_rate_go_to_a_side_topic() {
     let t = Topology::new("t");
     t.stream("in", (utf8(), utf8()))
         .rate_limit("few", per_second(100).burst(3), Excess::To("over"))
@@ -153,7 +153,7 @@ fn values_are_reduced_to_one() {
 }
 
 #[test]
-fn what_is_over_the_rate_waits_for_its_turn() {
+fn records_over_the_rate_are_delayed() {
     let t = Topology::new("t");
     t.stream("in", (utf8(), utf8()))
         .rate_limit("few", per_second(100).burst(1), Excess::Wait(3))
@@ -176,7 +176,7 @@ fn what_is_over_the_rate_waits_for_its_turn() {
 }
 
 #[test]
-fn only_the_last_of_many_is_passed_on() {
+fn suppress_emits_only_the_last_record() {
     let t = Topology::new("t");
     t.stream("in", (utf8(), utf8())).suppress("calm", ms(10)).to("out");
     let mut driver = TestDriver::new(t.build().unwrap()).crashing();
@@ -189,7 +189,7 @@ fn only_the_last_of_many_is_passed_on() {
 }
 
 #[test]
-fn the_greatest_things_of_a_key_are_known() {
+fn top_keeps_the_greatest_values_per_key() {
     let t = Topology::new("t");
     // Values are `thing/rank`; a thing is removed by a key of its own.
     t.stream("in", (utf8(), nullable(utf8())))
@@ -221,7 +221,7 @@ fn the_greatest_things_of_a_key_are_known() {
 }
 
 #[test]
-fn a_key_is_forgotten_that_nothing_comes_for() {
+fn idle_key_expires() {
     let t = Topology::new("t");
     t.stream("in", (utf8(), utf8()))
         .count(expiring("seen", ms(10)))
@@ -235,7 +235,7 @@ fn a_key_is_forgotten_that_nothing_comes_for() {
 }
 
 #[test]
-fn values_have_types_of_the_users_own() {
+fn values_can_have_user_types() {
     #[derive(serde::Deserialize)]
     struct Order {
         cents: i64,
@@ -254,7 +254,7 @@ fn values_have_types_of_the_users_own() {
 
 /// Random records, once with all in memory and once with nothing there.
 #[test]
-fn it_makes_no_difference_where_things_are_kept() {
+fn results_are_the_same_in_memory_and_on_disk() {
     for seed in 0..6 {
         let history = |driver: fn(TestDriver) -> TestDriver| {
             let t = Topology::new("t");
@@ -298,7 +298,7 @@ fn counted(is_later: bool) -> Program {
 }
 
 #[test]
-fn a_later_version_finds_what_it_has_kept_after_an_earlier_one() {
+fn state_survives_a_rollback_and_a_second_upgrade() {
     let mut driver = TestDriver::new(counted(false)).crashing();
     send(&mut driver, 0, "a", "");
     driver.upgrade(counted(true)).unwrap();
@@ -335,7 +335,7 @@ struct Pieces {
 }
 
 #[test]
-fn a_sum_never_goes_on_from_another_one() {
+fn aggregate_never_continues_state_of_another_version() {
     fn sum<T: serde::de::DeserializeOwned + 'static>(version: Option<&str>) -> Program {
         let t = Topology::new("t");
         let sums = t.stream("in", (utf8(), utf8()));

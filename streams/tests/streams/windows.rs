@@ -38,7 +38,7 @@ fn shown(driver: &mut TestDriver) -> Vec<String> {
 }
 
 #[test]
-fn a_window_is_passed_on_once_when_its_grace_is_over() {
+fn window_is_emitted_once_after_its_grace() {
     let t = Topology::new("t");
     t.stream("in", (utf8(), utf8()))
         .window(tumbling(ms(10)).grace(ms(5)))
@@ -67,7 +67,7 @@ fn a_window_is_passed_on_once_when_its_grace_is_over() {
 }
 
 #[test]
-fn updates_are_passed_on_where_they_are_wanted() {
+fn updates_are_emitted_on_request() {
     let t = Topology::new("t");
     t.stream("in", (utf8(), utf8()))
         .window(hopping(ms(10), ms(5)))
@@ -93,7 +93,7 @@ fn updates_are_passed_on_where_they_are_wanted() {
 
 /// The example in the documentation of Kafka Streams, its ends included there.
 #[test]
-fn a_sliding_window_ends_with_each_record_and_begins_behind_it() {
+fn sliding_windows_end_at_and_start_after_each_record() {
     let t = Topology::new("t");
     t.stream("in", (utf8(), utf8()))
         .window(sliding(ms(5000)).grace(ms(60_000)))
@@ -130,7 +130,7 @@ fn a_record_that_is_too_late_makes_no_sliding_window() {
 }
 
 #[test]
-fn a_session_ends_after_a_gap_and_two_become_one() {
+fn sessions_end_after_a_gap_and_can_merge() {
     let t = Topology::new("t");
     t.stream("in", (utf8(), utf8()))
         .window(sessions(ms(10)).grace(ms(20)))
@@ -153,7 +153,7 @@ fn a_session_ends_after_a_gap_and_two_become_one() {
 }
 
 #[test]
-fn a_window_of_records_is_full_at_last() {
+fn record_window_is_emitted_when_full() {
     let t = Topology::new("t");
     t.stream("in", (utf8(), utf8()))
         .window(records(3))
@@ -167,7 +167,7 @@ fn a_window_of_records_is_full_at_last() {
 }
 
 #[test]
-fn counts_are_of_windows() {
+fn count_is_per_window() {
     let t = Topology::new("t");
     let counted = t.stream("in", (utf8(), utf8())).window(tumbling(ms(10))).count("counts");
     counted

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_are_as_kafka_cuts_them() {
+    fn range_assignment_matches_kafka() {
         let two = [subscriber("b", None, &["t"]), subscriber("a", None, &["t"])];
         check(&two, &[("t", 3)], &[("a", "t0 t1"), ("b", "t2")]);
         check(&two, &[("t", 1)], &[("a", "t0"), ("b", "")]);
@@ -103,13 +103,13 @@ mod tests {
     }
 
     #[test]
-    fn only_subscribers_of_a_topic_get_of_it() {
+    fn only_subscribers_get_partitions_of_a_topic() {
         let members = [subscriber("a", None, &["t", "u"]), subscriber("b", None, &["u"])];
         check(&members, &[("t", 2), ("u", 2), ("v", 2)], &[("a", "t0 t1 u0"), ("b", "u1")]);
     }
 
     #[test]
-    fn lasting_members_come_first() {
+    fn static_members_come_first() {
         let members = [
             subscriber("a", None, &["t"]),
             subscriber("z", Some("1"), &["t"]),

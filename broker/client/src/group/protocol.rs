@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn subscription_and_assignment_round_trip() {
         let topics = ["b".to_owned(), "a".to_owned()];
         assert_eq!(subscribed_topics(&subscription(&topics)).unwrap(), topics);
         let share = Partitions::from([
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_bytes_are_nobodys() {
+    fn foreign_bytes_are_rejected() {
         for bytes in [&b""[..], b"\x00", b"\xff\xff", b"\x00\x00\x7f\xff\xff\xff"] {
             assert_eq!(subscribed_topics(&Bytes::from_static(bytes)), None, "{bytes:?}");
         }

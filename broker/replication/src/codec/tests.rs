@@ -183,7 +183,7 @@ fn hostile_frames_are_errors() {
 }
 
 #[test]
-fn what_newer_nodes_add_is_skipped() {
+fn unknown_kinds_and_fields_are_skipped() {
     let frame = frame_of(vec![message(PeerBody::HeartbeatResponse { commit: LogIndex(3) })]);
     let mut heads = BytesMut::new();
     put_head(200, &mut heads, |heads| heads.put_slice(b"a new kind"));
@@ -205,7 +205,7 @@ fn what_newer_nodes_add_is_skipped() {
 
 /// Random heads behind a right checksum: what a peer with a bug, or without scruples, sends.
 #[test]
-fn fuzzed_heads_never_panic_and_never_allocate_by_their_claims() {
+fn fuzzed_heads_neither_panic_nor_allocate_declared_sizes() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let whole = bytes_of(&all());
     let heads_len = u32::from_be_bytes(*whole[CRC_AT + 4..].first_chunk().unwrap()) as usize;
@@ -247,7 +247,7 @@ fn fuzzed_heads_never_panic_and_never_allocate_by_their_claims() {
 }
 
 #[test]
-fn an_earlier_life_is_not_heard() {
+fn frames_of_an_earlier_broker_epoch_are_dropped() {
     let mut filter = EpochFilter::default();
     assert!(filter.admits("a", 3));
     assert!(filter.admits("a", 3));

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replaced_entry_is_no_acknowledgement() {
+    fn replaced_entry_is_not_acknowledged() {
         let mut pending = Pending::default();
         pending.push(LogIndex(5), LeaderEpoch(2), "a");
         pending.push(LogIndex(6), LeaderEpoch(2), "b");

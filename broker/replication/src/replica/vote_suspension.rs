@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn the_greatest_of_all_campaigns_and_gets_the_votes() {
+    fn replica_with_the_longest_log_campaigns_and_wins() {
         let mut suspension = VoteSuspension::default();
         let three = voters(&[1, 2, 3]);
         suspension.on_log_end_report(0, ReplicaId(2), report(true, end(2, 4)));

@@ -52,7 +52,7 @@ fn check(records: &Bytes, rules: &ValidationRules, code: ErrorCode, part: &str) 
 }
 
 #[test]
-fn lets_in_the_clients_own_bytes() {
+fn valid_batch_is_accepted_unchanged() {
     for codec in Codec::ALL {
         let batch = batch(codec);
         let validated = judge(&batch, &rules()).unwrap();
@@ -147,7 +147,7 @@ fn offset_deltas_ascend_by_one() {
 }
 
 #[test]
-fn timestamps_lie_in_the_window() {
+fn timestamps_must_be_within_the_allowed_range() {
     let rules =
         ValidationRules { timestamp_before_max_ms: 10, timestamp_after_max_ms: 5, ..rules() };
     let now = NOW.0;
@@ -175,7 +175,7 @@ fn a_claim_of_log_append_time_is_refused() {
 }
 
 #[test]
-fn compacted_topics_need_keys_and_timestamps_weigh_more() {
+fn compacted_topics_need_keys_and_timestamp_errors_take_precedence() {
     let mut builder = BatchBuilder::new(Codec::Gzip, None);
     builder.append(NOW, Some(b""), None, &[]);
     builder.append(NOW, None, Some(b"v"), &[]);
@@ -219,7 +219,7 @@ fn log_append_time_rewrites_the_header_alone() {
 }
 
 #[test]
-fn a_wrong_max_timestamp_is_set_right() {
+fn wrong_max_timestamp_is_corrected() {
     let batch = edited(&batch(Codec::Zstd), |h| h.max_timestamp = Timestamp(i64::MAX));
     let validated = judge(&batch, &rules()).unwrap();
     assert_eq!(validated.header.max_timestamp, NOW);
@@ -272,7 +272,7 @@ fn a_clients_internal_batch_is_refused() {
 }
 
 #[test]
-fn memory_for_a_large_payload_is_given_back_at_once() {
+fn memory_for_a_large_payload_is_released_at_once() {
     let value = vec![0; 2 * SCRATCH_BYTES_KEPT_MAX];
     let mut builder = BatchBuilder::new(Codec::Zstd, None);
     builder.append(NOW, None, Some(&value), &[]);

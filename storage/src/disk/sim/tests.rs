@@ -17,7 +17,7 @@ fn new_file(disk: &SimDisk, path: &str) -> Arc<dyn DiskFile> {
 }
 
 #[test]
-fn what_was_synced_survives_the_power_cut() {
+fn synced_data_survives_a_power_cut() {
     for seed in 0..200 {
         let disk = SimDisk::new(seed);
         let file = new_file(&disk, "a");
@@ -80,7 +80,7 @@ fn unsynced_entries_are_kept_or_lost() {
 }
 
 #[test]
-fn a_directory_that_was_not_synced_may_take_all_with_it() {
+fn unsynced_directory_may_lose_all_its_files() {
     let lost = (0..50).filter(|&seed| {
         let disk = SimDisk::new(seed);
         disk.create_dir(Path::new("d/e")).unwrap();
@@ -112,7 +112,7 @@ fn a_crash_keeps_the_page_cache_but_does_not_sync_it() {
 }
 
 #[test]
-fn a_failed_sync_loses_for_ever() {
+fn failed_sync_loses_data_permanently() {
     let mut lost = 0;
     for seed in 0..50 {
         let disk = SimDisk::new(seed);
@@ -172,7 +172,7 @@ fn latent_damage() {
 }
 
 #[test]
-fn a_fork_lives_its_own_life() {
+fn fork_is_independent_of_its_origin() {
     let disk = SimDisk::new(1);
     let file = new_file(&disk, "a");
     let fork = disk.fork();

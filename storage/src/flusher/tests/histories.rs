@@ -29,7 +29,7 @@ fn live(world: &mut World, deeds: u64) {
 }
 
 #[test]
-fn what_was_promised_survives_every_death() {
+fn acknowledged_writes_survive_every_crash() {
     for seed in 0..500 {
         let _seed = Seed(seed);
         let mut world = World::new(seed);
@@ -90,7 +90,7 @@ fn power_cut_at_every_operation() {
 }
 
 #[test]
-fn a_full_disk_at_every_operation_costs_nothing_but_time() {
+fn full_disk_at_any_operation_loses_nothing() {
     for seed in 0..4 {
         let ops = scene(seed, None).disk.op_count();
         for op in 0..ops {
@@ -117,7 +117,7 @@ fn a_full_disk_at_every_operation_costs_nothing_but_time() {
 }
 
 #[test]
-fn recovery_may_die_at_every_operation() {
+fn recovery_survives_a_crash_at_any_operation() {
     for seed in 0..4 {
         let mut ops = 1;
         let mut op = 0;
@@ -140,7 +140,7 @@ fn recovery_may_die_at_every_operation() {
 }
 
 #[test]
-fn a_failed_sync_poisons_for_ever() {
+fn failed_sync_poisons_the_disk_permanently() {
     let mut poisoned = 0;
     let ops = scene(1, None).disk.op_count();
     for op in 0..ops {
@@ -165,7 +165,7 @@ fn a_failed_sync_poisons_for_ever() {
 }
 
 #[test]
-fn a_clean_end_leaves_nothing_to_redo() {
+fn clean_shutdown_leaves_nothing_to_redo() {
     for seed in 0..50 {
         let _seed = Seed(seed);
         let mut world = scene(seed, None);

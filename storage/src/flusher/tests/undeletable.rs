@@ -88,7 +88,7 @@ fn header(id: FileId) -> SegmentHeader {
 }
 
 #[test]
-fn a_file_that_cannot_be_removed_holds_up_nothing_and_is_not_forgotten() {
+fn failed_removal_blocks_nothing_and_is_retried() {
     let sim = SimDisk::new(1);
     let gone = FileId { replica: REPLICA, segment: SegmentId(1) };
     let stays = segment_path(gone);

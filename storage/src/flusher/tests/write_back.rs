@@ -14,7 +14,7 @@ use crate::state::ReplicaState;
 use crate::wal::{WalConfig, recover};
 
 #[test]
-fn a_part_is_handed_on_once_however_often_its_round_fails() {
+fn write_back_is_requested_once_despite_failed_rounds() {
     let sim = SimDisk::new(1);
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());
     let queue = Arc::new(FlushQueue::default());

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn all_but_the_bad_records_get_in() {
+    fn all_records_except_the_rejected_ones_are_written() {
         for bad in [vec![], vec![1], vec![1999], vec![2001, 2003, 2005, 4001], vec![5999]] {
             let bad: Vec<Offset> = bad.into_iter().map(Offset).collect();
             for (knows, most) in [(false, 20), (true, 4)] {
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_elsewhere_says_nothing_here() {
+    fn rejection_at_other_offsets_does_not_narrow_the_batch() {
         let mut narrowing = Narrowing::new(Offset(10));
         assert_eq!(narrowing.refuse(&[Offset(10)], None), Some(Offset(10)));
         narrowing.bury(Offset(10));

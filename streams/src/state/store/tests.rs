@@ -28,7 +28,7 @@ fn a_record_is_rolled_back_whole() {
 
 /// Random changes to two stores, one in memory and one on the disk. Every query must give the same result.
 #[test]
-fn it_makes_no_difference_where_rows_are() {
+fn rows_behave_the_same_in_memory_and_on_disk() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path().join("state");
     for seed in 0..6 {
@@ -81,7 +81,7 @@ fn it_makes_no_difference_where_rows_are() {
 }
 
 #[test]
-fn the_largest_ones_go_to_the_disk() {
+fn largest_stores_spill_to_disk() {
     let directory = tempfile::tempdir().unwrap();
     let budget = StateBudget::new(1 << 20, Some(directory.path())).unwrap();
     let [mut small, mut large] = [(); 2].map(|()| StateStore::within(&budget));

@@ -59,7 +59,7 @@ fn kept(pipeline: &Pipeline, number: usize) -> i64 {
 }
 
 #[test]
-fn a_new_leader_has_what_lay_on_the_disk_of_the_former_one() {
+fn new_leader_restores_spilled_state() {
     let log = MemoryLog::new(&[("in", 1), ("out", 1)]);
     let directory = tempfile::tempdir().unwrap();
     for round in 1..=3 {
@@ -79,7 +79,7 @@ fn a_new_leader_has_what_lay_on_the_disk_of_the_former_one() {
 }
 
 #[test]
-fn a_disk_that_fails_does_no_harm_once_it_is_mended() {
+fn task_recovers_after_its_state_disk_is_fixed() {
     let log = MemoryLog::new(&[("in", 1), ("out", 1)]);
     let directory = tempfile::tempdir().unwrap();
     let threads = runtime(&directory.path().join("state"));

@@ -87,13 +87,13 @@ fn one_history(seed: u64) {
 }
 
 #[test]
-fn whatever_fails_each_record_is_processed_once() {
+fn each_record_is_processed_once_under_faults() {
     (0..SEEDS).for_each(one_history);
 }
 
 /// The outputs of the entries that are lost were delivered, under sequences that the task gives out again.
 #[test]
-fn new_outputs_leave_after_the_log_of_their_task_has_lost_its_end() {
+fn outputs_are_delivered_after_the_changelog_has_lost_its_end() {
     let log = MemoryLog::new(&[("in", 1), ("out", 1)]);
     let threads = runtime();
     let _pipeline = start(counting(), &log, &threads);

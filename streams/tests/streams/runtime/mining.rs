@@ -92,7 +92,7 @@ fn tasks_that_fail_count_each_record_once() {
 }
 
 #[test]
-fn a_long_search_goes_on_beside_the_task() {
+fn long_search_runs_on_its_own_thread() {
     let t = Topology::new("rules");
     t.stream("in", (raw(), utf8()))
         .window(tumbling(Duration::from_mins(1)))

@@ -37,7 +37,7 @@ fn topology() -> Topology {
 
 /// A card is used in two partitions, and the later payment is always read first.
 #[test]
-fn records_of_several_partitions_are_looked_at_in_the_order_of_time() {
+fn records_of_several_partitions_are_matched_in_time_order() {
     const CARDS: i64 = 200;
     let log = MemoryLog::new(&[("payments", 2), ("alarms", 1)]);
     let begun = 1_800_000_000_000;

@@ -42,7 +42,7 @@ fn addressed() -> Topology {
 }
 
 #[test]
-fn rows_that_name_each_other_agree_in_the_end() {
+fn foreign_key_join_converges_under_faults() {
     for seed in 0..SEEDS {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let log = MemoryLog::new(&[("orders", 3), ("customers", 2), ("out", 2)]);
@@ -105,7 +105,7 @@ fn records_wait_for_a_global_table() {
 
 /// An outbox writes a customer and his first order with one time.
 #[test]
-fn of_equal_times_a_table_comes_first_whatever_it_is_called() {
+fn table_is_read_first_at_equal_timestamps() {
     for (names, is_versioned) in [("a", false), ("z", false), ("a", true), ("z", true)] {
         let log = MemoryLog::new(&[(names, 1), ("more", 1), ("orders", 1), ("out", 1)]);
         for number in 0..20 {
@@ -196,7 +196,7 @@ fn a_rate_is_kept_from_the_first_record_on() {
 }
 
 #[test]
-fn keys_are_found_whoever_has_placed_them() {
+fn queries_find_keys_of_any_partitioner() {
     let log = MemoryLog::new(&[("in", 4), ("out", 1)]);
     let t = Topology::new("t");
     t.stream("in", (utf8(), utf8()))

@@ -28,7 +28,7 @@ fn joins() -> Topology {
 }
 
 #[test]
-fn a_start_that_is_refused_leaves_nothing_in_the_way() {
+fn failed_start_creates_no_internal_topics() {
     let log = MemoryLog::new(&[("orders", 4), ("customers", 2)]);
     let referring = "__repartition.joins.addressed.referring";
     let threads = runtime();
@@ -46,7 +46,7 @@ fn a_start_that_is_refused_leaves_nothing_in_the_way() {
 }
 
 #[test]
-fn topics_are_made_as_the_program_says() {
+fn topics_get_the_partitions_that_the_program_sets() {
     let log = MemoryLog::new(&[("known", 3)]);
     let t = Topology::new("t");
     let text = (utf8(), utf8());
@@ -98,7 +98,7 @@ fn send(log: &MemoryLog, partitions: i32, minute: i64) {
 }
 
 #[test]
-fn a_new_partition_is_taken_in_where_nothing_is_kept_for_its_keys() {
+fn new_partition_gets_a_task_without_keyed_state() {
     let (log, threads) = (MemoryLog::new(&[("items", 2), ("out", 1)]), runtime());
     let mut pipeline = start(minutes(false), &log, &threads);
     send(&log, 2, 0);
@@ -123,7 +123,7 @@ fn a_new_partition_is_taken_in_where_nothing_is_kept_for_its_keys() {
 }
 
 #[test]
-fn where_keys_have_moved_away_the_others_go_on() {
+fn new_partition_with_keyed_state_stops_only_its_task() {
     let (log, threads) = (MemoryLog::new(&[("items", 2), ("out", 1)]), runtime());
     let stopped = |pipeline: &Pipeline| {
         let tasks = pipeline.status().tasks.into_iter().filter_map(|task| task.stopped);
@@ -146,7 +146,7 @@ fn where_keys_have_moved_away_the_others_go_on() {
 }
 
 #[test]
-fn what_the_pipeline_has_placed_is_found_when_other_topics_have_grown() {
+fn repartitioned_keys_are_found_after_other_topics_grow() {
     let log = MemoryLog::new(&[("orders", 2), ("returns", 2), ("out", 1)]);
     let topology = || {
         let t = Topology::new("both");
