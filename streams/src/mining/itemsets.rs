@@ -46,7 +46,7 @@ pub(crate) struct Rule {
     pub(crate) baskets: u32,
     /// The expected number of baskets with both if one item of the premise were independent of the rest: the
     /// maximum over these items.
-    pub(crate) foreseen: f64,
+    pub(crate) expected_max: f64,
 }
 
 impl<'b> Baskets<'b> {
@@ -173,10 +173,10 @@ impl Itemsets {
             _ => self.sets.get(&part(bits)).copied(),
         };
         let with_premise = count(split)?;
-        let mut foreseen = 0.0_f64;
+        let mut expected_max = 0.0_f64;
         for item in (0..set.len()).map(|at| 1 << at).filter(|item| split & item > 0) {
             let share = f64::from(count(all ^ item)?) / f64::from(count(split ^ item)?);
-            foreseen = foreseen.max(f64::from(with_premise) * share);
+            expected_max = expected_max.max(f64::from(with_premise) * share);
         }
         Some(Rule {
             premise: part(split),
@@ -185,7 +185,7 @@ impl Itemsets {
             with_premise,
             with_conclusion: count(all ^ split)?,
             baskets: self.baskets,
-            foreseen,
+            expected_max,
         })
     }
 }
@@ -261,7 +261,9 @@ mod tests {
         assert_eq!((found.sets.len(), found.is_complete), (19, true));
         assert_eq!(found.rules(0.6, 5).count(), 56);
         let rules = found.rules(0.6, 5).filter(|rule| rule.premise.len() == 1);
-        rules.for_each(|rule| assert!((rule.foreseen - rule.expected()).abs() < 1e-9, "{rule:?}"));
+        rules.for_each(|rule| {
+            assert!((rule.expected_max - rule.expected()).abs() < 1e-9, "{rule:?}")
+        });
     }
 
     #[test]
@@ -308,7 +310,7 @@ mod tests {
             with_premise: 120,
             with_conclusion: 82,
             baskets: 1200,
-            foreseen: 8.2,
+            expected_max: 8.2,
         };
         assert!((rule.confidence() - 0.3417).abs() < 1e-4);
         assert!((rule.lift() - 5.0).abs() < 1e-9);

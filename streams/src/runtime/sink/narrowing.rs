@@ -58,7 +58,7 @@ impl Narrowing {
     }
 
     /// Skips the first record after the position.
-    pub(super) fn bury(&mut self, offset: Offset) {
+    pub(super) fn skip(&mut self, offset: Offset) {
         self.dead = Some(offset);
     }
 }
@@ -90,7 +90,7 @@ mod tests {
             let batch: Vec<Offset> = behind.take(narrowing.records_max).collect();
             if let Some(culprit) = batch.iter().find(|offset| bad.contains(offset)) {
                 if let Some(found) = narrowing.refuse(&batch, knows.then_some(*culprit)) {
-                    narrowing.bury(found);
+                    narrowing.skip(found);
                 }
                 continue;
             }
@@ -119,7 +119,7 @@ mod tests {
     fn rejection_at_other_offsets_does_not_narrow_the_batch() {
         let mut narrowing = Narrowing::new(Offset(10));
         assert_eq!(narrowing.refuse(&[Offset(10)], None), Some(Offset(10)));
-        narrowing.bury(Offset(10));
+        narrowing.skip(Offset(10));
         assert_eq!(narrowing.arrive(Offset(5)), None);
         assert_eq!(narrowing, Narrowing::new(Offset(5)));
     }

@@ -322,7 +322,7 @@ impl SinkTask {
         let (sink, source) = (&self.status.sink, &self.status.task.tp);
         tracing::warn!(pipeline = self.pipeline.name(), sink, %source, %offset, reason, "the sink has rejected a record permanently");
         self.pipeline.state.lock().meters[self.node.0].faults += 1;
-        self.narrowing.bury(offset);
+        self.narrowing.skip(offset);
         Ok(())
     }
 
