@@ -14,7 +14,6 @@ use vltava_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
-use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::record::PayloadError;
 
 use super::connection::Versions;
@@ -23,8 +22,6 @@ use super::{Client, ClientError, ClusterTopic, text};
 
 /// Pause before looking up a leader or coordinator again.
 pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(100);
-/// Maximum decompressed size of a batch.
-const INFLATED_BYTES_MAX: usize = 512 << 20;
 /// Maximum bytes requested by one Fetch.
 const FETCH_BYTES_MAX: i32 = 16 << 20;
 /// The `ListOffsets` timestamp that stands for the first record.
@@ -415,6 +412,7 @@ fn read_batch(
 #[cfg(test)]
 mod tests {
     use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
+    use vltava_protocol::record::compression::Codec;
 
     use super::*;
 

@@ -23,17 +23,27 @@ const BATCH_BYTES_MAX: usize = 64 << 10;
 /// Why a message set cannot be converted.
 #[derive(Debug, thiserror::Error)]
 pub enum LegacyError {
+    /// Its size is less than that of an empty message.
     #[error("the message at offset {0} is too short")]
     TooShort(Offset),
+    /// A field is cut off or invalid, or a compressed set is empty.
     #[error("the message at offset {0} is malformed")]
     Malformed(Offset),
+    /// Its CRC-32 does not match.
     #[error("the message at offset {0} fails its checksum")]
     Checksum(Offset),
+    /// A compressed message contains another one.
     #[error("the message at offset {0} is compressed twice")]
     CompressedTwice(Offset),
     /// The offsets do not ascend, or are too far apart for one batch.
     #[error("offset {offset} cannot follow offset {previous}")]
-    Order { offset: Offset, previous: Offset },
+    Order {
+        /// The offset of the message.
+        offset: Offset,
+        /// The offset of the message before it.
+        previous: Offset,
+    },
+    /// A message cannot be decompressed, or its batch cannot be compressed.
     #[error(transparent)]
     Compression(#[from] CompressionError),
 }

@@ -124,7 +124,6 @@ pub fn validate_plain(
 
 #[cfg(test)]
 mod tests {
-    use super::super::batch::BATCH_HEADER_BYTES;
     use super::*;
 
     fn batch() -> Bytes {

@@ -263,9 +263,9 @@ impl Rules {
         let kept = baskets.len();
         let least = ((self.support * kept as f64).ceil() as u32).max(BASKETS_MIN);
         let sets = baskets.frequent(least, self.max_len);
-        let surplus = |rule: &Rule| f64::from(rule.both) - rule.expected;
+        let surplus = |rule: &Rule| f64::from(rule.both) - rule.expected_max;
         let mut rules: Vec<_> = sets.rules(self.confidence, 1).collect();
-        rules.retain(|rule| surplus(rule) > DEVIATIONS * rule.expected.sqrt());
+        rules.retain(|rule| surplus(rule) > DEVIATIONS * rule.expected_max.sqrt());
         rules.sort_by(|one, other| {
             let order = surplus(other).total_cmp(&surplus(one));
             let order = order.then_with(|| other.confidence().total_cmp(&one.confidence()));

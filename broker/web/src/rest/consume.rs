@@ -151,7 +151,8 @@ impl Page {
             end: Offset(found.high_watermark),
         };
         for batches in &found.batches {
-            read(PartitionIndex(0), batches, Vec::new(), &mut page.next, &mut page.records)?;
+            read(PartitionIndex(0), batches, Vec::new(), &mut page.next, &mut page.records)
+                .map_err(|error| error.to_string())?;
         }
         Ok(page)
     }
