@@ -7,7 +7,7 @@
 mod faults;
 mod histories;
 #[allow(dead_code)] // Shared with the tests of the stream runtime, which use all of it.
-#[path = "../../../../streams/tests/runtime/memory_log.rs"]
+#[path = "../../../../streams/tests/streams/runtime/memory_log.rs"]
 mod memory_log;
 pub(super) mod server;
 
