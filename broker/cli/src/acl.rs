@@ -300,7 +300,7 @@ async fn explain(args: RuleArgs) -> Result<(), CommandError> {
         let grant = command::grant(&args.principal, *operation, kind, &name);
         let (is_allowed, why) = match acls.decide(&caller, *operation, kind, &name) {
             _ if super_users.contains(&args.principal) => {
-                (true, "super.users has this principal".to_owned())
+                (true, "the principal is in super.users".to_owned())
             }
             Verdict::Allowed(rule) => (true, rule.to_string()),
             Verdict::Denied(rule) => (false, format!("{rule}. A deny wins over every allow")),

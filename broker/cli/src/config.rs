@@ -8,6 +8,7 @@ use vltava_protocol::ids::NodeId;
 use super::topic::pair;
 use super::{ClientArgs, CommandError, output};
 
+/// `vltava config`.
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
     /// Show the values that were set, or all keys with their defaults and descriptions (--all).

@@ -15,6 +15,7 @@ use vltava_protocol::ErrorCode;
 
 use super::{ClientArgs, CommandError, output};
 
+/// `vltava group`.
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
     /// List all groups.

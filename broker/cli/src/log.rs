@@ -27,6 +27,7 @@ use super::CommandError;
 use super::output::to_json;
 use super::progress::Progress;
 
+/// `vltava log`.
 #[derive(Debug, Subcommand)]
 pub enum LogCommand {
     /// Show the contents of files in a data directory.

@@ -16,6 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to count records for their rate.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// `vltava pipeline`.
 #[derive(Debug, Subcommand)]
 pub enum PipelineCommand {
     /// List the pipelines of a broker.
@@ -56,6 +57,7 @@ pub enum PipelineCommand {
     Query(QueryArgs),
 }
 
+/// `vltava pipeline list`, and the options that the other subcommands share.
 #[derive(Debug, Args)]
 pub struct ListArgs {
     /// Admin listener of the broker.
@@ -66,6 +68,7 @@ pub struct ListArgs {
     json: bool,
 }
 
+/// Options of commands on one pipeline.
 #[derive(Debug, Args)]
 pub struct NameArgs {
     /// Name of the pipeline.
@@ -74,6 +77,7 @@ pub struct NameArgs {
     list: ListArgs,
 }
 
+/// `vltava pipeline forget`.
 #[derive(Debug, Args)]
 pub struct ForgetArgs {
     /// Name of the pipeline.
@@ -84,6 +88,7 @@ pub struct ForgetArgs {
     list: ListArgs,
 }
 
+/// `vltava pipeline explain`.
 #[derive(Debug, Args)]
 pub struct ExplainArgs {
     #[command(flatten)]
@@ -93,6 +98,7 @@ pub struct ExplainArgs {
     mermaid: bool,
 }
 
+/// `vltava pipeline query`.
 #[derive(Debug, Args)]
 pub struct QueryArgs {
     /// Name of the pipeline.

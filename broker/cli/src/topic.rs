@@ -18,6 +18,7 @@ use super::{ClientArgs, CommandError, output};
 /// How many topics one request creates or deletes, or describes the configuration of.
 const TOPICS_PER_REQUEST: usize = 100;
 
+/// `vltava topic`.
 #[derive(Debug, Subcommand)]
 pub enum TopicCommand {
     /// Create topics.

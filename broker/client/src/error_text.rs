@@ -7,21 +7,40 @@ use vltava_protocol::ErrorCode;
 pub(crate) fn sentence(what: &str, code: i16, message: Option<&str>) -> String {
     let known = ErrorCode::from_code(code);
     let name = known.map_or_else(|| format!("error code {code}"), |code| code.name().to_owned());
-    if known.and_then(missing_kind).is_some_and(|kind| what.starts_with(kind)) && message.is_none()
-    {
+    // Some messages only repeat the code.
+    let message = message.filter(|message| *message != name);
+    let is_missing = match known {
+        Some(ErrorCode::UnknownTopicOrPartition) => what.starts_with("topic "),
+        // A message may say that the group has another type.
+        Some(ErrorCode::GroupIdNotFound) => {
+            message.is_none() && (what.starts_with("group ") || what.starts_with("share group "))
+        }
+        _ => false,
+    };
+    if is_missing {
         return format!("{what} does not exist ({name})");
     }
-    let reason = message.map(|message| message.trim_end_matches('.')).or_else(|| meaning(known?));
-    format!("{what}: {} ({name})", reason.unwrap_or("the broker rejected the request"))
+    let reason = match message {
+        Some(message) => with_plurals(message.trim_end_matches('.')),
+        None => known.and_then(meaning).unwrap_or("the broker rejected the request").to_owned(),
+    };
+    format!("{what}: {reason} ({name})")
 }
 
-/// How the subject of a request begins, if the code says that this very subject does not exist.
-fn missing_kind(code: ErrorCode) -> Option<&'static str> {
-    match code {
-        ErrorCode::UnknownTopicOrPartition => Some("topic "),
-        ErrorCode::GroupIdNotFound => Some("group "),
-        _ => None,
+/// Kafka's messages, which our broker also sends, say `1 broker(s) are`. This returns `1 broker is`.
+fn with_plurals(message: &str) -> String {
+    let (mut is_one, mut follows_singular) = (false, false);
+    let mut words = Vec::new();
+    for word in message.split(' ') {
+        is_one = word.parse::<i64>().map_or(is_one, |count| count == 1);
+        words.push(match word {
+            "are" if follows_singular => "is".to_owned(),
+            "were" if follows_singular => "was".to_owned(),
+            _ => word.replace("(s)", if is_one { "" } else { "s" }),
+        });
+        follows_singular = is_one && word.ends_with("(s)");
     }
+    words.join(" ")
 }
 
 /// What a code means, for those that the requests of this client can get.
@@ -116,6 +135,24 @@ mod tests {
         for (what, code, message, expected) in [
             ("topic nope", 3, None, "topic nope does not exist (UNKNOWN_TOPIC_OR_PARTITION)"),
             ("group g", 69, None, "group g does not exist (GROUP_ID_NOT_FOUND)"),
+            (
+                "share group g",
+                69,
+                Some("GROUP_ID_NOT_FOUND"),
+                "share group g does not exist (GROUP_ID_NOT_FOUND)",
+            ),
+            (
+                "group g",
+                69,
+                Some("Not a share group."),
+                "group g: Not a share group (GROUP_ID_NOT_FOUND)",
+            ),
+            (
+                "t",
+                38,
+                Some("3 time(s): 1 broker(s) are up"),
+                "t: 3 times: 1 broker is up (INVALID_REPLICATION_FACTOR)",
+            ),
             ("group g", 68, None, "group g: the group has members (NON_EMPTY_GROUP)"),
             (
                 "t-7",

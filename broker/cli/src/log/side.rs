@@ -35,11 +35,12 @@ pub(super) fn dump(printer: &mut Printer<'_>, content: &Bytes) -> Result<bool, C
 
 fn index_line(index: &IndexFile) -> Line<'static> {
     let ((base_index, base_offset), (end_index, end_offset)) = (index.base, index.end);
+    let entries =
+        format!("{} {}", index.entries, if index.entries == 1 { "entry" } else { "entries" });
     let text = format!(
-        "  index of segment {} of replica {}: entries {}, index {}..{} offset {}..{} up to byte {}",
+        "  index of segment {} of replica {}: {entries}, index {}..{} offset {}..{} up to byte {}",
         index.file.segment.0,
         index.file.replica,
-        index.entries,
         base_index.0,
         end_index.0,
         base_offset,

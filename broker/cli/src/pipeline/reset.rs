@@ -15,6 +15,7 @@ use crate::admin::{get, percent_encoded, post};
 use crate::group::reset::{OffsetJson, ReadFrom, TargetArgs, as_json, execute, plan_all, table};
 use crate::{ClientArgs, CommandError, output};
 
+/// `vltava pipeline reset`.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("target").required(true)))]
 pub struct ResetArgs {

@@ -171,7 +171,7 @@ impl Client {
                 response.error_code
             })
             .await?;
-        let what = || format!("group {group}");
+        let what = || format!("share group {group}");
         ClientError::check(what, response.error_code, response.error_message.as_ref())?;
         for topic in &response.responses {
             for partition in &topic.partitions {
