@@ -164,7 +164,7 @@ fn stream(steps: &mut Vec<Step>) {
         let mut feeder = Feeder::new(topology, chunk);
         steps.push(count(name, 2.0, || {
             black_box(feeder.feed());
-            opt_out(|| feeder.go_on());
+            opt_out(|| feeder.advance());
         }));
     }
 }

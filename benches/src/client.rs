@@ -124,7 +124,7 @@ impl Client {
         check("DeleteTopics", code)
     }
 
-    /// Waits until groups have a coordinator. The first question creates its topic.
+    /// Waits until groups have a coordinator. The first request creates its topic.
     pub(crate) fn await_coordinator(&mut self) -> Result<(), BenchError> {
         let request = FindCoordinatorRequest::default().with_key(StrBytes::from_static_str("any"));
         until_served(|| {
@@ -214,7 +214,7 @@ impl Client {
         u64::try_from(bytes).map_err(|_| BenchError::Malformed(what))
     }
 
-    /// Whether the broker says that it serves this API.
+    /// Whether the broker advertises this API.
     pub(crate) fn serves(&mut self, api: ApiKey) -> Result<bool, BenchError> {
         let request = ApiVersionsRequest::default();
         let response: ApiVersionsResponse =
@@ -247,7 +247,7 @@ impl Client {
     ) -> Result<R, BenchError> {
         self.socket.write_all(frame).map_err(io_error(format!("cannot send {what}")))?;
         let mut length = [0; 4];
-        let broken = |error| io_error(format!("no answer to {what}"))(error);
+        let broken = |error| io_error(format!("no response to {what}"))(error);
         self.socket.read_exact(&mut length).map_err(broken)?;
         let length = usize::try_from(i32::from_be_bytes(length)).unwrap_or(usize::MAX);
         if length > ANSWER_BYTES_MAX {

@@ -157,7 +157,7 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
         (Scale::FULL, REPETITIONS_FULL)
     };
     let repetitions = options.repetitions.map_or(repetitions, usize::from);
-    let mut results = Results::new(suite, Machine::look(), options.quick, repetitions);
+    let mut results = Results::new(suite, Machine::detect(), options.quick, repetitions);
     let end = options.minutes.map(|minutes| Instant::now() + Duration::from_mins(minutes.into()));
     let plan = Plan { cx: Cx::new(&tools, scale), kinds, repetitions, end };
     let (mut loads, mut lives) = (Vec::new(), Vec::new());

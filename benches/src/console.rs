@@ -99,7 +99,7 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Measures what it costs the broker that it looks for findings, and that somebody looks at the first page.
+/// Measures what the periodic checks for findings and an open overview page cost the broker.
 fn watching(broker: &Broker, admin: SocketAddr, figures: &mut Figures) -> Result<(), BenchError> {
     for (name, is_open) in [("nobody looks", false), ("the overview is open", true)] {
         let (before, begun) = (broker.processor_time()?, Instant::now());

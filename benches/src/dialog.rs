@@ -17,7 +17,7 @@ pub(crate) struct Dialog {
 }
 
 impl Dialog {
-    /// Talks to a process that [`Process::start_to_talk`] started. Works only once per process.
+    /// Talks to a process that [`Process::start_interactive`] started. Works only once per process.
     pub(crate) fn with(process: &mut Process) -> Option<Self> {
         let (input, output) = (process.stdin()?, process.stdout()?);
         let (sender, lines) = mpsc::channel();
@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn a_program_answers_or_has_ended() {
-        let mut process = Process::start_to_talk(&mut Command::new("cat")).unwrap();
+        let mut process = Process::start_interactive(&mut Command::new("cat")).unwrap();
         let mut dialog = Dialog::with(&mut process).unwrap();
         assert!(Dialog::with(&mut process).is_none());
         let within = Duration::from_secs(10);

@@ -39,7 +39,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
                 drop(running.take());
                 say("stopped")?;
             }
-            _ => return Err(format!("{line:?} is no command").into()),
+            _ => return Err(format!("unknown command {line:?}").into()),
         }
     }
     drop(running);
@@ -54,7 +54,7 @@ fn start(
     source: &str,
     sink: &str,
 ) -> Result<Pipeline, Box<dyn Error>> {
-    let job = Job::by_name(job).ok_or_else(|| format!("no job is called {job}"))?;
+    let job = Job::by_name(job).ok_or_else(|| format!("unknown job {job}"))?;
     Ok(job.topology(application, source, sink).run_in(broker)?)
 }
 

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use vltava_protocol::ErrorCode;
+
 /// Why a measurement failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BenchError {
@@ -17,13 +19,13 @@ pub(crate) enum BenchError {
     #[error("cargo could not build the broker")]
     Build,
     /// The broker did not report that it is ready.
-    #[error("the broker is not ready, it said: {said}")]
+    #[error("the broker is not ready; its output: {said}")]
     NotReady {
         /// The end of its log.
         said: String,
     },
     /// The broker responded with an error.
-    #[error("{what} was refused with error code {code}")]
+    #[error("the broker rejected {what}: {}", describe(*code))]
     Refused {
         /// The request.
         what: &'static str,
@@ -31,7 +33,7 @@ pub(crate) enum BenchError {
         code: i16,
     },
     /// The broker's response does not follow the protocol.
-    #[error("malformed answer to {0}")]
+    #[error("malformed response to {0}")]
     Malformed(&'static str),
     /// A third-party program or library failed.
     #[error("{what} failed: {said}")]
@@ -50,10 +52,10 @@ pub(crate) enum BenchError {
         consumed: String,
     },
     /// It ended before anything could be measured.
-    #[error("{0} took too short a time to be measured")]
+    #[error("{0} finished too quickly to be measured")]
     TooShort(&'static str),
     /// It took too long.
-    #[error("{0} took too long")]
+    #[error("{0} timed out")]
     TooLong(&'static str),
 }
 
@@ -69,4 +71,9 @@ pub(crate) fn foreign<E: std::fmt::Display>(
 ) -> impl FnOnce(E) -> BenchError {
     let what = what.into();
     move |error| BenchError::Foreign { what, said: error.to_string() }
+}
+
+/// Kafka's name for `code`, or the number if it has none.
+fn describe(code: i16) -> String {
+    ErrorCode::from_code(code).map_or_else(|| format!("error code {code}"), |it| it.to_string())
 }

@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_figure_is_the_median_beside_its_bar() {
+    fn report_shows_median_and_target() {
         let mut figures = Figures::default();
         figures.add("start", "ms", Some(2.5), vec![9.0, 1.0, 2.0]);
         figures.add("memory", "MiB", Some(1.0), vec![1.0]);

@@ -215,7 +215,7 @@ mod tests {
     use vltava_protocol::record::validate::{Scratch, validate};
 
     #[test]
-    fn batches_are_let_in_whatever_their_codec() {
+    fn batches_of_every_codec_pass_validation() {
         for codec in Codec::ALL {
             for (name, size) in BATCH_SIZES {
                 let batch = batch(size, codec);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_what_they_are_called_and_variants_differ() {
+    fn values_match_their_kind_and_variants_differ() {
         let all = [Values::Noise(100), Values::Noise(1024), Values::Documents, Values::Words];
         for values in all.into_iter().chain([Values::FewKeys(10)]) {
             let [batch, other] = [0, 1].map(|at| batch_of(values, at, 16 << 10, Codec::None).bytes);

@@ -208,7 +208,7 @@ mod tests {
     use crate::fixtures::{Values, batch_of};
 
     #[test]
-    fn a_topology_does_what_its_job_says() {
+    fn topology_produces_the_output_of_its_job() {
         for (job, values) in [
             (Job::Mark, Values::Noise(100)),
             (Job::FilterMark, Values::Noise(100)),

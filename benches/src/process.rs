@@ -15,7 +15,7 @@ use nix::unistd::Pid;
 use crate::error::{BenchError, foreign, io_error};
 
 /// The number of bytes of a failed broker's log that are shown.
-const LAST_WORDS_BYTES: u64 = 2000;
+const OUTPUT_TAIL_BYTES: u64 = 2000;
 
 /// A process that was started here. Dropping it kills it, like `kill -9` does.
 #[derive(Debug)]
@@ -32,12 +32,12 @@ impl Process {
     }
 
     /// Like [`Process::start`], but its standard input is also a pipe, see [`Process::stdin`].
-    pub(crate) fn start_to_talk(command: &mut Command) -> Result<Self, BenchError> {
+    pub(crate) fn start_interactive(command: &mut Command) -> Result<Self, BenchError> {
         Self::spawn(command.stdin(Stdio::piped()))
     }
 
     fn spawn(command: &mut Command) -> Result<Self, BenchError> {
-        let log = tempfile::tempfile().map_err(io_error("cannot make a log file"))?;
+        let log = tempfile::tempfile().map_err(io_error("cannot create a log file"))?;
         let errors = log.try_clone().map_err(io_error("cannot share a log file"))?;
         let name = command.get_program().display().to_string();
         command.stdout(Stdio::piped()).stderr(errors);
@@ -61,10 +61,10 @@ impl Process {
     }
 
     /// The end of its log.
-    pub(crate) fn last_words(&mut self) -> String {
+    pub(crate) fn output_tail(&mut self) -> String {
         let mut text = Vec::new();
         let length = self.log.seek(SeekFrom::End(0)).unwrap_or(0);
-        let start = length.saturating_sub(LAST_WORDS_BYTES);
+        let start = length.saturating_sub(OUTPUT_TAIL_BYTES);
         let _ = self.log.seek(SeekFrom::Start(start));
         let _ = self.log.read_to_end(&mut text);
         String::from_utf8_lossy(&text).into_owned()

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_subject_takes_more_than_it_holds() {
+    fn runs_stay_within_the_capacity_of_a_subject() {
         let (mut subjects, mut done) = (0, 0);
         let fresh = || {
             subjects += 1;
@@ -94,13 +94,13 @@ mod tests {
     }
 
     #[test]
-    fn even_huge_work_fits_once() {
+    fn oversized_work_still_runs_once() {
         assert_eq!(capacity(1 << 40), 1);
         assert_eq!(capacity(1 << 20), 64);
     }
 
     #[test]
-    fn no_clock_goes_back() {
+    fn measured_time_is_monotonic() {
         for clock in [Clock::Wall, Clock::Thread, Clock::Process] {
             let before = clock.read();
             assert!(clock.read() >= before, "{clock:?}");

@@ -1,8 +1,8 @@
 //! The cost of a cluster of many nodes: at rest, with a node gone, after a restart of all, with another
 //! node.
 //!
-//! All nodes share this machine, so times are upper limits. Each figure is printed as soon as it is known.
-//! What takes too long is given up, and the next measurement begins.
+//! All nodes share this machine, so times are upper limits. Each figure is printed as soon as it is known. A
+//! measurement that times out is skipped.
 
 use std::collections::BTreeMap;
 use std::iter;
@@ -27,10 +27,10 @@ const TOPICS: &str = "scale-";
 /// The time until a cluster has settled, and how long it is observed after that.
 const SETTLE: Duration = Duration::from_secs(15);
 const OBSERVED: Duration = Duration::from_secs(20);
-/// The time between two looks at the metrics of all nodes.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// The interval at which the metrics of all nodes are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout for each measurement.
-const PATIENCE: Duration = Duration::from_mins(4);
+const TIMEOUT: Duration = Duration::from_mins(4);
 /// A new node has its share when no other has much more: the broker's own condition.
 const SHARE_OF_FULLEST: f64 = 0.8;
 
@@ -106,7 +106,7 @@ impl Member {
     }
 }
 
-/// What a node says about its partitions.
+/// The partition counts that a node reports.
 #[derive(Clone, Copy, Default)]
 struct Held {
     leaders: u64,
@@ -143,7 +143,7 @@ impl Cluster {
             let missing = self.members.iter_mut().filter(|member| member.broker.is_none());
             let starts = missing.map(|member| {
                 scope.spawn(|| {
-                    member.broker = Some(Broker::launch(&mut member.command(binary), PATIENCE)?);
+                    member.broker = Some(Broker::launch(&mut member.command(binary), TIMEOUT)?);
                     Ok(())
                 })
             });
@@ -174,13 +174,13 @@ impl Cluster {
         held.collect()
     }
 
-    /// Looks at all nodes until `is_done`. Returns the last look.
+    /// Polls all nodes until `is_done`. Returns the last sample.
     fn wait(
         &self,
         what: &'static str,
         mut is_done: impl FnMut(&BTreeMap<usize, Held>) -> bool,
     ) -> Result<BTreeMap<usize, Held>, BenchError> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         loop {
             let held = self.held()?;
             if is_done(&held) {
@@ -193,7 +193,7 @@ impl Cluster {
                 println!("leaders and replicas of each node: {held}");
                 return Err(BenchError::TooLong(what));
             }
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -225,16 +225,16 @@ impl Cluster {
     /// Measures what the running nodes cost while nothing happens.
     fn rest(&self, when: &str) -> Result<(), BenchError> {
         thread::sleep(SETTLE);
-        let look = || {
+        let sample = || {
             let nodes = self.running().map(|(_, broker)| {
                 let rounds = sum(&broker.metrics()?, "vltava_flush_rounds_total ");
                 Ok((broker.processor_time()?.as_secs_f64(), rounds as f64))
             });
             nodes.collect::<Result<Vec<_>, BenchError>>()
         };
-        let before = look()?;
+        let before = sample()?;
         thread::sleep(OBSERVED);
-        let after = look()?;
+        let after = sample()?;
         let each = |of: fn(&(f64, f64)) -> f64| {
             let nodes = before.iter().zip(&after);
             let mut rates: Vec<_> =
@@ -269,10 +269,10 @@ impl Cluster {
             seconds(begun.elapsed()),
         );
         let more = |(id, now): (&usize, &Held)| now.leaders.saturating_sub(before[id].leaders);
-        let mut heirs: Vec<_> = after.iter().map(more).filter(|more| *more > 0).collect();
-        heirs.sort_unstable();
-        if let [least, .., most] = heirs[..] {
-            let nodes = heirs.len();
+        let mut successors: Vec<_> = after.iter().map(more).filter(|more| *more > 0).collect();
+        successors.sort_unstable();
+        if let [least, .., most] = successors[..] {
+            let nodes = successors.len();
             say("they went to", format!("{nodes} nodes, {least} to {most} each"));
         }
         self.rest("the others meanwhile")?;
@@ -327,7 +327,7 @@ impl Cluster {
         let mut broker =
             member.broker.take().ok_or(BenchError::Malformed("a node that is gone"))?;
         let Held { leaders, replicas } = held[&member.id];
-        let took = broker.stop(PATIENCE)?;
+        let took = broker.stop(TIMEOUT)?;
         say(&format!("SIGTERM of a node with {replicas} replicas, {leaders} led"), seconds(took));
         Ok(())
     }

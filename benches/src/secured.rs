@@ -53,7 +53,7 @@ pub(crate) struct Options {
     /// The amount of data to read.
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(64..=16_384))]
     mebibytes: u32,
-    /// The number of clients that come back.
+    /// The number of clients that reconnect.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(50..=5_000))]
     clients: u32,
     /// The broker to measure; by default `vltava` next to this program, which is built if it is missing.
@@ -72,7 +72,7 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     let clients = options.clients as usize;
     let mut samples = Vec::new();
     for _ in 0..RUNS {
-        let (back, restarted) = come_back(clients, &account, || {
+        let (back, restarted) = reconnect(clients, &account, || {
             broker.kill()?;
             broker = Broker::start_secured(&binary, dir.path(), port)?;
             Ok(Instant::now())
@@ -123,7 +123,7 @@ fn fetches(
 }
 
 /// When the last of the clients has logged in again, and what `restart` returns.
-fn come_back<T>(
+fn reconnect<T>(
     clients: usize,
     account: &Account,
     restart: impl FnOnce() -> Result<T, BenchError>,

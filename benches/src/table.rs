@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_tells_the_best_and_the_median_sample() {
+    fn row_shows_best_and_median_sample() {
         let benchmark =
             r#"{"full_id":"a/b","throughput":{"ElementsAndBytes":{"elements":4,"bytes":800}}}"#;
         let samples = Samples { iters: vec![1.0, 2.0, 3.0], times: vec![900.0, 800.0, 9000.0] };
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_result_without_samples_is_no_row() {
+    fn result_without_samples_has_no_row() {
         let benchmark = Benchmark { full_id: "a".to_owned(), throughput: None };
         assert_eq!(row(benchmark, &Samples { iters: vec![], times: vec![] }), None);
     }

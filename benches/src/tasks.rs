@@ -84,11 +84,11 @@ impl Feeder {
     /// If the task stops.
     pub fn round(&mut self) -> usize {
         let bytes = self.feed();
-        self.go_on();
+        self.advance();
         bytes
     }
 
-    /// Feeds the chunk and takes the output, like a real task. [`Feeder::go_on`] must be called between two
+    /// Feeds the chunk and takes the output, like a real task. [`Feeder::advance`] must be called between two
     /// calls.
     ///
     /// # Panics
@@ -105,7 +105,7 @@ impl Feeder {
     }
 
     /// Moves the chunk to the offsets and timestamps after the last input.
-    pub fn go_on(&mut self) {
+    pub fn advance(&mut self) {
         let bytes = std::mem::take(&mut self.chunk.bytes);
         let mut bytes = bytes.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
         for place in self.chunk.starts.iter().flat_map(|start| TIMES.map(|time| start + time)) {

@@ -25,7 +25,7 @@ const COORDINATOR_TOPICS: [&str; 2] = ["__transaction_state", "__consumer_offset
 const COORDINATOR_PARTITIONS: i32 = 100;
 const TIMEOUT: Duration = Duration::from_mins(1);
 /// The time between two lines.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const MEBIBYTE: f64 = 1_048_576.0;
 
 /// How many transactions.
@@ -59,7 +59,7 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
         let producers: Vec<_> =
             (0..options.producers).map(|partition| scope.spawn(work(partition))).collect();
         while producers.iter().any(|producer| !producer.is_finished()) {
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
             let count = done.load(Ordering::Relaxed).min(options.count);
             let seconds = begun.elapsed().as_secs_f64();
             print!("{seconds:>6.0} s {count:>10} transactions");

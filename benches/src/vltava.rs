@@ -82,11 +82,11 @@ impl Broker {
 
     /// Runs `command`, and waits until it prints that the broker is ready.
     pub(crate) fn launch(command: &mut Command, within: Duration) -> Result<Self, BenchError> {
-        let mut process = Process::start_to_talk(command)?;
+        let mut process = Process::start_interactive(command)?;
         let dialog = Dialog::with(&mut process).expect("both ends are there");
         let line = dialog.next(within).unwrap_or_default();
         let Some(address) = address_of(&line, "kafka=") else {
-            return Err(BenchError::NotReady { said: process.last_words() });
+            return Err(BenchError::NotReady { said: process.output_tail() });
         };
         Ok(Self { process, address, admin: address_of(&line, "admin="), dialog })
     }
@@ -174,7 +174,7 @@ fn profile(own: &Path) -> &str {
 pub(crate) fn scratch() -> Result<TempDir, BenchError> {
     let own = env::current_exe().map_err(io_error("cannot find this program"))?;
     let dir = own.parent().unwrap_or(Path::new("."));
-    TempDir::with_prefix_in("figures-", dir).map_err(io_error("cannot make a scratch directory"))
+    TempDir::with_prefix_in("figures-", dir).map_err(io_error("cannot create a scratch directory"))
 }
 
 fn address_of(line: &str, name: &str) -> Option<SocketAddr> {
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ready_line_tells_the_address() {
+    fn address_is_parsed_from_the_ready_line() {
         let line = "vltava ready: kafka=127.0.0.1:9092 admin=off data=/x node=1 (12ms)";
         assert_eq!(address_of(line, "kafka="), Some("127.0.0.1:9092".parse().unwrap()));
         assert_eq!(address_of(line, "admin="), None);

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_are_told_apart() {
+    fn readings_are_classified_by_level() {
         let mut driver = TestDriver::new(topology().build().unwrap());
         driver.send("levels", TestRecord::new("prague", r#"{"cm":412}"#));
         driver.send("levels", TestRecord::new("melnik", r#"{"cm":180}"#));

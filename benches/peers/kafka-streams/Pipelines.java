@@ -112,7 +112,7 @@ public final class Pipelines {
                     .mapValues(Pipelines::stationOfHigh)
                     .filter((key, station) -> station != NOT_KEPT);
             case "split" -> source.flatMapValues(Pipelines::words);
-            default -> throw new IllegalArgumentException("no job is called " + name);
+            default -> throw new IllegalArgumentException("unknown job " + name);
         };
     }
 

@@ -28,7 +28,7 @@ mod services;
 pub(crate) use services::{Answer, Echo, Sink, SyncedEcho};
 
 /// The timeout for a client that does nothing.
-const PATIENCE: Timespec = Timespec { tv_sec: 60, tv_nsec: 0 };
+const TIMEOUT: Timespec = Timespec { tv_sec: 60, tv_nsec: 0 };
 /// The longest accepted request: the clients here send batches of 64 KiB.
 const FRAME_BYTES_MAX: usize = 2 << 20;
 
@@ -39,9 +39,9 @@ pub(crate) trait Service: Send {
     fn answer(&mut self, turn: usize, frame: &[u8]) -> Result<Answer, BenchError>;
 }
 
-/// Lets `client` talk to `service` through this many connections. The client must open all of them at once
-/// and close them at the end. Returns the client's result and the time spent: the processor time is the
-/// loop's only.
+/// Connects `client` to `service` through this many connections. The client must open all of them at once and
+/// close them at the end. Returns the client's result and the time spent: the processor time is the loop's
+/// only.
 pub(crate) fn beside<T>(
     service: &mut impl Service,
     connections: usize,
@@ -88,7 +88,7 @@ fn serve(
 }
 
 fn wait(polled: &mut [PollFd<'_>]) -> Result<(), BenchError> {
-    match poll(polled, Some(&PATIENCE)) {
+    match poll(polled, Some(&TIMEOUT)) {
         Ok(0) => Err(BenchError::TooLong("the client of a bare loop")),
         Ok(_) | Err(Errno::INTR) => Ok(()),
         Err(error) => Err(io_error("cannot wait for sockets")(error.into())),
@@ -127,9 +127,9 @@ impl Connection {
     /// Sends, reads and responds until the socket would block.
     fn advance(&mut self, service: &mut impl Service) -> Result<(), BenchError> {
         while self.is_open && self.send()? {
-            let asked = self.make_room()?;
-            let room = &mut self.incoming[self.filled..self.filled + asked];
-            let got = match rustix::io::read(&self.socket, room) {
+            let asked = self.reserve()?;
+            let spare = &mut self.incoming[self.filled..self.filled + asked];
+            let got = match rustix::io::read(&self.socket, spare) {
                 Ok(0) | Err(Errno::CONNRESET) => {
                     self.is_open = false;
                     break;
@@ -179,9 +179,9 @@ impl Connection {
         Ok(true)
     }
 
-    /// Makes room for the rest of a frame and the length of the next one, so that a frame of a busy producer
-    /// needs only one read and is not copied. Returns the size of the room.
-    fn make_room(&mut self) -> Result<usize, BenchError> {
+    /// Reserves space for the rest of a frame and the length of the next one, so that a frame of a busy
+    /// producer needs only one read and is not copied. Returns the size of that space.
+    fn reserve(&mut self) -> Result<usize, BenchError> {
         let end = self.frame_end()?.map_or(FRAME_LENGTH_BYTES, |end| end + FRAME_LENGTH_BYTES);
         if self.incoming.len() < end {
             self.incoming.resize(end, 0);

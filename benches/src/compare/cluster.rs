@@ -36,9 +36,9 @@ const FAILOVERS: usize = 5;
 const REST: Duration = Duration::from_secs(10);
 const IDLE: Duration = Duration::from_secs(10);
 /// The timeout for everything.
-const PATIENCE: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
-/// What runs.
+/// The broker under test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
     Kafka,
@@ -139,7 +139,7 @@ impl<'a> Nodes<'a> {
     fn create(&self, topic: &str, partitions: i32) -> Result<(), BenchError> {
         /// `INVALID_REPLICATION_FACTOR`: some nodes are not ready yet.
         const TOO_FEW: i16 = 38;
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         loop {
             let created = until_served(|| {
                 let mut client = Client::connect(self.address(0))?;
@@ -177,7 +177,7 @@ impl<'a> Nodes<'a> {
         for _ in 0..BYTES / RECORD_BYTES {
             send(&producer, "first", &value)?;
         }
-        producer.flush(PATIENCE).map_err(foreign("flushing"))?;
+        producer.flush(TIMEOUT).map_err(foreign("flushing"))?;
         producer.context().check()?;
         let wall = started.elapsed();
         let processor = self.processor_time()?.saturating_sub(before);
@@ -198,7 +198,7 @@ impl<'a> Nodes<'a> {
             send(&producer, "first", &value)?;
             due += PERIOD;
         }
-        producer.flush(PATIENCE).map_err(foreign("flushing"))?;
+        producer.flush(TIMEOUT).map_err(foreign("flushing"))?;
         producer.context().check()?;
         let mut took: Vec<_> =
             producer.context().acks().iter().map(|(sent, at)| *at - *sent).collect();
@@ -218,7 +218,7 @@ impl<'a> Nodes<'a> {
                 send(&producer, "led", &[b'v'; 100])?;
                 producer.poll(Duration::from_millis(1));
             }
-            producer.flush(PATIENCE).map_err(foreign("flushing"))?;
+            producer.flush(TIMEOUT).map_err(foreign("flushing"))?;
             let leader = leader_in_full_sync(&producer, "led")?;
             self.processes.get_mut(&leader).ok_or(BenchError::Malformed("Metadata"))?.kill()?;
             took.push(first_ack_from_now(&producer, "led")?);
@@ -243,8 +243,8 @@ impl<'a> Nodes<'a> {
 /// Waits until all replicas of a topic's only partition are in sync, and returns its leader.
 fn leader_in_full_sync(producer: &BaseProducer<Acks>, topic: &str) -> Result<i32, BenchError> {
     let started = Instant::now();
-    while started.elapsed() < PATIENCE {
-        let metadata = producer.client().fetch_metadata(Some(topic), PATIENCE);
+    while started.elapsed() < TIMEOUT {
+        let metadata = producer.client().fetch_metadata(Some(topic), TIMEOUT);
         let metadata = metadata.map_err(foreign("asking for the leader"))?;
         let partition = &metadata.topics()[0].partitions()[0];
         if partition.isr().len() == NODES && partition.leader() > 0 {
@@ -258,7 +258,7 @@ fn leader_in_full_sync(producer: &BaseProducer<Acks>, topic: &str) -> Result<i32
 /// Returns the time until a record that is sent now is acknowledged.
 fn first_ack_from_now(producer: &BaseProducer<Acks>, topic: &str) -> Result<Duration, BenchError> {
     let started = Instant::now();
-    while started.elapsed() < PATIENCE {
+    while started.elapsed() < TIMEOUT {
         send(producer, topic, &[b'v'; 100])?;
         producer.poll(Duration::from_millis(5));
         let acks = producer.context().acks();

@@ -30,7 +30,7 @@ const FETCH_BYTES_MAX: i32 = 50 << 20;
 const PARTITION_BYTES_MAX: i32 = 1 << 20;
 const FETCH_WAIT_MS: i32 = 500;
 /// The timeout of a reader that receives nothing new.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// The position of a batch's checksum.
 const CRC_AT: usize = 17;
 
@@ -222,8 +222,8 @@ fn read(
     }
     let mut reading = consumers;
     let mut quiet_since = Instant::now();
-    while reading > 0 && quiet_since.elapsed() < PATIENCE {
-        wait(&mut wires, PATIENCE)?;
+    while reading > 0 && quiet_since.elapsed() < TIMEOUT {
+        wait(&mut wires, TIMEOUT)?;
         for (reader, wire) in readers.iter_mut().zip(&mut wires) {
             let Some(answer) = wire.next()? else { continue };
             let before = reader.contents().records;
@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_order_of_records_does_not_count_but_everything_else_does() {
+    fn comparison_ignores_only_record_order() {
         let of = |records: &[(&str, &str)]| {
             let mut contents = Contents::default();
             for (key, value) in records {

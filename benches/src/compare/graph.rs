@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bars_are_those_of_the_results() {
+    fn bars_match_the_results() {
         let text = include_str!("../../results/compare.json");
         let results: Value = serde_json::from_str(text).unwrap();
         let (unit, medians) = medians(&results, JAVA, "Produced").unwrap();

@@ -119,7 +119,7 @@ impl Kafka {
         let end = Instant::now() + READY_WITHIN;
         while Client::connect(address).is_err() {
             if !process.is_running() || Instant::now() > end {
-                return Err(BenchError::NotReady { said: process.last_words() });
+                return Err(BenchError::NotReady { said: process.output_tail() });
             }
             thread::sleep(ASK_AGAIN_AFTER);
         }
@@ -139,7 +139,7 @@ pub(super) fn artifacts(peer: &str) -> Result<(String, PathBuf), BenchError> {
     // It must be absolute, since Maven resolves paths relative to the project.
     let root = path::absolute(found.unwrap_or(Path::new("target")).join("bench-tools"))
         .map_err(io_error("cannot find the working directory"))?;
-    fs::create_dir_all(&root).map_err(io_error("cannot make a directory for artifacts"))?;
+    fs::create_dir_all(&root).map_err(io_error("cannot create a directory for artifacts"))?;
     let list = root.join(format!("{peer}-{VERSION}.class-path"));
     if !list.exists() {
         let partial = list.with_extension("partial");
@@ -149,7 +149,7 @@ pub(super) fn artifacts(peer: &str) -> Result<(String, PathBuf), BenchError> {
         maven.arg("dependency:build-classpath");
         maven.arg(format!("-Dmdep.outputFile={}", partial.display()));
         succeed(&mut maven)?;
-        fs::rename(&partial, &list).map_err(io_error("cannot keep the class path"))?;
+        fs::rename(&partial, &list).map_err(io_error("cannot save the class path"))?;
     }
     let class_path = fs::read_to_string(&list).map_err(io_error("cannot read a class path"))?;
     Ok((class_path.trim().to_owned(), root))

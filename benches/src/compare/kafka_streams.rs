@@ -28,7 +28,7 @@ impl KafkaStreams {
     pub(crate) fn fetch() -> Result<Self, BenchError> {
         let (artifacts, root) = artifacts("kafka-streams")?;
         let classes: PathBuf = root.join("kafka-streams-classes");
-        fs::create_dir_all(&classes).map_err(io_error("cannot make a directory for classes"))?;
+        fs::create_dir_all(&classes).map_err(io_error("cannot create a directory for classes"))?;
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("peers/kafka-streams");
         let mut compiler = Command::new("javac");
         compiler.arg("-cp").arg(&artifacts).arg("-d").arg(&classes);
@@ -47,13 +47,13 @@ impl KafkaStreams {
         let mut command = Command::new("java");
         command.arg(HEAP).args(JVM).arg("-cp").arg(&self.class_path).arg(PROGRAM);
         command.arg(bootstrap).arg(state).args(settings);
-        let mut process = Process::start_to_talk(&mut command)?;
+        let mut process = Process::start_interactive(&mut command)?;
         let dialog = Dialog::with(&mut process).ok_or(BenchError::Malformed("a start"))?;
         Ok((process, dialog))
     }
 }
 
 /// Adds the end of the program's log to an error that occurred while talking to it.
-pub(crate) fn with_last_words(error: &BenchError, process: &mut Process) -> BenchError {
-    foreign("Kafka Streams")(format!("{error}; it said: {}", process.last_words()))
+pub(crate) fn with_output_tail(error: &BenchError, process: &mut Process) -> BenchError {
+    foreign("Kafka Streams")(format!("{error}; its output: {}", process.output_tail()))
 }

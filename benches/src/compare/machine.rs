@@ -29,7 +29,7 @@ pub(crate) struct Machine {
 
 impl Machine {
     /// Collects the data of this machine. Values that are not available are marked as such.
-    pub(crate) fn look() -> Self {
+    pub(crate) fn detect() -> Self {
         let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         let memory = fs::read_to_string("/proc/meminfo").unwrap_or_default();
         let kibibytes = field(&memory, "MemTotal").and_then(|text| {

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_axis_is_logarithmic_and_has_ends() {
+    fn axis_is_logarithmic_and_clamped() {
         assert_eq!(x(0.0), LABELS_PX);
         assert_eq!(x(1e9), LABELS_PX + AXIS_PX);
         assert!(((x(0.1) - x(0.01)) - (x(10.0) - x(1.0))).abs() <= 1);

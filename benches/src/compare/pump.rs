@@ -15,7 +15,7 @@ use crate::client::{check, decode};
 use crate::error::BenchError;
 
 /// The timeout for a broker's response.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The position of a request's correlation id: after length, key and version.
 const CORRELATION_ID: std::ops::Range<usize> = 8..12;
 
@@ -44,28 +44,28 @@ impl Pump<'_> {
         for _ in 0..self.connections {
             wires.push(Wire::connect(address)?);
         }
-        let mut under_way: Vec<VecDeque<i32>> = vec![VecDeque::new(); self.connections];
+        let mut in_flight: Vec<VecDeque<i32>> = vec![VecDeque::new(); self.connections];
         let mut contents = Contents::default();
         let (mut sent, mut answered) = (0, 0);
         while answered < self.requests {
-            for (at, (wire, under_way)) in wires.iter_mut().zip(&mut under_way).enumerate() {
+            for (at, (wire, in_flight)) in wires.iter_mut().zip(&mut in_flight).enumerate() {
                 while let Some(answer) = wire.next()? {
-                    acknowledged(answer, under_way.pop_front())?;
+                    acknowledged(answer, in_flight.pop_front())?;
                     answered += 1;
                 }
-                while under_way.len() < self.window && sent < self.requests {
+                while in_flight.len() < self.window && sent < self.requests {
                     let (frame, batch) = &frames[(at + sent / self.connections) % frames.len()];
                     let correlation_id = sent as i32;
                     let mut frame = frame.clone();
                     frame[CORRELATION_ID].copy_from_slice(&correlation_id.to_be_bytes());
                     wire.queue(&frame);
                     contents.add(&batch.bytes, batch.records, 1);
-                    under_way.push_back(correlation_id);
+                    in_flight.push_back(correlation_id);
                     sent += 1;
                 }
                 wire.flush()?;
             }
-            if answered < self.requests && !wait(&mut wires, PATIENCE)? {
+            if answered < self.requests && !wait(&mut wires, TIMEOUT)? {
                 return Err(BenchError::TooLong("a Produce"));
             }
         }

@@ -14,7 +14,7 @@ use crate::error::{BenchError, foreign, io_error};
 
 /// Writes `NAME.json`, `NAME.md` and `NAME.svg` into `dir`.
 pub(crate) fn write(results: &Results, dir: &Path, name: &str) -> Result<(), BenchError> {
-    fs::create_dir_all(dir).map_err(io_error("cannot make a directory for results"))?;
+    fs::create_dir_all(dir).map_err(io_error("cannot create a directory for results"))?;
     let json = serde_json::to_string_pretty(results).map_err(foreign("writing JSON"))?;
     put(&dir.join(format!("{name}.json")), &(json + "\n"))?;
     put(&dir.join(format!("{name}.md")), &markdown(results, name))?;
@@ -135,8 +135,8 @@ mod tests {
     use crate::compare::suite::BROKERS;
 
     #[test]
-    fn a_page_a_program_and_a_plot_say_the_same() {
-        let mut results = Results::new(&BROKERS, Machine::look(), true, 1);
+    fn markdown_json_and_plot_agree() {
+        let mut results = Results::new(&BROKERS, Machine::detect(), true, 1);
         results.add(&ROWS[0], Kind::Kafka, 0, &[Sample(Metric::ProducedCost, 2.0)]);
         results.add(&ROWS[0], Kind::PageCache, 0, &[Sample(Metric::ProducedCost, 0.5)]);
         results.add(&ROWS[0], Kind::Fsync, 0, &[Sample(Metric::AckRounds, 2.5)]);
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_have_three_digits_that_count() {
+    fn numbers_have_three_significant_digits() {
         assert_eq!([0.0123, 0.5, 12.34, 1234.5].map(number), ["0.012", "0.50", "12.3", "1234"]);
     }
 }

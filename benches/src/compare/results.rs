@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn ratios_are_formed_within_a_repetition() {
         let row = &ROWS[0];
-        let mut results = Results::new(&BROKERS, Machine::look(), true, 3);
+        let mut results = Results::new(&BROKERS, Machine::detect(), true, 3);
         for (at, (kafka, ours)) in [(100.0, 100.0), (10.0, 20.0), (50.0, 60.0)].iter().enumerate() {
             results.add(row, Kind::Kafka, at, &[Sample(Metric::Produced, *kafka)]);
             if at != 1 {
@@ -221,9 +221,9 @@ mod tests {
     }
 
     #[test]
-    fn a_figure_can_be_judged_by_itself() {
+    fn absolute_target_needs_no_baseline() {
         let row = &STREAM_ROWS[0];
-        let mut results = Results::new(&STREAMS, Machine::look(), true, 1);
+        let mut results = Results::new(&STREAMS, Machine::detect(), true, 1);
         results.add(row, Kind::StreamsOnKafka, 0, &[Sample(Metric::ReadableP99, 100.0)]);
         results.add(row, Kind::Pipeline, 0, &[Sample(Metric::ReadableP99, 7.5)]);
         results.finish(&[row]);
@@ -234,9 +234,9 @@ mod tests {
     }
 
     #[test]
-    fn a_figure_is_judged_where_it_is_promised() {
+    fn result_is_checked_only_where_it_has_a_target() {
         let row = &ROWS[0];
-        let mut results = Results::new(&BROKERS, Machine::look(), true, 1);
+        let mut results = Results::new(&BROKERS, Machine::detect(), true, 1);
         for (kind, rounds) in [(Kind::PageCache, 9.0), (Kind::Fsync, 1.5)] {
             results.add(row, kind, 0, &[Sample(Metric::AckRounds, rounds)]);
         }

@@ -330,7 +330,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_have_names_of_their_own() {
+    fn row_names_are_unique() {
         for rows in [ROWS, STREAM_ROWS] {
             let mut names: Vec<_> = rows.iter().map(|row| row.name).collect();
             names.sort_unstable();

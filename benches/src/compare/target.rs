@@ -19,7 +19,7 @@ use crate::vltava::{Broker, scratch};
 /// The timeout for one of our brokers to start or stop a pipeline.
 const ANSWER_WITHIN: Duration = Duration::from_mins(1);
 
-/// What runs.
+/// The kind of broker or pipeline under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, clap::ValueEnum)]
 pub(crate) enum Kind {
     /// Apache Kafka, one KRaft node.

@@ -65,13 +65,15 @@ impl Wire {
         Ok(())
     }
 
-    /// Reads the data that has arrived, as far as the buffer has room.
+    /// Reads the data that has arrived, up to the buffer's capacity.
     pub(crate) fn fill(&mut self) -> Result<(), BenchError> {
-        let room = self.missing()?.max(READ_BYTES);
-        self.incoming.reserve(room);
-        let room = rustix::buffer::spare_capacity(&mut self.incoming);
-        match rustix::io::read(&self.socket, room) {
-            Ok(0) => Err(io_error("the broker hung up")(ErrorKind::UnexpectedEof.into())),
+        let capacity = self.missing()?.max(READ_BYTES);
+        self.incoming.reserve(capacity);
+        let capacity = rustix::buffer::spare_capacity(&mut self.incoming);
+        match rustix::io::read(&self.socket, capacity) {
+            Ok(0) => {
+                Err(io_error("the broker closed the connection")(ErrorKind::UnexpectedEof.into()))
+            }
             Ok(_) | Err(Errno::AGAIN | Errno::INTR) => Ok(()),
             Err(error) => Err(io_error("cannot receive")(error.into())),
         }

@@ -1,5 +1,5 @@
-//! A shop in small: customers, what they buy, and what goes wrong. The same seed makes the same orders, and
-//! what is planted in them is written down: that is what the pipeline has to find.
+//! A simulated shop: customers, their purchases, and injected anomalies. The same seed generates the same
+//! orders. The anomalies are recorded, so that the pipeline's results can be checked against them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,23 +7,23 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::{Value, json};
 
-use crate::pipeline::{CONFIRMED, Customer, DOOR};
+use crate::pipeline::{CONFIRMED, Customer, INCOMING};
 
-/// What customers are like: how many items they take, what of, and how much for each.
+/// Customer types: how many items they buy, of which categories, and at which prices.
 const KINDS: [(usize, [&str; 2], i64); 3] =
     [(1, ["books", "music"], 1_200), (2, ["games", "music"], 6_000), (6, ["toys", "books"], 2_500)];
 const CUSTOMERS: usize = 300;
 const SKUS: usize = 40;
-/// Who buys the first of these often buys the second one, too.
+/// Customers who buy the first of these products often buy the second one, too.
 pub(crate) const TOGETHER: (&str, &str) = ("games-7", "music-7");
-/// One order in so many begins a burst on a stolen card, is wrong, comes twice, or is forgotten in the
+/// One order in this many starts a burst on a stolen card, is invalid, is duplicated, or is lost in the
 /// warehouse.
 const FRAUD: u32 = 2_000;
 const INVALID: u32 = 50;
 const TWICE: u32 = 100;
 const FORGOTTEN: u32 = 500;
 
-/// Something that is sent.
+/// A message that the shop sends.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Message {
     pub(crate) topic: &'static str,
@@ -31,7 +31,7 @@ pub(crate) struct Message {
     pub(crate) value: Value,
 }
 
-/// What is in the orders that were made.
+/// The expected results for the generated orders.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Planted {
     /// Valid orders, each once.
@@ -41,27 +41,27 @@ pub(crate) struct Planted {
     /// Cents by category and minute (its first millisecond).
     pub(crate) revenue: BTreeMap<(String, i64), i64>,
     pub(crate) customers: BTreeMap<String, Customer>,
-    /// Whose cards were stolen.
+    /// The customers whose cards were stolen.
     pub(crate) frauds: BTreeSet<String>,
     /// Orders that the warehouse has lost.
     pub(crate) forgotten: BTreeSet<String>,
 }
 
-/// See the module.
+/// Generates a reproducible sequence of orders with injected anomalies.
 pub(crate) struct Generator {
     random: ChaCha8Rng,
     /// Microseconds between two orders, on average.
     pause_us: i64,
-    /// When the next order comes, in microseconds.
+    /// The time of the next order, in microseconds.
     next_us: i64,
-    /// What is still to come of the orders so far, by its time in milliseconds.
+    /// Pending messages of earlier orders, by their time in milliseconds.
     later: BTreeMap<(i64, u64), Message>,
     numbers: u64,
     planted: Planted,
 }
 
 impl Generator {
-    /// Orders of `seed`, so many a second on average, the first one at `begin_ms`.
+    /// Generates orders from `seed`, at an average rate per second, starting at `begin_ms`.
     pub(crate) fn new(seed: u64, rate: u64, begin_ms: i64) -> Self {
         Self {
             random: ChaCha8Rng::seed_from_u64(seed),
@@ -73,7 +73,7 @@ impl Generator {
         }
     }
 
-    /// What is in the orders so far.
+    /// The expected results for the orders so far.
     pub(crate) fn planted(&self) -> &Planted {
         &self.planted
     }
@@ -92,7 +92,7 @@ impl Generator {
         }
     }
 
-    /// What is left of the orders so far, without new ones.
+    /// The pending messages of the orders so far, without new orders.
     pub(crate) fn rest(&mut self) -> impl Iterator<Item = (i64, Message)> {
         std::mem::take(&mut self.later).into_iter().map(|((at, _), message)| (at, message))
     }
@@ -102,7 +102,7 @@ impl Generator {
         self.later.insert((at, self.numbers), Message { topic, key: key.to_owned(), value });
     }
 
-    /// Somebody buys something.
+    /// Generates an ordinary purchase.
     fn order(&mut self, at: i64) {
         let customer = self.random.random_range(0..CUSTOMERS);
         if self.random.random_ratio(1, FRAUD) {
@@ -126,7 +126,7 @@ impl Generator {
         self.place(at, customer, &items);
     }
 
-    /// Somebody tries a stolen card, and then buys what he can.
+    /// Generates a fraud: a small test payment with a stolen card, then large orders.
     fn burst(&mut self, at: i64, customer: usize) {
         if !self.planted.frauds.insert(name(customer)) {
             return;
@@ -153,7 +153,7 @@ impl Generator {
         let card = card(customer);
         let order = json!({ "id": id, "customer": name, "card": card, "items": items });
         if self.random.random_ratio(1, INVALID) {
-            // It is refused, and comes again under the same id when it is right.
+            // The order is rejected, and then sent again, corrected, under the same id.
             let mut wrong = order.clone();
             match self.random.random_range(0..4) {
                 0 => wrong["card"] = json!(4111),
@@ -162,12 +162,12 @@ impl Generator {
                 _ => wrong["customer"] = json!(null),
             }
             self.planted.invalid += 1;
-            self.send(at, DOOR, &id, wrong);
+            self.send(at, INCOMING, &id, wrong);
         }
-        self.send(at, DOOR, &id, order.clone());
+        self.send(at, INCOMING, &id, order.clone());
         if self.random.random_ratio(1, TWICE) {
             self.planted.twice += 1;
-            self.send(at + 5, DOOR, &id, order);
+            self.send(at + 5, INCOMING, &id, order);
         }
         if self.random.random_ratio(1, FORGOTTEN) {
             self.planted.forgotten.insert(id);

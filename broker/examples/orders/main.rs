@@ -1,14 +1,14 @@
 //! An online shop's orders, from HTTP to the warehouse, in one process with the broker: validated, encrypted,
-//! freed of duplicates, split, routed, limited in rate, counted, written to a database, and searched for
-//! fraud and for what is bought together. `pipeline.rs` says how.
+//! deduplicated, split, routed, rate-limited, counted, written to a database, and searched for fraud and for
+//! products that are bought together. The topology is in `pipeline.rs`.
 //!
 //! ```console
 //! $ cargo run --release --example orders -- --seconds 120
 //! ```
 //!
-//! A generator is the shop. It plants what is to be found, and at the end the results are compared with that.
-//! The page that is printed first shows everything live; any Kafka client can read the topics meanwhile, as
-//! those in `readers` do.
+//! A generator simulates the shop. It injects anomalies, and at the end the results are checked against them.
+//! The program first prints the address of a live dashboard. Any Kafka client can read the topics meanwhile,
+//! like those in `readers`.
 
 mod generator;
 mod now;
@@ -38,11 +38,11 @@ use pipeline::Customer;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Partitions of the topics with orders: as many tasks.
+/// The number of partitions of the order topics, and so of tasks.
 const PARTITIONS: i32 = 4;
 /// How long the pipeline may take to catch up at the end.
 const CATCH_UP: Duration = Duration::from_mins(5);
-/// For trying it out. A shop has a file that nobody else can read, and its own keys in it.
+/// For demonstration only. A real shop keeps its own keys in a private file.
 const KEYS: &str = "example=b25seSBmb3IgdHJ5aW5nIHRoaXMgZXhhbXBsZSBvdXQ=";
 
 /// Runs a shop's order pipeline inside a broker.
@@ -51,7 +51,7 @@ struct Args {
     /// How long orders are sent.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// What the orders are made of: the same seed makes the same orders.
+    /// The seed of the generator: the same seed generates the same orders.
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Orders a second, on average.
@@ -60,15 +60,15 @@ struct Args {
     /// Where the page is served.
     #[arg(long, default_value = "127.0.0.1:8080")]
     page: SocketAddr,
-    /// Keeps everything here, and goes on from what is there. The same orders are not taken twice within ten
-    /// minutes.
+    /// Stores the data here, and resumes from existing data. Orders that are repeated within ten minutes are
+    /// dropped as duplicates.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<std::path::PathBuf>,
     /// A file with keys, a line `id=32 bytes in base64` for each, instead of a well-known one.
     #[arg(long, value_name = "FILE")]
     keys: Option<std::path::PathBuf>,
-    /// Keeps the tables `customers` and `revenue` of a database in step. If one is missing, `vltava pipeline
-    /// describe orders --admin ADDR` names the statement that makes it.
+    /// Keeps the tables `customers` and `revenue` of a database up to date. If one is missing, `vltava
+    /// pipeline describe orders --admin ADDR` shows the statement that creates it.
     #[arg(long, value_name = "mysql://USER:PASSWORD@HOST/DATABASE")]
     mysql: Option<String>,
 }
@@ -91,8 +91,8 @@ async fn run(args: Args) -> Result<(), Failure> {
     let anywhere = SocketAddr::from(([127, 0, 0, 1], 0));
     let config = Config::new().set("log.durability", "page-cache").admin(anywhere).http(anywhere);
     let config = config.log_level("warn");
-    // Cards are in what comes in.
-    let config = config.seal(pipeline::DOOR, &keys);
+    // Incoming orders contain card numbers.
+    let config = config.seal(pipeline::INCOMING, &keys);
     let config = match &args.data_dir {
         Some(path) => config.data_dir(path),
         None => config,
@@ -113,7 +113,7 @@ async fn run(args: Args) -> Result<(), Failure> {
     let running = tokio::task::block_in_place(|| app.run_in(&broker))?;
     let now = now::Now::follow(&running, broker.bootstrap());
     let page = page::serve(args.page, now).await;
-    let page = page.map_err(|error| format!("no page at {}: {error}", args.page))?;
+    let page = page.map_err(|error| format!("cannot serve the page at {}: {error}", args.page))?;
     let http = broker.http_addr().ok_or("the broker serves no HTTP")?;
     let admin = broker.admin_addr().ok_or("the broker has no admin listener")?;
     println!("page=http://{page}/ kafka={} http={http} admin={admin}", broker.bootstrap());
@@ -122,7 +122,7 @@ async fn run(args: Args) -> Result<(), Failure> {
     let shop = tokio::task::spawn_blocking(move || shop::open(http, seed, rate, seconds));
     let planted = shop.await??;
     println!(
-        "{} orders were sent, {} of them twice, and {} wrong ones before",
+        "{} orders were sent, {} of them twice, after {} invalid ones",
         planted.orders, planted.twice, planted.invalid
     );
     compare(&mut client, &running, &planted).await?;
@@ -135,7 +135,7 @@ async fn run(args: Args) -> Result<(), Failure> {
 }
 
 async fn create_topics(client: &mut Client) -> Result<(), Failure> {
-    let topics = [pipeline::DOOR, pipeline::ORDERS, pipeline::CONFIRMED, pipeline::CUSTOMERS];
+    let topics = [pipeline::INCOMING, pipeline::ORDERS, pipeline::CONFIRMED, pipeline::CUSTOMERS];
     // One shop's clock that is ahead would make the orders of all others late.
     let ahead_max = ("message.timestamp.after.max.ms".to_owned(), "60000".to_owned());
     let topics = topics.map(|name| NewTopic {
@@ -154,7 +154,7 @@ async fn create_topics(client: &mut Client) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Waits until every customer has what the generator says that he bought, and every fraud was found.
+/// Waits until every customer's totals match the generator's, and every fraud was detected.
 async fn compare(
     client: &mut Client,
     running: &Pipeline,
@@ -163,7 +163,7 @@ async fn compare(
     let begun = Instant::now();
     loop {
         let tasks = running.status().tasks;
-        // A sink that has stopped waits for somebody to make its table.
+        // A stopped sink waits until its table is created.
         let (sinks, tasks): (Vec<_>, Vec<_>) = tasks.iter().partition(|task| task.sink.is_some());
         if let Some(reason) = tasks.iter().find_map(|task| task.stopped.clone()) {
             return Err(reason.into());
@@ -176,8 +176,8 @@ async fn compare(
         let is_right = customers.collect::<BTreeMap<_, _>>() == planted.customers;
         let alarms = newest(client, pipeline::ALARMS).await?;
         let is_found = |name: &&String| {
-            let says_so = |alarm: &String| alarm.contains(&format!("card of {name} "));
-            alarms.values().any(says_so)
+            let mentions = |alarm: &String| alarm.contains(&format!("card of {name} "));
+            alarms.values().any(mentions)
         };
         let found = planted.frauds.iter().filter(is_found).count();
         if is_right && are_written && found == planted.frauds.len() {

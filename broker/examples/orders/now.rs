@@ -1,4 +1,4 @@
-//! What the page shows: the last ten minutes, kept here so that a reload shows the same.
+//! The data of the dashboard: the last ten minutes, kept on the server so that they survive a reload.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -17,21 +17,21 @@ const MINUTES: usize = 10;
 const ALARMS_MAX: usize = 50;
 const RULES_MAX: usize = 8;
 
-/// See the module.
+/// The dashboard's data for the last ten minutes.
 #[derive(Default)]
 pub(crate) struct Now {
     shown: Mutex<Shown>,
 }
 
-/// The document, as the page gets it.
+/// The JSON document that the page receives.
 #[derive(Clone, Default, Serialize)]
 struct Shown {
     /// Since the start.
     orders: u64,
     refused: u64,
-    /// Orders that have come and were not read yet.
+    /// Orders that have arrived and were not read yet.
     waiting: i64,
-    /// From an order's arrival to its results, half and 99 of 100 of them.
+    /// The latency from an order's arrival to its results: median and 99th percentile.
     p50_ms: f64,
     p99_ms: f64,
     /// Orders in each of the last seconds, the newest last.
@@ -69,7 +69,7 @@ impl Now {
             while watched.upgrade().is_some()
                 && let Some(now) = shown.upgrade()
             {
-                // A topic of which nothing is known yet, or a broker that is busy.
+                // The topic is not known yet, or the broker is busy.
                 if now.read(&bootstrap).await.is_err() {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
@@ -82,7 +82,7 @@ impl Now {
         serde_json::to_string(&*self.shown.lock()).expect("its keys are texts and numbers")
     }
 
-    /// Takes the pipeline's own figures into account, once a second.
+    /// Samples the pipeline's own statistics once a second.
     fn count(&self, running: &Pipeline) {
         let status = running.status();
         let node = |name: &str| status.nodes.iter().find(|node| node.name == name);
@@ -99,7 +99,7 @@ impl Now {
         shown.p99_ms = status.latency_us.p99 as f64 / 1000.0;
     }
 
-    /// Reads the results from the beginning, and then as they come.
+    /// Reads the results from the beginning, and then follows them.
     async fn read(&self, bootstrap: &str) -> Result<(), ClientError> {
         let mut client = Client::connect(bootstrap, Duration::from_secs(10)).await?;
         let mut topics = Vec::new();
@@ -149,7 +149,7 @@ impl Shown {
                 }
             }
             TOGETHER => {
-                // Rules of one minute come together, the strongest first.
+                // The association rules of one minute arrive together, the strongest first.
                 if self.minute_of_rules != record.timestamp.0 {
                     (self.minute_of_rules, self.together) = (record.timestamp.0, Vec::new());
                 }

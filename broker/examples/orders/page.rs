@@ -1,4 +1,4 @@
-//! Serves the page: three files out of the program, and one document that changes.
+//! Serves the dashboard: three embedded files, and one dynamic JSON document.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::now::Now;
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; frame-ancestors 'none'";
 
-/// Serves the page for as long as the program runs, and says where.
+/// Serves the page for as long as the program runs, and returns its address.
 pub(crate) async fn serve(at: SocketAddr, now: Arc<Now>) -> std::io::Result<SocketAddr> {
     let listener = TcpListener::bind(at).await?;
     let at = listener.local_addr()?;

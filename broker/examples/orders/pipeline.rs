@@ -1,4 +1,4 @@
-//! What happens to an order.
+//! The topology that processes orders.
 //!
 //! ```text
 //! HTTP ─> orders.in ─ receive ─┬─> orders ─┬─ split ──> items.<category>
@@ -10,8 +10,8 @@
 //!                              └─ refused ─> orders.invalid
 //! ```
 //!
-//! What comes over HTTP is sealed before it is written, and only `receive` opens it. Everything behind that
-//! has a token for the card, which is equal for equal cards.
+//! Orders that arrive over HTTP are sealed before they are written, and only `receive` opens them. All later
+//! steps see only a token of the card, which is equal for equal cards.
 
 use std::time::Duration;
 
@@ -21,15 +21,15 @@ use vltava_streams::{
     per_second, raw, rules, tumbling, typed, utf8,
 };
 
-/// Where orders come in. What was read is deleted.
-pub(crate) const DOOR: &str = "orders.in";
+/// The topic of incoming orders. Records are deleted once they are read.
+pub(crate) const INCOMING: &str = "orders.in";
 /// Orders that were refused: sealed, with the reason in a header.
 pub(crate) const INVALID: &str = "orders.invalid";
 /// Each valid order, once.
 pub(crate) const ORDERS: &str = "orders";
-/// Keys of the orders that the warehouse has, as JSON, since they come over HTTP.
+/// Keys of the orders that the warehouse has confirmed, as JSON, since they arrive over HTTP.
 pub(crate) const CONFIRMED: &str = "orders.confirmed";
-/// Somebody has to look at these.
+/// Alarms that need an operator's attention.
 pub(crate) const ALARMS: &str = "alarms";
 /// Cents a minute for each category.
 pub(crate) const REVENUE: &str = "revenue";
@@ -42,7 +42,7 @@ pub(crate) const GROUPS: &str = "groups";
 /// Items go to the topic of this name and their category's.
 pub(crate) const ITEMS: &str = "items.";
 
-/// For how long an order is known, so that it is not taken twice.
+/// The deduplication window of orders.
 const KNOWN: Duration = Duration::from_mins(10);
 /// How long the warehouse may take before an order is sent to it again, and how often it is sent.
 pub(crate) const CONFIRMED_WITHIN: Duration = Duration::from_secs(30);
@@ -53,7 +53,7 @@ const SHIPPED_A_SECOND: u32 = 5_000;
 const ITEMS_MAX: usize = 1_000;
 const CARD_DIGITS: usize = 16;
 
-/// An order behind the door.
+/// A validated order.
 #[derive(Clone, Deserialize, Serialize, Debug)]
 pub(crate) struct Order {
     pub(crate) id: String,
@@ -75,7 +75,7 @@ impl Order {
     }
 }
 
-/// What is known of a customer.
+/// The totals of a customer.
 #[derive(Clone, Default, PartialEq, Deserialize, Serialize, Debug)]
 pub(crate) struct Customer {
     pub(crate) orders: i64,
@@ -83,7 +83,7 @@ pub(crate) struct Customer {
     pub(crate) cents: i64,
 }
 
-/// The topology; see the module.
+/// Builds the topology that the module's documentation shows.
 pub(crate) fn topology(keys: &Keys) -> Topology {
     let app = Topology::new("orders").on_fault(OnFault::DeadLetter("orders.failed".to_owned()));
     receive(&app, keys);
@@ -96,10 +96,10 @@ pub(crate) fn topology(keys: &Keys) -> Topology {
     app
 }
 
-/// Each valid order once, with its card sealed; the others aside, sealed as a whole.
+/// Emits each valid order once, with its card sealed. Invalid orders go to another topic, sealed as a whole.
 fn receive(app: &Topology, keys: &Keys) {
     let sealing = keys.clone();
-    app.drain(DOOR, (raw(), raw()))
+    app.drain(INCOMING, (raw(), raw()))
         .named("door")
         .try_map(json(), move |order, out| {
             let opened = order.value.and_then(|it| sealing.open(std::str::from_utf8(it).ok()?));
@@ -109,7 +109,7 @@ fn receive(app: &Topology, keys: &Keys) {
         .seal_rejects(keys)
         .rejects_to(INVALID)
         .named("receive")
-        // Who sends an order again may have chosen another partition.
+        // A resent order may arrive in another partition.
         .group_by("by-id", utf8(), |order, key| {
             key.text(&order.value.get("id").and_then(Json::as_str).unwrap_or_default());
         })
@@ -117,7 +117,7 @@ fn receive(app: &Topology, keys: &Keys) {
         .to(ORDERS);
 }
 
-/// Says what is wrong with an order: which field, and never what was in it.
+/// Validates an order. An error names the field, and never its content.
 fn check(order: Option<&[u8]>) -> Result<Json<'_>, Reject> {
     let order = order.ok_or_else(|| Reject::new("there is no order"))?;
     let order = Json::checked(order).map_err(|error| Reject::new(error.to_string()))?;
@@ -127,7 +127,7 @@ fn check(order: Option<&[u8]>) -> Result<Json<'_>, Reject> {
     };
     let card = text("card")?;
     if card.len() != CARD_DIGITS || !card.bytes().all(|digit| digit.is_ascii_digit()) {
-        return Err(Reject::new("card is no card number"));
+        return Err(Reject::new("card is not a card number"));
     }
     if text("id")?.is_empty() || text("customer")?.is_empty() {
         return Err(Reject::new("id or customer is empty"));
@@ -167,7 +167,7 @@ fn split(app: &Topology) {
         });
 }
 
-/// No more than the warehouse can take; the rest waits in a topic of its own.
+/// Limits the rate to what the warehouse accepts; the backlog waits in its own topic.
 fn ship(app: &Topology) {
     app.stream(ORDERS, (utf8(), json()))
         .rate_limit("to-the-warehouse", per_second(SHIPPED_A_SECOND), Excess::To("orders.later"))
@@ -182,7 +182,7 @@ struct Waiting {
     order: String,
 }
 
-/// Sends an order again that the warehouse does not confirm, and gives up in the end.
+/// Resends an order that the warehouse does not confirm, a limited number of times.
 fn remind(app: &Topology) {
     let confirmed = app.stream(CONFIRMED, (json(), raw())).group_by(
         "confirmed-by-id",
@@ -212,8 +212,8 @@ fn remind(app: &Topology) {
             let state = work.state();
             if let Some(waiting) = waiting {
                 state.json(&waiting);
-                let patience = CONFIRMED_WITHIN.as_millis() as i64;
-                work.wake_at(Timestamp(work.now().0 + patience));
+                let timeout_ms = CONFIRMED_WITHIN.as_millis() as i64;
+                work.wake_at(Timestamp(work.now().0 + timeout_ms));
             }
         })
         .branch(|order| order.value.is_some());
@@ -266,10 +266,10 @@ fn count(app: &Topology) {
         .to(CUSTOMERS);
 }
 
-/// Thirty quiet seconds raise an alarm, and so does a card with which somebody tries his luck.
+/// Raises an alarm after thirty seconds without orders, and for a card with a fraud pattern.
 fn watch(app: &Topology) {
     app.stream(ORDERS, (utf8(), raw()))
-        // One sign of life a second from each partition, all to one place.
+        // One heartbeat per second from each partition, all to the same key.
         .select_key(utf8(), |_| "the shop")
         .suppress("pulse", Duration::from_secs(1))
         .repartition("pulses")
@@ -292,7 +292,7 @@ fn watch(app: &Topology) {
                 let cents: i64 = found.all("burst").map(|order| order.value.get().cents()).sum();
                 write!(
                     out,
-                    "The card of {} paid a trifle, and then {} in three orders.",
+                    "The card of {} paid a tiny amount, and then {} in three orders.",
                     last.value.get().customer,
                     cents / 100
                 );
@@ -301,7 +301,7 @@ fn watch(app: &Topology) {
         .to(ALARMS);
 }
 
-/// What is bought together, and which customers are alike.
+/// Finds products that are bought together, and clusters similar customers.
 fn learn(app: &Topology) {
     app.stream(ORDERS, (utf8(), typed::<Order>()))
         .window(tumbling(Duration::from_mins(1)))

@@ -1,4 +1,4 @@
-//! The shop: sends what the generator makes, over HTTP, at the time when it is due.
+//! The shop: sends the generator's messages over HTTP when they are due.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,17 +14,17 @@ use crate::generator::{Generator, Message, Planted};
 /// How often orders are sent, and how many at once.
 const PAUSE: Duration = Duration::from_millis(50);
 const BATCH_MAX: usize = 500;
-/// How long the broker may refuse to take any.
-const PATIENCE: Duration = Duration::from_mins(1);
+/// How long the broker may keep rejecting orders.
+const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Sends orders for so many seconds, and says what was in them.
+/// Sends orders for this many seconds, and returns the expected results.
 pub(crate) fn open(
     http: SocketAddr,
     seed: u64,
     rate: u64,
     seconds: u64,
 ) -> Result<Planted, Failure> {
-    let agent = Agent::config_builder().http_status_as_error(false).timeout_global(Some(PATIENCE));
+    let agent = Agent::config_builder().http_status_as_error(false).timeout_global(Some(TIMEOUT));
     let agent = agent.build().new_agent();
     let mut sender = Sender { http, agent, sent: 0, run: Uuid::new_v4() };
     let mut generator = Generator::new(seed, rate, 0);
@@ -54,7 +54,7 @@ struct Sender {
     http: SocketAddr,
     agent: Agent,
     sent: u64,
-    /// Tells its requests from those of others.
+    /// Distinguishes its requests from those of other runs.
     run: Uuid,
 }
 
@@ -71,7 +71,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Sends a batch until it is there. The same key each time: so it is there once.
+    /// Retries a batch until it is written. The idempotency key stays the same, so it is written once.
     fn post(&self, topic: &str, body: &Value) -> Result<(), Failure> {
         let address = format!("http://{}/topics/{topic}", self.http);
         let (key, begun) = (format!("{}-{}", self.run, self.sent), Instant::now());
@@ -88,8 +88,8 @@ impl Sender {
                 }
                 Err(error) => error.to_string(),
             };
-            if begun.elapsed() > PATIENCE {
-                return Err(format!("{topic} takes no orders: {said}").into());
+            if begun.elapsed() > TIMEOUT {
+                return Err(format!("cannot send orders to {topic}: {said}").into());
             }
             std::thread::sleep(PAUSE);
         }

@@ -1,4 +1,4 @@
-//! Ten minutes of the shop, on time that the test moves, against what the generator has planted.
+//! Ten minutes of the shop in simulated time, checked against the anomalies that the generator has injected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use vltava_streams::{Keys, REASON_HEADER};
 
 use crate::generator::{Generator, Message, TOGETHER, card};
 use crate::pipeline::{
-    ALARMS, CUSTOMERS, Customer, DOOR, GROUPS, INVALID, ORDERS, REVENUE, topology,
+    ALARMS, CUSTOMERS, Customer, GROUPS, INCOMING, INVALID, ORDERS, REVENUE, topology,
 };
 
 const KEYS: &str = "test=MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE=";
@@ -22,7 +22,7 @@ fn keys() -> Keys {
 
 fn driver() -> TestDriver {
     let driver = TestDriver::new(topology(&keys()).build().unwrap());
-    [DOOR, ORDERS, CUSTOMERS].iter().fold(driver, |it, topic| it.partitions(topic, 4))
+    [INCOMING, ORDERS, CUSTOMERS].iter().fold(driver, |it, topic| it.partitions(topic, 4))
 }
 
 fn value(record: &TestRecord) -> Value {
@@ -30,10 +30,10 @@ fn value(record: &TestRecord) -> Value {
 }
 
 #[test]
-fn what_was_planted_is_found() {
+fn pipeline_detects_all_planted_anomalies() {
     let (mut driver, mut generator) = (driver(), Generator::new(7, 10, 0));
     let mut send = |at: i64, message: Message| {
-        // As it comes over HTTP.
+        // As it arrives over HTTP.
         let key = Value::from(message.key).to_string();
         let record = TestRecord::new(&key, message.value.to_string());
         driver.send(message.topic, record.at(Timestamp(at)));
@@ -79,8 +79,8 @@ fn what_was_planted_is_found() {
     let alarms: Vec<_> = alarms.iter().map(|alarm| alarm.value_text().unwrap()).collect();
     assert!(!planted.frauds.is_empty() && !planted.forgotten.is_empty());
     for name in &planted.frauds {
-        let says_so = |alarm: &&&str| alarm.starts_with(&format!("The card of {name} "));
-        assert_eq!(alarms.iter().filter(says_so).count(), 1, "{name}: {alarms:?}");
+        let mentions = |alarm: &&&str| alarm.starts_with(&format!("The card of {name} "));
+        assert_eq!(alarms.iter().filter(mentions).count(), 1, "{name}: {alarms:?}");
     }
     for order in &planted.forgotten {
         let alarm = format!("The warehouse never confirmed {order}.");
@@ -123,7 +123,7 @@ fn an_order_is_refused_with_a_reason_and_without_its_card() {
     let mut driver = driver();
     for (order, reason) in [
         (order(|order| order["card"] = 4111.into()), "card is not a string"),
-        (order(|order| order["card"] = "4111".into()), "card is no card number"),
+        (order(|order| order["card"] = "4111".into()), "card is not a card number"),
         (order(|order| order["items"] = Value::Array(Vec::new())), "there are no items"),
         (
             order(|order| order["items"] = vec![order["items"][0].clone(); 10_000].into()),
@@ -132,14 +132,14 @@ fn an_order_is_refused_with_a_reason_and_without_its_card() {
         (order(|order| order["items"][0]["cents"] = 0.into()), "an item has no price"),
         (order(|_| {})[1..].to_owned(), "json expected: the text is not JSON"),
     ] {
-        driver.send(DOOR, TestRecord::new("o1", &order));
+        driver.send(INCOMING, TestRecord::new("o1", &order));
         let [refused] = &driver.read(INVALID)[..] else { panic!("{reason}") };
         assert_eq!(refused.header_text(REASON_HEADER), Some(reason));
         assert_eq!(keys().open(refused.value_text().unwrap()), Some(order));
     }
-    // It is right at last, and was not taken for one that was there.
-    driver.send(DOOR, TestRecord::new("o1", order(|_| {})));
-    driver.send(DOOR, TestRecord::new("o1", order(|_| {})));
+    // The corrected order was accepted, and not mistaken for a duplicate.
+    driver.send(INCOMING, TestRecord::new("o1", order(|_| {})));
+    driver.send(INCOMING, TestRecord::new("o1", order(|_| {})));
     assert_eq!(driver.read(ORDERS).len(), 1);
     assert_eq!(driver.read("items.books").len(), 1);
 }

@@ -116,7 +116,7 @@ impl SyncedEcho {
     /// Creates a service for requests to the first partition of `topic`. The file is in `dir`.
     pub(crate) fn new(dir: &Path, topic: &str) -> Result<Self, BenchError> {
         let file = NamedTempFile::with_prefix_in("bare-", dir);
-        let file = file.map_err(io_error("cannot make a file for a bare loop"))?;
+        let file = file.map_err(io_error("cannot create a file for a bare loop"))?;
         Ok(Self { file, echo: Echo::new(topic)? })
     }
 }
@@ -148,7 +148,7 @@ impl Sink {
     /// A sink for requests that contain `batch` for the first partition of `topic`. Its file is in a
     /// directory of its own in `dir`, which is removed when the sink is dropped.
     pub(crate) fn new(dir: &Path, topic: &str, batch: &Batch) -> Result<Self, BenchError> {
-        let failed = || io_error("cannot make a file for a bare loop");
+        let failed = || io_error("cannot create a file for a bare loop");
         let dir = TempDir::with_prefix_in("bare-", dir).map_err(failed())?;
         let path = dir.path().join(FILE);
         let file = File::options().write(true).create_new(true).open(path).map_err(failed())?;
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_gets_its_base_offset_and_keeps_the_rest() {
+    fn append_changes_only_the_base_offset() {
         let batch = fixtures::batch(1 << 10, Codec::None).bytes;
         let prefix = prefix(&batch, 0x0102_0304_0506_0708);
         assert_eq!(prefix[..8], [1, 2, 3, 4, 5, 6, 7, 8]);
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reason_of_a_failure_is_the_loops() {
+    fn failure_reports_the_error_of_the_loop() {
         let (dir, batch) = (tempfile::tempdir().unwrap(), fixtures::batch(1 << 10, Codec::None));
         let mut sink = Sink::new(dir.path(), "another topic", &batch).unwrap();
         let batches = &[batch];

@@ -6,7 +6,7 @@ use std::time::Duration;
 use vltava_benches::jobs::Job;
 
 use super::Cx;
-use crate::compare::kafka_streams::with_last_words;
+use crate::compare::kafka_streams::with_output_tail;
 use crate::compare::target::{Kind, Target};
 use crate::dialog::Dialog;
 use crate::error::{BenchError, foreign};
@@ -30,7 +30,7 @@ pub(crate) struct Start<'a> {
     pub(crate) settings: &'a [&'a str],
 }
 
-/// See the module.
+/// A running pipeline under measurement: ours inside the broker, or Kafka Streams next to it.
 #[derive(Debug)]
 pub(crate) struct Application<'a> {
     target: &'a Target,
@@ -79,7 +79,7 @@ impl<'a> Application<'a> {
         let (mut process, mut dialog) = tool.start(&target.bootstrap(), &state, settings)?;
         match dialog.ask(&line, "started", STARTED_WITHIN) {
             Ok(()) => Ok(Self { target, beside: Some((process, dialog)) }),
-            Err(error) => Err(with_last_words(&error, &mut process)),
+            Err(error) => Err(with_output_tail(&error, &mut process)),
         }
     }
 
@@ -116,7 +116,7 @@ impl<'a> Application<'a> {
     /// Adds the end of the pipeline's log to an error that it may have caused.
     pub(crate) fn explain(&mut self, error: BenchError) -> BenchError {
         match &mut self.beside {
-            Some((process, _)) => with_last_words(&error, process),
+            Some((process, _)) => with_output_tail(&error, process),
             None => error,
         }
     }

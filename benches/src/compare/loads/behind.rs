@@ -27,7 +27,7 @@ const PACE: Duration = Duration::from_millis(25);
 /// The number of batches in a request: a mebibyte.
 const REQUEST_BATCHES: usize = (1 << 20) / BATCH_BYTES;
 /// The timeout for a broker's response.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A running consumer.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ fn read(
     alive: &Weak<()>,
 ) -> Result<u64, BenchError> {
     let mut socket = TcpStream::connect(address).map_err(io_error("cannot connect"))?;
-    socket.set_read_timeout(Some(PATIENCE)).map_err(io_error("cannot set a timeout"))?;
+    socket.set_read_timeout(Some(TIMEOUT)).map_err(io_error("cannot set a timeout"))?;
     let bytes_max = (REQUEST_BATCHES * batch.bytes.len()) as i32;
     let (start, mut due) = (Instant::now(), Duration::ZERO);
     let mut records = 0;

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_producer_tells_its_rate() {
+    fn rate_is_parsed_from_producer_output() {
         let said = "499 records sent, 99.8 records/sec (0.10 MB/sec), 1.0 ms avg latency\n\
                     1000 records sent, 141000.5 records/sec (137.70 MB/sec), 3.2 ms avg latency\n";
         assert_eq!(rate_of(said, 1000), Some(141_000.5));
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn the_consumer_tells_its_columns() {
+    fn columns_are_parsed_from_consumer_output() {
         let said = "start.time, end.time, data.consumed.in.MB, MB.sec\n2026, 2027, 95.3, 190.7\n";
         assert_eq!(column_of(said, "MB.sec"), Some(190.7));
         assert_eq!(column_of(said, "nMsg.sec"), None);

@@ -16,9 +16,9 @@ use super::exchange::Run;
 use crate::error::{BenchError, foreign};
 
 /// The timeout if there is no progress.
-const PATIENCE: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
 /// The time to wait before retrying when the queue is full.
-const ROOM_AFTER: Duration = Duration::from_millis(5);
+const QUEUE_FULL_BACKOFF: Duration = Duration::from_millis(5);
 /// The number of records between two checks for deliveries.
 const SERVE_EVERY: u64 = 1000;
 
@@ -61,7 +61,7 @@ pub(super) fn produce(run: &Run<'_>) -> Result<u64, BenchError> {
                 return Err(failed("producing")(error));
             }
             // `poll` returns at the first delivery, but may have missed it.
-            producer.poll(ROOM_AFTER);
+            producer.poll(QUEUE_FULL_BACKOFF);
             record = refused;
         }
         if number % SERVE_EVERY == 0 {
@@ -69,7 +69,7 @@ pub(super) fn produce(run: &Run<'_>) -> Result<u64, BenchError> {
         }
         sum += number;
     }
-    producer.flush(PATIENCE).map_err(failed("flushing"))?;
+    producer.flush(TIMEOUT).map_err(failed("flushing"))?;
     let first = producer.context().0.lock().expect("nobody panics while holding this").take();
     match first {
         Some(said) => Err(BenchError::Foreign { what: "a delivery".to_owned(), said }),
@@ -94,7 +94,7 @@ pub(super) fn consume(run: &Run<'_>) -> Result<u64, BenchError> {
             .map_err(failed("assigning"))?;
     }
     consumer.assign(&assignment).map_err(failed("assigning"))?;
-    let (mut sum, mut end) = (0_u64, Instant::now() + PATIENCE);
+    let (mut sum, mut end) = (0_u64, Instant::now() + TIMEOUT);
     for _ in 0..run.records {
         let message = loop {
             match consumer.poll(Duration::from_secs(1)) {
@@ -105,7 +105,7 @@ pub(super) fn consume(run: &Run<'_>) -> Result<u64, BenchError> {
             }
         };
         if message.offset() % 1000 == 0 {
-            end = Instant::now() + PATIENCE;
+            end = Instant::now() + TIMEOUT;
         }
         let number = message.payload().and_then(|value| value.first_chunk().copied());
         sum = sum.wrapping_add(u64::from_be_bytes(number.unwrap_or_default()));

@@ -47,11 +47,11 @@ const PRODUCERS: usize = 8;
 /// The first part of a run warms up caches and compilers, and does not count.
 const WARM_UP_SHARE: usize = 4;
 /// The timeout for responses after the last record was due.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// `acks=all` on the wire.
 const ACKS_ALL: i16 = -1;
 /// The duration of a baseline run.
-const YARDSTICK_SECONDS: u32 = 5;
+const BASELINE_SECONDS: u32 = 5;
 /// The most flush rounds per second.
 const ROUNDS_RATE_MAX: u32 = 1000;
 /// The largest share of a core that the host may take. Otherwise the run is repeated, up to this many runs in
@@ -145,7 +145,7 @@ impl OpenLoop {
                     let bare = self.bare(&mut service, &source, seconds)?;
                     samples.push(Sample(Metric::BareSyncedP99, milliseconds(&bare, 0.99)));
                 } else if target.kind() == Kind::PageCache && !self.is_beside_reader {
-                    let bare = self.bare(&mut Echo::new(&source)?, &source, YARDSTICK_SECONDS)?;
+                    let bare = self.bare(&mut Echo::new(&source)?, &source, BASELINE_SECONDS)?;
                     samples.push(Sample(Metric::BareP999, milliseconds(&bare, 0.999)));
                 }
                 (samples, latencies.stolen_share)
@@ -309,7 +309,7 @@ struct Generator {
     /// The connections. The consumer's connection, if there is one, is the last.
     wires: Vec<Wire>,
     /// The requests without a response, by connection.
-    under_way: Vec<VecDeque<u32>>,
+    in_flight: Vec<VecDeque<u32>>,
     /// The consumer, if there is one.
     reader: Option<Reader>,
     builder: BatchBuilder,
@@ -341,7 +341,7 @@ impl Generator {
             topic: source.to_owned(),
             requests,
             wires,
-            under_way: vec![VecDeque::new(); PRODUCERS],
+            in_flight: vec![VecDeque::new(); PRODUCERS],
             reader: sink.map(|sink| Reader::new(sink, load.partitions)),
             builder: BatchBuilder::new(Codec::None, None),
             value: vec![b'v'; load.record_bytes],
@@ -359,7 +359,7 @@ impl Generator {
         let is_consumed = self.reader.is_some();
         let records = u64::from(self.requests * self.load.request_records);
         let (start, stolen) = (Instant::now(), stolen_time());
-        let end = self.load.due(self.requests) + PATIENCE;
+        let end = self.load.due(self.requests) + TIMEOUT;
         let mut sent = 0;
         while self.unanswered > 0 || is_consumed && self.received.records < records {
             let now = start.elapsed();
@@ -405,16 +405,16 @@ impl Generator {
         let to = (self.topic.as_str(), partition);
         let frame = fixtures::produce_frame_to(to, self.load.acks, &batch, request as i32);
         let at = request as usize % PRODUCERS;
-        self.under_way[at].push_back(request);
+        self.in_flight[at].push_back(request);
         self.wires[at].send(&frame)
     }
 
     fn take_answers(&mut self, start: Instant) -> Result<(), BenchError> {
         let Latencies { acknowledged: acknowledged_at, received: received_at, .. } =
             &mut self.latencies;
-        for (wire, under_way) in self.wires.iter_mut().zip(&mut self.under_way) {
+        for (wire, in_flight) in self.wires.iter_mut().zip(&mut self.in_flight) {
             while let Some(answer) = wire.next()? {
-                let request = under_way.pop_front().ok_or(BenchError::Malformed("Produce"))?;
+                let request = in_flight.pop_front().ok_or(BenchError::Malformed("Produce"))?;
                 acknowledged(answer, Some(request as i32))?;
                 acknowledged_at[request as usize] = Some(start.elapsed());
                 self.unanswered -= 1;

@@ -19,9 +19,9 @@ const ROUNDS: usize = 5;
 /// The time without a change before each round, if the group is to be quiet. Vltava's members send heartbeats
 /// more often for 30 s after a change. The rounds are spread over the usual interval of 5 s.
 const QUIET_MS: [u64; 3] = [31_000, 32_700, 34_300];
-const PATIENCE: Duration = Duration::from_mins(2);
-/// Between two looks at all members.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
+/// The interval at which all members are checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The protocol of the group, and whether the changes follow each other.
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +49,8 @@ impl Rebalance {
             members.push(join()?);
             settle(&members)?;
             times.push(begun.elapsed());
-            // It says that it leaves. That may wait for the others, which must be asked meanwhile.
+            // The member announces that it leaves. That may wait for the others, which must be polled
+            // meanwhile.
             let last = members.pop();
             let leaving = thread::spawn(move || drop(last));
             settle(&members)?;
@@ -92,7 +93,7 @@ impl Rebalance {
 
 /// Waits until the members have all partitions, and each has some.
 fn settle(members: &[BaseConsumer]) -> Result<(), BenchError> {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     loop {
         let mut assigned = 0;
         let mut is_everyone = true;
@@ -109,6 +110,6 @@ fn settle(members: &[BaseConsumer]) -> Result<(), BenchError> {
         if Instant::now() > end {
             return Err(BenchError::TooLong("a rebalance"));
         }
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
 }

@@ -36,9 +36,9 @@ const WARM_UP_SHARE: u64 = 3;
 /// The time between two requests for the end of the output, and the number of such requests per memory
 /// measurement.
 const POLL: Duration = Duration::from_millis(5);
-const POLLS_A_LOOK: u32 = 16;
+const POLLS_PER_SAMPLE: u32 = 16;
 /// The timeout for a pipeline that writes nothing.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A pipeline and its input.
 #[derive(Clone, Copy, Debug)]
@@ -214,7 +214,7 @@ fn watch(
     for poll in 0_u32.. {
         let (now, outputs) = (Instant::now(), outputs(client, sink)?);
         let processor = application.processor_time()?;
-        if poll % POLLS_A_LOOK == 0 || outputs >= expected {
+        if poll % POLLS_PER_SAMPLE == 0 || outputs >= expected {
             let seen = application.memory()?;
             memory.iter_mut().zip(seen).for_each(|(most, seen)| *most = most.max(seen));
         }
@@ -231,12 +231,12 @@ fn watch(
         }
         if outputs > last {
             (last, moved_at) = (outputs, now);
-        } else if now - moved_at > PATIENCE {
+        } else if now - moved_at > TIMEOUT {
             return Err(BenchError::TooLong("an output of a pipeline"));
         }
         thread::sleep(POLL);
     }
-    unreachable!("a pipeline is given up long before the polls are counted out")
+    unreachable!("a pipeline times out long before the poll counter overflows")
 }
 
 fn outputs(client: &mut Client, sink: &str) -> Result<u64, BenchError> {

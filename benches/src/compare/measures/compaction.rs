@@ -22,9 +22,9 @@ const COMPACT: &str = "cleanup.policy=compact";
 const POLL: Duration = Duration::from_millis(100);
 /// The compaction is over when the log has kept its size for this long.
 const STILL: Duration = Duration::from_secs(3);
-const PATIENCE: Duration = Duration::from_mins(5);
+const TIMEOUT: Duration = Duration::from_mins(5);
 
-/// See the module.
+/// Measures the processor time to compact a log in which each key was written ten times.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Compaction {
     /// The size of the log.
@@ -58,7 +58,7 @@ impl Compaction {
         alter(COMPACT)?;
         let (mut size, mut spent, mut changed) = (whole, Duration::ZERO, begun);
         while size > whole / 2 || changed.elapsed() < STILL {
-            if begun.elapsed() > PATIENCE {
+            if begun.elapsed() > TIMEOUT {
                 return Err(BenchError::TooLong("a compaction"));
             }
             thread::sleep(POLL);

@@ -25,7 +25,7 @@ const BATCH_BYTES: usize = 64 << 10;
 /// The size of a batch with one record.
 const PROBE_BYTES: usize = 1200;
 /// The timeout until a pipeline has read or restored the table.
-const PATIENCE: Duration = Duration::from_mins(10);
+const TIMEOUT: Duration = Duration::from_mins(10);
 /// The time between two new records that are sent until the table is complete, and between two checks of the
 /// output.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -33,7 +33,7 @@ const POLL: Duration = Duration::from_millis(5);
 /// The time for the last transaction to end.
 const SETTLE: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// Measures the time from `kill -9` until a pipeline with a large state emits new output.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Restore {
     /// The size of the table.
@@ -60,7 +60,7 @@ impl Restore {
         let application = Application::start(cx, &target, start)?;
         let begun = Instant::now();
         while !comes_out(&mut client, start, &probe, AGAIN)? {
-            if begun.elapsed() > PATIENCE {
+            if begun.elapsed() > TIMEOUT {
                 return Err(BenchError::TooLong("reading a table"));
             }
         }
@@ -75,7 +75,7 @@ impl Restore {
         };
         let mut client = until_served(|| target.client())?;
         let application = Application::start(cx, &target, start)?;
-        if !until_served(|| comes_out(&mut client, start, &probe, PATIENCE))? {
+        if !until_served(|| comes_out(&mut client, start, &probe, TIMEOUT))? {
             return Err(BenchError::TooLong("a restored pipeline"));
         }
         let restored = started.elapsed().as_secs_f64() * 1000.0;
