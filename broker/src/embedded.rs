@@ -7,10 +7,10 @@
 //!        ── drop, shutdown ──>      └─ closes the logs, ends the runtime, removes a temporary directory
 //! ```
 //!
-//! The broker has its own thread and its own tokio runtime. So it does not matter on which runtime the
-//! caller runs, if any: dropping a [`Broker`] joins that thread, and does not depend on the caller's
-//! runtime. The thread owns everything, including the temporary directory, so that a start that the caller
-//! has given up cleans up after itself.
+//! The broker has its own thread and its own tokio runtime. So it does not matter on which runtime the caller
+//! runs, if any: dropping a [`Broker`] joins that thread, and does not depend on the caller's runtime. The
+//! thread owns everything, including the temporary directory, so that a canceled start cleans up after
+//! itself.
 //!
 //! This is the complete broker, not a test double, and clients connect over TCP as usual. The binary uses
 //! an allocator that reserves memory without committing it. A program that accepts connections from
@@ -48,7 +48,7 @@ use crate::process::{self, StopSignals};
 use crate::start::{self, RunningNode, StartError};
 
 /// How long pending responses may take when a [`Broker`] is dropped.
-const DROP_PATIENCE: Duration = Duration::from_millis(200);
+const DROP_GRACE: Duration = Duration::from_millis(200);
 /// The name of the data directory within a temporary one.
 const DATA: &str = "data";
 /// The default id of the node.
@@ -138,7 +138,7 @@ pub struct Config {
 #[derive(thiserror::Error)]
 pub enum BrokerError {
     /// An address cannot be used.
-    #[error("{address:?} is no address to listen on: {reason}")]
+    #[error("invalid listen address {address:?}: {reason}")]
     Address {
         /// The address as given.
         address: String,
@@ -463,7 +463,7 @@ impl Broker {
 
 impl Drop for Broker {
     fn drop(&mut self) {
-        let _ = self.finish(End::Within(DROP_PATIENCE));
+        let _ = self.finish(End::Within(DROP_GRACE));
     }
 }
 
@@ -512,9 +512,9 @@ fn spawn(
                 end,
             }));
             let done = runtime.block_on(async {
-                // If the caller has given up the start, there are no responses to wait for.
-                match ended.await.unwrap_or(End::Within(DROP_PATIENCE)) {
-                    End::Within(patience) => running.shutdown_within(patience).await,
+                // If the caller has canceled the start, there are no responses to wait for.
+                match ended.await.unwrap_or(End::Within(DROP_GRACE)) {
+                    End::Within(grace) => running.shutdown_within(grace).await,
                     End::WithProcess => {
                         let signals = StopSignals::take().map_err(BrokerError::SetUp)?;
                         process::run(running, signals, std::future::pending()).await?;
@@ -524,7 +524,7 @@ fn spawn(
             });
             drop(runtime);
             if let Some(Err(error)) = scratch.map(TempDir::close) {
-                tracing::warn!(%error, "the broker's temporary directory stays");
+                tracing::warn!(%error, "cannot remove the broker's temporary directory");
             }
             drop(lines);
             done

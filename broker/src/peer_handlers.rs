@@ -245,7 +245,7 @@ impl PeerService for PeerHandlers {
         }
     }
 
-    async fn room(&self, bytes: usize) {
+    async fn wait_for_capacity(&self, bytes: usize) {
         self.partitions.log_dir().append_quota.available(bytes, Durability::Fsync).await;
     }
 

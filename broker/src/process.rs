@@ -99,6 +99,6 @@ fn notify(state: &str) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let sent = UnixDatagram::unbound().and_then(|own| own.send_to(state.as_bytes(), socket));
     if let Err(error) = sent {
-        tracing::warn!(%error, state, "the service manager cannot be told");
+        tracing::warn!(%error, state, "cannot notify the service manager");
     }
 }

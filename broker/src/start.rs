@@ -63,7 +63,7 @@ use vltava_web::{admin, rest};
 
 pub use vltava_web::rest::SealedTopics;
 
-use self::founding::{Cluster, Outcast};
+use self::founding::{Cluster, Exclusion};
 use self::obstacles::Obstacle;
 
 mod cluster;
@@ -80,9 +80,10 @@ const GROUP_ZERO_WAIT: Duration = Duration::from_secs(30);
 const SETTLE_WAIT: Duration = Duration::from_secs(5);
 
 /// What an operator should do with a data directory that the cluster does not need any more.
-const FILLED_AGAIN: &str = "remove the data directory, and the others fill it again";
-const NOT_YET: &str = "keep the data directory for now: most of the other nodes are not there, and may lack what it \
-    has. Start them first";
+const ADVICE_REMOVE: &str =
+    "remove the data directory; the node then copies its data from the other nodes";
+const ADVICE_KEEP: &str = "keep the data directory for now: most of the other nodes are unreachable, and may lack some \
+     of its data. Start them first";
 
 /// Why a node did not start. Each message is one line for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -106,12 +107,13 @@ pub enum StartError {
     #[error("the cluster's metadata log has no leader after {0:?}")]
     NoController(Duration),
     /// `--peers` must contain this node, too, because it says where to listen.
-    #[error("--peers names no address for node {0}, which is this one")]
+    #[error("--peers has no address for this node (node {0})")]
     NotAmongPeers(NodeId),
-    #[error("cannot find the address {address} for other nodes: {source}")]
+    #[error("cannot resolve the peer address {address}: {source}")]
     PeerAddress { address: String, source: io::Error },
     #[error(
-        "other nodes cannot find this one at {0}: give --listen-peers an address of this machine, or set --advertise"
+        "other nodes cannot reach this one at {0}: give --listen-peers an address of this \
+         machine, or set --advertise"
     )]
     Anywhere(SocketAddr),
     /// Another node has this node's id.
@@ -122,7 +124,8 @@ pub enum StartError {
     Out(String, &'static str),
     /// This node's replica of group 0 cannot be used any more.
     #[error(
-        "the metadata here is damaged or outdated: start the node again, and the others give it theirs"
+        "this node's metadata is damaged or outdated: restart the node to fetch it from the \
+         other nodes"
     )]
     LostMetadata,
     #[error(
@@ -156,14 +159,15 @@ pub enum StartError {
 impl StartError {
     /// The error for a node that the cluster has removed or replaced, or whose metadata
     /// replica it has replaced.
-    async fn outcast(outcast: Outcast, peers: &Peers, log_dir: &LogDir) -> Self {
+    async fn exclusion(exclusion: Exclusion, peers: &Peers, log_dir: &LogDir) -> Self {
         let node = peers.own_id();
-        let reason = match outcast {
-            Outcast::Removed => format!("node {node} was removed from the cluster"),
-            Outcast::Taken(address) => format!(
-                "another node {node} has taken this one's place while it was away, at {address}; two need two ids"
+        let reason = match exclusion {
+            Exclusion::Removed => format!("node {node} was removed from the cluster"),
+            Exclusion::Taken(address) => format!(
+                "another node {node}, at {address}, replaced this one while it was down; each \
+                 node needs a unique id"
             ),
-            Outcast::Replaced => {
+            Exclusion::Replaced => {
                 log_dir.lose_controller();
                 return Self::LostMetadata;
             }
@@ -176,10 +180,11 @@ impl StartError {
     async fn old_copy(peers: &Peers, log_dir: &LogDir) -> Self {
         let node = peers.own_id();
         let reason = format!(
-            "node {node} was started from an old copy of its data, and does not know what it has promised since"
+            "node {node} was started from an outdated copy of its data, and has lost the votes \
+             and acknowledgements that it has sent since"
         );
         let out = Self::out(reason, peers, log_dir).await;
-        if matches!(out, Self::Out(_, FILLED_AGAIN)) {
+        if matches!(out, Self::Out(_, ADVICE_REMOVE)) {
             log_dir.forfeit();
         }
         out
@@ -187,7 +192,7 @@ impl StartError {
 
     async fn out(reason: String, peers: &Peers, log_dir: &LogDir) -> Self {
         let is_filled = founding::can_be_filled(peers, &log_dir.node()).await;
-        Self::Out(reason, if is_filled { FILLED_AGAIN } else { NOT_YET })
+        Self::Out(reason, if is_filled { ADVICE_REMOVE } else { ADVICE_KEEP })
     }
 }
 
@@ -199,7 +204,7 @@ pub struct RunningNode {
     servers: Vec<(Arc<Listener>, Server)>,
     admin: Option<HttpServer>,
     rest: Option<HttpServer>,
-    keepers: Keepers,
+    background: BackgroundTasks,
     following: Following,
     registering: cluster::Registering,
     peer_listener: Option<PeerListener>,
@@ -299,7 +304,7 @@ async fn start_node(config: BrokerConfig, sealed: SealedTopics) -> Result<Runnin
     } else {
         cluster::Registering::default()
     };
-    let keepers = keepers(&node, &console);
+    let background = start_background_tasks(&node, &console);
     throttle(&node);
     let servers = listeners::serve(listeners, tls.as_ref(), &node).map_err(StartError::Thread)?;
     let (admin, rest) = serve_pages(pages, &node, &console, &login, tls.as_ref(), sealed)?;
@@ -308,7 +313,7 @@ async fn start_node(config: BrokerConfig, sealed: SealedTopics) -> Result<Runnin
         servers,
         admin,
         rest,
-        keepers,
+        background,
         following,
         registering,
         peer_listener,
@@ -317,10 +322,10 @@ async fn start_node(config: BrokerConfig, sealed: SealedTopics) -> Result<Runnin
     })
 }
 
-/// What works by itself. Dropping it ends it.
-type Keepers = (Housekeeper, Scrubber, Cleaner, Watch);
+/// The background tasks of a node. Dropping this stops them.
+type BackgroundTasks = (Housekeeper, Scrubber, Cleaner, Watch);
 
-fn keepers(node: &Arc<Node>, console: &Arc<Console>) -> Keepers {
+fn start_background_tasks(node: &Arc<Node>, console: &Arc<Console>) -> BackgroundTasks {
     (Housekeeper::start(node), Scrubber::start(node), Cleaner::start(node), Watch::start(console))
 }
 
@@ -364,7 +369,7 @@ fn serve_pages(
     let rest = http.map(|listener| {
         rest::start(
             listener,
-            Access::new(node.clone(), listeners::stranger()),
+            Access::new(node.clone(), listeners::anonymous_caller()),
             tls.cloned(),
             sealed,
         )
@@ -431,8 +436,8 @@ async fn can_follow(
     let committed = group_zero.view().high_watermark.max(log_dir.node().followed);
     let reached = tokio::select! {
         reached = follower.reached(committed) => reached,
-        outcast = founding::outcast(peers, log_dir) => {
-            return Err(StartError::outcast(outcast, peers, log_dir).await);
+        exclusion = founding::exclusion(peers, log_dir) => {
+            return Err(StartError::exclusion(exclusion, peers, log_dir).await);
         }
     };
     match reached {
@@ -478,9 +483,9 @@ impl RunningNode {
     pub async fn registered(&self) -> Result<(), StartError> {
         tokio::select! {
             end = self.registering.ended() => match end {
-                cluster::End::Outcast(outcast) => {
+                cluster::End::Excluded(exclusion) => {
                     let log_dir = self.node.partitions.log_dir();
-                    Err(StartError::outcast(outcast, &self.node.peers, log_dir).await)
+                    Err(StartError::exclusion(exclusion, &self.node.peers, log_dir).await)
                 }
                 cluster::End::Registered => first_user::create(&self.node).await,
                 cluster::End::TooOld => Ok(()),
@@ -515,9 +520,9 @@ impl RunningNode {
         self.shutdown_within(Duration::from_millis(DRAIN_MS_MAX)).await;
     }
 
-    /// Like [`RunningNode::shutdown`], but waits at most `patience` for pending requests.
-    pub async fn shutdown_within(self, patience: Duration) {
-        let Self { node, servers, admin, rest, keepers, following, .. } = self;
+    /// Like [`RunningNode::shutdown`], but waits at most `grace` for pending requests.
+    pub async fn shutdown_within(self, grace: Duration) {
+        let Self { node, servers, admin, rest, background, following, .. } = self;
         let (threads, registering, peer_listener) =
             (self.threads, self.registering, self.peer_listener);
         let _lock = self.lock;
@@ -531,16 +536,16 @@ impl RunningNode {
         });
         node.partitions.transfer_leadership(|_| true).await;
         if let Some(rest) = rest {
-            rest.shutdown_within(patience).await;
+            rest.shutdown_within(grace).await;
         }
-        let ending = servers.into_iter().map(|(_, server)| server.shutdown_within(patience));
+        let ending = servers.into_iter().map(|(_, server)| server.shutdown_within(grace));
         ending.collect::<JoinSet<_>>().join_all().await;
         if let Some(admin) = admin {
             // Do not wait: a metrics scraper may keep its connection open.
             admin.shutdown_within(Duration::ZERO).await;
         }
         end_threads(stream_threads).await;
-        drop((keepers, following, registering));
+        drop((background, following, registering));
         node.transactions.shutdown().await;
         node.groups.shutdown().await;
         drop(peer_listener);
@@ -568,9 +573,9 @@ async fn end_threads(threads: Option<Arc<Runtime>>) {
         drop(threads);
         let _ = ended.send(());
     });
-    let patience = tokio::time::timeout(STREAM_THREADS_MAX, is_ended);
-    if ending.is_err() || patience.await.is_err() {
-        tracing::error!("a closure of a pipeline does not return: its thread is left behind");
+    let joined = tokio::time::timeout(STREAM_THREADS_MAX, is_ended);
+    if ending.is_err() || joined.await.is_err() {
+        tracing::error!("a pipeline's closure does not return; abandoning its thread");
     }
 }
 

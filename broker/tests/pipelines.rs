@@ -19,8 +19,8 @@ use vltava_streams::{Host, Pipeline, PipelineStatus, RunError, Topology, raw, ut
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Generous: a test fails by this, never passes by it.
-const PATIENCE: Duration = Duration::from_mins(1);
+/// Generous: reaching it fails a test, and never passes one.
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 fn shouting() -> Topology {
     let t = Topology::new("shouting");
@@ -33,7 +33,7 @@ fn shouting() -> Topology {
 }
 
 async fn connect(broker: &Broker) -> Client {
-    Client::connect(&broker.bootstrap(), PATIENCE).await.unwrap()
+    Client::connect(&broker.bootstrap(), TIMEOUT).await.unwrap()
 }
 
 async fn send(broker: &Broker, client: &mut Client, values: &[&str], codec: Codec) {
@@ -53,7 +53,7 @@ async fn send_to(
         key: None,
         value: Some((*value).to_owned().into()),
         headers: Vec::new(),
-        // Older records would fall to retention.
+        // Retention would delete older records.
         timestamp: broker.node().clock.now(),
     };
     let records: Vec<_> = values.iter().map(record).collect();
@@ -69,7 +69,7 @@ async fn find_output(
     Ok((topic, positions))
 }
 
-/// The first `count` values of `out`, as they come.
+/// Waits for the first `count` values of `out`.
 async fn receive(client: &mut Client, count: usize) -> Vec<String> {
     let read = async {
         let mut values = Vec::new();
@@ -88,7 +88,7 @@ async fn receive(client: &mut Client, count: usize) -> Vec<String> {
         }
         values
     };
-    tokio::time::timeout(PATIENCE, read).await.expect("the outputs come")
+    tokio::time::timeout(TIMEOUT, read).await.expect("the outputs come")
 }
 
 fn run(topology: Topology, broker: &Broker) -> Result<Pipeline, RunError> {
@@ -100,7 +100,7 @@ fn end(pipeline: Pipeline) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_clients_send_comes_out_of_the_pipeline() {
+async fn produced_records_reach_the_pipeline_output() {
     let broker = Broker::ephemeral().unwrap();
     let mut client = connect(&broker).await;
     send(&broker, &mut client, &["ahoj"], Codec::None).await;
@@ -108,14 +108,14 @@ async fn what_clients_send_comes_out_of_the_pipeline() {
     send(&broker, &mut client, &["svete", "vltavo"], Codec::Zstd).await;
     assert_eq!(receive(&mut client, 3).await, ["AHOJ", "SVETE", "VLTAVO"]);
     assert_eq!(pipeline.status().state, "running");
-    // Another one of the name would commit the same positions.
+    // A second pipeline of the same name would commit the same positions.
     assert!(matches!(run(shouting(), &broker), Err(RunError::NotNow(_))));
     end(pipeline);
     assert!(broker.pipelines().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pipeline_goes_on_where_it_committed() {
+async fn pipeline_resumes_at_its_committed_offset() {
     let dir = tempfile::tempdir().unwrap();
     let mut expected = Vec::new();
     for round in 0..3 {
@@ -134,14 +134,14 @@ async fn a_pipeline_goes_on_where_it_committed() {
     }
 }
 
-/// Waits until the pipeline is as it should be.
+/// Waits until the pipeline's status meets a condition.
 async fn until(pipeline: &Pipeline, what: &str, is_so: impl Fn(&PipelineStatus) -> bool) {
     let waited = async {
         while !is_so(&pipeline.status()) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let waited = tokio::time::timeout(PATIENCE, waited).await;
+    let waited = tokio::time::timeout(TIMEOUT, waited).await;
     assert!(waited.is_ok(), "{what}: {:?}", pipeline.status());
 }
 
@@ -216,7 +216,7 @@ async fn a_running_pipeline_follows_the_topic_that_it_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stopped_pipeline_is_helped_while_the_broker_runs() {
+async fn stopped_pipeline_can_be_resumed_without_a_restart() {
     let broker = Broker::start(Config::new().admin("127.0.0.1:0")).unwrap();
     let admin = broker.admin_addr().unwrap().to_string();
     let mut client = connect(&broker).await;
@@ -229,12 +229,13 @@ async fn a_stopped_pipeline_is_helped_while_the_broker_runs() {
         .to("out");
     send(&broker, &mut client, &["a", "bad", "b"], Codec::None).await;
     let pipeline = run(t, &broker).unwrap();
-    let is_at_it = |status: &PipelineStatus| status.state == "stopped" && status.tasks[0].lag == 2;
-    until(&pipeline, "the bad record and the one behind it", is_at_it).await;
+    let is_stopped_at_record =
+        |status: &PipelineStatus| status.state == "stopped" && status.tasks[0].lag == 2;
+    until(&pipeline, "the bad record and the one behind it", is_stopped_at_record).await;
 
     let resume = async || -> PipelineStatus {
         let answer =
-            http::post(&admin, "/pipelines/picky/resume", PATIENCE, &ClientSecurity::default())
+            http::post(&admin, "/pipelines/picky/resume", TIMEOUT, &ClientSecurity::default())
                 .await
                 .unwrap();
         serde_json::from_slice(&answer.body).unwrap()
@@ -248,10 +249,10 @@ async fn a_stopped_pipeline_is_helped_while_the_broker_runs() {
     client.set_offsets("picky", &offsets(2)).await.unwrap();
     assert_eq!(resume().await.state, "running");
     assert_eq!(receive(&mut client, 2).await, ["a", "b"]);
-    // What it would move at once nobody else may set.
+    // Others must not set offsets that the running pipeline would overwrite at once.
     let refused = client.set_offsets("picky", &offsets(0)).await.unwrap_err();
     assert!(refused.to_string().contains("UNKNOWN_MEMBER_ID"), "{refused}");
-    http::post(&admin, "/pipelines/picky/pause", PATIENCE, &ClientSecurity::default())
+    http::post(&admin, "/pipelines/picky/pause", TIMEOUT, &ClientSecurity::default())
         .await
         .unwrap();
     client.set_offsets("picky", &offsets(2)).await.unwrap();
@@ -274,17 +275,16 @@ async fn operators_see_and_pause_pipelines() {
         serde_json::from_slice(&answer.body).unwrap()
     };
     let answer =
-        http::post(&admin, "/pipelines/shouting/pause", PATIENCE, &ClientSecurity::default())
+        http::post(&admin, "/pipelines/shouting/pause", TIMEOUT, &ClientSecurity::default())
             .await
             .unwrap();
     assert_eq!(status(answer).await.state, "paused");
     send(&broker, &mut client, &["b"], Codec::None).await;
-    let answer = http::get(&admin, "/pipelines/shouting", PATIENCE, &ClientSecurity::default())
+    let answer = http::get(&admin, "/pipelines/shouting", TIMEOUT, &ClientSecurity::default())
         .await
         .unwrap();
     assert_eq!(status(answer).await.tasks[0].lag, 1);
-    let metrics =
-        http::get(&admin, "/metrics", PATIENCE, &ClientSecurity::default()).await.unwrap();
+    let metrics = http::get(&admin, "/metrics", TIMEOUT, &ClientSecurity::default()).await.unwrap();
     let metrics = String::from_utf8(metrics.body).unwrap();
     for line in [
         r#"vltava_pipeline_lag_records{pipeline="shouting"} 1"#,
@@ -293,13 +293,13 @@ async fn operators_see_and_pause_pipelines() {
         assert!(metrics.contains(line), "{line} in {metrics}");
     }
     let answer =
-        http::post(&admin, "/pipelines/shouting/resume", PATIENCE, &ClientSecurity::default())
+        http::post(&admin, "/pipelines/shouting/resume", TIMEOUT, &ClientSecurity::default())
             .await
             .unwrap();
     assert_eq!(status(answer).await.state, "running");
     assert_eq!(receive(&mut client, 2).await, ["A", "B"]);
     let answer =
-        http::get(&admin, "/pipelines/none", PATIENCE, &ClientSecurity::default()).await.unwrap();
+        http::get(&admin, "/pipelines/none", TIMEOUT, &ClientSecurity::default()).await.unwrap();
     assert_eq!(answer.status, 404);
     end(pipeline);
 }

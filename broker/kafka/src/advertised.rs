@@ -1,22 +1,22 @@
-//! Where a client is told to find this node.
+//! Selects the address that this node advertises to a client.
 //!
-//! A client goes on with the address in our answers, not with the one it was given: it must be one
-//! that this very client can reach. The first that applies:
+//! After bootstrapping, a client connects to the advertised address, so that address must be reachable for
+//! this particular client. The first matching rule applies:
 //!
 //! 1. `--advertise`, for every client.
-//! 2. `--advertise-external`, for a client outside our networks. Behind a port that a container
-//!    publishes nobody knows the container's own address; the image sets `localhost:9092`.
-//! 3. The address that the client reached us at: right for each of our names and networks.
+//! 2. `--advertise-external`, for a client outside this machine's networks. A container's own address is
+//!    unreachable through a published port; the image sets `localhost:9092`.
+//! 3. The local address of the connection, which is correct for each of this machine's names and networks.
 //!
-//! What comes through a published port is from outside. It shows as a client behind our gateway, as
-//! the gateway (a virtual machine's host), or as ourselves (Podman without root).
-//! Other nodes are found where they say themselves.
+//! Traffic through a published port is external. Its source is a client behind the gateway, the gateway
+//! itself (a virtual machine's host), or this machine (rootless Podman). Other nodes are advertised with the
+//! addresses that they have registered.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use vltava_metadata::config::broker::{Flags, HostPort};
 
-/// Where the client at `peer`, which reached us at `local`, is told to find this node.
+/// The address to advertise to the client at `peer`, which connected to `local`.
 pub fn advertised(flags: &Flags, peer: SocketAddr, local: SocketAddr) -> HostPort {
     match (&flags.advertise, &flags.advertise_external) {
         (Some(all), _) => all.clone(),
@@ -30,7 +30,7 @@ fn is_outside(peer: IpAddr, local: IpAddr) -> bool {
     !peer.is_loopback() && (peer == local.to_canonical() || Networks::read().is_outside(peer))
 }
 
-/// The networks that this machine, or container, is on. IPv4 is written as IPv6 maps it.
+/// The networks that this machine or container is attached to. IPv4 addresses are stored IPv6-mapped.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Networks {
     /// Network and mask.
@@ -39,7 +39,7 @@ struct Networks {
 }
 
 impl Networks {
-    /// What the kernel says now: a container may join a network while it runs.
+    /// Reads the kernel's current routes: a container may join a network while it runs.
     fn read() -> Self {
         let table = |path| std::fs::read_to_string(path).unwrap_or_default();
         Self::parse(&table("/proc/net/route"), &table("/proc/net/ipv6_route"))
@@ -48,8 +48,8 @@ impl Networks {
     fn parse(ipv4: &str, ipv6: &str) -> Self {
         let mut networks = Self::default();
         for row in ipv4.lines() {
-            // Interface, destination, gateway, four more, mask: each the integer that the bytes of
-            // the address are on this machine.
+            // Columns: interface, destination, gateway, four others, mask. Addresses are integers in host
+            // byte order.
             let mut columns = row.split_ascii_whitespace().map(|column| {
                 let raw = u32::from_str_radix(column, 16).ok()?;
                 Some(u32::from(Ipv4Addr::from(raw.to_ne_bytes())))
@@ -81,7 +81,7 @@ impl Networks {
         if gateway != 0 {
             self.gateways.push(gateway);
         } else if mask != 0 {
-            // A default route without a gateway leads to everybody, not to neighbors.
+            // A default route without a gateway does not describe a local network.
             self.connected.push((network, mask));
         }
     }
@@ -119,7 +119,7 @@ fd000000000000000000000000000001 00000400 00000001 00000000 00000003     eth0
 ";
 
     #[test]
-    fn outside_are_gateways_and_all_behind_them() {
+    fn gateways_and_addresses_behind_them_are_external() {
         let networks = Networks::parse(IPV4, IPV6);
         for (peer, expected) in [
             ("172.18.0.3", false),
@@ -137,7 +137,7 @@ fd000000000000000000000000000001 00000400 00000001 00000000 00000003     eth0
     }
 
     #[test]
-    fn the_first_that_applies() {
+    fn first_matching_rule_selects_the_address() {
         let mut flags = Flags {
             node_id: vltava_protocol::ids::NodeId(1),
             data_dir: "data".into(),
@@ -148,7 +148,7 @@ fd000000000000000000000000000001 00000400 00000001 00000000 00000003     eth0
             http: None,
             cluster: ClusterFlags::default(),
         };
-        // An address for documentation is on no machine's networks.
+        // An address reserved for documentation is not in any machine's networks.
         let (near, far) = ("[::1]:5".parse().unwrap(), "203.0.113.7:5".parse().unwrap());
         let local = "[::ffff:172.18.0.2]:9092".parse().unwrap();
         let own = ("172.18.0.2".to_owned(), 9092);

@@ -82,14 +82,14 @@ pub trait Service: Send + 'static {
         usize::MAX
     }
 
-    /// Whether the request that began last must hear of the client's end before its order is fixed. Otherwise
+    /// Whether the latest request must be notified of a disconnect before its order is fixed. Otherwise
     /// nothing is read until then.
     fn watches_client(&self) -> bool {
         false
     }
 
     /// Called when the client has closed its side and will send nothing more. Requests that wait for other
-    /// clients may give up, but those that are almost complete are still answered.
+    /// clients may be abandoned, but those that are almost complete are still answered.
     fn client_ended(&mut self) {}
 }
 
@@ -238,9 +238,9 @@ where
     /// Serves the connection until it ends. Dropping the future closes the connection immediately: appended
     /// batches remain, but unsent responses are lost, and the current request is interrupted.
     pub async fn serve(mut self) -> Ended {
-        let told = poll_fn(|cx| self.poll_until_told(cx)).await;
-        if !matches!(told, Ended::Shutdown) {
-            return told;
+        let ended = poll_fn(|cx| self.poll_until_shutdown(cx)).await;
+        if !matches!(ended, Ended::Shutdown) {
+            return ended;
         }
         // Start no more requests, and answer those in progress within the time limit.
         self.accepting = false;
@@ -250,7 +250,7 @@ where
         tokio::time::timeout(limit, drained).await.unwrap_or(Ended::Shutdown)
     }
 
-    fn poll_until_told(&mut self, cx: &mut Context<'_>) -> Poll<Ended> {
+    fn poll_until_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<Ended> {
         if self.shutdown.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Ended::Shutdown);
         }
@@ -471,8 +471,8 @@ where
         Ok(moved)
     }
 
-    /// Reads the available data, up to the free memory, unless the buffer already contains a frame
-    /// that could start. Behind a request that watches the client, it reads on to find the end.
+    /// Reads the available data, up to the free memory, unless the buffer already contains a frame that could
+    /// start. Behind a request that watches the client, it keeps reading to detect a disconnect.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> bool {
         let has_use = match self.starting {
             None => !self.incoming.is_ready(),
@@ -489,7 +489,7 @@ where
         }
         let read = self.incoming.poll_read(&mut self.socket, cx);
         self.timers.receiving(self.starting.is_none() && self.incoming.awaits_client());
-        if let Some(every) = self.incoming.look_every() {
+        if let Some(every) = self.incoming.check_interval() {
             self.timers.watch(every);
         }
         match read {

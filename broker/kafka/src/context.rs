@@ -89,7 +89,7 @@ impl Shared {
     }
 }
 
-/// What a handler returns.
+/// The result of a handler.
 pub trait Answer {
     fn into_reply(self, cx: &RequestContext) -> Reply;
 }
@@ -201,7 +201,7 @@ impl RequestContext {
                 if self.login.as_ref().is_some_and(|login| login.has_failed()) {
                     return Reply::Last(
                         frame,
-                        CloseCause::Login("the login has failed".to_owned()),
+                        CloseCause::Login("authentication failed".to_owned()),
                     );
                 }
                 Reply::Frame(frame)

@@ -102,7 +102,7 @@ pub struct Handler {
     pub api: Api,
     /// Whether a request may start while earlier ones are still waiting.
     pub(crate) overlaps: bool,
-    /// Whether the handler hears of the client's end although it runs alone.
+    /// Whether the handler is notified of a disconnect although it is exclusive.
     pub(crate) watches_client: bool,
     /// The maximum request size. A decoded request takes many times as much memory as its bytes.
     request_bytes_max: usize,
@@ -327,7 +327,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_api_has_one_handler_and_one_that_the_protocol_knows() {
+    fn each_api_has_one_handler_with_supported_versions() {
         for handler in HANDLERS {
             let key = handler.api.key as i16;
             let known = vltava_protocol::api::KnownApi::find(key).unwrap();

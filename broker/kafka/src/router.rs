@@ -14,7 +14,7 @@ use vltava_metadata::config::listeners::Listener;
 use vltava_metadata::security::{Caller, Principal};
 use vltava_node::access::Access;
 use vltava_node::security::login::{
-    LoggedIn, Login, Mechanism, STRANGER_BYTES_MAX, TOKEN_BYTES_MAX,
+    LoggedIn, Login, Mechanism, TOKEN_BYTES_MAX, UNAUTHENTICATED_BYTES_MAX,
 };
 use vltava_node::telemetry::metrics::clients::ClientTraffic;
 use vltava_protocol::api::ApiKey;
@@ -52,14 +52,14 @@ pub fn router(
     }
 }
 
-/// Where a client is told to find this node.
+/// The address to advertise to a client.
 fn address_for(access: &Access, listener: &Listener, client: &ClientConnection) -> HostPort {
     let reached = || advertised(&access.config().flags, client.addr, client.local);
     listener.advertise.clone().unwrap_or_else(reached)
 }
 
-/// How clients of a listener may log in. PLAIN sends passwords as they are, so off this machine it needs
-/// encryption, or a setting that asks for it.
+/// The mechanisms that a listener offers. PLAIN sends passwords in clear text, so except on loopback it needs
+/// TLS or an explicit setting.
 fn mechanisms(config: &BrokerConfig, listener: &Listener) -> Vec<Mechanism> {
     let is_private = listener.is_encrypted || listener.listen.ip().is_loopback();
     let is_plain_allowed = is_private || config.settings.get("sasl.enabled.mechanisms").is_some();
@@ -70,7 +70,7 @@ fn mechanisms(config: &BrokerConfig, listener: &Listener) -> Vec<Mechanism> {
 /// The service of one connection.
 pub struct Router {
     access: Access,
-    /// What the client must do before anything else.
+    /// The login that the client must complete before any other request.
     login: Option<Arc<Login>>,
     /// Who has done it.
     user: Option<LoggedIn>,
@@ -81,14 +81,14 @@ pub struct Router {
     alarm: Arc<Alarm>,
     /// Set by the first request.
     traffic: Option<Arc<ClientTraffic>>,
-    /// As the handler of the last request does.
+    /// Whether the handler of the last request watches for a disconnect.
     watches_client: bool,
 }
 
-/// What becomes of a request while the client logs in.
+/// How a request is handled while the client logs in.
 enum Gate {
     Open,
-    /// It waits until the one before it is done.
+    /// It waits until the previous request is complete.
     Later,
     /// It is a token without a header.
     Token(Boxed<Stage>),
@@ -98,7 +98,7 @@ impl Service for Router {
     fn request_bytes_max(&self, api_key: i16) -> usize {
         if self.login.as_ref().is_some_and(|login| login.done().is_none()) {
             let is_token = api_key == ApiKey::SaslAuthenticate as i16;
-            return if is_token { TOKEN_BYTES_MAX } else { STRANGER_BYTES_MAX };
+            return if is_token { TOKEN_BYTES_MAX } else { UNAUTHENTICATED_BYTES_MAX };
         }
         handlers::request_bytes_max(api_key)
     }
@@ -119,14 +119,14 @@ impl Service for Router {
         };
         let Some(handler) = find(head.api_key, head.api_version) else {
             let (api_key, api_version) = (head.api_key, head.api_version);
-            let cause = format!("api key {api_key} version {api_version} is not served");
+            let cause = format!("api key {api_key} version {api_version} is not supported");
             return Some(done(Reply::Close(CloseCause::Header(cause))));
         };
         if !idle && !handler.overlaps {
             return None;
         }
         if let Some(client_id) = &head.client_id {
-            self.peer.introduce(client_id);
+            self.peer.set_client_id(client_id);
         }
         let traffic = self.traffic(head.client_id.as_deref().unwrap_or_default());
         traffic.received(frame.len());
@@ -145,7 +145,7 @@ impl Service for Router {
 
 impl Drop for Router {
     fn drop(&mut self) {
-        // After a shutdown, the members go on with the next leaders.
+        // After a shutdown, the members continue with the next leaders.
         if !self.shutdown.is_requested() {
             share_fetch::share::disconnect(&self.access, &self.shared.share_sessions, &self.peer);
         }
@@ -153,7 +153,7 @@ impl Drop for Router {
 }
 
 impl Router {
-    /// Looks at a request of a listener that wants a login. Errors: why the connection closes.
+    /// Checks a request on a listener that requires a login. An error is the reason to close the connection.
     fn check_login(
         &mut self,
         login: &Arc<Login>,
@@ -173,10 +173,10 @@ impl Router {
             if user.is_valid(&self.access.login_metadata()) {
                 return Ok(Gate::Open);
             }
-            return Err(format!("user {} was deleted, or has another password", user.name));
+            return Err(format!("user {} was deleted, or its password has changed", user.name));
         }
         if !idle {
-            // A login is one step after the other.
+            // The requests of a login run one at a time.
             return Ok(Gate::Later);
         }
         if login.awaits_raw_token() {
@@ -195,17 +195,18 @@ impl Router {
         if login.admits(api_key) {
             Ok(Gate::Open)
         } else {
-            Err(format!("a request with api key {api_key} came before the login"))
+            Err(format!("received a request with api key {api_key} before authentication"))
         }
     }
 
-    /// The figures of the client. Before a login, all clients are one, or strangers would take all places.
+    /// The client's traffic counters. Unauthenticated clients share one set, so that they cannot fill the
+    /// table.
     fn traffic(&mut self, client_id: &str) -> Arc<ClientTraffic> {
-        let is_stranger = self.login.is_some() && self.user.is_none();
+        let is_unauthenticated = self.login.is_some() && self.user.is_none();
         let clients = &self.access.metrics().clients;
         let user = self.access.caller().principal.name();
         let new = || {
-            let traffic = clients.of(if is_stranger { "" } else { client_id });
+            let traffic = clients.of(if is_unauthenticated { "" } else { client_id });
             traffic.connected(user);
             traffic
         };

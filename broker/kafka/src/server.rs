@@ -31,7 +31,7 @@ const DRAIN_GRACE: Duration = Duration::from_millis(100);
 /// How long a client may take for the TLS handshake and the login.
 const LOGIN_MAX: Duration = Duration::from_secs(10);
 /// The maximum number of clients that are logging in at the same time.
-const STRANGERS_MAX: usize = 10_000;
+const UNAUTHENTICATED_MAX: usize = 10_000;
 /// The maximum length of a client id in log lines, in characters.
 const CLIENT_ID_CHARS_MAX: usize = 100;
 
@@ -87,7 +87,7 @@ pub struct ListenerSecurity {
 #[derive(Debug)]
 pub struct Server {
     addr: SocketAddr,
-    /// Starts the shutdown, and says how long the connections may take for it.
+    /// Starts the shutdown, with the grace period for the connections.
     end: watch::Sender<Option<Duration>>,
     accepting: JoinHandle<()>,
 }
@@ -139,7 +139,7 @@ impl ClientConnection {
     }
 
     /// Stores the client id of the first request that has one.
-    pub fn introduce(&self, client_id: &str) {
+    pub fn set_client_id(&self, client_id: &str) {
         if self.client_id.get().is_none() {
             let shown: String = client_id.chars().take(CLIENT_ID_CHARS_MAX).collect();
             let _ = self.client_id.set(shown.into());
@@ -171,9 +171,9 @@ impl ClientConnection {
 impl Shutdown {
     /// Completes when the server shuts down or is dropped.
     pub async fn requested(&self) {
-        let mut told = self.0.clone();
+        let mut signal = self.0.clone();
         // An error means that the sender was dropped, which is a shutdown, too.
-        let _ = told.wait_for(Option::is_some).await;
+        let _ = signal.wait_for(Option::is_some).await;
     }
 
     /// Whether [`Self::requested`] would complete at once.
@@ -182,7 +182,7 @@ impl Shutdown {
     }
 
     /// How long the connections may take to end; zero if the server was dropped.
-    fn patience(&self) -> Duration {
+    fn grace(&self) -> Duration {
         self.0.borrow().unwrap_or_default()
     }
 }
@@ -198,14 +198,14 @@ impl Server {
         make: impl Fn(Arc<ClientConnection>, Shutdown) -> V + Send + 'static,
     ) -> io::Result<Self> {
         let addr = listener.local_addr()?;
-        let (end, told) = watch::channel(None);
-        let shutdown = Shutdown(told);
+        let (end, signal) = watch::channel(None);
+        let shutdown = Shutdown(signal);
         let acceptor = Acceptor {
             limits,
             metrics: connection.metrics.clone(),
             connection,
             security,
-            strangers: ConnectionLimit::default(),
+            unauthenticated_limit: ConnectionLimit::default(),
             shutdown: shutdown.clone(),
             connections: JoinSet::new(),
             addresses: HashMap::new(),
@@ -222,12 +222,12 @@ impl Server {
     }
 
     /// Stops accepting connections and reading requests. Requests in progress are answered, if they
-    /// complete within `patience` and [`DRAIN_MS_MAX`](crate::connection::DRAIN_MS_MAX). Returns when all
+    /// complete within `grace` and [`DRAIN_MS_MAX`](crate::connection::DRAIN_MS_MAX). Returns when all
     /// connections are closed.
-    pub async fn shutdown_within(self, patience: Duration) {
-        let _ = self.end.send(Some(patience));
+    pub async fn shutdown_within(self, grace: Duration) {
+        let _ = self.end.send(Some(grace));
         if let Err(failure) = self.accepting.await {
-            error!(%failure, "the accepting task failed");
+            error!(%failure, "the accept task failed");
         }
     }
 }
@@ -238,7 +238,7 @@ struct Acceptor {
     connection: ConnectionConfig,
     security: ListenerSecurity,
     /// Connections that still have to log in, by client address.
-    strangers: ConnectionLimit<IpAddr>,
+    unauthenticated_limit: ConnectionLimit<IpAddr>,
     metrics: ConnectionMetrics,
     shutdown: Shutdown,
     connections: JoinSet<()>,
@@ -254,16 +254,16 @@ impl Acceptor {
         make: impl Fn(Arc<ClientConnection>, Shutdown) -> V + Send,
     ) {
         let shutdown = self.shutdown.clone();
-        let mut told = std::pin::pin!(shutdown.requested());
+        let mut signal = std::pin::pin!(shutdown.requested());
         loop {
-            let has_room = self.connections.len() < self.limits.borrow().connections_max;
+            let has_capacity = self.connections.len() < self.limits.borrow().connections_max;
             tokio::select! {
-                () = &mut told => break,
+                () = &mut signal => break,
                 Some(ended) = self.connections.join_next_with_id() => {
                     self.forget(ended.map_or_else(|failed| failed.id(), |(id, ())| id));
                 }
                 () = changed(&mut self.limits) => {}
-                accepted = listener.accept(), if has_room => match accepted {
+                accepted = listener.accept(), if has_capacity => match accepted {
                     Ok((socket, addr)) => self.admit(socket, addr, &make),
                     Err(error) => pause_after(&error).await,
                 },
@@ -272,7 +272,7 @@ impl Acceptor {
         drop(listener);
         info!(connections = self.connections.len(), "draining client connections");
         let drained = async { while self.connections.join_next().await.is_some() {} };
-        let limit = shutdown.patience() + DRAIN_GRACE;
+        let limit = shutdown.grace() + DRAIN_GRACE;
         if tokio::time::timeout(limit, drained).await.is_err() {
             warn!("client connections did not drain in time");
             self.connections.shutdown().await;
@@ -288,19 +288,19 @@ impl Acceptor {
         let of_ip = self.per_ip.get(&addr.ip()).copied().unwrap_or(0);
         if of_ip >= self.limits.borrow().of(addr.ip()) {
             self.metrics.refused.inc();
-            debug!(peer = %addr, "connection refused: too many of this address");
+            debug!(peer = %addr, "connection refused: too many connections from this address");
             return;
         }
         let local = match set_up(&socket, addr) {
             Ok(local) => local,
             Err(error) => {
-                debug!(peer = %addr, %error, "connection gone before it was served");
+                debug!(peer = %addr, %error, "connection closed before it was served");
                 return;
             }
         };
-        let Ok(stranger) = self.admit_stranger(addr.ip()) else {
+        let Ok(unauthenticated) = self.admit_unauthenticated(addr.ip()) else {
             self.metrics.refused.inc();
-            debug!(peer = %addr, "connection refused: too many are logging in");
+            debug!(peer = %addr, "connection refused: too many unauthenticated connections");
             return;
         };
         self.accepted += 1;
@@ -309,31 +309,33 @@ impl Acceptor {
         let peer = Arc::new(ClientConnection::new(self.accepted, addr, local));
         let service = make(Arc::clone(&peer), self.shutdown.clone());
         let shutdown = self.shutdown.clone();
-        let told = async move { shutdown.requested().await };
+        let signal = async move { shutdown.requested().await };
         let config = self.connection.clone();
         let tls = self.security.tls.as_ref().map(|files| files.acceptor());
         let connections_max = self.limits.borrow().connections_max;
         if self.connections.len() + 1 == connections_max {
-            warn!(connections = connections_max, "max.connections reached: more wait");
+            warn!(connections = connections_max, "max.connections reached; new connections wait");
         }
         let metrics = self.metrics.clone();
         let task = self.connections.spawn(async move {
             let serving = async {
                 let Some(tls) = tls else {
-                    return Connection::new(socket, service, &config, told).serve().await;
+                    return Connection::new(socket, service, &config, signal).serve().await;
                 };
                 match tokio::time::timeout(LOGIN_MAX, tls.accept(socket)).await {
                     // Boxed, so that connections without TLS need no memory for it.
                     Ok(Ok(stream)) => {
-                        Box::pin(Connection::new(stream, service, &config, told).serve()).await
+                        Box::pin(Connection::new(stream, service, &config, signal).serve()).await
                     }
                     Ok(Err(error)) => Ended::Failed(error),
-                    Err(_) => Ended::Closed(CloseCause::Login("no TLS in time".to_owned())),
+                    Err(_) => {
+                        Ended::Closed(CloseCause::Login("TLS handshake timed out".to_owned()))
+                    }
                 }
             };
             let ended = tokio::select! {
                 ended = serving => ended,
-                cause = overstayed(&peer, stranger) => {
+                cause = login_expired(&peer, unauthenticated) => {
                     Ended::Closed(CloseCause::Login(cause.to_owned()))
                 }
             };
@@ -346,14 +348,18 @@ impl Acceptor {
     /// Reserves a slot for a client that must log in. Such clients have a quarter of all connections, and
     /// one address has at most half of these. If no slot is free, the address with the most slots loses its
     /// longest idle connection.
-    fn admit_stranger(&self, ip: IpAddr) -> Result<Option<SlotGuard<IpAddr>>, TooManyStrangers> {
+    fn admit_unauthenticated(
+        &self,
+        ip: IpAddr,
+    ) -> Result<Option<SlotGuard<IpAddr>>, TooManyUnauthenticated> {
         if !self.security.needs_login {
             return Ok(None);
         }
-        let most = (self.limits.borrow().connections_max / 4).clamp(2, STRANGERS_MAX);
+        let most = (self.limits.borrow().connections_max / 4).clamp(2, UNAUTHENTICATED_MAX);
         let is_same: &dyn Fn(&IpAddr) -> bool = &|other| *other == ip;
-        let admitted = self.strangers.admit(ip, &[(is_same, most / 2), (&|_| true, most)]);
-        admitted.map(Some).ok_or(TooManyStrangers)
+        let admitted =
+            self.unauthenticated_limit.admit(ip, &[(is_same, most / 2), (&|_| true, most)]);
+        admitted.map(Some).ok_or(TooManyUnauthenticated)
     }
 
     fn forget(&mut self, connection: Id) {
@@ -368,20 +374,23 @@ impl Acceptor {
 }
 
 /// There is no slot for another client that must log in.
-struct TooManyStrangers;
+struct TooManyUnauthenticated;
 
 /// Completes when the connection must be closed: the client takes too long to log in, others need its slot,
 /// or its login was revoked. Returns the reason.
-async fn overstayed(peer: &ClientConnection, stranger: Option<SlotGuard<IpAddr>>) -> &'static str {
-    if let Some(stranger) = stranger {
+async fn login_expired(
+    peer: &ClientConnection,
+    unauthenticated: Option<SlotGuard<IpAddr>>,
+) -> &'static str {
+    if let Some(unauthenticated) = unauthenticated {
         tokio::select! {
             () = peer.logged_in() => {}
-            () = stranger.slot().evicted() => return "too many clients are logging in",
-            () = tokio::time::sleep(LOGIN_MAX) => return "no login in time",
+            () = unauthenticated.slot().evicted() => return "too many unauthenticated connections",
+            () = tokio::time::sleep(LOGIN_MAX) => return "authentication timed out",
         }
     }
     peer.revoked().await;
-    "the user was deleted, or has another password"
+    "the user was deleted, or its password has changed"
 }
 
 /// Configures an accepted socket, and returns its local address.
@@ -425,10 +434,10 @@ async fn pause_after(error: &io::Error) {
         io::ErrorKind::Interrupted,
     ];
     if of_one.contains(&error.kind()) {
-        debug!(%error, "connection gone before it was accepted");
+        debug!(%error, "connection closed before it was accepted");
         return;
     }
-    warn!(%error, "cannot accept connections, trying again");
+    warn!(%error, "cannot accept connections; retrying");
     tokio::time::sleep(Duration::from_millis(ACCEPT_PAUSE_MS)).await;
 }
 

@@ -1,4 +1,4 @@
-//! Configuration: tables of Kafka's keys, and which value of a key is in force.
+//! Configuration: tables of Kafka's keys, and which value of a key is effective.
 //!
 //! There is one table per scope ([`broker`], [`topic`]); each row gives a key its name, type,
 //! default, bound and documentation, and drives parsing, validation, `vltava settings` and DescribeConfigs

@@ -30,7 +30,7 @@ pub use balance::{Balance, moves};
 pub use error::{AssignmentError, ControlError, InvalidName};
 pub use partitions::{MorePartitions, create_partitions};
 pub use reassign::{
-    Damaged, Reassignment, begin_anew, finish, forget_leaving, reassign, replace, unregister,
+    Damaged, Reassignment, finish, forget_leaving, reassign, replace, restart_empty, unregister,
 };
 
 /// The maximum number of partitions that one request may create
@@ -148,7 +148,7 @@ fn create_topic(
         assigned(&image.brokers, topic)?
     };
     if let Some(other) = &topic.beside {
-        put_beside(image, other, 0, &mut placed);
+        colocate_with(image, other, 0, &mut placed);
     }
 
     let created = CreatedTopic {
@@ -214,7 +214,7 @@ fn place(
 
 /// Co-locates partitions, starting at index `from`, with those of another topic that have the same indexes,
 /// as far as they exist.
-fn put_beside(image: &MetadataImage, other: &str, from: usize, placed: &mut [Vec<NodeId>]) {
+fn colocate_with(image: &MetadataImage, other: &str, from: usize, placed: &mut [Vec<NodeId>]) {
     let partitions = image.topic(other).and_then(|other| other.partitions.get(from..));
     for (nodes, partition) in placed.iter_mut().zip(partitions.unwrap_or_default()) {
         let assigned = partition.target.iter().filter_map(|replica| partition.node_of(*replica));
@@ -461,8 +461,8 @@ pub fn admit(
     Ok((Some(with_voters(image, members.clone())), members))
 }
 
-/// Unclean recovery: most voters of group 0 are gone for good, and the node `left` continues alone. All other
-/// nodes get new replicas of the metadata, regardless of what they come back with.
+/// Unclean recovery: most voters of group 0 are permanently gone, and the node `left` continues alone. All
+/// other nodes get new replicas of the metadata, regardless of what they come back with.
 pub fn recover(image: &MetadataImage, left: NodeId) -> Vec<Decision<()>> {
     let mut members = image.controllers.members.clone();
     let others = members.iter_mut().filter(|member| member.node != left.0);

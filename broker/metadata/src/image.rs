@@ -236,13 +236,13 @@ pub enum Contradiction {
     #[error("topic {name} ({id}) is created twice")]
     TopicExists { name: String, id: TopicId },
     /// The topic to change or delete does not exist.
-    #[error("topic {0} is changed, but does not exist")]
+    #[error("cannot change topic {0}: it does not exist")]
     NoTopic(TopicId),
     /// The partition to change does not exist.
-    #[error("partition {1} of topic {0} is changed, but does not exist")]
+    #[error("cannot change partition {1} of topic {0}: it does not exist")]
     NoPartition(TopicId, i32),
     /// The cluster's id changes.
-    #[error("the cluster is {had}, and becomes {got}")]
+    #[error("cannot change the cluster id from {had} to {got}")]
     ClusterId {
         /// The current id.
         had: String,
@@ -250,10 +250,10 @@ pub enum Contradiction {
         got: String,
     },
     /// The cluster's version is lowered.
-    #[error("the cluster has version {had}, and gets {got}")]
+    #[error("cannot lower the cluster version from {had} to {got}")]
     Version { had: ClusterVersion, got: ClusterVersion },
     /// Producer ids are allocated again.
-    #[error("producer ids were handed out up to {had}, and are again from {got}")]
+    #[error("cannot allocate producer ids from {got}: ids up to {had} are already allocated")]
     ProducerIds {
         /// The first free id.
         had: i64,
@@ -430,7 +430,7 @@ impl MetadataImage {
                 partition,
                 replicas,
                 target,
-                is_anew,
+                starts_empty,
                 replication_factor,
             } => {
                 let topic = self.topic_by_id(id).ok_or(Contradiction::NoTopic(id))?;
@@ -440,11 +440,11 @@ impl MetadataImage {
                 let place = place.ok_or(Contradiction::NoPartition(id, partition))?;
                 let target: Vec<_> = target.into_iter().map(ReplicaId).collect();
                 let founders =
-                    if is_anew { target.clone() } else { std::mem::take(&mut place.founders) };
+                    if starts_empty { target.clone() } else { std::mem::take(&mut place.founders) };
                 let mut moved = PartitionImage { founders, target, ..PartitionImage::of(replicas) };
                 moved.replication_factor =
                     replication_factor.map_or(place.replication_factor, usize::from);
-                moved.losses = place.losses.saturating_add(u16::from(is_anew));
+                moved.losses = place.losses.saturating_add(u16::from(starts_empty));
                 let ids = moved.replicas.iter().map(|(replica, _)| *replica);
                 moved.adding = ids.filter(|replica| place.node_of(*replica).is_none()).collect();
                 *place = moved;

@@ -12,7 +12,7 @@ use crate::config::BrokerConfig;
 /// this module.
 type Subscriber = Box<dyn Fn(&BrokerConfig) + Send + Sync>;
 
-/// See the module.
+/// The broker's effective configuration: its static settings, overridden by dynamic ones.
 pub struct LiveConfig {
     started: Arc<BrokerConfig>,
     current: RwLock<Arc<BrokerConfig>>,
@@ -54,7 +54,7 @@ impl LiveConfig {
             // Each setting was valid when it was set, but may not be in combination with another
             // configuration file.
             Err(error) => {
-                tracing::error!(%error, "the configuration set at run time is not used");
+                tracing::error!(%error, "cannot apply the dynamic configuration");
             }
         }
     }

@@ -50,7 +50,7 @@ pub enum MetadataRecord {
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         listeners: BTreeMap<String, HostPort>,
     },
-    /// A node was removed for good.
+    /// A node was removed permanently.
     BrokerRemoved { node: i32 },
     /// A topic is created.
     Topic {
@@ -92,7 +92,7 @@ pub enum MetadataRecord {
         target: Vec<u64>,
         /// All data of the partition is lost, and these replicas restart it empty.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        is_anew: bool,
+        starts_empty: bool,
         /// The new replication factor. `None` keeps the current one, even if there are fewer replicas now
         /// because too few nodes can take one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -171,10 +171,10 @@ pub struct Counters {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecordError {
     /// It is not the JSON that this build writes.
-    #[error("unreadable metadata record: {0}")]
+    #[error("cannot parse metadata record: {0}")]
     Json(String),
     /// A newer build wrote it.
-    #[error("it needs version {0} of the cluster; this build knows {newest}", newest = ClusterVersion::newest())]
+    #[error("the record requires cluster version {0}; this build supports up to {newest}", newest = ClusterVersion::newest())]
     Newer(ClusterVersion),
 }
 
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_on_disk_is_fixed() {
+    fn serialized_format_is_stable() {
         let text = [
             r#"{"v":4,"record":{"Topic":{"name":"rivers","id":"ASNFZ4mrze_-3LqYdlQyEA","#,
             r#""partitions":[[[1000,1],[1001,2]],[[1002,2]]],"config":{"retention.ms":"5"}}}}"#,
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_survives_the_trip() {
+    fn every_record_kind_round_trips() {
         let id = TopicId::ZERO;
         let config: BTreeMap<_, _> = [("a".to_owned(), "b".to_owned())].into();
         for record in [
@@ -310,7 +310,7 @@ mod tests {
                 partition: 0,
                 replicas: vec![(1000, 1), (1001, 2)],
                 target: vec![1001],
-                is_anew: true,
+                starts_empty: true,
                 replication_factor: Some(3),
             },
             MetadataRecord::Partitions { id, added: vec![vec![(1003, 1)]] },
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn what_this_build_does_not_know_is_an_error() {
+    fn unknown_record_is_an_error() {
         for (text, expected) in [
             ("", "unreadable"),
             ("{}", "unreadable"),

@@ -186,7 +186,7 @@ pub struct Policy {
     /// `allow.everyone.if.no.acl.found`. It never applies to the cluster resource: the first principal to
     /// grant itself a right to that would lock out all others.
     pub allows_without_acl: bool,
-    /// The names of users who may do everything.
+    /// The names of the super users.
     pub super_users: BTreeSet<String>,
     pub refusals: Refusals,
 }
@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operations_have_kafka_s_codes() {
+    fn operations_use_kafka_codes() {
         for code in -1..=16 {
             let known = Operation::from_code(code).map(|operation| operation as i8);
             assert_eq!(known, (2..=15).contains(&code).then_some(code));

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_what_is_not_there_changes_nothing() {
+    fn removing_a_missing_key_changes_nothing() {
         let mut map: ShardedMap<TopicName, i32> = ShardedMap::default();
         map.remove("a");
         map.insert("a".into(), 1);

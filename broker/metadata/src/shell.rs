@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_stay_one_word_of_the_shell() {
+    fn names_are_quoted_as_one_shell_word() {
         for (text, quoted) in [
             ("billing-1", "billing-1"),
             ("x; rm -rf ~", "'x; rm -rf ~'"),

@@ -165,7 +165,7 @@ mod tests {
             partition: 1,
             replicas: vec![(1002, 1), (1003, 2), (1010, 3)],
             target: vec![1010, 1003],
-            is_anew: false,
+            starts_empty: false,
             replication_factor: None,
         };
         let lost = MetadataRecord::Replicas {
@@ -173,7 +173,7 @@ mod tests {
             partition: 0,
             replicas: vec![(1011, 3)],
             target: vec![1011],
-            is_anew: true,
+            starts_empty: true,
             replication_factor: Some(2),
         };
         let resource = MetadataRecord::ResourceConfig {
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn it_makes_the_same_image() {
+    fn snapshot_rebuilds_the_same_image() {
         let image = image();
         let mut again = MetadataImage::default();
         for (offset, record) in (image.applied.0..).zip(image.snapshot()) {
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn it_changes_nothing_for_those_who_have_followed() {
+    fn snapshot_does_not_change_a_current_image() {
         let mut image = image();
         let before = image.clone();
         for record in before.snapshot() {

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn points_in_time_are_read() {
+    fn timestamps_are_parsed() {
         for (text, expected) in [
             ("1970-01-01T00:00:00.000", Some(0)),
             ("1970-01-01", Some(0)),
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_read() {
+    fn durations_are_parsed() {
         for (text, expected) in [
             ("P1D", Some(86_400_000)),
             ("PT1H", Some(3_600_000)),
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn points_in_time_are_written_as_they_are_read() {
+    fn formatted_timestamps_round_trip() {
         for text in [
             "1970-01-01T00:00:00.000Z",
             "1969-12-31T23:59:59.999Z",

@@ -6,11 +6,9 @@
 //!
 //! **Invariant:** handlers have no other access to the node.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use vltava_client::security::random;
 use vltava_coordinator::group::request::ListFilter;
 use vltava_coordinator::group::response::ListedGroup;
 use vltava_coordinator::group::{GroupRequest, GroupShard};
@@ -18,19 +16,11 @@ use vltava_coordinator::transaction::records::TransactionPartition;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::broker::HostPort;
-use vltava_metadata::config::resource::ResourceKind;
 use vltava_metadata::config::topic::TopicConfig;
-use vltava_metadata::decide::configs::{ConfigChange, ConfigTarget};
-use vltava_metadata::decide::security::{AclFilter, CredentialChanges};
-use vltava_metadata::decide::{
-    ControlError, CreatedTopic, MorePartitions, NewTopic, Reassignment, TopicRef,
-};
 use vltava_metadata::image::{BrokerInfo, Controllers, OFFSETS_TOPIC, TopicImage};
-use vltava_metadata::security::acl::AclBinding;
-use vltava_metadata::security::credentials::Secret;
 use vltava_metadata::security::{Caller, Operation, Resource, TopicKey};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId, TopicName};
+use vltava_protocol::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use vltava_replication::leaders::Leader;
 use vltava_storage::log::Durability;
 
@@ -38,12 +28,12 @@ pub use self::metadata::Metadata;
 use crate::Node;
 use crate::clock::Clock;
 use crate::controller::Controller;
-use crate::controller::unclean::PartitionKey;
 use crate::coordinator::context::Response;
 use crate::partition::{Leadership, Partition};
 use crate::peers::request::TransferLeadership;
 use crate::telemetry::metrics::Metrics;
 
+mod admin;
 pub mod append;
 pub mod lag;
 mod metadata;
@@ -53,7 +43,7 @@ pub mod transaction;
 
 /// How long a leadership transfer may take, and how often to check whether it is complete.
 const TRANSFER_MAX: Duration = Duration::from_secs(2);
-const TRANSFER_LOOK: Duration = Duration::from_millis(10);
+const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// This node, as one caller may use it. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -181,7 +171,7 @@ impl Access {
     }
 
     /// The newest metadata as clients see it: without the nodes that are down.
-    pub fn living_metadata(&self) -> Metadata<'_> {
+    pub fn live_metadata(&self) -> Metadata<'_> {
         self.metadata().with_nodes(|node| self.is_alive(node))
     }
 
@@ -201,7 +191,7 @@ impl Access {
         self.node.follower.until(is_true).await;
     }
 
-    /// The leader of a partition, as far as this node knows.
+    /// The leader of a partition, as known to this node.
     pub fn leadership(&self, topic: &TopicImage, index: PartitionIndex) -> Leadership {
         let local = self.node.partitions.get_by_id(topic.id, index);
         let local = local.map(|local| local.leadership());
@@ -226,13 +216,12 @@ impl Access {
         (self.leadership(topic, index), known.map(|leader| leader.in_sync))
     }
 
-    /// The node that leads group 0, as far as this one knows. Requires no
-    /// right, because all clients need it.
+    /// The node that leads group 0, as known to this node. Requires no right, because all clients need it.
     pub fn controller_id(&self) -> Option<NodeId> {
         self.controller().group_zero().leadership().leader
     }
 
-    /// Whether a node is alive, as far as this one can tell.
+    /// Whether this node considers another one alive.
     pub fn is_alive(&self, node: NodeId) -> bool {
         self.node.peers.is_alive(node)
     }
@@ -265,29 +254,10 @@ impl Access {
         };
         let is_transferred = async {
             while self.leadership(topic, index).leader != Some(to) {
-                tokio::time::sleep(TRANSFER_LOOK).await;
+                tokio::time::sleep(TRANSFER_POLL_INTERVAL).await;
             }
         };
         is_begun && tokio::time::timeout(TRANSFER_MAX, is_transferred).await.is_ok()
-    }
-
-    /// Elects leaders for partitions that have lost most of their replicas.
-    /// Acknowledged records can be lost.
-    pub async fn elect_unclean(&self, partitions: &[PartitionKey]) -> Result<(), ControlError> {
-        self.check(Operation::Alter, Resource::Cluster).map_err(ControlError::Denied)?;
-        self.controller().elect_unclean(partitions).await
-    }
-
-    /// Recovers the cluster's metadata from this node's copy. What only other nodes had is lost.
-    pub async fn recover_metadata(&self) -> Result<(), ControlError> {
-        self.check(Operation::Alter, Resource::Cluster).map_err(ControlError::Denied)?;
-        self.controller().recover_metadata().await
-    }
-
-    /// Makes all nodes skip a metadata record that they cannot apply.
-    pub async fn pass_over_metadata(&self, offset: Offset) -> Result<(), ControlError> {
-        self.check(Operation::Alter, Resource::Cluster).map_err(ControlError::Denied)?;
-        self.controller().pass_over(offset).await
     }
 
     /// An in-sync replica in the client's rack, unless this node, the leader, is in that rack itself
@@ -323,45 +293,6 @@ impl Access {
         Some(Endpoint { host, port, rack: rack.clone() })
     }
 
-    /// Creates topics, each on its own. With `validate_only`, returns the same
-    /// results without creating anything.
-    pub async fn create_topics(
-        self,
-        topics: Vec<NewTopic>,
-        validate_only: bool,
-    ) -> Vec<Result<CreatedTopic, ControlError>> {
-        let may = |topic: &NewTopic| self.check_creation(&topic.name);
-        let create = |topics| self.controller().create_topics(topics, validate_only);
-        change_each(topics, may, create).await
-    }
-
-    /// Creates topics automatically. It is not an error if a topic already exists.
-    pub async fn auto_create_topics(&self, names: Vec<String>) -> Vec<Result<(), ControlError>> {
-        change_each(
-            names,
-            |name| self.check_creation(name),
-            async |names: Vec<String>| self.controller().auto_create(&names).await,
-        )
-        .await
-    }
-
-    /// Checks the right to create this topic, or any topic of the cluster.
-    fn check_creation(&self, topic: &str) -> Result<(), ErrorCode> {
-        if self.metadata().may(Operation::Create, Resource::Cluster) {
-            return Ok(());
-        }
-        self.check(Operation::Create, Resource::Topic(TopicKey::Name(topic)))
-    }
-
-    /// Creates `__consumer_offsets` or `__transaction_state`, if it does not exist.
-    pub async fn ensure_coordinators_topic(&self, name: &str) -> Result<(), ControlError> {
-        if self.node.follower.image().topic(name).is_some() {
-            return Ok(());
-        }
-        let created = self.controller().auto_create(&[name.to_owned()]).await;
-        created.into_iter().collect()
-    }
-
     /// The node that leads a partition of a coordinators' topic, and where clients reach it.
     fn coordinator_at(
         &self,
@@ -373,70 +304,6 @@ impl Access {
         let topic = self.node.follower.image().topic(topic).cloned().ok_or(unavailable)?;
         let leader = self.leadership(&topic, index).leader.ok_or(unavailable)?;
         Ok((leader, self.endpoint(leader).ok_or(unavailable)?))
-    }
-
-    pub async fn delete_topics(
-        self,
-        topics: Vec<TopicRef>,
-    ) -> Vec<Result<(TopicName, TopicId), ControlError>> {
-        let may = |topic: &TopicRef| {
-            let key = match topic {
-                TopicRef::Name(name) => TopicKey::Name(name),
-                TopicRef::Id(id) => TopicKey::Id(*id),
-            };
-            self.check(Operation::Delete, Resource::Topic(key))
-        };
-        change_each(topics, may, |topics| self.controller().delete_topics(topics)).await
-    }
-
-    /// Adds partitions to topics, each on its own.
-    pub async fn create_partitions(
-        self,
-        topics: Vec<MorePartitions>,
-        validate_only: bool,
-    ) -> Vec<Result<(), ControlError>> {
-        let may = |topic: &MorePartitions| {
-            self.check(Operation::Alter, Resource::Topic(TopicKey::Name(&topic.topic)))
-        };
-        let create = |topics| self.controller().create_partitions(topics, validate_only);
-        change_each(topics, may, create).await
-    }
-
-    /// Starts to move partitions to other nodes, each on its own. Does not wait until they have moved.
-    pub async fn reassign(self, wanted: Vec<Reassignment>) -> Vec<Result<(), ControlError>> {
-        let may = |_: &Reassignment| self.check(Operation::Alter, Resource::Cluster);
-        change_each(wanted, may, |wanted| self.controller().reassign(wanted)).await
-    }
-
-    /// Removes a node from the cluster. It must not have any replicas left.
-    pub async fn unregister(self, node: NodeId) -> Result<(), ControlError> {
-        self.check(Operation::Alter, Resource::Cluster).map_err(ControlError::Denied)?;
-        self.controller().unregister(node).await
-    }
-
-    /// Changes the configuration of topics, brokers and other resources, each on its own.
-    pub async fn alter_configs(
-        self,
-        changes: Vec<ConfigChange>,
-        validate_only: bool,
-    ) -> Vec<Result<(), ControlError>> {
-        let may = |change: &ConfigChange| {
-            let resource = match &change.target {
-                ConfigTarget::Topic(name) => Resource::Topic(TopicKey::Name(name)),
-                ConfigTarget::Resource(ResourceKind::Group, name) => Resource::Group(name),
-                ConfigTarget::Broker(_)
-                | ConfigTarget::Resource(ResourceKind::ClientMetrics, _) => Resource::Cluster,
-            };
-            self.check(Operation::AlterConfigs, resource)?;
-            // The node writes dead letters with its own rights, on behalf of whoever names their topic.
-            let Some(topic) = change.dead_letter_topic() else { return Ok(()) };
-            if self.controller().image().topic(topic).is_none() {
-                self.check(Operation::Create, Resource::Topic(TopicKey::Name(topic)))?;
-            }
-            self.check(Operation::Write, Resource::Topic(TopicKey::Name(topic)))
-        };
-        let alter = |changes| self.controller().alter_configs(changes, validate_only);
-        change_each(changes, may, alter).await
     }
 
     /// Whether the caller may do everything.
@@ -455,45 +322,9 @@ impl Access {
         self.node.policy.is_enforced && !self.node.policy.is_dry_run
     }
 
-    /// The metadata for a login. Requires no right, because nobody has one before the login.
+    /// The metadata for a login. Requires no right, because the client is not authenticated yet.
     pub fn login_metadata(&self) -> Arc<MetadataImage> {
         self.node.follower.image()
-    }
-
-    /// Checks the right to change users and ACL rules. A dry run, which allows everything else, does not
-    /// allow this: the changes would outlast it.
-    fn check_security(&self) -> Result<(), ErrorCode> {
-        if !self.node.policy.is_enforced {
-            return Ok(());
-        }
-        self.metadata().check_firmly(Operation::Alter, Resource::Cluster)
-    }
-
-    /// Adds ACL rules.
-    pub async fn create_acls(self, rules: Vec<AclBinding>) -> Result<(), ControlError> {
-        self.check_security().map_err(ControlError::Denied)?;
-        self.controller().create_acls(rules).await
-    }
-
-    /// Removes the ACL rules that match any of the filters. Returns the removed rules of each filter.
-    pub async fn delete_acls(
-        self,
-        filters: Vec<AclFilter>,
-    ) -> Result<Vec<Vec<AclBinding>>, ControlError> {
-        self.check_security().map_err(ControlError::Denied)?;
-        self.controller().delete_acls(filters).await
-    }
-
-    /// Changes the credentials of users, each on its own.
-    pub async fn alter_users(
-        self,
-        changes: Vec<(String, CredentialChanges)>,
-    ) -> Vec<Result<(), ControlError>> {
-        let may = |_: &(String, CredentialChanges)| self.check_security();
-        let (secret, super_users) =
-            (Secret(random::<32>().to_vec()), &self.node.policy.super_users);
-        let alter = |changes| self.controller().alter_users(changes, secret, super_users);
-        change_each(changes, may, alter).await
     }
 
     /// Checks the right to a producer id: `WRITE` on any topic, or `IDEMPOTENT_WRITE` on the
@@ -505,21 +336,14 @@ impl Access {
         self.check(Operation::IdempotentWrite, Resource::Cluster)
     }
 
-    /// Reserves a block of producer ids for this node.
-    pub async fn allocate_producer_ids(&self) -> Result<Range<i64>, ControlError> {
-        self.check_idempotent_write().map_err(ControlError::Denied)?;
-        self.controller().allocate_producer_ids().await
-    }
-
-    /// Waits until the disk has room for `bytes` more of the cluster's own topics, which are always
-    /// synced.
-    pub async fn internal_append_room(&self, bytes: usize) {
+    /// Waits until the disk can accept `bytes` more for internal topics, which are always synced.
+    pub async fn wait_for_internal_append_capacity(&self, bytes: usize) {
         let quota = &self.node.partitions.log_dir().append_quota;
         quota.available(bytes, Durability::Fsync).await;
     }
 
-    /// Whether the disk has room for `bytes` more of what is synced.
-    pub fn has_append_room(&self, bytes: usize) -> bool {
+    /// Whether the disk can accept `bytes` more of synced data now.
+    pub fn has_append_capacity(&self, bytes: usize) -> bool {
         self.node.partitions.log_dir().append_quota.has(bytes, Durability::Fsync)
     }
 
@@ -545,23 +369,6 @@ impl Access {
     }
 }
 
-/// Makes the changes that `may` allows. The results are in the order of
-/// `items`; the other changes get an error.
-async fn change_each<T, R>(
-    items: Vec<T>,
-    may: impl Fn(&T) -> Result<(), ErrorCode>,
-    change: impl AsyncFnOnce(Vec<T>) -> Vec<Result<R, ControlError>>,
-) -> Vec<Result<R, ControlError>> {
-    let verdicts: Vec<_> = items.iter().map(may).collect();
-    let allowed = items.into_iter().zip(&verdicts).filter(|(_, verdict)| verdict.is_ok());
-    let mut results = change(allowed.map(|(item, _)| item).collect()).await.into_iter();
-    let result = |verdict: Result<(), ErrorCode>| match verdict {
-        Ok(()) => results.next().expect("each change has a result"),
-        Err(code) => Err(ControlError::Denied(code)),
-    };
-    verdicts.into_iter().map(result).collect()
-}
-
 impl Topic<'_> {
     /// The topic's metadata. Errors: `UNKNOWN_TOPIC_OR_PARTITION`, `UNKNOWN_TOPIC_ID`.
     pub fn image(&self) -> Result<Arc<TopicImage>, ErrorCode> {
@@ -573,7 +380,7 @@ impl Topic<'_> {
         topic.cloned().ok_or(unknown)
     }
 
-    /// The configuration in force.
+    /// The effective configuration.
     pub fn config(&self) -> Result<TopicConfig, ErrorCode> {
         Ok(self.node.partitions.effective(&self.node.follower.image(), &*self.image()?))
     }

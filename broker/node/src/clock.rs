@@ -1,7 +1,6 @@
-//! The clock: the one place of the broker that reads the time.
+//! The clock: the only place in the broker that reads the time.
 //!
-//! Everything below the edges takes `now: Timestamp` as an argument, so that the simulator decides
-//! what time it is.
+//! All state machines take `now: Timestamp` as an argument, so that the simulator controls the time.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, SystemTime};
@@ -12,19 +11,19 @@ use vltava_protocol::ids::Timestamp;
 /// How far ahead the wall clock is, in milliseconds, for tests of machines whose clock was set.
 pub const CLOCK_AHEAD_VARIABLE: &str = "VLTAVA_CLOCK_AHEAD_MS";
 
-/// A clock that is kept in time moves by less between two looks.
+/// The smallest change that counts as a jump. A synchronized clock drifts less between two checks.
 const JUMP_MS_MIN: u64 = 60_000;
-/// Time for somebody to notice a clock that is wrong, and to set it right.
+/// How long the clock is distrusted after a jump: time for an operator to notice and correct it.
 const SETTLE_MS: i64 = 600_000;
 
-/// Tells the time in two ways, both in milliseconds since the Unix epoch.
+/// A wall clock and a steady clock, both in milliseconds since the Unix epoch.
 #[derive(Debug)]
 pub struct Clock {
     started: Instant,
     started_at: Timestamp,
     /// How far tests have set the wall clock forward.
     jumped_ms: AtomicI64,
-    /// Other nodes have another time than the wall clock, and than the steady one.
+    /// Whether the wall clock, and whether the steady clock, disagrees with other nodes.
     is_doubted: AtomicBool,
     is_steady_doubted: AtomicBool,
 }
@@ -45,13 +44,13 @@ impl Default for Clock {
 }
 
 impl Clock {
-    /// What the wall clock says: for timestamps that people see. It may be set at any time.
+    /// The wall clock time, for timestamps that users see. It may jump at any time.
     pub fn now(&self) -> Timestamp {
         Timestamp(system_time().0.saturating_add(self.jumped_ms.load(Ordering::Relaxed)))
     }
 
-    /// The wall clock as it was at the start, and steady since: for sessions and whatever else ends
-    /// after a while. A clock that is set must not end them all at once.
+    /// The wall clock time at the start, advanced monotonically: for sessions and other timeouts, which a
+    /// jump of the wall clock must not expire all at once.
     pub fn steady(&self) -> Timestamp {
         let elapsed = i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX);
         Timestamp(self.started_at.0.saturating_add(elapsed))
@@ -62,23 +61,23 @@ impl Clock {
         self.started.elapsed()
     }
 
-    /// Other nodes tell whether the wall clock may be wrong, and whether the steady one was when it began.
+    /// Records whether the wall clock and the steady clock disagree with other nodes.
     pub fn doubt(&self, is_doubted: bool, is_steady_doubted: bool) {
         self.is_doubted.store(is_doubted, Ordering::Relaxed);
         self.is_steady_doubted.store(is_steady_doubted, Ordering::Relaxed);
     }
 
-    /// Whether nothing may be deleted that is old by the wall clock.
+    /// Whether deletion by wall clock age is suspended.
     pub fn is_doubted(&self) -> bool {
         self.is_doubted.load(Ordering::Relaxed)
     }
 
-    /// The same for the steady clock, which is never set right.
+    /// The same for the steady clock, which is never corrected.
     pub fn is_steady_doubted(&self) -> bool {
         self.is_steady_doubted.load(Ordering::Relaxed)
     }
 
-    /// How long it is until the steady clock says `due`, at least a millisecond.
+    /// The time until the steady clock reaches `due`, at least a millisecond.
     pub fn until(&self, due: Timestamp) -> Duration {
         let left = due.0.saturating_sub(self.steady().0).max(1);
         Duration::from_millis(left.unsigned_abs())
@@ -90,8 +89,8 @@ impl Clock {
     }
 }
 
-/// Watches the wall clock for those who delete what is old by it: a clock that was set wrong for some
-/// seconds must not empty every topic.
+/// Detects jumps of the wall clock for time-based deletion: a clock that is wrong for some seconds must not
+/// empty every topic.
 #[derive(Debug, Default)]
 pub struct JumpWatch {
     /// How far the wall clock was ahead of the steady one.
@@ -100,12 +99,12 @@ pub struct JumpWatch {
 }
 
 impl JumpWatch {
-    /// Whether the wall clock has run on without a jump for some minutes, or since the start.
+    /// Whether the wall clock has not jumped for some minutes, or since the start.
     pub fn is_settled(&mut self, now: Timestamp, steady: Timestamp) -> bool {
         let ahead_ms = now.0.saturating_sub(steady.0);
         let jumped_ms = ahead_ms.saturating_sub(self.ahead_ms);
         if jumped_ms.unsigned_abs() > JUMP_MS_MIN {
-            tracing::warn!(jumped_ms, "the clock was set: nothing is deleted by its age for now");
+            tracing::warn!(jumped_ms, "the system clock jumped; time-based deletion is suspended");
             self.settles_at = Some(Timestamp(steady.0.saturating_add(SETTLE_MS)));
         }
         self.ahead_ms = ahead_ms;
@@ -125,17 +124,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_was_set_is_not_believed_at_once() {
+    fn clock_is_distrusted_after_a_jump() {
         let mut watch = JumpWatch::default();
         let (mut ahead_ms, mut steady_ms) = (0, 1_000_000);
-        let mut look = |jump_ms: i64, after_ms: i64| {
+        let mut observe = |jump_ms: i64, after_ms: i64| {
             (ahead_ms, steady_ms) = (ahead_ms + jump_ms, steady_ms + after_ms);
             watch.is_settled(Timestamp(steady_ms + ahead_ms), Timestamp(steady_ms))
         };
-        assert!(look(0, 1) && look(500, 300_000), "time is adjusted in small steps");
-        assert!(!look(30 * 86_400_000, 3_000), "thirty days ahead");
-        assert!(!look(-30 * 86_400_000, 3_000) && !look(0, SETTLE_MS - 1));
-        assert!(look(0, 1));
+        assert!(observe(0, 1) && observe(500, 300_000), "time is adjusted in small steps");
+        assert!(!observe(30 * 86_400_000, 3_000), "thirty days ahead");
+        assert!(!observe(-30 * 86_400_000, 3_000) && !observe(0, SETTLE_MS - 1));
+        assert!(observe(0, 1));
     }
 
     #[test]

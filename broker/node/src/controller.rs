@@ -60,7 +60,7 @@ const CONTROLLER_PAUSE: Duration = Duration::from_millis(50);
 /// How long a node must be gone before another machine may take its id: longer than a restart takes.
 const KEEPS_ID: Duration = Duration::from_mins(1);
 
-/// See the module.
+/// Makes changes to the cluster's metadata, one at a time, by appending records to group 0.
 #[derive(Debug)]
 pub struct Controller {
     group_zero: Arc<Partition>,
@@ -136,7 +136,7 @@ impl Controller {
         for (topic, result) in topics.iter().zip(&results) {
             let Ok(created) = result else { continue };
             if created.replication_factor == 2 {
-                let text = "with two replicas, a topic takes no records while one is down";
+                let text = "with two replicas, a topic rejects writes while either is down";
                 tracing::warn!(topic = topic.name, "{text}");
             }
             // The configuration of an internal topic was not set by a user.
@@ -425,7 +425,7 @@ impl Controller {
                 return Err(ControlError::Log(ErrorCode::RequestTimedOut));
             }
             Err(error) => {
-                tracing::debug!(%leader, %error, "cannot reach the leader of the metadata");
+                tracing::debug!(%leader, %error, "cannot reach the metadata leader");
                 return Err(ControlError::Log(ErrorCode::NotController));
             }
         };
@@ -465,7 +465,7 @@ impl Controller {
             Some(failure) if failure.is_passable_at(offset) => {}
             Some(failure) => return Err(ControlError::Follow(failure.to_string())),
             None => {
-                let refused = "this node applies the cluster's metadata: no record stops it";
+                let refused = "nothing to skip: this node can apply the whole metadata log";
                 return Err(ControlError::Request(refused.to_owned()));
             }
         }
@@ -494,8 +494,8 @@ impl Controller {
     ) -> Result<(), ControlError> {
         let image = self.image();
         if let Err(reason) = check::check(&image, records) {
-            tracing::error!(%reason, "a change of the metadata is refused: no node could apply it");
-            return Err(ControlError::Unfit(reason.to_string()));
+            tracing::error!(%reason, "rejected a metadata change that no node could apply");
+            return Err(ControlError::InvalidRecord(reason.to_string()));
         }
         let version = image.version;
         let mut acks = Vec::with_capacity(records.len());
@@ -559,7 +559,7 @@ impl Controller {
     ) -> Result<AckFuture, ControlError> {
         let now = self.clock.now();
         let batch = batch_of(records, now);
-        self.group_zero.room(batch.batch.len()).await;
+        self.group_zero.wait_for_capacity(batch.batch.len()).await;
         let admission = self.group_zero.admit(Writer::Coordinator(epoch)).map_err(refusal)?;
         let appended = self.group_zero.append(&admission, &batch, now);
         appended.map(|appended| appended.ack).map_err(|refused| refusal(refused.code()))
@@ -624,7 +624,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn random_ids_can_stand_on_a_command_line() {
+    fn random_ids_are_valid_command_line_arguments() {
         for _ in 0..1000 {
             assert!(!random_id().to_string().starts_with('-'));
         }

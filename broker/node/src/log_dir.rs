@@ -49,7 +49,8 @@ pub enum OpenError {
     Recover(#[from] RecoverError),
     /// The metadata assigns the replica's id to another partition than the one on disk.
     #[error(
-        "the log here is of partition {1} of topic {0}, which the cluster's metadata does not know"
+        "the data directory has a log of partition {1} of topic {0}, which is not in the \
+         cluster's metadata"
     )]
     OtherPartition(TopicId, PartitionIndex),
 }
@@ -77,7 +78,7 @@ impl LogDirConfig {
     }
 }
 
-/// See the module.
+/// One disk of this node: opens and deletes the files of its replicas, and limits appends.
 #[derive(Debug)]
 pub struct LogDir {
     pub disk: Arc<dyn Disk>,
@@ -128,7 +129,9 @@ impl LogDir {
         }
         let lost_memory = !is_new && !former.clean && former.boot_id != boot_id;
         if lost_memory {
-            tracing::warn!("the operating system stopped without the broker being stopped first");
+            tracing::warn!(
+                "unclean shutdown: the operating system stopped while the broker was running"
+            );
         }
         // The old boot id stays until every page-cache replica that may have lost its tail is durably marked.
         // Otherwise, a second crash would hide the first.
@@ -218,7 +221,7 @@ impl LogDir {
     /// Checks and saves the epoch of a peer's directory. Returns `false` if the directory has reported a
     /// higher epoch before, to this process or an earlier one, which means that it is an older copy. An epoch
     /// that is too high to have been reached since the last report is not saved, because a single wrong
-    /// number would exclude the node for good.
+    /// number would exclude the node permanently.
     pub fn admit_epoch(&self, directory_id: &str, epoch: u64, now: Timestamp) -> bool {
         let (newest, since) = {
             let node = self.node.lock();
@@ -348,13 +351,13 @@ impl LogDir {
             log.accept_lost_producers().map_err(RecoverError::Io)?;
             tracing::error!(
                 %replica,
-                "what was known of the producers of deleted records is damaged or missing, and there is no \
-                 other replica: what they had sent before and send again may be there twice"
+                "the producer state of deleted records is damaged or missing, and there is no \
+                 other replica; batches that producers retry may be duplicated"
             );
             self.lost_producers.lock().insert(replica);
         }
         if report.torn_bytes > 0 || report.lost_commit.is_some() || report.lost_end.is_some() {
-            tracing::warn!(%replica, ?report, "the log was cut by a crash");
+            tracing::warn!(%replica, ?report, "the log was truncated after a crash");
         }
         // The page cache is also lost if the kernel could not write it. The log then ends before its last
         // known end.
@@ -396,19 +399,20 @@ impl LogDir {
             self.save_followed(followed);
         }
         for replica in deleted {
-            tracing::info!(%replica, "deleting the replica of a topic that is gone");
+            tracing::info!(%replica, "deleting the replica of a deleted topic");
             self.delete(replica);
         }
     }
 
-    /// Sets aside the recovered replicas that only lost metadata knew. Their files are kept.
+    /// Quarantines the recovered replicas that only lost metadata referred to. Their files are kept.
     pub fn set_aside_found(&self, is_forgotten: impl Fn(ReplicaId) -> bool) {
         let recovered = &mut *self.recovered.lock();
         for (replica, state) in recovered.replicas.extract_if(.., |id, _| is_forgotten(*id)) {
             let (topic, partition) = state.partition.unwrap_or_default();
             tracing::warn!(
                 %replica, %topic, %partition, dir = %replica_dir(replica).display(),
-                "the cluster's metadata has lost the topic of this replica: its files stay, unused"
+                "this replica's topic is missing from the cluster's metadata; keeping its files \
+                 unused"
             );
         }
     }
@@ -434,7 +438,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn older_copies_are_known_after_the_clock_was_set_back() {
+    fn outdated_copy_is_detected_after_the_clock_was_set_back() {
         const DAY: i64 = 86_400_000;
         let dir = tempfile::tempdir().unwrap();
         let disk = MappedDisk::open(dir.path()).unwrap();

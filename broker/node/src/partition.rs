@@ -36,7 +36,7 @@ mod peers;
 mod transactions;
 mod waiting;
 
-pub use arrivals::Stay;
+pub use arrivals::Residence;
 pub use waiting::{AckFuture, Waiter};
 
 use self::arrivals::Arrivals;
@@ -216,8 +216,8 @@ impl Partition {
         }
     }
 
-    /// How long the committed record at `offset` has been in the log. Only the leader knows.
-    pub fn stay(&self, offset: Offset) -> Option<Stay> {
+    /// How long the committed record at `offset` has been in the log. Only known on the leader.
+    pub fn stay(&self, offset: Offset) -> Option<Residence> {
         let is_known = self.leadership().confirmed;
         is_known.then(|| self.arrivals.stay(offset, Instant::now()))
     }
@@ -232,12 +232,12 @@ impl Partition {
     }
 
     /// Backpressure: waits until the disk has caught up enough to take `bytes` more. Cancel-safe.
-    pub async fn room(&self, bytes: usize) {
+    pub async fn wait_for_capacity(&self, bytes: usize) {
         self.append_quota.available(bytes, self.config().durability).await;
     }
 
     /// Whether `bytes` more can be appended now without waiting for the disk.
-    pub fn has_room(&self, bytes: usize) -> bool {
+    pub fn has_capacity(&self, bytes: usize) -> bool {
         self.append_quota.has(bytes, self.config().durability)
     }
 
@@ -352,7 +352,7 @@ impl Partition {
             is_newer || host == Some(node)
         };
         if !counts {
-            tracing::debug!(partition = %self.identity.tp, %from, %node, "no replica of that node");
+            tracing::debug!(partition = %self.identity.tp, %from, %node, "that node has no replica");
             return;
         }
         match self.drive(|replica, output| replica.step(message, output)) {
@@ -380,7 +380,7 @@ impl Partition {
     pub fn on_disk_failed(&self) {
         self.drive(|replica, output| {
             if let Some(Err(error)) = replica.with_log(|log| log.note_end()) {
-                tracing::warn!(replica = %replica.id(), %error, "the end of the log was not noted: a lost tail would go unnoticed");
+                tracing::warn!(replica = %replica.id(), %error, "cannot record the end of the log; a lost tail would not be detected");
             }
             replica.fence("the disk failed", output);
         });
@@ -650,7 +650,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn epochs_are_judged_before_the_role() {
+    fn epoch_is_checked_before_the_role() {
         let at = |is_leader| Leadership {
             epoch: LeaderEpoch(5),
             is_leader,

@@ -34,7 +34,7 @@ use crate::telemetry::metrics::RaftMetrics;
 /// How many partitions transfer their leadership at the same time.
 const TRANSFER_AT_ONCE: usize = 50;
 /// The time limits for one such batch, and for all partitions together.
-const TRANSFER_PATIENCE: Duration = Duration::from_millis(500);
+const TRANSFER_BATCH_TIMEOUT: Duration = Duration::from_millis(500);
 const TRANSFER_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
@@ -63,7 +63,7 @@ pub struct Partitions {
     /// Replicas that could not be opened.
     unopened: Mutex<BTreeMap<ReplicaId, Unopened>>,
     /// Whether the warning about too many partitions was logged.
-    is_crowded: AtomicBool,
+    is_near_limit: AtomicBool,
 }
 
 /// A replica that could not be opened, and the error.
@@ -103,7 +103,7 @@ impl Partitions {
             producer_expiration_ms,
             jumps: Mutex::default(),
             unopened: Mutex::default(),
-            is_crowded: AtomicBool::new(false),
+            is_near_limit: AtomicBool::new(false),
         }
     }
 
@@ -133,19 +133,19 @@ impl Partitions {
     }
 
     /// Waits until the local replicas of a topic know their leader, so that its creator can use it at once;
-    /// at most for `patience`.
-    pub async fn await_leaders(&self, topic: TopicId, patience: Duration) {
+    /// at most for `timeout`.
+    pub async fn await_leaders(&self, topic: TopicId, timeout: Duration) {
         let partitions: Vec<_> = {
             let registry = self.registry.read();
             let replicas = registry.names.get(&topic).and_then(|name| registry.topics.get(name));
             replicas.into_iter().flatten().flatten().cloned().collect()
         };
-        leaders_known(&partitions, patience).await;
+        leaders_known(&partitions, timeout).await;
     }
 
     /// As [`Partitions::await_leaders`], for all local replicas.
-    pub async fn await_all_leaders(&self, patience: Duration) {
-        leaders_known(&self.all(), patience).await;
+    pub async fn await_all_leaders(&self, timeout: Duration) {
+        leaders_known(&self.all(), timeout).await;
     }
 
     /// The partitions whose replicas need the current tick.
@@ -167,7 +167,7 @@ impl Partitions {
 
     /// Handles the failure of another node: the partitions that it led need a new leader.
     pub fn on_node_gone(&self, node: NodeId) {
-        tracing::warn!(%node, "the node is gone");
+        tracing::warn!(%node, "the node is unreachable");
         for partition in self.all() {
             partition.on_node_gone(node);
         }
@@ -181,8 +181,8 @@ impl Partitions {
     }
 
     /// Treats nodes that have been silent for some time as gone.
-    pub fn look_for_silent_nodes(&self) {
-        self.peers.judge_clock();
+    pub fn detect_silent_nodes(&self) {
+        self.peers.check_clock();
         for node in self.peers.take_silent() {
             self.on_node_gone(node);
         }
@@ -217,8 +217,8 @@ impl Partitions {
                     }
                 }
             };
-            // Raft refuses records during a transfer, so one that does not succeed is soon given up.
-            let _ = tokio::time::timeout(TRANSFER_PATIENCE, all_led_elsewhere).await;
+            // Raft refuses records during a transfer, so an unsuccessful one is aborted soon.
+            let _ = tokio::time::timeout(TRANSFER_BATCH_TIMEOUT, all_led_elsewhere).await;
             if Instant::now() >= deadline {
                 return;
             }
@@ -268,11 +268,11 @@ impl Partitions {
             let was = before.topic_by_id(topic.topic.id).filter(|_| !inherited_changed);
             self.adopt(topic, was);
         }
-        let crowded = self.crowded();
-        if let (Some(line), false) = (&crowded, self.is_crowded.load(Ordering::Relaxed)) {
+        let warning = self.limit_warning();
+        if let (Some(line), false) = (&warning, self.is_near_limit.load(Ordering::Relaxed)) {
             tracing::warn!("{line}");
         }
-        self.is_crowded.store(crowded.is_some(), Ordering::Relaxed);
+        self.is_near_limit.store(warning.is_some(), Ordering::Relaxed);
         if !image.cluster_id.is_empty() {
             self.log_dir.delete_found(image.applied, |replica| image.has_deleted(replica));
             self.log_dir.set_aside_found(|replica| image.has_forgotten(replica));
@@ -282,13 +282,13 @@ impl Partitions {
 
     /// A warning if this node has almost as many partitions as the limit on open files allows. Above that,
     /// files are constantly closed and reopened, and elections are slow.
-    pub fn crowded(&self) -> Option<String> {
+    pub fn limit_warning(&self) -> Option<String> {
         let LogsMax { logs, limit } = self.log_dir.disk.room()?;
         let partitions = self.registry.read().replicas.len();
         (partitions >= logs / 10 * 9).then(|| {
             format!(
-                "{partitions} partitions live here, and there is room for {logs}: raise the limit \
-                 that `{limit}` shows before there are more"
+                "this node has {partitions} of at most {logs} partitions: raise the limit that \
+                 `{limit}` shows before adding more"
             )
         })
     }
@@ -377,7 +377,7 @@ impl Partitions {
         let known = unopened.remove(&replica);
         let Some(error) = error else {
             if known.is_some() {
-                tracing::info!(partition = %tp, %replica, "the replica is open now");
+                tracing::info!(partition = %tp, %replica, "opened the replica");
             }
             return;
         };
@@ -390,7 +390,7 @@ impl Partitions {
         if known.as_ref() != Some(&missing) {
             tracing::error!(
                 partition = %missing.tp, %replica, %error,
-                "the replica cannot be opened, and is out of service"
+                "cannot open the replica; it is offline"
             );
             self.metrics.groups_fenced.inc();
         }
@@ -416,7 +416,7 @@ impl Partitions {
         let intact = self.log_dir.view_damaged(id, log_config, place)?;
         tracing::error!(
             partition = %identity.tp, replica = %id, %damage, from = %intact.log_end_offset,
-            "the log is damaged: it is read-only, and ends at this offset"
+            "the log is damaged; it is read-only and ends at this offset"
         );
         let queue = self.log_dir.queue.clone();
         let replica = Replica::damaged(id, damage.to_string(), intact, queue);
@@ -519,7 +519,7 @@ impl Partitions {
             self.log_dir.save_followed(image.applied);
         }
         for (topic, index, replica) in left {
-            tracing::info!(%topic, partition = index, %replica, "the replica is deleted: the partition has moved to other nodes");
+            tracing::info!(%topic, partition = index, %replica, "deleted the replica: the partition has moved to other nodes");
             let mut registry = self.registry.write();
             if let Some(place) = registry.topics.get_mut(&topic).and_then(|it| it.get_mut(index)) {
                 *place = None;
@@ -583,7 +583,7 @@ impl Partitions {
     /// Applies retention, based on the wall clock `now`, and removes expired producers, based on the `steady`
     /// clock, on all local partitions.
     pub fn housekeep(&self, now: Timestamp, steady: Timestamp) {
-        self.peers.judge_clock();
+        self.peers.check_clock();
         let is_clock_settled = self.jumps.lock().is_settled(now, steady);
         // At time 0, no record is old enough to be deleted. Retention by size still applies.
         let is_right = is_clock_settled && !self.peers.is_clock_doubted();
@@ -592,7 +592,7 @@ impl Partitions {
             partition.expire_producers(steady);
             partition.save_applied();
             if let Some(offset) = partition.apply_retention(now) {
-                tracing::info!(partition = %partition.tp(), %offset, "retention moves the log start");
+                tracing::info!(partition = %partition.tp(), %offset, "retention advances the log start offset");
             }
         }
     }
@@ -639,8 +639,8 @@ impl std::fmt::Debug for Partitions {
     }
 }
 
-/// Waits until these partitions know their leader, at most for `patience`.
-async fn leaders_known(partitions: &[Arc<Partition>], patience: Duration) {
+/// Waits until these partitions know their leader, at most for `timeout`.
+async fn leaders_known(partitions: &[Arc<Partition>], timeout: Duration) {
     let waiter = Waiter::new();
     for partition in partitions {
         partition.watch(&waiter);
@@ -658,5 +658,5 @@ async fn leaders_known(partitions: &[Arc<Partition>], patience: Duration) {
         }
     };
     // After a timeout, clients retry by themselves.
-    let _ = tokio::time::timeout(patience, all).await;
+    let _ = tokio::time::timeout(timeout, all).await;
 }

@@ -7,8 +7,8 @@
 //!
 //! Each node connects to every other one, once per [`Lane`], and these links carry frames in one direction
 //! only. So votes never wait behind data, and two nodes never have to agree on which of two connections to
-//! keep. If there is no room or no connection, a message is dropped: replication repeats it. With a secret,
-//! all connections use mutual TLS ([`tls`]).
+//! keep. If its queue is full or there is no connection, a message is dropped: replication repeats it. With a
+//! secret, all connections use mutual TLS ([`tls`]).
 //!
 //! **Invariant:** a message meant for one broker epoch of a node never reaches its next one. An outbox is
 //! empty when its connection begins.
@@ -64,7 +64,7 @@ const LISTED_MAX: Duration = Duration::from_secs(9);
 /// The caller of requests that a node sends for its own purposes.
 const OWN: Caller = Caller::system("node");
 
-/// See the module.
+/// This node's connections to the other nodes, and their liveness.
 #[derive(Debug)]
 pub struct Peers {
     own_id: NodeId,
@@ -111,7 +111,7 @@ struct Peer {
     reads: Arc<Semaphore>,
 }
 
-/// Who is expected to answer at an address.
+/// The node that is expected at an address.
 #[derive(Clone, Copy, Debug)]
 enum Expected {
     Anybody,
@@ -187,7 +187,7 @@ impl Peers {
     /// Handles the connection of a member. If it was restarted, it does not lead anything yet, and its
     /// address may be newer than the metadata. A member that is not in this node's metadata gets links,
     /// too: it may lead group 0, and be the only one that can send the newest metadata.
-    fn meet(self: &Arc<Self>, member: &NodeIdentity) {
+    fn add_member(self: &Arc<Self>, member: &NodeIdentity) {
         let node = member.node_id();
         if node != self.own_id && !self.nodes.read().contains_key(&node) {
             let mut nodes = self.nodes.write();
@@ -196,7 +196,7 @@ impl Peers {
             }
         }
         if let Some(tls) = &self.tls {
-            tls.known_keys.meet(member);
+            tls.known_keys.add_member(member);
         }
         let nodes = self.nodes.read();
         let Some(peer) = nodes.get(&node) else { return };
@@ -250,24 +250,26 @@ impl Peers {
         self.tls.as_ref()?.known_keys.check(node)
     }
 
-    /// Checks who has answered.
+    /// Checks the identity of the node that has answered.
     fn check(&self, found: &NodeIdentity, expected: Expected) -> io::Result<()> {
         let node = found.node;
         if matches!(expected, Expected::Node(expected) if expected != found.node_id()) {
-            return Err(io::Error::other(format!("node {node} answers there")));
+            return Err(io::Error::other(format!("that address belongs to node {node}")));
         }
         match (expected, self.has_its_key(found)) {
             (_, Some(false)) => Err(io::Error::other(format!(
-                "the node {node} there does not have the key of its data directory"
+                "node {node} at that address does not have the key of its data directory"
             ))),
             (Expected::Member | Expected::Node(_), None) if found.key.is_some() => {
-                Err(io::Error::other(format!("the node {node} there is not one of the cluster")))
+                Err(io::Error::other(format!(
+                    "node {node} at that address is not a member of the cluster"
+                )))
             }
             _ => Ok(()),
         }
     }
 
-    /// Connects to whoever is `expected` at an address.
+    /// Connects to the `expected` node at an address.
     async fn dial(
         &self,
         address: &str,
@@ -329,7 +331,7 @@ impl Peers {
         if refusal.is_some_and(|refusal| refusal.is_old_copy) {
             let mut nodes = self.nodes.write();
             if !self.is_old_copy.send_replace(true) {
-                tracing::error!(by = %node, "refused: this node runs on an older copy of its data");
+                tracing::error!(by = %node, "connection refused: this node runs on an outdated copy of its data");
             }
             nodes.clear();
         } else if let Some(peer) = self.nodes.read().get(&node) {
@@ -369,7 +371,7 @@ impl Peers {
         }
     }
 
-    /// Whether a node's disk has room for records, as far as this one knows.
+    /// Whether a node's disk has space for records, according to its last report.
     pub fn has_space(&self, node: NodeId) -> bool {
         !self.full.read().contains(&node)
     }
@@ -383,18 +385,18 @@ impl Peers {
     /// The reasons why other nodes refuse this one.
     pub fn refusals(&self) -> Vec<String> {
         if *self.is_old_copy.borrow() {
-            return vec!["this is an older copy of the node's data: remove it".to_owned()];
+            return vec!["this is an outdated copy of the node's data: remove it".to_owned()];
         }
         let nodes = self.nodes.read();
         let refusal = |(node, peer): (&NodeId, &Peer)| {
             let reason = peer.refusal.lock().clone()?;
-            Some(format!("node {node} refuses this one: {reason}"))
+            Some(format!("node {node} refused the connection: {reason}"))
         };
         nodes.iter().filter_map(refusal).collect()
     }
 
-    /// Sends a message to a replica on `to`, without waiting. Returns false if there is no
-    /// room or no connection.
+    /// Sends a message to a replica on `to`, without waiting. Returns false if the queue is full or there is
+    /// no connection.
     pub fn send(&self, to: NodeId, message: PeerMessage) -> bool {
         let nodes = self.nodes.read();
         let Some(peer) = nodes.get(&to) else { return false };
@@ -450,12 +452,12 @@ impl Peers {
         was_there
     }
 
-    /// How long a node has been down, at least: this one only knows about the time since its own start.
+    /// A lower bound for how long a node has been down: only the time since this node's start counts.
     pub fn gone_for(&self, node: NodeId) -> Duration {
         self.last_heard(node).map_or_else(|| self.clock.uptime(), |heard| heard.at.elapsed())
     }
 
-    /// Whether a node is alive, as far as this one can tell.
+    /// Whether this node considers another one alive.
     pub fn is_alive(&self, node: NodeId) -> bool {
         node == self.own_id || self.last_heard(node).is_some_and(|heard| heard.is_there())
     }

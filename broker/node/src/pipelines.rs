@@ -16,7 +16,7 @@ use crate::controller::follower::Follower;
 
 pub mod crash_file;
 
-/// See the module.
+/// The pipelines that run on this node, by name, and their threads.
 pub struct Pipelines {
     config: RuntimeConfig,
     state: Mutex<State>,
@@ -42,7 +42,7 @@ impl Pipelines {
     pub fn runtime(&self) -> io::Result<Arc<Runtime>> {
         let mut state = self.state.lock();
         if state.is_closed {
-            return Err(io::Error::other("the node ends"));
+            return Err(io::Error::other("the node is shutting down"));
         }
         if let Some(runtime) = &state.runtime {
             return Ok(runtime.clone());

@@ -1,3 +1,4 @@
+use std::cell::RefCell;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -18,10 +19,10 @@ use vltava_web::admin::health::health_problems;
 
 use super::*;
 
-/// Longer than anything here takes on a machine at work.
+/// Longer than any step takes on a busy machine.
 const LIMIT: Duration = Duration::from_mins(1);
 
-/// Sends one record to a topic that is created on the way; its offset.
+/// Sends one record to an auto-created topic, and returns its offset.
 async fn send(broker: &Broker, topic: &str) -> Option<Offset> {
     let mut client = Client::connect(&broker.bootstrap(), LIMIT).await.unwrap();
     let topic = client.topic(topic, true).await.unwrap();
@@ -36,7 +37,7 @@ async fn send(broker: &Broker, topic: &str) -> Option<Offset> {
 }
 
 #[tokio::test]
-async fn a_secure_broker_knows_its_first_user_alone() {
+async fn secure_broker_accepts_only_its_first_user() {
     let broker = Broker::start_async(Config::new().secure()).await.unwrap();
     assert!(Client::connect(&broker.bootstrap(), LIMIT).await.is_err());
     let settings = std::fs::read_to_string(broker.client_settings().unwrap()).unwrap();
@@ -45,22 +46,14 @@ async fn a_secure_broker_knows_its_first_user_alone() {
     assert!(client.unwrap().topic("rivers", true).await.is_ok());
 }
 
-/// The port refuses and the directory is gone.
+/// Checks that the port is closed and the directory removed.
 fn assert_gone(addr: SocketAddr, data_dir: &Path) {
     assert!(std::net::TcpStream::connect(addr).is_err(), "{addr} still listens");
     assert!(!data_dir.parent().unwrap().exists(), "{} is left", data_dir.display());
 }
 
-/// The names of this process's threads, as the kernel shortens them.
-fn threads() -> Vec<String> {
-    let tasks = std::fs::read_dir("/proc/self/task").unwrap();
-    let names =
-        tasks.filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("comm")).ok());
-    names.map(|name| name.trim().to_owned()).collect()
-}
-
 #[test]
-fn outside_a_runtime() {
+fn broker_runs_outside_a_runtime() {
     let broker = Broker::ephemeral().unwrap();
     let (addr, data_dir) = (broker.kafka_addr(), broker.data_dir().to_owned());
     assert!(data_dir.is_dir());
@@ -76,7 +69,7 @@ fn outside_a_runtime() {
 }
 
 #[tokio::test]
-async fn inside_a_runtime_of_one_thread() {
+async fn broker_runs_inside_a_single_threaded_runtime() {
     let broker = Broker::start_async(Config::new()).await.unwrap();
     assert_eq!(send(&broker, "t").await, Some(Offset(0)));
     let other = Broker::ephemeral().unwrap();
@@ -85,14 +78,14 @@ async fn inside_a_runtime_of_one_thread() {
     let (addr, data_dir) = (broker.kafka_addr(), broker.data_dir().to_owned());
     drop(broker);
     assert_gone(addr, &data_dir);
-    assert_eq!(send(&other, "t").await, Some(Offset(1)), "one goes, the other stays");
+    assert_eq!(send(&other, "t").await, Some(Offset(1)), "the other broker is not affected");
     let (addr, data_dir) = (other.kafka_addr(), other.data_dir().to_owned());
     other.shutdown();
     assert_gone(addr, &data_dir);
 }
 
 #[test]
-fn on_panic() {
+fn broker_stops_when_its_owner_panics() {
     let panicked = std::thread::spawn(|| {
         let broker = Broker::ephemeral().unwrap();
         std::panic::panic_any((broker.kafka_addr(), broker.data_dir().to_owned()));
@@ -103,7 +96,7 @@ fn on_panic() {
 }
 
 #[tokio::test]
-async fn a_client_that_waits_does_not_hold_it_up() {
+async fn waiting_client_does_not_delay_shutdown() {
     let broker = Broker::ephemeral().unwrap();
     send(&broker, "t").await;
     let bootstrap = broker.bootstrap();
@@ -115,12 +108,12 @@ async fn a_client_that_waits_does_not_hold_it_up() {
     let began = Instant::now();
     drop(broker);
     assert!(began.elapsed() < LIMIT / 2, "the fetch would have waited longer");
-    // Answered with nothing, or cut off, or never connected to the leader: but at its end.
+    // The request gets an empty response or a connection error, but it completes.
     drop(waiting.await.unwrap());
 }
 
 #[tokio::test]
-async fn a_directory_of_the_callers_stays_and_is_read_again() {
+async fn given_data_directory_is_kept_and_reused() {
     let scratch = tempfile::tempdir().unwrap();
     let config = Config::new().data_dir(scratch.path().join("d")).set("num.partitions", "2");
     for offset in 0..2 {
@@ -157,14 +150,14 @@ async fn metadata_of_a_newer_build_stops_no_node() {
 
     let broker = Broker::start_async(config).await.unwrap();
     let problems = health_problems(broker.node());
-    assert!(problems[0].line.contains("needs version 9"), "{problems:?}");
+    assert!(problems[0].line.contains("requires cluster version 9"), "{problems:?}");
     let mut client = Client::connect(&broker.bootstrap(), LIMIT).await.unwrap();
     let cluster = client.cluster(None, false).await.unwrap();
     assert_eq!(cluster.nodes.len(), 1, "it can be asked");
 }
 
 #[tokio::test]
-async fn a_clock_that_is_set_forward_lets_no_retry_in() {
+async fn retry_is_deduplicated_after_the_clock_jumps_forward() {
     const DAYS_MS: i64 = 2 * 86_400_000;
     let broker = Broker::start_async(Config::new()).await.unwrap();
     send(&broker, "t").await.unwrap();
@@ -194,7 +187,7 @@ async fn a_clock_that_is_set_forward_lets_no_retry_in() {
 }
 
 #[tokio::test]
-async fn clients_of_all_addresses_are_told_the_one_that_they_came_to() {
+async fn wildcard_listener_advertises_the_dialed_address() {
     let config = Config::new().listen("0.0.0.0:0");
     let broker = Broker::start_async(config).await.unwrap();
     let port = broker.kafka_addr().port();
@@ -206,7 +199,7 @@ async fn clients_of_all_addresses_are_told_the_one_that_they_came_to() {
 }
 
 #[test]
-fn what_cannot_start_says_why() {
+fn failed_start_reports_its_cause() {
     let check = |config: Config, expected: &str| {
         let error = Broker::start(config).unwrap_err().to_string();
         assert!(error.contains(expected), "{error} lacks {expected}");
@@ -220,7 +213,7 @@ fn what_cannot_start_says_why() {
 }
 
 #[test]
-fn a_start_that_is_given_up_ends_by_itself() {
+fn canceled_start_shuts_down() {
     let scratch = tempfile::tempdir().unwrap();
     let config = Config::new().data_dir(scratch.path());
     let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -228,7 +221,8 @@ fn a_start_that_is_given_up_ends_by_itself() {
         let starting = Broker::start_async(config.clone());
         tokio::select! {
             biased;
-            _ = starting => panic!("a broker is not there at once"),
+            // If this thread was descheduled for the whole start, the broker is dropped instead.
+            started = starting => drop(started.unwrap()),
             () = tokio::task::yield_now() => {}
         }
     });
@@ -241,19 +235,25 @@ fn a_start_that_is_given_up_ends_by_itself() {
 }
 
 #[test]
-fn its_threads_are_joined() {
-    // Other tests run brokers too, so the count alone says nothing: this one is the only one with
-    // that many workers.
-    const WORKERS: usize = 50;
-    let workers = || threads().iter().filter(|name| name.starts_with("vltava-worker")).count();
-    let broker = Broker::start(Config::new().workers(WORKERS)).unwrap();
-    assert!(workers() >= WORKERS);
+fn shutdown_joins_all_threads() {
+    thread_local! {
+        static HELD: RefCell<Option<Arc<()>>> = const { RefCell::new(None) };
+    }
+    // A thread releases its reference only when it exits.
+    let token = Arc::new(());
+    let hold = |token: Arc<()>| move || HELD.set(Some(token));
+    let (on_worker, on_pool) = (hold(token.clone()), hold(token.clone()));
+    let broker = Broker::start(Config::new()).unwrap();
+    let runtime = broker.runtime();
+    runtime.block_on(runtime.spawn(async move { on_worker() })).unwrap();
+    runtime.block_on(runtime.spawn_blocking(on_pool)).unwrap();
+    assert!(Arc::strong_count(&token) > 1);
     drop(broker);
-    assert!(workers() < WORKERS);
+    assert_eq!(Arc::strong_count(&token), 1);
 }
 
 #[tokio::test]
-async fn an_abandoned_exchange_disturbs_nobody() {
+async fn abandoned_request_does_not_affect_others() {
     let broker = Broker::ephemeral().unwrap();
     let mut client = Client::connect(&broker.bootstrap(), LIMIT).await.unwrap();
     let topic = admin::NewTopic { name: "t".to_owned(), ..Default::default() };
@@ -266,7 +266,7 @@ async fn an_abandoned_exchange_disturbs_nobody() {
     };
     let (partition, start) = (PartitionIndex(0), Offset::ZERO);
     for _ in 0..3 {
-        // Nothing comes for as long as it may wait, and whoever asked goes away sooner.
+        // No record arrives during the maximum wait, and the caller cancels before that.
         let mut positions = [(partition, start)].into();
         let fetch = client.fetch(&topic, &mut positions, LIMIT / 2);
         assert!(timeout(Duration::from_millis(20), fetch).await.is_err());

@@ -36,7 +36,7 @@ use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::MetadataReplica;
 use vltava_storage::recovery::RecoverError;
 
-use super::founding::{self, Cluster, Outcast};
+use super::founding::{self, Cluster, Exclusion};
 use super::{StartError, listeners};
 use crate::peer_handlers::PeerHandlers;
 
@@ -169,7 +169,7 @@ pub(super) async fn take_part(
             return Err(if is_there {
                 StartError::old_copy(peers, log_dir).await
             } else {
-                StartError::outcast(Outcast::Removed, peers, log_dir).await
+                StartError::exclusion(Exclusion::Removed, peers, log_dir).await
             });
         };
         let has_others = cluster.controllers.len() > 1;
@@ -194,7 +194,7 @@ pub(super) async fn take_part(
                 damage.to_string()
             }
         };
-        tracing::error!(damage, "the metadata here is damaged: fetching it from other nodes");
+        tracing::error!(damage, "this node's metadata is damaged; fetching it from other nodes");
         log_dir.lose_controller();
         lost = Some(replica);
     }
@@ -319,7 +319,7 @@ pub(super) fn listen(
     (listener.map(start), handlers)
 }
 
-/// Registers this node with its cluster as soon as there is a controller. Cancelled on drop.
+/// Registers this node with its cluster as soon as there is a controller. Canceled on drop.
 #[derive(Debug, Default)]
 pub(super) struct Registering {
     task: Option<JoinHandle<()>>,
@@ -334,7 +334,7 @@ pub(super) enum End {
     /// The metadata needs a newer build. The node reports this on `/health`, and serves no partitions.
     TooOld,
     /// The cluster has removed or replaced this node, or its replica of the metadata.
-    Outcast(Outcast),
+    Excluded(Exclusion),
 }
 
 impl Drop for Registering {
@@ -383,7 +383,7 @@ impl Registering {
         let task = tokio::spawn(async move {
             let end = tokio::select! {
                 end = registering => end,
-                outcast = founding::outcast(&peers, &log_dir) => End::Outcast(outcast),
+                exclusion = founding::exclusion(&peers, &log_dir) => End::Excluded(exclusion),
             };
             sender.send_replace(Some(end));
         });

@@ -16,7 +16,8 @@ pub(super) async fn create(node: &Arc<Node>) -> Result<(), StartError> {
     let has_users = !node.follower.image().users.is_empty();
     if has_users && !node.policy.is_enforced {
         tracing::warn!(
-            "the cluster has users, but nobody has to log in here: authorizer.class.name is not set"
+            "the cluster has users, but this node does not require authentication: \
+             authorizer.class.name is not set"
         );
     }
     let Some(path) = node.config.cluster_first_user_file.as_ref().filter(|_| !has_users) else {

@@ -109,7 +109,7 @@ pub(super) async fn find(
             Step::Wait(missing) if round % REMIND_EVERY == 0 => {
                 tracing::info!(
                     ?missing,
-                    "waiting for nodes that do not answer, or have other --peers"
+                    "waiting for nodes that are unreachable, or have different --peers"
                 );
             }
             Step::Wait(_) => {}
@@ -120,9 +120,9 @@ pub(super) async fn find(
     unreachable!("the rounds do not end")
 }
 
-/// What the cluster has decided about a node while it was down.
+/// How the cluster has excluded a node while it was down.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Outcast {
+pub(super) enum Exclusion {
     /// The node is no longer a member of the cluster.
     Removed,
     /// Another node has its id. Contains the address of that node.
@@ -133,16 +133,16 @@ pub(super) enum Outcast {
 
 /// Completes if the cluster has removed or replaced this node, which would otherwise wait
 /// for the metadata forever.
-pub(super) async fn outcast(peers: &Peers, log_dir: &LogDir) -> Outcast {
+pub(super) async fn exclusion(peers: &Peers, log_dir: &LogDir) -> Exclusion {
     loop {
         tokio::time::sleep(MEMBERSHIP_CHECK_INTERVAL).await;
-        if let Some(outcast) = look_outcast(peers, &log_dir.node()).await {
-            return outcast;
+        if let Some(exclusion) = check_exclusion(peers, &log_dir.node()).await {
+            return exclusion;
         }
     }
 }
 
-async fn look_outcast(peers: &Peers, node: &NodeState) -> Option<Outcast> {
+async fn check_exclusion(peers: &Peers, node: &NodeState) -> Option<Exclusion> {
     let mut missing_on = 0;
     for other in node.controllers.iter().filter(|it| it.directory_id != node.directory_id) {
         let Some(controllers) = members_known_at(peers, node, &other.address).await else {
@@ -151,12 +151,12 @@ async fn look_outcast(peers: &Peers, node: &NodeState) -> Option<Outcast> {
         if let Some(known) = own_replica(node, &controllers) {
             // The ids of replicas only grow.
             let is_replaced = Some(known) > own_replica(node, &node.controllers);
-            return is_replaced.then_some(Outcast::Replaced);
+            return is_replaced.then_some(Exclusion::Replaced);
         }
         missing_on += 1;
         if missing_on * 2 > controllers.len() {
             let another = controllers.into_iter().find(|it| it.node == node.node_id);
-            return Some(another.map_or(Outcast::Removed, |it| Outcast::Taken(it.address)));
+            return Some(another.map_or(Exclusion::Removed, |it| Exclusion::Taken(it.address)));
         }
     }
     None
@@ -286,7 +286,7 @@ async fn join(
             Err(PeerError::Unanswered(error)) => error.to_string(),
         };
         if failure != last_failure {
-            tracing::warn!(member, failure, "cannot join yet");
+            tracing::warn!(member, failure, "cannot join the cluster yet");
             last_failure = failure;
         }
         tokio::time::sleep(JOIN_PAUSE).await;
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn all_founders_come_to_the_same_cluster() {
+    fn all_founders_derive_the_same_cluster() {
         let mut others: BTreeMap<_, _> = [(NodeId(2), described(20, None))].into();
         assert_eq!(next_step(&node(1, 10), &peers(), &others), Step::Wait(vec![NodeId(3)]));
         others.insert(NodeId(3), described(30, None));

@@ -59,8 +59,8 @@ pub(super) fn broker_info(
     BrokerInfo { host, port, rack, version, listeners }
 }
 
-/// Refuses to start if everybody who can reach this node from another machine would be a super user. Also
-/// warns if passwords for HTTP are not encrypted.
+/// Refuses to start if any client on another machine would be a super user. Also warns if passwords for HTTP
+/// are not encrypted.
 fn check_anonymous(
     config: &BrokerConfig,
     policy: &Policy,
@@ -80,7 +80,7 @@ fn check_anonymous(
     let is_readable = |address: SocketAddr| !address.ip().is_loopback() && !config.http_ssl_enable;
     if policy.is_enforced && admin.into_iter().chain(http).any(|(_, address)| is_readable(address))
     {
-        tracing::warn!("passwords for HTTP can be read on the way: set http.ssl.enable");
+        tracing::warn!("HTTP passwords are sent unencrypted: set http.ssl.enable");
     }
     Ok(())
 }
@@ -150,7 +150,7 @@ pub(super) fn serve(
             is_new
         });
     });
-    let access = Access::new(Arc::clone(node), stranger());
+    let access = Access::new(Arc::clone(node), anonymous_caller());
     let start = |(socket, listener): Bound| {
         let tls = tls.cloned().filter(|_| listener.is_encrypted);
         let security = ListenerSecurity { tls, needs_login: listener.needs_login };
@@ -162,7 +162,7 @@ pub(super) fn serve(
 }
 
 /// The caller before a client has connected.
-pub(super) fn stranger() -> Caller {
+pub(super) fn anonymous_caller() -> Caller {
     Caller::anonymous(Ipv4Addr::LOCALHOST.into())
 }
 

@@ -12,13 +12,13 @@ use vltava_storage::paths::WAL_DIR;
 /// The file in which Kafka stores the ids of a node and its cluster.
 const KAFKA_FILE: &str = "meta.properties";
 
-/// See the module.
+/// A permanent problem that keeps a node from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum Obstacle {
     #[error(
-        "{} is a data directory of Apache Kafka: {found} is in it. Its files cannot be read here: \
-         choose an empty directory with --data-dir, and copy the records with a client while both \
-         run", dir.display()
+        "{} is an Apache Kafka data directory: it contains {found}. Vltava cannot read its \
+         files: choose an empty directory with --data-dir, and copy the records with a client \
+         while both run", dir.display()
     )]
     Kafka { dir: PathBuf, found: String },
     #[error(
@@ -99,9 +99,9 @@ mod tests {
         assert_eq!(refusal(dir.path()), None);
         create_dir(dir.path().join("x-0")).unwrap();
         write(dir.path().join("x-0/00000000000000000000.log"), "").unwrap();
-        assert!(refusal(dir.path()).unwrap().contains(": x-0/ is in it"));
+        assert!(refusal(dir.path()).unwrap().contains("it contains x-0/."));
         write(dir.path().join(KAFKA_FILE), "version=1").unwrap();
-        assert!(refusal(dir.path()).unwrap().contains(": meta.properties is in it"));
+        assert!(refusal(dir.path()).unwrap().contains("it contains meta.properties."));
         create_dir(dir.path().join(WAL_DIR)).unwrap();
         assert_eq!(refusal(dir.path()), None, "it is ours");
     }

@@ -1,4 +1,4 @@
-//! Who gets in, and what a client that speaks wrongly gets: the first packets, and their refusals.
+//! Version negotiation, and the responses to unsupported or malformed requests.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ async fn api_versions_lists_what_is_served() {
 async fn an_unknown_version_of_api_versions_is_answered_in_version_0() {
     let node = TestNode::start().await;
     let mut wire = node.connect().await;
-    // Key 18, version 99, correlation id 7: what follows is not ours to read.
+    // Key 18, version 99, correlation id 7: the rest must not be parsed.
     wire.raw(&[0, 0, 0, 10, 0, 18, 0, 99, 0, 0, 0, 7, 0xff, 0xff]).await;
     let frame = wire.receive_frame().await;
     assert_eq!(frame[..], [0, 0, 0, 7, 0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4]);
@@ -55,7 +55,7 @@ async fn an_unknown_version_of_api_versions_is_answered_in_version_0() {
 }
 
 #[tokio::test]
-async fn a_software_name_must_be_one() {
+async fn invalid_software_name_is_rejected() {
     let node = TestNode::start().await;
     let mut wire = node.connect().await;
     let request = ApiVersionsRequest::default()
@@ -66,7 +66,7 @@ async fn a_software_name_must_be_one() {
 }
 
 #[tokio::test]
-async fn what_is_not_served_or_not_readable_closes_the_connection() {
+async fn unsupported_or_malformed_request_closes_the_connection() {
     let node = TestNode::start().await;
     for bytes in [
         &[0, 0, 0, 10, 0, 4, 0, 0, 0, 0, 0, 1, 0xff, 0xff][..], // LeaderAndIsr, gone
@@ -93,11 +93,10 @@ async fn what_is_not_served_or_not_readable_closes_the_connection() {
 }
 
 #[tokio::test]
-async fn a_creation_that_outlasts_its_timeout_is_carried_out() {
+async fn creation_completes_after_its_request_times_out() {
     let node = TestNode::start().await;
     let mut wire = node.connect().await;
-    // Whether the millisecond is enough or not, the topic comes, and nobody has to ask for a change
-    // after it.
+    // Whether or not the millisecond is enough, the topic is created, without a later change to trigger it.
     for at in 0..5 {
         let topic = format!("t{at}");
         let creation = CreatableTopic::default()
@@ -148,7 +147,7 @@ async fn producer_ids_are_never_given_twice() {
 }
 
 #[tokio::test]
-async fn the_admin_listener_tells_of_requests() {
+async fn admin_listener_reports_request_metrics() {
     let node = TestNode::start().await;
     let mut wire = node.connect().await;
     let _: ApiVersionsResponse =
@@ -174,7 +173,7 @@ async fn shutdown_ends_connections_and_long_polls() {
     let request = crate::fetch::request(&[("t", 0, 0)]).with_max_wait_ms(600_000).with_min_bytes(1);
     wire.send(ApiKey::Fetch, 11, &request).await;
     let began = std::time::Instant::now();
-    // The request may or may not have begun; both ways the end comes at once.
+    // Whether or not the request has started, the connection closes at once.
     tokio::task::spawn_blocking(|| node.broker.shutdown()).await.unwrap();
     assert!(began.elapsed() < std::time::Duration::from_mins(1));
 }

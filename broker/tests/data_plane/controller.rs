@@ -35,7 +35,7 @@ fn topic(name: &str, partitions: i32) -> NewTopic {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_answered_is_there_after_a_restart() {
+async fn acknowledged_changes_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let (running, controller) = start(dir.path()).await;
     let created = controller.create_topics(vec![topic("a", 3), topic("b", 1)], false).await;
@@ -89,7 +89,7 @@ async fn keys_without_effect_are_logged_when_they_are_set() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_many_that_create_one_topic_one_succeeds() {
+async fn one_of_many_concurrent_creations_succeeds() {
     let dir = tempfile::tempdir().unwrap();
     let (running, controller) = start(dir.path()).await;
     let mut creations = tokio::task::JoinSet::new();
@@ -108,7 +108,7 @@ async fn of_many_that_create_one_topic_one_succeeds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_caller_that_goes_away_leaves_nothing_half_done() {
+async fn canceled_caller_leaves_no_partial_change() {
     let dir = tempfile::tempdir().unwrap();
     let (running, controller) = start(dir.path()).await;
     for round in 0..50 {
@@ -145,7 +145,7 @@ async fn poll_once<F: Future + Unpin>(future: &mut F) -> bool {
 
 /// The log contains a record that cannot be applied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_record_that_stops_the_node_is_passed_over() {
+async fn record_that_stops_the_node_can_be_skipped() {
     let dir = tempfile::tempdir().unwrap();
     let (running, controller) = start(dir.path()).await;
     assert!(controller.create_topics(vec![topic("a", 1)], false).await[0].is_ok());
@@ -153,7 +153,7 @@ async fn a_record_that_stops_the_node_is_passed_over() {
     let (epoch, offset) = (group_zero.leadership().epoch, group_zero.view().log_end_offset);
     let unknown = MetadataRecord::TopicDeleted { id: TopicId::from_bits(7) };
     let refused = controller.append_all(epoch, std::slice::from_ref(&unknown)).await;
-    assert!(matches!(refused, Err(ControlError::Unfit(_))), "{refused:?}");
+    assert!(matches!(refused, Err(ControlError::InvalidRecord(_))), "{refused:?}");
     let _ = controller.append(epoch, &unknown).await.unwrap().await;
     let stuck = controller.create_topics(vec![topic("b", 1)], false).await;
     assert!(matches!(stuck[..], [Err(ControlError::Follow(_))]), "{stuck:?}");
@@ -172,7 +172,7 @@ async fn a_record_that_stops_the_node_is_passed_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_takes_the_place_of_the_log() {
+async fn snapshot_replaces_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let (running, controller) = start(dir.path()).await;
     for name in ["a", "b", "c"] {

@@ -86,7 +86,7 @@ impl Toys {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_answered_is_there_after_a_restart_and_gone_with_its_topic() {
+async fn committed_offsets_survive_restart_until_topic_deletion() {
     let dir = tempfile::tempdir().unwrap();
     let toys = Toys::start(dir.path()).await;
     assert_eq!(toys.runtime.context_of("a").unwrap_err(), ErrorCode::NotCoordinator);
@@ -122,7 +122,7 @@ async fn what_was_answered_is_there_after_a_restart_and_gone_with_its_topic() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn waits_end_on_time_or_are_forgotten_with_who_waited() {
+async fn waits_time_out_or_are_dropped_with_their_caller() {
     let dir = tempfile::tempdir().unwrap();
     let toys = Toys::start(dir.path()).await;
     toys.create().await;

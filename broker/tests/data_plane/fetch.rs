@@ -13,7 +13,7 @@ use crate::node::TestNode;
 use crate::produce::append;
 use crate::wire::{Wire, batch, name};
 
-/// A request for (topic, partition, offset) that does not wait and has room for all.
+/// A request for (topic, partition, offset) that does not wait and has no effective size limit.
 pub(crate) fn request(partitions: &[(&str, i32, i64)]) -> FetchRequest {
     let topics = partitions.iter().map(|(topic, partition, offset)| {
         FetchTopic::default().with_topic(name(topic)).with_partitions(vec![
@@ -75,7 +75,8 @@ async fn every_version_gives_the_bytes_that_were_produced() {
         if version >= 5 {
             assert_eq!(partition.log_start_offset, 0);
         }
-        // The batch that holds offset 1 comes whole; everything behind the prefix is the client's.
+        // The batch that holds offset 1 is returned whole; everything after the prefix is as the client sent
+        // it.
         let records = partition.records.clone().unwrap();
         let mut at = 0;
         for (sent, base_offset) in sent.iter().zip([0, 2, 3]) {
@@ -147,7 +148,7 @@ async fn the_first_partition_with_records_gives_one_batch_at_least() {
 }
 
 #[tokio::test]
-async fn what_does_not_fit_the_response_counts_toward_min_bytes() {
+async fn bytes_beyond_the_response_limit_count_toward_min_bytes() {
     let node = TestNode::start().await;
     node.create("t", 2, &[]).await;
     let mut wire = node.connect().await;
@@ -167,7 +168,7 @@ async fn what_does_not_fit_the_response_counts_toward_min_bytes() {
 }
 
 #[tokio::test]
-async fn the_brokers_own_limit_counts_as_well() {
+async fn broker_fetch_limit_is_enforced() {
     let node = TestNode::with(&["fetch.max.bytes=1024"]).await;
     node.create("t", 1, &[]).await;
     let mut wire = node.connect().await;
@@ -179,10 +180,10 @@ async fn the_brokers_own_limit_counts_as_well() {
     assert_eq!(sizes(&response), [2 * records.len()]);
 }
 
-/// Runs that go from their file to the socket, between parts that come from memory; the client reads
-/// nothing until all requests are sent, so that the socket takes each answer in pieces.
+/// Runs that are sent from their file, between parts from memory. The client reads nothing until all requests
+/// are sent, so that the socket accepts each response in pieces.
 #[tokio::test]
-async fn large_runs_come_whole_to_a_client_that_is_slow() {
+async fn slow_client_receives_large_runs_intact() {
     const BATCHES: i64 = 4;
     let node = TestNode::start().await;
     node.create("large", 1, &[]).await;
@@ -232,12 +233,12 @@ async fn a_waiting_fetch_wakes_when_records_come() {
 }
 
 #[tokio::test]
-async fn a_waiting_fetch_ends_with_its_time() {
+async fn waiting_fetch_returns_at_its_timeout() {
     let node = TestNode::start().await;
     node.create("t", 1, &[]).await;
     let mut wire = node.connect().await;
     append(&mut wire, "t", batch(&["a"])).await;
-    // Nothing there; then something, but less than wanted.
+    // First no data; then some, but less than `min_bytes`.
     for (offset, min_bytes, some) in [(1, 1, false), (0, 1 << 20, true)] {
         let began = Instant::now();
         let request = request(&[("t", 0, offset)]).with_max_wait_ms(200).with_min_bytes(min_bytes);
@@ -245,7 +246,7 @@ async fn a_waiting_fetch_ends_with_its_time() {
         assert!(began.elapsed() >= Duration::from_millis(200));
         assert_eq!(sizes(&response)[0] > 0, some);
     }
-    // Whole batches may not reach min_bytes within the limits, though enough is there.
+    // Whole batches may not reach min_bytes within the limits, although enough data exists.
     append(&mut wire, "t", batch(&[&"x".repeat(500)])).await;
     let mut request = request(&[("t", 0, 0)]).with_max_wait_ms(60_000).with_min_bytes(300);
     request.topics[0].partitions[0].partition_max_bytes = 300;
@@ -271,7 +272,7 @@ async fn produce_and_fetch_overlap_and_answer_in_order() {
 }
 
 #[tokio::test]
-async fn a_session_tells_only_what_is_new() {
+async fn session_reports_only_changes() {
     let node = TestNode::start().await;
     for topic in ["a", "b"] {
         node.create(topic, 1, &[]).await;
@@ -294,7 +295,7 @@ async fn a_session_tells_only_what_is_new() {
     let response = fetch(&mut wire, 12, &next(2, &[])).await;
     assert_eq!(&*response.responses[0].topic, "b");
     assert_eq!(response.responses.len(), 1);
-    // "b" is forgotten: it is told no more.
+    // "b" is removed from the session, so it is no longer reported.
     let forgotten = ForgottenTopic::default().with_topic(name("b")).with_partitions(vec![0]);
     let request = next(3, &[]).with_forgotten_topics_data(vec![forgotten]);
     let response = fetch(&mut wire, 12, &request).await;
@@ -309,7 +310,7 @@ async fn a_session_tells_only_what_is_new() {
     // The session was made by name; ids are another session's.
     let response = fetch(&mut wire, 13, &next(4, &[])).await;
     assert_eq!(response.error_code, 106);
-    // Ended by the client: then it is unknown.
+    // The client closes the session, which is then unknown.
     fetch(&mut wire, 12, &next(-1, &[])).await;
     assert_eq!(fetch(&mut wire, 12, &next(4, &[])).await.error_code, 70);
 }
@@ -357,7 +358,7 @@ async fn epochs_are_checked() {
             assert_eq!(partition.current_leader.leader_id, BrokerId(1));
         }
     }
-    // A client whose last record is of an epoch whose log ends before its offset has parted.
+    // The client's last epoch ends before its offset, so its log has diverged.
     let mut parted = request(&[("t", 0, 1)]);
     parted.topics[0].partitions[0].last_fetched_epoch = epoch;
     let response = fetch(&mut wire, 12, &parted).await;
@@ -378,7 +379,7 @@ fn by_id(node: &TestNode, mut request: FetchRequest) -> FetchRequest {
 }
 
 #[tokio::test]
-async fn isolation_levels_and_replicas() {
+async fn isolation_level_and_replica_id_are_checked() {
     let node = TestNode::start().await;
     node.create("t", 1, &[]).await;
     let mut wire = node.connect().await;
@@ -393,7 +394,7 @@ async fn isolation_levels_and_replicas() {
 }
 
 #[tokio::test]
-async fn small_segments_are_read_across() {
+async fn fetch_reads_across_small_segments() {
     let node = TestNode::start().await;
     node.create("t", 1, &["internal.segment.bytes=500"]).await;
     let mut wire = node.connect().await;

@@ -226,7 +226,7 @@ async fn commits_by_id(wire: &mut Wire, id: Uuid) {
 }
 
 #[tokio::test]
-async fn what_does_not_exist_is_told_apart() {
+async fn missing_resources_get_distinct_errors() {
     let node = TestNode::start().await;
     node.create("t", 1, &[]).await;
     let mut wire = node.connect().await;
@@ -262,7 +262,7 @@ async fn what_does_not_exist_is_told_apart() {
 }
 
 #[tokio::test]
-async fn a_member_joins_lives_and_leaves() {
+async fn member_joins_heartbeats_and_leaves() {
     let node = TestNode::with(&[FAST]).await;
     node.create("t", 1, &[]).await;
     let mut wire = node.connect().await;
@@ -367,7 +367,7 @@ async fn a_parked_join_waits_for_others_and_ends_with_its_connection() {
     let refused: JoinGroupResponse = b.call(ApiKey::JoinGroup, 5, &join("g", "")).await;
     let second = refused.member_id;
     b.send(ApiKey::JoinGroup, 5, &join("g", &second)).await;
-    // Whoever waits does not keep others from being served.
+    // A waiting request does not block others.
     let beat = HeartbeatRequest::default()
         .with_group_id(text("g").into())
         .with_member_id(first.clone())
@@ -428,7 +428,7 @@ async fn pipelined_commits_are_answered_in_order_and_the_last_one_counts() {
 }
 
 #[tokio::test]
-async fn offsets_go_with_their_topic_and_groups_with_theirs() {
+async fn offsets_are_deleted_with_their_topic_or_group() {
     let node = TestNode::start().await;
     node.create("t", 1, &[]).await;
     let mut wire = node.connect().await;
@@ -464,7 +464,7 @@ async fn page(node: &TestNode, path: &str) -> String {
 }
 
 #[tokio::test]
-async fn the_admin_listener_tells_of_a_group_and_of_its_lag() {
+async fn admin_listener_reports_group_and_lag() {
     let node = TestNode::with(&[FAST, "group.metrics.max=1"]).await;
     node.create("t", 1, &[]).await;
     let mut wire = node.connect().await;
@@ -485,7 +485,7 @@ async fn the_admin_listener_tells_of_a_group_and_of_its_lag() {
     assert_eq!(report.rebalances.last().unwrap().cause, "member joined");
     let offset = &report.offsets[0];
     assert_eq!((offset.offset, offset.end_offset, offset.lag_records), (4, Some(6), Some(2)));
-    // Their timestamps are from 1970, but they came just now.
+    // Their timestamps are from 1970, but they arrived just now.
     assert!((0..60_000).contains(&offset.lag_ms.unwrap()), "{offset:?}");
 
     let done: OffsetCommitResponse =

@@ -1,8 +1,8 @@
-//! The data plane of a whole node, spoken to over raw sockets with Kafka's own messages.
+//! The data plane of a whole node, tested over raw sockets with Kafka's own messages.
 //!
 //! Each test starts a node of its own on free ports, with a directory of its own.
 
-// Helpers of tests are tests; the lint's own exception knows only the functions marked as such.
+// Clippy's exception for tests covers only `#[test]` functions, not their helpers.
 #![allow(clippy::unwrap_used)]
 
 mod admission;

@@ -38,12 +38,13 @@ async fn list(
 }
 
 #[tokio::test]
-async fn a_question_sees_what_was_sent_before_it() {
+async fn list_offsets_sees_earlier_pipelined_produce() {
     let node = TestNode::start().await;
     node.create("t", 1, &[]).await;
     let mut wire = node.connect().await;
     for end in 1..=20 {
-        // Not even an answer is waited for with 0; with 1 it says that the record can be read.
+        // With acks 0 the client does not wait for a response; with acks 1 the response means that the record
+        // is readable.
         let sent = produce::request("t", 0, batch(&["v"])).with_acks(i16::from(end % 2 == 0));
         if sent.acks == 0 {
             wire.send(ApiKey::Produce, 9, &sent).await;
@@ -51,13 +52,13 @@ async fn a_question_sees_what_was_sent_before_it() {
         } else {
             assert_eq!(produce::produce(&mut wire, 9, &sent).await.error_code, 0);
         }
-        let told = list(&mut wire, 7, &request("t", &[(0, -1)])).await;
-        assert_eq!((told[0].error_code, told[0].offset), (0, end));
+        let reported = list(&mut wire, 7, &request("t", &[(0, -1)])).await;
+        assert_eq!((reported[0].error_code, reported[0].offset), (0, end));
     }
 }
 
 #[tokio::test]
-async fn offsets_by_time() {
+async fn offsets_are_found_by_timestamp() {
     let node = TestNode::start().await;
     node.create("t", 1, &[]).await;
     let mut wire = node.connect().await;
@@ -115,7 +116,7 @@ async fn version_11_has_the_body_of_10() {
 }
 
 #[tokio::test]
-async fn an_empty_log_and_what_is_not_there() {
+async fn empty_log_and_missing_partition_are_reported() {
     let node = TestNode::start().await;
     node.create("t", 1, &[]).await;
     let mut wire = node.connect().await;
@@ -131,7 +132,7 @@ async fn an_empty_log_and_what_is_not_there() {
 }
 
 #[tokio::test]
-async fn where_an_epoch_ends() {
+async fn end_offset_of_an_epoch_is_reported() {
     let node = TestNode::start().await;
     node.create("t", 1, &[]).await;
     let mut wire = node.connect().await;

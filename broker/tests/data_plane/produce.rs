@@ -128,7 +128,7 @@ async fn refusals_carry_their_codes() {
 }
 
 #[tokio::test]
-async fn a_record_at_fault_is_named() {
+async fn invalid_record_is_identified() {
     let node = TestNode::start().await;
     node.create("compact", 1, &["cleanup.policy=compact"]).await;
     let mut builder = vltava_protocol::record::BatchBuilder::new(Codec::None, None);
@@ -149,7 +149,7 @@ async fn a_record_at_fault_is_named() {
 }
 
 #[tokio::test]
-async fn topics_by_id_and_unknown_ids() {
+async fn topics_are_found_by_id_and_unknown_ids_rejected() {
     let node = TestNode::start().await;
     let id = node.create("t", 1, &[]).await;
     let mut wire = node.connect().await;
@@ -162,7 +162,7 @@ async fn topics_by_id_and_unknown_ids() {
 }
 
 #[tokio::test]
-async fn an_idempotent_producer_is_held_to_its_sequence() {
+async fn idempotent_producer_sequence_is_enforced() {
     let node = TestNode::start().await;
     node.create("t", 1, &[]).await;
     let mut wire = node.connect().await;
@@ -180,7 +180,7 @@ async fn an_idempotent_producer_is_held_to_its_sequence() {
 }
 
 #[tokio::test]
-async fn log_append_time_is_told_and_stored() {
+async fn log_append_time_is_returned_and_stored() {
     let node = TestNode::start().await;
     node.create("t", 1, &["message.timestamp.type=LogAppendTime"]).await;
     let mut wire = node.connect().await;
@@ -192,10 +192,10 @@ async fn log_append_time_is_told_and_stored() {
 }
 
 #[tokio::test]
-async fn a_large_compressed_batch_takes_the_long_way() {
+async fn large_compressed_batch_is_validated_on_the_pool() {
     let node = TestNode::start().await;
     node.create("t", 1, &[]).await;
-    // Random digits compress to less than half; 400 KiB stay above the bound of the short way.
+    // Random digits compress to less than half; 400 KiB stay above the limit for inline validation.
     let mut state = 1_u64;
     let mut digit = || {
         state =

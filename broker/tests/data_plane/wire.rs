@@ -1,4 +1,4 @@
-//! A client that says exactly what a test wants, and the batches it sends.
+//! A client that sends exactly the requests that a test specifies, and batches for it.
 
 use std::net::SocketAddr;
 
@@ -102,7 +102,7 @@ impl Wire {
         self.receive(version).await
     }
 
-    /// The server closes, without a word.
+    /// Checks that the server closes the connection without a response.
     pub(crate) async fn assert_closed(mut self) {
         let mut rest = Vec::new();
         // A reset is a close as well: the server may leave unread bytes behind.

@@ -141,7 +141,7 @@ impl Api {
     /// Refuses a request that would write, before its body is read, if there is no room for it.
     fn admit(&self, headers: &HeaderMap) -> Result<(), RestError> {
         let bytes = announced(headers).unwrap_or(0).min(BODY_BYTES_MAX);
-        let has_room = self.memory.has(bytes) && self.access.has_append_room(bytes);
+        let has_room = self.memory.has(bytes) && self.access.has_append_capacity(bytes);
         if has_room { Ok(()) } else { Err(RestError::busy()) }
     }
 }

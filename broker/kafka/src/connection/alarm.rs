@@ -65,7 +65,7 @@ mod tests {
     async fn each_wait_ends_at_its_own_time() {
         let (alarm, start) = (Alarm::default(), Instant::now());
         let after = |ms| start + Duration::from_millis(ms);
-        // The later one is asked for first, and moves the timer on when the first has fired.
+        // The later deadline is polled first, and resets the timer once the earlier one has fired.
         let late = async {
             alarm.at(after(500)).await;
             start.elapsed().as_millis()
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_timer_left_over_disturbs_nobody() {
+    async fn leftover_timer_does_not_affect_later_waits() {
         let (alarm, start) = (Alarm::default(), Instant::now());
         let soon = start + Duration::from_millis(50);
         assert_eq!(alarm.before(soon, tokio::task::yield_now()).await, Some(()));

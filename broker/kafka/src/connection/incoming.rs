@@ -26,11 +26,11 @@ const BUFFER_FACTOR: usize = 4;
 const SMALL_READS_MAX: u32 = 32;
 
 /// How often to check the progress of a large request that is being received.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The same for a request that all others wait for.
-const LOOK_EVERY_EXPRESS: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL_EXPRESS: Duration = Duration::from_millis(500);
 /// How much of a large request must arrive between two checks while others wait for memory.
-const CROWDED_BYTES_MIN: usize = 64 << 10;
+const CONTENDED_BYTES_MIN: usize = 64 << 10;
 
 const _: () = assert!(BUFFER_BYTES_MAX <= UNCOUNTED_BYTES);
 
@@ -112,8 +112,8 @@ impl Incoming {
     }
 
     /// How often to check the progress of the current frame, if it uses shared memory.
-    pub(super) fn look_every(&self) -> Option<Duration> {
-        let every = if self.held.is_express() { LOOK_EVERY_EXPRESS } else { LOOK_EVERY };
+    pub(super) fn check_interval(&self) -> Option<Duration> {
+        let every = if self.held.is_express() { CHECK_INTERVAL_EXPRESS } else { CHECK_INTERVAL };
         (self.held.bytes() > UNCOUNTED_BYTES).then_some(every)
     }
 
@@ -122,7 +122,7 @@ impl Incoming {
     pub(super) fn is_too_slow(&mut self) -> bool {
         let came = self.buffer.len().saturating_sub(self.seen);
         self.seen = self.buffer.len();
-        self.memory.is_crowded(&self.held) && came < CROWDED_BYTES_MIN
+        self.memory.is_contended(&self.held) && came < CONTENDED_BYTES_MIN
     }
 
     /// Reads the available data once, up to the reserved memory. Must only be called while the buffer
@@ -140,20 +140,23 @@ impl Incoming {
         }
         let limit = if self.is_uncounted() {
             // A longer frame has only been announced so far, so do not allocate all of it.
-            self.make_room(missing.min(UNCOUNTED_BYTES - self.buffer.len()));
+            self.reserve(missing.min(UNCOUNTED_BYTES - self.buffer.len()));
             UNCOUNTED_BYTES - self.buffer.len()
         } else {
             if self.growing.is_some() || self.buffer.len() == self.held.bytes() {
                 ready!(self.poll_grow(total, cx));
             }
-            assert!(self.buffer.len() < self.held.bytes(), "not more is read than has room");
-            self.make_room(missing);
+            assert!(
+                self.buffer.len() < self.held.bytes(),
+                "a read never exceeds the reserved memory"
+            );
+            self.reserve(missing);
             self.held.bytes() - self.buffer.len()
         };
-        let room = limit.min(self.buffer.capacity() - self.buffer.len());
+        let capacity = limit.min(self.buffer.capacity() - self.buffer.len());
         let mut limited = (&mut self.buffer).limit(limit);
         let read = ready!(pin!(socket.read_buf(&mut limited)).poll(cx))?;
-        self.adapt(read, room);
+        self.adapt(read, capacity);
         Poll::Ready(Ok(if read == 0 { Read::End } else { Read::Some }))
     }
 
@@ -167,15 +170,15 @@ impl Incoming {
         Poll::Ready(())
     }
 
-    fn make_room(&mut self, missing: usize) {
+    fn reserve(&mut self, missing: usize) {
         let least = missing.max(self.buffer_bytes / BUFFER_FACTOR);
         if self.buffer.capacity() - self.buffer.len() < least {
             self.buffer.reserve(missing.max(self.buffer_bytes));
         }
     }
 
-    fn adapt(&mut self, read: usize, room: usize) {
-        if read == room {
+    fn adapt(&mut self, read: usize, capacity: usize) {
+        if read == capacity {
             self.small_reads = 0;
             self.buffer_bytes = (self.buffer_bytes * BUFFER_FACTOR).min(BUFFER_BYTES_MAX);
         } else if read > self.buffer_bytes / BUFFER_FACTOR {
@@ -217,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_buffer_follows_its_client() {
+    fn buffer_size_adapts_to_traffic() {
         let mut incoming = Incoming::new(1 << 30, RequestMemory::new(None));
         assert_eq!(receive(&mut incoming, &frame(100)), [100]);
         assert_eq!(incoming.buffer_bytes, BUFFER_BYTES_MIN);
@@ -232,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_announced_costs_nothing_until_it_comes() {
+    fn announced_length_reserves_no_memory() {
         let memory = RequestMemory::new(None);
         let mut incoming = Incoming::new(1 << 30, memory.clone());
         let announced = frame(100 << 20);
@@ -247,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_of_all_sizes_come_through() {
+    fn frames_of_all_sizes_are_received() {
         let mut incoming = Incoming::new(1 << 30, RequestMemory::new(Some(1 << 20)));
         let sizes: Vec<usize> = (0..60).map(|at| (at * 7_919) % 300_000 + 1).collect();
         let bytes: Vec<u8> = sizes.iter().flat_map(|&length| frame(length)).collect();
@@ -255,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn without_room_nothing_is_read() {
+    fn reading_pauses_while_memory_is_exhausted() {
         let memory = RequestMemory::new(Some(0));
         let large = frame(1 << 20);
         let mut first = Incoming::new(1 << 30, memory.clone());

@@ -14,7 +14,7 @@ use super::{Boxed, Reply};
 /// it, up to the Fetch limits.
 pub const OUTGOING_BYTES_MAX: usize = 4 << 20;
 
-/// A started request whose turn to be answered has not come.
+/// A started request that waits for its turn to be answered.
 pub(super) enum Waiting {
     /// The request is complete.
     Ready(Reply),
@@ -122,7 +122,7 @@ impl Outgoing {
 
     /// Drops `written` bytes from the front.
     pub(super) fn advance(&mut self, mut written: usize) {
-        assert!(written <= self.bytes, "the socket takes what it was given");
+        assert!(written <= self.bytes, "the socket accepts the bytes it was given");
         self.bytes -= written;
         self.unread_bytes.dec_by(written as i64);
         while written > 0 {

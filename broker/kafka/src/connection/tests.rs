@@ -143,11 +143,11 @@ fn config(idle_max: Option<Duration>, receive_max: Option<Duration>) -> Connecti
 fn fixture_with(pipe_bytes: usize, config: &ConnectionConfig) -> Fixture {
     let script = Script::default();
     let (client, socket) = tokio::io::duplex(pipe_bytes);
-    let (shutdown, told) = oneshot::channel::<()>();
-    let told = async move {
-        let _ = told.await;
+    let (shutdown, signal) = oneshot::channel::<()>();
+    let signal = async move {
+        let _ = signal.await;
     };
-    let connection = Connection::new(socket, script.clone(), config, told);
+    let connection = Connection::new(socket, script.clone(), config, signal);
     Fixture { script, client, server: tokio::spawn(connection.serve()), shutdown: Some(shutdown) }
 }
 
@@ -262,7 +262,7 @@ async fn a_client_that_does_not_read_is_not_read_either() {
     let begun: Vec<u8> = (0..most as u8 - 1).collect();
     fixture.script.begun(&begun).await;
     assert!(fixture.script.answered.load(Ordering::Relaxed) < most);
-    // Once it reads, everything comes, in order.
+    // Once the client reads, all responses arrive in order.
     for id in 0..20_u8 {
         let length = reader.read_i32().await.unwrap();
         assert_eq!(reader.read_i32().await.unwrap(), i32::from(id));
@@ -303,7 +303,7 @@ async fn a_close_waits_for_the_responses_before_it_and_nothing_begins_behind_it(
 }
 
 #[tokio::test]
-async fn a_request_at_work_is_finished_though_its_client_has_gone() {
+async fn running_request_completes_after_client_disconnects() {
     let mut fixture = fixture(64);
     let gate = fixture.script.gate(2);
     // The response of the first fills the pipe; its failing write is how the end is noticed.
@@ -358,7 +358,7 @@ async fn shutdown_answers_what_has_begun_and_nothing_more() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_connection_ends_and_a_waiting_one_does_not() {
+async fn idle_timeout_spares_connection_with_pending_request() {
     let mut fixture = fixture_with(1 << 16, &config(Some(Duration::from_secs(10)), None));
     let gate = fixture.script.gate(1);
     let began = Instant::now();
@@ -412,13 +412,13 @@ async fn a_request_that_trickles_in_closes_the_connection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_is_not_read_has_time() {
+async fn receive_timeout_pauses_while_reading_is_paused() {
     let mut fixture = fixture_with(1 << 16, &config(None, Some(Duration::from_secs(10))));
     let gate = fixture.script.gate(1);
     let requests = frames(&[(b'o', 1), (b'n', 2)]);
     fixture.client.write_all(&requests[..7]).await.unwrap();
     fixture.script.begun(&[1]).await;
-    // The first is at work, so nobody reads the second, of which a byte is here.
+    // The first request is running, so the second, of which one byte has arrived, is not read.
     tokio::time::sleep(Duration::from_mins(1)).await;
     gate.send(()).unwrap();
     assert_eq!(fixture.receive().await, 1);
@@ -427,7 +427,7 @@ async fn a_request_that_is_not_read_has_time() {
 }
 
 #[tokio::test]
-async fn unread_bytes_are_counted_until_they_are_read_or_nobody_is_left_to() {
+async fn unsent_bytes_are_counted_until_read_or_disconnect() {
     let config = config(None, None);
     let unread = config.metrics.unread_bytes.clone();
     let mut fixture = fixture_with(64, &config);
@@ -445,7 +445,7 @@ async fn unread_bytes_are_counted_until_they_are_read_or_nobody_is_left_to() {
 }
 
 #[tokio::test]
-async fn answers_behind_one_that_waits_are_bounded() {
+async fn responses_queued_behind_a_pending_one_are_bounded() {
     let mut fixture = fixture(1 << 16);
     let gate = fixture.script.gate(1);
     let mut requests = vec![(b'p', 1)];
@@ -458,9 +458,9 @@ async fn answers_behind_one_that_waits_are_bounded() {
 }
 
 #[tokio::test]
-async fn a_busy_connection_gives_its_worker_up() {
-    // One worker, and a client whose requests are always ready; each takes a whole slice. The
-    // runtime lets a busy task run some 60 times before it looks at what has yielded.
+async fn busy_connection_yields_its_worker() {
+    // One worker, and a client whose requests are always ready; each takes a whole slice. The runtime polls a
+    // busy task some 60 times before it runs tasks that have yielded.
     let mut fixture = fixture(1 << 20);
     let requests: Vec<(u8, u8)> = (0..200).map(|id| (b'w', id)).collect();
     fixture.send(&requests).await;
@@ -473,7 +473,7 @@ async fn a_busy_connection_gives_its_worker_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_request_that_stalls_gives_way_to_others() {
+async fn stalled_large_request_releases_memory_to_others() {
     let memory = RequestMemory::new(Some(1));
     let config = ConnectionConfig {
         request_bytes_max: 1 << 30,
@@ -485,13 +485,13 @@ async fn a_large_request_that_stalls_gives_way_to_others() {
     let mut request = (1_i32 << 20).to_be_bytes().to_vec();
     request.extend([b'n', 1]);
     request.resize(4 + (1 << 20), 0);
-    // The first takes all the room there is, the second goes on without, and both stall.
+    // The first request takes all the memory, the second gets the express permit, and both stall.
     let mut stalled: Vec<Fixture> = (0..2).map(|_| fixture_with(1 << 20, &config)).collect();
     for fixture in &mut stalled {
         fixture.client.write_all(&request[..1 << 19]).await.unwrap();
         tokio::task::yield_now().await;
     }
-    assert!(memory.is_crowded(&Held::default()));
+    assert!(memory.is_contended(&Held::default()));
     let mut good = fixture_with(1 << 20, &config);
     good.client.write_all(&request).await.unwrap();
     assert_eq!(good.receive().await, 1);

@@ -26,14 +26,14 @@ pub(super) struct Timers {
     /// When the current request began to arrive.
     receiving: Option<Instant>,
     /// When to check the progress of the current request, and the interval of these checks.
-    look: Option<(Instant, Duration)>,
+    progress_check: Option<(Instant, Duration)>,
     timer: Timer,
 }
 
 impl Timers {
     pub(super) fn new(idle_max: Option<Duration>, receive_max: Option<Duration>) -> Self {
         let (active, timer) = (Instant::now(), Timer::default());
-        Self { idle_max, receive_max, active, receiving: None, look: None, timer }
+        Self { idle_max, receive_max, active, receiving: None, progress_check: None, timer }
     }
 
     /// Notes that data was transferred.
@@ -46,7 +46,7 @@ impl Timers {
     /// Notes whether part of a request has arrived and the client must send the rest.
     pub(super) fn receiving(&mut self, is_receiving: bool) {
         if !is_receiving {
-            (self.receiving, self.look) = (None, None);
+            (self.receiving, self.progress_check) = (None, None);
         } else if self.receiving.is_none() {
             self.receiving = Some(Instant::now());
         }
@@ -54,9 +54,9 @@ impl Timers {
 
     /// Checks the progress of the current request at this interval, since it uses shared memory.
     pub(super) fn watch(&mut self, every: Duration) {
-        let is_new = self.look.is_none_or(|(_, before)| before != every);
+        let is_new = self.progress_check.is_none_or(|(_, before)| before != every);
         if is_new && self.receiving.is_some() {
-            self.look = Some((Instant::now() + every, every));
+            self.progress_check = Some((Instant::now() + every, every));
         }
     }
 
@@ -77,13 +77,13 @@ impl Timers {
             if busy {
                 self.active = now;
             }
-            if let Some((look, every)) = self.look
-                && look <= now
+            if let Some((progress_check, every)) = self.progress_check
+                && progress_check <= now
             {
                 if is_too_slow() {
                     return Poll::Ready(Expired::Receiving);
                 }
-                self.look = Some((now + every, every));
+                self.progress_check = Some((now + every, every));
             }
             match self.end() {
                 Some(end) if end > now => {}
@@ -102,6 +102,9 @@ impl Timers {
 
     fn end(&self) -> Option<Instant> {
         let idle = self.idle_max.map(|max| self.active + max);
-        [idle, self.receive_end(), self.look.map(|(look, _)| look)].into_iter().flatten().min()
+        [idle, self.receive_end(), self.progress_check.map(|(progress_check, _)| progress_check)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }

@@ -1,4 +1,4 @@
-//! Metrics of what all Kafka connections share, gathered at each scrape.
+//! Metrics of the state that all Kafka connections share, collected at each scrape.
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ impl fmt::Debug for SharedMetrics {
 impl Collector for SharedMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let sessions = &self.shared.fetch_sessions;
-        let figures = [
+        let gauges = [
             ("request_memory_bytes", "Memory held by large requests", self.memory.held_bytes()),
             ("fetch_sessions", "Open Fetch sessions", sessions.len()),
             ("fetch_session_partitions", "Partitions in Fetch sessions", sessions.partitions()),
@@ -37,7 +37,7 @@ impl Collector for SharedMetrics {
                 usize::try_from(logging::dropped_lines()).unwrap_or(usize::MAX),
             ),
         ];
-        for (name, help, value) in figures {
+        for (name, help, value) in gauges {
             let gauge = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             ConstGauge::new(value as u64).encode(gauge)?;
         }

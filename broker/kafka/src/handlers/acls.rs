@@ -1,4 +1,4 @@
-//! What the three APIs of access control lists share: rules and filters between the wire and ours.
+//! Common to the three ACL APIs: converts rules and filters from and to their wire format.
 
 use vltava_metadata::decide::security::{AclFilter, PatternFilter};
 use vltava_metadata::security::Operation;
@@ -13,20 +13,20 @@ const ANY: i8 = 1;
 /// `PatternType.MATCH`.
 const MATCH: i8 = 2;
 
-/// Kafka's answer where nobody decides on rights.
+/// Kafka's message if no authorizer is configured.
 pub(super) const DISABLED: &str = "No Authorizer is configured.";
 
-/// Whether there are rules at all.
+/// Checks that an authorizer is configured.
 pub(super) fn check_enabled(cx: &RequestContext) -> Result<(), ErrorCode> {
     if cx.has_authorizer() { Ok(()) } else { Err(ErrorCode::SecurityDisabled) }
 }
 
-/// A filter has a code that Kafka does not know.
+/// A filter has a code that Kafka does not define.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("the filter has an unknown code")]
 pub(super) struct UnknownCode;
 
-/// A filter as the wire has it.
+/// A filter in its wire format.
 pub(super) struct WireFilter<'a> {
     pub(super) resource_type: i8,
     pub(super) pattern_type: i8,

@@ -13,8 +13,7 @@ use vltava_protocol::messages::alter_configs_request::AlterConfigsResource;
 use vltava_protocol::messages::alter_configs_response::AlterConfigsResourceResponse;
 use vltava_protocol::messages::{AlterConfigsRequest, AlterConfigsResponse};
 
-use super::config_changes::{RequestedChange, Verdict, carry_out, resource_target};
-use super::control::message;
+use super::config_changes::{Outcome, RequestedChange, execute, resource_target};
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -22,20 +21,15 @@ pub const API: Api = Api::new(ApiKey::AlterConfigs, 0..=2);
 
 pub async fn handle(cx: &RequestContext, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let asked = request.resources.iter().map(|resource| requested_change(cx, resource)).collect();
-    let verdicts = carry_out(cx, asked, request.validate_only).await;
-    let answer = |(resource, verdict): (&AlterConfigsResource, Verdict)| {
-        let answer = AlterConfigsResourceResponse::default()
+    let outcomes = execute(cx, asked, request.validate_only).await;
+    let answer = |(resource, outcome): (&AlterConfigsResource, Outcome)| {
+        AlterConfigsResourceResponse::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone())
-            .with_error_message(None);
-        match verdict {
-            Ok(()) => answer,
-            Err(error) => {
-                answer.with_error_code(error.code().code()).with_error_message(message(&error))
-            }
-        }
+            .with_error_code(outcome.error_code)
+            .with_error_message(outcome.error_message)
     };
-    let answers = request.resources.iter().zip(verdicts).map(answer).collect();
+    let answers = request.resources.iter().zip(outcomes).map(answer).collect();
     AlterConfigsResponse::default().with_responses(answers)
 }
 

@@ -25,7 +25,7 @@ use crate::context::RequestContext;
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::AlterUserScramCredentials, 0..=0);
 
-/// What is changed of a user, or why nothing is.
+/// The changes to a user's credentials, or the error.
 type Changes = Result<CredentialChanges, (ErrorCode, &'static str)>;
 
 pub async fn handle(

@@ -6,8 +6,8 @@
 //! behavior is implemented, the version of this cluster, and that of transactions. Unlike in Kafka 4.3,
 //! version 5 (KIP-1242) is not supported.
 //!
-//! The APIs of client metrics are listed only if somebody has subscribed to some, as in Kafka without a
-//! receiver for them. Otherwise each client would ask for subscriptions, and librdkafka would log that.
+//! The client metrics APIs are listed only if a subscription exists, as in Kafka without a metrics receiver.
+//! Otherwise each client would ask for subscriptions, and librdkafka would log that.
 
 use vltava_metadata::ClusterVersion;
 use vltava_protocol::api::{Api, ApiKey};
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn software_names() {
+    fn software_names_are_validated() {
         for (name, good) in [
             ("librdkafka", true),
             ("apache-kafka-java", true),
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_version_learns_our_range() {
+    fn unknown_version_gets_the_supported_range() {
         let Reply::Frame(frame) = unsupported(7) else { panic!("closed") };
         // length, correlation id, error 35, one key: 18, 0, 4; no throttle time in version 0
         let expected = [0, 0, 0, 16, 0, 0, 0, 7, 0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4];

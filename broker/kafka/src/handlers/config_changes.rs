@@ -9,8 +9,9 @@ use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarg
 use vltava_metadata::security::Operation;
 use vltava_node::telemetry::logging::loggers;
 use vltava_protocol::ErrorCode;
+use vltava_protocol::messages::StrBytes;
 
-use super::control::to_its_end;
+use super::control::{message, to_its_end};
 use crate::context::RequestContext;
 
 /// The resource type of a topic (`ConfigResource.Type`).
@@ -28,7 +29,24 @@ pub const GROUP: i8 = 32;
 pub const RESOURCES_PER_REQUEST_MAX: usize = 10_000;
 
 /// The result of changing one resource.
-pub type Verdict = Result<(), ControlError>;
+type Verdict = Result<(), ControlError>;
+
+/// The result for one resource, as the responses of both APIs carry it.
+#[derive(Debug)]
+pub struct Outcome {
+    pub error_code: i16,
+    pub error_message: Option<StrBytes>,
+}
+
+impl Outcome {
+    fn of(verdict: Verdict) -> Self {
+        let error = verdict.err();
+        Self {
+            error_code: error.as_ref().map_or(ErrorCode::None, ControlError::code).code(),
+            error_message: error.as_ref().and_then(message),
+        }
+    }
+}
 
 /// The component that handles the change of a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,14 +98,14 @@ fn not_a_number(name: &str) -> ControlError {
 }
 
 /// Makes the changes, independently for each resource. Returns the results in order.
-pub async fn carry_out(
+pub async fn execute(
     cx: &RequestContext,
     asked: Vec<RequestedChange>,
     validate_only: bool,
-) -> Vec<Verdict> {
+) -> Vec<Outcome> {
     if asked.len() > RESOURCES_PER_REQUEST_MAX {
         cx.count(ErrorCode::PolicyViolation);
-        return asked.iter().map(|_| Err(ControlError::TooManyResources)).collect();
+        return asked.iter().map(|_| Outcome::of(Err(ControlError::TooManyResources))).collect();
     }
     let mut named: HashMap<(i8, String), usize> = HashMap::new();
     for one in &asked {
@@ -111,14 +129,14 @@ pub async fn carry_out(
         }
     }
     let mut decided = by_controller(cx, changes, validate_only).await.into_iter();
-    let verdict = |verdict: Option<Verdict>| {
+    let outcome = |verdict: Option<Verdict>| {
         let verdict = verdict.or_else(|| decided.next()).expect("a verdict for each change");
         if let Err(error) = &verdict {
             cx.count(error.code());
         }
-        verdict
+        Outcome::of(verdict)
     };
-    verdicts.into_iter().map(verdict).collect()
+    verdicts.into_iter().map(outcome).collect()
 }
 
 async fn by_controller(

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn without_time_nothing_is_begun() {
+    async fn change_is_not_started_with_zero_timeout() {
         assert_eq!(within(5, std::future::pending::<()>()).await, None);
         for millis in [0, -1, i32::MIN] {
             let change = async { panic!("the change begins") };
@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_change_ends_though_nobody_waits_for_it() {
+    async fn change_completes_after_its_caller_is_gone() {
         let (ended, told) = tokio::sync::oneshot::channel();
         let change = async move {
             tokio::time::sleep(Duration::from_secs(1)).await;

@@ -1,9 +1,10 @@
-//! `CreateAcls` (key 30), versions 1-3: adds rules for what principals may do.
+//! `CreateAcls` (key 30), versions 1-3: adds ACL rules.
 //!
 //! All valid rules of a request take effect at once.
 //!
-//! Differs from Kafka 4.3: a rule that could never match is `INVALID_REQUEST` and says why, such as a host
-//! that is a name or a range, or a principal without `User:`. Kafka takes it, and a deny then denies nothing.
+//! Unlike in Kafka 4.3, a rule that could never match is `INVALID_REQUEST` with the reason, such as a host
+//! that is a name or a range, or a principal without `User:`. Kafka accepts such a rule, and a deny then
+//! denies nothing.
 
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::security::Operation;

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_becomes_the_controller_s() {
+    fn request_is_converted_for_the_controller() {
         let assignment = CreatableReplicaAssignment::default()
             .with_partition_index(0)
             .with_broker_ids(vec![1.into(), 2.into()]);

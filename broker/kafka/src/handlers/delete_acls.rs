@@ -1,4 +1,4 @@
-//! `DeleteAcls` (key 31), versions 1-3: removes the rules that match a filter, and tells which.
+//! `DeleteAcls` (key 31), versions 1-3: removes the rules that match a filter, and returns them.
 
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::decide::security::AclFilter;

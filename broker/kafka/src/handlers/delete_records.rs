@@ -9,7 +9,7 @@
 //! `INVALID_TOPIC_EXCEPTION` (`UnifiedLog`, `Partition.deleteRecordsOnLeader`,
 //! `ReplicaManager.deleteRecordsOnLocalLog`). If a partition is named twice, the last offset counts.
 //!
-//! Unlike in Kafka 4.3, even a single replica must sync its disk, so timeouts below [`PATIENCE_MIN`] are
+//! Unlike in Kafka 4.3, even a single replica must sync its disk, so timeouts below [`TIMEOUT_MIN`] are
 //! raised to it.
 
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ use crate::context::RequestContext;
 pub const API: Api = Api::new(ApiKey::DeleteRecords, 0..=2);
 
 /// The minimum timeout for the commit of a new log start.
-pub const PATIENCE_MIN: Duration = Duration::from_secs(1);
+pub const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// The log start in the response if nothing was deleted.
 const NO_START: Offset = Offset(-1);
@@ -53,8 +53,8 @@ pub async fn handle(cx: &RequestContext, request: DeleteRecordsRequest) -> Delet
             ((topic, partition), begin(cx, topic, partition, offset))
         })
         .collect();
-    let patience = u64::try_from(request.timeout_ms).map(Duration::from_millis);
-    let deadline = cx.begun + patience.unwrap_or_default().max(PATIENCE_MIN);
+    let timeout = u64::try_from(request.timeout_ms).map(Duration::from_millis);
+    let deadline = cx.begun + timeout.unwrap_or_default().max(TIMEOUT_MIN);
     let mut topics: Vec<DeleteRecordsTopicResult> = Vec::new();
     for ((topic, partition), begun) in begun {
         let result = match begun {

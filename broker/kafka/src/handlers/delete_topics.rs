@@ -28,15 +28,15 @@ pub async fn handle(cx: &RequestContext, request: DeleteTopicsRequest) -> Delete
     let late = || vec![Err(ControlError::TimedOut); count];
     let mut results = within(request.timeout_ms, deletion).await.unwrap_or_else(late).into_iter();
     let mut answers: Vec<DeletableTopicResult> = Vec::with_capacity(asked.len());
-    let mut told = HashSet::new();
+    let mut seen = HashSet::new();
     for topic in asked {
         let answer = match topic {
             Ok(topic) => {
                 let result = results.next().expect("a result for each topic");
                 // The result for the topic's name covers its id as well.
-                let is_told = matches!(&topic, TopicRef::Id(_))
+                let is_reported = matches!(&topic, TopicRef::Id(_))
                     && matches!(result, Err(ControlError::NameAndId(_)));
-                if is_told || !told.insert(topic.clone()) {
+                if is_reported || !seen.insert(topic.clone()) {
                     continue;
                 }
                 answer(&topic, result.map(|(name, id)| (name.to_string(), id)), cx.api_version)
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_is_named_one_way() {
+    fn topic_needs_exactly_one_of_name_and_id() {
         let id = uuid::Uuid::from_u128(7);
         let name = || Some(StrBytes::from_static_str("t").into());
         let state = DeleteTopicState::default;

@@ -32,7 +32,7 @@ pub async fn handle(
             .with_error_code(code.code())
             .with_error_message(Some(StrBytes::from_static_str(message)));
     }
-    let metadata = cx.living_metadata();
+    let metadata = cx.live_metadata();
     let broker = |&id: &NodeId| {
         let Endpoint { host, port, rack } = cx.endpoint(id)?;
         let broker = DescribeClusterBroker::default()
@@ -59,7 +59,7 @@ fn refusal(endpoint_type: i8) -> Option<(ErrorCode, &'static str)> {
             ErrorCode::MismatchedEndpointType,
             "The request was sent to an endpoint of type BROKER, but we wanted an endpoint of type CONTROLLER",
         )),
-        _ => Some((ErrorCode::UnsupportedEndpointType, "unknown kind of endpoint")),
+        _ => Some((ErrorCode::UnsupportedEndpointType, "unknown endpoint type")),
     }
 }
 

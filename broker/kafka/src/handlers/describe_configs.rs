@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_s_keys_come_with_their_sources() {
+    fn topic_keys_are_described_with_their_sources() {
         let config = config(&["log.retention.bytes=77"]);
         let entries = entries(&image(), &config, &resource(TOPIC, "t")).unwrap();
         let some = |text: &str| Some(text.to_owned());
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_s_keys_tell_what_only_a_restart_changes() {
+    fn static_broker_keys_are_read_only() {
         let config = config(&[]);
         let of_node = entries(&image(), &config, &resource(BROKER, "1")).unwrap();
         assert_eq!(value(&of_node, "node.id"), (Some("1".into()), ConfigSource::Static));
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_refused() {
+    fn unknown_resources_are_rejected() {
         let config = config(&[]);
         for (kind, name, expected) in [
             (TOPIC, "none", ErrorCode::UnknownTopicOrPartition),
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_configured_has_its_defaults() {
+    fn unconfigured_resource_has_default_values() {
         let config = config(&[]);
         let group = entries(&image(), &config, &resource(GROUP, "g")).unwrap();
         let session = (Some("45000".into()), ConfigSource::Default);
@@ -471,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_nobody_knows_keep_their_values_to_themselves() {
+    fn values_of_unknown_keys_are_hidden() {
         let mut image = image();
         let set = |name: &str| [(name.to_owned(), "secret".to_owned())].into();
         for (node, name) in [(Some(1), "a.plug.in"), (None, "another")] {
@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_of_another_unit_is_no_synonym() {
+    fn default_in_another_unit_is_not_a_synonym() {
         let all = entries(&image(), &config(&[]), &resource(TOPIC, "t")).unwrap();
         assert_eq!(find(&all, "segment.ms").given, []);
         assert_eq!(find(&all, "segment.ms").value.as_deref(), Some("604800000"));
@@ -514,13 +514,17 @@ mod tests {
             resource(TOPIC, "t"),
             resource(BROKER, ""),
         ];
-        let told: Vec<(i8, &str)> =
-            once_each(&asked).map(|told| (told.resource_type, &*told.resource_name)).collect();
-        assert_eq!(told, [(TOPIC, "t"), (BROKER, "1"), (TOPIC, "1"), (TOPIC, "01"), (BROKER, "")]);
+        let reported: Vec<(i8, &str)> = once_each(&asked)
+            .map(|reported| (reported.resource_type, &*reported.resource_name))
+            .collect();
+        assert_eq!(
+            reported,
+            [(TOPIC, "t"), (BROKER, "1"), (TOPIC, "1"), (TOPIC, "01"), (BROKER, "")]
+        );
     }
 
     #[test]
-    fn only_what_is_asked_for_is_sent() {
+    fn response_has_only_the_requested_keys() {
         let asked = resource(TOPIC, "t").with_configuration_keys(Some(vec![
             StrBytes::from_static_str("retention.ms"),
             StrBytes::from_static_str("no.such.key"),

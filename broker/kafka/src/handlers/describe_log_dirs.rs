@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_system_has_room_for_less_than_it_holds() {
+    fn usable_bytes_do_not_exceed_total_bytes() {
         let (total, usable) = space(&std::env::temp_dir());
         assert!(0 <= usable && usable <= total && total > 0, "{usable} of {total}");
         assert_eq!(space(Path::new("/no/such/directory")), (-1, -1));

@@ -68,24 +68,30 @@ pub async fn handle(cx: &RequestContext, request: DescribeQuorumRequest) -> Desc
 
 /// A message for the operator about wrong clocks.
 fn wrong_clocks(nodes: &[NodeId]) -> Option<String> {
-    let named = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let named = node_list(nodes);
     (!nodes.is_empty()).then(|| {
         format!(
-            "The clock differs from most others' by minutes or more on node {named}: nothing is deleted there \
-             by its age until it is set right."
+            "The clock differs from the majority's by minutes or more on {named}: \
+             time-based deletion is suspended there until the clock is corrected."
         )
     })
 }
 
 /// A message for the operator if only some of the nodes have the cluster's secret.
 fn open_links(nodes: &[NodeId]) -> Option<String> {
-    let named = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let named = node_list(nodes);
     (!nodes.is_empty()).then(|| {
         format!(
-            "Without TLS to other nodes: node {named}. Restart it with cluster.secret.file before you remove \
-             cluster.tls.optional."
+            "Without TLS to other nodes: {named}. Restart with \
+             cluster.secret.file before you remove cluster.tls.optional."
         )
     })
+}
+
+/// Formats `nodes` as "node 1" or "nodes 1, 2".
+fn node_list(nodes: &[NodeId]) -> String {
+    let ids = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    format!("{} {ids}", if nodes.len() == 1 { "node" } else { "nodes" })
 }
 
 /// The state of the group. An error if this node is not its leader.

@@ -40,7 +40,7 @@ pub async fn handle(
 ) -> DescribeTopicPartitionsResponse {
     let most = cx.config().max_request_partition_size_limit;
     let replication = |topic: &TopicImage, index| cx.replication(topic, index);
-    let response = describe(&cx.living_metadata(), &request, most, &replication);
+    let response = describe(&cx.live_metadata(), &request, most, &replication);
     for topic in &response.topics {
         cx.count(ErrorCode::from_code(topic.error_code).unwrap_or_default());
     }
@@ -57,7 +57,7 @@ fn describe(
     let Some(names) = names(metadata, request) else {
         return refused(&request.topics);
     };
-    let mut room = request.response_partition_limit.min(most).max(1).unsigned_abs() as usize;
+    let mut remaining = request.response_partition_limit.min(most).max(1).unsigned_abs() as usize;
     let mut response = DescribeTopicPartitionsResponse::default().with_next_cursor(None);
     for name in names {
         let topic = match metadata.topic(Operation::Describe, name) {
@@ -69,14 +69,14 @@ fn describe(
         };
         let cursor = request.cursor.as_ref().filter(|cursor| **cursor.topic_name == *name);
         let first = cursor.map_or(0, |cursor| cursor.partition_index.unsigned_abs() as usize);
-        if room == 0 {
+        if remaining == 0 {
             response.next_cursor = Some(cursor_at(topic, first));
             return response;
         }
         let left = topic.partitions.len().saturating_sub(first);
-        let taken = left.min(room);
+        let taken = left.min(remaining);
         response.topics.push(page(metadata, topic, first..first + taken, replication));
-        room -= taken;
+        remaining -= taken;
         if taken < left {
             response.next_cursor = Some(cursor_at(topic, first + taken));
             return response;
@@ -248,7 +248,7 @@ mod tests {
             (Leadership { leader: Some(NodeId(1)), ..Leadership::UNKNOWN }, None)
         };
         let response = describe(&metadata(), request, most, &led);
-        let told: Vec<_> = response
+        let reported: Vec<_> = response
             .topics
             .iter()
             .map(|topic| {
@@ -262,7 +262,7 @@ mod tests {
             .iter()
             .map(|&(name, code, indexes)| (name.to_owned(), code, indexes.to_vec()))
             .collect();
-        assert_eq!(told, expected_topics, "{request:?}");
+        assert_eq!(reported, expected_topics, "{request:?}");
         let next = response.next_cursor.as_ref();
         let next = next.map(|next| (next.topic_name.to_string(), next.partition_index));
         assert_eq!(next, expected.1.map(|(name, index)| (name.to_owned(), index)), "{request:?}");
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_end_and_go_on_as_kafka_s() {
+    fn pagination_matches_kafka() {
         let all: Told<'_> = (&[("a", 0, &[0]), ("b", 0, &[0, 1, 2]), ("c", 0, &[0, 1])], None);
         check(&request(&[], 2000, None), 2000, all);
         check(&request(&[], 6, None), 2000, all);
@@ -288,15 +288,15 @@ mod tests {
     }
 
     #[test]
-    fn names_are_sorted_and_told_once() {
-        let told: Told<'_> = (&[("a", 0, &[0]), ("c", 0, &[0, 1]), ("nobody", 3, &[])], None);
-        check(&request(&["nobody", "c", "a", "c"], 9, None), 2000, told);
+    fn names_are_sorted_and_deduplicated() {
+        let reported: Told<'_> = (&[("a", 0, &[0]), ("c", 0, &[0, 1]), ("nobody", 3, &[])], None);
+        check(&request(&["nobody", "c", "a", "c"], 9, None), 2000, reported);
         check(&request(&["a b", ""], 9, None), 2000, (&[("", 17, &[]), ("a b", 17, &[])], None));
         check(&request(&["x"], 9, Some(("x", 0))), 2000, (&[("x", 3, &[])], None));
     }
 
     #[test]
-    fn a_cursor_that_fits_nothing_is_refused() {
+    fn invalid_cursor_is_rejected() {
         for cursor in [("a", -1), ("b", 0), ("zz", 0)] {
             check(&request(&["a"], 9, Some(cursor)), 2000, (&[("a", 42, &[])], None));
         }

@@ -41,7 +41,7 @@ const UNCLEAN: i8 = 1;
 /// How long partitions may take to find a leader by themselves before an unclean election, and to report the
 /// new leader after it.
 const ELECTION_MAX: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An error code and its message.
 type Verdict = (ErrorCode, Option<String>);
@@ -165,7 +165,7 @@ fn passed_over(asked: &TopicPartitions) -> Option<Offset> {
 async fn await_leaders<T>(partitions: &[T], is_led: impl Fn(&T) -> bool) {
     let end = Instant::now() + ELECTION_MAX;
     while !partitions.iter().all(&is_led) && Instant::now() < end {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_leads_decides() {
+    fn election_result_depends_on_the_current_leader() {
         use ErrorCode::{
             ElectionNotNeeded, EligibleLeadersNotAvailable, PreferredLeaderNotAvailable,
         };

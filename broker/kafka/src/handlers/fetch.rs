@@ -84,13 +84,13 @@ async fn begin(cx: RequestContext, body: Bytes) -> Result<Begun, Reply> {
     if body.len() <= INLINE_BYTES_MAX {
         let request = decode(&cx, body)?;
         let turn = turn_of(&cx, &request).await;
-        return look(cx, &request, turn);
+        return read_once(cx, &request, turn);
     }
     let shared = Arc::clone(&cx.shared);
     let decoding = move || decode(&cx, body).map(|request: FetchRequest| (cx, request));
     let (cx, request) = run_cpu_bound(&shared.cores, decoding).await?;
     let turn = turn_of(&cx, &request).await;
-    run_cpu_bound(&shared.cores, move || look(cx, &request, turn)).await
+    run_cpu_bound(&shared.cores, move || read_once(cx, &request, turn)).await
 }
 
 /// Waits until earlier session requests of the connection are answered. `None` for a request without a
@@ -106,7 +106,7 @@ async fn turn_of(cx: &RequestContext, request: &FetchRequest) -> Option<OwnedSem
     Some(turn.acquire_owned().await.expect("it is never closed"))
 }
 
-fn look(
+fn read_once(
     cx: RequestContext,
     request: &FetchRequest,
     turn: Option<OwnedSemaphorePermit>,
@@ -114,7 +114,7 @@ fn look(
     let fetch = Fetch::open(cx, request, turn)?;
     let reads = fetch.read();
     let is_enough = fetch.is_enough(&reads);
-    if is_enough && reads.iter().all(PartitionRead::is_at_hand) {
+    if is_enough && reads.iter().all(PartitionRead::is_in_memory) {
         return Err(fetch.answer(reads));
     }
     Ok(Begun { fetch, reads, is_enough })
@@ -200,7 +200,8 @@ impl Fetch {
 
     /// Whether to answer now (`ReplicaManager.fetchMessages`).
     fn is_enough(&self, reads: &[PartitionRead]) -> bool {
-        if self.deadline.is_none() || reads.is_empty() || reads.iter().any(PartitionRead::is_told) {
+        if self.deadline.is_none() || reads.is_empty() || reads.iter().any(PartitionRead::is_urgent)
+        {
             return true;
         }
         let bytes: usize = reads.iter().map(|read| read.bytes).sum();
@@ -216,7 +217,7 @@ impl Fetch {
         pairs
             .map(|((fetch, target), read)| match target {
                 // Counts even if the budget was used up: the client gets it with its next request.
-                Ok(partition) if !read.is_told() => {
+                Ok(partition) if !read.is_urgent() => {
                     read::available(partition, fetch, self.isolation)
                 }
                 _ => 0,
@@ -246,7 +247,7 @@ impl Fetch {
         }
     }
 
-    /// Rights may have been taken away while the client waited.
+    /// Rights may have been revoked while the client waited.
     fn permitted(&self, mut reads: Vec<PartitionRead>) -> Vec<PartitionRead> {
         if self.cx.has_authorizer() {
             for (read, fetch) in reads.iter_mut().zip(self.context.partitions()) {
@@ -272,7 +273,7 @@ impl Fetch {
 
 /// Loads slices that are not in memory, on the blocking pool.
 async fn warmed(mut reads: Vec<PartitionRead>) -> Vec<PartitionRead> {
-    if reads.iter().all(PartitionRead::is_at_hand) {
+    if reads.iter().all(PartitionRead::is_in_memory) {
         return reads;
     }
     blocking(move || {

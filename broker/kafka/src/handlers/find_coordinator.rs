@@ -1,13 +1,13 @@
 //! `FindCoordinator` (key 10), versions 0-6: the node that coordinates a group or a transactional id.
 //!
 //! The first request for a group creates `__consumer_offsets`, and the first one for a transactional id
-//! `__transaction_state`. It waits until the topic has leaders. Share groups have no coordinator yet. The
-//! error is `UNSUPPORTED_VERSION`, which makes clients fail at once. (They would retry on
-//! `COORDINATOR_NOT_AVAILABLE`, the Java admin client even without a pause.) A key type that the version does
-//! not support is `INVALID_REQUEST`, and so is a share group's key not of the form `group:topic id:partition`
-//! (`SharePartitionKey.validate`). Up to version 3, a request has one key, and the response includes the name
-//! of the error code, even without an error (`FindCoordinatorResponse.prepareOldResponse`). From version 4, a
-//! request has many keys.
+//! `__transaction_state`. It waits until the topic has leaders. There is no share coordinator (key type 2),
+//! because the group coordinator owns the state of share groups. The error is `UNSUPPORTED_VERSION`, which
+//! makes clients fail at once. (They would retry on `COORDINATOR_NOT_AVAILABLE`, the Java admin client even
+//! without a pause.) A key type that the version does not support is `INVALID_REQUEST`, and so is a share
+//! group's key not of the form `group:topic id:partition` (`SharePartitionKey.validate`). Up to version 3, a
+//! request has one key, and the response includes the name of the error code, even without an error
+//! (`FindCoordinatorResponse.prepareOldResponse`). From version 4, a request has many keys.
 
 use vltava_metadata::image::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use vltava_metadata::security::{Operation, Resource};
@@ -91,7 +91,7 @@ fn parts(found: Lookup) -> (ErrorCode, BrokerId, StrBytes, i32) {
     }
 }
 
-/// Rights come before every other check. [`find`] checks those to groups and transactional ids.
+/// Authorization precedes every other check. [`find`] authorizes groups and transactional ids.
 fn check(cx: &RequestContext, key_type: i8) -> Result<(), ErrorCode> {
     let metadata = cx.metadata();
     match key_type {
@@ -124,7 +124,7 @@ fn is_share_key(key: &str) -> bool {
 /// Creates the topic of the coordinators if it does not exist yet.
 async fn create_topic(cx: &RequestContext, topic: &str) {
     if let Err(error) = cx.ensure_coordinators_topic(topic).await {
-        tracing::warn!(topic, %error, "the topic of the coordinators is not created");
+        tracing::warn!(topic, %error, "cannot create the coordinator topic");
     }
 }
 
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn key_types() {
+    fn key_type_selects_the_coordinator() {
         for (key_type, version, expected) in [
             (0, 0, Ok(())),
             (0, 6, Ok(())),
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn old_versions_take_one_answer() {
+    fn old_versions_get_a_single_coordinator() {
         for version in 0..BATCHED_FROM {
             for found in [Ok((NodeId(1), "h".to_owned(), 9)), Err(ErrorCode::InvalidRequest)] {
                 let response = single(found, version);

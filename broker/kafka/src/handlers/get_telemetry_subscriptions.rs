@@ -1,4 +1,4 @@
-//! `GetTelemetrySubscriptions` (key 71), version 0: tells a client which of its metrics to push (KIP-714).
+//! `GetTelemetrySubscriptions` (key 71), version 0: the metrics that a client should push (KIP-714).
 
 use uuid::Uuid;
 use vltava_protocol::api::{Api, ApiKey};

@@ -3,7 +3,7 @@
 //!
 //! It works for topics, brokers (an empty name means all of them), groups, client metrics subscriptions and
 //! the loggers of this process (KIP-412). Changes are in effect when the response is sent. The checks are in
-//! [`super::config_changes`], the decisions in `controller::configs`.
+//! [`super::config_changes`], the decisions in [`vltava_metadata::decide::configs`].
 //!
 //! Unlike in Kafka 4.3, an unknown operation is `INVALID_REQUEST` for every resource type, not only for
 //! brokers.
@@ -17,10 +17,7 @@ use vltava_protocol::messages::incremental_alter_configs_request::{
 use vltava_protocol::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;
 use vltava_protocol::messages::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
 
-use super::config_changes::{
-    LOGGERS, RequestedChange, Target, Verdict, carry_out, resource_target,
-};
-use super::control::message;
+use super::config_changes::{LOGGERS, Outcome, RequestedChange, Target, execute, resource_target};
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -31,20 +28,15 @@ pub async fn handle(
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
     let asked = request.resources.iter().map(|resource| requested_change(cx, resource)).collect();
-    let verdicts = carry_out(cx, asked, request.validate_only).await;
-    let answer = |(resource, verdict): (&AlterConfigsResource, Verdict)| {
-        let answer = AlterConfigsResourceResponse::default()
+    let outcomes = execute(cx, asked, request.validate_only).await;
+    let answer = |(resource, outcome): (&AlterConfigsResource, Outcome)| {
+        AlterConfigsResourceResponse::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone())
-            .with_error_message(None);
-        match verdict {
-            Ok(()) => answer,
-            Err(error) => {
-                answer.with_error_code(error.code().code()).with_error_message(message(&error))
-            }
-        }
+            .with_error_code(outcome.error_code)
+            .with_error_message(outcome.error_message)
     };
-    let answers = request.resources.iter().zip(verdicts).map(answer).collect();
+    let answers = request.resources.iter().zip(outcomes).map(answer).collect();
     IncrementalAlterConfigsResponse::default().with_responses(answers)
 }
 

@@ -245,8 +245,8 @@ impl Search {
         Ok((start, Timestamp::NONE, epoch))
     }
 
-    /// Hides offsets that a consumer may not read yet. An unconfirmed leader cannot tell whether there are
-    /// any, so it returns an error.
+    /// Hides offsets that a consumer may not read yet. An unconfirmed leader cannot determine whether there
+    /// are any, so it returns an error.
     fn visible(
         &self,
         found: Result<Option<ListedOffset>, ReadError>,
@@ -261,7 +261,7 @@ impl Search {
 }
 
 fn failed(error: &ReadError) -> ErrorCode {
-    warn!(%error, "offsets cannot be listed");
+    warn!(%error, "cannot list offsets");
     ErrorCode::KafkaStorageError
 }
 
@@ -270,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_by_version() {
+    fn special_timestamps_depend_on_the_version() {
         let unsupported = Err(ErrorCode::UnsupportedVersion);
         for (timestamp, version, expected) in [
             (-1, 1, Ok(Wanted::Latest)),

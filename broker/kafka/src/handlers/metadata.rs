@@ -35,16 +35,16 @@ use crate::context::RequestContext;
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::Metadata, 0..=13);
 
-/// How long clients wait for the brokers of a cluster that begins. Kafka's brokers answer nobody before they
-/// know the cluster.
+/// How long clients wait for the brokers of a cluster that is starting. Kafka's brokers answer no request
+/// until they have the cluster's metadata.
 const BEGINNING_MAX: Duration = Duration::from_secs(10);
 
 /// How long a request waits for the first leaders of a new topic, and the interval of the checks. librdkafka
 /// would only retry after a second.
 const FIRST_LEADERS_MAX: Duration = Duration::from_millis(500);
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The most partitions that are checked if a request is for all topics.
-const LOOKED_AT_MAX: usize = 10_000;
+const CHECKED_PARTITIONS_MAX: usize = 10_000;
 
 /// The leadership of a partition and its in-sync replicas, as far as they are known.
 pub(super) type Replication<'a> =
@@ -77,7 +77,7 @@ pub async fn handle(cx: &RequestContext, request: MetadataRequest) -> Reply {
                 Err(ControlError::Denied(_)) => {
                     denied.insert(name);
                 }
-                Err(error) => warn!(topic = name, %error, "topic is not created automatically"),
+                Err(error) => warn!(topic = name, %error, "cannot auto-create topic"),
             }
         }
     }
@@ -103,15 +103,15 @@ fn wants_all(request: &MetadataRequest, version: i16) -> bool {
 
 fn respond(cx: &RequestContext, request: &MetadataRequest) -> MetadataResponse {
     let replication = |topic: &TopicImage, index| cx.replication(topic, index);
-    let mut response = describe(&cx.living_metadata(), request, cx.api_version, &replication);
+    let mut response = describe(&cx.live_metadata(), request, cx.api_version, &replication);
     response.brokers = brokers(cx);
     response.controller_id = controller(cx).into();
     response
 }
 
-/// Whether the response would tell the client the controller's address. While a cluster starts it would not,
-/// and librdkafka's admin client would then wait for a minute before it retries. If there is no controller,
-/// there is nothing to wait for.
+/// Whether the response would contain the controller's address. While a cluster starts it would not, and
+/// librdkafka's admin client would then wait for a minute before it retries. If there is no controller, there
+/// is nothing to wait for.
 fn names_controller(cx: &RequestContext) -> bool {
     let (metadata, controller) = (cx.metadata(), controller(cx));
     let brokers = metadata.brokers();
@@ -122,7 +122,7 @@ fn names_controller(cx: &RequestContext) -> bool {
 async fn await_first_leaders(cx: &RequestContext, request: &MetadataRequest) {
     let are_led = async {
         while !had_leaders(cx, request) {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     let _ = tokio::time::timeout(FIRST_LEADERS_MAX, are_led).await;
@@ -133,7 +133,7 @@ fn had_leaders(cx: &RequestContext, request: &MetadataRequest) -> bool {
     let metadata = cx.metadata();
     let mut all = Vec::new();
     if wants_all(request, cx.api_version) {
-        if metadata.partition_count() > LOOKED_AT_MAX {
+        if metadata.partition_count() > CHECKED_PARTITIONS_MAX {
             return true;
         }
         all.extend(metadata.topics(Operation::Describe));
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn all_some_or_no_topics_by_version() {
+    fn topic_selection_depends_on_the_version() {
         let all = [("__consumer_offsets", ErrorCode::None), ("a", ErrorCode::None)];
         check(Some(vec![]), 0..=0, &all);
         check(Some(vec![]), 1..=13, &[]);
@@ -424,14 +424,14 @@ mod tests {
     }
 
     #[test]
-    fn topics_that_are_not_there_are_told_apart() {
+    fn missing_topics_get_distinct_errors() {
         let asked = vec![by_name("a b"), by_name("none")];
         let unknown = ErrorCode::UnknownTopicOrPartition;
         check(Some(asked), 0..=13, &[("a b", ErrorCode::InvalidTopicException), ("none", unknown)]);
     }
 
     #[test]
-    fn ids_are_asked_for_from_version_12_on() {
+    fn lookup_by_id_needs_version_12() {
         check(Some(vec![by_id(1)]), 12..=13, &[("a", ErrorCode::None)]);
         let nobody = id(9).to_string();
         check(Some(vec![by_id(9)]), 12..=13, &[(&nobody, ErrorCode::UnknownTopicId)]);
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_tell_leaders_and_what_is_offline() {
+    fn partitions_report_leaders_and_offline_replicas() {
         let request = MetadataRequest::default().with_topics(None);
         let response = describe(&metadata(), &request, 13, &first);
         let offsets = response.topics.iter().find(|topic| topic.is_internal).unwrap();

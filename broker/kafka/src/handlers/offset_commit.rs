@@ -47,7 +47,7 @@ struct RequestedTopic {
 pub async fn start(cx: RequestContext, request: AnyOffsetCommit) -> Stage {
     let AnyOffsetCommit(request) = request;
     let partitions: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
-    cx.internal_append_room(partitions * OFFSET_BYTES).await;
+    cx.wait_for_internal_append_capacity(partitions * OFFSET_BYTES).await;
     let asked: Vec<RequestedTopic> = request.topics.iter().map(RequestedTopic::new).collect();
     let group = cx.group(Operation::Read, &request.group_id);
     let (outcomes, topics) = match &group {

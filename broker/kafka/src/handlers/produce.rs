@@ -189,9 +189,9 @@ async fn append_to_partition(
     }
 }
 
-/// Notes records that the client would send in vain again, for the console.
+/// Records a permanent rejection, for the console.
 fn note_refusal(cx: &RequestContext, topic: &str, data: &PartitionProduceData, code: ErrorCode) {
-    let is_lasting = matches!(
+    let is_permanent = matches!(
         code,
         ErrorCode::InvalidTimestamp
             | ErrorCode::CorruptMessage
@@ -199,7 +199,7 @@ fn note_refusal(cx: &RequestContext, topic: &str, data: &PartitionProduceData, c
             | ErrorCode::MessageTooLarge
             | ErrorCode::TopicAuthorizationFailed
     );
-    if is_lasting {
+    if is_permanent {
         let header = data.records.as_ref().and_then(|records| BatchHeader::parse(records).ok());
         let now = cx.clock().now().0;
         let ahead_ms = header.map_or(0, |header| header.max_timestamp.0.saturating_sub(now));
@@ -231,13 +231,13 @@ async fn append(
     let mut admission = partition.admit(writer)?;
     let now = cx.clock().now();
     let validated = match admission.validate_inline(&records, now) {
-        Some(judged) => judged?,
+        Some(validation) => validation?,
         None => run_cpu_bound(&cx.shared.cores, move || admission.validate(&records, now)).await?,
     };
     admission.transaction = verification.check(partition, &validated.header)?;
     // Nothing is appended yet, so a client that times out can retry safely.
-    let room = cx.alarm.before(deadline, partition.room(validated.batch.len())).await;
-    room.ok_or(ErrorCode::RequestTimedOut)?;
+    let ready = cx.alarm.before(deadline, partition.wait_for_capacity(validated.batch.len())).await;
+    ready.ok_or(ErrorCode::RequestTimedOut)?;
     let appended = partition.append(&admission, &validated, cx.clock().steady());
     let appended = appended.map_err(|refused| {
         debug!(partition = %partition.tp(), code = refused.code().name(), "append refused");
@@ -266,8 +266,8 @@ async fn append_mirrored(
     deadline: Instant,
 ) -> Result<Appended, Refusal> {
     let admission = partition.admit(Writer::Mirror)?;
-    let room = cx.alarm.before(deadline, partition.room(records.len())).await;
-    room.ok_or(ErrorCode::RequestTimedOut)?;
+    let ready = cx.alarm.before(deadline, partition.wait_for_capacity(records.len())).await;
+    ready.ok_or(ErrorCode::RequestTimedOut)?;
     let validated = move || admission.validate_mirrored(&records);
     let batches = run_cpu_bound(&cx.shared.cores, validated).await?;
     let mut last = Err(ErrorCode::InvalidRecord.into());

@@ -1,8 +1,8 @@
 //! `SaslAuthenticate` (key 36), versions 0-2: a token of the login (KIP-152).
 //!
-//! A failed login is `SASL_AUTHENTICATION_FAILED`, and the connection closes. That takes a moment, so that
-//! nobody guesses passwords quickly. The log has the reason, the client only the fact. Sessions have no end,
-//! so their lifetime is 0.
+//! A failed login is `SASL_AUTHENTICATION_FAILED`, and the connection closes after a delay that slows down
+//! password guessing. The reason is logged, but not sent to the client. Sessions do not expire, so their
+//! lifetime is 0.
 
 use std::time::Duration;
 
@@ -21,8 +21,7 @@ use crate::context::RequestContext;
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::SaslAuthenticate, 0..=2);
 
-/// How long a client waits for the news that its login has failed
-/// (`connection.failed.authentication.delay.ms`).
+/// The delay of the response to a failed login (`connection.failed.authentication.delay.ms`).
 const FAILURE_DELAY: Duration = Duration::from_millis(200);
 
 pub async fn handle(
@@ -31,9 +30,12 @@ pub async fn handle(
 ) -> SaslAuthenticateResponse {
     match authenticate(cx, &request.auth_bytes).await {
         Ok(answer) => SaslAuthenticateResponse::default().with_auth_bytes(answer.into()),
-        Err(LoginError::State) => {
-            refuse(cx, ErrorCode::IllegalSaslState, "SaslHandshake comes first, and only one login")
-        }
+        Err(LoginError::State) => refuse(
+            cx,
+            ErrorCode::IllegalSaslState,
+            "SaslAuthenticate must follow SaslHandshake, and a connection can authenticate \
+                 only once",
+        ),
         Err(_) => {
             let text = "Authentication failed: Invalid username or password";
             refuse(cx, ErrorCode::SaslAuthenticationFailed, text)
@@ -48,7 +50,8 @@ fn refuse(cx: &RequestContext, code: ErrorCode, text: &'static str) -> SaslAuthe
         .with_error_message(Some(StrBytes::from_static_str(text)))
 }
 
-/// Takes a token without a header, as after `SaslHandshake` 0. A failure closes without a word.
+/// Processes a token without a header, as after `SaslHandshake` 0. A failure closes the connection without a
+/// response.
 pub async fn raw(cx: RequestContext, token: Bytes) -> Stage {
     Stage::Done(match authenticate(&cx, &token).await {
         Ok(answer) => Reply::Frame(ResponseFrame::of_token(&answer).into_frame_of()),
@@ -72,7 +75,7 @@ async fn authenticate(cx: &RequestContext, token: &[u8]) -> Result<Vec<u8>, Logi
         cx.shared.sessions.add(logged_in, &cx.client);
     }
     if let Err(error) = &done {
-        tracing::warn!(peer = %cx.peer, %error, "a login has failed");
+        tracing::warn!(peer = %cx.peer, %error, "authentication failed");
         tokio::time::sleep(FAILURE_DELAY).await;
     }
     done

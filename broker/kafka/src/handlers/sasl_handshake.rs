@@ -1,8 +1,8 @@
-//! `SaslHandshake` (key 17), versions 0-1: agrees on how the client proves who it is.
+//! `SaslHandshake` (key 17), versions 0-1: negotiates the SASL mechanism.
 //!
-//! After version 0, tokens come without a header (before KIP-152). A mechanism that the listener does not
-//! offer is `UNSUPPORTED_SASL_MECHANISM` with those that it does, and the connection closes. A second
-//! handshake, or one on a listener without login, is `ILLEGAL_SASL_STATE`.
+//! After version 0, tokens have no header (before KIP-152). A mechanism that the listener does not offer is
+//! `UNSUPPORTED_SASL_MECHANISM` with those that it does, and the connection closes. A second handshake, or
+//! one on a listener without login, is `ILLEGAL_SASL_STATE`.
 
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};
@@ -20,7 +20,7 @@ pub async fn handle(cx: &RequestContext, request: SaslHandshakeRequest) -> SaslH
     };
     let Some(login) = &cx.login else { return refuse(ErrorCode::IllegalSaslState) };
     if !login.is_new() {
-        // Who has logged in stays so.
+        // An authenticated client stays authenticated.
         if login.done().is_none() {
             login.fail();
         }

@@ -10,12 +10,12 @@ use vltava_protocol::record::batch::crc32c;
 
 use crate::context::RequestContext;
 
-/// The interval of clients without a subscription: they ask again.
+/// How often clients without a subscription ask for one again.
 const INTERVAL_MS: i32 = 300_000;
 
-/// What one client must push. Without metrics, nothing.
+/// The metrics that one client must push; possibly none.
 pub(super) struct Subscription {
-    /// Changes with the rest.
+    /// Changes whenever another field does.
     pub(super) id: i32,
     pub(super) interval_ms: i32,
     /// Prefixes of names; `*` for all.
@@ -23,7 +23,7 @@ pub(super) struct Subscription {
 }
 
 impl Subscription {
-    /// Whether there are any, for whatever client.
+    /// Whether any subscription exists.
     pub(super) fn any(cx: &RequestContext) -> bool {
         let image = cx.access.login_metadata();
         image.resource_configs.iter().any(|((kind, _), _)| *kind == ResourceKind::ClientMetrics)
@@ -46,7 +46,7 @@ impl Subscription {
             interval_ms = interval_ms.min(interval.unwrap_or(INTERVAL_MS));
         }
         if metrics.iter().any(|name| name == "*") {
-            // Clients take it for a name if it is not alone.
+            // Clients treat `*` as a literal prefix unless it is the only entry.
             metrics = vec!["*".to_owned()];
         }
         metrics.sort_unstable();
@@ -60,8 +60,8 @@ impl Subscription {
 /// Whether a client has an attribute that matches: `client_software_name=apache-kafka-.*`.
 fn matches(cx: &RequestContext, instance: Uuid, condition: &str) -> bool {
     let Some((attribute, pattern)) = condition.split_once('=') else { return false };
-    let nature = cx.traffic.nature();
-    let (software, version) = nature.software.split_once(' ').unwrap_or((&nature.software, ""));
+    let profile = cx.traffic.profile();
+    let (software, version) = profile.software.split_once(' ').unwrap_or((&profile.software, ""));
     let value = match attribute.trim() {
         "client_instance_id" => instance.to_string(),
         "client_id" => cx.client_id.as_deref().unwrap_or("").to_owned(),

@@ -1,4 +1,4 @@
-//! `UnregisterBroker` (key 64), version 0: removes a node from the cluster for good.
+//! `UnregisterBroker` (key 64), version 0: permanently removes a node from the cluster.
 //!
 //! Unlike in Kafka, this fails while partitions have replicas on the node, because those would count as
 //! voters forever.

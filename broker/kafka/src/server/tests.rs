@@ -7,7 +7,7 @@ use vltava_protocol::messages::{ApiKey, HeartbeatResponse, encode_response};
 use super::*;
 use crate::connection::{Boxed, Reply, Stage};
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Answers every request with a Heartbeat response.
 struct Echo;
@@ -56,7 +56,7 @@ async fn connect(server: &Server) -> (TcpStream, bool) {
 }
 
 #[tokio::test]
-async fn connections_over_the_limit_of_an_address_are_refused_and_room_comes_back() {
+async fn per_address_limit_refuses_connections_until_one_closes() {
     let overridden = Limits {
         connections_max: 100,
         connections_per_ip_max: 0,
@@ -70,14 +70,14 @@ async fn connections_over_the_limit_of_an_address_are_refused_and_room_comes_bac
         assert!(!connect(&server).await.1);
         assert_eq!(metrics.refused.get(), 1);
         drop(first);
-        // The end of the first is noticed on the way: the accepting task handles both.
+        // The accept task notices that the first connection has closed, because it handles both.
         while !connect(&server).await.1 {}
-        server.shutdown_within(PATIENCE).await;
+        server.shutdown_within(TIMEOUT).await;
     }
 }
 
 #[tokio::test]
-async fn connections_over_the_limit_of_all_wait_until_others_end() {
+async fn total_limit_delays_connections_until_one_closes() {
     let (server, metrics) = start(2, 100);
     let (first, _) = connect(&server).await;
     let (_second, served) = connect(&server).await;
@@ -85,7 +85,7 @@ async fn connections_over_the_limit_of_all_wait_until_others_end() {
     let mut third = Box::pin(connect(&server));
     tokio::select! {
         biased;
-        _ = &mut third => panic!("there is no room"),
+        _ = &mut third => panic!("the connection limit is reached"),
         () = tokio::task::yield_now() => {}
     }
     assert_eq!(metrics.accepted.get(), 2);
@@ -93,7 +93,7 @@ async fn connections_over_the_limit_of_all_wait_until_others_end() {
     assert!(third.as_mut().await.1);
     drop(third);
     assert_eq!((metrics.accepted.get(), metrics.refused.get()), (3, 0));
-    server.shutdown_within(PATIENCE).await;
+    server.shutdown_within(TIMEOUT).await;
 }
 
 #[tokio::test]
@@ -101,7 +101,7 @@ async fn shutdown_closes_idle_connections_and_the_port() {
     let (server, _) = start(10, 10);
     let addr = server.addr();
     let (mut socket, _) = connect(&server).await;
-    server.shutdown_within(PATIENCE).await;
+    server.shutdown_within(TIMEOUT).await;
     assert_eq!(socket.read(&mut [0; 1]).await.unwrap(), 0);
     assert!(TcpStream::connect(addr).await.is_err());
     assert!(bind(addr).is_ok(), "the port is free at once");
@@ -111,7 +111,7 @@ async fn shutdown_closes_idle_connections_and_the_port() {
 async fn a_port_in_use_is_an_error_at_bind() {
     let (server, _) = start(10, 10);
     assert_eq!(bind(server.addr()).unwrap_err().kind(), io::ErrorKind::AddrInUse);
-    server.shutdown_within(PATIENCE).await;
+    server.shutdown_within(TIMEOUT).await;
 }
 
 #[test]
@@ -119,8 +119,8 @@ fn log_lines_show_a_bounded_client_id() {
     let addr = "127.0.0.1:1".parse().unwrap();
     let peer = ClientConnection::new(1, addr, addr);
     assert_eq!(peer.client_id(), "");
-    peer.introduce(&"x".repeat(1000));
-    peer.introduce("second");
+    peer.set_client_id(&"x".repeat(1000));
+    peer.set_client_id("second");
     assert_eq!(peer.client_id().len(), CLIENT_ID_CHARS_MAX);
 }
 

@@ -1,9 +1,8 @@
 //! Incremental fetch sessions (KIP-227): the broker remembers the partitions that a consumer fetches.
 //!
-//! A session holds the ordered list of a client's partitions, and for each of them the high watermark
-//! and the log start offset that were sent last. So a request only names partitions that have changed,
-//! and a response only those with news. The rules are those of Kafka's `FetchManager`, `FetchSession`
-//! and `FetchSessionCache`:
+//! A session holds the ordered list of a client's partitions, and for each of them the high watermark and the
+//! log start offset that were sent last. So both requests and responses only name partitions that have
+//! changed. The rules are those of Kafka's `FetchManager`, `FetchSession` and `FetchSessionCache`:
 //!
 //! ```text
 //! (id, epoch)      (0, -1) sessionless · (0, 0) create · (id, 0) close it, create another
@@ -13,11 +12,11 @@
 //! fairness         a partition that gave records moves to the end of the session's order
 //! ```
 //!
-//! The cache is an optional optimization, with a limit on the number of sessions and on that of partitions
-//! in all sessions together. If there is no room, the response has session id 0, and the client continues
-//! with full requests. A session that grows beyond the limit is closed. The cache is not locked while a
-//! session is processed. Sessions do not survive a restart: clients get `FETCH_SESSION_ID_NOT_FOUND` and
-//! start again. The state is passive: `now` is an argument.
+//! The cache is an optional optimization, with a limit on the number of sessions and on that of partitions in
+//! all sessions together. If it is full, the response has session id 0, and the client continues with full
+//! requests. A session that grows beyond the limit is closed. The cache is not locked while a session is
+//! processed. Sessions do not survive a restart: clients get `FETCH_SESSION_ID_NOT_FOUND` and start again.
+//! The state is passive: `now` is an argument.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -86,18 +85,18 @@ pub struct Outcome {
     /// The log start offset in the response, `NONE` with an error.
     pub log_start_offset: Offset,
     /// Whether the response must include the partition in any case.
-    pub must_tell: MustTell,
+    pub must_report: MustReport,
 }
 
-/// Why a response includes a partition even without news.
+/// Why a response includes a partition even if it has not changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MustTell {
+pub enum MustReport {
     /// There is no reason.
     No,
     /// The log has diverged from the client's epoch.
     Diverging,
     /// The client should read it from a preferred read replica.
-    Nearer,
+    PreferredReplica,
     /// There is an error. The cached high watermark is cleared, so that the recovery is reported as well.
     Error,
 }
@@ -176,7 +175,7 @@ pub struct FetchAnswer {
     /// The session id of the response, or [`SESSION_NONE`].
     pub session_id: i32,
     /// For each partition of the context, in order: whether the response includes it.
-    pub told: Vec<bool>,
+    pub reported: Vec<bool>,
 }
 
 impl FetchSessions {
@@ -276,13 +275,13 @@ impl FetchSessions {
         self.len() == 0
     }
 
-    /// Stores a new session, and evicts others if necessary. Returns `None` if there is no room
+    /// Stores a new session, and evicts others if necessary. Returns `None` if the cache is full
     /// (`FetchSessionCacheShard.maybeCreateSession`).
     fn create(&self, now: Timestamp, session: Session, owner: Principal) -> Option<i32> {
         let size = session.order.len();
         let mut table = self.table.lock();
         // Dropped after unlocking, because the sessions may be large.
-        let evicted = table.make_room(now, size, (self.slots, self.partitions_max))?;
+        let evicted = table.evict_for(now, size, (self.slots, self.partitions_max))?;
         let id = table.fresh_id();
         let session = Arc::new(Mutex::new(session));
         let slot = Slot { session, owner, created: now, last_used: now, size };
@@ -332,11 +331,11 @@ impl Table {
         true
     }
 
-    /// Makes room for a session of `size` partitions, and returns the evicted sessions: first those that
-    /// have been idle longest, then the smallest ones that are old enough and smaller than the new one
+    /// Evicts sessions so that one of `size` partitions fits, and returns them: first those that have been
+    /// idle longest, then the smallest ones that are old enough and smaller than the new one
     /// (`FetchSessionCacheShard.tryEvict`, which evicts one). Evicts nothing if that would not be enough.
-    /// Looks at all slots only if there is no room.
-    fn make_room(
+    /// Scans all slots only if the cache is full.
+    fn evict_for(
         &mut self,
         now: Timestamp,
         size: usize,
@@ -352,9 +351,9 @@ impl Table {
             .iter()
             .filter_map(|(&id, slot)| {
                 let is_stale = now.0 - slot.last_used.0 > EVICTION_MS;
-                let gives_way = now.0 - slot.created.0 > EVICTION_MS && slot.size < size;
+                let is_evictable = now.0 - slot.created.0 > EVICTION_MS && slot.size < size;
                 let rank = if is_stale { (0, slot.last_used.0) } else { (1, slot.size as i64) };
-                (is_stale || gives_way).then_some((rank, id, slot.size))
+                (is_stale || is_evictable).then_some((rank, id, slot.size))
             })
             .collect();
         victims.sort_unstable();
@@ -418,16 +417,18 @@ impl Session {
         let cached = self.order.get_mut(&place).expect("places and order name the same entries");
         let moved = cached.high_watermark != outcome.high_watermark
             || cached.log_start_offset != outcome.log_start_offset;
-        cached.high_watermark = match outcome.must_tell {
-            MustTell::Error => Offset::NONE,
-            MustTell::No | MustTell::Diverging | MustTell::Nearer => outcome.high_watermark,
+        cached.high_watermark = match outcome.must_report {
+            MustReport::Error => Offset::NONE,
+            MustReport::No | MustReport::Diverging | MustReport::PreferredReplica => {
+                outcome.high_watermark
+            }
         };
         cached.log_start_offset = outcome.log_start_offset;
         if outcome.record_bytes > 0 {
             let cached = self.order.remove(&place).expect("found above");
             self.push(cached);
         }
-        moved || outcome.record_bytes > 0 || outcome.must_tell != MustTell::No
+        moved || outcome.record_bytes > 0 || outcome.must_report != MustReport::No
     }
 }
 
@@ -449,16 +450,16 @@ impl FetchContext {
         assert_eq!(self.partitions.len(), outcomes.len(), "every partition has its outcome");
         let everything = vec![true; outcomes.len()];
         match self.kind {
-            Kind::Sessionless => Ok(FetchAnswer { session_id: SESSION_NONE, told: everything }),
+            Kind::Sessionless => Ok(FetchAnswer { session_id: SESSION_NONE, reported: everything }),
             Kind::Full { uses_topic_ids, owner } => {
                 if !self.partitions.iter().all(is_keepable) {
-                    return Ok(FetchAnswer { session_id: SESSION_NONE, told: everything });
+                    return Ok(FetchAnswer { session_id: SESSION_NONE, reported: everything });
                 }
                 let mut session = Session::new(uses_topic_ids);
                 for (fetch, outcome) in self.partitions.into_iter().zip(outcomes) {
-                    let high_watermark = match outcome.must_tell {
-                        MustTell::Error => Offset::NONE,
-                        MustTell::No | MustTell::Diverging | MustTell::Nearer => {
+                    let high_watermark = match outcome.must_report {
+                        MustReport::Error => Offset::NONE,
+                        MustReport::No | MustReport::Diverging | MustReport::PreferredReplica => {
                             outcome.high_watermark
                         }
                     };
@@ -467,20 +468,20 @@ impl FetchContext {
                 }
                 let is_kept = !session.order.is_empty();
                 let id = is_kept.then(|| sessions.create(now, session, owner)).flatten();
-                Ok(FetchAnswer { session_id: id.unwrap_or(SESSION_NONE), told: everything })
+                Ok(FetchAnswer { session_id: id.unwrap_or(SESSION_NONE), reported: everything })
             }
             Kind::Incremental { id, epoch, session } => {
                 let mut session = session.lock();
                 if session.epoch != epoch {
                     return Err(ErrorCode::InvalidFetchSessionEpoch);
                 }
-                let told = self
+                let reported = self
                     .partitions
                     .iter()
                     .zip(outcomes)
                     .map(|(fetch, outcome)| session.note(&fetch.key, outcome))
                     .collect();
-                Ok(FetchAnswer { session_id: id, told })
+                Ok(FetchAnswer { session_id: id, reported })
             }
         }
     }

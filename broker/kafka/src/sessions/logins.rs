@@ -9,7 +9,7 @@ use vltava_node::security::login::LoggedIn;
 
 use crate::server::ClientConnection;
 
-/// See the module.
+/// The connections of authenticated users, so that they can be closed when a user changes.
 #[derive(Debug, Default)]
 pub struct Sessions(Mutex<Vec<(LoggedIn, Weak<ClientConnection>)>>);
 

@@ -27,7 +27,7 @@ pub type HostPort = (String, u16);
 /// Parses an address to listen on. Resolves a name.
 pub fn address(text: &str) -> Result<SocketAddr, String> {
     let mut addresses = text.to_socket_addrs().map_err(|error| error.to_string())?;
-    addresses.next().ok_or_else(|| "no address of that name".to_owned())
+    addresses.next().ok_or_else(|| "the name does not resolve to an address".to_owned())
 }
 
 /// The values of the flags of `vltava serve`.
@@ -600,7 +600,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn flags_show_under_kafka_s_names() {
+    fn flags_appear_under_kafka_key_names() {
         let config = config(&[]).unwrap();
         for (name, value) in [
             ("node.id", "7"),

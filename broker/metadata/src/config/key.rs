@@ -6,8 +6,8 @@ use vltava_protocol::no_effect;
 use super::offset_reset::OffsetReset;
 use super::value::{ConfigType, ConfigValue, ConnectionsPerIp, words};
 
-/// Why a value or a set of values was refused, in Kafka's words (`ConfigException`). The message is
-/// one line and names the key.
+/// Why a value or a set of values was refused, with Kafka's messages (`ConfigException`). The message is one
+/// line and names the key.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ConfigError {
     /// No table has this key.
@@ -154,7 +154,7 @@ pub struct ConfigKey {
     pub bound: Bound,
     /// When a change takes effect (for topics, always immediately).
     pub update: Update,
-    /// Left out of DescribeConfigs.
+    /// Omitted from DescribeConfigs.
     pub internal: bool,
     /// Given by this flag of `vltava serve` instead of a key.
     pub flag: Option<&'static str>,
@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_are_kept() {
+    fn bounds_are_enforced() {
         use ConfigType::{Double, Int, List, String};
         let k = key("a.key", "1");
         check(k.at_least(1), Int, "0", Err("at least 1"));

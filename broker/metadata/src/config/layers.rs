@@ -1,9 +1,9 @@
-//! Which value of a key is in force, and where it comes from.
+//! Which value of a key is effective, and where it comes from.
 //!
-//! The order: the value of the topic; then, for each broker key that it inherits from, the value that was
-//! set at run time for this node, at run time for all nodes, or at the start of this node; then the default
-//! of that key. The broker and DescribeConfigs use the same code (`ConfigHelper.createTopicConfigEntry`),
-//! so clients see the values in force.
+//! The order: the value of the topic; then, for each broker key that it inherits from, the value that was set
+//! at run time for this node, at run time for all nodes, or at the start of this node; then the default of
+//! that key. The broker and DescribeConfigs use the same code (`ConfigHelper.createTopicConfigEntry`), so
+//! clients see the effective values.
 
 use std::collections::BTreeMap;
 
@@ -95,8 +95,8 @@ impl<'a> Layers<'a> {
         Self { broker: None, cluster: None, settings }
     }
 
-    /// Returns all values for a topic's key, the one in force first. If there is none, the default of the
-    /// key is in force: the key is not set, and does not inherit from a broker key.
+    /// Returns all values for a topic's key, the effective one first. If there is none, the default of the
+    /// key is effective: the key is not set, and does not inherit from a broker key.
     pub fn of_topic(&self, key: &ConfigKey, topic: &Overrides) -> Vec<Given> {
         self.of_resource(key, topic, ConfigSource::Topic)
     }
@@ -119,7 +119,7 @@ impl<'a> Layers<'a> {
         given
     }
 
-    /// Returns all values for a broker's key, the one in force first.
+    /// Returns all values for a broker's key, the effective one first.
     pub fn of_broker(&self, key: &ConfigKey) -> Vec<Given> {
         let mut given = Vec::new();
         self.push(&mut given, key.name, Unit::Same);
@@ -129,7 +129,7 @@ impl<'a> Layers<'a> {
         given
     }
 
-    /// The value of a topic's key that is in force, if it has one.
+    /// The value of a topic's key that is effective, if it has one.
     pub fn topic_value(&self, key: &ConfigKey, topic: &Overrides) -> Option<String> {
         match self.of_topic(key, topic).first() {
             Some(given) => Some(given.unit.convert(&given.value)),
@@ -153,7 +153,7 @@ impl<'a> Layers<'a> {
 }
 
 impl BrokerConfig {
-    /// Returns the configuration in force, including values that were set at run time.
+    /// Returns the effective configuration, including values that were set at run time.
     pub fn effective(&self, layers: &Layers<'_>) -> Result<Self, ConfigError> {
         Self::checked(self.flags.clone(), self.settings.clone(), |key| {
             let own = |given: &Given| given.name == key.name;

@@ -44,7 +44,7 @@ impl BrokerConfig {
             let refuse = |rule: String| refuse("listeners", one, rule);
             let (name, host, port) = split(one).map_err(refuse)?;
             if listeners.iter().any(|known| known.name == name) {
-                return Err(refuse("each listener needs a name of its own".to_owned()));
+                return Err(refuse("each listener needs a unique name".to_owned()));
             }
             let protocol = protocols.get(name).copied().unwrap_or_default();
             let (is_encrypted, needs_login) = match protocol {
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn the_flag_makes_a_plain_one() {
+    fn listen_flag_creates_a_plaintext_listener() {
         let only = listeners(&[]).unwrap().remove(0);
         assert_eq!((&*only.name, only.listen), ("PLAINTEXT", flags().listen));
         assert!(!only.is_encrypted && !only.needs_login);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_name_their_key() {
+    fn errors_name_their_key() {
         for (set, key) in [
             ("listeners=IN://127.0.0.1:9092", "listeners"),
             ("listeners=PLAINTEXT", "listeners"),

@@ -30,7 +30,7 @@ pub(super) const VERIFIED: &str = "records of transactions are always verified";
 pub(super) const VOTES: &str = "only a majority of the replicas elects a leader";
 
 /// The reason for a broker key that is in no table. Kafka accepts such keys at run time, for plug-ins.
-pub const UNKNOWN: &str = "nothing here knows such a key";
+pub const UNKNOWN: &str = "this key is unknown";
 
 #[cfg(test)]
 mod tests {
@@ -48,19 +48,19 @@ mod tests {
     }
 
     #[test]
-    fn a_key_without_a_field_is_marked_or_passed_on() {
+    fn key_without_a_field_is_marked_or_inherited() {
         for key in TOPIC_KEYS.iter().filter(|key| !has_field(key, TopicConfig::FIELDS)) {
             assert!(key.no_effect.is_some(), "{} is neither used nor marked", key.name);
         }
         let resources = [ResourceKind::Group, ResourceKind::ClientMetrics];
-        let heirs: Vec<&ConfigKey> =
+        let inheriting: Vec<&ConfigKey> =
             TOPIC_KEYS.iter().chain(resources.iter().flat_map(|kind| kind.keys())).collect();
         for key in BROKER_KEYS {
             let inherits = |heir: &&&ConfigKey| heir.synonyms.iter().any(|s| s.name == key.name);
             if has_field(key, BrokerConfig::FIELDS) || key.flag.is_some() {
                 continue;
             }
-            match heirs.iter().find(inherits) {
+            match inheriting.iter().find(inherits) {
                 Some(heir) => assert_eq!(key.no_effect, heir.no_effect, "{}", key.name),
                 None => assert!(key.no_effect.is_some(), "{} is neither used nor marked", key.name),
             }

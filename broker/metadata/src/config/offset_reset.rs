@@ -1,4 +1,4 @@
-//! Where a share group begins to read a partition (`share.auto.offset.reset`, KIP-932).
+//! The offset at which a share group starts to read a partition (`share.auto.offset.reset`, KIP-932).
 
 use crate::time;
 
@@ -7,7 +7,7 @@ use crate::time;
 pub enum OffsetReset {
     Earliest,
     Latest,
-    /// Records of the last so many milliseconds.
+    /// Records that are at most this many milliseconds old.
     ByDuration(i64),
 }
 
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kafka_s_texts_are_read() {
+    fn kafka_values_are_parsed() {
         for (text, reset) in [
             ("earliest", Some(OffsetReset::Earliest)),
             ("by_duration:PT1H30M", Some(OffsetReset::ByDuration(5_400_000))),

@@ -1,10 +1,8 @@
 //! The configuration of groups (KIP-848, `GroupConfig`) and of subscriptions to client metrics (KIP-714,
 //! `ClientMetricsConfigs`).
 //!
-//! As in Kafka, a resource without any configuration still exists, with the default values. The keys
-//! of a group inherit from those of the broker, and have no effect on classic groups. Client metrics are
-//! not collected, so their subscriptions are stored but have no effect, as in Kafka without a metrics
-//! receiver.
+//! As in Kafka, a resource without any configuration still exists, with the default values. The keys of a
+//! group inherit from those of the broker, and have no effect on classic groups.
 
 use super::broker::BrokerConfig;
 use super::key::{Bound, ConfigError, ConfigKey, Synonym, Unit, key};
@@ -234,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tables_are_documented_and_their_defaults_are_the_broker_s() {
+    fn tables_are_documented_and_match_broker_defaults() {
         for kind in [ResourceKind::Group, ResourceKind::ClientMetrics] {
             for key in kind.keys() {
                 assert!(key.doc.len() > 20 && key.doc.ends_with('.'), "{}", key.name);

@@ -28,7 +28,7 @@ pub enum SettingsError {
     Syntax {
         /// Where it was given.
         origin: String,
-        /// What the parser says, on one line.
+        /// The parser's message, on one line.
         reason: String,
     },
 }
@@ -149,7 +149,7 @@ fn scalar(name: &str, value: &toml::Value) -> Result<String, String> {
         toml::Value::Integer(number) => Ok(number.to_string()),
         toml::Value::Float(number) => Ok(number.to_string()),
         toml::Value::Boolean(flag) => Ok(flag.to_string()),
-        other => Err(format!("{name}: a {} is no value of a key", other.type_str())),
+        other => Err(format!("{name}: a {} is not a valid value", other.type_str())),
     }
 }
 
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn toml_nests_or_dots() {
+    fn toml_accepts_nested_and_dotted_keys() {
         let text = "num.partitions = 2\n[log]\ncleanup.policy = [\"compact\", \"delete\"]\n";
         let settings = collect(Some(("v.toml", text)), &[], &[]).unwrap().settings;
         assert_eq!(settings.get("num.partitions"), Some("2"));

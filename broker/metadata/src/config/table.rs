@@ -13,7 +13,7 @@ macro_rules! config_table {
         plain { $($(#[$plain_meta:meta])* $plain:ident: $plain_type:ty,)* }
         $($(#[doc = $doc:literal])+ $($field:ident)? $(_)?: $type:ty = $row:expr;)+
     ) => {
-        // `tests/tests/tidy.rs` checks that each field is read somewhere.
+        // The `tidy` tests check that each field is read somewhere.
         $(#[$meta])*
         #[derive(Clone, Debug)]
         pub struct $name {
@@ -31,7 +31,7 @@ macro_rules! config_table {
 
         $($(const _: () = assert!(
             $row.has_effect(),
-            concat!(stringify!($field), " has a field: take away its mark, and its synonyms'"),
+            concat!(stringify!($field), " has a field: remove the no-effect mark from it and from its synonyms"),
         );)?)+
 
         impl $name {

@@ -1,8 +1,8 @@
-//! A topic's configuration: the table of its keys, and the values in force.
+//! A topic's configuration: the table of its keys, and the effective values.
 //!
 //! Names, types, defaults and bounds are those of Kafka 4.3 (`TopicConfig`, `LogConfig`). Only `durability`
 //! is our own. The metadata contains the values that were set for a topic, as text. After each change, the
-//! values in force are computed once and passed on as the plain fields of a [`TopicConfig`].
+//! effective values are computed once and passed on as the plain fields of a [`TopicConfig`].
 
 use vltava_protocol::record::batch::TimestampType;
 use vltava_protocol::record::compression::{Codec, INFLATED_BYTES_MAX};
@@ -33,7 +33,7 @@ const JITTER: &[Synonym] =
 const FLUSH: &[Synonym] = &[same("log.flush.interval.ms"), same("log.flush.scheduler.interval.ms")];
 
 config_table! {
-    /// The values in force for one topic, each under its own name.
+    /// The effective values for one topic, each under its own name.
     pub struct TopicConfig, table TOPIC_KEYS;
 
     plain {}
@@ -168,7 +168,7 @@ config_table! {
 }
 
 impl TopicConfig {
-    /// The values in force for a topic with these overrides.
+    /// The effective values for a topic with these overrides.
     pub fn effective(topic: &Overrides, layers: &Layers<'_>) -> Self {
         Self::read(|key| layers.topic_value(key, topic))
     }
@@ -212,11 +212,6 @@ impl TopicConfig {
     /// The size at which a segment is closed: `internal.segment.bytes` if it is set.
     pub fn segment_size(&self) -> i32 {
         self.internal_segment_bytes.unwrap_or(self.segment_bytes)
-    }
-
-    /// Whether old segments are deleted by time and size.
-    pub fn is_deleting(&self) -> bool {
-        self.cleanup_policy.delete
     }
 
     /// How batches are recompressed; `None` keeps what the producer sent.
@@ -309,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_sorted_and_its_defaults_are_the_broker_s() {
+    fn table_is_sorted_and_matches_broker_defaults() {
         let nothing = Settings::default();
         let layers = Layers::of_start(&nothing);
         for pair in TOPIC_KEYS.windows(2) {
@@ -345,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_layer_wins() {
+    fn most_specific_layer_wins() {
         let hours = settings(&["log.retention.hours=2"]);
         let cluster = overrides(&[("log.retention.ms", "5000")]);
         let topic = overrides(&[("retention.ms", "7")]);
@@ -371,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_s_entries_are_checked() {
+    fn client_entries_are_validated() {
         fn check(entries: &[(&str, Option<&str>)], expected: Result<&[(&str, &str)], &str>) {
             let nothing = Settings::default();
             let got = TopicConfig::normalize(entries.iter().copied(), &Layers::of_start(&nothing));

@@ -195,7 +195,7 @@ mod tests {
     use crate::config::broker::broker_key;
 
     #[test]
-    fn the_list_is_sorted_and_none_of_its_keys_is_ours() {
+    fn list_is_sorted_and_has_no_supported_key() {
         assert!(READ_ONLY_KEYS.is_sorted_by(|a, b| a < b));
         for name in READ_ONLY_KEYS {
             assert!(broker_key(name).is_none(), "{name} has a row of its own");

@@ -60,7 +60,7 @@ impl Loads {
         self.leads.get(&node).copied().unwrap_or_default()
     }
 
-    fn has_room(&self, node: NodeId) -> bool {
+    fn has_capacity(&self, node: NodeId) -> bool {
         self.arrivals.get(&node).is_none_or(|arrivals| *arrivals < ARRIVALS_MAX)
     }
 
@@ -116,8 +116,8 @@ pub fn moves(image: &MetadataImage, balance: &Balance) -> Vec<Reassignment> {
             moves.push(begin(partition, nodes, &mut loads));
         }
     }
-    let is_well = moves.is_empty();
-    while is_well
+    let is_balanced = moves.is_empty();
+    while is_balanced
         && balance.evens_out
         && let Some((at, nodes)) = level(image, &placed, balance, &loads)
     {
@@ -160,11 +160,11 @@ fn better(
     let mut new = partition.nodes.clone();
     for leaving in partition.nodes.iter().filter(|node| balance.drained.contains(node)) {
         let stays = |node: &NodeId| !balance.drained.contains(node);
-        let may_come = |node: &NodeId| stays(node) && !new.contains(node);
+        let is_eligible = |node: &NodeId| stays(node) && !new.contains(node);
         let found = replacement(image, &new, Some(*leaving), is_urgent, balance, loads);
         if let Some(replacement) = found {
             new.iter_mut().filter(|node| *node == leaving).for_each(|node| *node = replacement);
-        } else if new.iter().any(stays) && !image.brokers.keys().any(may_come) {
+        } else if new.iter().any(stays) && !image.brokers.keys().any(is_eligible) {
             new.retain(|node| node != leaving);
         }
     }
@@ -199,7 +199,7 @@ fn replacement(
     let free = || balance.receivers.iter().filter(|node| !nodes.contains(node));
     let has_own_rack = free().any(|node| !is_shared(node));
     let fit = free().filter(|node| !has_own_rack || !is_shared(node));
-    let ready = fit.filter(|node| is_urgent || loads.has_room(**node));
+    let ready = fit.filter(|node| is_urgent || loads.has_capacity(**node));
     ready.min_by_key(|node| loads.replicas(**node)).copied()
 }
 
@@ -214,7 +214,7 @@ fn level(
     let most = *balance.receivers.iter().max_by_key(load)?;
     let least = *balance.receivers.iter().min_by_key(load)?;
     let (high, low) = (loads.replicas(most), loads.replicas(least));
-    if !loads.has_room(least) || high < low + UNEVEN_MIN || low * 5 >= high * 4 {
+    if !loads.has_capacity(least) || high < low + UNEVEN_MIN || low * 5 >= high * 4 {
         return None;
     }
     let racks = |nodes: &[NodeId]| {

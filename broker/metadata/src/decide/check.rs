@@ -18,31 +18,31 @@ const NEW_IDS_MAX: u64 = 100 * PARTITIONS_PER_REQUEST_MAX as u64;
 
 /// The reason why records are rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Unfit {
+pub enum InvalidRecord {
     #[error(transparent)]
     Contradiction(#[from] Contradiction),
-    #[error("{name:?} ({id}) is no topic")]
+    #[error("{name:?} ({id}) is not a valid topic")]
     Topic { name: String, id: TopicId },
     #[error("a partition of topic {0} has no replica, or two on one node")]
     Replicas(TopicId),
-    #[error("replica {1} of topic {0} has an id that is taken, or far from the next one")]
+    #[error("the id of replica {1} of topic {0} is already in use, or too far ahead")]
     ReplicaId(TopicId, u64),
-    #[error("topic {0} gets a replica on node {1}, which is unknown")]
+    #[error("topic {0} has a replica on unknown node {1}")]
     NoNode(TopicId, i32),
-    #[error("who keeps the metadata: {0}")]
+    #[error("invalid metadata quorum: {0}")]
     Controllers(&'static str),
-    #[error("producer ids up to {0} are handed out at once")]
+    #[error("the block of producer ids up to {0} is too large")]
     ProducerIds(i64),
-    #[error("a record is passed over by `vltava cluster recover` alone")]
+    #[error("only `vltava cluster recover` can skip a record")]
     PassedOver,
-    #[error("version {0} of the cluster is newer than this node")]
+    #[error("cluster version {0} is newer than this node supports")]
     Version(ClusterVersion),
-    #[error("only the node that leads group 0 writes a snapshot of the metadata")]
+    #[error("only the metadata leader can write a metadata snapshot")]
     Snapshot,
 }
 
 /// Checks that these records can be applied to `image`, one after the other.
-pub fn check(image: &MetadataImage, records: &[MetadataRecord]) -> Result<(), Unfit> {
+pub fn check(image: &MetadataImage, records: &[MetadataRecord]) -> Result<(), InvalidRecord> {
     let mut image = image.clone();
     for record in records {
         check_one(&image, record)?;
@@ -51,12 +51,12 @@ pub fn check(image: &MetadataImage, records: &[MetadataRecord]) -> Result<(), Un
     Ok(())
 }
 
-fn check_one(image: &MetadataImage, record: &MetadataRecord) -> Result<(), Unfit> {
+fn check_one(image: &MetadataImage, record: &MetadataRecord) -> Result<(), InvalidRecord> {
     match record {
         MetadataRecord::Topic { name, id, partitions, .. } => {
             let is_name = TopicName::validate(name).is_ok() && name != METADATA_TOPIC;
             if !is_name || *id == TopicId::ZERO || partitions.is_empty() {
-                return Err(Unfit::Topic { name: name.clone(), id: *id });
+                return Err(InvalidRecord::Topic { name: name.clone(), id: *id });
             }
             check_replicas(image, *id, partitions.iter().map(|replicas| (None, &replicas[..])))
         }
@@ -66,7 +66,7 @@ fn check_one(image: &MetadataImage, record: &MetadataRecord) -> Result<(), Unfit
         MetadataRecord::Replicas { id, partition, replicas, target, .. } => {
             let is_replica = |id: &u64| replicas.iter().any(|(replica, _)| replica == id);
             if target.is_empty() || !target.iter().all(is_replica) {
-                return Err(Unfit::Replicas(*id));
+                return Err(InvalidRecord::Replicas(*id));
             }
             let topic = image.topic_by_id(*id);
             let known = topic.and_then(|topic| topic.partition(PartitionIndex(*partition)));
@@ -76,13 +76,15 @@ fn check_one(image: &MetadataImage, record: &MetadataRecord) -> Result<(), Unfit
         MetadataRecord::ProducerIds { next }
             if next.saturating_sub(image.next_producer_id) > PRODUCER_ID_BLOCK =>
         {
-            Err(Unfit::ProducerIds(*next))
+            Err(InvalidRecord::ProducerIds(*next))
         }
-        MetadataRecord::PassedOver { .. } => Err(Unfit::PassedOver),
+        MetadataRecord::PassedOver { .. } => Err(InvalidRecord::PassedOver),
         MetadataRecord::Version { version } if *version > ClusterVersion::newest() => {
-            Err(Unfit::Version(*version))
+            Err(InvalidRecord::Version(*version))
         }
-        MetadataRecord::TopicState { .. } | MetadataRecord::Counters(_) => Err(Unfit::Snapshot),
+        MetadataRecord::TopicState { .. } | MetadataRecord::Counters(_) => {
+            Err(InvalidRecord::Snapshot)
+        }
         _ => Ok(()),
     }
 }
@@ -92,13 +94,13 @@ fn check_replicas<'a>(
     image: &MetadataImage,
     topic: TopicId,
     partitions: impl Iterator<Item = (Option<&'a PartitionImage>, &'a [(u64, i32)])>,
-) -> Result<(), Unfit> {
+) -> Result<(), InvalidRecord> {
     let free = image.next_replica_id..image.next_replica_id.saturating_add(NEW_IDS_MAX);
     let mut taken = BTreeSet::new();
     for (known, replicas) in partitions {
         let nodes: BTreeSet<_> = replicas.iter().map(|(_, node)| node).collect();
         if replicas.is_empty() || nodes.len() < replicas.len() {
-            return Err(Unfit::Replicas(topic));
+            return Err(InvalidRecord::Replicas(topic));
         }
         for &(replica, node) in replicas {
             let host = known.and_then(|known| known.node_of(ReplicaId(replica)));
@@ -106,10 +108,10 @@ fn check_replicas<'a>(
                 continue;
             }
             if host.is_some() || !free.contains(&replica) || !taken.insert(replica) {
-                return Err(Unfit::ReplicaId(topic, replica));
+                return Err(InvalidRecord::ReplicaId(topic, replica));
             }
             if !image.brokers.contains_key(&NodeId(node)) {
-                return Err(Unfit::NoNode(topic, node));
+                return Err(InvalidRecord::NoNode(topic, node));
             }
         }
     }
@@ -120,21 +122,23 @@ fn check_members(
     image: &MetadataImage,
     members: &[MetadataReplica],
     voters: &[ReplicaId],
-) -> Result<(), Unfit> {
+) -> Result<(), InvalidRecord> {
     let nodes: BTreeSet<_> = members.iter().map(|member| member.node).collect();
     let replicas: BTreeSet<_> = members.iter().map(|member| member.replica).collect();
     if nodes.len() < members.len() || replicas.len() < members.len() {
-        return Err(Unfit::Controllers("a node or a replica is there twice"));
+        return Err(InvalidRecord::Controllers("duplicate node or replica"));
     }
     if voters.is_empty() || !voters.iter().all(|voter| replicas.contains(voter)) {
-        return Err(Unfit::Controllers("nobody votes, or somebody who is none of them"));
+        return Err(InvalidRecord::Controllers("there is no voter, or a voter is not a member"));
     }
     let free = image.next_controller_id..image.next_controller_id.saturating_add(NEW_IDS_MAX);
     for member in members {
         let mut known = image.controllers.members.iter();
         let known = known.find(|known| known.replica == member.replica);
         if known.map_or(!free.contains(&member.replica.0), |known| known.node != member.node) {
-            return Err(Unfit::Controllers("a replica has an id that is taken, or far ahead"));
+            return Err(InvalidRecord::Controllers(
+                "a replica id is already in use, or too far ahead",
+            ));
         }
     }
     Ok(())
@@ -192,27 +196,27 @@ mod tests {
     }
 
     #[test]
-    fn what_would_stop_every_node_is_not_appended() {
+    fn records_that_no_node_can_apply_are_rejected() {
         let replicas = |replicas: &[(u64, i32)], target: &[u64]| MetadataRecord::Replicas {
             id: id(1),
             partition: 0,
             replicas: replicas.to_vec(),
             target: target.to_vec(),
-            is_anew: false,
+            starts_empty: false,
             replication_factor: None,
         };
         for (record, expected) in [
             (MetadataRecord::TopicDeleted { id: id(9) }, "does not exist"),
             (topic(1, &[(1001, 1)]), "twice"),
-            (topic(2, &[(1000, 1)]), "taken"),
+            (topic(2, &[(1000, 1)]), "already in use"),
             (topic(2, &[(u64::MAX, 1)]), "far"),
             (topic(2, &[(1001, 7)]), "node 7"),
             (topic(2, &[]), "no replica"),
-            (replicas(&[(1000, 2)], &[1000]), "taken"),
+            (replicas(&[(1000, 2)], &[1000]), "already in use"),
             (replicas(&[(1000, 1)], &[]), "no replica"),
-            (members(&[], &[]), "nobody votes"),
-            (members(&[(1, 2)], &[1]), "taken"),
-            (MetadataRecord::ProducerIds { next: i64::MAX }, "at once"),
+            (members(&[], &[]), "there is no voter"),
+            (members(&[(1, 2)], &[1]), "already in use"),
+            (MetadataRecord::ProducerIds { next: i64::MAX }, "too large"),
         ] {
             let refused = check(&image(), std::slice::from_ref(&record)).unwrap_err().to_string();
             assert!(refused.contains(expected), "{record:?}: {refused}");

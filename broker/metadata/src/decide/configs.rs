@@ -212,7 +212,7 @@ fn check_topic(
     let config = TopicConfig::normalize(entries, &layers)?;
     match config.get("durability") {
         Some(value) if TopicKind::of(name).is_internal() && value != "fsync" => {
-            let rule = "What the broker keeps for itself is always synced".to_owned();
+            let rule = "Internal topics always use durability=fsync".to_owned();
             let (name, value) = ("durability", value.clone());
             Err(ConfigError::Value { name, value, rule }.into())
         }

@@ -106,7 +106,7 @@ pub enum ControlError {
     #[error("{0}")]
     Request(String),
     /// The configuration of the resource would be too large.
-    #[error("what is set for one resource must not exceed {0} bytes")]
+    #[error("the configuration of one resource must not exceed {0} bytes")]
     ConfigTooLarge(usize),
     /// More resources than one request may change.
     #[error("Unable to perform excessively large batch operation.")]
@@ -136,19 +136,20 @@ pub enum ControlError {
     #[error("Broker ID {0} is not currently registered")]
     NoNode(NodeId),
     /// A new node uses the id of a live node.
-    #[error("node {0} is there, at {1}: choose another id")]
+    #[error("node {0} is already running at {1}: choose another id")]
     IdTaken(NodeId, String),
     /// A new node uses the id of a node that was live a moment ago.
     #[error(
-        "node {0} was at {1} a moment ago, and keeps its id for a minute: if it is gone for good, wait"
+        "node {0} was recently running at {1}, and its id stays reserved for a minute: if that \
+         node is permanently gone, retry later"
     )]
     IdKept(NodeId, String),
     /// The node still has replicas.
-    #[error("node {node} still has replicas of {held} partitions: move them first")]
+    #[error("node {node} still has {held} replica{}: move its partitions first", if *held == 1 { "" } else { "s" })]
     HasReplicas { node: NodeId, held: usize },
     /// Another node has a longer metadata log and should be used for the recovery.
-    #[error("node {0} has more of the metadata: ask that one")]
-    KnowsLess(NodeId),
+    #[error("node {0} has a longer metadata log: run the command on that node")]
+    MetadataBehind(NodeId),
     /// All producer ids are used up.
     #[error("there are no producer ids left")]
     NoProducerIds,
@@ -156,19 +157,19 @@ pub enum ControlError {
     #[error("{1}")]
     User(ErrorCode, String),
     /// The caller has no right to this change.
-    #[error("the right to this change is missing")]
+    #[error("not authorized to make this change")]
     Denied(ErrorCode),
     /// The log of group 0 refused the records, or this node does not lead it.
     #[error("the metadata log refused the change: {0}")]
     Log(ErrorCode),
     /// The change was not complete within the client's timeout.
-    #[error("the change was not made within the request's timeout")]
+    #[error("the request timed out before the change was made")]
     TimedOut,
     /// The records of the change contradict the current metadata.
-    #[error("the change does not fit the cluster's metadata: {0}")]
-    Unfit(String),
+    #[error("the change conflicts with the cluster's metadata: {0}")]
+    InvalidRecord(String),
     /// The node can no longer follow the metadata log.
-    #[error("this node cannot follow the metadata log: {0}")]
+    #[error("this node cannot apply the metadata log: {0}")]
     Follow(String),
 }
 
@@ -217,7 +218,7 @@ impl ControlError {
             | Self::AssignmentAndCount(_)
             | Self::BrokerConfig(_)
             | Self::HasReplicas { .. }
-            | Self::KnowsLess(_)
+            | Self::MetadataBehind(_)
             | Self::Request(_) => ErrorCode::InvalidRequest,
             Self::Partitions(_) | Self::HasPartitions(_) | Self::Fewer { .. } => {
                 ErrorCode::InvalidPartitions
@@ -245,7 +246,7 @@ impl ControlError {
             }
             Self::IdTaken(..) => ErrorCode::DuplicateBrokerRegistration,
             Self::IdKept(..) => ErrorCode::BrokerNotAvailable,
-            Self::Unfit(_) => ErrorCode::InvalidRecord,
+            Self::InvalidRecord(_) => ErrorCode::InvalidRecord,
             Self::TimedOut => ErrorCode::RequestTimedOut,
             Self::Denied(code) | Self::Log(code) | Self::User(code, _) => *code,
         }

@@ -6,7 +6,7 @@ use vltava_protocol::ids::{NodeId, TopicId};
 
 use super::{
     AssignmentError, ControlError, Decision, PARTITIONS_PER_REQUEST_MAX, check_assignment,
-    next_turn, placement, put_beside, with_ids,
+    colocate_with, next_turn, placement, with_ids,
 };
 use crate::image::{MetadataImage, TopicImage};
 use crate::records::MetadataRecord;
@@ -32,7 +32,7 @@ pub fn create_partitions(
     for topic in topics {
         *counts.entry(&topic.topic).or_default() += 1;
     }
-    let mut room = PARTITIONS_PER_REQUEST_MAX;
+    let mut remaining = PARTITIONS_PER_REQUEST_MAX;
     let mut image = image.clone();
     let mut decide = |wanted: &MorePartitions| {
         if counts[wanted.topic.as_str()] > 1 {
@@ -40,11 +40,11 @@ pub fn create_partitions(
         }
         let topic = image.topic(&wanted.topic).cloned();
         let topic = topic.ok_or_else(|| ControlError::UnknownName(wanted.topic.clone()))?;
-        let mut placed = grow(&image, &topic, wanted, room)?;
+        let mut placed = grow(&image, &topic, wanted, remaining)?;
         if let Some(other) = &wanted.beside {
-            put_beside(&image, other, topic.partitions.len(), &mut placed);
+            colocate_with(&image, other, topic.partitions.len(), &mut placed);
         }
-        room -= placed.len();
+        remaining -= placed.len();
         let added = with_ids(&image, placed);
         let record = MetadataRecord::Partitions { id: topic.id, added };
         let applied = image.applied;
@@ -54,12 +54,12 @@ pub fn create_partitions(
     topics.iter().map(&mut decide).collect()
 }
 
-/// Places the new partitions of a topic, at most `room` of them.
+/// Places the new partitions of a topic, at most `remaining` of them.
 fn grow(
     image: &MetadataImage,
     topic: &TopicImage,
     wanted: &MorePartitions,
-    room: usize,
+    remaining: usize,
 ) -> Result<Vec<Vec<NodeId>>, ControlError> {
     let has = topic.partitions.len();
     let count = usize::try_from(wanted.count).unwrap_or(0);
@@ -76,7 +76,7 @@ fn grow(
     {
         return Err(ControlError::AssignmentCount { additional, given });
     }
-    if additional > room {
+    if additional > remaining {
         return Err(ControlError::TooManyAdded);
     }
     let first = topic.partitions.first();

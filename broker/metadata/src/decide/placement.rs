@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn one_node_takes_all() {
+    fn single_node_gets_all_replicas() {
         let one = brokers(&[None]);
         assert_eq!(place(&one, 2, 1, 7), Some(vec![vec![NodeId(1)], vec![NodeId(1)]]));
         assert_eq!(place(&one, 2, 2, 7), None);

@@ -74,8 +74,8 @@ fn begin(
     let leaving = leaving.map(|(replica, node)| (replica.0, node.0));
     let replicas: Vec<_> = target.iter().copied().chain(leaving).collect();
     let ids: Vec<_> = target.iter().map(|(replica, _)| *replica).collect();
-    let is_so = partition.target.iter().map(|replica| replica.0).eq(ids.iter().copied());
-    Ok((!is_so).then(|| record(topic, index, replicas, ids)))
+    let is_unchanged = partition.target.iter().map(|replica| replica.0).eq(ids.iter().copied());
+    Ok((!is_unchanged).then(|| record(topic, index, replicas, ids)))
 }
 
 fn cancel(
@@ -129,7 +129,10 @@ pub fn replace(image: &MetadataImage, damaged: &[Damaged]) -> Vec<Decision<()>> 
 }
 
 /// Restarts partitions that have lost all data, with new empty replicas on the same nodes.
-pub fn begin_anew(image: &MetadataImage, lost: &[(TopicId, PartitionIndex)]) -> Vec<Decision<()>> {
+pub fn restart_empty(
+    image: &MetadataImage,
+    lost: &[(TopicId, PartitionIndex)],
+) -> Vec<Decision<()>> {
     let mut next = image.next_replica_id..;
     let mut decide = |(id, index): &(TopicId, PartitionIndex)| {
         let partition = image.topic_by_id(*id)?.partition(*index)?;
@@ -137,13 +140,13 @@ pub fn begin_anew(image: &MetadataImage, lost: &[(TopicId, PartitionIndex)]) -> 
         let replicas: Vec<_> = assigned.zip(&mut next).map(|(node, new)| (new, node.0)).collect();
         let target = replicas.iter().map(|(replica, _)| *replica).collect();
         let (id, partition) = (*id, index.0);
-        let (is_anew, replication_factor) = (true, None);
+        let (starts_empty, replication_factor) = (true, None);
         Some(MetadataRecord::Replicas {
             id,
             partition,
             replicas,
             target,
-            is_anew,
+            starts_empty,
             replication_factor,
         })
     };
@@ -157,8 +160,8 @@ fn record(
     target: Vec<u64>,
 ) -> MetadataRecord {
     let (id, partition) = (topic.id, index.0);
-    let (is_anew, replication_factor) = (false, None);
-    MetadataRecord::Replicas { id, partition, replicas, target, is_anew, replication_factor }
+    let (starts_empty, replication_factor) = (false, None);
+    MetadataRecord::Replicas { id, partition, replicas, target, starts_empty, replication_factor }
 }
 
 /// The record that keeps only the target replicas of a partition.
@@ -262,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_move_begins_and_ends() {
+    fn reassignment_starts_and_completes() {
         let mut image = image();
         let begun = reassign(&image, &[to(Some(&[3, 1]))]);
         apply(&mut image, begun);
@@ -281,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_move_is_taken_back() {
+    fn reassignment_can_be_canceled() {
         let mut image = image();
         let begun = reassign(&image, &[to(Some(&[3, 4]))]);
         apply(&mut image, begun);
@@ -302,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_empty_node_leaves() {
+    fn node_with_replicas_cannot_be_removed() {
         let mut image = image();
         assert!(matches!(
             unregister(&image, NodeId(2))[..],

@@ -64,7 +64,7 @@ pub fn create_acls(image: &MetadataImage, rules: &[AclBinding]) -> Decision<()> 
     let is_new = |rule: &&AclBinding| !image.acls.contains(rule);
     let added: Vec<_> = rules.iter().filter(is_new).cloned().collect();
     if image.acls.len() + added.len() > RULES_MAX {
-        return Err(ControlError::Request(format!("a cluster has at most {RULES_MAX} rules")));
+        return Err(ControlError::Request(format!("a cluster can have at most {RULES_MAX} ACLs")));
     }
     let record = MetadataRecord::Acls { removed: Vec::new(), added };
     Ok((has_rules(&record).then_some(record), ()))
@@ -110,7 +110,8 @@ pub fn alter_users(
             Ok((Some(MetadataRecord::User { credentials, .. }), ()))
                 if credentials.is_empty() && is_last(name) =>
             {
-                let text = format!("{name} is the last super user: nobody could log in any more");
+                let text =
+                    format!("{name} is the last super user: without it, nobody could log in");
                 Err(ControlError::User(ErrorCode::PolicyViolation, text))
             }
             _ => decision,
@@ -169,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_come_once_and_go_by_filters() {
+    fn acls_are_deduplicated_and_deleted_by_filter() {
         let mut image = MetadataImage::default();
         let rules = [
             rule(PatternType::Literal, "orders"),
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn users_keep_what_is_not_changed() {
+    fn altering_a_user_keeps_other_credentials() {
         let mut image = MetadataImage::default();
         let credential = |mechanism| Some(ScramCredential::new(mechanism, b"s", vec![1], 4096));
         let (secret, none) = (Secret(vec![7]), BTreeSet::new());

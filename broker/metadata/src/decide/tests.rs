@@ -85,7 +85,7 @@ fn with_config(key: &str, value: &str) -> NewTopic {
 }
 
 #[test]
-fn creation_is_refused_with_kafka_s_errors() {
+fn invalid_creation_gets_kafka_errors() {
     use ErrorCode::{
         InvalidConfig, InvalidPartitions, InvalidReplicaAssignment, InvalidReplicationFactor,
         InvalidRequest, InvalidTopicException, PolicyViolation, TopicAlreadyExists,
@@ -132,7 +132,7 @@ fn creation_is_refused_with_kafka_s_errors() {
 }
 
 #[test]
-fn topics_of_one_request_are_decided_each_for_itself() {
+fn topics_of_one_request_are_decided_independently() {
     let mut image = image(1);
     let request = [
         counts("a", 2, 1),
@@ -210,7 +210,7 @@ fn more(topic: &str, count: i32, assignments: Option<&[&[i32]]>) -> MorePartitio
 }
 
 #[test]
-fn growth_is_refused_with_kafka_s_errors() {
+fn invalid_partition_increase_gets_kafka_errors() {
     use ErrorCode::{
         InvalidPartitions, InvalidReplicaAssignment, UnknownServerError, UnknownTopicOrPartition,
     };
@@ -254,7 +254,7 @@ fn a_grown_topic_keeps_its_replication_and_its_partitions() {
 }
 
 #[test]
-fn growths_of_one_request_share_the_limit_and_each_name_counts_once() {
+fn partition_increases_share_the_limit_and_count_names_once() {
     let mut image = image(1);
     create(&mut image, &[counts("t", 1, 1), counts("u", 1, 1), counts("v", 1, 1)], &[]);
     let wanted =
@@ -281,7 +281,7 @@ fn internal_topics_bring_their_own_settings() {
 }
 
 #[test]
-fn leaders_go_round_over_all_topics() {
+fn leaders_are_assigned_round_robin_across_topics() {
     for (nodes, replicas) in [(3, 3), (4, 3), (4, 2), (5, 3), (1, 1)] {
         let mut image = image(nodes);
         let mut leads = BTreeMap::<i32, usize>::new();
@@ -296,7 +296,7 @@ fn leaders_go_round_over_all_topics() {
 }
 
 #[test]
-fn a_topic_is_put_beside_another_one() {
+fn topic_can_be_colocated_with_another() {
     let mut image = image(7);
     let beside = |name: &str, partitions, replicas| NewTopic {
         beside: Some("source".to_owned()),

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_loss_leaves_ids_out_wherever_the_log_is_read_in_parts() {
+    fn ids_are_skipped_after_a_loss_however_the_log_is_split() {
         let mut image = MetadataImage::default();
         image.reach(Offset(300));
         let (replica, producer) = (image.next_replica_id, image.next_producer_id);
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_of_group_0_do_not_run_into_those_of_topics() {
+    fn metadata_and_topic_replica_ids_do_not_collide() {
         let mut image = MetadataImage::default();
         image.take_controller_ids(ReplicaId(998));
         assert_eq!(image.next_controller_id, 999);

@@ -1,4 +1,4 @@
-//! What images are made of the records of a log.
+//! Builds images from sequences of records.
 
 use super::*;
 
@@ -20,7 +20,7 @@ fn apply(image: &mut MetadataImage, record: MetadataRecord) -> Result<(), Contra
 }
 
 #[test]
-fn topics_come_and_go() {
+fn topics_are_created_and_deleted() {
     let mut image = MetadataImage::default();
     apply(&mut image, topic("a.b", 1, &[1000, 1001])).unwrap();
     apply(&mut image, topic("c", 2, &[1002])).unwrap();
@@ -49,7 +49,7 @@ fn topics_come_and_go() {
 }
 
 #[test]
-fn a_topic_grows_behind_what_it_has() {
+fn new_partitions_follow_the_existing_ones() {
     let mut image = MetadataImage::default();
     apply(&mut image, topic("a", 1, &[1000, 1001])).unwrap();
     let before = image.topic("a").unwrap().clone();
@@ -92,8 +92,11 @@ fn a_node_that_lost_its_disk_gets_new_replicas() {
     assert_eq!(topic.partitions[0].target, ids(&[1000, 1004]));
     assert_eq!(topic.partitions[0].founders, ids(&[1000, 1001]), "for ever");
     assert_eq!(topic.partitions[1].founders, ids(&[1005]), "nobody else has its log");
-    let anew = topic.partitions[1].first_state(ReplicaId(1005));
-    assert_eq!((anew.vote.term, anew.log_start.epoch_before), (100_001, LeaderEpoch(100_001)));
+    let restarted = topic.partitions[1].first_state(ReplicaId(1005));
+    assert_eq!(
+        (restarted.vote.term, restarted.log_start.epoch_before),
+        (100_001, LeaderEpoch(100_001))
+    );
     assert_eq!(topic.partitions[2].target, ids(&[1003]));
     assert_eq!(image.controllers.partition().observers, ids(&[2]));
     assert!(image.has_deleted(ReplicaId(1001)));

@@ -121,11 +121,11 @@ pub enum AclError {
     Principal(String),
     #[error("invalid host {0:?}: write an IP address, or * for all; names and ranges never match")]
     Host(String),
-    #[error("a rule needs the name of a resource")]
+    #[error("an ACL needs a resource name")]
     NoName,
-    #[error("the only resource of type cluster is called {CLUSTER_NAME}")]
+    #[error("the name of the cluster resource must be {CLUSTER_NAME}")]
     Cluster,
-    #[error("{0:?} is no operation on a resource of type {1:?}")]
+    #[error("{0:?} is not an operation on a resource of type {1:?}")]
     Operation(Operation, ResourceType),
 }
 
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_add_up_as_in_kafka() {
+    fn acls_combine_as_in_kafka() {
         use Operation::{All, Describe, Read, Write};
         use Permission::{Allow, Deny};
         let caller = user("q", "10.0.0.1");
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn the_right_to_any_topic_is_left_by_a_deny_of_one() {
+    fn denying_one_topic_keeps_the_any_topic_permission() {
         use Operation::Write;
         use Permission::{Allow, Deny};
         for (rules, expected) in [
@@ -509,9 +509,9 @@ mod tests {
         }
     }
 
-    /// The look-up against every rule, one after the other.
+    /// Compares the indexed lookup with a linear search of all rules.
     #[test]
-    fn the_index_decides_as_a_search_of_all_rules() {
+    fn index_agrees_with_a_linear_search() {
         let mut rng = ChaCha8Rng::seed_from_u64(7);
         let names = ["", "a", "ab", "abc", "b", "bc", "*", "å", "åb"];
         let operations = [Operation::All, Operation::Read, Operation::Write, Operation::Describe];

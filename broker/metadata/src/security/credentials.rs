@@ -90,11 +90,11 @@ pub struct User {
 /// Why the name of a user is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NameError {
-    #[error("a user needs a name")]
+    #[error("the user name must not be empty")]
     Empty,
-    #[error("the name of a user has at most {NAME_BYTES_MAX} bytes")]
+    #[error("the user name must not exceed {NAME_BYTES_MAX} bytes")]
     Long,
-    #[error("this name has a meaning of its own, or a character that cannot be seen")]
+    #[error("the user name is reserved, or contains an invisible character")]
     Reserved,
 }
 
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_credential_knows_its_password() {
+    fn credential_verifies_only_its_password() {
         for mechanism in ScramMechanism::ALL {
             let salted = mechanism.salted_password("pencil", b"salt", 4096);
             let credential = ScramCredential::new(mechanism, &salted, b"salt".to_vec(), 4096);

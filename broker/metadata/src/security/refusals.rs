@@ -10,7 +10,7 @@ const WINDOW: Duration = Duration::from_mins(1);
 /// The maximum number of different lines per minute, because a client may name any number of topics.
 const LINES_MAX: usize = 100;
 
-/// See the module.
+/// Limits the log lines about denied requests to one per minute for each distinct denial.
 #[derive(Debug, Default)]
 pub struct Refusals(Mutex<Counts>);
 
@@ -58,13 +58,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_refusal_is_told_once_a_minute() {
+    fn same_refusal_is_logged_once_a_minute() {
         let refusals = Refusals::new();
-        let mut told = ["a", "a", "b", "a"].map(|what| refusals.count(what));
-        assert_eq!(told, [Some(1), None, Some(1), None]);
+        let mut reported = ["a", "a", "b", "a"].map(|what| refusals.count(what));
+        assert_eq!(reported, [Some(1), None, Some(1), None]);
         refusals.0.lock().began = None;
-        told = ["a", "a", "b", "c"].map(|what| refusals.count(what));
-        assert_eq!(told, [Some(3), None, Some(1), Some(1)]);
+        reported = ["a", "a", "b", "c"].map(|what| refusals.count(what));
+        assert_eq!(reported, [Some(3), None, Some(1), Some(1)]);
         assert!(!refusals.are_many());
         assert_eq!((0..LINES_MAX).filter_map(|it| refusals.count(&it.to_string())).count(), 97);
         assert!(refusals.are_many());

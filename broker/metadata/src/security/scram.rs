@@ -19,16 +19,16 @@ use vltava_protocol::scram::{ScramMechanism, are_equal, xor};
 /// The maximum size of a client's first message: a name, a nonce and extensions.
 const MESSAGE_BYTES_MAX: usize = 2 << 10;
 
-/// Why a login fails. The client does not learn the reason.
+/// Why a login fails. The reason is not sent to the client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ScramError {
-    #[error("a message of SCRAM is malformed")]
+    #[error("malformed SCRAM message")]
     Malformed,
     #[error("channel binding is not supported")]
     ChannelBinding,
-    #[error("the authorization id is not the user")]
+    #[error("the authorization id does not match the user name")]
     AnotherUser,
-    #[error("the nonce is wrong")]
+    #[error("invalid nonce")]
     Nonce,
     #[error("the password is wrong, or the user does not exist")]
     Proof,
@@ -177,7 +177,7 @@ mod tests {
 
     /// The example of RFC 7677.
     #[test]
-    fn the_example_of_the_standard() {
+    fn exchange_matches_the_rfc_example() {
         let first = ClientFirst::parse(b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO").unwrap();
         let mechanism = ScramMechanism::Sha256;
         let salt = STANDARD.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap();
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nonce_must_be_the_server_s() {
+    fn wrong_nonce_is_rejected() {
         let first = || ClientFirst::parse(b"n,,n=a,r=mine").unwrap();
         let mechanism = ScramMechanism::Sha512;
         let salted = mechanism.salted_password("p", b"s", 4096);

@@ -61,10 +61,10 @@ impl Topic<'_> {
         loop {
             let appended = self.append_once(index, batch, deadline).await;
             let Err(NotCommitted { code, is_unknown }) = appended else { return appended };
-            let may_go_on = code == ErrorCode::NotLeaderOrFollower
+            let may_retry = code == ErrorCode::NotLeaderOrFollower
                 && (!is_unknown || producer.is_request())
                 && Instant::now() + PAUSE < deadline;
-            if !may_go_on {
+            if !may_retry {
                 return appended;
             }
             sleep(PAUSE).await;
@@ -133,16 +133,16 @@ async fn append_here(
     }
     let admission = partition.admit(Writer::Http)?;
     let now = node.clock.now();
-    let validated = if let Some(judged) = admission.validate_inline(batch, now) {
-        judged
+    let validated = if let Some(validation) = admission.validate_inline(batch, now) {
+        validation
     } else {
         let batch = batch.clone();
-        let judged = spawn_blocking(move || admission.validate(&batch, now)).await;
-        judged.expect("validation does not panic")
+        let validation = spawn_blocking(move || admission.validate(&batch, now)).await;
+        validation.expect("validation does not panic")
     };
     let validated = validated.map_err(|rejected| rejected.code)?;
-    let room = timeout_at(deadline, partition.room(validated.batch.len())).await;
-    room.map_err(|_| ErrorCode::RequestTimedOut)?;
+    let ready = timeout_at(deadline, partition.wait_for_capacity(validated.batch.len())).await;
+    ready.map_err(|_| ErrorCode::RequestTimedOut)?;
     let appended = partition.append(&admission, &validated, node.clock.steady());
     let appended = appended.map_err(|refused| refused.code())?;
     match timeout_at(deadline, appended.ack).await {
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_survive_the_way() {
+    fn refusals_round_trip_between_nodes() {
         let starting = Refused { code: u8::MAX, value: 0 };
         assert_eq!(of_the_wire(starting), ErrorCode::NotLeaderOrFollower.into());
         for refused in [

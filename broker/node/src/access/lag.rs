@@ -49,7 +49,7 @@ pub fn lags(
             image.topic(&tp.topic).and_then(|it| node.peers.leaders.get(it.id, tp.partition));
         let leader = leader.map(|leader| leader.node);
         let other = leader.filter(|it| *it != node.node_id && node.peers.is_alive(*it));
-        // Only the leader knows when records came.
+        // Only the leader has the arrival times of records.
         let lag = lag_here(node, tp, *offset, with_times && other.is_none());
         if let Some(other) = other.filter(|_| with_times || lag.is_none()) {
             elsewhere.entry(other).or_default().push(at);

@@ -26,12 +26,12 @@ impl<'a> Metadata<'a> {
 
     /// Checks a right. A refusal is logged with the command that grants it.
     pub fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ErrorCode> {
-        let checked = self.check_firmly(operation, resource);
+        let checked = self.check_even_in_dry_run(operation, resource);
         if self.policy.is_dry_run { Ok(()) } else { checked }
     }
 
     /// Like [`Metadata::check`], but also refuses in a dry run.
-    pub(super) fn check_firmly(
+    pub(super) fn check_even_in_dry_run(
         &self,
         operation: Operation,
         resource: Resource<'_>,
@@ -59,7 +59,7 @@ impl<'a> Metadata<'a> {
         Err(resource.denied())
     }
 
-    /// Like [`Metadata::check`], but logs nothing. For entries that are left out of a list.
+    /// Like [`Metadata::check`], but logs nothing. For entries that are omitted from a list.
     pub fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.policy.is_unlimited(self.caller)
             || self.policy.is_dry_run

@@ -1,8 +1,8 @@
 //! Reads committed records of a partition, here or from the node that leads it.
 //!
-//! Any replica can return the records that it has. Only a replica that follows a leader can tell that there
-//! are no more, and only the leader can tell that an offset is beyond the end. If the replica on this node
-//! cannot tell, or there is none, the read goes to the leader, on behalf of the same principal.
+//! Any replica can return the records that it has. Only a replica that follows a leader can confirm that
+//! there are no more, and only the leader that an offset is beyond the end. If the replica on this node
+//! cannot decide, or there is none, the read goes to the leader, on behalf of the same principal.
 
 use std::time::Duration;
 
@@ -112,7 +112,8 @@ impl Topic<'_> {
         })
     }
 
-    /// Reads from the replica on this node. Returns `None` if it cannot tell, or if there is none.
+    /// Reads from the replica on this node. Returns `None` if there is none, or if only the leader can
+    /// answer.
     pub async fn read_here(
         &self,
         index: PartitionIndex,

@@ -1,7 +1,7 @@
 //! Compacts the logs of topics with `cleanup.policy=compact`, like Kafka's `LogCleaner`.
 //!
 //! Each node compacts its own replicas, one at a time, and the one with the largest share of new records
-//! first. Followers tell the leader how far they are, because tombstones may only be removed once all
+//! first. Followers report their progress to the leader, because tombstones may only be removed once all
 //! replicas have removed the records before them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -19,7 +19,7 @@ use crate::Node;
 use crate::partition::Partition;
 use crate::peers::request::ReportCompaction;
 
-/// See the module. Dropping this ends the current compaction.
+/// The background task that compacts this node's logs. Dropping this ends the current compaction.
 #[derive(Debug)]
 pub struct Cleaner {
     task: tokio::task::JoinHandle<()>,
@@ -27,7 +27,7 @@ pub struct Cleaner {
 }
 
 impl Cleaner {
-    /// Starts the cleaner. It looks for dirty logs every `log.cleaner.backoff.ms`.
+    /// Starts the cleaner. It checks for dirty logs every `log.cleaner.backoff.ms`.
     pub fn start(node: &Arc<Node>) -> Self {
         let is_ended = Arc::new(AtomicBool::new(false));
         let cleaning =
@@ -46,7 +46,7 @@ impl Drop for Cleaner {
 struct Cleaning {
     node: Arc<Node>,
     is_ended: Arc<AtomicBool>,
-    /// What the leaders know: for each local replica, the leader's epoch and the end of the compacted part.
+    /// The last report for each local replica: the leader's epoch and the end of the compacted part.
     reported: HashMap<ReplicaId, (LeaderEpoch, Offset)>,
 }
 
@@ -66,7 +66,7 @@ impl Cleaning {
         while let Some(partition) = self.dirtiest(&partitions, &done) {
             done.insert(partition.replica_id());
             self.compact(partition.clone()).await;
-            // At once, so that the disk needs room for only one partition twice.
+            // Immediately, so that the disk holds two copies of at most one partition.
             partition.release_compacted(self.node.clock.steady());
         }
         let steady = self.node.clock.steady();
@@ -75,7 +75,7 @@ impl Cleaning {
             partition.release_compacted(steady);
             let Some(state) = partition.compaction_state(self.node.clock.now()) else { continue };
             if let Some(offset) = partition.drop_tombstones(&state, steady) {
-                tracing::debug!(partition = %partition.tp(), %offset, "tombstones may be removed");
+                tracing::debug!(partition = %partition.tp(), %offset, "tombstones can now be removed");
             }
             let leadership = partition.leadership();
             let known = (leadership.epoch, state.end);
@@ -102,7 +102,7 @@ impl Cleaning {
         let others = partitions.iter().filter(|it| !done.contains(&it.replica_id()));
         let dirty = others.filter_map(|partition| {
             let state = partition.compaction_state(now)?;
-            Some((dirt(&state, partition, now)?, partition))
+            Some((dirty_ratio(&state, partition, now)?, partition))
         });
         dirty.max_by(|(a, _), (b, _)| a.total_cmp(b)).map(|(_, partition)| partition.clone())
     }
@@ -119,7 +119,7 @@ impl Cleaning {
             match partition.compact(now, steady, keys_max, &mut pace) {
                 Ok(Some(done)) => tracing::info!(
                     partition = %partition.tp(), read = done.read_bytes, written = done.written_bytes,
-                    took = ?began.elapsed(), "the log is compacted"
+                    took = ?began.elapsed(), "compacted the log"
                 ),
                 Ok(None) | Err(CompactionError::Ended) => {}
                 Err(CompactionError::Read(damage @ ReadError::Damaged { .. })) => {
@@ -127,24 +127,24 @@ impl Cleaning {
                 }
                 // Its topic was deleted.
                 Err(_) if node.partitions.by_replica(partition.replica_id()).is_none() => {}
-                // A full disk, for example. The log goes on, and the next pass tries again.
+                // A full disk, for example. The log stays in service, and the next pass retries.
                 Err(error) => {
-                    tracing::warn!(partition = %partition.tp(), %error, "the log cannot be compacted yet");
+                    tracing::warn!(partition = %partition.tp(), %error, "cannot compact the log yet");
                 }
             }
         });
         if let Err(failure) = work.await {
-            tracing::error!(partition = %tp, %failure, "the compaction failed");
+            tracing::error!(partition = %tp, %failure, "cannot compact the log");
         }
     }
 
-    /// Tells a leader how far these replicas have compacted their logs.
+    /// Reports to a leader how far these replicas have compacted their logs.
     async fn report(&mut self, leader: NodeId, reports: Vec<(Arc<Partition>, Offset)>) {
         let id = |partition: &Partition| (partition.topic_id(), partition.tp().partition).into();
         let of = reports.iter().map(|(partition, end)| (id(partition), end.0)).collect();
         let replicas = reports.iter().map(|(partition, _)| partition.replica_id()).collect();
         let epochs: Vec<_> = reports.iter().map(|(it, _)| it.leadership().epoch).collect();
-        // The next pass repeats what was not taken.
+        // The next pass repeats the reports that were not accepted.
         let report = ReportCompaction { of, replicas };
         let Ok(taken) = self.node.peers.ask(leader, &report).await else { return };
         for (((partition, end), epoch), is_taken) in reports.iter().zip(epochs).zip(taken) {
@@ -156,15 +156,15 @@ impl Cleaning {
 }
 
 /// How urgently a log must be compacted; `None` if it need not be (`LogCleanerManager`).
-fn dirt(state: &CompactionState, partition: &Partition, now: Timestamp) -> Option<f64> {
+fn dirty_ratio(state: &CompactionState, partition: &Partition, now: Timestamp) -> Option<f64> {
     let config = partition.config();
     let total = (state.clean_bytes + state.dirty_bytes) as f64;
     let share = if state.dirty_bytes == 0 { 0.0 } else { state.dirty_bytes as f64 / total };
     let is_overdue = state.dirty_bytes > 0
         && state.dirty_since.0 >= 0
         && now.0.saturating_sub(state.dirty_since.0) > config.max_compaction_lag_ms;
-    let dirt = share.max(state.removable);
-    (is_overdue || dirt > config.min_cleanable_dirty_ratio).then_some(dirt)
+    let dirty_ratio = share.max(state.removable);
+    (is_overdue || dirty_ratio > config.min_cleanable_dirty_ratio).then_some(dirty_ratio)
 }
 
 /// Keeps a compaction below `log.cleaner.io.max.bytes.per.second`, and ends it when the node stops.

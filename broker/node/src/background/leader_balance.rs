@@ -104,7 +104,7 @@ async fn claim(node: &Node, pipelines: &Sources, elsewhere: &mut Elsewhere) {
             tracing::info!(partition = %partition.tp(), pipeline, "requesting leadership, because a pipeline here reads the partition");
             let request = TransferLeadership { partition: (topic, index).into(), to: own.0 };
             if let Err(error) = node.peers.ask(leader.node, &request).await {
-                tracing::debug!(%error, "the leader does not transfer its leadership");
+                tracing::debug!(%error, "the leader declined to transfer leadership");
             }
         }
     }

@@ -18,7 +18,7 @@ use crate::partition::Partition;
 const READ_BYTES: u64 = 1 << 20;
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// See the module. Dropping this stops the scrubber.
+/// The background task that verifies the checksums of this node's logs. Dropping this stops the scrubber.
 #[derive(Debug)]
 pub struct Scrubber(tokio::task::JoinHandle<()>);
 
@@ -98,6 +98,6 @@ pub fn on_damage(node: &Node, partition: &Partition, damage: &str) {
     if replicas > 1 && are_all_there {
         partition.on_damage(damage);
     } else {
-        tracing::error!(partition = %tp, damage, "records on the disk are damaged");
+        tracing::error!(partition = %tp, damage, "found damaged records on disk");
     }
 }

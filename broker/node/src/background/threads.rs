@@ -38,7 +38,7 @@ const MOVING_EVERY: Duration = Duration::from_millis(500);
 /// How long reconciliation and leader balancing may each delay the node's heartbeat.
 const RECONCILE_MAX: Duration = Duration::from_secs(10);
 /// How often to check whether the disk has filled up, because other nodes should then lead immediately.
-const FULL_LOOK: Duration = Duration::from_millis(250);
+const DISK_FULL_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum number of file parts queued for write-back, of at least 4 MiB each. Appends wait before they
 /// fill this queue.
 const WRITE_BACK_PARTS_MAX: usize = 512;
@@ -142,7 +142,7 @@ struct Flushing {
 impl Flushing {
     fn run(mut self) {
         while self.queue.wait() {
-            let goes_on = self.round();
+            let should_continue = self.round();
             for part in self.flusher.take_unwritten() {
                 let bytes = part.bytes();
                 if self.write_back.try_send(part).is_err() {
@@ -150,14 +150,14 @@ impl Flushing {
                 }
             }
             self.append_quota.freed();
-            if !goes_on {
+            if !should_continue {
                 return;
             }
         }
         if !self.is_whole.load(Ordering::Relaxed) {
-            tracing::warn!("not all logs could be closed: the disk is not marked clean");
+            tracing::warn!("cannot close all logs; the disk is not marked clean");
         } else if let Err(error) = self.flusher.shutdown() {
-            tracing::error!(%error, "the disk could not be marked clean");
+            tracing::error!(%error, "cannot mark the disk clean");
         }
     }
 
@@ -184,18 +184,18 @@ impl Flushing {
                 true
             }
             Err(error @ FlushError::Write { .. }) if self.stop.load(Ordering::Relaxed) => {
-                tracing::error!(%error, "the last flush round could not write");
+                tracing::error!(%error, "cannot write the final flush round");
                 false
             }
             Err(error @ FlushError::Write { .. }) => {
-                tracing::error!(%error, "a flush round could not write, it is tried again");
+                tracing::error!(%error, "cannot write a flush round; retrying");
                 self.has_failed = true;
                 *self.partitions.log_dir().flush_failure.lock() = Some(error.to_string());
                 std::thread::sleep(FLUSH_RETRY);
                 true
             }
             Err(error) => {
-                tracing::error!(%error, "the disk is out of service until the next start");
+                tracing::error!(%error, "the disk is offline until the next start");
                 self.partitions.on_disk_failed();
                 false
             }
@@ -206,7 +206,7 @@ impl Flushing {
 fn tick(partitions: &Partitions, stop: &AtomicBool) {
     while !stop.load(Ordering::Relaxed) {
         std::thread::sleep(TICK);
-        partitions.look_for_silent_nodes();
+        partitions.detect_silent_nodes();
         for partition in partitions.due_for_tick() {
             partition.tick();
         }
@@ -254,7 +254,7 @@ impl<F: Fn()> WriteBack<F> {
             }
         };
         if let Err(error) = finished {
-            tracing::error!(%error, "writing back failed: the disk is given up");
+            tracing::error!(%error, "write-back failed; taking the disk offline");
             self.queue.poison();
             (self.on_failure)();
         }
@@ -274,7 +274,7 @@ impl Housekeeper {
     pub fn start(node: &Arc<Node>) -> Self {
         let hanging = HangingTransactions::new(node.transactions.clone(), node.markers.clone());
         Self([
-            tokio::spawn(keep_house(node.clone())),
+            tokio::spawn(run_housekeeping(node.clone())),
             tokio::spawn(reconcile_cluster(node.clone())),
             tokio::spawn(hanging.run()),
         ])
@@ -283,7 +283,7 @@ impl Housekeeper {
 
 /// Applies retention every `log.retention.check.interval.ms`, and more often while the disk is full. Also
 /// retries what has failed, such as opening replicas.
-async fn keep_house(node: Arc<Node>) {
+async fn run_housekeeping(node: Arc<Node>) {
     let every = node.config.log_retention_check_interval_ms.unsigned_abs();
     let mut housekeeping = tokio::time::interval(Duration::from_millis(every));
     let mut retrying = retries();
@@ -305,7 +305,7 @@ async fn keep_house(node: Arc<Node>) {
             }
             if !is_due {
                 if let Err(error) = disk.keep_reserve() {
-                    tracing::warn!(%error, "no space can be set aside for a full disk");
+                    tracing::warn!(%error, "cannot reserve space for when the disk is full");
                 }
                 if !node.partitions.unopened().is_empty() {
                     node.follower.repeat();
@@ -330,7 +330,7 @@ async fn reconcile_cluster(node: Arc<Node>) {
         was_full = node.partitions.log_dir().disk.is_short();
         node.peers.note_space(node.node_id, was_full);
         if tokio::time::timeout(RECONCILE_MAX, node.controller.reconcile()).await.is_err() {
-            tracing::warn!("what the cluster needs takes too long, and is tried again");
+            tracing::warn!("cluster reconciliation timed out; retrying");
         }
         // Start the next moves as soon as the current ones are complete.
         let image = node.controller.image();
@@ -356,7 +356,7 @@ fn retries() -> tokio::time::Interval {
 /// Returns when the disk is full.
 async fn filled(node: &Node) {
     while !node.partitions.log_dir().disk.is_short() {
-        tokio::time::sleep(FULL_LOOK).await;
+        tokio::time::sleep(DISK_FULL_POLL_INTERVAL).await;
     }
 }
 

@@ -41,12 +41,14 @@ pub enum FollowError {
     #[error("metadata log at offset {0}: {1}")]
     Record(Offset, RecordError),
     #[error(
-        "metadata log at offset {0}: {1}. `vltava cluster recover --skip-metadata {0}` has all nodes pass over \
-         that record"
+        "metadata log at offset {0}: {1}. `vltava cluster recover --skip-metadata {0}` makes all \
+         nodes skip that record"
     )]
     Contradiction(Offset, Contradiction),
     /// This node had already applied a record that the others have skipped.
-    #[error("the cluster has passed over metadata that is in force here: start the node again")]
+    #[error(
+        "the cluster has skipped a metadata record that this node has applied: restart the node"
+    )]
     PassedOver,
     /// A subscriber panicked.
     #[error("{0}")]
@@ -75,7 +77,7 @@ impl From<ReplayError> for FollowError {
     }
 }
 
-/// See the module.
+/// Applies the committed metadata log on this node, and notifies subscribers of each new image.
 pub struct Follower {
     group_zero: Arc<Partition>,
     /// The newest image.
@@ -117,7 +119,7 @@ impl Follower {
         }
     }
 
-    /// Starts the follower's task, which calls `on_stop` if it stops for good.
+    /// Starts the follower's task, which calls `on_stop` if it stops permanently.
     pub fn start(self: &Arc<Self>, on_stop: impl FnOnce() + Send + 'static) -> Following {
         let follower = self.clone();
         Following(tokio::spawn(async move {
@@ -147,7 +149,7 @@ impl Follower {
     /// not call it on an async worker.
     pub fn repeat(&self) {
         let followed = self.followed.lock();
-        self.tell(&followed, &followed);
+        self.notify(&followed, &followed);
     }
 
     /// Waits until all subscribers have applied the log up to `offset`.
@@ -173,7 +175,7 @@ impl Follower {
     }
 
     async fn run(self: Arc<Self>) {
-        let given_up = Instant::now() + MORE_WAIT;
+        let deadline = Instant::now() + MORE_WAIT;
         let waiter = Waiter::new();
         self.group_zero.watch(&waiter);
         loop {
@@ -191,14 +193,14 @@ impl Follower {
                 }
                 if failure.as_ref().is_some_and(FollowError::is_final)
                     && view.high_watermark < view.log_end_offset
-                    && Instant::now() < given_up
+                    && Instant::now() < deadline
                 {
                     let _ = tokio::time::timeout(RETRY_AFTER, waiter.notified()).await;
                     continue;
                 }
                 self.progress.send_modify(|progress| progress.failure.clone_from(&failure));
                 if let Some(failure) = failure {
-                    tracing::error!(%failure, "the cluster's metadata cannot be followed");
+                    tracing::error!(%failure, "cannot apply the metadata log");
                     if failure.is_final() {
                         return;
                     }
@@ -235,18 +237,18 @@ impl Follower {
         }
         let image = Arc::new(image);
         *self.image.write() = image.clone();
-        self.tell(&followed, &image);
+        self.notify(&followed, &image);
         self.progress.send_modify(|progress| progress.reached = image.applied);
         *followed = image;
         replayed
     }
 
-    fn tell(&self, before: &MetadataImage, now: &MetadataImage) {
+    fn notify(&self, before: &MetadataImage, now: &MetadataImage) {
         self.subscribers.read().iter().for_each(|react| react(before, now));
     }
 }
 
-/// The records from `from` on that must be skipped. The records that say so come later in the log.
+/// The offsets from `from` on that must be skipped. The records that mark them are later in the log.
 fn passed_over(view: &ReadView, from: Offset) -> Result<BTreeSet<Offset>, FollowError> {
     let mut passed = BTreeSet::new();
     replay::visit(view, from, |_, replayed| {
@@ -301,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_applied_is_named_with_its_offset() {
+    fn apply_error_names_the_offset() {
         let mut image = MetadataImage::default();
         let known = MetadataRecord::ProducerIds { next: 1000 }.encode();
         apply(&mut image, Offset(0), record(&known)).unwrap();
@@ -309,7 +311,10 @@ mod tests {
         apply(&mut image, Offset(1), record(skipped)).unwrap();
         for (value, expected) in [
             (&known[..], "at offset 2: producer ids"),
-            (br#"{"v":9,"record":{"Later":{}}}"#, "at offset 2: it needs version 9"),
+            (
+                br#"{"v":9,"record":{"Later":{}}}"#,
+                "at offset 2: the record requires cluster version 9",
+            ),
         ] {
             let error = apply(&mut image, Offset(2), record(value)).unwrap_err();
             assert!(error.to_string().contains(expected), "{error}");

@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn ids_go_up_through_the_blocks_and_a_failure_loses_nothing() {
+    async fn ids_increase_across_blocks_and_failures() {
         let ids = ProducerIds::default();
         let mut given = Vec::new();
         for block in [Ok(10..12), Err("no leader"), Ok(50..51)] {

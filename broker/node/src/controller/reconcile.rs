@@ -39,18 +39,20 @@ impl Controller {
             && self.group_zero.is_as_targeted(&image.controllers.partition())
             && let Err(error) = self.change(|now| decide::forget_leaving(now, &image)).await
         {
-            tracing::warn!(%error, "a node cannot be forgotten yet");
+            tracing::warn!(%error, "cannot remove a node from the metadata quorum yet");
         }
         if decide::raise_version(&image).iter().flatten().any(|(record, ())| record.is_some()) {
-            let raised = self.change(decide::raise_version).await;
-            tracing::info!(?raised, "every node understands a newer version of the cluster");
+            match self.change(decide::raise_version).await {
+                Ok(_) => tracing::info!("raised the cluster version: every node supports it"),
+                Err(error) => tracing::info!(%error, "cannot raise the cluster version yet"),
+            }
         }
         let view = self.group_zero.view();
         let records = (view.high_watermark.0 - view.log_start_offset.0) as usize;
         if records > SNAPSHOT_AFTER_MIN.max(SNAPSHOT_AFTER_TIMES * image.snapshot_len()) {
             match self.cut_log().await {
-                Ok(()) => tracing::info!(records, "a snapshot takes the place of the metadata log"),
-                Err(error) => tracing::warn!(%error, "the metadata log cannot be cut yet"),
+                Ok(()) => tracing::info!(records, "replaced the metadata log with a snapshot"),
+                Err(error) => tracing::warn!(%error, "cannot trim the metadata log yet"),
             }
         }
         let moves = decide::moves(&image, &self.balance(&image));
@@ -100,7 +102,7 @@ impl Controller {
     }
 
     /// Finishes the moves of partitions that this node leads and whose new replicas are in sync. The last of
-    /// two replicas becomes the only voter if the other is gone for good.
+    /// two replicas becomes the only voter if the other is permanently gone.
     async fn end_moves(&self, image: &MetadataImage) {
         let mut arrived = Vec::new();
         for topic in image.topics() {
@@ -130,7 +132,7 @@ impl Controller {
         let moved = done_in_time(arrived).await;
         if !moved.is_empty() {
             let done = self.change(|image| decide::finish(image, &moved)).await;
-            tracing::info!(partitions = moved.len(), ?done, "partitions have moved");
+            tracing::info!(partitions = moved.len(), ?done, "partition reassignment completed");
         }
     }
 
@@ -148,11 +150,11 @@ impl Controller {
             Ok(_) => {
                 tracing::warn!(
                     replicas = damaged.len(),
-                    "damaged replicas are replaced: the leaders fill new ones"
+                    "replacing damaged replicas with new copies from their leaders"
                 );
                 self.partitions.metrics().replicas_replaced.inc_by(damaged.len() as u64);
             }
-            Err(error) => tracing::warn!(%error, "damaged replicas cannot be replaced yet"),
+            Err(error) => tracing::warn!(%error, "cannot replace damaged replicas yet"),
         }
     }
 
@@ -190,7 +192,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_never_done_holds_up_nothing() {
+    async fn stuck_work_does_not_block_other_work() {
         let (_never, waits) = oneshot::channel::<()>();
         let (done, is_done) = oneshot::channel();
         done.send(()).unwrap();

@@ -1,8 +1,8 @@
-//! Unclean elections (KIP-460), for partitions that have lost most of their replicas for good.
+//! Unclean elections (KIP-460), for partitions that have lost most of their replicas permanently.
 //!
-//! Raft elects no leader without a majority, so acknowledged records are given up only if an operator says
-//! so. Then the replica with the longest log that can be reached leads. New replicas on the same nodes
-//! replace all others, and the leader fills them. An old replica that comes back has no vote.
+//! Raft elects no leader without a majority, so only an operator can accept the loss of acknowledged records.
+//! Then the reachable replica with the longest log leads. New replicas on the same nodes replace all others,
+//! and the leader fills them. An old replica that returns has no vote.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -42,26 +42,27 @@ impl Controller {
         if !lost.is_empty() {
             tracing::error!(
                 ?lost,
-                "no replica of these partitions has records left: they start empty"
+                "no replica of these partitions has any records left; they restart empty"
             );
-            self.change(|image| decide::begin_anew(image, &lost)).await?;
+            self.change(|image| decide::restart_empty(image, &lost)).await?;
         }
         if leaders.is_empty() {
             return Ok(());
         }
         let image = self.image();
-        let mut given_up = Vec::new();
+        let mut abandoned = Vec::new();
         for ((topic, index), leader) in &leaders {
             let partition = image.topic_by_id(*topic).and_then(|topic| topic.partition(*index));
             let replicas = partition.into_iter().flat_map(|partition| &partition.replicas);
             let others = replicas.filter(|(replica, _)| *replica != leader.replica);
-            given_up.extend(others.map(|(replica, _)| (*topic, *index, *replica)));
+            abandoned.extend(others.map(|(replica, _)| (*topic, *index, *replica)));
         }
         tracing::warn!(
             ?leaders,
-            "unclean election by an operator: what only other replicas had is lost"
+            "unclean leader election requested by an operator; records that only other replicas \
+             had are lost"
         );
-        self.change(|image| decide::replace(image, &given_up)).await?;
+        self.change(|image| decide::replace(image, &abandoned)).await?;
         let mut waiting: BTreeMap<NodeId, Vec<PartitionKey>> = BTreeMap::new();
         for (key, leader) in leaders {
             waiting.entry(leader.node).or_default().push(key);
@@ -89,7 +90,7 @@ impl Controller {
         for node in &others {
             let ends = self.peers.ask(*node, &LogEnds { of: vec![METADATA.into()] }).await;
             if ends.is_ok_and(|ends| ends > end) {
-                return Err(ControlError::KnowsLess(*node));
+                return Err(ControlError::MetadataBehind(*node));
             }
         }
         let replica = self.group_zero.replica_id();
@@ -103,7 +104,7 @@ impl Controller {
         self.change(|image| decide::recover(image, own)).await?;
         for node in others {
             if let Err(error) = self.peers.ask(node, &DiscardMetadata).await {
-                tracing::warn!(%node, %error, "the node must be restarted");
+                tracing::warn!(%node, %error, "cannot discard the node's metadata; restart that node");
             }
         }
         Ok(())
@@ -166,7 +167,7 @@ impl Controller {
         }
         let ends = self.peers.ask(node, &LogEnds { of: named(partitions) }).await;
         ends.unwrap_or_else(|error| {
-            tracing::warn!(%node, %error, "cannot ask the node for its logs");
+            tracing::warn!(%node, %error, "cannot get the node's log end offsets");
             Vec::new()
         })
     }
@@ -196,13 +197,13 @@ impl Controller {
     /// started, which requires that the metadata on this node already excludes the other replicas.
     pub fn recover_unclean(&self, partitions: &[PartitionKey]) -> Vec<bool> {
         let image = self.image();
-        let go_on = |(topic, index): &PartitionKey| {
+        let recover = |(topic, index): &PartitionKey| {
             let partition = image.topic_by_id(*topic)?.partition(*index)?;
             let is_gone =
                 |id: ReplicaId| id.0 < image.next_replica_id && partition.node_of(id).is_none();
             Some(self.partitions.get_by_id(*topic, *index)?.recover_unclean(is_gone))
         };
-        partitions.iter().map(|key| go_on(key).unwrap_or_default()).collect()
+        partitions.iter().map(|key| recover(key).unwrap_or_default()).collect()
     }
 }
 

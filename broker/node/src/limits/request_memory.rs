@@ -15,7 +15,7 @@
 //! than the limit, and memory use stays below the limit plus one request. Requests of a single step never
 //! hold a part: half of the memory is reserved for them, so that they do not wait for large ones.
 //!
-//! While requests wait for memory, it is *crowded*, and the connections of slow senders are closed. So a
+//! While requests wait for memory, it is *contended*, and the connections of slow senders are closed. So a
 //! client cannot hold memory without sending anything.
 //!
 //! Waiting is first come, first served, and cancel-safe: memory is released when the [`Held`] is dropped.
@@ -28,7 +28,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 pub const UNCOUNTED_BYTES: usize = 64 << 10;
 /// The limit if `queued.max.request.bytes` is -1: enough for 2,500 requests of 100 KiB, or
 /// for two of the largest.
-pub const ROOM_BYTES_DEFAULT: usize = 256 << 20;
+pub const LIMIT_BYTES_DEFAULT: usize = 256 << 20;
 /// How many bytes are counted at a time.
 const STEP_BYTES: usize = 256 << 10;
 
@@ -50,7 +50,7 @@ pub struct Held {
     bytes: usize,
     /// Whether it covers a complete request of one step.
     is_small: bool,
-    room: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
     express: Option<OwnedSemaphorePermit>,
 }
 
@@ -58,9 +58,14 @@ impl RequestMemory {
     /// Creates a limit of `bytes`. `None` is the default.
     pub fn new(bytes: Option<usize>) -> Self {
         let half_bytes =
-            bytes.unwrap_or(ROOM_BYTES_DEFAULT).div_ceil(2).clamp(1, Semaphore::MAX_PERMITS);
-        let room = |permits| Arc::new(Semaphore::new(permits));
-        Self { small: room(half_bytes), large: room(half_bytes), express: room(1), half_bytes }
+            bytes.unwrap_or(LIMIT_BYTES_DEFAULT).div_ceil(2).clamp(1, Semaphore::MAX_PERMITS);
+        let permit = |permits| Arc::new(Semaphore::new(permits));
+        Self {
+            small: permit(half_bytes),
+            large: permit(half_bytes),
+            express: permit(1),
+            half_bytes,
+        }
     }
 
     /// The number of bytes that are currently held, for metrics.
@@ -70,7 +75,7 @@ impl RequestMemory {
     }
 
     /// Whether other requests wait for the memory that `held` holds.
-    pub fn is_crowded(&self, held: &Held) -> bool {
+    pub fn is_contended(&self, held: &Held) -> bool {
         if held.is_small {
             self.small.available_permits() < STEP_BYTES.min(self.half_bytes)
         } else {
@@ -86,19 +91,19 @@ impl RequestMemory {
         }
         let step = (total - held.bytes.min(total)).min(STEP_BYTES);
         let permits = u32::try_from(step.min(self.half_bytes)).expect("a step is small");
-        let closed = "the room is never closed";
+        let closed = "the semaphore is never closed";
         if total <= STEP_BYTES {
-            let room = Arc::clone(&self.small).acquire_many_owned(permits).await.expect(closed);
-            return Held { bytes: total, is_small: true, room: Some(room), express: None };
+            let permit = Arc::clone(&self.small).acquire_many_owned(permits).await.expect(closed);
+            return Held { bytes: total, is_small: true, permit: Some(permit), express: None };
         }
         tokio::select! {
             biased;
-            room = Arc::clone(&self.large).acquire_many_owned(permits) => {
+            permit = Arc::clone(&self.large).acquire_many_owned(permits) => {
                 held.bytes += step;
-                let room = room.expect(closed);
-                match &mut held.room {
-                    Some(before) => before.merge(room),
-                    none => *none = Some(room),
+                let permit = permit.expect(closed);
+                match &mut held.permit {
+                    Some(before) => before.merge(permit),
+                    none => *none = Some(permit),
                 }
             }
             express = Arc::clone(&self.express).acquire_owned() => {
@@ -148,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn room_comes_in_steps_and_goes_with_its_holder() {
+    fn memory_is_granted_in_steps_and_released_on_drop() {
         let memory = RequestMemory::new(Some(8 * STEP_BYTES));
         let total = STEP_BYTES + 1;
         let held = poll_once(&mut grow(&memory, Held::default(), total)).unwrap();
@@ -160,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn without_room_one_goes_on_to_its_end_and_the_others_wait() {
+    fn one_request_completes_when_memory_is_exhausted() {
         let memory = RequestMemory::new(Some(4 * STEP_BYTES));
         let total = 100 * STEP_BYTES;
         let parts: Vec<Held> = (0..2)
@@ -169,10 +174,10 @@ mod tests {
         let mut parts = parts.into_iter();
         let first = poll_once(&mut grow(&memory, parts.next().unwrap(), total)).unwrap();
         assert_eq!(first.bytes(), total, "express, to the end");
-        assert!(memory.is_crowded(&first));
-        // A small one does not mind.
+        assert!(memory.is_contended(&first));
+        // A small request is not affected.
         let small = poll_once(&mut grow(&memory, Held::default(), STEP_BYTES)).unwrap();
-        assert!(!memory.is_crowded(&small));
+        assert!(!memory.is_contended(&small));
         drop(small);
         let mut second = grow(&memory, parts.next().unwrap(), total);
         assert!(poll_once(&mut second).is_none());
@@ -181,15 +186,15 @@ mod tests {
         drop(first);
         let second = poll_once(&mut second).unwrap();
         assert!(second.bytes() < total, "the room that the first had held");
-        // One that gives up leaves its place to the next.
+        // A canceled request leaves its place to the next.
         drop(third);
         drop(second);
-        assert_eq!((memory.held_bytes(), memory.is_crowded(&Held::default())), (0, false));
+        assert_eq!((memory.held_bytes(), memory.is_contended(&Held::default())), (0, false));
         assert!(poll_once(&mut grow(&memory, Held::default(), total)).is_some());
     }
 
     #[test]
-    fn a_request_larger_than_all_the_room_passes_alone() {
+    fn request_larger_than_the_limit_is_admitted_alone() {
         let memory = RequestMemory::new(Some(1));
         let mut held = Held::default();
         while held.bytes() < 10 * STEP_BYTES {
@@ -206,7 +211,7 @@ mod tests {
         let two: Vec<Held> = (0..2)
             .map(|_| poll_once(&mut grow(&memory, Held::default(), STEP_BYTES)).unwrap())
             .collect();
-        assert!(memory.is_crowded(&two[0]));
+        assert!(memory.is_contended(&two[0]));
         let mut third = grow(&memory, Held::default(), STEP_BYTES);
         assert!(poll_once(&mut third).is_none());
         assert!(poll_once(&mut grow(&memory, Held::default(), STEP_BYTES + 1)).is_some());
@@ -216,7 +221,7 @@ mod tests {
 
     #[test]
     fn the_default_is_bounded() {
-        assert_eq!(2 * RequestMemory::new(None).half_bytes, ROOM_BYTES_DEFAULT);
+        assert_eq!(2 * RequestMemory::new(None).half_bytes, LIMIT_BYTES_DEFAULT);
         assert!(RequestMemory::new(Some(usize::MAX)).half_bytes <= Semaphore::MAX_PERMITS);
     }
 }

@@ -1,8 +1,8 @@
-//! Back-pressure of a disk: appends wait before they take a partition's lock, so that what waits for
-//! the flusher does not grow without bound, nor what page-cache topics have in memory only.
+//! Backpressure of a disk: appends wait before they take a partition's lock. This bounds both the flusher's
+//! queue and the data that page-cache topics have only in memory.
 //!
-//! Of the latter what is counted are the parts of files that were handed over to be written back;
-//! each log has one more that has not gathered, which the kernel writes in its own time.
+//! For page-cache topics, only the file parts that are queued for write-back count. Each log has one more
+//! incomplete part, which the kernel writes at its own pace.
 
 use std::sync::Arc;
 
@@ -11,13 +11,13 @@ use vltava_storage::disk::Disk;
 use vltava_storage::flusher::FlushQueue;
 use vltava_storage::log::Durability;
 
-/// Bytes that may wait for the flusher before appends wait, too.
+/// The maximum bytes in the flusher's queue before appends wait.
 pub const QUEUED_BYTES_MAX: u64 = 128 << 20;
-/// Bytes of page-cache topics that may wait to be written back before appends wait, too: bursts of
-/// a second or so of a fast disk go to memory.
+/// The maximum bytes of page-cache topics that await write-back before appends wait: about a second of a fast
+/// disk.
 pub const UNWRITTEN_BYTES_MAX: u64 = 1 << 30;
 
-/// What may still be appended to one disk.
+/// The remaining append capacity of one disk.
 #[derive(Debug)]
 pub struct AppendQuota {
     disk: Arc<dyn Disk>,
@@ -26,12 +26,12 @@ pub struct AppendQuota {
 }
 
 impl AppendQuota {
-    /// The room of `disk` and behind its `queue`.
+    /// Creates the quota for `disk` and its flusher's `queue`.
     pub fn new(disk: Arc<dyn Disk>, queue: Arc<FlushQueue>) -> Arc<Self> {
         Arc::new(Self { disk, queue, freed: Notify::new() })
     }
 
-    /// Whether the disk is full, but for what the broker itself must write.
+    /// Whether the disk is full, except for the space reserved for the broker's own writes.
     pub fn is_exhausted(&self) -> bool {
         self.disk.is_short()
     }
@@ -41,8 +41,8 @@ impl AppendQuota {
         self.queue.is_poisoned()
     }
 
-    /// Waits until `bytes` more may be appended. One batch is always let through an empty queue,
-    /// however large. Cancel-safe.
+    /// Waits until `bytes` more may be appended. An empty queue always accepts one batch, however large.
+    /// Cancel-safe.
     pub async fn available(&self, bytes: usize, durability: Durability) {
         loop {
             let freed = self.freed.notified();

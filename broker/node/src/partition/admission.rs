@@ -204,8 +204,8 @@ impl Admission {
         if is_slow(records, &self.rules) {
             return None;
         }
-        let judged = checked_inline(records, now, &self.rules)?;
-        Some(judged.and_then(|batch| self.check_producer(batch)))
+        let validation = checked_inline(records, now, &self.rules)?;
+        Some(validation.and_then(|batch| self.check_producer(batch)))
     }
 
     /// Validates the batches of a mirror, however long that takes.
@@ -237,11 +237,11 @@ impl Admission {
             matches!(self.writer, Writer::Client { .. }) && self.kind == TopicKind::Data;
         let (code, message) = if batch.header.attributes.is_transactional() && !may_be_transactional
         {
-            (ErrorCode::InvalidTxnState, "this topic takes no transactional records")
+            (ErrorCode::InvalidTxnState, "this topic does not accept transactional records")
         } else if is_foreign {
             (
                 ErrorCode::InvalidProducerIdMapping,
-                "this producer id belongs to another kind of writer",
+                "this producer id belongs to another kind of producer",
             )
         } else {
             return Ok(batch);
@@ -275,11 +275,12 @@ fn checked_inline(
     rules: &ValidationRules,
 ) -> Option<Result<Validated, Rejected>> {
     let limit = rules.inflated_bytes_max.min(INLINE_INFLATED_BYTES_MAX);
-    let judged = checked(records, now, &ValidationRules { inflated_bytes_max: limit, ..*rules });
+    let validation =
+        checked(records, now, &ValidationRules { inflated_bytes_max: limit, ..*rules });
     // A batch that is too large for its topic has the same code. Validating that one again is fast.
     let may_be_the_limit = limit < rules.inflated_bytes_max
-        && matches!(&judged, Err(rejected) if rejected.code == ErrorCode::MessageTooLarge);
-    (!may_be_the_limit).then_some(judged)
+        && matches!(&validation, Err(rejected) if rejected.code == ErrorCode::MessageTooLarge);
+    (!may_be_the_limit).then_some(validation)
 }
 
 fn checked(

@@ -8,7 +8,7 @@ use vltava_storage::log::CompactionState;
 
 use super::{AckFuture, Partition, wait};
 
-/// What a compaction has done.
+/// The result of a compaction.
 #[derive(Clone, Copy, Debug)]
 pub struct CompactionResult {
     pub read_bytes: u64,

@@ -64,7 +64,7 @@ impl Partition {
         })
     }
 
-    /// Lets the last one of two replicas lead alone if the metadata says that the other is gone for good.
+    /// Lets the last one of two replicas lead alone if the metadata says that the other is permanently gone.
     pub fn drop_lost_voter(&self, is_gone: impl Fn(ReplicaId) -> bool) {
         if self.leadership().leader.is_none() {
             self.drive(|replica, output| replica.drop_lost_voter(is_gone, output));
@@ -78,7 +78,8 @@ impl Partition {
         replica.group().map(|_| replica.log_end())
     }
 
-    /// Unclean recovery: an operator has given up the other replicas. See [`Replica::recover_unclean`].
+    /// Unclean recovery: an operator has accepted the loss of the other replicas. See
+    /// [`Replica::recover_unclean`].
     pub fn recover_unclean(&self, is_gone: impl Fn(ReplicaId) -> bool) -> bool {
         self.drive(|replica, output| replica.recover_unclean(is_gone, output))
     }
@@ -216,7 +217,7 @@ impl Partition {
                         std::hint::black_box(pages.fold(0, |sum, page| sum ^ page[0]));
                     }
                     Err(error) => {
-                        tracing::warn!(partition = %own.identity.tp, %error, "cannot read for a follower");
+                        tracing::warn!(partition = %own.identity.tp, %error, "cannot read records for a follower");
                     }
                 }
             }

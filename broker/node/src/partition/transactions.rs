@@ -1,5 +1,4 @@
-//! Transactions in a partition: which batches need a word from the coordinator, and the markers that it
-//! sends.
+//! Transactions in a partition: which batches the coordinator must verify, and the markers that it sends.
 
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::Timestamp;

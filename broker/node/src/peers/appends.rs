@@ -56,11 +56,11 @@ const APPEND_BYTES_MIN: usize = 4 << 10;
 /// The maximum number of appends per connection that wait to be committed. Beyond it, no more are read.
 const COMMITS_MAX: usize = 1 << 16;
 /// How often to check whether the node is still alive, and still the leader.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const PING_EVERY: Duration = Duration::from_secs(1);
 /// After this much silence while appends are pending, a node is not expected to answer any more.
 const SILENT_MAX: Duration = Duration::from_secs(10);
-/// Refuses a batch because an earlier one of the session was refused, or because there is no room.
+/// Refuses a batch because an earlier one of the session was refused, or because the queue is full.
 const BEHIND: Refused = Refused { code: u8::MAX, value: 0 };
 
 /// Why a batch was not appended. The two callers define the codes.
@@ -102,8 +102,8 @@ struct Outgoing {
     session: AppendSession,
     append: Append,
     answer: Answer,
-    /// Reserves room for its bytes until it is answered.
-    room: OwnedSemaphorePermit,
+    /// Reserves capacity for its bytes until it is answered.
+    capacity: OwnedSemaphorePermit,
 }
 
 /// The connections for appends to other nodes.
@@ -115,9 +115,9 @@ pub(super) struct Appends {
 
 #[derive(Debug)]
 struct Sender {
-    /// Never full, because its capacity matches the number of permits in `room`.
+    /// Never full, because its capacity matches the number of permits in `capacity`.
     appends: mpsc::Sender<Outgoing>,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
 }
 
 impl Peers {
@@ -158,18 +158,22 @@ impl Peers {
         let sender = to.entry(session.node).or_insert_with(|| {
             let (sender, appends) = mpsc::channel(WAITING_BYTES_MAX / APPEND_BYTES_MIN);
             self.runtime.spawn(send(Arc::downgrade(self), session.node, appends));
-            Sender { appends: sender, room: Arc::new(Semaphore::new(WAITING_BYTES_MAX)) }
+            Sender { appends: sender, capacity: Arc::new(Semaphore::new(WAITING_BYTES_MAX)) }
         });
         let bytes = (HEAD_BYTES + append.batch.len()).clamp(APPEND_BYTES_MIN, WAITING_BYTES_MAX);
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let Ok(room) = sender.room.clone().try_acquire_many_owned(bytes) else {
+        let Ok(capacity) = sender.capacity.clone().try_acquire_many_owned(bytes) else {
             session.end();
             let _ = answer.send(Err(BEHIND));
             return answered;
         };
         // The task that receives it lives as long as this node.
-        let _ =
-            sender.appends.try_send(Outgoing { session: session.clone(), append, answer, room });
+        let _ = sender.appends.try_send(Outgoing {
+            session: session.clone(),
+            append,
+            answer,
+            capacity,
+        });
         answered
     }
 }
@@ -183,7 +187,7 @@ async fn send(peers: Weak<Peers>, node: NodeId, mut appends: mpsc::Receiver<Outg
             failure = carry(&peers, node, first, &mut appends, &waiting) => failure,
             failure = watch(&peers, node, &waiting) => failure,
         };
-        tracing::debug!(%node, %failure, "the connection for appends has ended");
+        tracing::debug!(%node, %failure, "the append connection closed");
         // End the sessions before their answers are dropped, so that no caller continues
         // with an ended session.
         for (session, ..) in waiting.lock().answers.values() {
@@ -207,7 +211,7 @@ impl Waiting {
 
     /// Registers an append and encodes it. Returns `None` if its session has ended.
     fn add(&mut self, outgoing: Outgoing) -> Option<[Bytes; 2]> {
-        let Outgoing { session, append, answer, room } = outgoing;
+        let Outgoing { session, append, answer, capacity } = outgoing;
         if session.is_ended.load(Ordering::Acquire) {
             return None;
         }
@@ -216,7 +220,7 @@ impl Waiting {
         }
         let mut head = BytesMut::with_capacity(size_of::<u32>() + HEAD_BYTES);
         put_append(&mut head, self.next_id, session.id, &append);
-        self.answers.insert(self.next_id, (session, answer, room));
+        self.answers.insert(self.next_id, (session, answer, capacity));
         self.next_id += 1;
         Some([head.freeze(), append.batch])
     }
@@ -238,7 +242,7 @@ impl Waiting {
     }
 
     /// Drops appends to partitions that another node leads by now.
-    fn give_up(&mut self, leaders: &LeaderTable) {
+    fn fail_pending(&mut self, leaders: &LeaderTable) {
         self.answers.retain(|_, (session, ..)| {
             let leader = leaders.get(session.topic, session.partition).map(|leader| leader.node);
             let is_led_there = leader.is_none_or(|it| it == session.node || it == NOBODY);
@@ -253,10 +257,10 @@ impl Waiting {
 /// Returns once the node does not answer any more.
 async fn watch(peers: &Weak<Peers>, node: NodeId, waiting: &Mutex<Waiting>) -> io::Error {
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(peers) = peers.upgrade() else { return io::ErrorKind::NotConnected.into() };
         let mut waiting = waiting.lock();
-        waiting.give_up(&peers.leaders);
+        waiting.fail_pending(&peers.leaders);
         let is_silent = !peers.is_alive(node) || waiting.heard.elapsed() > SILENT_MAX;
         if is_silent && !waiting.answers.is_empty() {
             return io::ErrorKind::TimedOut.into();
@@ -435,7 +439,7 @@ mod tests {
         assert!(take_append(&mut hostile).is_err());
     }
 
-    /// It takes the connection, and then stands still.
+    /// The node accepts the connection, and then stalls.
     #[tokio::test]
     async fn no_append_waits_for_a_silent_node() {
         let identity = |node, address| NodeIdentity {
@@ -456,7 +460,7 @@ mod tests {
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut intake = Intake::new(RequestMemory::new(None));
-                hello::greeted(&mut stream, &mut intake).await.unwrap();
+                hello::receive_hello(&mut stream, &mut intake).await.unwrap();
                 let welcome =
                     hello::Answer::Welcome { node: silent.clone(), version: 1, proof: None };
                 hello::write(&mut stream, &welcome).await.unwrap();
@@ -476,7 +480,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_overtakes_what_was_refused() {
+    async fn no_append_overtakes_a_rejected_one() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (server, _) = listener.accept().await.unwrap();

@@ -13,14 +13,14 @@ use super::{Peer, Peers};
 /// Synchronized clocks differ by less than this, even if a frame was delayed.
 const DIFFERENCE_MS_MAX: u64 = 120_000;
 /// How long a node waits for the time of others after its start, before it trusts its own clock.
-const HEAR_MAX: Duration = Duration::from_mins(1);
+const CLOCK_REPORT_WAIT: Duration = Duration::from_mins(1);
 /// How long the clock of a node that is down still counts: long enough to correct a wrong clock, but not so
 /// long that the disks of the other nodes fill up.
 const COUNTS_MAX: Duration = Duration::from_hours(1);
 
 impl Peers {
     /// Records the time that another node has sent.
-    pub(super) fn hear_clock(&self, node: NodeId, says: Timestamp) {
+    pub(super) fn record_clock(&self, node: NodeId, says: Timestamp) {
         let ahead_ms = says.0.saturating_sub(self.clock.steady().0);
         if let Some(peer) = self.nodes.read().get(&node) {
             *peer.clock_ahead_ms.lock() = Some(ahead_ms);
@@ -28,17 +28,17 @@ impl Peers {
     }
 
     /// Decides whether this node's clock is trusted. To be called periodically.
-    pub fn judge_clock(&self) {
+    pub fn check_clock(&self) {
         let mut clocks = self.clocks();
         let has_others = !self.nodes.read().is_empty();
-        let is_unheard = has_others && clocks.len() == 1 && self.clock.uptime() < HEAR_MAX;
+        let is_unheard = has_others && clocks.len() == 1 && self.clock.uptime() < CLOCK_REPORT_WAIT;
         let is_off = is_wrong(self.own_id, &clocks);
         clocks.insert(self.own_id, 0);
         self.clock.doubt(is_off || is_unheard, is_wrong(self.own_id, &clocks) || is_unheard);
         match (self.is_clock_off.swap(is_off, Ordering::Relaxed), is_off) {
             (false, true) => tracing::warn!(
-                "this node's clock differs from most others' by minutes or more: nothing is deleted by age until it \
-                 is corrected"
+                "this node's clock differs from the majority's by minutes or more; time-based \
+                 deletion is suspended until it is corrected"
             ),
             (true, false) => tracing::info!("this node's clock agrees with the others again"),
             _ => {}
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn most_clocks_are_right() {
+    fn majority_of_clocks_is_trusted() {
         const DAY: i64 = 86_400_000;
         let wrong = |clocks: &[i64]| {
             let clocks = (1..).map(NodeId).zip(clocks.iter().copied()).collect();

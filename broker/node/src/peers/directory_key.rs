@@ -3,7 +3,7 @@
 //!
 //! Each side of a connection signs a value that only the two ends of this TLS session can compute, so the
 //! signature is worthless on any other connection. The public key is in the metadata, next to the directory
-//! id. Whoever copies the secret can therefore join as a new node, but not speak for an existing one.
+//! id. A copy of the secret therefore allows joining as a new node, but not impersonating an existing one.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -118,7 +118,7 @@ impl KnownKeys {
     }
 
     /// Adds the key of a member that has connected. The metadata here may not have it yet.
-    pub(super) fn meet(&self, member: &NodeIdentity) {
+    pub(super) fn add_member(&self, member: &NodeIdentity) {
         self.insert(&member.directory_id, member.key.as_deref().unwrap_or_default());
     }
 

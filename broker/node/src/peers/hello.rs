@@ -27,7 +27,7 @@ const MAGIC: [u8; 4] = *b"VLTV";
 const RESPONSE_BYTES_MAX: usize = 160 << 20;
 const HELLO_BYTES_MAX: usize = 128 << 10;
 /// The reason for refusing frames while a cluster is being founded.
-pub(super) const NO_CLUSTER_YET: &str = "one of us has no cluster yet";
+pub(super) const NO_CLUSTER_YET: &str = "one of the two nodes has not joined a cluster yet";
 /// How long the other side may take to accept a TCP connection.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// How long a node may take to answer a hello.
@@ -91,23 +91,23 @@ impl Hello {
     }
 
     /// Checks a hello on the node `own`. The cluster's members are checked elsewhere.
-    pub fn judge(&self, own: &NodeIdentity) -> Answer {
+    pub fn validate(&self, own: &NodeIdentity) -> Answer {
         let NodeIdentity { cluster_id, node, directory_id, .. } = &self.from;
         let is_frames = matches!(self.purpose, Purpose::Frames(_));
-        let are_strangers = cluster_id.is_empty() || own.cluster_id.is_empty();
-        let refused = if !are_strangers && *cluster_id != own.cluster_id {
+        let lacks_cluster_id = cluster_id.is_empty() || own.cluster_id.is_empty();
+        let refused = if !lacks_cluster_id && *cluster_id != own.cluster_id {
             Some(format!(
                 "node {node} belongs to cluster {cluster_id}, this one to {}",
                 own.cluster_id
             ))
-        } else if are_strangers && is_frames {
+        } else if lacks_cluster_id && is_frames {
             Some(NO_CLUSTER_YET.to_owned())
         } else if *node == own.node && *directory_id != own.directory_id {
-            Some(format!("there are two nodes {node}: each needs an id of its own"))
+            Some(format!("two nodes have the id {node}: each needs a unique id"))
         } else if !is_directory_id(directory_id) {
-            Some(format!("node {node} names no directory id"))
+            Some(format!("node {node} sent no directory id"))
         } else if !(self.versions.0..=self.versions.1).contains(&FRAME_VERSION) {
-            Some(format!("node {node} speaks other versions of this protocol"))
+            Some(format!("node {node} uses an incompatible version of the peer protocol"))
         } else {
             None
         };
@@ -168,14 +168,16 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
 }
 
 /// Reads the hello of a dialer.
-pub(super) async fn greeted(
+pub(super) async fn receive_hello(
     stream: &mut (impl AsyncRead + Unpin),
     intake: &mut Intake,
 ) -> io::Result<Hello> {
     let mut magic = [0; MAGIC.len()];
     stream.read_exact(&mut magic).await?;
     if magic != MAGIC {
-        return Err(io::Error::other("this is no node, or one with cluster.secret.file"));
+        return Err(io::Error::other(
+            "the peer is not a Vltava node, or it uses cluster.secret.file",
+        ));
     }
     intake.text(stream, HELLO_BYTES_MAX).await
 }
@@ -206,7 +208,7 @@ pub async fn read<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) ->
     }
     let length = length as usize;
     if length > RESPONSE_BYTES_MAX {
-        return Err(io::Error::other(format!("an answer of {length} bytes is too long")));
+        return Err(io::Error::other(format!("a response of {length} bytes is too large")));
     }
     // Memory use grows with the data that arrives, not with the announced length.
     let mut text = Vec::new();
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_and_doubles_are_refused() {
+    fn foreign_and_duplicate_nodes_are_refused() {
         let own = node("c", 1, "a");
         let frames = Purpose::Frames(Lane::Data);
         for (from, purpose, expected) in [
@@ -241,11 +243,11 @@ mod tests {
             (node("c", 2, ""), frames, Some("no directory id")),
             (node("d", 2, "b"), Purpose::Requests, Some("cluster d")),
             (node("", 2, "b"), Purpose::Requests, None),
-            (node("", 2, "b"), frames, Some("no cluster yet")),
-            (node("c", 1, "b"), Purpose::Requests, Some("two nodes 1")),
+            (node("", 2, "b"), frames, Some("not joined a cluster")),
+            (node("c", 1, "b"), Purpose::Requests, Some("two nodes have the id 1")),
         ] {
             let hello = Hello::new(from, purpose);
-            match (hello.judge(&own), expected) {
+            match (hello.validate(&own), expected) {
                 (Answer::Welcome { node, .. }, None) => assert_eq!(node, own),
                 (Answer::Refused(Refusal { reason, .. }), Some(expected)) => {
                     assert!(reason.contains(expected), "{reason}");

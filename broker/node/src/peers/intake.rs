@@ -19,30 +19,30 @@ use crate::limits::request_memory::{Held, RequestMemory};
 /// from the shared limit.
 pub(super) const READ_BYTES: usize = 256 << 10;
 /// What a connection must send between two checks while others wait for memory.
-const CROWDED_BYTES_MIN: usize = 64 << 10;
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const CONTENDED_BYTES_MIN: usize = 64 << 10;
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// After this much silence, a link reconnects, and a listener closes a connection in the middle of a frame.
 pub(super) const SILENT_MAX: Duration = super::SILENT_MAX.saturating_mul(2);
 const LENGTH_BYTES: usize = size_of::<u32>();
 
-/// See the module.
+/// Reads length-prefixed frames from another node, within a shared memory limit.
 pub(super) struct Intake {
     pub(super) buffer: BytesMut,
     memory: RequestMemory,
     held: Held,
-    /// Waits for more memory. Kept when a read is cancelled, so that the next one does not lose
-    /// its place in the queue.
+    /// Waits for more memory. Kept when a read is canceled, so that the next one does not lose its place in
+    /// the queue.
     growing: Option<Pin<Box<dyn Future<Output = Held> + Send>>>,
     /// When bytes last arrived.
     came: Instant,
     /// When progress was last checked, and how many bytes the buffer had then.
-    looked: (Instant, usize),
+    last_check: (Instant, usize),
 }
 
 impl Intake {
     pub(super) fn new(memory: RequestMemory) -> Self {
         let (buffer, held, now) = (BytesMut::new(), Held::default(), Instant::now());
-        Self { buffer, memory, held, growing: None, came: now, looked: (now, 0) }
+        Self { buffer, memory, held, growing: None, came: now, last_check: (now, 0) }
     }
 
     /// The size of the frame that has begun to arrive, including the length field. 0 if that is incomplete.
@@ -60,7 +60,7 @@ impl Intake {
         if self.buffer.len() < READ_BYTES {
             self.held = Held::default();
         }
-        while self.growing.is_some() || self.buffer.len() >= self.room() {
+        while self.growing.is_some() || self.buffer.len() >= self.capacity() {
             let total = self.total().max(self.buffer.len() + 1);
             let growing = self.growing.get_or_insert_with(|| {
                 Box::pin(self.memory.clone().grow(std::mem::take(&mut self.held), total))
@@ -68,7 +68,7 @@ impl Intake {
             self.held = growing.await;
             self.growing = None;
         }
-        let limit = (self.room() - self.buffer.len()).min(READ_BYTES);
+        let limit = (self.capacity() - self.buffer.len()).min(READ_BYTES);
         self.buffer.reserve(limit);
         let is_inside = !self.buffer.is_empty();
         let mut limited = (&mut self.buffer).limit(limit);
@@ -76,24 +76,24 @@ impl Intake {
         if !is_inside {
             let read = reading.await;
             self.came = Instant::now();
-            self.looked = (self.came, 0);
+            self.last_check = (self.came, 0);
             return read;
         }
         let read = tokio::time::timeout_at(self.came + SILENT_MAX, reading).await;
         let read = read.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
         self.came = Instant::now();
-        let (looked, seen) = self.looked;
-        if looked.elapsed() > LOOK_EVERY {
-            let is_awaited = self.room() > READ_BYTES && self.memory.is_crowded(&self.held);
-            if is_awaited && self.buffer.len() < seen + CROWDED_BYTES_MIN {
+        let (last_check, seen) = self.last_check;
+        if last_check.elapsed() > CHECK_INTERVAL {
+            let is_awaited = self.capacity() > READ_BYTES && self.memory.is_contended(&self.held);
+            if is_awaited && self.buffer.len() < seen + CONTENDED_BYTES_MIN {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            self.looked = (Instant::now(), self.buffer.len());
+            self.last_check = (Instant::now(), self.buffer.len());
         }
         Ok(read)
     }
 
-    fn room(&self) -> usize {
+    fn capacity(&self) -> usize {
         self.held.bytes().max(READ_BYTES)
     }
 
@@ -116,7 +116,7 @@ impl Intake {
             let total = self.total();
             if total > 0 && total - LENGTH_BYTES > bytes_max(&self.buffer[LENGTH_BYTES..]) {
                 let length = total - LENGTH_BYTES;
-                return Err(io::Error::other(format!("{length} bytes are too many")));
+                return Err(io::Error::other(format!("a message of {length} bytes is too large")));
             }
             if total > 0 && self.buffer.len() >= total {
                 let mut frame = self.buffer.split_to(total).freeze();
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn texts_arrive_as_they_were_sent() {
+    async fn frames_arrive_unchanged() {
         let mut intake = Intake::new(RequestMemory::new(Some(1 << 20)));
         let sizes = [2, 3 * READ_BYTES, 7, READ_BYTES, 3 << 20];
         let sent: Vec<u8> = sizes.into_iter().flat_map(text).collect();
@@ -155,11 +155,11 @@ mod tests {
         assert_eq!(end.kind(), io::ErrorKind::UnexpectedEof);
         let mut long = &text(11)[..];
         let refused = intake.text::<String>(&mut long, 10).await.unwrap_err();
-        assert!(refused.to_string().contains("too many"), "{refused}");
+        assert!(refused.to_string().contains("too large"), "{refused}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn waiting_for_room_keeps_what_was_held() {
+    async fn waiting_for_memory_keeps_the_reservation() {
         let memory = RequestMemory::new(Some(1 << 20));
         let step = || memory.clone().grow(Held::default(), 1 << 20);
         let (first, second) = (step().await, step().await);
@@ -171,7 +171,7 @@ mod tests {
         assert_eq!(intake.read(&mut sent).await.unwrap(), READ_BYTES);
         tokio::select! {
             biased;
-            _ = intake.read(&mut sent) => panic!("there is room for one step, which is taken"),
+            _ = intake.read(&mut sent) => panic!("the memory for one step is taken"),
             () = std::future::ready(()) => {}
         }
         assert_eq!(memory.held_bytes(), held + READ_BYTES);
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lying_length_takes_nothing_and_ends() {
+    async fn false_length_reserves_nothing_and_times_out() {
         let memory = RequestMemory::new(Some(1 << 20));
         let mut intake = Intake::new(memory.clone());
         let (mut liar, mut stream) = tokio::io::duplex(1 << 20);

@@ -28,7 +28,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long a socket may accept no data, and how long a node may take to send its first frame.
 const STALL_MAX: Duration = Duration::from_secs(10);
 /// How often to check for silence.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum number of buffers per write.
 const SLICES_MAX: usize = 64;
 
@@ -104,7 +104,7 @@ pub(super) async fn run(
 async fn silence(peers: &Weak<Peers>, node: NodeId) {
     let begun = Instant::now();
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let heard = peers.upgrade().and_then(|peers| peers.last_heard(node)).map(|heard| heard.at);
         let is_silent = match heard.filter(|at| *at > begun) {
             Some(at) => at.elapsed() > SILENT_MAX,

@@ -33,12 +33,11 @@ pub(super) const REQUESTS_MAX: usize = 8;
 pub(super) const READS_MAX: usize = 1024;
 /// The maximum number of connections from all others, including those that have not identified themselves
 /// yet. Half of them may come from one address.
-const STRANGERS_MAX: usize = 64;
-/// How long it may take to receive a request, and to send the response. After that,
-/// the caller has given up.
+const UNAUTHENTICATED_MAX: usize = 64;
+/// How long it may take to receive a request, and to send the response. After that, the caller has timed out.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(20);
 /// The memory that all connections share for incoming data.
-const ROOM_BYTES: usize = 128 << 20;
+const MEMORY_BYTES: usize = 128 << 20;
 /// The pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -47,8 +46,8 @@ pub trait PeerService: Send + Sync + 'static {
     /// Handles messages for replicas on this node.
     fn on_messages(&self, from: NodeId, messages: Vec<PeerMessage>);
 
-    /// Waits until the disk has room for this many more bytes.
-    fn room(&self, bytes: usize) -> impl Future<Output = ()> + Send;
+    /// Waits until the disk can accept this many more bytes.
+    fn wait_for_capacity(&self, bytes: usize) -> impl Future<Output = ()> + Send;
 
     /// The maximum size of a request to an API, given by its number on the wire.
     fn request_bytes_max(&self, api: u8) -> usize;
@@ -90,7 +89,7 @@ impl Drop for PeerListener {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Caller {
     /// It has not identified itself, or is not a known member of the cluster.
-    Stranger(IpAddr),
+    Unauthenticated(IpAddr),
     Member(NodeId, Purpose),
 }
 
@@ -98,7 +97,7 @@ impl Caller {
     /// The maximum number of its connections.
     fn most(self) -> usize {
         match self {
-            Self::Stranger(_) => STRANGERS_MAX / 2,
+            Self::Unauthenticated(_) => UNAUTHENTICATED_MAX / 2,
             Self::Member(_, Purpose::Requests) => REQUESTS_MAX,
             Self::Member(_, Purpose::Reads) => READS_MAX,
             // If a node connects again, it has lost the previous connection.
@@ -120,7 +119,7 @@ impl PeerListener {
     pub fn start(listener: TcpListener, peers: Arc<Peers>, service: Arc<impl PeerService>) -> Self {
         let shared = Arc::new(Shared {
             connections: ConnectionLimit::default(),
-            memory: RequestMemory::new(Some(ROOM_BYTES)),
+            memory: RequestMemory::new(Some(MEMORY_BYTES)),
             peers,
             service,
             heard: Mutex::default(),
@@ -138,10 +137,10 @@ impl PeerListener {
                                 // The data cannot be decoded: the node has another version,
                                 // or the data is damaged.
                                 Err(error) if error.kind() == io::ErrorKind::Other => {
-                                    tracing::warn!(%from, %error, "cannot read what a node sends");
+                                    tracing::warn!(%from, %error, "cannot decode a message from a node");
                                 }
                                 Err(error) => {
-                                    tracing::debug!(%from, %error, "a node's connection ended");
+                                    tracing::debug!(%from, %error, "a node's connection closed");
                                 }
                                 Ok(()) => {}
                             }
@@ -161,9 +160,10 @@ impl<S: PeerService> Shared<S> {
     /// Admits a connection, unless its kind has reached its limit and all of them are busy.
     fn admit(&self, caller: Caller) -> io::Result<SlotGuard<Caller>> {
         let is_same: &dyn Fn(&Caller) -> bool = &|other| *other == caller;
-        let is_stranger: &dyn Fn(&Caller) -> bool = &|other| matches!(other, Caller::Stranger(_));
-        let limits = [(is_same, caller.most()), (is_stranger, STRANGERS_MAX)];
-        let count = if is_stranger(&caller) { 2 } else { 1 };
+        let is_unauthenticated: &dyn Fn(&Caller) -> bool =
+            &|other| matches!(other, Caller::Unauthenticated(_));
+        let limits = [(is_same, caller.most()), (is_unauthenticated, UNAUTHENTICATED_MAX)];
+        let count = if is_unauthenticated(&caller) { 2 } else { 1 };
         let admitted = self.connections.admit(caller, &limits[..count]);
         admitted.ok_or_else(|| io::ErrorKind::ResourceBusy.into())
     }
@@ -172,12 +172,12 @@ impl<S: PeerService> Shared<S> {
     async fn refuse(&self, hello: &Hello) -> Option<Refusal> {
         let node = hello.from.node;
         if self.peers.has_its_key(&hello.from) == Some(false) {
-            let reason = format!("this node {node} does not have the key of its data directory");
+            let reason = format!("node {node} does not have the key of its data directory");
             return Some(Refusal::new(reason));
         }
         // Others may send requests, too: that is how they join.
         if hello.purpose != Purpose::Requests && !self.service.is_member(&hello.from).await {
-            return Some(Refusal::new(format!("this node {node} is not one of the cluster")));
+            return Some(Refusal::new(format!("node {node} is not a member of the cluster")));
         }
         self.refuse_copy(hello)
     }
@@ -191,15 +191,15 @@ impl<S: PeerService> Shared<S> {
         let NodeIdentity { node, directory_id, broker_epoch, .. } = &hello.from;
         let id = hello.from.node_id();
         if self.peers.is_taken(id, *broker_epoch) {
-            return Some(Refusal::new(format!("another process runs as node {node}")));
+            return Some(Refusal::new(format!("another process is running as node {node}")));
         }
         let is_past = self.heard.lock().is_past(&(id, directory_id.clone()), *broker_epoch);
         if !is_past && self.service.is_newest(&hello.from) {
             return None;
         }
         let reason = format!(
-            "node {node} has reported a higher epoch before: unless this hello was late, it runs on an older \
-             copy of its data"
+            "node {node} has reported a higher epoch before: unless this handshake was delayed, \
+             it runs on an outdated copy of its data"
         );
         Some(Refusal { reason, is_old_copy: true })
     }
@@ -212,19 +212,19 @@ async fn serve(
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut intake = Intake::new(shared.memory.clone());
-    let guard = shared.admit(Caller::Stranger(from))?;
-    let greeted = async {
+    let guard = shared.admit(Caller::Unauthenticated(from))?;
+    let handshake = async {
         let mut stream = tls::accept(stream, shared.peers.tls.as_ref()).await?;
-        let mut hello = hello::greeted(&mut stream, &mut intake).await?;
+        let mut hello = hello::receive_hello(&mut stream, &mut intake).await?;
         hello.from.key = proven_key(&stream, Side::Dialer, hello.proof.take());
         io::Result::Ok((stream, hello))
     };
-    let greeted = tokio::select! {
-        greeted = tokio::time::timeout(HELLO_MAX, greeted) => greeted,
+    let handshake = tokio::select! {
+        handshake = tokio::time::timeout(HELLO_MAX, handshake) => handshake,
         () = guard.slot().evicted() => return Err(io::ErrorKind::ResourceBusy.into()),
     };
-    let (stream, hello) = greeted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
-    let mut answer = hello.judge(&shared.peers.own());
+    let (stream, hello) = handshake.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+    let mut answer = hello.validate(&shared.peers.own());
     if let Answer::Welcome { proof, .. } = &mut answer {
         *proof = shared.peers.tls.as_ref().and_then(|tls| tls.prove(&stream, Side::Listener));
         answer = shared.refuse(&hello).await.map_or(answer, Answer::Refused);
@@ -240,7 +240,7 @@ async fn serve(
     };
     let slot = guard.slot();
     let served = tokio::select! {
-        served = converse(shared, stream, intake, &hello, answer, slot) => served,
+        served = serve_connection(shared, stream, intake, &hello, answer, slot) => served,
         () = slot.evicted() => Err(io::ErrorKind::ResourceBusy.into()),
     };
     // If the connection was replaced or refused, its end does not mean that the node is down.
@@ -251,7 +251,7 @@ async fn serve(
     served
 }
 
-async fn converse(
+async fn serve_connection(
     shared: &Shared<impl PeerService>,
     mut stream: Stream,
     mut intake: Intake,
@@ -262,7 +262,7 @@ async fn converse(
     hello::write(&mut stream, &answer).await?;
     if let Answer::Refused(Refusal { reason, .. }) = answer {
         if reason != NO_CLUSTER_YET {
-            tracing::warn!(reason, "refused a node");
+            tracing::warn!(reason, "refused a connection from a node");
         }
         return Ok(());
     }
@@ -274,7 +274,7 @@ async fn converse(
             appends::receive(stream, intake, |append| shared.service.append(append)).await
         }
         Purpose::Frames(lane) => {
-            shared.peers.meet(&hello.from);
+            shared.peers.add_member(&hello.from);
             receive(shared, stream, intake, hello, lane, slot).await
         }
     }
@@ -295,7 +295,7 @@ async fn respond(
     let request = tokio::time::timeout(REQUEST_TIME_MAX, intake.frame(stream, most)).await;
     let mut request = request.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
     if request.is_empty() {
-        return Err(io::Error::other("a request of no API"));
+        return Err(io::Error::other("a request without an API number"));
     }
     let api = request.split_to(1)[0];
     let _active = ActiveRequest::begin(slot);
@@ -326,13 +326,13 @@ async fn receive(
             if broker_epoch != hello.from.broker_epoch
                 || !shared.heard.lock().admits(from.clone(), broker_epoch)
             {
-                return Err(io::Error::other("a frame of an earlier broker epoch"));
+                return Err(io::Error::other("a frame from an earlier broker epoch"));
             }
             if shared.peers.heard(from.0, broker_epoch) {
                 shared.service.on_node_back(from.0);
             }
             if lane == Lane::Control {
-                shared.peers.hear_clock(from.0, sent_at);
+                shared.peers.record_clock(from.0, sent_at);
             }
             for leader in leaders {
                 shared.peers.leaders.hear(leader);
@@ -343,7 +343,7 @@ async fn receive(
         }
         if lane != Lane::Control {
             // Backpressure: do not read more than the disk can keep up with.
-            shared.service.room(READ_BYTES).await;
+            shared.service.wait_for_capacity(READ_BYTES).await;
         }
         if intake.read(&mut stream).await? == 0 {
             return Ok(());

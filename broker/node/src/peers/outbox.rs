@@ -38,7 +38,7 @@ impl Lane {
     }
 }
 
-/// See the module.
+/// A bounded, non-blocking queue of the messages to one node on one lane.
 #[derive(Debug, Default)]
 pub struct Outbox {
     waiting: Mutex<Waiting>,
@@ -68,15 +68,15 @@ impl Waiting {
 }
 
 impl Outbox {
-    /// Adds a message. Returns false if there is no connection or no room.
+    /// Adds a message. Returns false if there is no connection or the queue is full.
     pub fn push(&self, message: PeerMessage) -> bool {
         let mut waiting = self.waiting.lock();
         if let PeerBody::Chunk { .. } = message.body {
             waiting.drop_chunk(&message);
         }
         let bytes = message_bytes(&message);
-        let has_room = waiting.bytes == 0 || waiting.bytes + bytes <= WAITING_BYTES_MAX;
-        if !waiting.is_open || !has_room {
+        let has_capacity = waiting.bytes == 0 || waiting.bytes + bytes <= WAITING_BYTES_MAX;
+        if !waiting.is_open || !has_capacity {
             return false;
         }
         waiting.bytes += bytes;
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn it_takes_nothing_without_a_connection_and_no_more_than_its_bound() {
+    fn outbox_rejects_messages_when_closed_or_full() {
         let outbox = Outbox::default();
         assert!(!outbox.push(chunk(2, 1)));
         outbox.open();
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_full_at_some_point() {
+    fn frame_size_is_bounded() {
         let outbox = Outbox::default();
         outbox.open();
         (0..5).for_each(|to| assert!(outbox.push(chunk(to, FRAME_BYTES_FULL / 2))));
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_that_was_asked_for_twice_goes_once() {
+    fn chunk_requested_twice_is_sent_once() {
         let outbox = Outbox::default();
         outbox.open();
         for (to, bytes) in [(2, 7), (3, 7), (2, 9)] {

@@ -1,4 +1,4 @@
-//! Nodes that fall silent, and strangers in numbers.
+//! Tests with silent nodes and with many unauthenticated connections.
 
 use std::sync::atomic::AtomicUsize;
 
@@ -9,15 +9,15 @@ use vltava_replication::codec::FRAME_VERSION;
 
 use super::appends::{Append, Appending, Refused};
 use super::directory_key::DirectoryKey;
-use super::hello::{Answer, greeted};
+use super::hello::{Answer, receive_hello};
 use super::intake::Intake;
 use super::listener::{PeerListener, PeerService};
 use super::request::DiscardMetadata;
 use super::*;
 use crate::limits::request_memory::RequestMemory;
 
-/// More than a busy machine takes.
-const PATIENCE: Duration = Duration::from_mins(1);
+/// Longer than any step takes on a busy machine.
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 fn identity(node: i32) -> NodeIdentity {
     NodeIdentity {
@@ -32,23 +32,23 @@ fn identity(node: i32) -> NodeIdentity {
     }
 }
 
-async fn greet(listener: &TcpListener) -> (TcpStream, Hello) {
+async fn accept_hello(listener: &TcpListener) -> (TcpStream, Hello) {
     let (mut stream, _) = listener.accept().await.unwrap();
     let mut intake = Intake::new(RequestMemory::new(None));
-    let hello = greeted(&mut stream, &mut intake).await.unwrap();
+    let hello = receive_hello(&mut stream, &mut intake).await.unwrap();
     (stream, hello)
 }
 
 async fn welcome(listener: &TcpListener) -> (TcpStream, Purpose) {
-    let (mut stream, hello) = greet(listener).await;
+    let (mut stream, hello) = accept_hello(listener).await;
     let answer = Answer::Welcome { node: identity(2), version: FRAME_VERSION, proof: None };
     hello::write(&mut stream, &answer).await.unwrap();
     (stream, hello.purpose)
 }
 
-/// The connections stay as they are, and nothing comes through any more.
+/// The connections stay open, but no more data arrives.
 #[tokio::test]
-async fn a_node_that_falls_silent_is_dialed_anew() {
+async fn silent_node_is_redialed() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peers = Peers::new(identity(1), Arc::default(), Arc::default(), None);
     let address = listener.local_addr().unwrap().to_string();
@@ -59,29 +59,29 @@ async fn a_node_that_falls_silent_is_dialed_anew() {
     }
     peers.heard(NodeId(2), 1);
     for _ in 0..3 {
-        let anew = tokio::time::timeout(PATIENCE, welcome(&listener)).await.unwrap();
-        assert!(lanes.iter().any(|(_, purpose)| *purpose == anew.1));
-        lanes.push(anew);
+        let redialed = tokio::time::timeout(TIMEOUT, welcome(&listener)).await.unwrap();
+        assert!(lanes.iter().any(|(_, purpose)| *purpose == redialed.1));
+        lanes.push(redialed);
     }
 }
 
-/// The epoch has risen while the first hellos were on their way, and the other node knows that.
+/// The epoch has risen while the first hellos were in flight, and the other node has seen the new one.
 #[tokio::test]
-async fn a_late_hello_makes_no_older_copy() {
+async fn delayed_hello_is_not_mistaken_for_an_outdated_copy() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peers = Peers::new(identity(1), Arc::default(), Arc::default(), None);
     let address = listener.local_addr().unwrap().to_string();
     peers.set_addresses(&[(NodeId(2), address)].into());
-    // Once a lane, and then again.
+    // Once per lane, and then again.
     for epoch in [1, 1, 1, 2] {
-        let greeted = tokio::time::timeout(PATIENCE, greet(&listener)).await;
-        let (mut stream, hello) = greeted.expect("it dials anew");
+        let handshake = tokio::time::timeout(TIMEOUT, accept_hello(&listener)).await;
+        let (mut stream, hello) = handshake.expect("it reconnects");
         assert_eq!(hello.from.directory_epoch, epoch);
         peers.send_heartbeats(2, ReplicaId(1)).await;
         let refusal = Refusal { reason: String::new(), is_old_copy: true };
         hello::write(&mut stream, &Answer::Refused(refusal)).await.unwrap();
     }
-    assert!(tokio::time::timeout(PATIENCE, peers.is_old_copy()).await.unwrap());
+    assert!(tokio::time::timeout(TIMEOUT, peers.is_old_copy()).await.unwrap());
 }
 
 #[tokio::test]
@@ -89,7 +89,7 @@ async fn the_clock_of_a_node_that_is_gone_for_an_hour_does_not_count() {
     let peers = Peers::new(identity(1), Arc::default(), Arc::default(), None);
     peers.set_addresses(&[(NodeId(2), String::new())].into());
     peers.heard(NodeId(2), 1);
-    peers.hear_clock(NodeId(2), Timestamp(0));
+    peers.record_clock(NodeId(2), Timestamp(0));
     assert_eq!(peers.wrong_clocks(), [1, 2].map(NodeId));
     let at = Instant::now().checked_sub(Duration::from_hours(1)).unwrap();
     *peers.nodes.read()[&NodeId(2)].heard.lock() =
@@ -106,7 +106,7 @@ struct Counting {
 impl PeerService for Counting {
     fn on_messages(&self, _: NodeId, _: Vec<PeerMessage>) {}
 
-    async fn room(&self, _: usize) {}
+    async fn wait_for_capacity(&self, _: usize) {}
 
     fn request_bytes_max(&self, _: u8) -> usize {
         1 << 10
@@ -151,11 +151,11 @@ async fn listen_with(
 }
 
 #[tokio::test]
-async fn silent_strangers_keep_no_node_out() {
+async fn idle_unauthenticated_connections_do_not_block_nodes() {
     let (_listener, _, address) = listen(&Arc::default()).await;
-    let mut strangers = Vec::new();
+    let mut unauthenticated = Vec::new();
     for _ in 0..100 {
-        strangers.push(TcpStream::connect(&address).await.unwrap());
+        unauthenticated.push(TcpStream::connect(&address).await.unwrap());
     }
     let asked = Peers::new(identity(2), Arc::default(), Arc::default(), None)
         .ask_at(&address, &DiscardMetadata)
@@ -171,7 +171,7 @@ fn new_tls() -> NodeTls {
 
 /// Another process has the secret, and knows the directory id of node 2.
 #[tokio::test]
-async fn the_secret_alone_makes_nobody_another_node() {
+async fn secret_alone_cannot_impersonate_a_node() {
     let (first, second, thief) = (new_tls(), new_tls(), new_tls());
     let row = |node: i32, tls: &NodeTls| MetadataReplica {
         replica: ReplicaId(node as u64),
@@ -205,32 +205,32 @@ async fn the_secret_alone_makes_nobody_another_node() {
 }
 
 #[tokio::test]
-async fn members_keep_no_places_of_strangers() {
+async fn members_do_not_use_unauthenticated_slots() {
     let (_listener, peers, address) = listen(&Arc::default()).await;
     let nodes = 3..40;
     peers.set_addresses(&nodes.clone().map(|node| (NodeId(node), String::new())).collect());
     let asks = Hello::new(identity(2), Purpose::Requests);
-    let (mut stranger, _) = hello::dial(&address, &asks, None).await.unwrap();
+    let (mut unauthenticated, _) = hello::dial(&address, &asks, None).await.unwrap();
     let mut members = Vec::new();
     for node in nodes {
         let speaks = Hello::new(identity(node), Purpose::Frames(Lane::Data));
         members.push(hello::dial(&address, &speaks, None).await.unwrap());
     }
-    hello::write_bytes(&mut stranger, b"anything").await.unwrap();
-    hello::read::<Result<(), PeerRefusal>>(&mut stranger).await.unwrap().unwrap();
+    hello::write_bytes(&mut unauthenticated, b"anything").await.unwrap();
+    hello::read::<Result<(), PeerRefusal>>(&mut unauthenticated).await.unwrap().unwrap();
 }
 
 /// The metadata of this node is older than the other one's membership.
 #[tokio::test]
-async fn a_member_that_is_unknown_here_is_answered_while_it_speaks() {
+async fn unknown_member_is_answered_while_connected() {
     let (_listener, peers, address) = listen(&Arc::default()).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let other = NodeIdentity { address: listener.local_addr().unwrap().to_string(), ..identity(2) };
     let hello = Hello::new(other, Purpose::Frames(Lane::Control));
     let (speaking, _) = hello::dial(&address, &hello, None).await.unwrap();
-    tokio::time::timeout(PATIENCE, welcome(&listener)).await.expect("it is dialed");
+    tokio::time::timeout(TIMEOUT, welcome(&listener)).await.expect("it is dialed");
     let is_known = || peers.nodes.read().contains_key(&NodeId(2));
-    let heard = Heard { at: Instant::now() + PATIENCE, broker_epoch: 1, is_gone: false };
+    let heard = Heard { at: Instant::now() + TIMEOUT, broker_epoch: 1, is_gone: false };
     *peers.nodes.read()[&NodeId(2)].heard.lock() = Some(heard);
     peers.set_addresses(&[(NodeId(3), String::new())].into());
     assert!(is_known(), "older metadata does not name it");
@@ -240,12 +240,12 @@ async fn a_member_that_is_unknown_here_is_answered_while_it_speaks() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, forgotten).await.expect("it is gone");
+    tokio::time::timeout(TIMEOUT, forgotten).await.expect("it is gone");
 }
 
-/// The node has dialed anew before the end of its last connection is seen here.
+/// The node has reconnected before the end of its previous connection is noticed here.
 #[tokio::test]
-async fn the_end_of_an_older_connection_says_nothing() {
+async fn closing_an_older_connection_keeps_the_node_alive() {
     let service = Arc::default();
     let (_listener, peers, address) = listen(&service).await;
     peers.set_addresses(&[(NodeId(2), String::new())].into());
@@ -253,7 +253,7 @@ async fn the_end_of_an_older_connection_says_nothing() {
     let (mut older, _) = hello::dial(&address, &hello, None).await.unwrap();
     peers.heard(NodeId(2), 1);
     let _newer = hello::dial(&address, &hello, None).await.unwrap();
-    let ended = tokio::time::timeout(PATIENCE, older.read_u8()).await.unwrap();
+    let ended = tokio::time::timeout(TIMEOUT, older.read_u8()).await.unwrap();
     assert!(ended.is_err(), "it was replaced");
     assert_eq!(service.gone.load(Ordering::Relaxed), 0);
 }

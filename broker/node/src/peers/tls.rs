@@ -43,9 +43,11 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// Why TLS between nodes cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeTlsError {
-    #[error("the secret has {0} bytes; it needs at least {SECRET_BYTES_MIN}")]
+    #[error(
+        "the secret is too short: its length is {0}, and must be at least {SECRET_BYTES_MIN} bytes"
+    )]
     Short(usize),
-    #[error("cannot make a certificate for this node: {0}")]
+    #[error("cannot create a certificate for this node: {0}")]
     Certificate(#[from] rcgen::Error),
     #[error("cannot set up TLS between nodes: {0}")]
     Tls(#[from] rustls::Error),
@@ -134,7 +136,7 @@ impl NodeTls {
             let cause = error.get_ref().and_then(|it| it.downcast_ref::<rustls::Error>());
             match cause {
                 Some(rustls::Error::InvalidCertificate(_)) => {
-                    io::Error::other("that node has another cluster.secret.file")
+                    io::Error::other("that node has a different cluster.secret.file")
                 }
                 _ => error,
             }
@@ -170,7 +172,7 @@ mod tests {
 
     use super::*;
 
-    /// Whether a word gets from a dialer to a listener with these secrets.
+    /// Whether data gets from a dialer to a listener with these secrets.
     async fn reaches(dialer: Option<NodeTls>, listener: Option<NodeTls>) -> bool {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
@@ -197,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_nodes_with_the_secret_talk() {
+    async fn handshake_requires_the_same_secret() {
         let directory = tempfile::tempdir().unwrap();
         let key = || DirectoryKey::open(directory.path()).unwrap();
         let tls = |byte, is_optional| Some(NodeTls::new(&[byte; 32], is_optional, key()).unwrap());

@@ -1,7 +1,7 @@
-//! Where tasks of pipelines note what they are about to do: a file of short lines, each replaced in place.
+//! A file in which pipeline tasks record what they are about to process: short lines, each replaced in place.
 //!
-//! It is for the process that comes after a crash, not after a power cut: nothing is ever synced. A node that
-//! cannot write it goes without.
+//! The next process reads it after a crash. It is never synced, so it does not survive a power failure. A
+//! node that cannot write it runs without it.
 
 use std::fs::OpenOptions;
 use std::io::{self, Read as _};
@@ -19,14 +19,15 @@ pub fn open(data_dir: &Path) -> Arc<CrashNotes> {
     let path = data_dir.join(NAME);
     let opened = read(&path).map(|(file, notes)| {
         let write = move |line: usize, note: &[u8]| {
-            // Where that fails, an earlier note stays: of records that are done, which nobody meets again.
+            // If that fails, an earlier note stays. It names completed records, which are never processed
+            // again.
             let _ = file.write_all_at(note, (line * NOTE_BYTES) as u64);
         };
         CrashNotes::new(&notes, write)
     });
     Arc::new(opened.unwrap_or_else(|error| {
         let path = path.display();
-        tracing::warn!(%path, %error, "a record at which the process crashes will not be known");
+        tracing::warn!(%path, %error, "cannot open the crash file; a record that crashes the process will not be identified");
         CrashNotes::default()
     }))
 }

@@ -28,7 +28,7 @@ use vltava_protocol::scram::ScramMechanism;
 const VERSIONS_MAX: u8 = 3;
 /// Requests before the login: tokens are the longest.
 pub const TOKEN_BYTES_MAX: usize = 64 << 10;
-pub const STRANGER_BYTES_MAX: usize = 4 << 10;
+pub const UNAUTHENTICATED_BYTES_MAX: usize = 4 << 10;
 
 /// A SASL mechanism.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,9 +58,9 @@ impl Mechanism {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LoginError {
     /// There was no handshake yet, or the login is already complete.
-    #[error("a token came out of turn")]
+    #[error("unexpected SASL token")]
     State,
-    #[error("a message of PLAIN is malformed")]
+    #[error("malformed PLAIN message")]
     Plain,
     #[error("the password is wrong, or the user does not exist")]
     Password,
@@ -85,7 +85,7 @@ impl LoggedIn {
     }
 }
 
-/// See the module.
+/// The state of one connection's SASL authentication.
 #[derive(Debug)]
 pub struct Login {
     /// The mechanisms that the listener offers.
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_user_is_asked_as_a_known_one() {
+    fn unknown_user_gets_a_normal_challenge() {
         let answer = |name: &str, mechanism: &str| {
             let login = Login::new(Mechanism::ALL.to_vec());
             assert!(login.agree(mechanism, false));
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_may_log_in_and_nothing_else() {
+    fn unauthenticated_clients_can_only_log_in() {
         let login = Login::new(vec![Mechanism::Plain]);
         let [versions, handshake, authenticate, metadata] = [
             ApiKey::ApiVersions,

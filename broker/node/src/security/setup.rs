@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_there_stays() {
+    fn setup_keeps_existing_files() {
         let dir = tempfile::tempdir().unwrap();
         let first = Setup::prepare(dir.path(), &["broker.example".to_owned()]).unwrap();
         let read = |path: &Path| std::fs::read_to_string(path).unwrap();

@@ -19,19 +19,19 @@ use ureq::Agent;
 use ureq::tls::TlsConfig;
 
 /// How often to check whether the files have changed.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Why a certificate cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error("{}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
-    #[error("{0} has no certificate in PEM")]
+    #[error("{0} contains no PEM certificate")]
     NoCertificate(String),
-    #[error("{0} has no private key in PEM, or an encrypted one")]
+    #[error("{0} contains no unencrypted PEM private key")]
     NoKey(String),
-    #[error("certificate and key do not fit, or are not supported: {0}")]
-    Unfit(#[from] rustls::Error),
+    #[error("the certificate and key do not match, or are not supported: {0}")]
+    Mismatch(#[from] rustls::Error),
 }
 
 /// The cryptography for all TLS connections of this process.
@@ -86,7 +86,7 @@ impl TlsFiles {
             Ok(pem) if pem == self.current.lock().tried => return,
             Ok(pem) => pem,
             Err(error) => {
-                tracing::warn!(%error, "cannot read the certificate again: the last one stays");
+                tracing::warn!(%error, "cannot reload the certificate; keeping the current one");
                 return;
             }
         };
@@ -96,10 +96,13 @@ impl TlsFiles {
         match config {
             Ok(config) => {
                 current.config = config;
-                tracing::info!(files = names(&self.paths), "new connections use a new certificate");
+                tracing::info!(
+                    files = names(&self.paths),
+                    "reloaded the certificate for new connections"
+                );
             }
             Err(error) => {
-                tracing::warn!(%error, "the new certificate cannot be used: the last one stays");
+                tracing::warn!(%error, "cannot use the new certificate; keeping the current one");
             }
         }
     }
@@ -108,7 +111,7 @@ impl TlsFiles {
 /// Checks the files for changes, as long as they are in use.
 async fn watch(files: Weak<TlsFiles>) {
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Some(files) = files.upgrade() else { return };
         // Only the TLS library could panic here, and the panic hook logs that.
         let _ = tokio::task::spawn_blocking(move || files.refresh()).await;
@@ -161,7 +164,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pair_is_replaced_only_by_one_that_fits() {
+    async fn reload_requires_matching_certificate_and_key() {
         let dir = tempfile::tempdir().unwrap();
         let paths = ["tls.crt", "tls.key"].map(|name| dir.path().join(name));
         let (first, second) = (pair("a"), pair("b"));

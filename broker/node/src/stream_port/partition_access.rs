@@ -1,5 +1,5 @@
-//! One partition as pipelines see it: read where a replica is here, written wherever it is led. Batches
-//! are validated like those of clients, by the node that leads.
+//! One partition as pipelines see it: reads use the local replica, and appends go to the leader on any node.
+//! The leader validates the batches like those of clients.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -28,19 +28,19 @@ use crate::partition::committed::read_committed;
 use crate::partition::{AckFuture, Partition, Waiter};
 use crate::peers::appends::{Append, AppendSession, Appending, Refused};
 
-/// See the module.
+/// A pipeline's handle of a partition: reads the local replica, and appends at the leader on any node.
 pub(super) struct ClusterPartition {
     node: Weak<Node>,
     topic_id: TopicId,
     tp: TopicPartition,
-    /// The replica here, as it was last seen: it may go, and another one come.
+    /// The local replica as last seen. It may be deleted and replaced.
     local: RwLock<Option<Arc<Partition>>>,
-    /// Where this handle writes. When the leader changes, appends fail, and whoever wants to go on opens
-    /// another one: so no batch overtakes another.
-    way: OnceLock<Way>,
+    /// Where this handle writes. When the leader changes, appends fail, and the caller must open a new
+    /// handle. So no batch overtakes another.
+    way: OnceLock<Route>,
 }
 
-enum Way {
+enum Route {
     Here,
     There(AppendSession),
 }
@@ -59,19 +59,19 @@ impl ClusterPartition {
         found
     }
 
-    /// Where it is led, as far as this node knows.
-    fn way(&self, node: &Arc<Node>) -> Result<&Way, AppendError> {
+    /// The route to the current leader, as known to this node.
+    fn way(&self, node: &Arc<Node>) -> Result<&Route, AppendError> {
         if let Some(way) = self.way.get() {
             return Ok(way);
         }
         let is_led_here = self.local().is_some_and(|local| local.leadership().is_leader);
         let way = if is_led_here {
-            Way::Here
+            Route::Here
         } else {
             let leader = node.peers.leaders.get(self.topic_id, self.tp.partition);
             let leader = leader.map(|leader| leader.node).filter(|leader| *leader != node.node_id);
             let leader = leader.ok_or(AppendError::Elsewhere(None))?;
-            Way::There(node.peers.begin_appends(leader, self.topic_id, self.tp.partition))
+            Route::There(node.peers.begin_appends(leader, self.topic_id, self.tp.partition))
         };
         Ok(self.way.get_or_init(|| way))
     }
@@ -93,19 +93,19 @@ impl PartitionAccess for ClusterPartition {
                 is_current: false,
             };
         };
-        // The leadership first: what it has confirmed is in the view.
+        // Read the leadership first, so that the view includes everything that it has confirmed.
         let (leadership, view) = (local.leadership(), local.view());
-        let is_in_touch = || {
+        let is_reachable = || {
             let node = self.node.upgrade()?;
             let leader = node.peers.leaders.get(self.topic_id, self.tp.partition)?;
-            // Who is behind may take what it has for all.
+            // A lagging replica could mistake its log for the complete one.
             Some(leader.in_sync.contains(&node.node_id) && node.peers.is_alive(leader.node))
         };
         View {
             // Records of an open transaction may follow, with older timestamps than those of later ones.
             is_current: view.last_stable_offset == view.high_watermark
                 && (leadership.confirmed
-                    || !leadership.is_leader && is_in_touch().unwrap_or(false)),
+                    || !leadership.is_leader && is_reachable().unwrap_or(false)),
             log_start_offset: view.log_start_offset,
             tombstones_dropped: view.tombstones_dropped,
             high_watermark: view.last_stable_offset,
@@ -125,7 +125,7 @@ impl PartitionAccess for ClusterPartition {
 
     fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> Option<Offset> {
         let local = self.local()?;
-        // Before the question: what is committed stays as it is.
+        // Read before the check: committed data does not change.
         let committed = local.view().high_watermark;
         let (_, end) = local.end_offset_for_epoch(epoch);
         (Offset::ZERO..committed).contains(&end).then_some(end)
@@ -146,14 +146,14 @@ impl PartitionAccess for ClusterPartition {
         batch: &Bytes,
     ) -> Result<Pending<AppendError>, AppendError> {
         let node = self.node.upgrade().ok_or(AppendError::Elsewhere(None))?;
-        // An epoch is that of a leader here, or of none.
-        let way = if epoch.is_some() { &Way::Here } else { self.way(&node)? };
+        // An epoch can only be that of a local leader.
+        let way = if epoch.is_some() { &Route::Here } else { self.way(&node)? };
         match way {
-            Way::Here => {
+            Route::Here => {
                 let local = self.local().ok_or(AppendError::Elsewhere(None))?;
                 Ok(Box::new(Commit(append_here(&node, &local, epoch, batch)?.ack)))
             }
-            Way::There(session) => {
+            Route::There(session) => {
                 Ok(Box::new(There(node.peers.append(session, epoch, batch.clone()))))
             }
         }
@@ -162,7 +162,7 @@ impl PartitionAccess for ClusterPartition {
     fn delete_records(&self, before: Offset) {
         let deleted = self.local().map(|local| local.delete_records(before));
         if let Some(Err(code)) = deleted {
-            tracing::debug!(partition = %self.tp, ?code, "records stay for now");
+            tracing::debug!(partition = %self.tp, %code, "cannot delete records yet");
         }
     }
 
@@ -175,18 +175,18 @@ impl PartitionAccess for ClusterPartition {
     }
 }
 
-/// The commit of a batch that a local leader has taken.
+/// The commit of a batch that a local leader has accepted.
 struct Commit(AckFuture);
 
 impl Ticket<Result<(), AppendError>> for Commit {
     fn poll(&mut self, waker: &Waker) -> Poll<Result<(), AppendError>> {
         let polled = Pin::new(&mut self.0).poll(&mut Context::from_waker(waker));
-        // The leader was deposed, or its disk has failed: in both cases another one may take it.
+        // The leader was deposed, or its disk has failed: in both cases another leader may accept the batch.
         polled.map_err(|_| AppendError::Elsewhere(None))
     }
 }
 
-/// What became of a batch on another node.
+/// The outcome of a batch that was sent to another node.
 struct There(oneshot::Receiver<Result<Offset, Refused>>);
 
 impl Ticket<Result<(), AppendError>> for There {
@@ -206,7 +206,7 @@ pub fn append_for(node: &Arc<Node>, append: Append) -> Result<Appending, Refused
     let local = local.ok_or_else(|| on_the_wire(AppendError::Elsewhere(None)))?;
     let append = || append_here(node, &local, epoch, &batch);
     let is_slow = local.config().recompression().is_some();
-    // Compressing takes long: the other tasks of this worker go on elsewhere.
+    // Compression is slow, so the other tasks of this worker move to another thread.
     let appended = match tokio::runtime::Handle::current().runtime_flavor() {
         RuntimeFlavor::MultiThread if is_slow => tokio::task::block_in_place(append),
         _ => append(),
@@ -231,14 +231,14 @@ fn append_here(
     })?;
     let validated = admission.validate(batch, node.clock.now());
     let validated = validated.map_err(|rejected| AppendError::Invalid(rejected.code))?;
-    if !partition.has_room(validated.batch.len()) {
+    if !partition.has_capacity(validated.batch.len()) {
         return Err(AppendError::Full);
     }
     let appended = partition.append(&admission, &validated, node.clock.steady());
     appended.map_err(|refused| append_error(partition, epoch, &refused))
 }
 
-/// Where the partition is led instead, unless the task has lost its epoch.
+/// Retry at the new leader, unless the task has lost its epoch.
 fn not_led_here(partition: &Partition, epoch: Option<LeaderEpoch>) -> AppendError {
     let leadership = partition.leadership();
     if epoch.is_some_and(|epoch| epoch != leadership.epoch) {
@@ -310,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_survive_the_way() {
+    fn refusals_round_trip_between_nodes() {
         for error in [
             AppendError::Fenced,
             AppendError::OutOfOrder { last: Sequence(7) },

@@ -1,4 +1,4 @@
-//! Queries of what a pipeline keeps on another node.
+//! Queries of a pipeline's state on another node.
 
 use std::sync::Arc;
 

@@ -3,8 +3,8 @@
 //! Called once by the command line before anything else logs; [`loggers`] changes the levels later.
 //! Standard output stays free for what a command prints.
 //!
-//! One thread writes the lines. If nobody reads them and its queue is full, lines are dropped and
-//! counted, and the broker goes on.
+//! One thread writes the lines. If the output is blocked and the queue is full, lines are dropped and
+//! counted, and the broker continues.
 
 use std::io::IsTerminal;
 use std::sync::OnceLock;
@@ -25,7 +25,7 @@ const QUEUED_LINES_MAX: usize = 4_000;
 
 static DROPPED: OnceLock<ErrorCounter> = OnceLock::new();
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogFormat {
     /// One line for people, colored on a terminal.
@@ -40,11 +40,11 @@ pub enum LogFormat {
 pub enum LoggingError {
     /// The level is neither one of `off error warn info debug trace` nor a filter such as
     /// `info,vltava_kafka::connection=debug`.
-    #[error("bad log level {given:?}: {cause}")]
+    #[error("invalid log level {given:?}: {cause}")]
     BadLevel {
-        /// What was given.
+        /// The invalid value.
         given: String,
-        /// What is wrong with it.
+        /// The parser's error.
         cause: String,
     },
     /// Something else has set up logging in this process.
@@ -52,12 +52,12 @@ pub enum LoggingError {
     AlreadySet(#[from] TryInitError),
 }
 
-/// Lines that were dropped since the start, because nobody took them.
+/// The number of lines dropped since the start because the output was blocked.
 pub fn dropped_lines() -> u64 {
     DROPPED.get().map_or(0, |dropped| dropped.dropped_lines() as u64)
 }
 
-/// Sends log lines of `level` and above to standard error. Dropping the guard writes what waits.
+/// Sends log lines of `level` and above to standard error. Dropping the guard flushes the queue.
 pub fn init(level: &str, format: LogFormat) -> Result<WorkerGuard, LoggingError> {
     let (filter, handle) = reload::Layer::new(parse(level)?);
     let registry = tracing_subscriber::registry().with(filter);
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_and_filters_are_accepted_and_nonsense_is_named() {
+    fn valid_levels_are_accepted_and_invalid_ones_named() {
         for good in ["info", "off", "warn, vltava_kafka::connection=debug"] {
             assert!(parse(good).is_ok(), "{good}");
         }

@@ -41,7 +41,7 @@ pub struct Metrics {
     pub connections: ConnectionMetrics,
     /// Requests and bytes by client id.
     pub clients: Arc<ClientMetrics>,
-    /// What clients measure themselves.
+    /// The metrics that clients push.
     pub telemetry: Arc<ClientTelemetry>,
     /// Rounds of the disk's flusher.
     pub flush: FlushMetrics,
@@ -215,7 +215,7 @@ impl Metrics {
         let closed = connections.closed_for_cause.clone();
         of.register("closed_for_cause", "Client connections closed by the broker", closed);
         let closed = connections.closed_idle.clone();
-        of.register("closed_idle", "Client connections closed because nothing moved", closed);
+        of.register("closed_idle", "Client connections closed because they were idle", closed);
         let unread = connections.unread_bytes.clone();
         of.register("unread_response_bytes", "Bytes of responses not sent yet", unread);
         let queue_time = connections.queue_time.clone();
@@ -225,14 +225,14 @@ impl Metrics {
         of.register("rounds", "Rounds of the flusher", flush.rounds.clone());
         of.register("items", "Items made durable", flush.items.clone());
         of.register("bytes", "Bytes made durable", flush.bytes.clone());
-        of.register("duration_seconds", "Time of a flusher's round", flush.duration.clone());
+        of.register("duration_seconds", "Duration of a flush round", flush.duration.clone());
         let raft = &self.raft;
         let of = registry.sub_registry_with_prefix("raft");
         of.register("elections_won", "Times a replica became leader", raft.elections_won.clone());
         of.register("groups_fenced", "Groups fenced on this node", raft.groups_fenced.clone());
         of.register(
             "replicas_replaced",
-            "Damaged replicas that others fill again",
+            "Damaged replicas replaced with copies from other nodes",
             raft.replicas_replaced.clone(),
         );
     }
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_names_what_was_counted() {
+    fn metrics_page_shows_the_counts() {
         let metrics = Metrics::new(|key| (key == 1).then_some("Fetch"));
         metrics.api(1).answered(Duration::from_micros(100));
         metrics.api(1).error(ErrorCode::OffsetOutOfRange);

@@ -8,8 +8,8 @@
 //! have a header `traceparent` (W3C Trace Context), as instrumented clients add it, then the span is part of
 //! the trace that it names.
 //!
-//! A broker serves more requests than any collector wants, so only 50 a second are taken, and as
-//! many batches are searched for a header.
+//! A broker serves more requests than a collector can take, so only 50 per second are sampled, and as many
+//! batches are searched for a header.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -56,7 +56,7 @@ const METRICS_EVERY_MIN: Duration = Duration::from_secs(1);
 /// The header with a trace context.
 const TRACE_PARENT: &[u8] = b"traceparent";
 
-/// See the module.
+/// Exports traces and metrics to an OpenTelemetry collector; does nothing without an endpoint.
 #[derive(Clone, Debug, Default)]
 pub struct Otlp(Option<Arc<Spans>>);
 
@@ -101,7 +101,7 @@ impl Otlp {
             let _ = ended.send(());
         };
         if let Err(error) = thread.spawn(run) {
-            tracing::error!(%error, "no thread for OpenTelemetry: nothing is sent");
+            tracing::error!(%error, "cannot start the OpenTelemetry thread; export is disabled");
             return Self::default();
         }
         let (requests, searches) = (PerSecond::default(), PerSecond::default());
@@ -115,7 +115,7 @@ impl Otlp {
         let Some(spans) = &self.0 else { return };
         drop(spans.queue.lock().take());
         if spans.has_ended.lock().recv_timeout(END_WITHIN).is_err() {
-            tracing::warn!("the last traces and metrics are not sent: the collector is too slow");
+            tracing::warn!("cannot export the final traces and metrics: the collector timed out");
         }
     }
 
@@ -171,7 +171,8 @@ fn endpoint() -> Option<String> {
     if !is_url || endpoint.parse::<Uri>().is_err() {
         // It may have a password.
         tracing::error!(
-            "OTEL_EXPORTER_OTLP_ENDPOINT is no URL like http://127.0.0.1:4318: nothing is sent"
+            "OTEL_EXPORTER_OTLP_ENDPOINT must be a URL like http://127.0.0.1:4318; export is \
+             disabled"
         );
         return None;
     }
@@ -182,7 +183,7 @@ fn endpoint() -> Option<String> {
 fn metrics_every() -> Duration {
     let Ok(interval) = env::var("OTEL_METRIC_EXPORT_INTERVAL") else { return METRICS_EVERY };
     let Ok(ms) = interval.parse() else {
-        tracing::error!(%interval, "OTEL_METRIC_EXPORT_INTERVAL is no number of milliseconds");
+        tracing::error!(%interval, "OTEL_METRIC_EXPORT_INTERVAL must be a number of milliseconds");
         return METRICS_EVERY;
     };
     Duration::from_millis(ms).max(METRICS_EVERY_MIN)
@@ -222,7 +223,7 @@ fn parse(context: &[u8]) -> Option<([u8; 16], [u8; 8])> {
     (is_recorded && trace > 0 && span > 0).then(|| (trace.to_be_bytes(), span.to_be_bytes()))
 }
 
-/// Counts what was taken in the current second.
+/// Counts the samples of the current second.
 #[derive(Debug, Default)]
 struct PerSecond(AtomicU64);
 
@@ -248,7 +249,7 @@ fn text(key: &str, value: &str) -> KeyValue {
     KeyValue { key: key.to_owned(), value, ..KeyValue::default() }
 }
 
-/// Sends what has gathered.
+/// Exports the collected data.
 struct Exporter {
     metrics: Arc<Metrics>,
     clock: Arc<Clock>,
@@ -257,7 +258,7 @@ struct Exporter {
     headers: Vec<(String, String)>,
     resource: Resource,
     metrics_every: Duration,
-    /// What did not arrive the last time.
+    /// The kinds of data whose last export failed.
     failed: BTreeSet<&'static str>,
 }
 
@@ -321,10 +322,10 @@ impl Exporter {
         let request = request.content_type("application/x-protobuf");
         match request.send(message.encode_to_vec()) {
             Err(error) if self.failed.insert(what) => {
-                tracing::warn!(%error, "{what} do not reach the collector of OpenTelemetry");
+                tracing::warn!(%error, "cannot export {what} to the OpenTelemetry collector");
             }
             Ok(_) if self.failed.remove(what) => {
-                tracing::info!("{what} reach the collector of OpenTelemetry again");
+                tracing::info!("exporting {what} to the OpenTelemetry collector again");
             }
             _ => {}
         }
@@ -365,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn only_so_many_are_taken_in_a_second() {
+    fn spans_per_second_are_limited() {
         let budget = PerSecond::default();
         let taken = |ms| (0..100).filter(|_| budget.takes(7, Timestamp(ms))).count();
         assert_eq!([5_000, 5_999, 6_000].map(taken), [7, 0, 7]);

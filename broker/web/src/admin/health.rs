@@ -89,7 +89,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         add(ProblemKind::DiskFailed, line);
     }
     problems.extend(lost_producers(node));
-    if let Some(line) = node.partitions.crowded() {
+    if let Some(line) = node.partitions.limit_warning() {
         problems.push(HealthProblem { kind: ProblemKind::NearPartitionLimit, line });
     }
     problems

@@ -3,7 +3,7 @@
 
 use vltava_findings::stats::{ClientStats, RefusedWrites, WrongTimestamps};
 use vltava_node::Node;
-use vltava_node::telemetry::metrics::clients::{ClientCounts, ClientNature, RefusedRecords};
+use vltava_node::telemetry::metrics::clients::{ClientCounts, ClientProfile, RefusedRecords};
 use vltava_protocol::ids::Timestamp;
 
 use super::formats::Formats;
@@ -32,10 +32,10 @@ pub(super) fn stats(node: &Node, window: &Window, formats: &mut Formats) -> Vec<
     let known = node.metrics.clients.known().into_iter();
     let connected = known.filter(|(id, count, _)| is_there(id, *count));
     let connected: Vec<_> =
-        connected.map(|(id, count, traffic)| (id, count, traffic.nature())).collect();
-    formats.update(node, connected.iter().map(|(id, _, nature)| (&**id, nature)));
-    let stats = |(client_id, connections, nature): (String, usize, ClientNature)| {
-        let recent = nature.writes.iter().filter(|it| now.0 - it.last.0 < WRITES_MS);
+        connected.map(|(id, count, traffic)| (id, count, traffic.profile())).collect();
+    formats.update(node, connected.iter().map(|(id, _, profile)| (&**id, profile)));
+    let stats = |(client_id, connections, profile): (String, usize, ClientProfile)| {
+        let recent = profile.writes.iter().filter(|it| now.0 - it.last.0 < WRITES_MS);
         ClientStats {
             bytes_in_per_s: window.per_s(grown(&client_id, |it| it.bytes_in)),
             bytes_out_per_s: window.per_s(grown(&client_id, |it| it.bytes_out)),
@@ -47,15 +47,15 @@ pub(super) fn stats(node: &Node, window: &Window, formats: &mut Formats) -> Vec<
             },
             connections: connections as u64,
             writes: recent.map(|it| it.topic.to_string()).collect(),
-            non_json: formats.non_json(&client_id, &nature, now),
-            wrong_timestamps: wrong_timestamps(&nature, now),
-            refused: nature.refused.filter(|it| now.0 - it.last.0 < REFUSED_MS).map(|it| {
+            non_json: formats.non_json(&client_id, &profile, now),
+            wrong_timestamps: wrong_timestamps(&profile, now),
+            refused: profile.refused.filter(|it| now.0 - it.last.0 < REFUSED_MS).map(|it| {
                 let RefusedRecords { topic, code, batches, ahead_ms, .. } = it;
                 RefusedWrites { topic, code: code.code(), batches, ahead_ms }
             }),
-            software: nature.software,
-            address: nature.address,
-            user: nature.user,
+            software: profile.software,
+            address: profile.address,
+            user: profile.user,
             client_id,
         }
     };
@@ -68,8 +68,8 @@ pub(super) fn stats(node: &Node, window: &Window, formats: &mut Formats) -> Vec<
     clients
 }
 
-fn wrong_timestamps(nature: &ClientNature, now: Timestamp) -> Option<WrongTimestamps> {
-    let recent = nature.writes.iter().filter(|it| now.0 - it.last.0 < REFUSED_MS);
+fn wrong_timestamps(profile: &ClientProfile, now: Timestamp) -> Option<WrongTimestamps> {
+    let recent = profile.writes.iter().filter(|it| now.0 - it.last.0 < REFUSED_MS);
     let wrong = recent.filter_map(|it| {
         let (age_ms, are_seconds) = (it.steady_age_ms()?, it.are_seconds);
         let is_wrong = are_seconds || age_ms.abs() > CLOCK_ERROR_MS;

@@ -10,7 +10,7 @@ use vltava_coordinator::replay::payload;
 use vltava_findings::stats::{NonJsonRecords, RecordPosition, rounded};
 use vltava_node::Node;
 use vltava_node::partition::Partition;
-use vltava_node::telemetry::metrics::clients::ClientNature;
+use vltava_node::telemetry::metrics::clients::ClientProfile;
 use vltava_node::telemetry::metrics::written::WrittenTopic;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
 use vltava_protocol::record::batch::split_batches;
@@ -108,12 +108,12 @@ impl Formats {
     pub(super) fn update<'a>(
         &mut self,
         node: &Node,
-        clients: impl Iterator<Item = (&'a str, &'a ClientNature)>,
+        clients: impl Iterator<Item = (&'a str, &'a ClientProfile)>,
     ) {
         let mut before = std::mem::take(self);
         let mut left = BATCHES_MAX;
-        for (client, nature) in clients {
-            for written in &nature.writes {
+        for (client, profile) in clients {
+            for written in &profile.writes {
                 let key = (client.to_owned(), written.topic.clone());
                 let mut format = before.clients.remove(&key).unwrap_or_default();
                 let new = written.records.saturating_sub(format.records);
@@ -135,10 +135,10 @@ impl Formats {
     pub(super) fn non_json(
         &self,
         client: &str,
-        nature: &ClientNature,
+        profile: &ClientProfile,
         now: Timestamp,
     ) -> Option<NonJsonRecords> {
-        nature.writes.iter().find_map(|written| {
+        profile.writes.iter().find_map(|written| {
             let topic = &written.topic;
             let format = self.clients.get(&(client.to_owned(), topic.clone()))?;
             let non_json = format.non_json.as_ref()?;

@@ -139,7 +139,8 @@ pub(crate) fn taken_id() -> Tested {
         .arg(data.path())
         .stdin(Stdio::null());
     let refused = process::run(&mut another, b"", TIMEOUT)?;
-    let expected = format!("node 2 is there, at {}: choose another id", cluster.peer_address(2));
+    let expected =
+        format!("node 2 is already running at {}: choose another id", cluster.peer_address(2));
     assert!(!refused.status.success() && refused.stderr.contains(&expected), "{refused:?}");
 
     // It is not accepted while the real node 2 restarts, either.
@@ -150,7 +151,7 @@ pub(crate) fn taken_id() -> Tested {
     let mut another = another.stderr(errors).spawn()?;
     let said = cluster.await_that(|_| {
         let said = std::fs::read_to_string(&log)?;
-        Ok(said.contains("keeps its id").then_some(said))
+        Ok(said.contains("its id stays reserved").then_some(said))
     });
     let back = cluster.node(2).restart();
     let ended = another.wait()?;
@@ -206,6 +207,6 @@ pub(crate) fn wrong_clock() -> Tested {
     cluster.await_that(|_| Ok((start(&small, small_by_it)? > 0).then_some(())))?;
     assert_eq!(start(&kept, by_it)?, 0, "deleted by a wrong clock");
     let status = command(&["cluster", "status"])?.stdout;
-    assert!(status.contains("on node 1: nothing is deleted there"), "{status}");
+    assert!(status.contains("on node 1: time-based deletion is suspended"), "{status}");
     Ok(())
 }

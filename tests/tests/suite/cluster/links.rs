@@ -32,7 +32,7 @@ pub(crate) fn closed_under_load() -> Tested {
     let scratch = paths::fresh("secret")?;
     let file = write_secret(&scratch.path().join("cluster.secret"))?;
     let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
-    let named = "Without TLS to other nodes: node ";
+    let named = "Without TLS to other nodes: ";
     assert!(!status(&mut busy.cluster)?.contains(named));
     for optional in ["true", "false"] {
         for node in 1..=NODES {
@@ -44,7 +44,7 @@ pub(crate) fn closed_under_load() -> Tested {
             busy.await_in_sync()?;
             if optional == "true" && node == 1 {
                 let status = status(&mut busy.cluster)?;
-                assert!(status.contains(&format!("{named}2, 3.")), "{status}");
+                assert!(status.contains(&format!("{named}nodes 2, 3.")), "{status}");
                 let health = busy.cluster.get_admin(1, "/health")?;
                 assert!(health.contains("links without TLS: node 2, 3"), "{health}");
             }
@@ -94,7 +94,7 @@ pub(crate) fn another_key() -> Tested {
         .stderr(Stdio::null())
         .spawn()?;
     let refused = busy.cluster.await_that(|cluster| {
-        let reason = "this node 3 does not have the key of its data directory";
+        let reason = "node 3 does not have the key of its data directory";
         Ok(cluster.stderr_tails().contains(reason).then_some(()))
     });
     impostor.kill()?;

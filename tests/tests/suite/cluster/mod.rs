@@ -159,7 +159,7 @@ fn upgrade() -> Tested {
     busy.cluster.await_that(is_at(new))?;
     newest(busy.cluster.node(3), old)?;
     let health = busy.cluster.get_admin(3, "/health")?;
-    let reason = format!("it needs version {new} of the cluster; this build knows {old}");
+    let reason = format!("requires cluster version {new}; this build supports up to {old}");
     assert!(health.contains(&reason), "{health}");
     busy.await_progress()?;
     newest(busy.cluster.node(3), new)?;
@@ -274,7 +274,7 @@ fn refuses(mut busy: LoadedCluster, copy: &Path) -> Tested {
     for _ in 0..4 {
         let refused = busy.cluster.node(3).restart().expect_err("it was started from an old copy");
         let reason = refused.message().unwrap_or_default();
-        assert!(reason.contains("an old copy of its data"), "{reason}");
+        assert!(reason.contains("an outdated copy of its data"), "{reason}");
     }
     busy.await_progress()?;
     busy.cluster.node(3).wipe()?;

@@ -33,7 +33,7 @@ pub(crate) fn few_descriptors() -> Tested {
         }
         assert_eq!(health(&broker)?, "");
         let told = super::get_admin(&broker, "/health")?;
-        assert!(told.contains("there is room for 80"), "{told}");
+        assert!(told.contains("of at most 80 partitions"), "{told}");
         if round == 0 {
             broker.kill9()?;
         } else {

@@ -29,7 +29,7 @@ pub(crate) fn under_load() -> Tested {
         assert!(Instant::now() < end, "no new certificate: {}", broker.stderr_tail());
         writeln!(lines, "{written}")?;
         written += 1;
-        let seen = broker.stderr_tail().matches("new connections use a new certificate").count();
+        let seen = broker.stderr_tail().matches("reloaded the certificate").count();
         if written == 1 || seen > changes {
             changes = seen;
             Setup::prepare(

@@ -79,7 +79,7 @@ pub(super) struct PartitionRead {
     pub(super) diverging: Option<(LeaderEpoch, Offset)>,
     /// A replica in sync that is closer to the client (KIP-392).
     pub(super) preferred_read_replica: Option<NodeId>,
-    /// The offset is beyond the end of this follower's log, so only the leader can tell whether it exists.
+    /// The offset is beyond the end of this follower's log, so only the leader can decide whether it exists.
     pub(super) is_behind: bool,
     /// The aborted transactions among the records, for a consumer that skips them.
     pub(super) aborted: Option<Vec<AbortedTransaction>>,
@@ -107,7 +107,7 @@ impl PartitionRead {
 
     /// Whether the response must be sent at once: because of an error, a diverging epoch, or a preferred
     /// replica.
-    pub(super) fn is_told(&self) -> bool {
+    pub(super) fn is_urgent(&self) -> bool {
         self.code != ErrorCode::None
             || self.diverging.is_some()
             || self.preferred_read_replica.is_some()
@@ -116,7 +116,7 @@ impl PartitionRead {
     /// Whether all data can be read without waiting for a disk: it was written recently or is in the page
     /// cache. Pages that are evicted between this check and the write to the socket delay that write, like a
     /// slow client.
-    pub(super) fn is_at_hand(&self) -> bool {
+    pub(super) fn is_in_memory(&self) -> bool {
         self.slices.iter().all(|slice| slice.is_recent() || slice.is_cached())
     }
 
@@ -265,7 +265,7 @@ fn divergence(
 /// The client refreshes its metadata and retries. By then there may be another leader, or the log start may
 /// have moved past a segment that was deleted during the read.
 fn storage_failed(error: &ReadError) -> ErrorCode {
-    warn!(%error, "a partition cannot be read");
+    warn!(%error, "cannot read partition");
     ErrorCode::KafkaStorageError
 }
 
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn isolation_levels() {
+    fn isolation_level_limits_the_read() {
         assert_eq!(Isolation::from_wire(0), Isolation::ReadUncommitted);
         assert_eq!(Isolation::from_wire(1), Isolation::ReadCommitted);
         assert_eq!(Isolation::from_wire(9), Isolation::ReadUncommitted);

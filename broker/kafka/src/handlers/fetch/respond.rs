@@ -15,7 +15,7 @@ use super::read::PartitionRead;
 use super::{FetchContext, Partition, PartitionKey, TOPIC_IDS_FROM, TopicKey, topic_key};
 use crate::connection::{Part, Reply};
 use crate::context::RequestContext;
-use crate::sessions::fetch::{MustTell, Outcome};
+use crate::sessions::fetch::{MustReport, Outcome};
 
 /// First version with `KAFKA_STORAGE_ERROR`. Older clients get an error that makes them look for another
 /// leader (`KafkaApis.maybeDownConvertStorageError`).
@@ -40,9 +40,9 @@ pub(super) fn reply(
         Err(code) => return refuse(cx, code),
     };
     let mut response = FetchResponse { session_id: answer.session_id, ..FetchResponse::default() };
-    let partitions = keys.into_iter().zip(reads).zip(runs).zip(targets).zip(answer.told);
-    for ((((key, read), records), target), told) in partitions {
-        if !told {
+    let partitions = keys.into_iter().zip(reads).zip(runs).zip(targets).zip(answer.reported);
+    for ((((key, read), records), target), is_reported) in partitions {
+        if !is_reported {
             continue;
         }
         cx.count(read.code);
@@ -112,20 +112,20 @@ fn skipped(transaction: &read_view::AbortedTransaction) -> AbortedTransaction {
 }
 
 fn outcome(read: &PartitionRead) -> Outcome {
-    let must_tell = if read.code != ErrorCode::None {
-        MustTell::Error
+    let must_report = if read.code != ErrorCode::None {
+        MustReport::Error
     } else if read.diverging.is_some() {
-        MustTell::Diverging
+        MustReport::Diverging
     } else if read.preferred_read_replica.is_some() {
-        MustTell::Nearer
+        MustReport::PreferredReplica
     } else {
-        MustTell::No
+        MustReport::No
     };
     Outcome {
         record_bytes: read.bytes,
         high_watermark: read.high_watermark,
         log_start_offset: read.log_start_offset,
-        must_tell,
+        must_report,
     }
 }
 
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_clients_take_a_failed_disk_for_a_move() {
+    fn old_clients_get_not_leader_for_a_failed_disk() {
         let storage = ErrorCode::KafkaStorageError;
         assert_eq!(for_version(storage, 5), ErrorCode::NotLeaderOrFollower);
         assert_eq!(for_version(storage, 6), storage);
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbors_of_one_topic_share_it() {
+    fn adjacent_partitions_share_one_topic_entry() {
         let key = |id| TopicKey::Id(TopicId(uuid::Uuid::from_u128(id)));
         let mut topics = Vec::new();
         for (topic, index) in [(1, 0), (1, 1), (2, 0), (1, 2)] {

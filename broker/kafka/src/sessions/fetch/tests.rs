@@ -29,7 +29,7 @@ fn quiet(high_watermark: i64) -> Outcome {
         record_bytes: 0,
         high_watermark: Offset(high_watermark),
         log_start_offset: Offset(0),
-        must_tell: MustTell::No,
+        must_report: MustReport::No,
     }
 }
 
@@ -42,7 +42,7 @@ fn failed() -> Outcome {
         record_bytes: 0,
         high_watermark: Offset::NONE,
         log_start_offset: Offset::NONE,
-        must_tell: MustTell::Error,
+        must_report: MustReport::Error,
     }
 }
 
@@ -65,7 +65,7 @@ fn sessionless_requests_leave_nothing_behind() {
     let context = sessions.open(NOW, &OWNER, (0, -1), true, fetches(0..2), &[]).unwrap();
     assert_eq!(context.partitions().len(), 2);
     let answer = context.answer(&sessions, NOW, &[quiet(1), quiet(1)]).unwrap();
-    assert_eq!(answer, FetchAnswer { session_id: 0, told: vec![true, true] });
+    assert_eq!(answer, FetchAnswer { session_id: 0, reported: vec![true, true] });
     assert!(sessions.is_empty());
 }
 
@@ -74,22 +74,25 @@ fn an_incremental_response_names_only_what_is_new() {
     let sessions = FetchSessions::new(10, 1);
     let id = create(&sessions, NOW, 3);
     assert!(id > 0);
-    assert_eq!(round(&sessions, id, 1, &[quiet(10); 3]).told, [false, false, false]);
-    // A moved watermark, a moved log start, a diverging epoch: each is told once.
+    assert_eq!(round(&sessions, id, 1, &[quiet(10); 3]).reported, [false, false, false]);
+    // A moved watermark, a moved log start, a diverging epoch: each is reported once.
     let start = Outcome { log_start_offset: Offset(4), ..quiet(10) };
-    let diverging = Outcome { must_tell: MustTell::Diverging, ..quiet(10) };
-    assert_eq!(round(&sessions, id, 2, &[quiet(11), start, diverging]).told, [true, true, true]);
-    assert_eq!(round(&sessions, id, 3, &[quiet(11), start, quiet(10)]).told, [false; 3]);
+    let diverging = Outcome { must_report: MustReport::Diverging, ..quiet(10) };
+    assert_eq!(
+        round(&sessions, id, 2, &[quiet(11), start, diverging]).reported,
+        [true, true, true]
+    );
+    assert_eq!(round(&sessions, id, 3, &[quiet(11), start, quiet(10)]).reported, [false; 3]);
 }
 
 #[test]
-fn an_error_is_told_every_time_and_so_is_its_end() {
+fn error_is_reported_until_and_when_it_clears() {
     let sessions = FetchSessions::new(10, 1);
     let id = create(&sessions, NOW, 1);
-    assert_eq!(round(&sessions, id, 1, &[failed()]).told, [true]);
-    assert_eq!(round(&sessions, id, 2, &[failed()]).told, [true]);
-    assert_eq!(round(&sessions, id, 3, &[quiet(10)]).told, [true]);
-    assert_eq!(round(&sessions, id, 4, &[quiet(10)]).told, [false]);
+    assert_eq!(round(&sessions, id, 1, &[failed()]).reported, [true]);
+    assert_eq!(round(&sessions, id, 2, &[failed()]).reported, [true]);
+    assert_eq!(round(&sessions, id, 3, &[quiet(10)]).reported, [true]);
+    assert_eq!(round(&sessions, id, 4, &[quiet(10)]).reported, [false]);
 }
 
 #[test]
@@ -110,8 +113,8 @@ fn requests_add_update_and_forget_partitions() {
     let context =
         sessions.open(NOW, &OWNER, (id, 1), true, named, &[key(7, 1), key(8, 8)]).unwrap();
     assert_eq!(context.partitions(), [fetch(0, 55), fetch(9, 1)]);
-    let told = context.answer(&sessions, NOW, &[quiet(10), quiet(0)]).unwrap().told;
-    assert_eq!(told, [false, true], "a partition new to the session is told at once");
+    let reported = context.answer(&sessions, NOW, &[quiet(10), quiet(0)]).unwrap().reported;
+    assert_eq!(reported, [false, true], "a partition new to the session is told at once");
 }
 
 #[test]
@@ -167,12 +170,12 @@ fn a_full_cache_answers_without_a_session() {
 }
 
 #[test]
-fn a_stale_session_gives_way_and_an_old_small_one_to_a_larger() {
+fn stale_and_old_small_sessions_are_evicted() {
     let sessions = FetchSessions::new(2, 1);
     let small = create(&sessions, NOW, 1);
     let large = create(&sessions, NOW, 9);
     let later = Timestamp(NOW.0 + EVICTION_MS + 1);
-    // Both stay in use, so neither is stale; only the small one gives way, and to a larger one.
+    // Both stay in use, so neither is stale; only the small one is evicted, and only for a larger one.
     for id in [small, large] {
         sessions.open(later, &OWNER, (id, 1), true, vec![], &[]).unwrap();
     }
@@ -180,13 +183,13 @@ fn a_stale_session_gives_way_and_an_old_small_one_to_a_larger() {
     let refusal = sessions.open(later, &OWNER, (small, 2), true, vec![], &[]).unwrap_err();
     assert_eq!(refusal, ErrorCode::FetchSessionIdNotFound);
     assert_eq!(create(&sessions, later, 2), 0, "the newcomer is not old, the large one is larger");
-    // Much later all are stale: anyone may come in.
+    // Much later all are stale, so any new session is admitted.
     assert!(create(&sessions, Timestamp(later.0 + EVICTION_MS + 1), 1) > 0);
     assert_eq!(sessions.len(), 2);
 }
 
 #[test]
-fn a_partition_named_twice_counts_once_with_the_last_word() {
+fn duplicate_partition_uses_its_last_entry() {
     let sessions = FetchSessions::new(2, 1);
     let named = vec![fetch(0, 1), fetch(1, 2), fetch(0, 3)];
     let context = sessions.open(NOW, &OWNER, (0, -1), true, named, &[]).unwrap();
@@ -219,7 +222,7 @@ fn the_partitions_of_all_sessions_together_are_bounded() {
 }
 
 #[test]
-fn a_name_that_no_topic_can_have_is_not_remembered() {
+fn invalid_topic_name_is_not_cached() {
     let sessions = FetchSessions::new(10, 1);
     let topic = TopicKey::Name(TopicName::new(&"x".repeat(TOPIC_NAME_BYTES_MAX + 1)));
     let long = PartitionFetch { key: PartitionKey { topic, ..key(1, 0) }, ..fetch(0, 0) };

@@ -138,10 +138,10 @@ impl Scene {
                 factor = factor.max(self.offsets_factor);
             }
             let is_left = nodes.iter().all(|node| !self.drained.contains(node));
-            let is_well = self.away.is_empty() && self.full.is_empty() && stay > 0;
+            let is_healthy = self.away.is_empty() && self.full.is_empty() && stay > 0;
             let seen = format!("{topic} of {factor}: {nodes:?}, {balance:?}");
-            assert!(is_left || !is_well, "a drained node keeps {seen}");
-            assert!(nodes.len() >= factor.min(stay) || !is_well, "too few: {seen}");
+            assert!(is_left || !is_healthy, "a drained node keeps {seen}");
+            assert!(nodes.len() >= factor.min(stay) || !is_healthy, "too few: {seen}");
         }
     }
 
@@ -170,7 +170,7 @@ fn a_new_node_gets_its_share() {
 }
 
 #[test]
-fn what_a_drained_node_had_comes_back_to_it() {
+fn undrained_node_gets_its_share_back() {
     let mut scene = Scene::new(3, 0);
     scene.create("t", 6, 3);
     scene.create(OFFSETS_TOPIC, 50, 3);
@@ -203,7 +203,7 @@ fn a_drain_keeps_replicas_on_different_racks() {
 }
 
 #[test]
-fn a_node_that_is_away_is_waited_for() {
+fn balancing_waits_for_an_unreachable_node() {
     let mut scene = Scene::new(4, 0);
     scene.create("t", 12, 3);
     scene.away.insert(NodeId(4));
@@ -216,7 +216,7 @@ fn a_node_that_is_away_is_waited_for() {
 }
 
 #[test]
-fn what_a_client_asks_for_is_kept() {
+fn manual_assignments_are_not_rebalanced() {
     let mut scene = Scene::new(3, 0);
     scene.create("t", 1, 3);
     let fewer = Reassignment {

@@ -92,7 +92,7 @@ fn a_set_is_replaced_whole() {
 }
 
 #[test]
-fn what_changes_nothing_writes_nothing() {
+fn unchanged_config_writes_no_record() {
     let image = image();
     let operations = vec![("retention.ms".to_owned(), set("5"))];
     let change = ConfigChange { target: topic("t"), replaces: false, operations };
@@ -100,7 +100,7 @@ fn what_changes_nothing_writes_nothing() {
 }
 
 #[test]
-fn refusals_are_kafka_s() {
+fn errors_match_kafka() {
     use ConfigOperation::{Append, Subtract};
     use ErrorCode::{
         InvalidConfig, InvalidRequest, InvalidTopicException, UnknownTopicOrPartition,
@@ -138,7 +138,7 @@ fn refusals_are_kafka_s() {
 }
 
 #[test]
-fn what_the_broker_keeps_for_itself_is_synced() {
+fn internal_topics_require_fsync() {
     let mut image = image();
     let record = MetadataRecord::Topic {
         name: "__consumer_offsets".into(),
@@ -156,7 +156,7 @@ fn what_the_broker_keeps_for_itself_is_synced() {
 }
 
 #[test]
-fn a_broker_s_keys_are_kept_known_or_not() {
+fn unknown_broker_keys_are_stored() {
     let mut image = image();
     let changes = [("log.segment.bytes", set("2000000")), ("a.plug.in", set(" as it is "))];
     let all = decide(&mut image, ConfigTarget::Broker(None), false, &changes).unwrap();

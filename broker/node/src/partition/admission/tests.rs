@@ -27,7 +27,7 @@ fn zeros(codec: Codec, length: usize) -> Bytes {
 }
 
 #[test]
-fn a_small_batch_that_inflates_to_much_is_not_judged_inline() {
+fn small_batch_that_inflates_a_lot_is_not_validated_inline() {
     for codec in [Codec::Gzip, Codec::Lz4, Codec::Zstd] {
         let bomb = zeros(codec, 8 << 20);
         assert!(bomb.len() <= INLINE_BYTES_MAX, "{codec:?}: {}", bomb.len());
@@ -45,7 +45,7 @@ fn a_small_batch_that_inflates_to_much_is_not_judged_inline() {
 }
 
 #[test]
-fn what_is_long_or_compressed_slowly_goes_to_the_pool() {
+fn large_or_slowly_compressed_batches_use_the_pool() {
     let long = zeros(Codec::None, INLINE_BYTES_MAX);
     let small = zeros(Codec::None, 100);
     for (records, compression, expected) in [

@@ -1,9 +1,8 @@
-//! The levels of log lines, room by room, changed while the process runs (KIP-412).
+//! Log levels by logger, changeable at run time (KIP-412).
 //!
-//! A logger is a part of the program whose lines are told apart: [`NAMES`], and `root` for all that
-//! has no level of its own. A level is kept by this process alone and gone when it ends, as in Kafka
-//! (`RuntimeLoggerManager`, `LoggingController`). Where another program runs the broker inside
-//! itself and has set up its own log lines, there is nothing here to be changed.
+//! The loggers are [`NAMES`], and `root` for everything without its own level. Levels apply only to this
+//! process and are not persisted, as in Kafka (`RuntimeLoggerManager`, `LoggingController`). They cannot be
+//! changed if a program that embeds the broker has set up its own logging.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -12,10 +11,10 @@ use parking_lot::Mutex;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::{Registry, reload};
 
-/// What all loggers fall back to.
+/// The logger from which all others inherit their level.
 pub const ROOT: &str = "root";
 
-/// The loggers beside the root, sorted. Each stands for what begins with its name.
+/// The other loggers, sorted. Each covers the targets that begin with its name.
 pub const NAMES: &[&str] = &[
     "vltava",
     "vltava::start",
@@ -32,7 +31,7 @@ pub const NAMES: &[&str] = &[
     "vltava_web::admin",
 ];
 
-/// Kafka's names of the levels, and ours. Nothing here is ever fatal alone: that level is silence.
+/// Kafka's level names and their filters. Nothing is logged as `FATAL`, so that level disables logging.
 const LEVELS: [(&str, &str); 6] = [
     ("DEBUG", "debug"),
     ("ERROR", "error"),
@@ -42,7 +41,7 @@ const LEVELS: [(&str, &str); 6] = [
     ("WARN", "warn"),
 ];
 
-/// Why a level was not changed, in Kafka's words.
+/// Why a level was not changed, with Kafka's messages.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LoggerError {
     /// There is no such logger.
@@ -56,23 +55,23 @@ pub enum LoggerError {
     Level {
         /// Whose level.
         logger: String,
-        /// What was given.
+        /// The invalid level.
         level: String,
     },
-    /// The root has nothing to fall back to.
+    /// The root logger has no level to inherit.
     #[error("Removing the log level of the root logger is not allowed")]
     Root,
-    /// Another program writes the log lines.
-    #[error("the log lines belong to the program that runs this broker")]
+    /// The embedding program controls logging.
+    #[error("logging is controlled by the program that embeds this broker")]
     NotOurs,
 }
 
-/// The levels in force.
+/// The effective levels.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Levels {
-    /// What was set, by logger; Kafka's names of the levels.
+    /// The explicit levels by logger, with Kafka's level names.
     set: BTreeMap<String, &'static str>,
-    /// The parts of the start's filter that are more than a level of a logger.
+    /// The directives of the initial filter that are not a plain level of a logger.
     rest: Vec<String>,
 }
 
@@ -83,14 +82,14 @@ struct Loggers {
 
 static LOGGERS: OnceLock<Loggers> = OnceLock::new();
 
-/// Makes the levels of this process's log lines changeable; called once, when they are set up.
+/// Makes the log levels of this process changeable. Called once, when logging is set up.
 pub(super) fn install(given: &str, filter: reload::Handle<Targets, Registry>) {
     let levels = Mutex::new(Levels::of(given));
-    // Whoever came second did not set up any lines.
+    // A second caller has not installed a subscriber.
     let _ = LOGGERS.set(Loggers { levels, filter });
 }
 
-/// All loggers with the level in force, the root first.
+/// All loggers with the effective level, the root first.
 pub fn describe() -> Vec<(&'static str, &'static str)> {
     let Some(loggers) = LOGGERS.get() else { return Vec::new() };
     let levels = loggers.levels.lock();
@@ -98,7 +97,7 @@ pub fn describe() -> Vec<(&'static str, &'static str)> {
     names.map(|name| (name, levels.of_logger(name))).collect()
 }
 
-/// Sets levels, or for `None` forgets them: all or, if one of them is wrong, none.
+/// Sets levels, or resets them for `None`. If one change is invalid, none is applied.
 pub fn alter(changes: &[(String, Option<String>)], validate_only: bool) -> Result<(), LoggerError> {
     let mut wanted = Levels::default();
     let current = LOGGERS.get().map(|loggers| (loggers, loggers.levels.lock()));
@@ -113,7 +112,7 @@ pub fn alter(changes: &[(String, Option<String>)], validate_only: bool) -> Resul
         return Ok(());
     }
     let filter = wanted.filter().parse::<Targets>().expect("its parts have been parsed before");
-    // The handle outlives its layer only where the process ends.
+    // The handle outlives its layer only while the process exits.
     if loggers.filter.reload(filter).is_err() {
         return Err(LoggerError::NotOurs);
     }
@@ -159,7 +158,7 @@ impl Levels {
         Ok(())
     }
 
-    /// The level in force for a logger: its own, or of the longest name that it begins with.
+    /// The effective level of a logger: its own, or that of its longest prefix.
     fn of_logger(&self, logger: &str) -> &'static str {
         let covers = |name: &str| name != ROOT && logger.starts_with(name);
         let own = self.set.iter().filter(|(name, _)| covers(name));
@@ -167,7 +166,7 @@ impl Levels {
         nearest.or_else(|| self.set.get(ROOT).copied()).unwrap_or("ERROR")
     }
 
-    /// The filter of `tracing` that these levels are.
+    /// The `tracing` filter for these levels.
     fn filter(&self) -> String {
         let part = |(logger, level): (&String, &&'static str)| {
             let level =
@@ -205,14 +204,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_more_than_a_level_is_kept() {
+    fn filter_directives_survive_a_level_change() {
         let levels = Levels::of("warn,vltava[{topic}]=trace");
         assert_eq!(levels.rest, ["vltava[{topic}]=trace"]);
         assert_eq!(levels.filter(), "warn,vltava[{topic}]=trace");
     }
 
     #[test]
-    fn nonsense_is_refused_in_kafka_s_words() {
+    fn invalid_changes_get_kafka_messages() {
         let mut levels = Levels::of("info");
         let same = levels.clone();
         for (logger, level, expected) in [
@@ -227,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn without_lines_of_our_own_nothing_is_changed() {
+    fn levels_cannot_change_when_the_host_program_logs() {
         if LOGGERS.get().is_none() {
             let change = [(ROOT.to_owned(), Some("INFO".to_owned()))];
             assert_eq!(alter(&change, false), Err(LoggerError::NotOurs));

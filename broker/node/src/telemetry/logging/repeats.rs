@@ -1,8 +1,8 @@
-//! Says a thing once and then sums it up: a disk that stays full, or a client that keeps on sending
-//! nonsense, must not fill the log.
+//! Rate-limits repeated log lines: a disk that stays full, or a client that keeps sending invalid requests,
+//! must not flood the log.
 //!
-//! What counts is the place in the program that a line comes from. Each may write some warnings and
-//! errors a minute. How many more there were is told before its next line.
+//! The limit is per call site: each may write a few warnings and errors per minute. The number of suppressed
+//! lines is logged before its next line.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -18,7 +18,7 @@ use tracing_subscriber::registry::LookupSpan;
 const LINES_MAX: u64 = 10;
 const WINDOW: Duration = Duration::from_mins(1);
 
-/// Formats events as `inner` does, and leaves out those that repeat.
+/// Formats events as `inner` does, and suppresses repeated ones.
 #[derive(Debug)]
 pub(super) struct Repeats<F> {
     inner: F,
@@ -26,7 +26,7 @@ pub(super) struct Repeats<F> {
     places: Mutex<HashMap<Identifier, Place>>,
 }
 
-/// The lines of one place since `began`.
+/// The lines of one call site since `began`.
 #[derive(Debug)]
 struct Place {
     began: Instant,
@@ -38,17 +38,17 @@ impl<F> Repeats<F> {
         Self { inner, is_json, places: Mutex::default() }
     }
 
-    /// Whether a line of this place is written now, and how many were left out before it.
+    /// Counts a line of this call site. If it may be written, returns how many were suppressed before it.
     fn count(&self, place: Identifier, now: Instant) -> Option<u64> {
         let mut places = self.places.lock();
         let place = places.entry(place).or_insert(Place { began: now, lines: 0 });
-        let left_out = if now - place.began >= WINDOW {
+        let suppressed = if now - place.began >= WINDOW {
             std::mem::replace(place, Place { began: now, lines: 0 }).lines.saturating_sub(LINES_MAX)
         } else {
             0
         };
         place.lines += 1;
-        (place.lines <= LINES_MAX).then_some(left_out)
+        (place.lines <= LINES_MAX).then_some(suppressed)
     }
 }
 
@@ -68,9 +68,12 @@ where
         if *metadata.level() > Level::WARN {
             return self.inner.format_event(context, writer, event);
         }
-        let Some(left_out) = self.count(metadata.callsite(), Instant::now()) else { return Ok(()) };
-        if left_out > 0 {
-            let text = format!("{left_out} more lines like the next one were left out");
+        let Some(suppressed) = self.count(metadata.callsite(), Instant::now()) else {
+            return Ok(());
+        };
+        if suppressed > 0 {
+            let lines = if suppressed == 1 { "line" } else { "lines" };
+            let text = format!("suppressed {suppressed} {lines} like the next one");
             if self.is_json {
                 writeln!(writer, r#"{{"level":"{}","message":"{text}"}}"#, metadata.level())?;
             } else {
@@ -106,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn one_place_does_not_fill_the_log() {
+    fn repeated_lines_of_one_call_site_are_limited() {
         let lines = Lines::default();
         let writer = lines.clone();
         let layer = tracing_subscriber::fmt::layer()
@@ -115,18 +118,18 @@ mod tests {
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
             for at in 0..100 {
                 tracing::warn!(at, "again");
-                tracing::info!("told each time");
+                tracing::info!("logged each time");
             }
             tracing::warn!("another place");
         });
         let text = String::from_utf8(lines.0.lock().clone()).unwrap();
         let count = |what: &str| text.lines().filter(|line| line.contains(what)).count();
-        let counts = (count("again"), count("told each time"), count("another place"));
+        let counts = (count("again"), count("logged each time"), count("another place"));
         assert_eq!(counts, (10, 100, 1), "{text}");
     }
 
     #[test]
-    fn what_was_left_out_is_summed_up() {
+    fn suppressed_lines_are_counted() {
         let repeats = Repeats::new((), false);
         let place =
             tracing::callsite!(name: "place", kind: tracing::metadata::Kind::EVENT, fields:);

@@ -44,10 +44,10 @@ pub struct ClientTraffic {
     /// Identifies the last topic that the client wrote to, and the second. As long as it is the same,
     /// there is nothing to record.
     noted: AtomicU64,
-    nature: Mutex<ClientNature>,
+    profile: Mutex<ClientProfile>,
 }
 
-/// What a client has sent and received so far.
+/// The totals of a client's traffic.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ClientCounts {
     pub connections: u64,
@@ -57,7 +57,7 @@ pub struct ClientCounts {
 
 /// Further information about a client.
 #[derive(Clone, Debug, Default)]
-pub struct ClientNature {
+pub struct ClientProfile {
     /// The user of the latest connection.
     pub user: String,
     /// Name and version of the software that connected last (KIP-511).
@@ -78,7 +78,7 @@ pub struct RefusedRecords {
     pub code: ErrorCode,
     /// The number of batches in a row with this topic and error.
     pub batches: u64,
-    /// When the last one came, by the steady clock.
+    /// When the last one arrived, by the steady clock.
     pub last: Timestamp,
     /// How far the newest timestamp of that one was ahead.
     pub ahead_ms: i64,
@@ -113,11 +113,11 @@ impl ClientTraffic {
         if self.noted.load(Ordering::Relaxed) == note {
             return;
         }
-        let Some(mut nature) = self.nature.try_lock() else { return };
+        let Some(mut profile) = self.profile.try_lock() else { return };
         self.noted.store(note, Ordering::Relaxed);
         // Most clients write to one topic, or to a few alike.
-        let since = records - std::mem::replace(&mut nature.records, records).min(records);
-        let writes = &mut nature.writes;
+        let since = records - std::mem::replace(&mut profile.records, records).min(records);
+        let writes = &mut profile.writes;
         if let Some(known) = writes.iter_mut().find(|known| known.topic == *topic) {
             known.records += since;
             if now.0 - known.last.0 >= EVERY_MS {
@@ -135,7 +135,7 @@ impl ClientTraffic {
 
     /// Records that the client's records were refused.
     pub fn refused(&self, topic: &str, code: ErrorCode, ahead_ms: i64, now: Timestamp) {
-        let refused = &mut self.nature.lock().refused;
+        let refused = &mut self.profile.lock().refused;
         let before = refused.take().filter(|it| it.topic == topic && it.code == code);
         let batches = before.map_or(0, |it| it.batches) + 1;
         let topic = topic.to_owned();
@@ -145,17 +145,17 @@ impl ClientTraffic {
     /// Counts a new connection with this id, and records its user.
     pub fn connected(&self, user: &str) {
         self.connections.fetch_add(1, Ordering::Relaxed);
-        user.clone_into(&mut self.nature.lock().user);
+        user.clone_into(&mut self.profile.lock().user);
     }
 
     /// Records the software and the address of a connection.
     pub fn introduced(&self, software: String, address: String) {
-        let mut nature = self.nature.lock();
-        (nature.software, nature.address) = (software, address);
+        let mut profile = self.profile.lock();
+        (profile.software, profile.address) = (software, address);
     }
 
-    pub fn nature(&self) -> ClientNature {
-        self.nature.lock().clone()
+    pub fn profile(&self) -> ClientProfile {
+        self.profile.lock().clone()
     }
 
     pub fn counts(&self) -> ClientCounts {
@@ -211,7 +211,7 @@ impl ClientMetrics {
         }
         let traffic = Arc::new(ClientTraffic::default());
         known.insert(id, Arc::clone(&traffic));
-        assert!(known.len() <= CLIENTS_MAX, "a newcomer took another's place");
+        assert!(known.len() <= CLIENTS_MAX, "a new client id replaced an older one");
         traffic
     }
 }
@@ -225,7 +225,7 @@ fn label(client_id: &str) -> Box<str> {
 /// The name, the help and the value of a metric.
 type Figure = (&'static str, &'static str, fn(&ClientTraffic) -> &AtomicU64);
 
-const FIGURES: &[Figure] = &[
+const COUNTERS: &[Figure] = &[
     ("client_requests", "Requests of a client id", |client| &client.requests),
     ("client_bytes_in", "Bytes of the requests of a client id", |client| &client.bytes_in),
     ("client_bytes_out", "Bytes of the responses to a client id", |client| &client.bytes_out),
@@ -242,7 +242,7 @@ impl Collector for ClientCollector {
             known.iter().map(|(id, traffic)| (&**id, &**traffic)).collect();
         clients.sort_unstable_by_key(|(id, _)| *id);
         clients.push((OTHER, &self.0.other));
-        for (name, help, value) in FIGURES {
+        for (name, help, value) in COUNTERS {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
             for (client_id, traffic) in &clients {
                 let value = value(traffic).load(Ordering::Relaxed);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_of_one_id_share_its_figures() {
+    fn connections_of_one_client_id_share_counters() {
         let clients = Arc::new(ClientMetrics::default());
         clients.of("a").received(10);
         clients.of("a").received(20);
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn any_number_of_ids_has_a_bounded_number_of_figures_and_none_is_lost() {
+    fn series_are_bounded_and_totals_are_kept() {
         let clients = Arc::new(ClientMetrics::default());
         let held = clients.of("held");
         for at in 0..10 * CLIENTS_MAX {
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn while_all_are_connected_a_newcomer_is_one_of_the_others() {
+    fn new_id_counts_as_other_when_the_table_is_full() {
         let clients = ClientMetrics::default();
         let held: Vec<_> = (0..CLIENTS_MAX).map(|at| clients.of(&at.to_string())).collect();
         clients.of("new").received(1);
@@ -328,7 +328,7 @@ mod tests {
             traffic.wrote(batch, Timestamp(second * 1_000));
         };
         let known = || {
-            let writes = traffic.nature().writes.into_iter();
+            let writes = traffic.profile().writes.into_iter();
             writes.map(|it| (it.topic.to_string(), it.places.len())).collect::<Vec<_>>()
         };
         for second in [1, 1, 5] {

@@ -17,13 +17,13 @@ use prost::Message;
 use uuid::Uuid;
 use vltava_protocol::ids::Timestamp;
 
-/// The most clients whose metrics are kept; the one that was silent the longest makes room.
+/// The maximum number of clients whose metrics are kept; the one that was silent longest is evicted.
 const CLIENTS_MAX: usize = 100;
 /// The most values of a client, and labels of a value.
 const VALUES_MAX: usize = 300;
 const LABELS_MAX: usize = 8;
 const NAME_CHARS_MAX: usize = 100;
-/// What all names of Apache Kafka's client begin with.
+/// The prefix of all metric names of Apache Kafka's client.
 const KAFKA: &str = "org.apache.kafka.";
 /// `AggregationTemporality`: each value counts since the one before.
 const DELTA: i32 = 1;
@@ -33,7 +33,7 @@ type Labels = Vec<(String, String)>;
 /// A name, and labels.
 type Series = (String, Labels);
 
-/// See the module.
+/// The latest metrics that each client has pushed (KIP-714).
 #[derive(Debug, Default)]
 pub struct ClientTelemetry(Mutex<BTreeMap<Uuid, Pushed>>);
 
@@ -118,7 +118,7 @@ pub struct Sender<'a> {
 }
 
 impl ClientTelemetry {
-    /// Takes what a client has pushed. Errors: it is no `MetricsData`.
+    /// Stores the metrics that a client has pushed. Fails if they are not valid `MetricsData`.
     pub fn push(
         &self,
         sender: Sender<'_>,
@@ -162,7 +162,7 @@ impl ClientTelemetry {
         self.0.lock().get(&instance).map(|pushed| pushed.last)
     }
 
-    /// Forgets a client that ends.
+    /// Removes a client that terminates.
     pub fn forget(&self, instance: Uuid) {
         self.0.lock().remove(&instance);
     }
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_pushes_is_scraped_until_it_is_silent() {
+    fn pushed_metrics_are_exposed_until_they_expire() {
         let telemetry = Arc::new(ClientTelemetry::default());
         let push = |instance: u128, data: &[u8], now: i64| {
             let instance = Uuid::from_u128(instance);

@@ -1,17 +1,17 @@
-//! What the console wants to know about the records that a client writes to a topic: where some of them are,
-//! and how old they were when they came. At most one batch a second is noted.
+//! Samples of the records that a client writes to a topic, for the console: their positions, and their ages
+//! on arrival. At most one batch per second is sampled.
 
 use std::collections::VecDeque;
 
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName, TopicPartition};
 
-/// The least time between two noted batches.
+/// The minimum time between two samples.
 pub(super) const EVERY_MS: i64 = 1_000;
 /// Places that are kept.
 const PLACES_MAX: usize = 8;
-/// Batches wait in a producer for as long as this, some longer than others.
+/// The tolerated variation of the time that batches wait in a producer.
 const STEADY_MS: i64 = 5_000;
-/// An age that stays the same for so many batches is no accident.
+/// An age that stays constant for this many batches is not a coincidence.
 const STEADY_TIMES: u32 = 30;
 /// A smaller timestamp is in seconds: in milliseconds, it would be from the first years of Unix.
 const SECONDS_MAX: i64 = 100_000_000_000;
@@ -27,7 +27,7 @@ pub struct WrittenBatch<'a> {
     pub now: Timestamp,
 }
 
-/// See the module. Times are those of the steady clock.
+/// Samples of the batches that one client writes to one topic. Times are those of the steady clock.
 #[derive(Clone, Debug)]
 pub struct WrittenTopic {
     pub topic: TopicName,
@@ -79,7 +79,7 @@ impl WrittenTopic {
         self.are_seconds = are_seconds;
     }
 
-    /// How old each record was when it came, if that stays the same; negative if they came from the future.
+    /// The age of the records on arrival, if it is constant; negative for timestamps in the future.
     pub fn steady_age_ms(&self) -> Option<i64> {
         let SteadyAge { least_ms, most_ms, times } = self.age;
         (times >= STEADY_TIMES).then_some(i64::midpoint(least_ms, most_ms))
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_clock_is_wrong_by_the_same_all_the_time() {
+    fn wrong_clock_is_detected_by_its_constant_offset() {
         const HOUR: i64 = 3_600_000;
         assert_eq!(steady((0..100).map(|at| HOUR + at % 7 * 100)), Some(HOUR + 300));
         assert_eq!(steady((0..100).map(|at| at % 7 * 100 - HOUR)), Some(300 - HOUR));

@@ -1,0 +1,202 @@
+//! Changes to the cluster's metadata. Each checks the caller's right, and then calls the controller.
+
+use std::ops::Range;
+
+use vltava_client::security::random;
+use vltava_metadata::config::resource::ResourceKind;
+use vltava_metadata::decide::configs::{ConfigChange, ConfigTarget};
+use vltava_metadata::decide::security::{AclFilter, CredentialChanges};
+use vltava_metadata::decide::{
+    ControlError, CreatedTopic, MorePartitions, NewTopic, Reassignment, TopicRef,
+};
+use vltava_metadata::security::acl::AclBinding;
+use vltava_metadata::security::credentials::Secret;
+use vltava_metadata::security::{Operation, Resource, TopicKey};
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{NodeId, Offset, TopicId, TopicName};
+
+use super::Access;
+use crate::controller::unclean::PartitionKey;
+
+impl Access {
+    /// Creates topics, each on its own. With `validate_only`, returns the same
+    /// results without creating anything.
+    pub async fn create_topics(
+        self,
+        topics: Vec<NewTopic>,
+        validate_only: bool,
+    ) -> Vec<Result<CreatedTopic, ControlError>> {
+        let may = |topic: &NewTopic| self.check_creation(&topic.name);
+        let create = |topics| self.controller().create_topics(topics, validate_only);
+        change_each(topics, may, create).await
+    }
+
+    /// Creates topics automatically. It is not an error if a topic already exists.
+    pub async fn auto_create_topics(&self, names: Vec<String>) -> Vec<Result<(), ControlError>> {
+        change_each(
+            names,
+            |name| self.check_creation(name),
+            async |names: Vec<String>| self.controller().auto_create(&names).await,
+        )
+        .await
+    }
+
+    /// Checks the right to create this topic, or any topic of the cluster.
+    fn check_creation(&self, topic: &str) -> Result<(), ErrorCode> {
+        if self.metadata().may(Operation::Create, Resource::Cluster) {
+            return Ok(());
+        }
+        self.check(Operation::Create, Resource::Topic(TopicKey::Name(topic)))
+    }
+
+    /// Creates `__consumer_offsets` or `__transaction_state`, if it does not exist.
+    pub async fn ensure_coordinators_topic(&self, name: &str) -> Result<(), ControlError> {
+        if self.node.follower.image().topic(name).is_some() {
+            return Ok(());
+        }
+        let created = self.controller().auto_create(&[name.to_owned()]).await;
+        created.into_iter().collect()
+    }
+
+    pub async fn delete_topics(
+        self,
+        topics: Vec<TopicRef>,
+    ) -> Vec<Result<(TopicName, TopicId), ControlError>> {
+        let may = |topic: &TopicRef| {
+            let key = match topic {
+                TopicRef::Name(name) => TopicKey::Name(name),
+                TopicRef::Id(id) => TopicKey::Id(*id),
+            };
+            self.check(Operation::Delete, Resource::Topic(key))
+        };
+        change_each(topics, may, |topics| self.controller().delete_topics(topics)).await
+    }
+
+    /// Adds partitions to topics, each on its own.
+    pub async fn create_partitions(
+        self,
+        topics: Vec<MorePartitions>,
+        validate_only: bool,
+    ) -> Vec<Result<(), ControlError>> {
+        let may = |topic: &MorePartitions| {
+            self.check(Operation::Alter, Resource::Topic(TopicKey::Name(&topic.topic)))
+        };
+        let create = |topics| self.controller().create_partitions(topics, validate_only);
+        change_each(topics, may, create).await
+    }
+
+    /// Starts to move partitions to other nodes, each on its own. Does not wait until they have moved.
+    pub async fn reassign(self, wanted: Vec<Reassignment>) -> Vec<Result<(), ControlError>> {
+        let may = |_: &Reassignment| self.check(Operation::Alter, Resource::Cluster);
+        change_each(wanted, may, |wanted| self.controller().reassign(wanted)).await
+    }
+
+    /// Removes a node from the cluster. It must not have any replicas left.
+    pub async fn unregister(self, node: NodeId) -> Result<(), ControlError> {
+        self.check(Operation::Alter, Resource::Cluster).map_err(ControlError::Denied)?;
+        self.controller().unregister(node).await
+    }
+
+    /// Changes the configuration of topics, brokers and other resources, each on its own.
+    pub async fn alter_configs(
+        self,
+        changes: Vec<ConfigChange>,
+        validate_only: bool,
+    ) -> Vec<Result<(), ControlError>> {
+        let may = |change: &ConfigChange| {
+            let resource = match &change.target {
+                ConfigTarget::Topic(name) => Resource::Topic(TopicKey::Name(name)),
+                ConfigTarget::Resource(ResourceKind::Group, name) => Resource::Group(name),
+                ConfigTarget::Broker(_)
+                | ConfigTarget::Resource(ResourceKind::ClientMetrics, _) => Resource::Cluster,
+            };
+            self.check(Operation::AlterConfigs, resource)?;
+            // The node writes dead letters with its own rights, on behalf of whoever names their topic.
+            let Some(topic) = change.dead_letter_topic() else { return Ok(()) };
+            if self.controller().image().topic(topic).is_none() {
+                self.check(Operation::Create, Resource::Topic(TopicKey::Name(topic)))?;
+            }
+            self.check(Operation::Write, Resource::Topic(TopicKey::Name(topic)))
+        };
+        let alter = |changes| self.controller().alter_configs(changes, validate_only);
+        change_each(changes, may, alter).await
+    }
+
+    /// Checks the right to change users and ACL rules. A dry run, which allows everything else, does not
+    /// allow this: the changes would outlast it.
+    fn check_security(&self) -> Result<(), ErrorCode> {
+        if !self.node.policy.is_enforced {
+            return Ok(());
+        }
+        self.metadata().check_even_in_dry_run(Operation::Alter, Resource::Cluster)
+    }
+
+    /// Adds ACL rules.
+    pub async fn create_acls(self, rules: Vec<AclBinding>) -> Result<(), ControlError> {
+        self.check_security().map_err(ControlError::Denied)?;
+        self.controller().create_acls(rules).await
+    }
+
+    /// Removes the ACL rules that match any of the filters. Returns the removed rules of each filter.
+    pub async fn delete_acls(
+        self,
+        filters: Vec<AclFilter>,
+    ) -> Result<Vec<Vec<AclBinding>>, ControlError> {
+        self.check_security().map_err(ControlError::Denied)?;
+        self.controller().delete_acls(filters).await
+    }
+
+    /// Changes the credentials of users, each on its own.
+    pub async fn alter_users(
+        self,
+        changes: Vec<(String, CredentialChanges)>,
+    ) -> Vec<Result<(), ControlError>> {
+        let may = |_: &(String, CredentialChanges)| self.check_security();
+        let (secret, super_users) =
+            (Secret(random::<32>().to_vec()), &self.node.policy.super_users);
+        let alter = |changes| self.controller().alter_users(changes, secret, super_users);
+        change_each(changes, may, alter).await
+    }
+
+    /// Reserves a block of producer ids for this node.
+    pub async fn allocate_producer_ids(&self) -> Result<Range<i64>, ControlError> {
+        self.check_idempotent_write().map_err(ControlError::Denied)?;
+        self.controller().allocate_producer_ids().await
+    }
+
+    /// Elects leaders for partitions that have lost most of their replicas.
+    /// Acknowledged records can be lost.
+    pub async fn elect_unclean(&self, partitions: &[PartitionKey]) -> Result<(), ControlError> {
+        self.check(Operation::Alter, Resource::Cluster).map_err(ControlError::Denied)?;
+        self.controller().elect_unclean(partitions).await
+    }
+
+    /// Recovers the cluster's metadata from this node's copy. What only other nodes had is lost.
+    pub async fn recover_metadata(&self) -> Result<(), ControlError> {
+        self.check(Operation::Alter, Resource::Cluster).map_err(ControlError::Denied)?;
+        self.controller().recover_metadata().await
+    }
+
+    /// Makes all nodes skip a metadata record that they cannot apply.
+    pub async fn pass_over_metadata(&self, offset: Offset) -> Result<(), ControlError> {
+        self.check(Operation::Alter, Resource::Cluster).map_err(ControlError::Denied)?;
+        self.controller().pass_over(offset).await
+    }
+}
+
+/// Makes the changes that `may` allows. The results are in the order of
+/// `items`; the other changes get an error.
+async fn change_each<T, R>(
+    items: Vec<T>,
+    may: impl Fn(&T) -> Result<(), ErrorCode>,
+    change: impl AsyncFnOnce(Vec<T>) -> Vec<Result<R, ControlError>>,
+) -> Vec<Result<R, ControlError>> {
+    let verdicts: Vec<_> = items.iter().map(may).collect();
+    let allowed = items.into_iter().zip(&verdicts).filter(|(_, verdict)| verdict.is_ok());
+    let mut results = change(allowed.map(|(item, _)| item).collect()).await.into_iter();
+    let result = |verdict: Result<(), ErrorCode>| match verdict {
+        Ok(()) => results.next().expect("each change has a result"),
+        Err(code) => Err(ControlError::Denied(code)),
+    };
+    verdicts.into_iter().map(result).collect()
+}
