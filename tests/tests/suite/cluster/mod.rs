@@ -454,6 +454,11 @@ fn damaged_metadata() -> Tested {
         busy.cluster.node(VICTIM).restart()?;
         busy.await_in_sync()?;
         busy.cluster.await_that(|it| Ok((metadata_voters(it)? == NODES).then_some(())))?;
+        // Followers apply a membership change only when they learn of its commit. A later commit proves that.
+        busy.cluster.await_that(|it| {
+            requests::create_topic(&mut RawClient::connect(&it.bootstrap())?, "later", 1, &[])
+                .map(Some)
+        })?;
         // Its vote counts: without it, the third node could not decide anything.
         busy.cluster.node(1).kill9()?;
         let name = format!("decided-{is_running}");

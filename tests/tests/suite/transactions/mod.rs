@@ -7,14 +7,13 @@ mod streams_smoke;
 
 use std::collections::BTreeMap;
 use std::process::Command;
-use std::time::Instant;
 
 use exactly_once::{DEADLINE, Faults, PARTITIONS, Scenario, Source, read_committed};
 use kafka_protocol::messages::DeleteTopicsRequest;
 use rdkafka::config::ClientConfig;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 use vltava_tests::harness::{
-    BrokerOptions, Cluster, Need, RawClient, Suite, Tested, paths, requests, toolchain,
+    BrokerOptions, Cluster, Need, RawClient, Suite, Tested, eventually, paths, requests, toolchain,
 };
 
 use crate::suite::BINARY;
@@ -47,7 +46,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite
         .add("hanging_transaction_is_aborted", a_hanging_transaction_is_aborted)
         .system()
-        .takes(30, 15);
+        .takes(5, 30);
 }
 
 fn scenarios() -> Vec<(&'static str, Scenario)> {
@@ -124,15 +123,10 @@ fn scenarios() -> Vec<(&'static str, Scenario)> {
 
 /// Each instance has restored its state from this topic, which had a record for each result.
 fn a_short_changelog(cluster: &Cluster) -> Tested {
-    let end = Instant::now() + DEADLINE;
-    loop {
+    eventually("the changelog is compacted", || {
         let records = read_committed(&cluster.bootstrap(), "counter-counts-changelog")?;
-        let count: usize = records.values().sum();
-        if count < exactly_once::RECORDS / 2 {
-            return Ok(());
-        }
-        assert!(Instant::now() < end, "the changelog still has {count} records");
-    }
+        Ok(records.values().sum::<usize>() < exactly_once::RECORDS / 2)
+    })
 }
 
 fn itself() -> Tested<Command> {
@@ -159,7 +153,10 @@ fn python() -> Tested<Command> {
 
 /// The coordinators' topic is deleted while a transaction is open, so nobody knows it any more.
 fn a_hanging_transaction_is_aborted() -> Tested {
-    let cluster = Cluster::start(BINARY, NODES)?;
+    let often = |options: BrokerOptions, _| {
+        options.set("transaction.abort.timed.out.transaction.cleanup.interval.ms", "500")
+    };
+    let cluster = Cluster::start_with(BINARY, NODES, often)?;
     let mut client = RawClient::connect(&cluster.bootstrap())?;
     let topic = requests::create_topic(&mut client, "hanging", PARTITIONS, &[])?;
     let producer: ThreadedProducer<DefaultProducerContext> = ClientConfig::new()
@@ -182,10 +179,8 @@ fn a_hanging_transaction_is_aborted() -> Tested {
     let names = vec![requests::topic_name("__transaction_state")];
     let request = DeleteTopicsRequest::default().with_topic_names(names).with_timeout_ms(30_000);
     assert_eq!(client.call(5, &request)?.responses[0].error_code, 0);
-    let end = Instant::now() + DEADLINE;
     let later = BTreeMap::from([("later".to_owned(), 1)]);
-    while read_committed(&cluster.bootstrap(), &topic)? != later {
-        assert!(Instant::now() < end, "readers still wait\n{}", cluster.stderr_tails());
-    }
-    Ok(())
+    eventually("readers get past the transaction", || {
+        Ok(read_committed(&cluster.bootstrap(), &topic)? == later)
+    })
 }
