@@ -273,10 +273,11 @@ pub struct Housekeeper([tokio::task::JoinHandle<()>; 3]);
 impl Housekeeper {
     pub fn start(node: &Arc<Node>) -> Self {
         let hanging = HangingTransactions::new(node.transactions.clone(), node.markers.clone());
+        let every_ms = node.config.transaction_cleanup_interval_ms.unsigned_abs();
         Self([
             tokio::spawn(run_housekeeping(node.clone())),
             tokio::spawn(reconcile_cluster(node.clone())),
-            tokio::spawn(hanging.run()),
+            tokio::spawn(hanging.run(Duration::from_millis(every_ms.into()))),
         ])
     }
 }

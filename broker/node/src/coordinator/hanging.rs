@@ -29,8 +29,6 @@ use super::markers::MarkerWriter;
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::peers::request::{PartitionId, PeerApi, PeerRequest};
 
-/// How often to look for open transactions. Only those that were open before are asked about.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
 /// How often in a row a transaction must be unknown before it is aborted.
 const UNKNOWN_MIN: u32 = 2;
 /// The maximum number of transactions in one request.
@@ -94,9 +92,10 @@ impl HangingTransactions {
         Self { transactions, markers, seen: BTreeMap::new() }
     }
 
-    /// Looks for hanging transactions until the future is dropped.
-    pub async fn run(mut self) {
-        let mut looks = interval(LOOK_EVERY);
+    /// Checks for hanging transactions until the future is dropped. Coordinators are only asked about those
+    /// that were open at the previous check.
+    pub async fn run(mut self, every: Duration) {
+        let mut looks = interval(every);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             looks.tick().await;

@@ -112,10 +112,13 @@ impl Partition {
         })
     }
 
-    /// The current voters, as known to this replica.
+    /// The replicas whose votes count, as known to this one. During joint consensus, decisions also need a
+    /// majority of the outgoing voters, so a new voter does not protect against a failure yet and is left out.
     pub fn voters(&self) -> Vec<ReplicaId> {
         let replica = self.replica.lock();
-        replica.group().map_or_else(Vec::new, |group| group.membership().voters.clone())
+        let Some(members) = replica.group().map(RaftNode::membership) else { return Vec::new() };
+        let counts = |id: &&ReplicaId| members.outgoing.is_empty() || members.outgoing.contains(id);
+        members.voters.iter().filter(counts).copied().collect()
     }
 
     /// The end offset of each replica's log, if this leader knows it. Reads the log.
