@@ -457,7 +457,14 @@ fn whose(error: &io::Error) -> String {
 /// The exclusive lock of a broker on a disk, held as long as this value exists. It ends with the process.
 #[derive(Debug)]
 pub struct DirLock {
-    _file: File,
+    file: File,
+}
+
+impl Drop for DirLock {
+    fn drop(&mut self) {
+        // Closing is not enough: a child process that another thread is starting has a copy of the file.
+        let _ = self.file.unlock();
+    }
 }
 
 impl DirLock {
@@ -473,7 +480,7 @@ impl DirLock {
             .open(path)
             .map_err(io)?;
         match file.try_lock() {
-            Ok(()) => Ok(Self { _file: file }),
+            Ok(()) => Ok(Self { file }),
             Err(TryLockError::WouldBlock) => Err(LockError::InUse(root.to_path_buf())),
             Err(TryLockError::Error(source)) => Err(io(source)),
         }

@@ -2,7 +2,9 @@
 //! the results in libtest's format, with durations.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::ExitCode;
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -70,8 +72,30 @@ fn is_selected(test: &Test, arguments: &Arguments) -> bool {
         && !arguments.skip.iter().any(|part| matches(part))
 }
 
+/// Replaces this process with one that has a clean environment, unless it has one already.
+///
+/// Brokers in this process would read settings and collectors of telemetry from it. And with `RUST_BACKTRACE`,
+/// every decoding error in the fuzzer would capture a backtrace.
+fn clean_environment() -> Tested {
+    let is_inherited = |name: &OsString| {
+        let name = name.to_string_lossy();
+        let is_for_tests = name.starts_with("VLTAVA_TEST_") || name == "VLTAVA_BLESS";
+        name.starts_with("VLTAVA_") && !is_for_tests || name.starts_with("OTEL_") || name == "NOTIFY_SOCKET"
+    };
+    let inherited: Vec<_> = std::env::vars_os().map(|(name, _)| name).filter(is_inherited).collect();
+    if inherited.is_empty() && std::env::var_os("RUST_LIB_BACKTRACE").is_some_and(|it| it == "0") {
+        return Ok(());
+    }
+    let mut command = Command::new(std::env::current_exe()?);
+    for name in inherited {
+        command.env_remove(name);
+    }
+    Err(command.args(std::env::args_os().skip(1)).env("RUST_LIB_BACKTRACE", "0").exec().into())
+}
+
 /// Undoes what this process has inherited, and would pass on to brokers.
 fn prepare_process() -> Tested {
+    clean_environment()?;
     umask(Mode::from_raw_mode(0o022));
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let wanted = maximum.unwrap_or(OPEN_FILES).min(OPEN_FILES);
