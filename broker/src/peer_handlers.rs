@@ -14,6 +14,7 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use serde_json::value::{RawValue, to_raw_value};
 use vltava_metadata::security::Caller;
 use vltava_node::Node;
 use vltava_node::access::Access;
@@ -21,18 +22,18 @@ use vltava_node::access::append::append_request;
 use vltava_node::access::read::ReadRecords;
 use vltava_node::access::share::ShareRecords;
 use vltava_node::access::transaction::VerifyTransaction;
-use vltava_node::coordinator::hanging::KnowTransactions;
+use vltava_node::coordinator::hanging::CheckTransactions;
 use vltava_node::coordinator::markers::WriteMarkers;
 use vltava_node::partitions::Partitions;
 use vltava_node::peers::appends::{Append, Appending, Refused};
 use vltava_node::peers::identity::NodeIdentity;
 use vltava_node::peers::listener::PeerService;
-use vltava_node::peers::request::{
-    AppendMetadata, Call, CommitPipelineOffsets, DescribeNode, DescribePipeline, DiscardMetadata,
-    Heartbeat, JoinCluster, Lags, LogEnds, PassOverMetadata, PeerApi, PeerRefusal, PeerRequest,
-    PipelineOffsets, QueryPipeline, RecoverAlone, ReportCompaction, ResumePipeline,
-    TransferLeadership,
+use vltava_node::peers::messages::{
+    AppendMetadata, CommitPipelineOffsets, DescribeNode, DescribePipeline, DiscardMetadata,
+    Heartbeat, JoinCluster, Lags, LogEnds, PipelineOffsets, QueryPipeline, RecoverUnclean,
+    ReportCompaction, ResumePipeline, SkipMetadata, TransferLeadership,
 };
+use vltava_node::peers::request::{Call, PeerApi, PeerRefusal, PeerRequest, Reply};
 use vltava_node::peers::{Peers, membership};
 use vltava_node::stream_port::partition_access::append_for;
 use vltava_protocol::ErrorCode;
@@ -42,6 +43,7 @@ use vltava_storage::log::Durability;
 use vltava_web::console::{Console, queries};
 
 mod append_metadata;
+mod check_transactions;
 mod commit_pipeline_offsets;
 mod console;
 mod describe_node;
@@ -49,17 +51,16 @@ mod describe_pipeline;
 mod discard_metadata;
 mod heartbeat;
 mod join_cluster;
-mod know_transactions;
 mod lags;
 mod log_ends;
-mod pass_over_metadata;
 mod pipeline_offsets;
 mod query_pipeline;
 mod read_records;
-mod recover_alone;
+mod recover_unclean;
 mod report_compaction;
 mod resume_pipeline;
 mod share_records;
+mod skip_metadata;
 mod transfer_leadership;
 mod verify_transaction;
 mod write_markers;
@@ -81,7 +82,7 @@ struct Handler {
     request_bytes_max: usize,
     /// Whether nodes outside the cluster may send it, too.
     is_open: bool,
-    respond: for<'a> fn(&'a PeerHandlers, &'a NodeIdentity, Bytes) -> Boxed<'a, Vec<u8>>,
+    respond: for<'a> fn(PeerContext<'a>, Box<RawValue>) -> Boxed<'a, Reply>,
 }
 
 impl Handler {
@@ -103,9 +104,7 @@ macro_rules! handler {
             api: <$request as PeerRequest>::API,
             request_bytes_max: REQUEST_BYTES_MAX,
             is_open: false,
-            respond: |service, from, call| {
-                Box::pin(respond::<$request, _>(service, from, call, $file::handle))
-            },
+            respond: |cx, request| Box::pin(respond::<$request, _>(cx, request, $file::handle)),
         }
     };
 }
@@ -116,11 +115,11 @@ static HANDLERS: &[Handler] = &[
     handler!(join_cluster, JoinCluster).open(),
     handler!(heartbeat, Heartbeat),
     handler!(append_metadata, AppendMetadata).up_to(METADATA_BYTES_MAX),
-    handler!(pass_over_metadata, PassOverMetadata),
+    handler!(skip_metadata, SkipMetadata),
     handler!(discard_metadata, DiscardMetadata),
     handler!(transfer_leadership, TransferLeadership),
     handler!(log_ends, LogEnds).up_to(LIST_BYTES_MAX),
-    handler!(recover_alone, RecoverAlone).up_to(LIST_BYTES_MAX),
+    handler!(recover_unclean, RecoverUnclean).up_to(LIST_BYTES_MAX),
     handler!(read_records, ReadRecords),
     handler!(describe_pipeline, DescribePipeline),
     handler!(resume_pipeline, ResumePipeline),
@@ -137,7 +136,7 @@ static HANDLERS: &[Handler] = &[
     handler!(console, queries::Record),
     handler!(verify_transaction, VerifyTransaction).up_to(LIST_BYTES_MAX),
     handler!(write_markers, WriteMarkers).up_to(LIST_BYTES_MAX),
-    handler!(know_transactions, KnowTransactions),
+    handler!(check_transactions, CheckTransactions),
     handler!(report_compaction, ReportCompaction).up_to(LIST_BYTES_MAX),
     handler!(share_records, ShareRecords).up_to(LIST_BYTES_MAX),
     handler!(console, queries::History).up_to(LIST_BYTES_MAX),
@@ -152,7 +151,7 @@ pub(crate) struct PeerHandlers {
     /// The address for other nodes; empty if this node does not listen for them.
     address: String,
     /// The nodes that found the cluster together with this one.
-    founders: Vec<i32>,
+    founders: Vec<NodeId>,
     /// Set once this node has found its cluster.
     running: OnceLock<(Arc<Node>, Arc<Console>)>,
 }
@@ -172,7 +171,7 @@ impl PeerHandlers {
         partitions: &Arc<Partitions>,
         peers: &Arc<Peers>,
         address: &str,
-        founders: Vec<i32>,
+        founders: Vec<NodeId>,
     ) -> Arc<Self> {
         Arc::new(Self {
             partitions: partitions.clone(),
@@ -187,6 +186,19 @@ impl PeerHandlers {
     pub(crate) fn serve(&self, node: &Arc<Node>, console: &Arc<Console>) {
         let is_first = self.running.set((node.clone(), console.clone())).is_ok();
         debug_assert!(is_first);
+    }
+
+    async fn dispatch(&self, from: &NodeIdentity, api: u8, call: Bytes) -> Reply {
+        let Some(handler) = find(api) else {
+            let reason = format!("no API has the number {api}");
+            return Err(PeerRefusal::new(ErrorCode::UnsupportedVersion, reason));
+        };
+        if !handler.is_open && !self.is_member(from).await {
+            let reason = format!("node {} is not a member of the cluster", from.node);
+            return Err(PeerRefusal::new(ErrorCode::InvalidRequest, reason));
+        }
+        let Call { by, request } = serde_json::from_slice(&call).map_err(unsupported)?;
+        (handler.respond)(PeerContext { service: self, from, by }, request).await
     }
 }
 
@@ -210,25 +222,26 @@ impl PeerContext<'_> {
     }
 }
 
+/// Decodes a request, calls its handler and encodes the response. This is all that is compiled once for each
+/// type of request.
 async fn respond<'a, R, F>(
-    service: &'a PeerHandlers,
-    from: &'a NodeIdentity,
-    call: Bytes,
+    cx: PeerContext<'a>,
+    request: Box<RawValue>,
     handle: impl FnOnce(PeerContext<'a>, R) -> F,
-) -> Vec<u8>
+) -> Reply
 where
     R: PeerRequest,
     F: Future<Output = Result<R::Response, PeerRefusal>>,
 {
-    encode(&match serde_json::from_slice(&call) {
-        Ok(Call { by, request }) => handle(PeerContext { service, from, by }, request).await,
-        // A newer node may send something that this build does not support.
-        Err(error) => Err(PeerRefusal::new(ErrorCode::UnsupportedVersion, error.to_string())),
-    })
+    let decoded = serde_json::from_slice(request.get().as_bytes()).map_err(unsupported)?;
+    drop(request);
+    let response = handle(cx, decoded).await?;
+    Ok(to_raw_value(&response).expect("strings, numbers and lists are valid JSON"))
 }
 
-fn encode<T: serde::Serialize>(response: &Result<T, PeerRefusal>) -> Vec<u8> {
-    serde_json::to_vec(response).expect("texts, numbers and lists are JSON")
+/// A newer node may send a request that this version cannot decode.
+fn unsupported(error: serde_json::Error) -> PeerRefusal {
+    PeerRefusal::new(ErrorCode::UnsupportedVersion, error.to_string())
 }
 
 fn find(api: u8) -> Option<&'static Handler> {
@@ -254,15 +267,8 @@ impl PeerService for PeerHandlers {
     }
 
     async fn respond(&self, from: &NodeIdentity, api: u8, call: Bytes) -> Vec<u8> {
-        let refused = |code, reason: String| encode::<()>(&Err(PeerRefusal::new(code, reason)));
-        let Some(handler) = find(api) else {
-            return refused(ErrorCode::UnsupportedVersion, format!("no API has the number {api}"));
-        };
-        if !handler.is_open && !self.is_member(from).await {
-            let reason = format!("this node {} is not one of the cluster", from.node);
-            return refused(ErrorCode::InvalidRequest, reason);
-        }
-        (handler.respond)(self, from, call).await
+        let reply = self.dispatch(from, api, call).await;
+        serde_json::to_vec(&reply).expect("a reply is valid JSON")
     }
 
     fn append(&self, append: Append) -> Result<Appending, Refused> {

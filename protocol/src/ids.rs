@@ -9,13 +9,14 @@ use std::ops::{Add, Deref, Sub};
 use std::str::FromStr;
 use std::sync::Arc;
 
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use uuid::Uuid;
 
 macro_rules! quantity {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        #[derive(serde::Serialize, serde::Deserialize)]
+        #[derive(Serialize, Deserialize)]
         #[serde(transparent)]
         pub struct $name(pub $inner);
 
@@ -92,6 +93,12 @@ impl Offset {
     #[must_use]
     pub fn next(self) -> Self {
         self + 1
+    }
+
+    /// The offset before this one.
+    #[must_use]
+    pub fn previous(self) -> Self {
+        self + -1
     }
 }
 
@@ -172,7 +179,7 @@ impl Timestamp {
 
 /// Unique id of a topic. A topic that is deleted and created again gets a new id (KIP-516).
 ///
-/// Displayed like Kafka's `Uuid`: base64url without padding, 22 characters.
+/// Displayed and serialized like Kafka's `Uuid`: base64url without padding, 22 characters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicId(pub Uuid);
 
@@ -228,6 +235,18 @@ impl FromStr for TopicId {
             };
         }
         Ok(Self(Uuid::from_u128(bits)))
+    }
+}
+
+impl Serialize for TopicId {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for TopicId {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        String::deserialize(from)?.parse().map_err(serde::de::Error::custom)
     }
 }
 
@@ -350,8 +369,20 @@ impl fmt::Display for TopicName {
     }
 }
 
+impl Serialize for TopicName {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for TopicName {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        String::deserialize(from).map(Self::from)
+    }
+}
+
 /// One partition of one topic.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TopicPartition {
     /// The topic's name.
     pub topic: TopicName,
@@ -397,6 +428,7 @@ mod tests {
         assert_eq!(Offset(i64::MAX).checked_add(1), None);
         assert_eq!(Offset(i64::MIN).checked_sub(Offset(1)), None);
         assert_eq!(Offset(7).next(), Offset(8));
+        assert_eq!(Offset(8).previous(), Offset(7));
     }
 
     #[test]

@@ -119,7 +119,7 @@ impl Topic {
 }
 
 /// A partition of a specific topic, not of another one with the same name.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub struct TopicIdPartition {
     /// The topic's id.
     pub topic_id: TopicId,
@@ -129,7 +129,7 @@ pub struct TopicIdPartition {
 
 /// How far a log was read. If the log has lost its end, it may have grown past the offset again, with other
 /// records. The epoch tells them apart, as in Kafka's consumers (KIP-320).
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Position {
     /// The offset of the next record.
     pub offset: Offset,

@@ -162,7 +162,7 @@ impl Client {
     }
 
     /// Makes all nodes skip the metadata record at `offset`, which has stopped them.
-    pub async fn pass_over_metadata(&mut self, offset: Offset) -> Result<(), ClientError> {
+    pub async fn skip_metadata(&mut self, offset: Offset) -> Result<(), ClientError> {
         self.elect_metadata(&format!("{METADATA_TOPIC}@{offset}")).await.map(drop)
     }
 

@@ -11,8 +11,8 @@
 //! is the latest value of each key. [`timeline_map::TimelineMap`] keeps it in two parts: what is committed,
 //! and what this leader has appended since.
 
-pub mod companions;
 pub mod group;
+pub mod per_replica;
 pub mod replay;
 pub mod shard;
 pub mod snapshot;

@@ -33,14 +33,14 @@ use vltava_protocol::messages::{
 #[cfg(feature = "otlp")]
 use vltava_protocol::record::validate::Validated;
 
-use self::shared_answer::SharedAnswer;
+use self::response_cache::ResponseCache;
 use crate::connection::{Alarm, CloseCause, Part, Reply};
 use crate::server::{ClientConnection, Shutdown};
 use crate::sessions::fetch::FetchSessions;
 use crate::sessions::logins::Sessions;
 use crate::sessions::share::ShareSessions;
 
-pub mod shared_answer;
+pub mod response_cache;
 pub mod shared_metrics;
 
 /// Greater than one, because some of these requests wait for others.
@@ -64,7 +64,7 @@ pub struct Shared {
     pub sessions: Sessions,
     /// The latest Metadata response with all topics. It depends on the version and on the address at which
     /// the client reaches this node.
-    pub all_topics: SharedAnswer<(i16, Option<Endpoint>)>,
+    pub all_topics: ResponseCache<(i16, Option<Endpoint>)>,
     #[cfg(feature = "otlp")]
     pub otlp: Otlp,
 }
@@ -82,7 +82,7 @@ impl Shared {
             long_requests: Arc::new(Semaphore::new(LONG_REQUESTS_PER_CORE * cores)),
             password_checks: Arc::new(Semaphore::new(cores.div_ceil(2))),
             sessions: Sessions::default(),
-            all_topics: SharedAnswer::default(),
+            all_topics: ResponseCache::default(),
             #[cfg(feature = "otlp")]
             otlp: Otlp::default(),
         }

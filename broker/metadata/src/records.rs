@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::TopicId;
+use vltava_protocol::scram::ScramMechanism;
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::MetadataReplica;
 
@@ -19,7 +20,6 @@ use crate::config::broker::HostPort;
 use crate::config::resource::ResourceKind;
 use crate::security::acl::AclBinding;
 use crate::security::credentials::{ScramCredential, Secret};
-use vltava_protocol::scram::ScramMechanism;
 
 /// One change of the cluster's metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -56,7 +56,6 @@ pub enum MetadataRecord {
     Topic {
         name: String,
         /// In base64url.
-        #[serde(with = "topic_id")]
         id: TopicId,
         /// The replicas of each partition as (replica id, node), the preferred leader first.
         partitions: Vec<Vec<(u64, i32)>>,
@@ -66,7 +65,6 @@ pub enum MetadataRecord {
     /// The complete state of a topic, in a snapshot of the metadata.
     TopicState {
         name: String,
-        #[serde(with = "topic_id")]
         id: TopicId,
         partitions: Vec<PartitionState>,
         config: BTreeMap<String, String>,
@@ -75,7 +73,6 @@ pub enum MetadataRecord {
     Counters(Counters),
     /// Adds partitions to the end of a topic.
     Partitions {
-        #[serde(with = "topic_id")]
         id: TopicId,
         /// The replicas of each new partition, as in `Topic`.
         added: Vec<Vec<(u64, i32)>>,
@@ -85,7 +82,6 @@ pub enum MetadataRecord {
     Controllers { members: Vec<MetadataReplica>, voters: Vec<ReplicaId> },
     /// Moves a partition: all its replicas, and those that remain in the end, the preferred leader first.
     Replicas {
-        #[serde(with = "topic_id")]
         id: TopicId,
         partition: i32,
         replicas: Vec<(u64, i32)>,
@@ -99,16 +95,9 @@ pub enum MetadataRecord {
         replication_factor: Option<u16>,
     },
     /// Replaces the whole configuration of a topic.
-    TopicConfig {
-        #[serde(with = "topic_id")]
-        id: TopicId,
-        config: BTreeMap<String, String>,
-    },
+    TopicConfig { id: TopicId, config: BTreeMap<String, String> },
     /// A topic is deleted with all its data.
-    TopicDeleted {
-        #[serde(with = "topic_id")]
-        id: TopicId,
-    },
+    TopicDeleted { id: TopicId },
     /// Replaces the dynamic configuration of one broker, or of all brokers if there is no node.
     BrokerConfig {
         node: Option<i32>,
@@ -235,21 +224,6 @@ impl MetadataRecord {
             }
             EnvelopeIn { record, .. } => Ok(Some(record)),
         }
-    }
-}
-
-/// Topic ids in Kafka's text format.
-pub mod topic_id {
-    use serde::de::Error;
-    use serde::{Deserialize, Deserializer, Serializer};
-    use vltava_protocol::ids::TopicId;
-
-    pub fn serialize<S: Serializer>(id: &TopicId, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(id)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<TopicId, D::Error> {
-        String::deserialize(from)?.parse().map_err(D::Error::custom)
     }
 }
 

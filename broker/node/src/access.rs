@@ -30,7 +30,7 @@ use crate::clock::Clock;
 use crate::controller::Controller;
 use crate::coordinator::context::Response;
 use crate::partition::{Leadership, Partition};
-use crate::peers::request::TransferLeadership;
+use crate::peers::messages::TransferLeadership;
 use crate::telemetry::metrics::Metrics;
 
 mod admin;
@@ -150,7 +150,7 @@ impl Access {
         };
         let mut groups = Vec::new();
         for context in self.node.groups.contexts() {
-            match context.look(|shard| shard.list(filter)) {
+            match context.read(|shard| shard.list(filter)) {
                 Ok(listed) => groups.extend(listed.into_iter().filter(is_seen)),
                 // Another node lists them.
                 Err(ErrorCode::NotCoordinator) => {}
@@ -246,7 +246,7 @@ impl Access {
             let partition = self.node.partitions.get_by_id(topic.id, index);
             partition.is_some_and(|partition| partition.transfer_leadership(|node| node == to))
         } else if let Some(leader) = leader {
-            let request = TransferLeadership { partition: (topic.id, index).into(), to: to.0 };
+            let request = TransferLeadership { partition: (topic.id, index), to };
             let begun = self.node.peers.ask_as(self.caller.clone(), leader, &request).await;
             begun.unwrap_or_default()
         } else {
@@ -407,13 +407,13 @@ impl Group<'_> {
     /// may come later. While a pipeline runs, only the pipeline itself can change its offsets: others get
     /// the same errors as for a group with members. Errors: `NOT_COORDINATOR`,
     /// `COORDINATOR_LOAD_IN_PROGRESS`, `COORDINATOR_NOT_AVAILABLE`.
-    pub fn ask(&self, request: GroupRequest) -> Result<Response<GroupShard>, ErrorCode> {
-        self.ask_in(None, request)
+    pub fn submit(&self, request: GroupRequest) -> Result<Response<GroupShard>, ErrorCode> {
+        self.submit_in(None, request)
     }
 
-    /// Like [`ask`](Self::ask), but only if this node has coordinated the group without interruption since it
+    /// Like [`submit`](Self::submit), but only if this node has coordinated the group without interruption since it
     /// had this [epoch](Self::epoch).
-    pub fn ask_in(
+    pub fn submit_in(
         &self,
         epoch: Option<LeaderEpoch>,
         request: GroupRequest,
@@ -433,7 +433,7 @@ impl Group<'_> {
         {
             return Err(code);
         }
-        self.access.node.groups.context_of(self.id)?.ask_in(epoch, (self.id.into(), request))
+        self.access.node.groups.context_of(self.id)?.submit_in(epoch, (self.id.into(), request))
     }
 
     /// The newest metadata, for a coordinator that computes assignments.
@@ -441,7 +441,7 @@ impl Group<'_> {
         self.access.node.follower.image()
     }
 
-    /// The epoch in which this node coordinates the group. Errors: those of [`ask`](Self::ask).
+    /// The epoch in which this node coordinates the group. Errors: those of [`submit`](Self::submit).
     pub fn epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
         self.access.node.groups.context_of(self.id)?.epoch()
     }

@@ -45,7 +45,8 @@ use crate::partition::{AckFuture, Leadership, Partition, Waiter};
 use crate::partitions::Partitions;
 use crate::peers::Peers;
 use crate::peers::identity::NodeIdentity;
-use crate::peers::request::{AppendMetadata, MetadataAppend, PassOverMetadata, PeerError};
+use crate::peers::messages::{AppendMetadata, MetadataAppend, SkipMetadata};
+use crate::peers::request::PeerError;
 
 pub mod follower;
 pub mod producer_ids;
@@ -415,7 +416,7 @@ impl Controller {
     ) -> Result<Option<Vec<Result<T, ControlError>>>, ControlError> {
         let image = self.image();
         let (records, answers) = decided(&image, decide);
-        let request = AppendMetadata { at: image.applied.0, records };
+        let request = AppendMetadata { at: image.applied, records };
         let (end, answers) = match self.peers.ask(leader, &request).await {
             Ok(MetadataAppend::Appended { end }) => (end, Some(answers)),
             Ok(MetadataAppend::Behind { end }) => (end, None),
@@ -429,7 +430,7 @@ impl Controller {
                 return Err(ControlError::Log(ErrorCode::NotController));
             }
         };
-        let reached = self.follower.reached(Offset(end)).await;
+        let reached = self.follower.reached(end).await;
         reached.map_err(|error| ControlError::Follow(error.to_string()))?;
         Ok(answers)
     }
@@ -452,17 +453,17 @@ impl Controller {
         let epoch = self.wait_until_applied().await?;
         let end = self.group_zero.view().high_watermark;
         if end != at {
-            return Ok(MetadataAppend::Behind { end: end.0 });
+            return Ok(MetadataAppend::Behind { end });
         }
         self.append_all(epoch, records).await?;
-        Ok(MetadataAppend::Appended { end: self.group_zero.view().high_watermark.0 })
+        Ok(MetadataAppend::Appended { end: self.group_zero.view().high_watermark })
     }
 
     /// Makes all nodes skip the metadata record at `offset`, which this node failed to apply. Nodes that
     /// have stopped there continue after a restart.
-    pub async fn pass_over(&self, offset: Offset) -> Result<(), ControlError> {
+    pub async fn skip_record(&self, offset: Offset) -> Result<(), ControlError> {
         match self.follower.failure() {
-            Some(failure) if failure.is_passable_at(offset) => {}
+            Some(failure) if failure.is_skippable_at(offset) => {}
             Some(failure) => return Err(ControlError::Follow(failure.to_string())),
             None => {
                 let refused = "nothing to skip: this node can apply the whole metadata log";
@@ -477,7 +478,7 @@ impl Controller {
             return self.append(epoch, &record).await?.await.map_err(refusal);
         }
         let leader = leadership.leader.ok_or(ControlError::Log(ErrorCode::NotController))?;
-        let passed = self.peers.ask(leader, &PassOverMetadata { offset: offset.0 }).await;
+        let passed = self.peers.ask(leader, &SkipMetadata { offset }).await;
         passed.map_err(|error| match error {
             PeerError::Refused(refusal) => {
                 ControlError::Request(format!("node {leader}: {refusal}"))

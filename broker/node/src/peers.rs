@@ -24,7 +24,6 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use vltava_client::stream::Stream;
-use vltava_metadata::security::Caller;
 use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp, TopicId};
 use vltava_replication::leaders::{Leader, LeaderTable, NOBODY};
 use vltava_replication::replica::message::PeerMessage;
@@ -35,8 +34,8 @@ use vltava_streams::CrashNotes;
 use self::appends::Appends;
 use self::hello::{Hello, Purpose, Refusal};
 use self::identity::NodeIdentity;
+use self::messages::{Heartbeat, HeartbeatResponse};
 use self::outbox::{Lane, Outbox};
-use self::request::{Call, Heartbeat, HeartbeatResponse, PeerError, PeerRefusal, PeerRequest};
 use self::tls::NodeTls;
 use crate::clock::Clock;
 
@@ -49,6 +48,7 @@ mod intake;
 mod link;
 pub mod listener;
 pub mod membership;
+pub mod messages;
 pub mod outbox;
 pub mod request;
 pub mod tls;
@@ -60,9 +60,6 @@ pub const SILENT_MAX: Duration = Duration::from_secs(1);
 /// session ends (`broker.session.timeout.ms`): librdkafka takes a second longer to find the next leader if
 /// the last one is missing from the list.
 const LISTED_MAX: Duration = Duration::from_secs(9);
-
-/// The caller of requests that a node sends for its own purposes.
-const OWN: Caller = Caller::system("node");
 
 /// This node's connections to the other nodes, and their liveness.
 #[derive(Debug)]
@@ -348,7 +345,7 @@ impl Peers {
             own.directory_id.clone()
         };
         let is_full = !self.has_space(self.own_id);
-        let heartbeat = Heartbeat { directory_id, directory_epoch, replica: replica.0, is_full };
+        let heartbeat = Heartbeat { directory_id, directory_epoch, replica, is_full };
         let others: Vec<_> = self.nodes.read().keys().copied().collect();
         for node in others.into_iter().filter(|node| self.is_alive(*node)) {
             match self.ask(node, &heartbeat).await {
@@ -494,83 +491,11 @@ impl Peers {
             && (other.key.is_none() || self.has_its_key(other) == Some(true))
     }
 
-    /// Sends a request to another node, on behalf of this one.
-    pub async fn ask<R: PeerRequest>(
-        &self,
-        node: NodeId,
-        request: &R,
-    ) -> Result<R::Response, PeerError> {
-        self.ask_as(OWN, node, request).await
-    }
-
-    /// Sends a request to another node, which authorizes it for `by`. The number of connections to each
-    /// node is limited; further requests wait.
-    pub async fn ask_as<R: PeerRequest>(
-        &self,
-        by: Caller,
-        node: NodeId,
-        request: &R,
-    ) -> Result<R::Response, PeerError> {
-        let address = self.address_of(node)?;
-        let turns = self.nodes.read().get(&node).map(|peer| match R::PURPOSE {
-            Purpose::Reads => peer.reads.clone(),
-            _ => peer.requests.clone(),
-        });
-        let turns = turns.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
-        within(request.timeout(), async {
-            let _turn = turns.acquire_owned().await.map_err(io::Error::other)?;
-            self.exchange(by, &address, Expected::Node(node), request).await
-        })
-        .await
-    }
-
-    /// Sends a request to whichever node listens at an address.
-    pub async fn ask_at<R: PeerRequest>(
-        &self,
-        address: &str,
-        request: &R,
-    ) -> Result<R::Response, PeerError> {
-        let exchange = self.exchange(OWN, address, Expected::Anybody, request);
-        within(request.timeout(), exchange).await
-    }
-
-    /// Sends a request to whichever member of the cluster listens at an address.
-    pub async fn ask_member_at<R: PeerRequest>(
-        &self,
-        address: &str,
-        request: &R,
-    ) -> Result<R::Response, PeerError> {
-        let exchange = self.exchange(OWN, address, Expected::Member, request);
-        within(request.timeout(), exchange).await
-    }
-
-    async fn exchange<R: PeerRequest>(
-        &self,
-        by: Caller,
-        address: &str,
-        expected: Expected,
-        request: &R,
-    ) -> Result<R::Response, PeerError> {
-        let call = serde_json::to_vec(&Call { by, request }).map_err(io::Error::other)?;
-        let mut stream = self.dial(address, expected, R::PURPOSE).await?;
-        hello::write_bytes(&mut stream, &[&[R::API as u8], call.as_slice()].concat()).await?;
-        let response: Result<R::Response, PeerRefusal> = hello::read(&mut stream).await?;
-        Ok(response?)
-    }
-
     /// The address of another node.
     fn address_of(&self, node: NodeId) -> io::Result<String> {
         let address = self.nodes.read().get(&node).map(|peer| peer.address.borrow().clone());
         address.ok_or_else(|| io::Error::other(format!("node {node} is unknown")))
     }
-}
-
-async fn within<T>(
-    timeout: Duration,
-    response: impl Future<Output = Result<T, PeerError>>,
-) -> Result<T, PeerError> {
-    let response = tokio::time::timeout(timeout, response).await;
-    response.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Appends metadata records that another node has decided on. This node must lead the metadata log.
 
-use vltava_node::peers::request::{AppendMetadata, MetadataAppend, PeerRefusal};
-use vltava_protocol::ids::Offset;
+use vltava_node::peers::messages::{AppendMetadata, MetadataAppend};
+use vltava_node::peers::request::PeerRefusal;
 
 use super::PeerContext;
 
@@ -10,5 +10,5 @@ pub(super) async fn handle(
     request: AppendMetadata,
 ) -> Result<MetadataAppend, PeerRefusal> {
     let AppendMetadata { at, records } = request;
-    Ok(cx.node()?.controller.append_at(Offset(at), &records).await?)
+    Ok(cx.node()?.controller.append_at(at, &records).await?)
 }

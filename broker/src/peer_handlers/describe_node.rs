@@ -1,6 +1,7 @@
 //! Describes this node and its cluster to nodes that are looking for their cluster.
 
-use vltava_node::peers::request::{DescribeNode, NodeDescription, PeerRefusal};
+use vltava_node::peers::messages::{DescribeNode, NodeDescription};
+use vltava_node::peers::request::PeerRefusal;
 
 use super::PeerContext;
 

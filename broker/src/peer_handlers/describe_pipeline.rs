@@ -1,6 +1,7 @@
-//! Whether a pipeline runs on this node.
+//! Reports whether a pipeline runs on this node.
 
-use vltava_node::peers::request::{DescribePipeline, PeerRefusal, PipelineState};
+use vltava_node::peers::messages::{DescribePipeline, PipelineState};
+use vltava_node::peers::request::PeerRefusal;
 use vltava_streams::Pipeline;
 
 use super::PeerContext;

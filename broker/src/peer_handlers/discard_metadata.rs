@@ -1,7 +1,8 @@
-//! Gives up this node's replica of the metadata, if the sender has continued without it.
+//! Discards this node's replica of the metadata, if the sender has continued without it.
 
 use vltava_node::peers::membership;
-use vltava_node::peers::request::{DiscardMetadata, PeerRefusal};
+use vltava_node::peers::messages::DiscardMetadata;
+use vltava_node::peers::request::PeerRefusal;
 use vltava_protocol::ErrorCode;
 
 use super::PeerContext;

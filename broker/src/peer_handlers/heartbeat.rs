@@ -1,6 +1,7 @@
 //! Receives the state of another node, which sends it every few seconds.
 
-use vltava_node::peers::request::{Heartbeat, HeartbeatResponse, PeerRefusal};
+use vltava_node::peers::messages::{Heartbeat, HeartbeatResponse};
+use vltava_node::peers::request::PeerRefusal;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::NodeId;
 
@@ -12,7 +13,7 @@ pub(super) async fn handle(
 ) -> Result<HeartbeatResponse, PeerRefusal> {
     let Heartbeat { directory_id, directory_epoch, replica, is_full } = request;
     if directory_id != cx.from.directory_id {
-        let reason = "a node sends heartbeats for itself alone";
+        let reason = "a node may only send heartbeats for itself";
         return Err(PeerRefusal::new(ErrorCode::InvalidRequest, reason));
     }
     let image = cx.node().ok().map(|node| node.follower.image());
@@ -27,7 +28,7 @@ pub(super) async fn handle(
             HeartbeatResponse::OldCopy
         }
         // Replica ids only increase, so the metadata contains a newer replica of this node.
-        Some(member) if member.replica.0 > replica => HeartbeatResponse::Replaced,
+        Some(member) if member.replica > replica => HeartbeatResponse::Replaced,
         _ => HeartbeatResponse::Ok,
     })
 }

@@ -1,7 +1,8 @@
 //! Admits a node to the cluster, or assigns a new replica of the metadata to one that has lost its own.
 
 use vltava_node::peers::identity::is_directory_id;
-use vltava_node::peers::request::{JoinCluster, NodeDescription, PeerRefusal};
+use vltava_node::peers::messages::{JoinCluster, NodeDescription};
+use vltava_node::peers::request::PeerRefusal;
 use vltava_protocol::ErrorCode;
 
 use super::PeerContext;
@@ -15,8 +16,8 @@ pub(super) async fn handle(
     if !is_directory_id(&directory_id) {
         return Err(refused("a node must name its directory id".to_owned()));
     }
-    if (joining, &directory_id) != (cx.from.node, &cx.from.directory_id) {
-        return Err(refused("a node joins for itself alone".to_owned()));
+    if (joining, &directory_id) != (cx.from.node_id(), &cx.from.directory_id) {
+        return Err(refused("a node may only join on its own behalf".to_owned()));
     }
     let own = cx.service.partitions.log_dir().node();
     if cx.service.address.is_empty() {

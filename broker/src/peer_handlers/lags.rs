@@ -1,7 +1,8 @@
 //! Returns the lag of committed offsets, for partitions with a replica on this node.
 
 use vltava_node::access::lag;
-use vltava_node::peers::request::{Lag, Lags, PeerRefusal};
+use vltava_node::peers::messages::{Lag, Lags};
+use vltava_node::peers::request::PeerRefusal;
 
 use super::PeerContext;
 

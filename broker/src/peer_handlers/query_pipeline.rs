@@ -1,7 +1,8 @@
 //! Queries the state of a pipeline's task on this node.
 
 use serde_json::value::RawValue;
-use vltava_node::peers::request::{PeerRefusal, QueryPipeline};
+use vltava_node::peers::messages::QueryPipeline;
+use vltava_node::peers::request::PeerRefusal;
 
 use super::PeerContext;
 

@@ -4,7 +4,6 @@ use vltava_metadata::security::Operation;
 use vltava_node::access::read::{ReadRecords, RecordsRead};
 use vltava_node::peers::request::PeerRefusal;
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::PartitionIndex;
 
 use super::PeerContext;
 
@@ -14,7 +13,6 @@ pub(super) async fn handle(
 ) -> Result<RecordsRead, PeerRefusal> {
     let access = cx.access()?;
     let topic = access.topic(Operation::Read, request.topic)?;
-    let index = PartitionIndex(request.partition);
-    let read = topic.read_here(index, request.start(), request.wait()).await?;
+    let read = topic.read_here(request.partition, request.start(), request.wait()).await?;
     read.ok_or_else(|| ErrorCode::NotLeaderOrFollower.into())
 }

@@ -1,7 +1,7 @@
 //! Receives from a follower's node how far its replicas have compacted their logs.
 
-use vltava_node::peers::request::{PeerRefusal, ReportCompaction};
-use vltava_protocol::ids::Offset;
+use vltava_node::peers::messages::ReportCompaction;
+use vltava_node::peers::request::PeerRefusal;
 
 use super::PeerContext;
 
@@ -10,13 +10,8 @@ pub(super) async fn handle(
     request: ReportCompaction,
 ) -> Result<Vec<bool>, PeerRefusal> {
     let partitions = &cx.node()?.partitions;
-    let mut taken = Vec::with_capacity(request.of.len());
-    let replicas = request.replicas.into_iter().map(Some).chain(std::iter::repeat(None));
-    for ((partition, end), replica) in request.of.into_iter().zip(replicas) {
-        let (topic, index) = partition.into();
-        let partition = partitions.get_by_id(topic, index);
-        let note = |replica| Some(partition?.note_compacted(replica, Offset(end)));
-        taken.push(replica.and_then(note).unwrap_or_default());
-    }
-    Ok(taken)
+    let recorded = request.of.into_iter().map(|((topic, index), replica, end)| {
+        partitions.get_by_id(topic, index).is_some_and(|it| it.note_compacted(replica, end))
+    });
+    Ok(recorded.collect())
 }

@@ -1,6 +1,7 @@
 //! Restarts the stopped tasks of a pipeline.
 
-use vltava_node::peers::request::{PeerRefusal, ResumePipeline};
+use vltava_node::peers::messages::ResumePipeline;
+use vltava_node::peers::request::PeerRefusal;
 
 use super::PeerContext;
 

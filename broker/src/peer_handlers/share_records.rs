@@ -1,4 +1,4 @@
-//! Gives records to a member of a share group that this node coordinates.
+//! Acknowledges and acquires records of a share group that this node coordinates.
 
 use vltava_coordinator::group::share::request::ShareAnswer;
 use vltava_metadata::security::Operation;

@@ -1,7 +1,7 @@
 //! Transfers the leadership of a partition, which this node leads, to another replica.
 
-use vltava_node::peers::request::{PeerRefusal, TransferLeadership};
-use vltava_protocol::ids::NodeId;
+use vltava_node::peers::messages::TransferLeadership;
+use vltava_node::peers::request::PeerRefusal;
 
 use super::PeerContext;
 
@@ -9,7 +9,7 @@ pub(super) async fn handle(
     cx: PeerContext<'_>,
     request: TransferLeadership,
 ) -> Result<bool, PeerRefusal> {
-    let (topic, index) = request.partition.into();
+    let (topic, index) = request.partition;
     let partition = cx.node()?.partitions.get_by_id(topic, index);
-    Ok(partition.is_some_and(|it| it.transfer_leadership(|node| node == NodeId(request.to))))
+    Ok(partition.is_some_and(|it| it.transfer_leadership(|node| node == request.to)))
 }

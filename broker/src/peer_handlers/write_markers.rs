@@ -9,5 +9,5 @@ pub(super) async fn handle(
     cx: PeerContext<'_>,
     request: WriteMarkers,
 ) -> Result<Vec<bool>, PeerRefusal> {
-    Ok(cx.node()?.markers.write_here(request.markers).await)
+    Ok(cx.node()?.markers.write_here(request).await)
 }

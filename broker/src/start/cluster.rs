@@ -313,7 +313,7 @@ pub(super) fn listen(
             tracing::error!(%reason, "this node has left the cluster");
         }
     });
-    let founders = flags.cluster.peers.keys().map(|node| node.0).collect();
+    let founders = flags.cluster.peers.keys().copied().collect();
     let handlers = PeerHandlers::new(partitions, peers, address, founders);
     let start = |listener| PeerListener::start(listener, peers.clone(), handlers.clone());
     (listener.map(start), handlers)

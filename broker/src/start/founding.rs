@@ -15,7 +15,8 @@ use vltava_metadata::config::broker::ClusterFlags;
 use vltava_node::log_dir::LogDir;
 use vltava_node::peers::Peers;
 use vltava_node::peers::membership::{members_known_at, own_replica};
-use vltava_node::peers::request::{DescribeNode, JoinCluster, NodeDescription, PeerError};
+use vltava_node::peers::messages::{DescribeNode, JoinCluster, NodeDescription};
+use vltava_node::peers::request::PeerError;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, TopicId};
 use vltava_storage::ids::ReplicaId;
@@ -209,7 +210,7 @@ fn next_step(
     // A node with other `--peers` would found another cluster.
     let agrees = |other: &NodeId| {
         let founding = described.get(other).filter(|it| it.cluster_id.is_empty());
-        founding.is_none_or(|it| peers.keys().map(|node| node.0).eq(it.founders.iter().copied()))
+        founding.is_none_or(|it| peers.keys().eq(&it.founders))
     };
     let missing = peers.keys().filter(|it| directory_id(it).is_none() || !agrees(it));
     let missing: Vec<_> = missing.copied().collect();
@@ -258,7 +259,7 @@ async fn join(
     address: &str,
 ) -> Result<Cluster, StartError> {
     let request = JoinCluster {
-        node: node.node_id,
+        node: NodeId(node.node_id),
         directory_id: node.directory_id.clone(),
         address: address.to_owned(),
         // A node that already has a cluster only asks if it has lost its replica.
@@ -308,7 +309,7 @@ mod tests {
 
     fn described(n: u128, cluster: Option<&Cluster>) -> NodeDescription {
         NodeDescription {
-            founders: vec![1, 2, 3],
+            founders: [1, 2, 3].map(NodeId).into(),
             cluster_id: cluster.map(|it| it.id.clone()).unwrap_or_default(),
             directory_id: directory_id(n),
             controllers: cluster.map(|it| it.controllers.clone()).unwrap_or_default(),
@@ -331,7 +332,7 @@ mod tests {
         let second = next_step(&node(2, 20), &peers(), &others.into());
         assert_eq!(second, Step::Begin(first.clone()), "it does not matter who was first");
 
-        let other = NodeDescription { founders: vec![2, 3], ..described(30, None) };
+        let other = NodeDescription { founders: [2, 3].map(NodeId).into(), ..described(30, None) };
         let others = [(NodeId(2), described(20, None)), (NodeId(3), other)];
         assert_eq!(next_step(&node(1, 10), &peers(), &others.into()), Step::Wait(vec![NodeId(3)]));
 

@@ -160,14 +160,14 @@ async fn record_that_stops_the_node_can_be_skipped() {
     running.shutdown().await;
 
     let (running, controller) = start(dir.path()).await;
-    assert!(controller.pass_over(offset + 1).await.is_err(), "it is not in the way");
-    controller.pass_over(offset).await.unwrap();
+    assert!(controller.skip_record(offset + 1).await.is_err(), "it is not in the way");
+    controller.skip_record(offset).await.unwrap();
     running.shutdown().await;
 
     let (running, controller) = start(dir.path()).await;
     assert!(controller.create_topics(vec![topic("b", 1)], false).await[0].is_ok());
     assert_eq!(controller.image().topic_count(), 2);
-    assert!(controller.pass_over(offset).await.is_err());
+    assert!(controller.skip_record(offset).await.is_err());
     running.shutdown().await;
 }
 

@@ -66,14 +66,14 @@ impl Toys {
     /// Waits until the context leads, like a client that retries on `COORDINATOR_LOAD_IN_PROGRESS`.
     async fn context(&self, key: &str) -> Arc<CoordinatorContext<Toy>> {
         let context = self.runtime.context_of(key).unwrap();
-        while !context.is_leading() {
+        while context.epoch().is_err() {
             tokio::task::yield_now().await;
         }
         context
     }
 
     async fn ask(&self, key: &'static str, ask: Ask) -> Result<Option<String>, ErrorCode> {
-        match self.context(key).await.ask(ask)? {
+        match self.context(key).await.submit(ask)? {
             Response::Ready(answer) => answer,
             Response::Deferred(deferred) => deferred.await?,
         }
@@ -95,7 +95,7 @@ async fn committed_offsets_survive_restart_until_topic_deletion() {
     for n in 0..50 {
         // Decided in order, before any of them is committed.
         let key = if n % 2 == 0 { "a" } else { "b" };
-        puts.push(toys.context(key).await.ask(Ask::Put(key, n.to_string())).unwrap());
+        puts.push(toys.context(key).await.submit(Ask::Put(key, n.to_string())).unwrap());
     }
     for (n, put) in puts.into_iter().enumerate() {
         let Response::Deferred(deferred) = put else { panic!("{n} was not committed yet") };
@@ -107,7 +107,7 @@ async fn committed_offsets_survive_restart_until_topic_deletion() {
     assert_eq!(toys.ask("a", Ask::Get("a")).await, Ok(Some("48".into())));
     assert_eq!(toys.ask("b", Ask::Get("b")).await, Ok(Some("49".into())));
 
-    let Ok(Response::Deferred(deferred)) = toys.context("a").await.ask(Ask::Wait(None)) else {
+    let Ok(Response::Deferred(deferred)) = toys.context("a").await.submit(Ask::Wait(None)) else {
         panic!()
     };
     let name = vec![TopicRef::Name(TOPIC.into())];
@@ -128,14 +128,14 @@ async fn waits_time_out_or_are_dropped_with_their_caller() {
     toys.create().await;
     let context = toys.context("a").await;
     let later = Timestamp(toys.running.node().clock.steady().0 + 3_600_000);
-    let long = context.ask(Ask::Wait(Some(later))).ok();
+    let long = context.submit(Ask::Wait(Some(later))).ok();
     // Earlier than the deadline that the task sleeps until.
     let soon = Timestamp(later.0 - 3_600_000 + 20);
-    let Ok(Response::Deferred(short)) = context.ask(Ask::Wait(Some(soon))) else { panic!() };
+    let Ok(Response::Deferred(short)) = context.submit(Ask::Wait(Some(soon))) else { panic!() };
     assert_eq!(short.await.unwrap(), Ok(None));
-    assert_eq!(context.look(|toy| toy.waiting.len()).unwrap(), 1);
+    assert_eq!(context.read(|toy| toy.waiting.len()).unwrap(), 1);
     drop(long);
-    assert_eq!(context.look(|toy| (toy.waiting.len(), toy.cancelled.len())).unwrap(), (0, 1));
+    assert_eq!(context.read(|toy| (toy.waiting.len(), toy.cancelled.len())).unwrap(), (0, 1));
     toys.stop().await;
 }
 
@@ -149,7 +149,7 @@ async fn loading_begins_with_the_snapshot() {
     let mut last = None;
     for n in 0..SNAPSHOT_RECORDS + 5 {
         let key = KEYS[usize::try_from(n).unwrap() % KEYS.len()];
-        last = Some(context.ask(Ask::Put(key, n.to_string())).unwrap());
+        last = Some(context.submit(Ask::Put(key, n.to_string())).unwrap());
         if n + 1 == SNAPSHOT_RECORDS || n % 1000 == 0 {
             let Some(Response::Deferred(deferred)) = last.take() else { panic!() };
             deferred.await.unwrap().unwrap();
@@ -161,7 +161,7 @@ async fn loading_begins_with_the_snapshot() {
     }
     let Some(Response::Deferred(deferred)) = last else { panic!() };
     deferred.await.unwrap().unwrap();
-    let expected: BTreeMap<_, _> = context.look(|toy| toy.committed.clone()).unwrap();
+    let expected: BTreeMap<_, _> = context.read(|toy| toy.committed.clone()).unwrap();
     let view = context.partition().view();
     let snapshots = context.snapshots().newest(&view).unwrap();
     // The sweep may have written a few rows again before it.
@@ -173,7 +173,7 @@ async fn loading_begins_with_the_snapshot() {
 
     let toys = Toys::start(dir.path()).await;
     let context = toys.context("a").await;
-    assert_eq!(context.look(|toy| toy.committed.clone()).unwrap(), expected);
+    assert_eq!(context.read(|toy| toy.committed.clone()).unwrap(), expected);
     drop(context);
     toys.stop().await;
 }

@@ -382,7 +382,7 @@ async fn a_parked_join_waits_for_others_and_ends_with_its_connection() {
     let groups = node.broker.node().groups.clone();
     let parked = || {
         let contexts = groups.contexts();
-        let parked = contexts.iter().filter_map(|context| context.look(GroupShard::parked).ok());
+        let parked = contexts.iter().filter_map(|context| context.read(GroupShard::parked).ok());
         parked.sum::<usize>()
     };
     assert_eq!(parked(), 1);

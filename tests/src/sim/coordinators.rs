@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
-use vltava_coordinator::companions::Companions;
+use vltava_coordinator::per_replica::PerReplica;
 use vltava_coordinator::replay;
 use vltava_coordinator::replay::ReplayError;
 use vltava_coordinator::shard::{CoordinatorShard, Token};
@@ -70,7 +70,7 @@ pub(crate) struct Coordinators<S: CoordinatorShard> {
     group: GroupId,
     make: fn(u64) -> S,
     /// What each node's broker has besides its replicas, and the number of its start.
-    kept: BTreeMap<NodeId, (u64, Companions<ReplicaId>)>,
+    kept: BTreeMap<NodeId, (u64, PerReplica<ReplicaId>)>,
     all: BTreeMap<ReplicaId, Coordinator<S>>,
 }
 
@@ -112,7 +112,7 @@ impl<S: CoordinatorShard> Coordinators<S> {
             // An older replica may be in the middle of its removal.
             let here = lives.iter().filter(|(home, ..)| *home == node).map(|(_, id, _)| *id).max();
             let (_, companions) = self.kept.entry(node).or_insert_with(|| {
-                let mut companions = Companions::default();
+                let mut companions = PerReplica::default();
                 companions.resize(1);
                 (boot, companions)
             });

@@ -53,7 +53,7 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
     let report = |text| if args.client.json { Ok(()) } else { output::line(text) };
     if let Some(offset) = args.skip_metadata {
-        client.pass_over_metadata(Offset(offset)).await?;
+        client.skip_metadata(Offset(offset)).await?;
         return report("All nodes skip the record from now on. Restart every node.");
     }
     let waiting = "Waiting a few seconds, in case leaders can still be elected normally.";

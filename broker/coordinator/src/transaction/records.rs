@@ -53,7 +53,7 @@ pub enum TransactionState {
 }
 
 /// A partition that takes part in a transaction.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub struct TransactionPartition {
     pub topic: TopicName,
     /// Tells the topic from a later one with the same name.

@@ -9,7 +9,7 @@ use vltava_protocol::record::TransactionResult;
 use super::records::{TransactionPartition, TransactionalId};
 
 /// A producer as it identifies itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Producer {
     pub id: ProducerId,
     pub epoch: ProducerEpoch,

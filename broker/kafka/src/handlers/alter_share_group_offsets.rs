@@ -83,7 +83,7 @@ async fn alter(
     } else {
         SharedChange::Reset(offsets)
     };
-    match answer(group.ask(GroupRequest::ChangeShared(change))).await {
+    match answer(group.submit(GroupRequest::ChangeShared(change))).await {
         GroupResponse::SharedChanged(count) => {
             let mut response = AlterShareGroupOffsetsResponse::default().with_responses(topics);
             if is_redrive {

@@ -69,7 +69,7 @@ async fn heartbeat(
     let mut heartbeat = decode(cx, request, &group);
     for _ in 0..ATTEMPTS {
         let request = GroupRequest::ModernHeartbeat(Box::new(heartbeat.clone()));
-        match answer(group.ask(request)).await {
+        match answer(group.submit(request)).await {
             GroupResponse::ModernHeartbeat(response) => return Ok(response),
             GroupResponse::ResolvePatterns(patterns) => {
                 heartbeat.metadata = group.metadata();

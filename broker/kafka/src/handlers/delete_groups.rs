@@ -21,7 +21,7 @@ pub async fn handle(cx: &RequestContext, request: DeleteGroupsRequest) -> Delete
     let mut results = Vec::with_capacity(request.groups_names.len());
     for group_id in request.groups_names.iter().filter(|group_id| seen.insert(*group_id)) {
         let group = cx.group(Operation::Delete, group_id);
-        let response = group.and_then(|group| group.ask(GroupRequest::Delete));
+        let response = group.and_then(|group| group.submit(GroupRequest::Delete));
         let code = match answer(response).await {
             GroupResponse::Delete => ErrorCode::None,
             other => failure(&other),

@@ -50,7 +50,7 @@ async fn delete(
         // Nothing is left to delete.
         return Ok(DeleteShareGroupOffsetsResponse::default().with_responses(topics));
     }
-    match answer(group.ask(GroupRequest::ChangeShared(SharedChange::Delete(ids)))).await {
+    match answer(group.submit(GroupRequest::ChangeShared(SharedChange::Delete(ids)))).await {
         GroupResponse::SharedChanged(_) => {
             Ok(DeleteShareGroupOffsetsResponse::default().with_responses(topics))
         }

@@ -37,7 +37,7 @@ async fn describe(cx: &RequestContext, group_id: &GroupId) -> DescribedGroup {
     let knows_group_id_not_found = cx.api_version >= GROUP_ID_NOT_FOUND_FROM;
     let request = GroupRequest::Describe { knows_group_id_not_found };
     let group = cx.group(Operation::Describe, group_id);
-    match answer(group.and_then(|group| group.ask(request))).await {
+    match answer(group.and_then(|group| group.submit(request))).await {
         GroupResponse::Describe(group) => {
             cx.count(group.error);
             encode(group, cx.api_version)

@@ -50,7 +50,7 @@ async fn describe(
     group: &DescribeShareGroupOffsetsRequestGroup,
 ) -> Result<DescribeShareGroupOffsetsResponseGroup, ErrorCode> {
     let coordinated = cx.group(Operation::Describe, &group.group_id)?;
-    let offsets = match answer(coordinated.ask(GroupRequest::DescribeShared)).await {
+    let offsets = match answer(coordinated.submit(GroupRequest::DescribeShared)).await {
         GroupResponse::SharedOffsets(offsets) => offsets,
         // Has read nothing.
         GroupResponse::Failed(ErrorCode::GroupIdNotFound) => Vec::new(),

@@ -145,19 +145,19 @@ async fn recover_metadata(cx: &RequestContext) -> Verdict {
 }
 
 /// The result for a name that is not a topic: skips a metadata record if `offset` is given.
-async fn pass_over(cx: &RequestContext, name: &str, offset: Option<Offset>) -> Verdict {
+async fn skip_record(cx: &RequestContext, name: &str, offset: Option<Offset>) -> Verdict {
     let Some(offset) = offset else {
         let unknown = format!("No such topic as {name}");
         return (ErrorCode::UnknownTopicOrPartition, Some(unknown));
     };
-    match cx.pass_over_metadata(offset).await {
+    match cx.skip_metadata(offset).await {
         Ok(()) => (ErrorCode::None, None),
         Err(error) => (error.code(), Some(error.to_string())),
     }
 }
 
 /// The offset of the metadata record to skip, if that is the request.
-fn passed_over(asked: &TopicPartitions) -> Option<Offset> {
+fn offset_to_skip(asked: &TopicPartitions) -> Option<Offset> {
     let offset = asked.topic.strip_prefix(METADATA_TOPIC)?.strip_prefix('@')?;
     offset.parse().ok().map(Offset)
 }
@@ -188,8 +188,8 @@ async fn answer_topic(
                 recover_metadata(cx).await
             }
             (None, None) => {
-                let passed = passed_over(asked).filter(|_| election.kind == UNCLEAN);
-                pass_over(cx, &asked.topic, passed).await
+                let passed = offset_to_skip(asked).filter(|_| election.kind == UNCLEAN);
+                skip_record(cx, &asked.topic, passed).await
             }
             (None, Some(topic)) => elect(cx, topic, index, election).await,
         };

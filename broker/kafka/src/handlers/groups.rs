@@ -51,7 +51,7 @@ pub(super) fn park<R: Encodable + HeaderVersion>(
 /// becomes a response as well.
 pub(super) async fn answer(response: Result<Response<GroupShard>, ErrorCode>) -> GroupResponse {
     match response {
-        Ok(response) => response.answer().await.unwrap_or_else(GroupResponse::Failed),
+        Ok(response) => response.wait().await.unwrap_or_else(GroupResponse::Failed),
         Err(code) => GroupResponse::Failed(code),
     }
 }

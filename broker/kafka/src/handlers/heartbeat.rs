@@ -22,7 +22,7 @@ pub async fn handle(cx: &RequestContext, request: HeartbeatRequest) -> Heartbeat
         generation: request.generation_id,
     };
     let group = cx.group(Operation::Read, &request.group_id);
-    let response = group.and_then(|group| group.ask(GroupRequest::Heartbeat(heartbeat)));
+    let response = group.and_then(|group| group.submit(GroupRequest::Heartbeat(heartbeat)));
     let code = match answer(response).await {
         GroupResponse::Heartbeat | GroupResponse::Failed(ErrorCode::CoordinatorLoadInProgress) => {
             ErrorCode::None

@@ -41,7 +41,7 @@ pub async fn start(cx: RequestContext, request: JoinGroupRequest) -> Stage {
     let group = cx.group(Operation::Read, &request.group_id);
     let response = group.and_then(|group| {
         let join = join(&cx, &request, group.metadata());
-        group.ask(GroupRequest::Join(join))
+        group.submit(GroupRequest::Join(join))
     });
     park(cx, response, ENDLESS, move |cx, response| respond(cx, &member_id, response))
 }

@@ -32,7 +32,7 @@ pub async fn handle(cx: &RequestContext, request: LeaveGroupRequest) -> LeaveGro
         leaving.collect()
     };
     let group = cx.group(Operation::Read, &request.group_id);
-    let response = group.and_then(|group| group.ask(GroupRequest::Leave(members)));
+    let response = group.and_then(|group| group.submit(GroupRequest::Leave(members)));
     let (code, members) = match answer(response).await {
         GroupResponse::Leave(members) => (ErrorCode::None, members),
         other => (failure(&other), Vec::new()),

@@ -69,7 +69,7 @@ pub async fn start(cx: RequestContext, request: AnyOffsetCommit) -> Stage {
         restarts_members: request.unknown_tagged_fields.contains_key(&RESTART_MEMBERS_TAG),
         topics,
     };
-    let response = group.and_then(|group| group.ask(GroupRequest::OffsetCommit(commit)));
+    let response = group.and_then(|group| group.submit(GroupRequest::OffsetCommit(commit)));
     let patience = u64::try_from(cx.config().offsets_commit_timeout_ms).unwrap_or(0);
     let patience = Duration::from_millis(patience);
     park(cx, response, patience, move |cx, response| {

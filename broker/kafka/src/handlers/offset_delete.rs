@@ -25,7 +25,7 @@ pub const API: Api = Api::new(ApiKey::OffsetDelete, 0..=0);
 pub async fn handle(cx: &RequestContext, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
     let (outcomes, topics) = sort(&cx.metadata(), &request);
     let group = cx.group(Operation::Delete, &request.group_id);
-    let response = group.and_then(|group| group.ask(GroupRequest::OffsetDelete(topics)));
+    let response = group.and_then(|group| group.submit(GroupRequest::OffsetDelete(topics)));
     match answer(response).await {
         GroupResponse::OffsetDelete(answered) => encode(cx, &request, outcomes.merge(answered)),
         other => {

@@ -86,7 +86,7 @@ async fn fetch(
     let member = group.member_id.as_ref().map(|id| (id.as_str().into(), group.member_epoch));
     let fetch = OffsetFetchRequest { topics: known, require_stable, member };
     let response = cx.group(Operation::Describe, &group.group_id);
-    let response = response.and_then(|group| group.ask(GroupRequest::OffsetFetch(fetch)));
+    let response = response.and_then(|group| group.submit(GroupRequest::OffsetFetch(fetch)));
     let fetched = match answer(response).await {
         GroupResponse::OffsetFetch(fetched) => fetched,
         other => return refuse(cx, group, failure(&other)),

@@ -49,7 +49,7 @@ pub async fn handle(
 async fn describe(cx: &RequestContext, group_id: &GroupId) -> Result<DescribedGroup, Rejection> {
     let failed = |error: ErrorCode| Rejection { error, message: error.to_string() };
     let group = cx.group(Operation::Describe, group_id).map_err(failed)?;
-    match answer(group.ask(GroupRequest::DescribeModern(Kind::Share))).await {
+    match answer(group.submit(GroupRequest::DescribeModern(Kind::Share))).await {
         GroupResponse::DescribeModern(group) => encode(&group, &cx.metadata()).map_err(failed),
         other => Err(rejection(other)),
     }

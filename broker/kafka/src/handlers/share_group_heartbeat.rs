@@ -58,7 +58,7 @@ async fn heartbeat(
         resolved: Vec::new(),
         metadata: group.metadata(),
     };
-    match answer(group.ask(GroupRequest::ModernHeartbeat(Box::new(heartbeat)))).await {
+    match answer(group.submit(GroupRequest::ModernHeartbeat(Box::new(heartbeat)))).await {
         GroupResponse::ModernHeartbeat(response) => Ok(response),
         other => Err(rejection(other)),
     }

@@ -34,7 +34,7 @@ pub async fn start(cx: RequestContext, request: SyncGroupRequest) -> Stage {
         cx.wait_for_internal_append_capacity(bytes).await;
     }
     let group = cx.group(Operation::Read, &request.group_id);
-    let response = group.and_then(|group| group.ask(GroupRequest::Sync(sync(&request))));
+    let response = group.and_then(|group| group.submit(GroupRequest::Sync(sync(&request))));
     park(cx, response, ENDLESS, respond)
 }
 

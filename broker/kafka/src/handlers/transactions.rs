@@ -30,8 +30,8 @@ pub(super) async fn ask(
     }
     let mut fresh = None;
     loop {
-        let asked = transaction.ask(request(fresh))?;
-        let answered = timeout(VERIFICATION_MAX, asked.answer()).await;
+        let asked = transaction.submit(request(fresh))?;
+        let answered = timeout(VERIFICATION_MAX, asked.wait()).await;
         match answered.map_err(|_| ErrorCode::ConcurrentTransactions)?? {
             TransactionResponse::Failed(code) => return Err(code),
             TransactionResponse::NeedsProducerId if fresh.is_none() => {

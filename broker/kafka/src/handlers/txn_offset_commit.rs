@@ -8,6 +8,7 @@ use vltava_coordinator::group::request::{ByTopic, OffsetToCommit, TransactionalC
 use vltava_coordinator::group::{GroupRequest, GroupResponse, request};
 use vltava_coordinator::transaction::request::Producer;
 use vltava_metadata::security::{Operation, Resource};
+use vltava_node::access::transaction::VerifiedTransaction;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{ProducerEpoch, ProducerId};
@@ -88,10 +89,11 @@ async fn commit(
         vec![group.offsets_partition()?],
         cx.api_version >= ADDS_FROM,
     );
-    let (started, are_members) = verified.await.map_err(|code| match code {
-        ErrorCode::ProducerFenced => ErrorCode::InvalidProducerEpoch,
-        code => code,
-    })?;
+    let VerifiedTransaction { started, are_members } =
+        verified.await.map_err(|code| match code {
+            ErrorCode::ProducerFenced => ErrorCode::InvalidProducerEpoch,
+            code => code,
+        })?;
     if are_members != [true] {
         let is_known = cx.api_version >= ABORTABLE_FROM;
         let code =
@@ -108,7 +110,7 @@ async fn commit(
         topics,
     };
     let commit = TransactionalCommit { producer, started, commit };
-    let asked = group.ask_in(Some(epoch), GroupRequest::CommitInTransaction(commit));
+    let asked = group.submit_in(Some(epoch), GroupRequest::CommitInTransaction(commit));
     match answer(asked).await {
         GroupResponse::OffsetCommit(answered) => Ok(answered),
         other => Err(failure(&other)),

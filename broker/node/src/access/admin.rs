@@ -178,9 +178,9 @@ impl Access {
     }
 
     /// Makes all nodes skip a metadata record that they cannot apply.
-    pub async fn pass_over_metadata(&self, offset: Offset) -> Result<(), ControlError> {
+    pub async fn skip_metadata(&self, offset: Offset) -> Result<(), ControlError> {
         self.check(Operation::Alter, Resource::Cluster).map_err(ControlError::Denied)?;
-        self.controller().pass_over(offset).await
+        self.controller().skip_record(offset).await
     }
 }
 

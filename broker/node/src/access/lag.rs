@@ -10,18 +10,18 @@ use tokio::task::JoinSet;
 use vltava_coordinator::replay::{ReplayError, payload};
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::security::Operation;
-use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, Timestamp, TopicName, TopicPartition};
+use vltava_protocol::ids::{NodeId, Offset, Timestamp, TopicPartition};
 use vltava_protocol::record::batch::{TimestampType, split_batches};
 use vltava_protocol::record::record::Records;
 use vltava_storage::read_view::ReadView;
 
 use super::Access;
 use crate::Node;
-pub use crate::peers::request::Lag;
-use crate::peers::request::Lags;
+pub use crate::peers::messages::Lag;
+use crate::peers::messages::Lags;
 
-/// The maximum number of positions in one request. With the longest topic names, that is half a megabyte.
-const ASKED_MAX: usize = 2_000;
+/// The maximum number of positions in one request. With the longest topic names, that is 600 kB.
+const POSITIONS_MAX: usize = 2_000;
 
 impl Access {
     /// How many records follow each of these positions; `None` if the partition is unavailable, or the
@@ -62,13 +62,10 @@ pub fn lags(
     let answers = node.peers.runtime().block_on(async {
         let mut asked = JoinSet::new();
         for (leader, places) in elsewhere {
-            for places in places.chunks(ASKED_MAX) {
+            for places in places.chunks(POSITIONS_MAX) {
                 let (peers, places) = (Arc::clone(&node.peers), places.to_vec());
-                let position = |at: &usize| {
-                    let (tp, offset) = &positions[*at];
-                    (tp.topic.to_string(), tp.partition.0, offset.0)
-                };
-                let request = Lags { of: places.iter().map(position).collect(), with_times };
+                let of = places.iter().map(|at| positions[*at].clone()).collect();
+                let request = Lags { of, with_times };
                 asked.spawn(async move { (places, peers.ask(leader, &request).await) });
             }
         }
@@ -85,11 +82,8 @@ pub fn lags(
 
 /// Returns the lags that another node has requested, in the order of the request.
 pub fn lags_here(node: &Node, request: &Lags) -> Vec<Option<Lag>> {
-    let lag = |(topic, partition, offset): &(String, i32, i64)| {
-        let (topic, partition) = (TopicName::new(topic), PartitionIndex(*partition));
-        lag_here(node, &TopicPartition { topic, partition }, Offset(*offset), request.with_times)
-    };
-    request.of.iter().take(ASKED_MAX).map(lag).collect()
+    let lag = |(tp, offset): &(_, _)| lag_here(node, tp, *offset, request.with_times);
+    request.of.iter().take(POSITIONS_MAX).map(lag).collect()
 }
 
 /// The lag of a position; `None` without a local replica.
@@ -110,14 +104,14 @@ fn in_records(view: &ReadView, offset: Offset, config: &TopicConfig, now: Timest
     let deletes = config.retention_ms >= 0 && config.cleanup_policy.delete;
     let next = unread.filter(|piece| deletes && piece.max_timestamp.0 >= 0);
     Lag {
-        end_offset: end_offset.0,
+        end_offset,
         records: (end_offset - offset).max(0),
         readable: (view.last_stable_offset - offset).max(0),
         ms: None,
         lost: (view.log_start_offset - offset).max(0),
-        going: next.map(|piece| {
-            let goes_at = piece.max_timestamp.0.saturating_add(config.retention_ms);
-            (piece.end_offset - offset.max(piece.base_offset), goes_at - now.0)
+        expiring: next.map(|piece| {
+            let expires_at = piece.max_timestamp.0.saturating_add(config.retention_ms);
+            (piece.end_offset - offset.max(piece.base_offset), expires_at - now.0)
         }),
         retention_ms: config.retention_ms,
     }

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 use vltava_client::{EARLIEST, LATEST, StartOffset};
-use vltava_metadata::records::topic_id;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
 use vltava_storage::read_view::ReadView;
@@ -29,9 +28,8 @@ const ELSEWHERE_MAX: Duration = Duration::from_secs(10);
 /// Reads the records of a partition that the receiver leads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReadRecords {
-    #[serde(with = "topic_id")]
     pub topic: TopicId,
-    pub partition: i32,
+    pub partition: PartitionIndex,
     /// An offset, or, as in ListOffsets, -2 for the first record and -1 for the end.
     from: i64,
     wait_ms: u64,
@@ -94,7 +92,7 @@ impl Topic<'_> {
         let wait = wait.saturating_sub(begun.elapsed());
         let request = ReadRecords {
             topic,
-            partition: index.0,
+            partition: index,
             from: match from {
                 StartOffset::Earliest => EARLIEST,
                 StartOffset::Latest => LATEST,

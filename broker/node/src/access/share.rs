@@ -1,4 +1,4 @@
-//! Share groups: the leaders of partitions ask the coordinator of a group what its members get.
+//! Share groups: partition leaders acquire and acknowledge records at the group's coordinator.
 
 use std::time::Duration;
 
@@ -9,23 +9,16 @@ use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_protocol::error_code::ErrorCode;
 
 use super::Group;
-use crate::peers::request::{PeerApi, PeerError, PeerRequest};
+use crate::peer_request;
 
-/// For the node that coordinates the group.
+/// Forwards a [`ShareRequest`] to the node that coordinates the group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ShareRecords {
     pub group: String,
     pub request: ShareRequest,
 }
 
-impl PeerRequest for ShareRecords {
-    const API: PeerApi = PeerApi::ShareRecords;
-    type Response = ShareAnswer;
-
-    fn timeout(&self) -> Duration {
-        Duration::from_secs(5)
-    }
-}
+peer_request!(ShareRecords -> ShareAnswer, Duration::from_secs(5));
 
 impl Group<'_> {
     /// The settings of a share group.
@@ -33,27 +26,22 @@ impl Group<'_> {
         ShareSettings::of(&self.metadata(), self.id)
     }
 
-    /// Asks the coordinator of a share group, wherever it is. Errors: `SHARE_SESSION_NOT_FOUND` if the member
-    /// must begin a new session, `NOT_COORDINATOR`, `COORDINATOR_LOAD_IN_PROGRESS`,
-    /// `COORDINATOR_NOT_AVAILABLE`. After the last, it is unknown whether the acknowledgements count.
+    /// Sends a request to the coordinator of a share group, on any node.
+    ///
+    /// Errors: `SHARE_SESSION_NOT_FOUND` if the member must open a new session, `NOT_COORDINATOR`,
+    /// `COORDINATOR_LOAD_IN_PROGRESS`, `COORDINATOR_NOT_AVAILABLE`. After the last one, it is unknown whether
+    /// the acknowledgements were applied.
     pub async fn share(&self, request: ShareRequest) -> Result<ShareAnswer, ErrorCode> {
         let (leader, _) = self.coordinator()?;
-        if leader == self.access.node.node_id {
-            return self.share_here(request).await;
-        }
         let request = ShareRecords { group: self.id.to_owned(), request };
-        let caller = self.access.caller.clone();
-        let answer = self.access.node.peers.ask_as(caller, leader, &request).await;
-        answer.map_err(|error| match error {
-            PeerError::Refused(refusal) => refusal.code(),
-            PeerError::Unanswered(_) => ErrorCode::CoordinatorNotAvailable,
-        })
+        let handle = |ShareRecords { request, .. }| self.share_here(request);
+        self.access.node.peers.handle_or_forward(&self.access.caller, leader, request, handle).await
     }
 
-    /// Answers such a question for a group that this node coordinates.
+    /// Like [`share`](Self::share), for a group that this node coordinates.
     pub async fn share_here(&self, request: ShareRequest) -> Result<ShareAnswer, ErrorCode> {
         let request = GroupRequest::Share(Box::new((request, self.share_settings())));
-        match self.ask(request)?.answer().await? {
+        match self.submit(request)?.wait().await? {
             GroupResponse::Share(answer) => Ok(answer),
             GroupResponse::Failed(code) => Err(code),
             _ => Err(ErrorCode::UnknownServerError),

@@ -1,4 +1,4 @@
-//! Transactional ids: the requests of their producers, and the questions of those who receive their records.
+//! Transactional ids: the requests of their producers, and verification for partition leaders.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -12,47 +12,37 @@ use vltava_metadata::decide::ControlError;
 use vltava_metadata::image::TRANSACTIONS_TOPIC;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{
-    NodeId, PartitionIndex, ProducerEpoch, ProducerId, Timestamp, TopicName,
-};
+use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp};
 use vltava_replication::replica::TransactionEnd;
 
 use super::{Access, Endpoint};
 use crate::coordinator::context::Response;
-use crate::peers::request::{PartitionId, PeerApi, PeerError, PeerRequest};
+use crate::peer_request;
 
 /// How long a verification may wait for the markers of the previous transaction.
 pub const VERIFICATION_MAX: Duration = Duration::from_secs(5);
 
-/// Do these partitions belong to the open transaction of a producer? For the node that coordinates its
-/// transactional id.
+/// Checks whether partitions belong to the open transaction of a producer. Sent to the node that coordinates
+/// the transactional id.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct VerifyTransaction {
     pub id: String,
-    producer_id: i64,
-    producer_epoch: i16,
-    /// Each partition with the name of its topic.
-    partitions: Vec<(String, PartitionId)>,
-    /// Whether to add those that are missing.
+    producer: Producer,
+    partitions: Vec<TransactionPartition>,
+    /// Whether to add the partitions that are missing.
     may_add: bool,
 }
 
+/// The response to [`VerifyTransaction`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct VerifiedTransaction {
     /// The start of the transaction.
-    started: i64,
-    /// Whether each partition belongs to it.
-    are_members: Vec<bool>,
+    pub started: Timestamp,
+    /// Whether each partition belongs to it, in the order of the request.
+    pub are_members: Vec<bool>,
 }
 
-impl PeerRequest for VerifyTransaction {
-    const API: PeerApi = PeerApi::VerifyTransaction;
-    type Response = VerifiedTransaction;
-
-    fn timeout(&self) -> Duration {
-        2 * VERIFICATION_MAX
-    }
-}
+peer_request!(VerifyTransaction -> VerifiedTransaction, 2 * VERIFICATION_MAX);
 
 /// A transactional id that the caller may use for the operation that it named. It need not exist.
 #[derive(Clone, Copy, Debug)]
@@ -80,7 +70,7 @@ impl Access {
     ) -> Result<(), ErrorCode> {
         let metadata = self.metadata();
         for context in self.node.transactions.contexts() {
-            let visited = context.look(|shard| {
+            let visited = context.read(|shard| {
                 for (id, state) in shard.iter_committed() {
                     if metadata.may(Operation::Describe, Resource::TransactionalId(id)) {
                         visit(id, state);
@@ -125,17 +115,17 @@ impl Transaction<'_> {
     /// Sends a request to the coordinator on this node. When this returns, the request is decided, or it
     /// waits for the end of the previous transaction. Errors: `NOT_COORDINATOR`,
     /// `COORDINATOR_LOAD_IN_PROGRESS`, `COORDINATOR_NOT_AVAILABLE`.
-    pub fn ask(
+    pub fn submit(
         &self,
         request: TransactionRequest,
     ) -> Result<Response<TransactionShard>, ErrorCode> {
-        self.access.node.transactions.context_of(self.id)?.ask((self.id.into(), request))
+        self.access.node.transactions.context_of(self.id)?.submit((self.id.into(), request))
     }
 
-    /// The committed state of the id; `None` if it does not exist. Errors: those of [`ask`](Self::ask).
+    /// The committed state of the id; `None` if it does not exist. Errors: those of [`submit`](Self::submit).
     pub fn state(&self) -> Result<Option<TransactionMetadata>, ErrorCode> {
         let context = self.access.node.transactions.context_of(self.id)?;
-        context.look(|shard| shard.get(self.id).cloned())
+        context.read(|shard| shard.get(self.id).cloned())
     }
 
     /// The node that coordinates the id, and where clients reach it.
@@ -144,59 +134,30 @@ impl Transaction<'_> {
         self.access.coordinator_at(TRANSACTIONS_TOPIC, index)
     }
 
-    /// Asks the coordinator, wherever it is, whether partitions belong to the open transaction of a producer.
-    /// With `may_add`, they are added to it. Returns the start of the transaction, and whether each partition
-    /// belongs to it.
+    /// Asks the coordinator, on any node, whether partitions belong to the open transaction of a producer.
+    /// With `may_add`, missing ones are added to it.
     pub async fn verify(
         &self,
         producer: Producer,
         partitions: Vec<TransactionPartition>,
         may_add: bool,
-    ) -> Result<(Timestamp, Vec<bool>), ErrorCode> {
+    ) -> Result<VerifiedTransaction, ErrorCode> {
         let (leader, _) = self.coordinator()?;
-        let partition = |it: TransactionPartition| {
-            (it.topic.to_string(), PartitionId::from((it.id, it.partition)))
-        };
-        let request = VerifyTransaction {
-            id: self.id.to_owned(),
-            producer_id: producer.id.0,
-            producer_epoch: producer.epoch.0,
-            partitions: partitions.into_iter().map(partition).collect(),
-            may_add,
-        };
-        let verified = if leader == self.access.node.node_id {
-            self.verify_here(request).await?
-        } else {
-            let caller = self.access.caller.clone();
-            let verified = self.access.node.peers.ask_as(caller, leader, &request).await;
-            verified.map_err(|error| match error {
-                PeerError::Refused(refusal) => refusal.code(),
-                PeerError::Unanswered(_) => ErrorCode::CoordinatorNotAvailable,
-            })?
-        };
-        Ok((Timestamp(verified.started), verified.are_members))
+        let request = VerifyTransaction { id: self.id.to_owned(), producer, partitions, may_add };
+        let handle = |request| self.verify_here(request);
+        self.access.node.peers.handle_or_forward(&self.access.caller, leader, request, handle).await
     }
 
-    /// Answers such a question for a transactional id that this node coordinates.
+    /// Like [`verify`](Self::verify), for a transactional id that this node coordinates.
     pub async fn verify_here(
         &self,
-        request: VerifyTransaction,
+        VerifyTransaction { producer, partitions, may_add, .. }: VerifyTransaction,
     ) -> Result<VerifiedTransaction, ErrorCode> {
-        let producer = Producer {
-            id: ProducerId(request.producer_id),
-            epoch: ProducerEpoch(request.producer_epoch),
-        };
-        let partition = |(topic, partition): (String, PartitionId)| {
-            let (id, partition) = partition.into();
-            TransactionPartition { topic: TopicName::new(&topic), id, partition }
-        };
-        let partitions = request.partitions.into_iter().map(partition).collect();
-        let may_add = request.may_add;
-        let asked = self.ask(TransactionRequest::Verify { producer, partitions, may_add })?;
-        let answered = timeout(VERIFICATION_MAX, asked.answer()).await;
-        match answered.map_err(|_| ErrorCode::ConcurrentTransactions)?? {
+        let response = self.submit(TransactionRequest::Verify { producer, partitions, may_add })?;
+        let response = timeout(VERIFICATION_MAX, response.wait()).await;
+        match response.map_err(|_| ErrorCode::ConcurrentTransactions)?? {
             TransactionResponse::Verified { started, are_members } => {
-                Ok(VerifiedTransaction { started: started.0, are_members })
+                Ok(VerifiedTransaction { started, are_members })
             }
             TransactionResponse::Failed(code) => Err(code),
             _ => Err(ErrorCode::UnknownServerError),

@@ -17,7 +17,7 @@ use vltava_storage::log::{CompactionState, ReadError};
 use super::scrubber::on_damage;
 use crate::Node;
 use crate::partition::Partition;
-use crate::peers::request::ReportCompaction;
+use crate::peers::messages::ReportCompaction;
 
 /// The background task that compacts this node's logs. Dropping this ends the current compaction.
 #[derive(Debug)]
@@ -140,12 +140,11 @@ impl Cleaning {
 
     /// Reports to a leader how far these replicas have compacted their logs.
     async fn report(&mut self, leader: NodeId, reports: Vec<(Arc<Partition>, Offset)>) {
-        let id = |partition: &Partition| (partition.topic_id(), partition.tp().partition).into();
-        let of = reports.iter().map(|(partition, end)| (id(partition), end.0)).collect();
-        let replicas = reports.iter().map(|(partition, _)| partition.replica_id()).collect();
+        let id = |partition: &Partition| (partition.topic_id(), partition.tp().partition);
+        let of = reports.iter().map(|(it, end)| (id(it), it.replica_id(), *end)).collect();
         let epochs: Vec<_> = reports.iter().map(|(it, _)| it.leadership().epoch).collect();
         // The next pass repeats the reports that were not accepted.
-        let report = ReportCompaction { of, replicas };
+        let report = ReportCompaction { of };
         let Ok(taken) = self.node.peers.ask(leader, &report).await else { return };
         for (((partition, end), epoch), is_taken) in reports.iter().zip(epochs).zip(taken) {
             if is_taken {

@@ -10,7 +10,7 @@ use vltava_protocol::ids::{NodeId, TopicName};
 use crate::Node;
 use crate::partition::Partition;
 use crate::partitions::Partitions;
-use crate::peers::request::{DescribePipeline, TransferLeadership};
+use crate::peers::messages::{DescribePipeline, TransferLeadership};
 
 /// Which pipelines run on which other nodes, as found during one pass.
 #[derive(Default)]
@@ -102,7 +102,7 @@ async fn claim(node: &Node, pipelines: &Sources, elsewhere: &mut Elsewhere) {
                 continue;
             }
             tracing::info!(partition = %partition.tp(), pipeline, "requesting leadership, because a pipeline here reads the partition");
-            let request = TransferLeadership { partition: (topic, index).into(), to: own.0 };
+            let request = TransferLeadership { partition: (topic, index), to: own };
             if let Err(error) = node.peers.ask(leader.node, &request).await {
                 tracing::debug!(%error, "the leader declined to transfer leadership");
             }

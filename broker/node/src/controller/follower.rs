@@ -63,7 +63,7 @@ impl FollowError {
 
     /// Whether an operator may have all nodes skip the record at `offset`. Records of a newer version must
     /// not be skipped.
-    pub fn is_passable_at(&self, offset: Offset) -> bool {
+    pub fn is_skippable_at(&self, offset: Offset) -> bool {
         match self {
             Self::Contradiction(at, _) | Self::Record(at, RecordError::Json(_)) => *at == offset,
             _ => false,
@@ -223,7 +223,7 @@ impl Follower {
             image = MetadataImage::default();
         }
         let from = image.applied;
-        let replayed = passed_over(&view, from).and_then(|passed| {
+        let replayed = skipped_records(&view, from).and_then(|passed| {
             replay::visit(&view, from, |offset, replayed| {
                 let is_passed = passed.contains(&offset);
                 if is_passed { Ok(()) } else { apply(&mut image, offset, replayed) }
@@ -249,7 +249,7 @@ impl Follower {
 }
 
 /// The offsets from `from` on that must be skipped. The records that mark them are later in the log.
-fn passed_over(view: &ReadView, from: Offset) -> Result<BTreeSet<Offset>, FollowError> {
+fn skipped_records(view: &ReadView, from: Offset) -> Result<BTreeSet<Offset>, FollowError> {
     let mut passed = BTreeSet::new();
     replay::visit(view, from, |_, replayed| {
         let Replayed::Record { value: Some(value), .. } = replayed else { return Ok(()) };

@@ -14,7 +14,7 @@ use vltava_replication::replica::vote_suspension::LogEnd;
 use vltava_storage::ids::{LogIndex, ReplicaId};
 
 use super::Controller;
-use crate::peers::request::{DiscardMetadata, LogEnds, PartitionId, RecoverAlone};
+use crate::peers::messages::{DiscardMetadata, LogEnds, RecoverUnclean};
 
 /// How long the new leaders may take to apply the metadata that makes them the only replicas.
 const FOLLOW_MAX: Duration = Duration::from_secs(10);
@@ -88,7 +88,7 @@ impl Controller {
         let others: Vec<_> = others.filter(|it| *it != own && self.peers.is_alive(*it)).collect();
         let end = self.log_ends(&[METADATA]);
         for node in &others {
-            let ends = self.peers.ask(*node, &LogEnds { of: vec![METADATA.into()] }).await;
+            let ends = self.peers.ask(*node, &LogEnds { of: vec![METADATA] }).await;
             if ends.is_ok_and(|ends| ends > end) {
                 return Err(ControlError::MetadataBehind(*node));
             }
@@ -165,7 +165,7 @@ impl Controller {
         if !self.peers.is_alive(node) {
             return Vec::new();
         }
-        let ends = self.peers.ask(node, &LogEnds { of: named(partitions) }).await;
+        let ends = self.peers.ask(node, &LogEnds { of: partitions.to_vec() }).await;
         ends.unwrap_or_else(|error| {
             tracing::warn!(%node, %error, "cannot get the node's log end offsets");
             Vec::new()
@@ -176,7 +176,7 @@ impl Controller {
         if node == self.peers.own_id() {
             return self.recover_unclean(partitions);
         }
-        let request = RecoverAlone { partitions: named(partitions) };
+        let request = RecoverUnclean { partitions: partitions.to_vec() };
         self.peers.ask(node, &request).await.unwrap_or_default()
     }
 
@@ -205,8 +205,4 @@ impl Controller {
         };
         partitions.iter().map(|key| recover(key).unwrap_or_default()).collect()
     }
-}
-
-fn named(partitions: &[PartitionKey]) -> Vec<PartitionId> {
-    partitions.iter().copied().map(PartitionId::from).collect()
 }

@@ -2,7 +2,7 @@
 //! that applies committed records.
 //!
 //! ```text
-//! ask ──────────▶ ┌── lock ───────────────────────────┐
+//! submit ───────▶ ┌── lock ───────────────────────────┐
 //!                 │ state decides, appends, in order   │ ──▶ answered at once, or parked
 //! task ───────▶ └───────────────────────────────────┘
 //!   woken by the partition (commit, leadership), by the shard's next deadline
@@ -156,13 +156,13 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
     /// Sends a request to the shard. When this returns, the request is decided and its records have their
     /// place in the log; the answer may come later. Errors: `NOT_COORDINATOR`,
     /// `COORDINATOR_LOAD_IN_PROGRESS`, `COORDINATOR_NOT_AVAILABLE`.
-    pub fn ask(self: &Arc<Self>, request: S::Request) -> Result<Response<S>, ErrorCode> {
-        self.ask_in(None, request)
+    pub fn submit(self: &Arc<Self>, request: S::Request) -> Result<Response<S>, ErrorCode> {
+        self.submit_in(None, request)
     }
 
-    /// Like [`ask`](Self::ask), but only if the shard has led without interruption since it had this
+    /// Like [`submit`](Self::submit), but only if the shard has led without interruption since it had this
     /// [epoch](Self::epoch).
-    pub fn ask_in(
+    pub fn submit_in(
         self: &Arc<Self>,
         epoch: Option<LeaderEpoch>,
         request: S::Request,
@@ -206,15 +206,15 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         }
     }
 
-    /// Runs `look` on the shard, if it leads. The lock is held meanwhile, so `look` must be short. Errors:
-    /// those of [`ask`](Self::ask).
-    pub fn look<T>(&self, look: impl FnOnce(&S) -> T) -> Result<T, ErrorCode> {
+    /// Runs `read` on the shard, if it leads. The lock is held meanwhile, so `read` must be short. Errors:
+    /// those of [`submit`](Self::submit).
+    pub fn read<T>(&self, read: impl FnOnce(&S) -> T) -> Result<T, ErrorCode> {
         let inner = self.inner.lock();
         self.check(&inner)?;
-        Ok(look(inner.state.shard()))
+        Ok(read(inner.state.shard()))
     }
 
-    /// The epoch in which the shard leads. Errors: those of [`ask`](Self::ask).
+    /// The epoch in which the shard leads. Errors: those of [`submit`](Self::submit).
     pub fn epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
         let inner = self.inner.lock();
         self.check(&inner)?;
@@ -224,11 +224,6 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
     /// Why the log cannot be loaded, if requests are refused because of that.
     pub fn failure(&self) -> Option<String> {
         self.inner.lock().broken.as_ref().map(|broken| broken.failure.clone())
-    }
-
-    /// Whether this node answers requests.
-    pub fn is_leading(&self) -> bool {
-        self.check(&self.inner.lock()).is_ok()
     }
 
     /// Stops the task. Parked requests get `NOT_COORDINATOR`.
@@ -492,7 +487,7 @@ impl<S: CoordinatorShard> Inner<S> {
 
 impl<S: CoordinatorShard> Response<S> {
     /// Waits for the answer.
-    pub async fn answer(self) -> Result<S::Response, ErrorCode> {
+    pub async fn wait(self) -> Result<S::Response, ErrorCode> {
         match self {
             Self::Ready(response) => Ok(response),
             Self::Deferred(deferred) => deferred.await,

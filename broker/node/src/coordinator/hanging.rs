@@ -1,7 +1,7 @@
 //! Aborts hanging transactions: those that are open in a partition, but that no coordinator knows (KIP-664).
 //!
 //! An operator who accepts the loss of records may lose the end of a transaction, or the coordinator's
-//! memory of it. Without this, readers of committed records would then wait forever. So leaders ask all
+//! record of it. Without this, readers of committed records would then wait forever. So leaders ask all
 //! coordinators about transactions that stay open. A transaction that nobody knows twice in a row is
 //! aborted. That is safe: a coordinator forgets a partition only after the transaction has ended there, and
 //! the marker only ends the transaction that was asked about.
@@ -27,31 +27,26 @@ use vltava_replication::replica::TransactionEnd;
 
 use super::markers::MarkerWriter;
 use crate::coordinator::runtime::CoordinatorRuntime;
-use crate::peers::request::{PartitionId, PeerApi, PeerRequest};
+use crate::peer_request;
+use crate::peers::messages::PartitionId;
+use crate::peers::request::THIS_NODE;
 
-/// How often in a row a transaction must be unknown before it is aborted.
+/// How many times in a row a transaction must be unknown before it is aborted.
 const UNKNOWN_MIN: u32 = 2;
 /// The maximum number of transactions in one request.
-const ASKED_MAX: usize = 1_000;
+const TRANSACTIONS_MAX: usize = 1_000;
 
-/// Are these transactions open or about to end, according to the coordinators that the receiver runs? Refused
-/// with `NOT_COORDINATOR` if it does not run all of them.
+/// Checks whether these transactions are open or about to end, according to the coordinators on the
+/// receiver. Refused with `NOT_COORDINATOR` if it does not run all of them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct KnowTransactions {
+pub struct CheckTransactions {
     /// Partitions of `__transaction_state`.
-    coordinators: Vec<i32>,
+    coordinators: Vec<PartitionIndex>,
     /// The producer of each transaction, and one of its partitions.
-    transactions: Vec<(i64, PartitionId)>,
+    transactions: Vec<(ProducerId, PartitionId)>,
 }
 
-impl PeerRequest for KnowTransactions {
-    const API: PeerApi = PeerApi::KnowTransactions;
-    type Response = Vec<bool>;
-
-    fn timeout(&self) -> Duration {
-        Duration::from_secs(3)
-    }
-}
+peer_request!(CheckTransactions -> Vec<bool>, Duration::from_secs(3));
 
 /// A producer's transaction that is open in a partition led by this node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -75,12 +70,12 @@ enum Content {
     Offsets { last_order: i64 },
 }
 
-/// See the module.
+/// The background task that finds and aborts hanging transactions in the partitions that this node leads.
 #[derive(Debug)]
 pub struct HangingTransactions {
     transactions: Arc<CoordinatorRuntime<TransactionShard>>,
     markers: Arc<MarkerWriter>,
-    /// The transactions that were open at the last look, and how often in a row they were unknown.
+    /// The transactions that were open at the last check, and how many times in a row they were unknown.
     seen: BTreeMap<OpenTransaction, u32>,
 }
 
@@ -95,26 +90,26 @@ impl HangingTransactions {
     /// Checks for hanging transactions until the future is dropped. Coordinators are only asked about those
     /// that were open at the previous check.
     pub async fn run(mut self, every: Duration) {
-        let mut looks = interval(every);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut checks = interval(every);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            looks.tick().await;
-            self.look().await;
+            checks.tick().await;
+            self.check().await;
         }
     }
 
-    async fn look(&mut self) {
+    async fn check(&mut self) {
         let mut open = self.open_here();
         for (transaction, unknown) in &mut open {
             *unknown = self.seen.get(transaction).copied().unwrap_or_default();
         }
         let old = open.keys().filter(|transaction| self.seen.contains_key(transaction));
-        let old: Vec<_> = old.take(ASKED_MAX).copied().collect();
+        let old: Vec<_> = old.take(TRANSACTIONS_MAX).copied().collect();
         self.seen = open;
         if old.is_empty() {
             return;
         }
-        let Some(are_known) = self.ask(&old).await else { return };
+        let Some(are_known) = self.ask_coordinators(&old).await else { return };
         for (transaction, is_known) in old.iter().zip(are_known) {
             let unknown = self.seen.get_mut(transaction).expect("it is open");
             *unknown = if is_known { 0 } else { *unknown + 1 };
@@ -144,7 +139,7 @@ impl HangingTransactions {
         }
         for context in self.markers.groups.contexts() {
             // Fails if another node coordinates these groups.
-            let producers = context.look(GroupShard::open_transactions).unwrap_or_default();
+            let producers = context.read(GroupShard::open_transactions).unwrap_or_default();
             let (topic, partition) =
                 (context.partition().topic_id(), context.partition().tp().partition);
             for (producer, last_order) in producers {
@@ -156,27 +151,26 @@ impl HangingTransactions {
     }
 
     /// Asks all coordinators whether they know these transactions. `None` if one of them does not answer.
-    async fn ask(&self, transactions: &[OpenTransaction]) -> Option<Vec<bool>> {
-        // This node may not have heard of the coordinators' topic yet.
+    async fn ask_coordinators(&self, transactions: &[OpenTransaction]) -> Option<Vec<bool>> {
+        // This node may not have applied the creation of the coordinators' topic yet.
         let image = self.markers.controller.newest_image().await.ok()?;
-        let mut by_node: BTreeMap<NodeId, Vec<i32>> = BTreeMap::new();
+        let mut by_node: BTreeMap<NodeId, Vec<PartitionIndex>> = BTreeMap::new();
         if let Some(topic) = image.topic(TRANSACTIONS_TOPIC) {
-            for index in (0..).take(topic.partitions.len()) {
-                let leader = self.markers.leader_of(topic.id, PartitionIndex(index))?;
+            for index in (0..).map(PartitionIndex).take(topic.partitions.len()) {
+                let leader = self.markers.leader_of(topic.id, index)?;
                 by_node.entry(leader).or_default().push(index);
             }
         }
-        let of = |it: &OpenTransaction| (it.producer.0, (it.topic, it.partition).into());
+        let of = |it: &OpenTransaction| (it.producer, (it.topic, it.partition));
         let transactions: Vec<_> = transactions.iter().map(of).collect();
         let mut are_known = vec![false; transactions.len()];
         for (node, coordinators) in by_node {
-            let request = KnowTransactions { coordinators, transactions: transactions.clone() };
-            let answers = if node == self.markers.peers.own_id() {
-                know(&self.transactions, &request).ok()?
-            } else {
-                self.markers.peers.ask(node, &request).await.ok()?
-            };
-            are_known.iter_mut().zip(answers).for_each(|(known, here)| *known |= here);
+            let request = CheckTransactions { coordinators, transactions: transactions.clone() };
+            let handle = |request| async move { check_here(&self.transactions, &request) };
+            let peers = &self.markers.peers;
+            let known_there =
+                peers.handle_or_forward(&THIS_NODE, node, request, handle).await.ok()?;
+            are_known.iter_mut().zip(known_there).for_each(|(known, here)| *known |= here);
         }
         Some(are_known)
     }
@@ -208,11 +202,11 @@ impl HangingTransactions {
         match aborted {
             Ok(()) => tracing::warn!(
                 partition = %tp, %producer, ?content,
-                "a transaction is aborted that was open here and that no coordinator knows"
+                "aborted a hanging transaction that no coordinator knows"
             ),
-            // The next look tries again.
+            // The next check retries.
             Err(code) => {
-                tracing::debug!(partition = %tp, %producer, code = code.name(), "not aborted yet");
+                tracing::debug!(partition = %tp, %producer, code = code.name(), "cannot abort hanging transaction");
             }
         }
     }
@@ -231,29 +225,29 @@ impl HangingTransactions {
         };
         let context = self.markers.groups.context_at(partition)?;
         let request = (GroupId::default(), GroupRequest::EndTransaction(ended));
-        match context.ask(request)?.answer().await? {
+        match context.submit(request)?.wait().await? {
             GroupResponse::Failed(code) => Err(code),
             _ => Ok(()),
         }
     }
 }
 
-/// Answers [`KnowTransactions`] on this node.
-pub fn know(
+/// Handles [`CheckTransactions`] on this node.
+pub fn check_here(
     transactions: &CoordinatorRuntime<TransactionShard>,
-    request: &KnowTransactions,
+    request: &CheckTransactions,
 ) -> Result<Vec<bool>, ErrorCode> {
     let mut by_producer: BTreeMap<ProducerId, Vec<usize>> = BTreeMap::new();
     for (at, (producer, _)) in request.transactions.iter().enumerate() {
-        by_producer.entry(ProducerId(*producer)).or_default().push(at);
+        by_producer.entry(*producer).or_default().push(at);
     }
     let mut are_known = vec![false; request.transactions.len()];
     for index in &request.coordinators {
-        let context = transactions.context_at(PartitionIndex(*index))?;
-        context.look(|shard| {
+        let context = transactions.context_at(*index)?;
+        context.read(|shard| {
             for (_, metadata) in shard.iter_committed().filter(|(_, metadata)| is_open(metadata)) {
                 for at in by_producer.get(&metadata.producer_id).into_iter().flatten() {
-                    let partition = request.transactions[*at].1.into();
+                    let partition = request.transactions[*at].1;
                     let mut partitions = metadata.partitions.iter();
                     are_known[*at] |= partitions.any(|it| (it.id, it.partition) == partition);
                 }

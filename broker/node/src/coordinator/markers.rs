@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! shard ── MarkersToWrite ──▶ MarkerWriter ──▶ leaders of the partitions, one request per node
-//!   ▲                              │ again until all have it
+//!   ▲                              │ retried until all have it
 //!   └────────── Complete ──────────┘
 //! ```
 //!
@@ -21,12 +21,10 @@ use vltava_coordinator::group::request::EndedTransaction;
 use vltava_coordinator::group::{GroupRequest, GroupResponse, GroupShard};
 use vltava_coordinator::transaction::TransactionShard;
 use vltava_coordinator::transaction::records::TransactionPartition;
-use vltava_coordinator::transaction::request::{MarkersToWrite, TransactionRequest};
+use vltava_coordinator::transaction::request::{MarkersToWrite, Producer, TransactionRequest};
 use vltava_metadata::image::TopicKind;
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{
-    LeaderEpoch, NodeId, PartitionIndex, ProducerEpoch, ProducerId, Timestamp, TopicId,
-};
+use vltava_protocol::ids::{LeaderEpoch, NodeId, PartitionIndex, Timestamp, TopicId};
 use vltava_protocol::record::TransactionResult;
 use vltava_replication::replica::TransactionEnd;
 
@@ -35,45 +33,34 @@ use crate::controller::Controller;
 use crate::coordinator::context::{CoordinatorContext, Worker};
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::partitions::Partitions;
+use crate::peer_request;
 use crate::peers::Peers;
-use crate::peers::request::{PartitionId, PeerApi, PeerRequest};
+use crate::peers::messages::PartitionId;
+use crate::peers::request::THIS_NODE;
 
-/// The pause before markers are sent again; it doubles up to the maximum.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The delay before markers are sent again; it doubles up to the maximum.
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// How long another node may take. Its partitions may wait for other replicas.
 const WRITE_MAX: Duration = Duration::from_secs(10);
 
-/// Write these markers to partitions that the receiver leads. The response: whether each is committed.
+/// Writes the markers of one transaction to partitions that the receiver leads. The response says for each
+/// partition whether its marker is committed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WriteMarkers {
-    pub markers: Vec<Marker>,
-}
-
-/// The end of a producer's transaction in one partition.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Marker {
-    partition: PartitionId,
-    producer_id: i64,
-    producer_epoch: i16,
+    partitions: Vec<PartitionId>,
+    producer: Producer,
     /// The start of the transaction.
-    started: i64,
-    is_commit: bool,
+    started: Timestamp,
+    result: TransactionResult,
     /// The leader epoch of the transaction's coordinator.
-    coordinator_epoch: i32,
+    coordinator_epoch: LeaderEpoch,
 }
 
-impl PeerRequest for WriteMarkers {
-    const API: PeerApi = PeerApi::WriteMarkers;
-    type Response = Vec<bool>;
+peer_request!(WriteMarkers -> Vec<bool>, WRITE_MAX);
 
-    fn timeout(&self) -> Duration {
-        WRITE_MAX
-    }
-}
-
-/// See the module.
+/// Sends the markers of decided transactions to the partition leaders, and writes those for this node.
 #[derive(Debug)]
 pub struct MarkerWriter {
     pub partitions: Arc<Partitions>,
@@ -98,23 +85,23 @@ impl MarkerWriter {
         context: Arc<CoordinatorContext<TransactionShard>>,
         work: MarkersToWrite,
     ) {
-        let mut left = work.partitions.clone();
-        let mut pause = PAUSE_MIN;
+        let mut remaining = work.partitions.clone();
+        let mut backoff = BACKOFF_MIN;
         loop {
             let Ok(epoch) = context.epoch() else { return };
-            left = self.write_once(&work, epoch, left).await;
-            if left.is_empty() {
+            remaining = self.write_once(&work, epoch, remaining).await;
+            if remaining.is_empty() {
                 break;
             }
-            tracing::debug!(id = %work.id, partitions = left.len(), "markers are sent again");
-            tokio::time::sleep(pause).await;
-            pause = PAUSE_MAX.min(pause * 2);
-            left = self.without_deleted(left).await;
+            tracing::debug!(id = %work.id, partitions = remaining.len(), "retrying transaction markers");
+            tokio::time::sleep(backoff).await;
+            backoff = BACKOFF_MAX.min(backoff * 2);
+            remaining = self.without_deleted(remaining).await;
         }
         let complete = TransactionRequest::Complete { started: work.started };
-        if let Ok(response) = context.ask((work.id, complete)) {
+        if let Ok(response) = context.submit((work.id, complete)) {
             // If the log refuses the record, the shard asks for the markers again.
-            let _ = response.answer().await;
+            let _ = response.wait().await;
         }
     }
 
@@ -130,30 +117,30 @@ impl MarkerWriter {
             let leader = self.leader_of(partition.id, partition.partition);
             by_leader.entry(leader).or_default().push(partition);
         }
-        let mut left = by_leader.remove(&None).unwrap_or_default();
+        let mut remaining = by_leader.remove(&None).unwrap_or_default();
         let mut writing = JoinSet::new();
         for (leader, partitions) in by_leader {
-            let marker = |partition: &TransactionPartition| Marker {
-                partition: (partition.id, partition.partition).into(),
-                producer_id: work.producer.id.0,
-                producer_epoch: work.producer.epoch.0,
-                started: work.started.0,
-                is_commit: work.result == TransactionResult::Commit,
-                coordinator_epoch: epoch.0,
+            let request = WriteMarkers {
+                partitions: partitions.iter().map(|it| (it.id, it.partition)).collect(),
+                producer: work.producer,
+                started: work.started,
+                result: work.result,
+                coordinator_epoch: epoch,
             };
-            let request = WriteMarkers { markers: partitions.iter().map(marker).collect() };
-            let (writer, leader) = (self.clone(), leader.expect("the others are left"));
+            let (writer, leader) =
+                (self.clone(), leader.expect("partitions without a leader were removed"));
             writing.spawn(async move {
                 let written = writer.write_on(leader, request).await;
                 let partitions = partitions.into_iter().zip(written);
                 partitions.filter(|(_, is_written)| !is_written).map(|(it, _)| it).collect()
             });
         }
-        left.extend(writing.join_all().await.into_iter().flat_map(|left: Vec<_>| left));
-        left
+        remaining
+            .extend(writing.join_all().await.into_iter().flat_map(|remaining: Vec<_>| remaining));
+        remaining
     }
 
-    /// The living node that leads a partition.
+    /// The live node that leads a partition.
     pub(super) fn leader_of(&self, topic: TopicId, index: PartitionIndex) -> Option<NodeId> {
         let local = self.partitions.get_by_id(topic, index);
         if local.is_some_and(|local| local.leadership().is_leader) {
@@ -163,22 +150,30 @@ impl MarkerWriter {
         leader.filter(|leader| *leader != self.peers.own_id() && self.peers.is_alive(*leader))
     }
 
-    /// Whether each marker is written.
-    async fn write_on(self: &Arc<Self>, leader: NodeId, request: WriteMarkers) -> Vec<bool> {
-        if leader == self.peers.own_id() {
-            return self.write_here(request.markers).await;
-        }
-        let count = request.markers.len();
-        self.peers.ask(leader, &request).await.unwrap_or_else(|error| {
-            tracing::debug!(%leader, %error, "a node did not take markers");
+    /// Returns whether each marker is committed.
+    async fn write_on(&self, leader: NodeId, request: WriteMarkers) -> Vec<bool> {
+        let count = request.partitions.len();
+        let handle = |request| async { Ok(self.write_here(request).await) };
+        let written = self.peers.handle_or_forward(&THIS_NODE, leader, request, handle).await;
+        written.unwrap_or_else(|code| {
+            tracing::debug!(%leader, %code, "cannot write transaction markers on another node");
             vec![false; count]
         })
     }
 
     /// Writes markers to partitions that this node leads. Returns whether each of them is committed.
-    pub async fn write_here(&self, markers: Vec<Marker>) -> Vec<bool> {
+    pub async fn write_here(&self, request: WriteMarkers) -> Vec<bool> {
+        let end = TransactionEnd {
+            producer: request.producer.id,
+            epoch: request.producer.epoch,
+            result: request.result,
+            started: Some(request.started),
+            coordinator_epoch: request.coordinator_epoch.0,
+            first_offset: None,
+        };
         // All are appended before any commit is awaited, so that they share a flush round.
-        let begun: Vec<_> = markers.iter().map(|marker| self.begin(marker)).collect();
+        let partitions = request.partitions.into_iter();
+        let begun: Vec<_> = partitions.map(|(topic, index)| self.end(topic, index, &end)).collect();
         let mut written = Vec::with_capacity(begun.len());
         for marker in begun {
             let result = match marker {
@@ -186,32 +181,11 @@ impl MarkerWriter {
                 Err(code) => Err(code),
             };
             if let Err(code) = result {
-                tracing::debug!(code = code.name(), "a marker is not written yet");
+                tracing::debug!(code = code.name(), "cannot write transaction marker");
             }
             written.push(result.is_ok());
         }
         written
-    }
-
-    fn begin(
-        &self,
-        marker: &Marker,
-    ) -> Result<impl Future<Output = Result<(), ErrorCode>> + use<>, ErrorCode> {
-        let (topic, index) = marker.partition.into();
-        let result =
-            if marker.is_commit { TransactionResult::Commit } else { TransactionResult::Abort };
-        self.end(
-            topic,
-            index,
-            &TransactionEnd {
-                producer: ProducerId(marker.producer_id),
-                epoch: ProducerEpoch(marker.producer_epoch),
-                result,
-                started: Some(Timestamp(marker.started)),
-                coordinator_epoch: marker.coordinator_epoch,
-                first_offset: None,
-            },
-        )
     }
 
     /// Ends a producer's transaction in a partition that this node leads. The future resolves when that is
@@ -230,13 +204,13 @@ impl MarkerWriter {
             let ended = EndedTransaction { producer, started, result, last_order: None };
             let context = self.groups.context_at(index)?;
             let request = (GroupId::default(), GroupRequest::EndTransaction(ended));
-            of_groups = Some(context.ask(request)?);
+            of_groups = Some(context.submit(request)?);
         } else {
             in_log = Some(partition.end_transaction(end, self.clock.steady())?);
         }
         Ok(async move {
             if let Some(response) = of_groups {
-                return match response.answer().await? {
+                return match response.wait().await? {
                     GroupResponse::Failed(code) => Err(code),
                     _ => Ok(()),
                 };

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
-use vltava_coordinator::companions::Companions;
+use vltava_coordinator::per_replica::PerReplica;
 use vltava_coordinator::shard::CoordinatorShard;
 use vltava_coordinator::snapshot::Snapshots;
 use vltava_metadata::MetadataImage;
@@ -52,7 +52,7 @@ pub struct CoordinatorRuntime<S: CoordinatorShard> {
 }
 
 struct Contexts<S: CoordinatorShard> {
-    all: Companions<Arc<CoordinatorContext<S>>>,
+    all: PerReplica<Arc<CoordinatorContext<S>>>,
     is_closed: bool,
 }
 
@@ -75,7 +75,7 @@ impl<S: CoordinatorShard> CoordinatorRuntime<S> {
             make: Arc::new(move || make(uuid::Uuid::new_v4().as_u64_pair().0)),
             worker,
             runtime: Handle::current(),
-            contexts: RwLock::new(Contexts { all: Companions::default(), is_closed: false }),
+            contexts: RwLock::new(Contexts { all: PerReplica::default(), is_closed: false }),
             tasks: Mutex::default(),
         })
     }

@@ -10,7 +10,7 @@ use vltava_storage::node::{MetadataReplica, NodeState};
 
 use super::Peers;
 use super::identity::NodeIdentity;
-use super::request::DescribeNode;
+use super::messages::DescribeNode;
 
 /// The replicas of the metadata, as known to the node at this address. `None` if it does not answer, or
 /// belongs to another cluster.

@@ -12,7 +12,8 @@ use super::directory_key::DirectoryKey;
 use super::hello::{Answer, receive_hello};
 use super::intake::Intake;
 use super::listener::{PeerListener, PeerService};
-use super::request::DiscardMetadata;
+use super::messages::DiscardMetadata;
+use super::request::PeerRefusal;
 use super::*;
 use crate::limits::request_memory::RequestMemory;
 

@@ -13,17 +13,13 @@ use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::image::OFFSETS_TOPIC;
 use vltava_metadata::security::Operation;
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{
-    LeaderEpoch, NodeId, Offset, PartitionIndex, TopicName, TopicPartition,
-};
+use vltava_protocol::ids::{NodeId, Offset};
 use vltava_streams::log_access::{Position, TopicIdPartition};
 
 use super::{PIPELINES, access};
 use crate::Node;
 use crate::access::Access;
-use crate::peers::request::{
-    CommitPipelineOffsets, PeerError, PeerRequest, PipelineOffsets, ReadUpTo, SourcePartition,
-};
+use crate::peers::messages::{CommitPipelineOffsets, PipelineOffsets};
 
 /// Returns the committed offsets of a pipeline, in the order of `partitions`. With `by_others`, omits those
 /// that the pipeline has committed itself.
@@ -33,13 +29,11 @@ pub(super) async fn committed(
     partitions: Vec<TopicIdPartition>,
     by_others: bool,
 ) -> Result<Vec<Option<Position>>, ErrorCode> {
-    let Some(coordinator) = elsewhere(&node, &pipeline).await? else {
-        return committed_here(&access(node), &pipeline, &partitions, by_others).await;
-    };
-    let partitions = partitions.iter().map(on_the_wire).collect();
+    let access = access(node.clone());
+    let coordinator = coordinator_of(&access, &pipeline).await?;
     let request = PipelineOffsets { pipeline, partitions, by_others };
-    let positions = ask(&node, coordinator, &request).await?;
-    Ok(positions.into_iter().map(|position| position.map(position_of)).collect())
+    let handle = |request| committed_here(&access, request);
+    node.peers.handle_or_forward(&PIPELINES, coordinator, request, handle).await
 }
 
 /// Commits offsets of a pipeline.
@@ -48,50 +42,30 @@ pub(super) async fn commit(
     pipeline: String,
     positions: Vec<(TopicIdPartition, Position)>,
 ) -> Result<(), ErrorCode> {
-    let Some(coordinator) = elsewhere(&node, &pipeline).await? else {
-        return commit_here(&access(node), &pipeline, &positions).await;
-    };
-    let positions =
-        positions.iter().map(|(partition, at)| (on_the_wire(partition), read_up_to(*at)));
-    ask(&node, coordinator, &CommitPipelineOffsets { pipeline, positions: positions.collect() })
-        .await
+    let access = access(node.clone());
+    let coordinator = coordinator_of(&access, &pipeline).await?;
+    let request = CommitPipelineOffsets { pipeline, positions };
+    let handle = |request| commit_here(&access, request);
+    node.peers.handle_or_forward(&PIPELINES, coordinator, request, handle).await
 }
 
-/// Returns the coordinator of a pipeline's group, if it is another node. Creates the offsets topic if it
-/// does not exist yet.
-async fn elsewhere(node: &Arc<Node>, pipeline: &str) -> Result<Option<NodeId>, ErrorCode> {
-    let access = access(node.clone());
+/// Returns the coordinator of a pipeline's group. Creates the offsets topic if it does not exist yet.
+async fn coordinator_of(access: &Access, pipeline: &str) -> Result<NodeId, ErrorCode> {
     access.ensure_coordinators_topic(OFFSETS_TOPIC).await.map_err(|error| error.code())?;
     let (coordinator, _) = access.group(Operation::Describe, pipeline)?.coordinator()?;
-    Ok((coordinator != node.node_id).then_some(coordinator))
-}
-
-async fn ask<R: PeerRequest>(
-    node: &Node,
-    coordinator: NodeId,
-    request: &R,
-) -> Result<R::Response, ErrorCode> {
-    node.peers.ask_as(PIPELINES, coordinator, request).await.map_err(|error| match error {
-        PeerError::Refused(refusal) => refusal.code(),
-        PeerError::Unanswered(error) => {
-            tracing::debug!(%coordinator, %error, "cannot reach the coordinator of a pipeline's offsets");
-            ErrorCode::CoordinatorNotAvailable
-        }
-    })
+    Ok(coordinator)
 }
 
 /// Returns the committed offsets of a pipeline whose group this node coordinates.
 pub async fn committed_here(
     access: &Access,
-    pipeline: &str,
-    partitions: &[TopicIdPartition],
-    by_others: bool,
+    PipelineOffsets { pipeline, partitions, by_others }: PipelineOffsets,
 ) -> Result<Vec<Option<Position>>, ErrorCode> {
     let topics = partitions.iter().map(|partition| by_topic(partition, ())).collect();
     let request = OffsetFetchRequest { topics: Some(topics), member: None, require_stable: true };
-    let group = access.group(Operation::Describe, pipeline)?;
-    let asked = group.ask(GroupRequest::OffsetFetch(request))?;
-    match asked.answer().await? {
+    let group = access.group(Operation::Describe, &pipeline)?;
+    let response = group.submit(GroupRequest::OffsetFetch(request))?;
+    match response.wait().await? {
         GroupResponse::OffsetFetch(topics) => {
             let fetched = topics.into_iter().flat_map(|topic| topic.partitions);
             let position = |FetchedOffset { offset, leader_epoch, metadata, .. }: FetchedOffset| {
@@ -108,8 +82,7 @@ pub async fn committed_here(
 /// Commits offsets of a pipeline whose group this node coordinates.
 pub async fn commit_here(
     access: &Access,
-    pipeline: &str,
-    positions: &[(TopicIdPartition, Position)],
+    CommitPipelineOffsets { pipeline, positions }: CommitPipelineOffsets,
 ) -> Result<(), ErrorCode> {
     let topics = positions.iter().map(|(partition, Position { offset, leader_epoch })| {
         let (offset, leader_epoch, metadata) = (*offset, *leader_epoch, Text::from(OF_PIPELINE));
@@ -125,9 +98,9 @@ pub async fn commit_here(
         restarts_members: false,
         topics: topics.collect(),
     };
-    let group = access.group(Operation::Read, pipeline)?;
-    let asked = group.ask(GroupRequest::OffsetCommit(request))?;
-    match asked.answer().await? {
+    let group = access.group(Operation::Read, &pipeline)?;
+    let response = group.submit(GroupRequest::OffsetCommit(request))?;
+    match response.wait().await? {
         GroupResponse::OffsetCommit(topics) => {
             let codes = topics.into_iter().flat_map(|topic| topic.partitions);
             let refused = codes.map(|(_, code)| code).find(|code| *code != ErrorCode::None);
@@ -147,26 +120,5 @@ fn failure(response: &GroupResponse) -> ErrorCode {
     match response {
         GroupResponse::Failed(code) => *code,
         _ => ErrorCode::UnknownServerError,
-    }
-}
-
-pub fn read_up_to(Position { offset, leader_epoch }: Position) -> ReadUpTo {
-    (offset.0, leader_epoch.0)
-}
-
-pub fn position_of((offset, leader_epoch): ReadUpTo) -> Position {
-    Position { offset: Offset(offset), leader_epoch: LeaderEpoch(leader_epoch) }
-}
-
-fn on_the_wire(partition: &TopicIdPartition) -> SourcePartition {
-    let TopicIdPartition { topic_id, tp } = partition;
-    SourcePartition { topic: tp.topic.to_string(), id: *topic_id, partition: tp.partition.0 }
-}
-
-pub fn of_the_wire(partition: &SourcePartition) -> TopicIdPartition {
-    let SourcePartition { topic, id, partition } = partition;
-    TopicIdPartition {
-        topic_id: *id,
-        tp: TopicPartition::new(TopicName::new(topic), PartitionIndex(*partition)),
     }
 }

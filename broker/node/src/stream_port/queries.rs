@@ -8,7 +8,7 @@ use vltava_protocol::ids::TopicPartition;
 
 use super::PIPELINES;
 use crate::Node;
-use crate::peers::request::QueryPipeline;
+use crate::peers::messages::QueryPipeline;
 
 /// Asks the pipeline of this name on the node that leads `log`.
 pub(super) async fn ask(

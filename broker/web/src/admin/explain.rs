@@ -30,7 +30,7 @@ use super::progress::{GroupProgress, PartitionProgress, measure};
 pub fn explain(node: &Node, group: &str) -> Result<GroupReport, ErrorCode> {
     let context = node.groups.context_of(group)?;
     let (now, metadata) = (node.clock.steady(), node.follower.image());
-    let known = context.look(|shard| {
+    let known = context.read(|shard| {
         let group = shard.group(group)?;
         let report = match group {
             Group::Classic(group) => describe(group),
@@ -223,7 +223,7 @@ fn offset_of(
         leader_epoch: committed.leader_epoch.0,
         metadata: committed.metadata.to_string(),
         committed_at_ms: committed.commit_timestamp.0,
-        end_offset: lag.map(|lag| lag.end_offset),
+        end_offset: lag.map(|lag| lag.end_offset.0),
         lag_records: lag.map(|lag| lag.records),
         lag_ms: lag.and_then(|lag| lag.ms),
         member_id: owners.get(tp).cloned(),

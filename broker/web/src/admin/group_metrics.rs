@@ -57,7 +57,7 @@ impl Page {
     fn of(node: &Node) -> Self {
         let mut counters = Counters::default();
         for context in node.groups.contexts() {
-            add(&mut counters, context.look(GroupShard::counters).unwrap_or_default());
+            add(&mut counters, context.read(GroupShard::counters).unwrap_or_default());
         }
         let mut groups = progress::groups(node, |_| true);
         groups.sort_unstable_by(|a, b| a.id.cmp(&b.id));

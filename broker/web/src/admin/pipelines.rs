@@ -21,7 +21,8 @@ use vltava_metadata::config::resource::{PAUSED, ResourceKind};
 use vltava_metadata::decide::TopicRef;
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
 use vltava_node::Node;
-use vltava_node::peers::request::{DescribePipeline, PeerRequest, ResumePipeline};
+use vltava_node::peers::messages::{DescribePipeline, ResumePipeline};
+use vltava_node::peers::request::PeerRequest;
 use vltava_node::pipelines::Pipelines;
 use vltava_protocol::ids::{
     CHANGELOG_PREFIX, Offset, REPARTITION_PREFIX, Timestamp, TopicPartition,

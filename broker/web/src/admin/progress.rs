@@ -116,10 +116,10 @@ impl PartitionProgress {
 pub fn groups(node: &Node, is_wanted: impl Fn(&TopicPartition) -> bool) -> Vec<GroupProgress> {
     let (mut groups, metadata) = (Vec::new(), node.follower.image());
     for context in node.groups.contexts() {
-        let ids = context.look(|shard| shard.group_ids().cloned().collect::<Vec<_>>());
+        let ids = context.read(|shard| shard.group_ids().cloned().collect::<Vec<_>>());
         // Fails if another node leads the partition. That node then reports the groups.
         for id in ids.unwrap_or_default().into_iter().filter(|id| !is_of_mirror(id)) {
-            let group = context.look(|shard| GroupProgress::of(shard, &id, &metadata, &is_wanted));
+            let group = context.read(|shard| GroupProgress::of(shard, &id, &metadata, &is_wanted));
             groups.extend(group.ok().flatten());
         }
     }

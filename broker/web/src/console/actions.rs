@@ -314,8 +314,8 @@ impl ConsoleQuery for SetOffset {
                 topics,
             };
             let group = console.access.group(Operation::Read, &self.group)?;
-            let asked = group.ask(GroupRequest::OffsetCommit(request))?;
-            match Handle::current().block_on(asked.answer())? {
+            let asked = group.submit(GroupRequest::OffsetCommit(request))?;
+            match Handle::current().block_on(asked.wait())? {
                 GroupResponse::OffsetCommit(topics) => {
                     let codes = topics.iter().flat_map(|topic| &topic.partitions);
                     let refused =

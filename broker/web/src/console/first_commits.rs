@@ -57,7 +57,7 @@ impl FirstCommits {
         for Assigned { group, client_id, partitions } in waiting {
             let ends: Vec<_> = lags.by_ref().take(partitions.len()).collect();
             // Nobody can read records after an open transaction.
-            let stable = |lag: &Lag| lag.end_offset - lag.records + lag.readable;
+            let stable = |lag: &Lag| lag.end_offset.0 - lag.records + lag.readable;
             let end = ends.iter().map(|lag| lag.as_ref().map(stable)).sum::<Option<i64>>();
             let known = before.remove(&group.id).filter(|it| it.changed_at == group.last_active);
             let start = match (known, end) {
@@ -91,7 +91,7 @@ fn assigned<'a>(node: &Node, group: &'a GroupProgress) -> Option<Assigned<'a>> {
     let metadata = node.follower.image();
     let context = node.groups.context_of(&group.id).ok()?;
     let members =
-        context.look(|shard| Some(members(shard.group(&group.id)?, &metadata))).ok()??;
+        context.read(|shard| Some(members(shard.group(&group.id)?, &metadata))).ok()??;
     let client_id = members.iter().find(|it| !it.assignment.is_empty())?.client_id.clone();
     let topics = members.iter().flat_map(|member| &member.assignment);
     let partitions = topics.flat_map(|it| {

@@ -126,7 +126,7 @@ pub(super) fn stats(
 /// How many records a share group has set aside lately.
 fn set_aside(node: &Node, group: &GroupProgress, now: Timestamp) -> i64 {
     let Ok(context) = node.groups.context_of(&group.id) else { return 0 };
-    let count = context.look(|shard| {
+    let count = context.read(|shard| {
         let Some(Group::Modern(group)) = shard.group(&group.id) else { return 0 };
         let since = Timestamp(now.0 - SET_ASIDE_MS);
         group.shared().values().map(|partition| partition.set_aside_since(since)).sum()
@@ -140,7 +140,7 @@ fn services(node: &Node, group: &GroupProgress) -> Vec<String> {
         return Vec::new();
     }
     let Ok(context) = node.groups.context_of(&group.id) else { return Vec::new() };
-    let ids = context.look(|shard| {
+    let ids = context.read(|shard| {
         let clients = shard.group(&group.id).map_or_else(Vec::new, clients_of);
         clients.iter().map(|client| client.id.to_string()).collect::<Vec<_>>()
     });
@@ -204,7 +204,7 @@ fn add_losses(group: &GroupProgress, stats: &mut GroupStats) {
         if lag.lost > 0 {
             add(&mut stats.missed, lag.lost, 0);
         }
-        if let Some((records, in_ms)) = lag.going {
+        if let Some((records, in_ms)) = lag.expiring {
             add(&mut stats.at_risk, records, in_ms);
         }
     }
@@ -213,7 +213,7 @@ fn add_losses(group: &GroupProgress, stats: &mut GroupStats) {
 /// The client that caused the most rebalances recently.
 fn rebalance_cause(node: &Node, group: &GroupProgress, now: Timestamp) -> Option<RebalanceCause> {
     let context = node.groups.context_of(&group.id).ok()?;
-    context.look(|shard| most_restless(shard.group(&group.id)?, &group.partitions, now)).ok()?
+    context.read(|shard| most_restless(shard.group(&group.id)?, &group.partitions, now)).ok()?
 }
 
 fn most_restless(
@@ -283,7 +283,7 @@ fn hung(
     }
     let Ok(context) = node.groups.context_of(&group.id) else { return Vec::new() };
     let metadata = node.follower.image();
-    let members = context.look(|shard| Some(members(shard.group(&group.id)?, &metadata)));
+    let members = context.read(|shard| Some(members(shard.group(&group.id)?, &metadata)));
     let mut hung = Vec::new();
     for member in members.ok().flatten().unwrap_or_default() {
         let is_own = |it: &&PartitionProgress| {
@@ -336,12 +336,12 @@ mod tests {
                 topic_id: TopicId::ZERO,
             };
             let lag = Lag {
-                end_offset: 8,
+                end_offset: Offset(8),
                 records: 1,
                 readable: 1,
                 ms: Some(waited_ms),
                 lost: 0,
-                going: None,
+                expiring: None,
                 retention_ms: -1,
             };
             let tp = TopicPartition { topic, partition };

@@ -16,7 +16,7 @@ pub(super) fn look(node: &Node, topic: &str) -> Option<MirrorReport> {
     let context = node.groups.context_of(&id).ok()?;
     let metadata = node.follower.image();
     let is_wanted = |tp: &TopicPartition| *tp.topic == *topic;
-    let known = context.look(|shard| GroupProgress::of(shard, &id, &metadata, is_wanted));
+    let known = context.read(|shard| GroupProgress::of(shard, &id, &metadata, is_wanted));
     let known = known.ok()??;
     let committed = &known.partitions.first()?.committed;
     let age_ms = (node.clock.steady().0 - committed.commit_timestamp.0).max(0);

@@ -11,6 +11,7 @@ use vltava_findings::group_report::GroupReport;
 use vltava_findings::rules::About;
 use vltava_findings::stats::NodeStats;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
+use vltava_node::peer_request;
 use vltava_node::peers::hello::Purpose;
 use vltava_node::peers::request::{PeerApi, PeerRequest};
 use vltava_protocol::error_code::ErrorCode;
@@ -93,27 +94,14 @@ pub struct Record {
     pub(super) offset: i64,
 }
 
-macro_rules! peer_request {
-    ($query:ident -> $response:ty, $api:ident) => {
-        impl PeerRequest for $query {
-            const API: PeerApi = PeerApi::$api;
-            type Response = $response;
-
-            fn timeout(&self) -> Duration {
-                TIMEOUT
-            }
-        }
-    };
-}
-
-peer_request!(Figures -> NodeStats, ConsoleFigures);
-peer_request!(Topics -> Vec<TopicRow>, ConsoleTopics);
-peer_request!(TopicsNamed -> Vec<TopicRow>, ConsoleTopicsNamed);
-peer_request!(Topic -> TopicPart, ConsoleTopic);
-peer_request!(Group -> Result<GroupReport, i16>, ConsoleGroup);
-peer_request!(Record -> RecordPart, ConsoleRecord);
-peer_request!(History -> HistoryPart, ConsoleHistory);
-peer_request!(SetOffset -> Result<(), i16>, ConsoleSetOffset);
+peer_request!(Figures -> NodeStats, TIMEOUT, ConsoleFigures);
+peer_request!(Topics -> Vec<TopicRow>, TIMEOUT, ConsoleTopics);
+peer_request!(TopicsNamed -> Vec<TopicRow>, TIMEOUT, ConsoleTopicsNamed);
+peer_request!(Topic -> TopicPart, TIMEOUT, ConsoleTopic);
+peer_request!(Group -> Result<GroupReport, i16>, TIMEOUT, ConsoleGroup);
+peer_request!(Record -> RecordPart, TIMEOUT, ConsoleRecord);
+peer_request!(History -> HistoryPart, TIMEOUT, ConsoleHistory);
+peer_request!(SetOffset -> Result<(), i16>, TIMEOUT, ConsoleSetOffset);
 
 impl PeerRequest for Search {
     const API: PeerApi = PeerApi::ConsoleSearch;

@@ -99,7 +99,7 @@ impl GroupCounts {
             let Some(lag) = partition.lag else { continue };
             counts.partitions += 1;
             counts.committed += partition.committed.offset.0.unsigned_abs();
-            counts.end += lag.end_offset.unsigned_abs();
+            counts.end += lag.end_offset.0.unsigned_abs();
         }
         counts
     }

@@ -20,7 +20,7 @@ pub(super) fn stats(node: &Node) -> Vec<TransactionStats> {
     let mut open = Vec::new();
     for context in node.transactions.contexts() {
         // Fails if another node coordinates them.
-        let _ = context.look(|shard| {
+        let _ = context.read(|shard| {
             for (id, metadata) in shard.iter_committed() {
                 let open_ms = now.0.saturating_sub(metadata.started.0);
                 let is_open =

@@ -1,7 +1,6 @@
 //! What the leader of partitions and the coordinator of a share group say to each other.
 
 use serde::{Deserialize, Serialize};
-use vltava_metadata::records::topic_id;
 use vltava_protocol::ids::{PartitionIndex, TopicId};
 
 use super::Reason;
@@ -30,7 +29,6 @@ pub struct ShareRequest {
 /// One partition of a [`ShareRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedPartition {
-    #[serde(with = "topic_id")]
     pub topic: TopicId,
     pub partition: i32,
     pub acknowledgements: Vec<Acknowledgement>,

@@ -1,12 +1,13 @@
 //! Verifies the transaction of records before they are appended (KIP-890).
 //!
-//! The first records of a transaction in a partition need the word of the transaction's coordinator.
+//! The first records of a transaction in a partition must be verified by the transaction coordinator.
 //! Otherwise records that arrive after the end of their transaction would open another one, which nobody
-//! ends. There is one question for all partitions of a request.
+//! ends. One verification covers all partitions of a request.
 
 use vltava_coordinator::transaction::records::TransactionPartition;
 use vltava_coordinator::transaction::request::Producer;
 use vltava_metadata::security::{Operation, Resource};
+use vltava_node::access::transaction::VerifiedTransaction;
 use vltava_node::partition::Partition;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId};
@@ -23,15 +24,18 @@ const ABORTABLE_FROM: i16 = 11;
 /// First version that adds partitions to the transaction.
 const ADDS_FROM: i16 = 12;
 
-/// What the coordinator says of the records of a request.
+/// The result of verifying the transactional records of a request.
 pub(super) enum Verification {
-    /// The request names no transactional id, or the client has no right to it.
-    Denied,
+    /// The request names no transactional id, so it must not contain transactional records.
+    NoTransactionalId,
+    /// The client is not authorized to write with the transactional id.
+    Unauthorized,
     /// All partitions already have records of the transaction.
     Unneeded,
-    /// The request is that of a mirror, and not of a transaction. The error if the client may not send one.
+    /// The request comes from a mirror and is not transactional. An error if the client may not mirror.
     Mirror(Result<(), ErrorCode>),
-    Asked {
+    /// The coordinator was asked.
+    Requested {
         producer: Producer,
         /// The start of the transaction.
         started: Result<Timestamp, ErrorCode>,
@@ -45,12 +49,12 @@ pub(super) enum Verification {
 impl Verification {
     /// Asks the coordinator, if necessary.
     pub(super) async fn of(cx: &RequestContext, request: &ProduceRequest) -> Self {
-        let Some(id) = request.transactional_id.as_ref() else { return Self::Denied };
+        let Some(id) = request.transactional_id.as_ref() else { return Self::NoTransactionalId };
         if **id == *MIRROR {
             return Self::Mirror(cx.metadata().check(Operation::Alter, Resource::Cluster));
         }
         if cx.metadata().check(Operation::Write, Resource::TransactionalId(id)).is_err() {
-            return Self::Denied;
+            return Self::Unauthorized;
         }
         let mut first: Option<Producer> = None;
         let mut partitions = Vec::new();
@@ -74,13 +78,13 @@ impl Verification {
             ErrorCode::InvalidTxnState
         };
         let (started, outside) = match verified {
-            Ok((started, are_members)) => {
+            Ok(VerifiedTransaction { started, are_members }) => {
                 let outside = keys.into_iter().zip(are_members).filter(|(_, is_member)| !is_member);
                 (Ok(started), outside.map(|(key, _)| key).collect())
             }
             Err(code) => (Err(for_produce(code)), Vec::new()),
         };
-        Self::Asked { producer, started, outside, code }
+        Self::Requested { producer, started, outside, code }
     }
 
     /// The start of the transaction that a batch may begin in a partition, or `None` if it has begun there.
@@ -93,21 +97,24 @@ impl Verification {
             return Ok(None);
         }
         match self {
-            Self::Denied | Self::Mirror(_) => Err(ErrorCode::TransactionalIdAuthorizationFailed),
+            // Kafka uses one error code for all of these.
+            Self::NoTransactionalId | Self::Unauthorized | Self::Mirror(_) => {
+                Err(ErrorCode::TransactionalIdAuthorizationFailed)
+            }
             Self::Unneeded => Ok(None),
-            Self::Asked { producer, .. } if *producer != of(header) => Ok(None),
-            Self::Asked { .. } if partition.is_in_transaction(header) => Ok(None),
-            Self::Asked { outside, code, .. }
+            Self::Requested { producer, .. } if *producer != producer_of(header) => Ok(None),
+            Self::Requested { .. } if partition.is_in_transaction(header) => Ok(None),
+            Self::Requested { outside, code, .. }
                 if outside.contains(&(partition.topic_id(), partition.tp().partition)) =>
             {
                 Err(*code)
             }
-            Self::Asked { started, .. } => started.map(Some),
+            Self::Requested { started, .. } => started.map(Some),
         }
     }
 }
 
-fn of(header: &BatchHeader) -> Producer {
+fn producer_of(header: &BatchHeader) -> Producer {
     Producer { id: header.producer_id, epoch: header.producer_epoch }
 }
 
@@ -127,7 +134,7 @@ fn unverified(
         if !partition.is_in_transaction(&header) {
             let (id, tp) = (partition.topic_id(), partition.tp().clone());
             let partition = TransactionPartition { topic: tp.topic, id, partition: tp.partition };
-            unverified.push((of(&header), partition));
+            unverified.push((producer_of(&header), partition));
         }
     }
     unverified

@@ -8,36 +8,36 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use vltava_protocol::messages::{EncodeError, ResponseFrame};
 
-/// See the module. Only the newest response is kept.
+/// Caches the newest response, by the key of its request.
 #[derive(Debug, Default)]
-pub struct SharedAnswer<K>(Mutex<Option<Answer<K>>>);
+pub struct ResponseCache<K>(Mutex<Option<Cached<K>>>);
 
 #[derive(Debug)]
-struct Answer<K> {
-    question: K,
+struct Cached<K> {
+    key: K,
     begun: Instant,
     frame: ResponseFrame,
 }
 
-impl<K: PartialEq> SharedAnswer<K> {
-    /// Returns a response to a question that arrived at `asked`, and computes it if there is
+impl<K: PartialEq> ResponseCache<K> {
+    /// Returns a response to a request that arrived at `arrived`, and computes it if there is
     /// none that is new enough.
     pub async fn get(
         &self,
-        question: K,
-        asked: Instant,
+        key: K,
+        arrived: Instant,
         compute: impl FnOnce() -> Result<ResponseFrame, EncodeError>,
     ) -> Result<ResponseFrame, EncodeError> {
         let mut newest = self.0.lock().await;
-        if let Some(answer) = &*newest
-            && answer.question == question
-            && answer.begun >= asked
+        if let Some(cached) = &*newest
+            && cached.key == key
+            && cached.begun >= arrived
         {
-            return Ok(answer.frame.clone());
+            return Ok(cached.frame.clone());
         }
         let begun = Instant::now();
         let frame = compute()?;
-        *newest = Some(Answer { question, begun, frame: frame.clone() });
+        *newest = Some(Cached { key, begun, frame: frame.clone() });
         Ok(frame)
     }
 }
@@ -53,20 +53,20 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_gets_an_older_answer_than_the_question() {
-        let (answers, computed) = (SharedAnswer::default(), Cell::new(0));
-        let get = async |question, asked| {
+    async fn cached_response_is_never_older_than_request() {
+        let (cache, computed) = (ResponseCache::default(), Cell::new(0));
+        let get = async |key, arrived| {
             let compute = || {
                 computed.set(computed.get() + 1);
                 encode_response(0, ApiKey::Metadata, 12, &MetadataResponse::default())
             };
-            answers.get(question, asked, compute).await.unwrap();
+            cache.get(key, arrived, compute).await.unwrap();
             computed.get()
         };
         let early = Instant::now();
         tokio::time::advance(Duration::from_secs(1)).await;
         assert_eq!(get("a", early).await, 1);
-        assert_eq!(get("a", early).await, 1, "it is newer than the question");
+        assert_eq!(get("a", early).await, 1, "it is newer than the request");
         tokio::time::advance(Duration::from_secs(1)).await;
         assert_eq!(get("a", Instant::now()).await, 2);
         assert_eq!(get("b", early).await, 3);
