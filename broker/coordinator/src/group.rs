@@ -16,14 +16,29 @@
 //! There are two families of groups. In a [classic] group, one of the members computes the assignment; in
 //! a [modern] one, the coordinator does. The semantics are those of Kafka's `GroupMetadataManager` and
 //! `OffsetMetadataManager`.
+//!
+//! The modules, from the bottom up:
+//!
+//! | modules | contain |
+//! | --- | --- |
+//! | `ids`, `kind`, `client`, `counters`, `history`, `timers` | small types that everything else uses |
+//! | `assignment`, `assignor`, `share`, `config` | logic and settings that need no shard |
+//! | `records`, `request`, `response` | what goes into and out of a shard |
+//! | `store`, `context`, `classic`, `modern` | the groups, and their access to the shard |
+//! | `offsets`, `transactions`, `expiry`, `describe`, `refusal`, `summary` | operations on any group |
 
+pub mod assignment;
+pub mod assignor;
 pub mod classic;
+pub mod client;
 pub mod config;
 mod context;
+pub mod counters;
 mod describe;
 mod expiry;
 pub mod history;
 pub mod ids;
+pub mod kind;
 pub mod modern;
 mod offsets;
 pub mod records;
@@ -51,6 +66,7 @@ use vltava_storage::bugs::{Bug, planted};
 use self::classic::ClassicGroup;
 pub use self::config::GroupConfig;
 use self::context::GroupContext;
+use self::counters::Counters;
 use self::history::Cause;
 use self::ids::{GroupId, MemberId};
 use self::modern::ModernGroup;
@@ -59,7 +75,6 @@ pub use self::records::{GroupRecord, OF_PIPELINE};
 pub use self::request::GroupRequest;
 pub use self::response::GroupResponse;
 use self::store::{AfterCommit, GroupStore, ParkedRequest};
-use self::summary::Counters;
 use self::timers::{Timer, Timers};
 use self::transactions::EndedTransactions;
 pub use super::shard::{CoordinatorShard, Token};
@@ -289,13 +304,11 @@ impl CoordinatorShard for GroupShard {
                 GroupRequest::Describe { knows_group_id_not_found } => {
                     Ok(Some(self.describe(&id, knows_group_id_not_found)))
                 }
-                GroupRequest::Share(request) => {
-                    self.share(token, &id, (&request.0, &request.1), now, out)
+                GroupRequest::Share(request) => self.share(token, &id, &request, now, out),
+                GroupRequest::AlterShareGroup(change) => {
+                    self.alter_share_group(token, &id, &change, now, out)
                 }
-                GroupRequest::ChangeShared(change) => {
-                    self.change_shared(token, &id, &change, now, out)
-                }
-                GroupRequest::DescribeShared => self.describe_shared(&id),
+                GroupRequest::DescribeShareOffsets => self.describe_share_offsets(&id),
                 GroupRequest::DescribeModern(kind) => Ok(Some(self.describe_modern(&id, kind))),
                 GroupRequest::Delete => self.delete(token, &id, out),
                 GroupRequest::OffsetDelete(topics) => self.delete_offsets(token, &id, &topics, out),
@@ -352,7 +365,7 @@ impl CoordinatorShard for GroupShard {
     fn on_topics_deleted(&mut self, topics: &BTreeMap<TopicName, TopicId>, out: &mut Vec<Effect>) {
         if self.leading {
             self.delete_offsets_of(topics, out);
-            self.delete_shared_of(topics, out);
+            self.delete_share_state_of(topics, out);
         }
     }
 

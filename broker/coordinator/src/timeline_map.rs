@@ -82,7 +82,8 @@ impl<K: Ord + Clone, V: Clone> TimelineMap<K, V> {
     }
 
     /// How many keys have a committed value.
-    pub fn committed_len(&self) -> usize {
+    #[cfg(test)]
+    fn committed_len(&self) -> usize {
         self.committed.len()
     }
 

@@ -44,6 +44,7 @@ pub mod describe_cluster;
 pub mod describe_configs;
 pub mod describe_groups;
 pub mod describe_log_dirs;
+mod describe_modern_group;
 pub mod describe_producers;
 pub mod describe_quorum;
 pub mod describe_share_group_offsets;

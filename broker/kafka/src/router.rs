@@ -147,7 +147,7 @@ impl Drop for Router {
     fn drop(&mut self) {
         // After a shutdown, the members continue with the next leaders.
         if !self.shutdown.is_requested() {
-            share_fetch::share::disconnect(&self.access, &self.shared.share_sessions, &self.peer);
+            share_fetch::member::disconnect(&self.access, &self.shared.share_sessions, &self.peer);
         }
     }
 }

@@ -25,10 +25,10 @@ use vltava_protocol::ids::{Timestamp, TopicName};
 use self::member::Member;
 use self::state::State;
 use self::subscription::{CONSUMER, read_topics};
+use super::client::Protocol;
 use super::history::History;
 use super::ids::{GroupId, InstanceId, MemberId, Text};
 use super::records::GroupMetadata;
-use super::request::Protocol;
 use super::response::JoinedMember;
 
 #[derive(Clone, Debug)]

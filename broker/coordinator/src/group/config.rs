@@ -4,8 +4,8 @@ use vltava_metadata::MetadataImage;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::resource::ResourceKind;
 
-use super::modern::Kind;
-use super::modern::assignor::Assignor;
+use super::assignor::Assignor;
+use super::kind::Kind;
 
 /// How long the JoinGroup of a new member may wait before the member is removed
 /// (`GroupMetadataManager.CLASSIC_GROUP_NEW_MEMBER_JOIN_TIMEOUT_MS`). A disconnect goes unnoticed while a

@@ -5,11 +5,11 @@ use vltava_protocol::ids::Timestamp;
 
 use super::classic::member::{Member, Waiting};
 use super::config::GroupConfig;
+use super::counters::Counters;
 use super::ids::{GroupId, MemberId};
 use super::records::GroupRecord;
 use super::response::{GroupResponse, JoinResponse};
 use super::store::{AfterCommit, GroupStore, ParkedRequest};
-use super::summary::Counters;
 use super::timers::{Timer, Timers};
 use super::{Effect, Token};
 

@@ -9,14 +9,14 @@ use super::classic::ClassicGroup;
 use super::classic::member::Member;
 use super::classic::state::State;
 use super::ids::{GroupId, MemberId, Text};
-use super::modern::records::Subscription;
-use super::modern::{Kind, ModernGroup};
-use super::offsets::Answer;
+use super::kind::Kind;
+use super::modern::ModernGroup;
 use super::records::GroupRecord;
+use super::records::modern::Subscription;
 use super::request::ListFilter;
 use super::response::{
     DescribedGroup, DescribedMember, DescribedModern, GroupResponse, ListedGroup, ModernMember,
-    Rejection,
+    Outcome, Rejection,
 };
 use super::{Effect, Group, GroupShard, Token};
 
@@ -129,7 +129,7 @@ impl GroupShard {
         token: Token,
         group_id: &GroupId,
         out: &mut Vec<Effect>,
-    ) -> Answer {
+    ) -> Outcome {
         let group = self.groups.get(group_id).ok_or(ErrorCode::GroupIdNotFound)?;
         if group.member_count() > 0 {
             return Err(ErrorCode::NonEmptyGroup);

@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::Timestamp;
 
+use super::client::Client;
 use super::ids::MemberId;
-use super::request::Client;
 
 /// How many rebalances are kept per group.
 pub const REBALANCES_MAX: usize = 16;

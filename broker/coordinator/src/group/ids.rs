@@ -1,9 +1,12 @@
-//! Ids of groups, members and static instances. They are cheap to clone, and compare like strings.
+//! Ids of groups, members, static instances and partitions. They are cheap to clone.
 
 use std::borrow::Borrow;
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use vltava_protocol::ids::{PartitionIndex, TopicId};
 
 /// The longest string in a record of a group, in bytes (16-bit length). Kafka does not accept longer strings
 /// in requests either.
@@ -65,4 +68,19 @@ text! {
 text! {
     /// Any other small, shared string: a protocol's name, a client id, the metadata of a committed offset.
     Text
+}
+
+/// Identifies a partition, even if its topic is deleted and created again.
+pub type TopicIdPartition = (TopicId, PartitionIndex);
+
+impl Serialize for MemberId {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for MemberId {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        String::deserialize(from).map(Self::from)
+    }
 }

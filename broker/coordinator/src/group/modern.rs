@@ -1,7 +1,7 @@
 //! Modern groups: the coordinator computes the assignment, and each member moves to it at its own pace.
 //! Consumer groups (KIP-848) and share groups (KIP-932) are such groups.
 //!
-//! Everything that must survive is in [records], and a group is what its records add up to.
+//! Everything that must survive is in [records](super::records::modern), and a group is the sum of them.
 //! `ModernGroup::set` is the only way to change it, for a record that is written and for one that is
 //! loaded. So a new coordinator continues exactly where the old one stopped, and if the log refuses a
 //! batch, the group is loaded again.
@@ -9,22 +9,19 @@
 //! | file | contains |
 //! | --- | --- |
 //! | `heartbeat` | what a heartbeat changes: the member, the epoch, the target, and the member's next step |
-//! | `assignor` | who should have what |
-//! | `assignment` | how a member gets from what it has to what it should have |
 //! | `classic_members` | members that speak the classic protocol in a consumer group |
 //! | `conversion` | a group changes its protocol while it works |
 //! | `pattern` | topics by regular expression |
-//! | `sessions` | how long members stay |
+//! | `sessions` | session timeouts, and the removal of members |
+//! | `share` | the requests that only share groups have |
 
-pub mod assignment;
-pub mod assignor;
 mod classic_members;
 mod conversion;
-pub mod heartbeat;
+mod heartbeat;
 mod offsets;
 pub mod pattern;
-pub mod records;
 mod sessions;
+mod share;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,34 +29,14 @@ use std::sync::Arc;
 use vltava_metadata::MetadataImage;
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId, TopicName};
 
-use self::assignment::{Assignment, MemberAssignment, MemberState, TopicIdPartition};
-use self::assignor::{Assignor, Candidate, PartitionCounts};
-use self::records::{ModernKey, ModernValue, Part, ResolvedPattern, Subscription};
+use super::assignment::{Assignment, MemberAssignment, MemberState};
+use super::assignor::{self, Assignor, Candidate, PartitionCounts};
 use super::history::{History, Participant};
-use super::ids::{GroupId, InstanceId, MemberId, Text};
+use super::ids::{GroupId, InstanceId, MemberId, Text, TopicIdPartition};
+use super::kind::Kind;
 use super::records::GroupRecord;
-use super::share::records::ShareKey;
-use super::share::settings::ShareSettings;
-use super::share::{SharePartition, Sharing};
-
-/// The protocol of a modern group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
-    /// Each partition belongs to one member (KIP-848).
-    Consumer,
-    /// Members share partitions, and get records one by one (KIP-932).
-    Share,
-}
-
-impl Kind {
-    /// Kafka's name (`GroupType`).
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Consumer => "consumer",
-            Self::Share => "share",
-        }
-    }
-}
+use super::records::modern::{ModernKey, ModernValue, Part, ResolvedPattern, Subscription};
+use super::share::ShareState;
 
 /// The state of a group (`ConsumerGroupState`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -84,7 +61,7 @@ impl ModernState {
     }
 }
 
-/// See the module.
+/// A consumer group (KIP-848) or share group (KIP-932): its members, their assignments and its epochs.
 #[derive(Clone, Debug)]
 pub struct ModernGroup {
     pub id: GroupId,
@@ -100,10 +77,8 @@ pub struct ModernGroup {
     statics: BTreeMap<InstanceId, MemberId>,
     /// The owner of each partition of a consumer group.
     owners: BTreeMap<TopicIdPartition, MemberId>,
-    /// The records that a share group works on.
-    pub(super) shared: BTreeMap<TopicIdPartition, SharePartition>,
-    /// The settings of the last request, which a new coordinator needs before the next one.
-    pub(super) share_settings: Arc<ShareSettings>,
+    /// The delivery state, if and only if this is a share group.
+    share: Option<Box<ShareState>>,
     pub(crate) session: Session,
 }
 
@@ -119,7 +94,6 @@ pub(crate) struct Session {
     pub(crate) history: History,
     /// When the group was loaded, or last changed its epoch.
     pub(crate) since: Timestamp,
-    pub(crate) sharing: Sharing,
 }
 
 impl ModernGroup {
@@ -131,7 +105,6 @@ impl ModernGroup {
             assigned_at: Timestamp(0),
             history: History::default(),
             since: now,
-            sharing: Sharing::default(),
         };
         Self {
             id,
@@ -144,8 +117,7 @@ impl ModernGroup {
             patterns: BTreeMap::new(),
             statics: BTreeMap::new(),
             owners: BTreeMap::new(),
-            shared: BTreeMap::new(),
-            share_settings: Arc::default(),
+            share: (kind == Kind::Share).then(Box::default),
             session,
         }
     }
@@ -189,11 +161,11 @@ impl ModernGroup {
                 }
                 self.current.insert(member_id.clone(), Arc::clone(current));
             }
-            (Part::Share(ShareKey { topic, partition, block }), value) => {
-                self.shared.entry((*topic, *partition)).or_default().set(*block, value);
+            (Part::Share(key), Some(ModernValue::Share(value))) => {
+                self.share.iter_mut().for_each(|share| share.apply(key, Some(value)));
             }
             (Part::ShareSettings, Some(ModernValue::ShareSettings(settings))) => {
-                self.share_settings = Arc::clone(settings);
+                self.share.iter_mut().for_each(|share| share.settings = Arc::clone(settings));
             }
             (part, _) => self.unset(part),
         }
@@ -214,8 +186,10 @@ impl ModernGroup {
             }
             Part::Target(member_id) => _ = self.targets.remove(member_id),
             Part::Current(member_id) => self.release(member_id),
-            Part::Share(_) => {}
-            Part::ShareSettings => self.share_settings = Arc::default(),
+            Part::Share(key) => self.share.iter_mut().for_each(|share| share.apply(key, None)),
+            Part::ShareSettings => {
+                self.share.iter_mut().for_each(|share| share.settings = Arc::default())
+            }
         }
     }
 
@@ -232,18 +206,17 @@ impl ModernGroup {
     /// Tombstones for everything.
     pub(crate) fn tombstones(&self) -> Vec<GroupRecord> {
         let ids = || self.members.keys().chain(self.targets.keys()).chain(self.current.keys());
-        let ids: BTreeSet<&MemberId> = ids().collect();
+        let mut ids: Vec<&MemberId> = ids().collect();
+        ids.sort_unstable();
+        ids.dedup();
         let of_member = |id: &MemberId| {
             [Part::Current(id.clone()), Part::Target(id.clone()), Part::Member(id.clone())]
         };
         let patterns = self.patterns.keys().map(|pattern| Part::Pattern(pattern.clone()));
         let parts = ids.into_iter().flat_map(of_member).chain(patterns);
-        let shared = self.shared.iter().flat_map(|((topic, partition), shared)| {
-            let key = |block| ShareKey { topic: *topic, partition: *partition, block };
-            shared.blocks().into_iter().map(move |block| Part::Share(key(block)))
-        });
+        let share = self.share.iter().flat_map(|share| share.keys()).map(Part::Share);
         let settings = (self.kind == Kind::Share).then_some(Part::ShareSettings);
-        let parts = parts.chain(shared).chain(settings).chain([Part::TargetEpoch, Part::Epoch]);
+        let parts = parts.chain(share).chain(settings).chain([Part::TargetEpoch, Part::Epoch]);
         parts.map(|part| GroupRecord::Modern(self.key(part), None)).collect()
     }
 
@@ -322,18 +295,20 @@ impl ModernGroup {
 
     /// The number of partitions of all topics that members read and that exist.
     fn partition_counts(&self, metadata: &MetadataImage) -> PartitionCounts {
-        let read: BTreeSet<&TopicName> =
-            self.members.values().flat_map(|member| self.topics_of(member)).collect();
+        let mut read = BTreeSet::new();
+        read.extend(self.members.values().flat_map(|member| self.topics_of(member)));
         let topics = read.into_iter().filter_map(|topic| metadata.topic(topic));
         topics.map(|topic| (topic.id, topic.partitions.len() as i32)).collect()
     }
 
     /// Whether the target assignment has exactly the partitions that there are.
     fn is_target_complete(&self, metadata: &MetadataImage) -> bool {
-        let targeted: BTreeSet<&TopicIdPartition> =
-            self.targets.values().flat_map(|target| target.iter()).collect();
+        let mut targeted: Vec<TopicIdPartition> =
+            self.targets.values().flat_map(|target| target.iter().copied()).collect();
+        targeted.sort_unstable();
+        targeted.dedup();
         let counts = self.partition_counts(metadata);
-        let is_known = |(topic, partition): &&TopicIdPartition| {
+        let is_known = |(topic, partition): &TopicIdPartition| {
             counts.get(topic).is_some_and(|count| partition.0 < *count)
         };
         let wanted: i64 = counts.values().map(|count| i64::from(*count)).sum();

@@ -1,7 +1,5 @@
 //! Offsets: OffsetCommit, OffsetFetch, OffsetDelete.
 
-use std::collections::BTreeSet;
-
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId, TopicPartition};
 
@@ -9,15 +7,12 @@ use super::classic::ClassicGroup;
 use super::classic::state::State;
 use super::history::Cause;
 use super::ids::{GroupId, TEXT_BYTES_MAX};
-use super::modern::Kind;
+use super::kind::Kind;
 use super::records::{CommittedOffset, GroupRecord, OffsetKey};
 use super::request::{ByTopic, OffsetCommitRequest, OffsetFetchRequest, OffsetToCommit};
-use super::response::{FetchedOffset, GroupResponse};
+use super::response::{FetchedOffset, GroupResponse, Outcome};
 use super::store::AfterCommit;
 use super::{Effect, Group, GroupShard, Token};
-
-/// The result of a request: a response now, none yet, or an error for the whole request.
-pub(crate) type Answer = Result<Option<GroupResponse>, ErrorCode>;
 
 impl GroupShard {
     /// OffsetCommit, from a member of the current generation, or from outside the group if it has no members.
@@ -29,7 +24,7 @@ impl GroupShard {
         request: OffsetCommitRequest,
         now: Timestamp,
         out: &mut Vec<Effect>,
-    ) -> Answer {
+    ) -> Outcome {
         if request.restarts_members && request.generation < 0 {
             self.restart_members(group_id, now, out);
         }
@@ -122,7 +117,7 @@ impl GroupShard {
         group_id: &GroupId,
         request: &OffsetFetchRequest,
         out: &mut Vec<Effect>,
-    ) -> Answer {
+    ) -> Outcome {
         if let (Some((member_id, epoch)), Some(Group::Modern(group))) =
             (&request.member, self.groups.get(group_id))
         {
@@ -202,7 +197,7 @@ impl GroupShard {
         group_id: &GroupId,
         topics: &[ByTopic<()>],
         out: &mut Vec<Effect>,
-    ) -> Answer {
+    ) -> Outcome {
         let group = self.groups.get(group_id).ok_or(ErrorCode::GroupIdNotFound)?;
         match group {
             Group::Classic(group) if group.state() != State::Empty && !group.is_of_consumers() => {
@@ -213,7 +208,7 @@ impl GroupShard {
             }
             _ => {}
         }
-        let mut keys = BTreeSet::new();
+        let mut keys = Vec::new();
         let mut results = Vec::with_capacity(topics.len());
         for topic in topics {
             let code = if group.reads(&topic.name) {
@@ -225,7 +220,7 @@ impl GroupShard {
                 let tp = TopicPartition { topic: topic.name.clone(), partition };
                 let key = OffsetKey { group_id: group_id.clone(), tp };
                 if code.is_none() && self.store.offsets.get(&key).is_some() {
-                    keys.insert(key);
+                    keys.push(key);
                 }
                 (partition, code)
             }));
@@ -234,6 +229,9 @@ impl GroupShard {
         if keys.is_empty() {
             return Ok(Some(response));
         }
+        // A request may name a partition twice.
+        keys.sort_unstable();
+        keys.dedup();
         self.counters.offset_deletions += keys.len() as u64;
         let mut records = Vec::with_capacity(keys.len());
         for key in keys {
@@ -245,9 +243,6 @@ impl GroupShard {
         Ok(None)
     }
 }
-
-/// The largest batch of many small records, in bytes. Well below any `message.max.bytes` used in practice.
-pub(crate) const BATCH_BYTES_MAX: usize = 256 * 1024;
 
 /// Checks whether the client may commit offsets (`Group.validateOffsetCommit`).
 /// A transactional commit of an old version does not contain the member.

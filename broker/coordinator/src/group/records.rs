@@ -2,10 +2,12 @@
 //!
 //! A key starts with its type: 0 and 1 are an offset commit, 2 is the metadata of a classic group, and 1000
 //! is an offset that belongs to an open transaction. Other types belong to other protocols and newer
-//! brokers and are skipped. Those of modern groups are in [`modern::records`](super::modern::records). A
+//! brokers and are skipped. Those of modern groups are in [`modern`]. A
 //! value starts with its version; from version 4 on it is flexible (compact lengths, tagged fields). All
 //! versions can be read. Written are those of Kafka 4.3: 3 for a group, 4 for an offset, or 1 for an offset
 //! with its own expiration time (`OffsetCommitValue.json`, `GroupMetadataValue.json`).
+
+pub mod modern;
 
 use std::sync::Arc;
 
@@ -14,8 +16,8 @@ use vltava_protocol::ids::{
     LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp, TopicId, TopicName, TopicPartition,
 };
 
+use self::modern::{ModernKey, ModernValue};
 use super::ids::{GroupId, InstanceId, MemberId, TEXT_BYTES_MAX, Text};
-use super::modern::records::{ModernKey, ModernValue};
 use crate::wire::{DecodeError, Reader, put_bytes, put_compact_text, put_nullable_text, put_text};
 
 const OFFSET_COMMIT_KEYS: std::ops::RangeInclusive<i16> = 0..=1;

@@ -1,6 +1,7 @@
 //! Requests to a shard, independent of the wire format. Everything is copied out of the frame. Of the API
 //! version, only the flags remain that change the meaning of a request.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,10 +12,11 @@ use vltava_protocol::ids::{
 };
 use vltava_protocol::record::TransactionResult;
 
+use super::assignment::Assignment;
+use super::client::{Client, Protocol};
 use super::ids::{InstanceId, MemberId, TEXT_BYTES_MAX, Text};
-use super::modern::Kind;
-use super::modern::heartbeat::ModernHeartbeat;
-use super::share::administer::SharedChange;
+use super::kind::Kind;
+use super::share::administer::ShareChange;
 use super::share::request::ShareRequest;
 use super::share::settings::ShareSettings;
 
@@ -49,32 +51,14 @@ pub enum GroupRequest {
     /// ShareFetch or ShareAcknowledge, from the leader of the partitions, and the settings of the group.
     Share(Box<(ShareRequest, ShareSettings)>),
     /// AlterShareGroupOffsets or DeleteShareGroupOffsets.
-    ChangeShared(SharedChange),
+    AlterShareGroup(ShareChange),
     /// DescribeShareGroupOffsets.
-    DescribeShared,
+    DescribeShareOffsets,
     /// ConsumerGroupDescribe or ShareGroupDescribe.
     DescribeModern(Kind),
     /// DeleteGroups.
     Delete,
     OffsetDelete(Vec<ByTopic<()>>),
-}
-
-/// The client that sends a request.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Client {
-    /// The client id; empty if null.
-    pub id: Text,
-    /// The client's address in Kafka's format: `/127.0.0.1`.
-    pub host: Text,
-}
-
-/// A protocol that a member supports, with the member's metadata for it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Protocol {
-    /// Such as `range`.
-    pub name: Text,
-    /// Opaque, except for [`subscription`](super::classic::subscription).
-    pub metadata: Bytes,
 }
 
 /// JoinGroup.
@@ -126,6 +110,35 @@ pub struct HeartbeatRequest {
     /// `group.instance.id` of a static member.
     pub instance_id: Option<InstanceId>,
     pub generation: i32,
+}
+
+/// The epoch with which a member leaves.
+pub const LEAVE: i32 = -1;
+/// The epoch with which a static member leaves for a short time. It keeps its partitions.
+pub const LEAVE_STATIC: i32 = -2;
+
+/// ConsumerGroupHeartbeat or ShareGroupHeartbeat. A field that is `None` has not changed.
+#[derive(Clone, Debug)]
+pub struct ModernHeartbeat {
+    pub kind: Kind,
+    /// Chosen by the client. Empty only in version 0 of ConsumerGroupHeartbeat.
+    pub member_id: MemberId,
+    /// 0 to join, [`LEAVE`] or [`LEAVE_STATIC`] to leave.
+    pub epoch: i32,
+    /// `group.instance.id` of a static member.
+    pub instance_id: Option<InstanceId>,
+    pub rack: Option<Text>,
+    pub client: Client,
+    pub rebalance_timeout_ms: Option<i32>,
+    pub topics: Option<BTreeSet<TopicName>>,
+    /// A regular expression for more topics; empty for none.
+    pub pattern: Option<Text>,
+    pub assignor: Option<Text>,
+    /// The partitions that the member reads now.
+    pub owned: Option<Assignment>,
+    /// The topics of all patterns that the coordinator has [requested](super::GroupResponse::ResolvePatterns).
+    pub resolved: Vec<(Text, BTreeSet<TopicName>)>,
+    pub metadata: Arc<MetadataImage>,
 }
 
 /// A member that leaves or is removed.

@@ -6,12 +6,13 @@ use bytes::Bytes;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 
+use super::assignment::Assignment;
+use super::client::Client;
 use super::ids::{GroupId, InstanceId, MemberId, Text};
-use super::modern::assignment::Assignment;
-use super::modern::records::Subscription;
-use super::request::{ByTopic, Client};
-use super::share::administer::SharedOffset;
-use super::share::request::ShareAnswer;
+use super::records::modern::Subscription;
+use super::request::ByTopic;
+use super::share::administer::ShareOffset;
+use super::share::request::ShareResponse;
 
 /// The answer to a [`GroupRequest`](super::request::GroupRequest).
 #[derive(Clone, Debug, PartialEq)]
@@ -38,16 +39,19 @@ pub enum GroupResponse {
     Describe(DescribedGroup),
     DescribeModern(DescribedModern),
     /// How many records were redriven.
-    SharedChanged(u64),
+    ShareGroupAltered(u64),
     /// How far a share group is in each partition.
-    SharedOffsets(Vec<SharedOffset>),
+    ShareOffsets(Vec<ShareOffset>),
     /// The records that a member of a share group got.
-    Share(ShareAnswer),
+    Share(ShareResponse),
     /// The response to DeleteGroups.
     Delete,
     /// The result for each partition, in the order of the request.
     OffsetDelete(Vec<ByTopic<ErrorCode>>),
 }
+
+/// The result of a request: a response now, none yet, or an error for the whole request.
+pub(crate) type Outcome = Result<Option<GroupResponse>, ErrorCode>;
 
 /// An error with a message for the client.
 #[derive(Clone, Debug, PartialEq, Eq)]

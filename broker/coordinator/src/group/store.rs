@@ -3,7 +3,7 @@
 //! Invariants: a parked token is answered exactly once, or canceled. Actions that wait for appends are in the
 //! order of the appends.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,14 +12,16 @@ use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicPartition};
 
 use super::classic::member::Member;
 use super::ids::{GroupId, MemberId};
-use super::modern::records::{ModernKey, ModernValue};
-use super::offsets::BATCH_BYTES_MAX;
+use super::records::modern::{ModernKey, ModernValue};
 use super::records::{
     CommittedOffset, GroupMetadata, GroupRecord, OffsetKey, PendingKey, PendingOffset,
 };
 use super::response::GroupResponse;
 use super::{Effect, Group, Token};
 use crate::timeline_map::{Seq, TimelineMap};
+
+/// The largest batch of many small records, in bytes. Well below any `message.max.bytes` used in practice.
+const BATCH_BYTES_MAX: usize = 256 * 1024;
 
 /// The persistent state of a shard, and the actions that follow its next commits.
 #[derive(Debug, Default)]
@@ -81,21 +83,21 @@ impl GroupStore {
         self.last
     }
 
-    /// The groups that have committed records.
-    pub(crate) fn committed_groups(&self) -> BTreeSet<GroupId> {
-        let mut groups: BTreeSet<GroupId> =
+    /// The groups that have committed records, sorted.
+    pub(crate) fn committed_groups(&self) -> Vec<GroupId> {
+        let mut groups: Vec<GroupId> =
             self.metadata.iter_committed().map(|(group_id, _)| group_id.clone()).collect();
         let mut last = None;
         for (OffsetKey { group_id, .. }, _) in self.offsets.iter_committed() {
-            // Sorted by group, so one lookup per group is enough.
+            // Sorted by group, so each group is added once.
             if last != Some(group_id) {
-                groups.insert(group_id.clone());
+                groups.push(group_id.clone());
             }
             last = Some(group_id);
         }
         groups.extend(self.pending.iter_committed().map(|(key, _)| key.group_id.clone()));
         groups.extend(self.modern.iter_committed().map(|(key, _)| key.group_id.clone()));
-        groups
+        sorted_unique(groups)
     }
 
     /// The records of a modern group, including uncommitted ones.
@@ -253,14 +255,14 @@ impl GroupStore {
 
     /// Rolls back the appends from `seq` on, which the log refused. Returns the groups that they belonged to,
     /// and the actions that would have followed.
-    pub(crate) fn refuse(&mut self, seq: Seq) -> (BTreeSet<GroupId>, Vec<AfterCommit>) {
-        let mut groups: BTreeSet<GroupId> = self.metadata.refuse(seq).into_iter().collect();
+    pub(crate) fn refuse(&mut self, seq: Seq) -> (Vec<GroupId>, Vec<AfterCommit>) {
+        let mut groups: Vec<GroupId> = self.metadata.refuse(seq);
         groups.extend(self.offsets.refuse(seq).into_iter().map(|key| key.group_id));
         groups.extend(self.pending.refuse(seq).into_iter().map(|key| key.group_id));
         groups.extend(self.modern.refuse(seq).into_iter().map(|key| key.group_id));
         let kept = self.awaiting.partition_point(|(awaited, _)| *awaited < seq);
         let hanging = self.awaiting.split_off(kept).into_iter().map(|(_, after)| after);
-        (groups, hanging.collect())
+        (sorted_unique(groups), hanging.collect())
     }
 
     pub(crate) fn park(&mut self, token: Token, place: ParkedRequest) {
@@ -297,4 +299,10 @@ impl GroupStore {
             out.push(Effect::Reply { token, response });
         }
     }
+}
+
+fn sorted_unique(mut groups: Vec<GroupId>) -> Vec<GroupId> {
+    groups.sort_unstable();
+    groups.dedup();
+    groups
 }

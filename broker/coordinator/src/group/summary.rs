@@ -4,26 +4,15 @@ use vltava_protocol::ids::{Timestamp, TopicName};
 
 use super::classic::ClassicGroup;
 use super::classic::state::State;
+use super::counters::Counters;
 use super::history::Rebalance;
 use super::ids::{GroupId, Text};
-use super::modern::records::{ModernKey, ModernValue};
-use super::modern::{Kind, ModernGroup, ModernState};
+use super::kind::Kind;
+use super::modern::{ModernGroup, ModernState};
+use super::records::modern::{ModernKey, ModernValue};
 use super::records::{CommittedOffset, GroupMetadata, GroupRecord, OffsetKey};
+use super::share::ShareState;
 use super::{Group, GroupShard};
-
-/// Counts of events since the shard was created.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counters {
-    /// Offset commits that were accepted.
-    pub offset_commits: u64,
-    /// Offsets that OffsetDelete, DeleteGroups or the deletion of a topic removed.
-    pub offset_deletions: u64,
-    pub offsets_expired: u64,
-    /// Rebalances that were started.
-    pub rebalances: u64,
-    /// Rebalances whose assignment was committed.
-    pub rebalances_completed: u64,
-}
 
 /// Common to all kinds of groups.
 impl Group {
@@ -122,6 +111,14 @@ impl Group {
         match self {
             Self::Classic(group) => group.state_since(),
             Self::Modern(group) => group.session.since,
+        }
+    }
+
+    /// The delivery state of a share group; `None` for other groups.
+    pub fn share(&self) -> Option<&ShareState> {
+        match self {
+            Self::Classic(_) => None,
+            Self::Modern(group) => group.share(),
         }
     }
 

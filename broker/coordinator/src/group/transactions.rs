@@ -18,10 +18,10 @@ use vltava_protocol::record::TransactionResult;
 use vltava_storage::bugs::{Bug, planted};
 
 use super::ids::GroupId;
-use super::offsets::{Answer, check_commit};
+use super::offsets::check_commit;
 use super::records::{GroupRecord, OffsetKey, PendingKey, PendingOffset};
 use super::request::{EndedTransaction, TransactionalCommit};
-use super::response::GroupResponse;
+use super::response::{GroupResponse, Outcome};
 use super::store::AfterCommit;
 use super::{Effect, GroupShard, Token};
 
@@ -60,7 +60,7 @@ impl GroupShard {
         request: TransactionalCommit,
         now: Timestamp,
         out: &mut Vec<Effect>,
-    ) -> Answer {
+    ) -> Outcome {
         let TransactionalCommit { producer, started, commit } = request;
         if self.ended.has(producer, started) {
             // Clients repeat the request, and the transaction is verified again.

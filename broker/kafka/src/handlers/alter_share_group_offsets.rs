@@ -1,14 +1,14 @@
-//! `AlterShareGroupOffsets` (key 91), version 0: where a share group without members begins.
+//! `AlterShareGroupOffsets` (key 91), version 0: resets the offsets of a share group without members.
 //!
-//! With tagged fields of our own, it also resets a group that has members, or delivers records again that
-//! were set aside.
+//! With tagged fields of our own, it also resets a group that has members, or redrives records that were
+//! set aside.
 
-use vltava_coordinator::group::share::administer::SharedChange;
+use vltava_coordinator::group::share::administer::ShareChange;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::security::Operation;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::PartitionIndex;
+use vltava_protocol::ids::{Offset, PartitionIndex};
 use vltava_protocol::messages::alter_share_group_offsets_response::{
     AlterShareGroupOffsetsResponsePartition, AlterShareGroupOffsetsResponseTopic,
 };
@@ -53,7 +53,7 @@ async fn alter(
                         ErrorCode::UnknownTopicOrPartition
                     }
                     Ok(known) => {
-                        offsets.push(((known.id, index), partition.start_offset));
+                        offsets.push(((known.id, index), Offset(partition.start_offset)));
                         ErrorCode::None
                     }
                     Err(code) => *code,
@@ -77,14 +77,17 @@ async fn alter(
     }
     let is_redrive = request.unknown_tagged_fields.contains_key(&REDRIVE_TAG);
     let change = if is_redrive {
-        SharedChange::Redrive(offsets)
+        // The offset -1 selects the whole partition.
+        let selection =
+            offsets.into_iter().map(|(id, at)| (id, (at != Offset::NONE).then_some(at)));
+        ShareChange::Redrive(selection.collect())
     } else if request.unknown_tagged_fields.contains_key(&RESTART_MEMBERS_TAG) {
-        SharedChange::Restart(offsets)
+        ShareChange::Restart(offsets)
     } else {
-        SharedChange::Reset(offsets)
+        ShareChange::Reset(offsets)
     };
-    match answer(group.submit(GroupRequest::ChangeShared(change))).await {
-        GroupResponse::SharedChanged(count) => {
+    match answer(group.submit(GroupRequest::AlterShareGroup(change))).await {
+        GroupResponse::ShareGroupAltered(count) => {
             let mut response = AlterShareGroupOffsetsResponse::default().with_responses(topics);
             if is_redrive {
                 let count = bytes::Bytes::copy_from_slice(&count.to_be_bytes());

@@ -3,21 +3,18 @@
 //!
 //! It requires the right to describe all topics of a group.
 
-use vltava_coordinator::group::modern::{Kind, assignment};
-use vltava_coordinator::group::response::{DescribedModern, ModernMember, Rejection};
-use vltava_coordinator::group::{GroupRequest, GroupResponse};
-use vltava_metadata::security::{Operation, Resource};
+use vltava_coordinator::group::assignment;
+use vltava_coordinator::group::kind::Kind;
+use vltava_coordinator::group::response::{ModernMember, Rejection};
 use vltava_node::access::Metadata;
 use vltava_protocol::api::{Api, ApiKey};
-use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::messages::consumer_group_describe_response::{
     Assignment, DescribedGroup, Member, TopicPartitions,
 };
-use vltava_protocol::messages::{
-    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, GroupId,
-};
+use vltava_protocol::messages::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};
 
-use super::groups::{answer, rejection, text};
+use super::describe_modern_group::{assigned_topics, describe};
+use super::groups::text;
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -32,66 +29,37 @@ pub async fn handle(
 ) -> ConsumerGroupDescribeResponse {
     let mut groups = Vec::with_capacity(request.group_ids.len());
     for group_id in &request.group_ids {
-        let group = match describe(cx, group_id).await {
-            Ok(mut group) => {
-                if request.include_authorized_operations {
-                    group.authorized_operations =
-                        cx.metadata().operations(Resource::Group(group_id));
-                }
-                group
-            }
-            Err(Rejection { error, message }) => {
-                cx.count(error);
+        let with_operations = request.include_authorized_operations;
+        let group = match describe(cx, group_id, Kind::Consumer, with_operations).await {
+            Ok((group, operations)) => {
+                let metadata = cx.metadata();
+                let members =
+                    group.members.iter().map(|it| encode_member(it, &metadata, cx.api_version));
                 DescribedGroup::default()
-                    .with_error_code(error.code())
-                    .with_error_message(Some(text(&message)))
+                    .with_group_state(text(group.state))
+                    .with_group_epoch(group.epoch)
+                    .with_assignment_epoch(group.target_epoch)
+                    .with_assignor_name(text(group.assignor))
+                    .with_members(members.collect())
+                    .with_authorized_operations(operations)
             }
+            Err(Rejection { error, message }) => DescribedGroup::default()
+                .with_error_code(error.code())
+                .with_error_message(Some(text(&message))),
         };
         groups.push(group.with_group_id(text(group_id).into()));
     }
     ConsumerGroupDescribeResponse::default().with_groups(groups)
 }
 
-async fn describe(cx: &RequestContext, group_id: &GroupId) -> Result<DescribedGroup, Rejection> {
-    let failed = |error: ErrorCode| Rejection { error, message: error.to_string() };
-    let group = cx.group(Operation::Describe, group_id).map_err(failed)?;
-    match answer(group.submit(GroupRequest::DescribeModern(Kind::Consumer))).await {
-        GroupResponse::DescribeModern(group) => {
-            encode(&group, &cx.metadata(), cx.api_version).map_err(failed)
-        }
-        other => Err(rejection(other)),
-    }
-}
-
-fn encode(
-    group: &DescribedModern,
-    metadata: &Metadata<'_>,
-    version: i16,
-) -> Result<DescribedGroup, ErrorCode> {
-    let members = group.members.iter().map(|member| encode_member(member, metadata, version));
-    Ok(DescribedGroup::default()
-        .with_group_state(text(group.state))
-        .with_group_epoch(group.epoch)
-        .with_assignment_epoch(group.target_epoch)
-        .with_assignor_name(text(group.assignor))
-        .with_members(members.collect::<Result<_, _>>()?))
-}
-
-fn encode_member(
-    member: &ModernMember,
-    metadata: &Metadata<'_>,
-    version: i16,
-) -> Result<Member, ErrorCode> {
+fn encode_member(member: &ModernMember, metadata: &Metadata<'_>, version: i16) -> Member {
     let ModernMember { member_id, epoch, subscription, assignment, target } = member;
-    for topic in &subscription.topics {
-        metadata.check(Operation::Describe, Resource::Topic(topic.as_str().into()))?;
-    }
     let member_type = match subscription.classic {
         _ if version < MEMBER_TYPE_FROM => -1,
         Some(_) => 0,
         None => 1,
     };
-    Ok(Member::default()
+    Member::default()
         .with_member_id(text(member_id))
         .with_instance_id(subscription.instance_id.as_deref().map(text))
         .with_rack_id(subscription.rack.as_deref().map(text))
@@ -100,28 +68,17 @@ fn encode_member(
         .with_client_host(text(&subscription.client.host))
         .with_subscribed_topic_names(subscription.topics.iter().map(Into::into).collect())
         .with_subscribed_topic_regex(subscription.pattern.as_deref().map(text))
-        .with_assignment(encode_assignment(assignment, metadata)?)
-        .with_target_assignment(encode_assignment(target, metadata)?)
-        .with_member_type(member_type))
+        .with_assignment(encode_assignment(assignment, metadata))
+        .with_target_assignment(encode_assignment(target, metadata))
+        .with_member_type(member_type)
 }
 
-fn encode_assignment(
-    partitions: &assignment::Assignment,
-    metadata: &Metadata<'_>,
-) -> Result<Assignment, ErrorCode> {
-    let mut topics = Vec::new();
-    for (id, partitions) in assignment::by_topic(partitions) {
-        let topic = match metadata.topic(Operation::Describe, id) {
-            Ok(topic) => topic,
-            // It was deleted.
-            Err(ErrorCode::UnknownTopicId) => continue,
-            Err(code) => return Err(code),
-        };
-        let topic = TopicPartitions::default()
-            .with_topic_id(id.0)
+fn encode_assignment(assignment: &assignment::Assignment, metadata: &Metadata<'_>) -> Assignment {
+    let topics = assigned_topics(assignment, metadata).into_iter().map(|topic| {
+        TopicPartitions::default()
+            .with_topic_id(topic.id.0)
             .with_topic_name((&topic.name).into())
-            .with_partitions(partitions);
-        topics.push(topic);
-    }
-    Ok(Assignment::default().with_topic_partitions(topics))
+            .with_partitions(topic.partitions)
+    });
+    Assignment::default().with_topic_partitions(topics.collect())
 }

@@ -7,10 +7,11 @@
 use std::collections::BTreeSet;
 
 use vltava_coordinator::group::ids::Text;
-use vltava_coordinator::group::modern::heartbeat::ModernHeartbeat;
-use vltava_coordinator::group::modern::{Kind, assignment, pattern};
+use vltava_coordinator::group::kind::Kind;
+use vltava_coordinator::group::modern::pattern;
+use vltava_coordinator::group::request::ModernHeartbeat;
 use vltava_coordinator::group::response::{HeartbeatResponse, Rejection};
-use vltava_coordinator::group::{GroupRequest, GroupResponse};
+use vltava_coordinator::group::{GroupRequest, GroupResponse, assignment};
 use vltava_metadata::security::Operation;
 use vltava_node::access::Group;
 use vltava_protocol::api::{Api, ApiKey};

@@ -1,6 +1,6 @@
 //! `DeleteShareGroupOffsets` (key 92), version 0: a share group without members forgets topics.
 
-use vltava_coordinator::group::share::administer::SharedChange;
+use vltava_coordinator::group::share::administer::ShareChange;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::security::Operation;
 use vltava_protocol::api::{Api, ApiKey};
@@ -50,8 +50,8 @@ async fn delete(
         // Nothing is left to delete.
         return Ok(DeleteShareGroupOffsetsResponse::default().with_responses(topics));
     }
-    match answer(group.submit(GroupRequest::ChangeShared(SharedChange::Delete(ids)))).await {
-        GroupResponse::SharedChanged(_) => {
+    match answer(group.submit(GroupRequest::AlterShareGroup(ShareChange::Delete(ids)))).await {
+        GroupResponse::ShareGroupAltered(_) => {
             Ok(DeleteShareGroupOffsetsResponse::default().with_responses(topics))
         }
         other => Err(failure(&other)),

@@ -1,16 +1,16 @@
-//! `DescribeShareGroupOffsets` (key 90), versions 0-1: where share groups are. The start offset of a
+//! `DescribeShareGroupOffsets` (key 90), versions 0-1: the progress of share groups. The start offset of a
 //! partition is the first that is not done, or -1 if the group has not read the partition yet. Its lag is the
 //! number of offsets from there on that are not done (KIP-1226).
 
 use std::collections::BTreeMap;
 
-use vltava_coordinator::group::modern::assignment::TopicIdPartition;
-use vltava_coordinator::group::share::administer::SharedOffset;
+use vltava_coordinator::group::ids::TopicIdPartition;
+use vltava_coordinator::group::share::administer::ShareOffset;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::security::Operation;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{Offset, PartitionIndex, TopicId, TopicPartition};
+use vltava_protocol::ids::{PartitionIndex, TopicId, TopicPartition};
 use vltava_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
 use vltava_protocol::messages::describe_share_group_offsets_response::{
     DescribeShareGroupOffsetsResponseGroup, DescribeShareGroupOffsetsResponsePartition,
@@ -50,9 +50,9 @@ async fn describe(
     group: &DescribeShareGroupOffsetsRequestGroup,
 ) -> Result<DescribeShareGroupOffsetsResponseGroup, ErrorCode> {
     let coordinated = cx.group(Operation::Describe, &group.group_id)?;
-    let offsets = match answer(coordinated.submit(GroupRequest::DescribeShared)).await {
-        GroupResponse::SharedOffsets(offsets) => offsets,
-        // Has read nothing.
+    let offsets = match answer(coordinated.submit(GroupRequest::DescribeShareOffsets)).await {
+        GroupResponse::ShareOffsets(offsets) => offsets,
+        // The group has read nothing yet.
         GroupResponse::Failed(ErrorCode::GroupIdNotFound) => Vec::new(),
         other => return Err(failure(&other)),
     };
@@ -73,8 +73,8 @@ async fn describe(
     };
     let mut topics: Vec<DescribeShareGroupOffsetsResponseTopic> = Vec::new();
     match &group.topics {
-        Some(asked) => {
-            for it in asked {
+        Some(requested) => {
+            for it in requested {
                 let known = metadata.topic(Operation::Describe, it.topic_name.as_str());
                 let (id, code) = match known {
                     Ok(known) => (known.id, ErrorCode::None),
@@ -102,19 +102,19 @@ async fn describe(
 /// The start offset and the lag of each partition that the client may see. An unknown lag is -1.
 async fn measure(
     cx: &RequestContext,
-    offsets: Vec<SharedOffset>,
+    offsets: Vec<ShareOffset>,
 ) -> BTreeMap<TopicIdPartition, (i64, i64)> {
-    let position = |offset: SharedOffset| {
+    let position = |offset: ShareOffset| {
         let (topic, partition) = offset.partition;
         let topic = cx.metadata().topic(Operation::Describe, topic).ok()?.name.clone();
-        Some((offset, (TopicPartition { topic, partition }, Offset(offset.start))))
+        Some((offset, (TopicPartition { topic, partition }, offset.start)))
     };
     let (offsets, positions): (Vec<_>, Vec<_>) = offsets.into_iter().filter_map(position).unzip();
     let access = cx.access.clone();
     let behind = blocking(move || access.records_after(&positions)).await;
     let progress = offsets.into_iter().zip(behind).map(|(offset, behind)| {
         let lag = behind.map_or(-1, |records| (records - offset.done_ahead).max(0));
-        (offset.partition, (offset.start, lag))
+        (offset.partition, (offset.start.0, lag))
     });
     progress.collect()
 }

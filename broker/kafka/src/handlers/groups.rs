@@ -4,8 +4,9 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use vltava_coordinator::group::client::Client;
 use vltava_coordinator::group::ids::Text;
-use vltava_coordinator::group::request::{ByTopic, Client};
+use vltava_coordinator::group::request::ByTopic;
 use vltava_coordinator::group::response::Rejection;
 use vltava_coordinator::group::{GroupResponse, GroupShard};
 use vltava_node::coordinator::context::Response;

@@ -6,8 +6,9 @@
 
 use std::sync::Arc;
 
+use vltava_coordinator::group::client::Protocol;
 use vltava_coordinator::group::ids::{MemberId, Text};
-use vltava_coordinator::group::request::{JoinRequest, Protocol};
+use vltava_coordinator::group::request::JoinRequest;
 use vltava_coordinator::group::response::JoinResponse;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::MetadataImage;

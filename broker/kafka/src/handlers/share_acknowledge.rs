@@ -1,9 +1,5 @@
-//! `ShareAcknowledge` (key 79), versions 1-2: a member of a share group says what became of its records
-//! (KIP-932).
+//! `ShareAcknowledge` (key 79), versions 1-2: a member of a share group acknowledges records (KIP-932).
 
-use std::collections::HashMap;
-
-use vltava_coordinator::group::share::request::Acknowledgement;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, TopicId};
@@ -14,7 +10,7 @@ use vltava_protocol::messages::share_acknowledge_response::{
 use vltava_protocol::messages::{ResponseFrame, ShareAcknowledgeRequest, ShareAcknowledgeResponse};
 
 use super::groups::text;
-use super::share_fetch::share::{Asked, Share};
+use super::share_fetch::member::{Acknowledgements, Intent, ShareMember, Target};
 use crate::connection::Reply;
 use crate::context::RequestContext;
 use crate::sessions::share::{EPOCH_FINAL, EPOCH_INITIAL};
@@ -41,48 +37,42 @@ async fn acknowledge(
     cx: &RequestContext,
     request: &ShareAcknowledgeRequest,
 ) -> Result<(ShareAcknowledgeResponse, i32), ErrorCode> {
-    let share = Share::open(cx, request.group_id.as_ref(), request.member_id.as_ref())?;
+    let member = ShareMember::new(cx, request.group_id.as_ref(), request.member_id.as_ref())?;
     let epoch = request.share_session_epoch;
     if epoch == EPOCH_INITIAL {
         return Err(ErrorCode::InvalidShareSessionEpoch);
     }
-    let mut session = share.take_session(epoch)?;
-    let mut acknowledgements = HashMap::new();
+    let mut session = member.take_session(epoch)?;
+    let mut acknowledgements = Acknowledgements::new();
     for topic in &request.topics {
         for partition in &topic.partitions {
-            let words = partition.acknowledgement_batches.iter().map(|batch| Acknowledgement {
-                first: batch.first_offset,
-                last: batch.last_offset,
-                types: batch.acknowledge_types.clone(),
+            let acks = partition.acknowledgement_batches.iter().map(|batch| {
+                member.parse_acknowledgement(
+                    batch.first_offset,
+                    batch.last_offset,
+                    &batch.acknowledge_types,
+                )
             });
-            let key = (TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
-            acknowledgements.insert(key, words.collect());
+            let id = (TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
+            acknowledgements.insert(id, acks.collect());
         }
     }
-    let served = share.targets(&session, &mut acknowledgements);
-    let asked = Asked {
-        records_max: 0,
-        gives_back: epoch == EPOCH_FINAL,
-        acknowledgements,
-        unsent: HashMap::new(),
-    };
-    let answer = share.ask(&mut session, &served, asked).await?;
+    let mut targets = member.targets(&session, acknowledgements);
+    let intent = if epoch == EPOCH_FINAL { Intent::Close } else { Intent::AcknowledgeOnly };
+    let response = member.send(&mut session, &mut targets, intent).await?;
     if epoch != EPOCH_FINAL {
-        share.keep_session(session);
+        member.keep_session(session);
     }
-    let result = |topic: uuid::Uuid, index: i32| {
-        let mut answered = served.iter().zip(&answer.partitions);
-        let found = answered.find(|(it, _)| it.is(topic, index));
-        match found {
-            Some((served, _)) if served.refused.is_some() => served.refused,
-            Some((_, answer)) if answer.is_acknowledged => None,
-            _ => Some(ErrorCode::InvalidRecordState),
-        }
-    };
+    let error_of =
+        |id| match targets.iter().zip(&response.partitions).find(|(target, _)| target.id == id) {
+            Some((Target { acknowledge_error: Some(code), .. }, _)) => *code,
+            Some((_, result)) if result.is_acknowledged => ErrorCode::None,
+            _ => ErrorCode::InvalidRecordState,
+        };
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|partition| {
             let index = partition.partition_index;
-            let code = result(topic.topic_id, index).unwrap_or(ErrorCode::None);
+            let code = error_of((TopicId(topic.topic_id), PartitionIndex(index)));
             cx.count(code);
             let leader = LeaderIdAndEpoch::default().with_leader_id(-1).with_leader_epoch(-1);
             PartitionData::default()
@@ -94,5 +84,5 @@ async fn acknowledge(
             .with_topic_id(topic.topic_id)
             .with_partitions(partitions.collect())
     });
-    Ok((ShareAcknowledgeResponse::default().with_responses(topics.collect()), answer.lock_ms))
+    Ok((ShareAcknowledgeResponse::default().with_responses(topics.collect()), response.lock_ms))
 }

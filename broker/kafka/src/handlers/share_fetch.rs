@@ -1,30 +1,25 @@
-//! `ShareFetch` (key 78), versions 1-2: a member of a share group acknowledges records and gets others
+//! `ShareFetch` (key 78), versions 1-2: a member of a share group acknowledges records and acquires others
 //! (KIP-932).
 //!
 //! ```text
-//! look ahead in the log ──▶ ask the group's coordinator ──▶ read what it gives ──▶ answer
-//!        ▲                            │ nothing yet
-//!        └── a new record, or a while ◀
+//! read candidates from the log ──▶ acquire at the coordinator ──▶ read the batches ──▶ respond
+//!        ▲                                   │ nothing acquired
+//!        └── new records, or POLL_INTERVAL ◀─┘
 //! ```
 //!
-//! The coordinator may be another node. If it is changing, this waits for it, so that clients do not notice.
-//!
-//! A member has one request at a time with each node, and its acknowledgements wait behind it. So a member
-//! that holds records is answered soon, even if there are no new ones.
+//! The coordinator may be on another node. During a failover the request waits, so that clients do not notice.
 
-use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::Instant;
-use vltava_coordinator::group::share::request::{Acknowledgement, Acquired, SharedAnswer};
+use vltava_coordinator::group::ids::TopicIdPartition;
+use vltava_coordinator::group::share::request::{AcknowledgeType, Acknowledgement, ShareResponse};
 use vltava_metadata::security::Operation;
 use vltava_node::access::Endpoint;
-use vltava_node::partition::{Partition, Waiter};
+use vltava_node::partition::Waiter;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{PartitionIndex, TopicId};
+use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
 use vltava_protocol::messages::share::AnyShareFetch;
 use vltava_protocol::messages::share_fetch_response::{
     AcquiredRecords, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchableTopicResponse,
@@ -33,67 +28,33 @@ use vltava_protocol::messages::{
     ResponseFrame, ShareFetchRequest, ShareFetchResponse, encode_response,
 };
 
-use self::share::{Acknowledgements, Asked, Share};
+use self::member::{Acknowledgements, Intent, ShareMember, Target};
 use super::blocking;
 use super::groups::text;
 use crate::connection::Reply;
 use crate::context::RequestContext;
-use crate::sessions::share::{EPOCH_FINAL, EPOCH_INITIAL, ReadPartition, ShareSession};
+use crate::sessions::share::{EPOCH_FINAL, EPOCH_INITIAL, SessionPartition, ShareSession};
 
 mod dead_letters;
-mod look_ahead;
-pub(crate) mod share;
+pub(crate) mod member;
+mod read;
 
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::ShareFetch, 1..=2);
 
-/// How long a member that holds records waits for more: at first, and at most. The wait doubles with each
-/// response without records, so that a fast consumer of one key is not slowed down, and a slow one does not
-/// ask all the time.
-const HOLDERS_WAIT: Duration = Duration::from_millis(1);
-const HOLDERS_WAIT_MAX: Duration = Duration::from_millis(64);
-/// How long a member waits that is kept free for a record of another node. librdkafka asks one node
-/// at a time.
+/// The maximum size of the records in a response, apart from the last batch.
+const RECORD_BYTES_MAX: usize = 8 << 20;
+/// How long a busy member waits for records: at first, and at most. See [`wait_max`].
+const BUSY_WAIT: Duration = Duration::from_millis(1);
+const BUSY_WAIT_MAX: Duration = Duration::from_millis(64);
+/// How long a draining member waits for records. See [`wait_max`].
 const DRAINING_WAIT: Duration = Duration::from_millis(5);
-/// How often to ask again, because others may have given back records.
-const PAUSE: Duration = Duration::from_millis(250);
-
-/// What a partition contributes to the response.
-pub(super) struct Served {
-    topic: TopicId,
-    index: PartitionIndex,
-    partition: Result<Arc<Partition>, ErrorCode>,
-    /// Why the acknowledgements do not count.
-    pub(super) refused: Option<ErrorCode>,
-    acquired: Vec<Acquired>,
-    records: Option<Bytes>,
-}
-
-impl Served {
-    /// Keeps only records before this offset. Returns the others as unsent.
-    fn keep_before(&mut self, end: i64) -> Vec<Acknowledgement> {
-        let left = self.acquired.iter().filter(|acquired| acquired.last >= end);
-        let left = left.map(|acquired| Acknowledgement {
-            first: acquired.first.max(end),
-            last: acquired.last,
-            types: vec![Acknowledgement::UNSENT],
-        });
-        let left = left.collect();
-        self.acquired.retain(|acquired| acquired.first < end);
-        for acquired in &mut self.acquired {
-            acquired.last = acquired.last.min(end - 1);
-        }
-        left
-    }
-
-    pub(super) fn is(&self, topic: uuid::Uuid, index: i32) -> bool {
-        self.topic.0 == topic && self.index.0 == index
-    }
-}
+/// How often a waiting request polls the coordinator, because other members may have released records.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub async fn handle(cx: &RequestContext, request: AnyShareFetch) -> Reply {
     let response = match serve(cx, &request).await {
-        Ok((served, lock_ms)) => encode(cx, served, lock_ms),
+        Ok((targets, lock_ms)) => encode(cx, targets, lock_ms),
         Err(code) => {
             cx.count(code);
             ShareFetchResponse::default()
@@ -106,208 +67,250 @@ pub async fn handle(cx: &RequestContext, request: AnyShareFetch) -> Reply {
     cx.reply_encoded(frame.map(ResponseFrame::into_frame_of))
 }
 
+/// Returns the partitions of the response, and the duration of the locks in milliseconds.
 async fn serve(
     cx: &RequestContext,
-    asked: &AnyShareFetch,
-) -> Result<(Vec<Served>, i32), ErrorCode> {
-    let request = &asked.request;
-    let share = Share::open(cx, request.group_id.as_ref(), request.member_id.as_ref())?;
+    AnyShareFetch { request, is_renewal }: &AnyShareFetch,
+) -> Result<(Vec<Target>, i32), ErrorCode> {
+    let member = ShareMember::new(cx, request.group_id.as_ref(), request.member_id.as_ref())?;
     let epoch = request.share_session_epoch;
-    let acknowledgements = acknowledgements(request);
-    if epoch == EPOCH_INITIAL && !acknowledgements.is_empty() {
+    let acknowledgements = acknowledgements(&member, request);
+    let had_acks = !acknowledgements.is_empty();
+    if epoch == EPOCH_INITIAL && had_acks {
         return Err(ErrorCode::InvalidRequest);
     }
-    let mut session = share.take_session(epoch)?;
+    let mut session = member.take_session(epoch)?;
+    let intent = match epoch {
+        EPOCH_FINAL => Intent::Close,
+        _ if *is_renewal => Intent::AcknowledgeOnly,
+        _ => Intent::Acquire(request.max_records.max(1) as u64),
+    };
     if epoch != EPOCH_FINAL {
-        name_partitions(&mut session, request);
+        update_partitions(&mut session, request);
     }
-    let served = fetch(cx, &share, &mut session, asked, acknowledgements).await?;
+    let mut targets = member.targets(&session, acknowledgements);
+    let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
+    let fetch = Fetch { cx, member: &member, intent, max_wait, had_acks };
+    let lock_ms = fetch.acquire(&mut session, &mut targets).await?;
+    if has_records(&targets) {
+        session.empty_responses = 0;
+        read_records(cx, &mut targets).await;
+        // The coordinator makes unsent records available again, and does not count their delivery.
+        if targets.iter().any(|target| !target.acknowledgements.is_empty()) {
+            member.send(&mut session, &mut targets, Intent::AcknowledgeOnly).await?;
+        }
+    }
     if epoch != EPOCH_FINAL {
-        // The next request begins with another partition.
+        // For fairness, the next request begins with another partition.
         let step = usize::from(session.partitions.len() > 1);
         session.partitions.rotate_left(step);
-        share.keep_session(session);
+        member.keep_session(session);
     }
-    Ok(served)
+    Ok((targets, lock_ms))
 }
 
 /// Applies the partitions that a request adds to the session and removes from it.
-fn name_partitions(session: &mut ShareSession, request: &ShareFetchRequest) {
+fn update_partitions(session: &mut ShareSession, request: &ShareFetchRequest) {
     for topic in &request.forgotten_topics_data {
-        let is_forgotten = |it: &ReadPartition| {
-            it.topic.0 == topic.topic_id && topic.partitions.contains(&it.index.0)
+        let is_forgotten = |(id, index): TopicIdPartition| {
+            id.0 == topic.topic_id && topic.partitions.contains(&index.0)
         };
-        session.partitions.retain(|partition| !is_forgotten(partition));
+        session.partitions.retain(|partition| !is_forgotten(partition.id));
     }
     for topic in &request.topics {
         for partition in &topic.partitions {
-            let (topic, index) =
-                (TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
-            let is_there = |it: &ReadPartition| (it.topic, it.index) == (topic, index);
-            // One that is only named for its acknowledgements was forgotten.
-            if !session.partitions.iter().any(is_there)
-                && partition.acknowledgement_batches.is_empty()
-            {
-                session.partitions.push(ReadPartition { topic, index, end: None });
+            let id = (TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
+            // A forgotten partition is still listed as long as it has acknowledgements.
+            if session.partition(id).is_none() && partition.acknowledgement_batches.is_empty() {
+                session.partitions.push(SessionPartition { id, end: None });
             }
         }
     }
 }
 
-fn acknowledgements(request: &ShareFetchRequest) -> Acknowledgements {
-    let mut all = HashMap::new();
+fn acknowledgements(member: &ShareMember<'_>, request: &ShareFetchRequest) -> Acknowledgements {
+    let mut all = Acknowledgements::new();
     for topic in &request.topics {
-        for partition in &topic.partitions {
-            let batches = partition.acknowledgement_batches.iter().map(|batch| Acknowledgement {
-                first: batch.first_offset,
-                last: batch.last_offset,
-                types: batch.acknowledge_types.clone(),
+        for partition in topic.partitions.iter().filter(|it| !it.acknowledgement_batches.is_empty())
+        {
+            let acks = partition.acknowledgement_batches.iter().map(|batch| {
+                member.parse_acknowledgement(
+                    batch.first_offset,
+                    batch.last_offset,
+                    &batch.acknowledge_types,
+                )
             });
-            let batches: Vec<_> = batches.collect();
-            if !batches.is_empty() {
-                let key = (TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
-                all.insert(key, batches);
-            }
+            let id = (TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
+            all.insert(id, acks.collect());
         }
     }
     all
 }
 
-/// Asks until there are records, or the client has waited long enough.
-async fn fetch(
-    cx: &RequestContext,
-    share: &Share<'_>,
-    session: &mut ShareSession,
-    AnyShareFetch { request, is_renewal }: &AnyShareFetch,
-    mut acknowledgements: Acknowledgements,
-) -> Result<(Vec<Served>, i32), ErrorCode> {
-    let is_final = request.share_session_epoch == EPOCH_FINAL;
-    let wants_none = is_final || *is_renewal;
-    let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
-    let mut deadline = cx.begun + wait;
-    let (waiter, had_words) = (Waiter::new(), !acknowledgements.is_empty());
-    let mut served: Vec<Served> = share.targets(session, &mut acknowledgements);
-    served.iter().filter_map(|it| it.partition.as_ref().ok()).for_each(|it| it.watch(&waiter));
-    let mut lock_ms = 0;
-    loop {
-        let asked = Asked {
-            records_max: if wants_none { 0 } else { request.max_records.max(1) as u64 },
-            gives_back: is_final,
-            acknowledgements: std::mem::take(&mut acknowledgements),
-            unsent: HashMap::new(),
-        };
-        let ends = session.partitions.clone();
-        let answer = share.ask(session, &served, asked).await?;
-        lock_ms = answer.lock_ms.max(lock_ms);
-        let mut has_any = false;
-        for (served, answer) in served.iter_mut().zip(answer.partitions) {
-            let SharedAnswer { is_acknowledged, acquired, end, .. } = answer;
-            if !is_acknowledged {
-                served.refused = Some(ErrorCode::InvalidRecordState);
+/// The parameters of one request's long poll.
+struct Fetch<'a> {
+    cx: &'a RequestContext,
+    member: &'a ShareMember<'a>,
+    intent: Intent,
+    /// `max_wait_ms` of the request.
+    max_wait: Duration,
+    /// Whether the request has acknowledgements.
+    had_acks: bool,
+}
+
+impl Fetch<'_> {
+    /// Polls the coordinator until the member has acquired records or has waited long enough. Returns the
+    /// duration of the locks in milliseconds.
+    async fn acquire(
+        &self,
+        session: &mut ShareSession,
+        targets: &mut [Target],
+    ) -> Result<i32, ErrorCode> {
+        let Self { cx, member, intent, max_wait, had_acks } = *self;
+        let waiter = Waiter::new();
+        for partition in targets.iter().filter_map(|target| target.partition.as_ref().ok()) {
+            partition.watch(&waiter);
+        }
+        let may_wait =
+            matches!(intent, Intent::Acquire(_)) && targets.iter().all(|it| it.partition.is_ok());
+        let mut deadline = cx.begun + max_wait;
+        loop {
+            let mut response = member.send(session, targets, intent).await?;
+            let has_new_ends = apply(&mut response, session, targets);
+            if has_records(targets) || !may_wait {
+                return Ok(response.lock_ms);
             }
-            has_any |= !acquired.is_empty();
-            served.acquired = acquired;
-            let read = session.partitions.iter_mut();
-            let mut read = read.filter(|it| (it.topic, it.index) == (served.topic, served.index));
-            read.next().into_iter().for_each(|it| it.end = (end >= 0).then_some(end));
-        }
-        if has_any {
-            let unsent = read_records(cx, &mut served).await;
-            if !unsent.is_empty() {
-                let acknowledgements = HashMap::new();
-                let asked = Asked { records_max: 0, gives_back: false, acknowledgements, unsent };
-                share.ask(session, &served, asked).await?;
+            if has_new_ends {
+                // The candidates were read from another offset, or not at all.
+                continue;
             }
-            session.empty = 0;
-            return Ok((served, lock_ms));
-        }
-        let has_error = served.iter().any(|it| it.partition.is_err());
-        if wants_none || has_error {
-            return Ok((served, lock_ms));
-        }
-        if ends != session.partitions {
-            // Now it is known where new records begin.
-            continue;
-        }
-        if had_words || answer.holds {
-            let wait = HOLDERS_WAIT.saturating_mul(1 << session.empty.min(8));
-            deadline = deadline.min(cx.begun + wait.min(HOLDERS_WAIT_MAX));
-        }
-        if answer.is_draining {
-            deadline = deadline.min(cx.begun + DRAINING_WAIT);
-        }
-        let pause = deadline.min(Instant::now() + PAUSE);
-        tokio::select! {
-            biased;
-            // Records for a client that is gone would count as delivered.
-            () = cx.client.ended() => return Ok((served, lock_ms)),
-            () = cx.shutdown.requested() => return Ok((served, lock_ms)),
-            () = waiter.notified() => {}
-            () = tokio::time::sleep_until(pause) => {}
-        }
-        if Instant::now() >= deadline {
-            session.empty += 1;
-            return Ok((served, lock_ms));
+            let limit = wait_max(max_wait, &response, had_acks, session.empty_responses);
+            deadline = deadline.min(cx.begun + limit);
+            tokio::select! {
+                biased;
+                // Records for a client that has disconnected would count as delivered.
+                () = cx.client.ended() => return Ok(response.lock_ms),
+                () = cx.shutdown.requested() => return Ok(response.lock_ms),
+                () = waiter.notified() => {}
+                () = tokio::time::sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)) => {}
+            }
+            if Instant::now() >= deadline {
+                session.empty_responses += 1;
+                return Ok(response.lock_ms);
+            }
         }
     }
 }
 
-/// Reads the batches with the records that the member got. Returns those that have no room in the response,
-/// or all if the client has gone meanwhile.
-async fn read_records(cx: &RequestContext, served: &mut [Served]) -> Acknowledgements {
-    let (mut unsent, mut room) = (Acknowledgements::new(), look_ahead::RECORD_BYTES_MAX);
-    for served in served.iter_mut().filter(|served| !served.acquired.is_empty()) {
-        let Ok(partition) = served.partition.clone() else { continue };
-        let acquired = served.acquired.clone();
-        let read = blocking(move || look_ahead::read(&partition.view(), &acquired, room)).await;
-        let end = match read {
-            Ok(_) if cx.client.has_ended() => i64::MIN,
-            Ok((records, end)) => {
-                room = room.saturating_sub(records.len());
-                served.records = Some(records);
-                end
+/// How long a request may wait for records, from its arrival: the shortest of the limits that apply.
+///
+/// - The client's `max_wait`.
+/// - A busy member has one request at a time with each node, so its next acknowledgements queue behind this
+///   one. Its limit doubles with each empty response: a fast consumer of one key is not slowed down, and a
+///   slow one does not poll all the time.
+/// - A draining member is reserved for a record that another node may have, and librdkafka fetches from one
+///   node at a time.
+fn wait_max(
+    max_wait: Duration,
+    response: &ShareResponse,
+    had_acks: bool,
+    empty_responses: u32,
+) -> Duration {
+    let is_busy = had_acks || response.holds_records;
+    let busy = is_busy.then(|| BUSY_WAIT_MAX.min(BUSY_WAIT * (1 << empty_responses.min(8))));
+    let draining = response.is_draining.then_some(DRAINING_WAIT);
+    [busy, draining].into_iter().flatten().fold(max_wait, Duration::min)
+}
+
+/// Moves the coordinator's results to the targets and the session. Returns whether the offset at which new
+/// records begin has changed in any partition of the session.
+fn apply(response: &mut ShareResponse, session: &mut ShareSession, targets: &mut [Target]) -> bool {
+    let mut has_new_ends = false;
+    for (target, result) in targets.iter_mut().zip(response.partitions.drain(..)) {
+        if !result.is_acknowledged {
+            target.acknowledge_error = Some(ErrorCode::InvalidRecordState);
+        }
+        target.acquired = result.acquired;
+        if let Some(partition) = session.partitions.iter_mut().find(|it| it.id == target.id) {
+            has_new_ends |= partition.end != result.end;
+            partition.end = result.end;
+        }
+    }
+    has_new_ends
+}
+
+fn has_records(targets: &[Target]) -> bool {
+    targets.iter().any(|target| !target.acquired.is_empty())
+}
+
+/// Reads the batches with the acquired records. Marks records as unsent if they do not fit in the response,
+/// cannot be read, or the client has disconnected.
+async fn read_records(cx: &RequestContext, targets: &mut [Target]) {
+    let mut bytes_left = RECORD_BYTES_MAX;
+    for target in targets.iter_mut().filter(|target| !target.acquired.is_empty()) {
+        let Ok(partition) = target.partition.clone() else { continue };
+        let (acquired, first) = (target.acquired.clone(), target.acquired[0].first);
+        let batches =
+            blocking(move || read::batches(&partition.view(), &acquired, bytes_left)).await;
+        let unsent_from = match batches {
+            Ok(_) if cx.client.has_ended() => Some(first),
+            Ok((records, unread_from)) => {
+                bytes_left = bytes_left.saturating_sub(records.len());
+                target.records = records;
+                unread_from
             }
             Err(error) => {
-                tracing::warn!(%error, "records of a share group cannot be read");
-                served.partition = Err(ErrorCode::KafkaStorageError);
-                i64::MIN
+                tracing::warn!(%error, "cannot read records for share group");
+                target.partition = Err(ErrorCode::KafkaStorageError);
+                Some(first)
             }
         };
-        let left = served.keep_before(end);
-        if !left.is_empty() {
-            unsent.insert((served.topic, served.index), left);
+        if let Some(from) = unsent_from {
+            mark_unsent(target, from);
         }
     }
-    unsent
 }
 
-fn encode(cx: &RequestContext, served: Vec<Served>, lock_ms: i32) -> ShareFetchResponse {
+/// Removes the acquired records from this offset on, and acknowledges them as unsent.
+fn mark_unsent(target: &mut Target, from: Offset) {
+    let unsent = target.acquired.iter().filter(|acquired| acquired.last >= from);
+    let unsent = unsent
+        .map(|it| Acknowledgement::uniform(it.first.max(from), it.last, AcknowledgeType::Unsent));
+    target.acknowledgements = unsent.collect();
+    target.acquired.retain(|acquired| acquired.first < from);
+    for acquired in &mut target.acquired {
+        acquired.last = acquired.last.min(from.previous());
+    }
+}
+
+fn encode(cx: &RequestContext, targets: Vec<Target>, lock_ms: i32) -> ShareFetchResponse {
     let mut topics: Vec<ShareFetchableTopicResponse> = Vec::new();
     let mut endpoints: Vec<NodeEndpoint> = Vec::new();
-    for served in served {
-        let code = served.partition.as_ref().err().copied().unwrap_or(ErrorCode::None);
-        let word = served.refused.unwrap_or(ErrorCode::None);
+    for target in targets {
+        let (topic_id, index) = target.id;
+        let code = target.partition.as_ref().err().copied().unwrap_or(ErrorCode::None);
+        let acknowledge_code = target.acknowledge_error.unwrap_or(ErrorCode::None);
         cx.count(code);
-        cx.count(word);
-        let leader = leader(cx, &served, code, &mut endpoints);
-        let acquired = served.acquired.iter().map(|acquired| {
+        cx.count(acknowledge_code);
+        let leader = leader(cx, target.id, code, &mut endpoints);
+        let acquired = target.acquired.iter().map(|acquired| {
             AcquiredRecords::default()
-                .with_first_offset(acquired.first)
-                .with_last_offset(acquired.last)
+                .with_first_offset(acquired.first.0)
+                .with_last_offset(acquired.last.0)
                 .with_delivery_count(acquired.deliveries as i16)
         });
         let data = PartitionData::default()
-            .with_partition_index(served.index.0)
+            .with_partition_index(index.0)
             .with_error_code(code.code())
-            .with_acknowledge_error_code(word.code())
+            .with_acknowledge_error_code(acknowledge_code.code())
             .with_current_leader(leader)
             .with_acquired_records(acquired.collect())
-            .with_records(Some(served.records.unwrap_or_default()));
-        match topics.iter_mut().find(|topic| topic.topic_id == served.topic.0) {
+            .with_records(Some(target.records));
+        match topics.iter_mut().find(|topic| topic.topic_id == topic_id.0) {
             Some(topic) => topic.partitions.push(data),
             None => topics.push(
                 ShareFetchableTopicResponse::default()
-                    .with_topic_id(served.topic.0)
+                    .with_topic_id(topic_id.0)
                     .with_partitions(vec![data]),
             ),
         }
@@ -321,7 +324,7 @@ fn encode(cx: &RequestContext, served: Vec<Served>, lock_ms: i32) -> ShareFetchR
 /// The leader of a partition that another node leads.
 fn leader(
     cx: &RequestContext,
-    served: &Served,
+    (topic_id, index): TopicIdPartition,
     code: ErrorCode,
     endpoints: &mut Vec<NodeEndpoint>,
 ) -> LeaderIdAndEpoch {
@@ -329,9 +332,9 @@ fn leader(
     if code != ErrorCode::NotLeaderOrFollower {
         return none;
     }
-    let topic = cx.topic(Operation::Read, served.topic).and_then(|topic| topic.image());
+    let topic = cx.topic(Operation::Read, topic_id).and_then(|topic| topic.image());
     let Ok(topic) = topic else { return none };
-    let leadership = cx.leadership(&topic, served.index);
+    let leadership = cx.leadership(&topic, index);
     let Some(leader) = leadership.leader else { return none };
     if let Some(Endpoint { host, port, rack }) = cx.endpoint(leader)
         && endpoints.iter().all(|known| known.node_id.0 != leader.0)
@@ -344,4 +347,28 @@ fn leader(
         endpoints.push(endpoint);
     }
     LeaderIdAndEpoch::default().with_leader_id(leader.0).with_leader_epoch(leadership.epoch.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wait_is_the_shortest_limit_that_applies() {
+        for (max_wait_ms, holds_records, is_draining, had_acks, empty_responses, expected_ms) in [
+            (500, false, false, false, 3, 500),
+            (500, true, false, false, 0, 1),
+            (500, false, false, true, 3, 8),
+            (500, true, false, true, 1_000, 64),
+            (500, false, true, false, 0, 5),
+            (500, true, true, false, 1, 2),
+            (500, true, true, false, 4, 5),
+            (3, true, true, true, 4, 3),
+        ] {
+            let response = ShareResponse { holds_records, is_draining, ..ShareResponse::default() };
+            let wait =
+                wait_max(Duration::from_millis(max_wait_ms), &response, had_acks, empty_responses);
+            assert_eq!(wait, Duration::from_millis(expected_ms), "{response:?}, {empty_responses}");
+        }
+    }
 }

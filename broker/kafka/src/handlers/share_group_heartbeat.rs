@@ -1,10 +1,10 @@
 //! `ShareGroupHeartbeat` (key 76), version 1: a member of a share group joins, gets its partitions and leaves
 //! (KIP-932).
 
-use vltava_coordinator::group::modern::heartbeat::ModernHeartbeat;
-use vltava_coordinator::group::modern::{Kind, assignment};
+use vltava_coordinator::group::kind::Kind;
+use vltava_coordinator::group::request::ModernHeartbeat;
 use vltava_coordinator::group::response::{HeartbeatResponse, Rejection};
-use vltava_coordinator::group::{GroupRequest, GroupResponse};
+use vltava_coordinator::group::{GroupRequest, GroupResponse, assignment};
 use vltava_metadata::security::Operation;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;

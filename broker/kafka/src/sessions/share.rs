@@ -8,14 +8,15 @@ use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 
 use parking_lot::Mutex;
+use vltava_coordinator::group::ids::TopicIdPartition;
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId};
+use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId};
 
 /// The epoch that begins a session.
 pub const EPOCH_INITIAL: i32 = 0;
 /// The epoch that ends a session.
 pub const EPOCH_FINAL: i32 = -1;
-/// The most sessions of a node. Kafka has as many as `group.share.max.share.sessions`.
+/// The maximum number of sessions of a node, as in Kafka: `group.share.max.share.sessions`.
 const SESSIONS_MAX: usize = 2_000;
 /// A session that has been idle for longer can be replaced by a new one.
 const EVICTION_MS: i64 = 120_000;
@@ -25,7 +26,7 @@ pub type SessionKey = (String, String);
 /// The address of a listener, and the number of a connection there.
 pub type ConnectionKey = (SocketAddr, u64);
 
-/// See the module.
+/// The share sessions of this node, by group and member.
 #[derive(Debug, Default)]
 pub struct ShareSessions {
     sessions: Mutex<HashMap<SessionKey, ShareSession>>,
@@ -36,33 +37,38 @@ pub struct ShareSessions {
 /// A group, and a partition.
 pub type CopyKey = (String, TopicId, PartitionIndex);
 
+/// The session of one member with this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShareSession {
     /// The epoch of the next request.
     epoch: i32,
-    used: Timestamp,
-    /// The number of the last question to the coordinator.
+    last_used: Timestamp,
+    /// The number of the last request to the coordinator.
     number: u32,
-    /// The number of responses without records since the last one with some.
-    pub empty: u32,
-    /// The coordinator's name for the session.
-    pub term: Option<u32>,
+    /// The number of consecutive responses that timed out without records.
+    pub empty_responses: u32,
+    /// The coordinator's generation of this session; `None` before its first response.
+    pub generation: Option<u32>,
     /// The connection with which it ends, if there is one.
     pub connection: Option<ConnectionKey>,
     /// The partitions that the member reads here, the next one to read first.
-    pub partitions: Vec<ReadPartition>,
+    pub partitions: Vec<SessionPartition>,
 }
 
+/// A partition that a member reads in a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReadPartition {
-    pub topic: TopicId,
-    pub index: PartitionIndex,
-    /// Where new records begin, as the coordinator has said last.
-    pub end: Option<i64>,
+pub struct SessionPartition {
+    pub id: TopicIdPartition,
+    /// Where new records begin, according to the coordinator's last response.
+    pub end: Option<Offset>,
 }
 
 impl ShareSession {
-    /// A number for another question to the coordinator.
+    pub fn partition(&self, id: TopicIdPartition) -> Option<&SessionPartition> {
+        self.partitions.iter().find(|partition| partition.id == id)
+    }
+
+    /// The number for the next request to the coordinator.
     pub fn next_number(&mut self) -> u32 {
         self.number = self.number.wrapping_add(1);
         self.number
@@ -70,7 +76,7 @@ impl ShareSession {
 }
 
 impl ShareSessions {
-    /// Whether nobody copied these dead letters before this call.
+    /// Marks a copy of dead letters as in progress. Returns `false` if one is in progress already.
     pub fn begin_copy(&self, key: CopyKey) -> bool {
         self.copying.lock().insert(key)
     }
@@ -91,7 +97,7 @@ impl ShareSessions {
         let known = sessions.remove(key);
         if epoch == EPOCH_INITIAL {
             if sessions.len() >= SESSIONS_MAX {
-                sessions.retain(|_, session| now.0 - session.used.0 < EVICTION_MS);
+                sessions.retain(|_, session| now.0 - session.last_used.0 < EVICTION_MS);
             }
             if sessions.len() >= SESSIONS_MAX {
                 return Err(ErrorCode::ShareSessionLimitReached);
@@ -115,7 +121,7 @@ impl ShareSessions {
     /// Keeps a session for the next request.
     pub fn keep(&self, key: SessionKey, mut session: ShareSession, now: Timestamp) {
         session.epoch = if session.epoch == i32::MAX { 1 } else { session.epoch + 1 };
-        session.used = now;
+        session.last_used = now;
         self.sessions.lock().insert(key, session);
     }
 }
@@ -125,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn epochs_follow_each_other() {
+    fn session_requires_consecutive_epochs_and_free_capacity() {
         let (sessions, key) = (ShareSessions::default(), ("g".to_owned(), "m".to_owned()));
         let take = |epoch| sessions.take(&key, epoch, Timestamp(0));
         assert_eq!(take(1), Err(ErrorCode::ShareSessionNotFound));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use vltava_coordinator::group::share::request::{ShareAnswer, ShareRequest};
+use vltava_coordinator::group::share::request::{ShareRequest, ShareResponse};
 use vltava_coordinator::group::share::settings::ShareSettings;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_protocol::error_code::ErrorCode;
@@ -18,7 +18,7 @@ pub struct ShareRecords {
     pub request: ShareRequest,
 }
 
-peer_request!(ShareRecords -> ShareAnswer, Duration::from_secs(5));
+peer_request!(ShareRecords -> ShareResponse, Duration::from_secs(5));
 
 impl Group<'_> {
     /// The settings of a share group.
@@ -31,7 +31,7 @@ impl Group<'_> {
     /// Errors: `SHARE_SESSION_NOT_FOUND` if the member must open a new session, `NOT_COORDINATOR`,
     /// `COORDINATOR_LOAD_IN_PROGRESS`, `COORDINATOR_NOT_AVAILABLE`. After the last one, it is unknown whether
     /// the acknowledgements were applied.
-    pub async fn share(&self, request: ShareRequest) -> Result<ShareAnswer, ErrorCode> {
+    pub async fn share(&self, request: ShareRequest) -> Result<ShareResponse, ErrorCode> {
         let (leader, _) = self.coordinator()?;
         let request = ShareRecords { group: self.id.to_owned(), request };
         let handle = |ShareRecords { request, .. }| self.share_here(request);
@@ -39,7 +39,7 @@ impl Group<'_> {
     }
 
     /// Like [`share`](Self::share), for a group that this node coordinates.
-    pub async fn share_here(&self, request: ShareRequest) -> Result<ShareAnswer, ErrorCode> {
+    pub async fn share_here(&self, request: ShareRequest) -> Result<ShareResponse, ErrorCode> {
         let request = GroupRequest::Share(Box::new((request, self.share_settings())));
         match self.submit(request)?.wait().await? {
             GroupResponse::Share(answer) => Ok(answer),

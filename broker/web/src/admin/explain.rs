@@ -4,15 +4,17 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use vltava_coordinator::group::Group;
+use vltava_coordinator::group::assignment::by_topic;
 use vltava_coordinator::group::classic::member::Member;
 use vltava_coordinator::group::classic::state::State;
 use vltava_coordinator::group::classic::{ClassicGroup, assignment};
 use vltava_coordinator::group::history::{Cause, Rebalance};
-use vltava_coordinator::group::ids::MemberId;
-use vltava_coordinator::group::modern::assignment::{TopicIdPartition, by_topic};
-use vltava_coordinator::group::modern::records::Subscription;
-use vltava_coordinator::group::modern::{Kind, ModernGroup};
-use vltava_coordinator::group::share::SharePartition;
+use vltava_coordinator::group::ids::{MemberId, TopicIdPartition};
+use vltava_coordinator::group::kind::Kind;
+use vltava_coordinator::group::modern::ModernGroup;
+use vltava_coordinator::group::records::modern::Subscription;
+use vltava_coordinator::group::share::ShareState;
+use vltava_coordinator::group::share::partition::SharePartition;
 use vltava_findings::group_report::{
     BacklogReport, CoordinatorReport, GroupReport, HeldReport, MemberReport, OffsetReport,
     RebalanceReport, SetAsideReport, SharedReport, TopicReport,
@@ -93,22 +95,23 @@ fn shared_of(
 ) -> Option<SharedReport> {
     let summary = shared.summary(now);
     let newest = shared.set_aside().rev().take(SET_ASIDE_MAX).map(|(aside, _)| SetAsideReport {
-        offset: aside.offset,
+        offset: aside.offset.0,
         reason: aside.reason.name().to_owned(),
         deliveries: aside.deliveries,
     });
     let mut newest: Vec<_> = newest.collect();
     newest.reverse();
-    let backlog =
-        summary.longest_backlog.map(|(offset, records)| BacklogReport { offset, records });
+    let backlog = summary
+        .longest_backlog
+        .map(|(offset, records)| BacklogReport { offset: offset.0, records });
     Some(SharedReport {
         topic: metadata.topic_by_id(*topic)?.name.to_string(),
         partition: partition.0,
-        start: shared.start(),
-        end: shared.end,
+        start: shared.start().0,
+        end: shared.end.0,
         held: summary.held,
         first_held: shared.first_held().map(|(offset, member_id, until)| HeldReport {
-            offset,
+            offset: offset.0,
             member_id: member_id.to_string(),
             locked_ms: (until.0 - now.0).max(0),
         }),
@@ -145,7 +148,12 @@ fn describe_modern(group: &ModernGroup, metadata: &MetadataImage, now: Timestamp
     GroupReport {
         generation: group.epoch,
         members: group.members().iter().map(member).collect(),
-        shared: group.shared().iter().filter_map(|it| shared_of(it, metadata, now)).collect(),
+        shared: group
+            .share()
+            .into_iter()
+            .flat_map(ShareState::partitions)
+            .filter_map(|it| shared_of(it, metadata, now))
+            .collect(),
         ..GroupReport::default()
     }
 }

@@ -10,8 +10,8 @@ use std::sync::{Arc, Weak};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
 use prometheus_client::metrics::MetricType;
+use vltava_coordinator::group::counters::Counters;
 use vltava_coordinator::group::ids::GroupId;
-use vltava_coordinator::group::summary::Counters;
 use vltava_coordinator::group::{Group, GroupShard};
 use vltava_node::Node;
 

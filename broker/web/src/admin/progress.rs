@@ -1,10 +1,10 @@
 //! The progress of groups. Metrics, reports and the console all get the lag from here. It does not depend
 //! on the protocol that the members of a group use.
 
-use vltava_coordinator::group::ids::{GroupId, Text};
-use vltava_coordinator::group::modern::assignment::TopicIdPartition;
+use vltava_coordinator::group::ids::{GroupId, Text, TopicIdPartition};
 use vltava_coordinator::group::records::CommittedOffset;
-use vltava_coordinator::group::share::SharePartition;
+use vltava_coordinator::group::share::ShareState;
+use vltava_coordinator::group::share::partition::SharePartition;
 use vltava_coordinator::group::{Group, GroupShard};
 use vltava_findings::mirror::is_of_mirror;
 use vltava_metadata::MetadataImage;
@@ -58,8 +58,11 @@ impl GroupProgress {
             }
         }
         if let Group::Modern(group) = group {
-            let shared =
-                group.shared().iter().filter_map(|it| PartitionProgress::shared(it, metadata));
+            let shared = group
+                .share()
+                .into_iter()
+                .flat_map(ShareState::partitions)
+                .filter_map(|it| PartitionProgress::shared(it, metadata));
             partitions.extend(shared.filter(|partition| is_wanted(&partition.tp)));
         }
         Some(Self {
@@ -98,7 +101,7 @@ impl PartitionProgress {
         Some(Self {
             tp: TopicPartition { topic: topic.name.clone(), partition: *partition },
             committed: CommittedOffset {
-                offset: Offset(shared.start()),
+                offset: shared.start(),
                 leader_epoch: LeaderEpoch::NONE,
                 metadata: Text::default(),
                 commit_timestamp: Timestamp::NONE,

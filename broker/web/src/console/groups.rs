@@ -5,10 +5,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
 use vltava_coordinator::group::Group;
+use vltava_coordinator::group::client::Client;
 use vltava_coordinator::group::history::Cause;
 use vltava_coordinator::group::ids::GroupId;
-use vltava_coordinator::group::modern::Kind;
-use vltava_coordinator::group::request::Client;
+use vltava_coordinator::group::kind::Kind;
 use vltava_findings::stats::{
     GroupKind, GroupStats, HungMember, RebalanceCause, RecordLoss, RecordPosition,
 };
@@ -129,7 +129,12 @@ fn set_aside(node: &Node, group: &GroupProgress, now: Timestamp) -> i64 {
     let count = context.read(|shard| {
         let Some(Group::Modern(group)) = shard.group(&group.id) else { return 0 };
         let since = Timestamp(now.0 - SET_ASIDE_MS);
-        group.shared().values().map(|partition| partition.set_aside_since(since)).sum()
+        group
+            .share()
+            .into_iter()
+            .flat_map(|share| share.partitions().values())
+            .map(|partition| partition.set_aside_since(since))
+            .sum()
     });
     count.unwrap_or_default()
 }

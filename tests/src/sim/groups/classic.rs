@@ -5,9 +5,10 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 use rand::RngExt;
 use vltava_coordinator::group::classic::assignment;
+use vltava_coordinator::group::client::{Client as Sender, Protocol};
 use vltava_coordinator::group::ids::MemberId;
 use vltava_coordinator::group::request::{
-    Client as Sender, HeartbeatRequest, JoinRequest, LeavingMember, Protocol, SyncRequest,
+    HeartbeatRequest, JoinRequest, LeavingMember, SyncRequest,
 };
 use vltava_coordinator::group::response::JoinedMember;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};

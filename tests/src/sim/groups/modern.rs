@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rand::RngExt;
+use vltava_coordinator::group::client::Client as Sender;
 use vltava_coordinator::group::ids::MemberId;
-use vltava_coordinator::group::modern::Kind;
-use vltava_coordinator::group::modern::heartbeat::{LEAVE, ModernHeartbeat};
-use vltava_coordinator::group::request::Client as Sender;
+use vltava_coordinator::group::kind::Kind;
+use vltava_coordinator::group::request::{LEAVE, ModernHeartbeat};
 use vltava_coordinator::group::response::{HeartbeatResponse, Rejection};
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::MetadataImage;

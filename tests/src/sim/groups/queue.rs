@@ -7,29 +7,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rand::RngExt;
-use vltava_coordinator::group::modern::Kind;
-use vltava_coordinator::group::modern::heartbeat::{LEAVE, ModernHeartbeat};
-use vltava_coordinator::group::request::Client as Sender;
+use vltava_coordinator::group::client::Client as Sender;
+use vltava_coordinator::group::kind::Kind;
+use vltava_coordinator::group::request::{LEAVE, ModernHeartbeat};
 use vltava_coordinator::group::response::Rejection;
+use vltava_coordinator::group::share::partition::{RunState, SharePartition};
+use vltava_coordinator::group::share::request::AcknowledgeType::{Accept, Reject, Release};
 use vltava_coordinator::group::share::request::{
-    Acknowledgement, Ahead, NewRecords, ShareAnswer, ShareRequest, SharedPartition,
+    Acknowledgement, Candidates, MemberRequest, NewRecords, PartitionRequest, ShareRequest,
+    ShareResponse,
 };
 use vltava_coordinator::group::share::settings::ShareSettings;
-use vltava_coordinator::group::share::{RunState, SharePartition};
-use vltava_coordinator::group::{Group, GroupRequest, GroupResponse, GroupShard};
+use vltava_coordinator::group::{GroupRequest, GroupResponse, GroupShard};
 use vltava_metadata::MetadataImage;
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicName};
+use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
 
 use super::TOPIC;
 use super::member::{Client, Turn};
 use crate::sim::checker::{Violation, violated};
 
 pub(super) const GROUP: &str = "queue";
-/// `AcknowledgeType`s.
-const ACCEPT: i8 = 1;
-const RELEASE: i8 = 2;
-const REJECT: i8 = 3;
 /// Every so many offsets, there is no record.
 const GAP: i64 = 7;
 
@@ -44,13 +42,13 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    fn ahead(&self, from: i64) -> Ahead {
+    fn candidates(&self, from: i64) -> Candidates {
         let until = (self.keys.len() as i64).min(from + 30);
         let records = (from..until).filter(|offset| offset % GAP != GAP - 1).map(|offset| {
             let key = Some(self.keys[offset as usize]);
-            NewRecords { first: offset, last: offset, key, ..NewRecords::default() }
+            NewRecords { first: Offset(offset), last: Offset(offset), key, ..NewRecords::default() }
         });
-        Ahead { from, until, records: records.collect() }
+        Candidates { from: Offset(from), until: Offset(until), records: records.collect() }
     }
 
     fn take(&mut self, worker: usize, offset: i64, until: Timestamp) -> Result<(), Violation> {
@@ -68,8 +66,7 @@ impl Queue {
     }
 
     fn partition(shard: &GroupShard) -> Option<&SharePartition> {
-        let Some(Group::Modern(group)) = shard.group(GROUP) else { return None };
-        group.shared_partition(TOPIC.1, PartitionIndex(0))
+        shard.group(GROUP)?.share()?.partitions().get(&(TOPIC.1, PartitionIndex(0)))
     }
 
     /// Whether every record was accepted or set aside.
@@ -77,7 +74,7 @@ impl Queue {
         let is_aside = |state: &_| matches!(state, RunState::SetAside { .. });
         Self::partition(shard).is_some_and(|partition| {
             let mut open = partition.open.values();
-            partition.end == self.keys.len() as i64 && open.all(|run| is_aside(&run.state))
+            partition.end.0 == self.keys.len() as i64 && open.all(|run| is_aside(&run.state))
         })
     }
 
@@ -85,7 +82,7 @@ impl Queue {
     pub(super) fn check(&self, shard: &GroupShard) -> Result<(), Violation> {
         let Some(partition) = Self::partition(shard) else { violated!("the queue is gone") };
         for (first, run) in &partition.open {
-            if let Some(offset) = self.accepted.range(first..=&run.last).next() {
+            if let Some(offset) = self.accepted.range(first.0..=run.last.0).next() {
                 violated!("record {offset} was accepted, and is open at the end");
             }
         }
@@ -97,7 +94,7 @@ impl Queue {
 enum Question {
     Heartbeat,
     Leave,
-    Share { request: ShareRequest, sent: Timestamp },
+    Share { request: MemberRequest, sent: Timestamp },
 }
 
 /// A member of the group.
@@ -108,7 +105,7 @@ pub(super) struct Worker {
     settings: ShareSettings,
     /// 0 before it joins.
     epoch: i32,
-    term: Option<u32>,
+    generation: Option<u32>,
     /// Where new records begin.
     end: Option<i64>,
     next_heartbeat: Timestamp,
@@ -116,7 +113,7 @@ pub(super) struct Worker {
     /// The number of its last request.
     requests: u32,
     /// A request without a response.
-    unanswered: Option<ShareRequest>,
+    unanswered: Option<MemberRequest>,
 }
 
 impl Worker {
@@ -126,7 +123,7 @@ impl Worker {
             settings: ShareSettings::of(&metadata, GROUP),
             metadata,
             epoch: 0,
-            term: None,
+            generation: None,
             end: None,
             next_heartbeat: Timestamp(0),
             asked: Question::Heartbeat,
@@ -154,7 +151,7 @@ impl Worker {
     }
 
     /// Says what became of the first few records that it has, and asks for others.
-    fn share(&mut self, turn: &mut Turn<'_>) -> ShareRequest {
+    fn share(&mut self, turn: &mut Turn<'_>) -> MemberRequest {
         let done = turn.rng.random_range(0..6);
         let queue = &mut turn.promises.queue;
         let mine = queue.at_work.iter().filter(|(_, (worker, _))| *worker == self.number);
@@ -163,53 +160,54 @@ impl Worker {
             // From now on, it does not work on the record, whether this arrives or not.
             queue.at_work.remove(offset);
             let kind = match turn.rng.random_range(0..20) {
-                0..2 => RELEASE,
-                2 => REJECT,
-                _ => ACCEPT,
+                0..2 => Release,
+                2 => Reject,
+                _ => Accept,
             };
-            Acknowledgement { first: *offset, last: *offset, types: vec![kind] }
+            Acknowledgement::uniform(Offset(*offset), Offset(*offset), kind)
         });
-        let partition = SharedPartition {
-            topic: TOPIC.1,
+        let partition = PartitionRequest {
+            id: (TOPIC.1, PartitionIndex(0)),
             acknowledgements: acknowledgements.collect(),
-            ahead: self.end.map(|end| queue.ahead(end)),
-            log_start: Some(0),
-            initial: Some(0),
-            ..SharedPartition::default()
+            candidates: self.end.map(|end| queue.candidates(end)),
+            log_start: Some(Offset::ZERO),
+            initial_offset: Some(Offset::ZERO),
+            ..PartitionRequest::default()
         };
         self.requests += 1;
-        ShareRequest {
+        MemberRequest {
             number: self.requests,
-            member_id: format!("w{}", self.number),
-            term: self.term,
+            member_id: format!("w{}", self.number).into(),
+            session_generation: self.generation,
             records_max: if mine.len() > 10 { 0 } else { 8 },
             partitions: vec![partition],
-            ..ShareRequest::default()
+            ..MemberRequest::default()
         }
     }
 
     fn take(
         &mut self,
-        request: &ShareRequest,
+        request: &MemberRequest,
         sent: Timestamp,
-        answer: &ShareAnswer,
+        response: &ShareResponse,
         turn: &mut Turn<'_>,
     ) -> Result<(), Violation> {
-        let partition = &answer.partitions[0];
+        let partition = &response.partitions[0];
         let queue = &mut turn.promises.queue;
         if partition.is_acknowledged {
-            let words = request.partitions[0].acknowledgements.iter();
-            let accepted = words.filter(|word| word.types == [ACCEPT]).map(|word| word.first);
+            let acks = request.partitions[0].acknowledgements.iter();
+            let accepted = acks.filter(|ack| ack.types == [Accept]).map(|ack| ack.first.0);
             queue.accepted.extend(accepted);
             turn.coverage.hit("records accepted");
         }
-        (self.term, self.end) = (Some(answer.term), Some(partition.end));
-        let until = Timestamp(sent.0 + i64::from(answer.lock_ms));
+        (self.generation, self.end) =
+            (Some(response.session_generation), partition.end.map(i64::from));
+        let until = Timestamp(sent.0 + i64::from(response.lock_ms));
         for acquired in &partition.acquired {
             if acquired.deliveries > 1 {
                 turn.coverage.hit("record delivered again");
             }
-            for offset in acquired.first..=acquired.last {
+            for offset in acquired.first.0..=acquired.last.0 {
                 queue.take(self.number, offset, until)?;
             }
         }
@@ -218,7 +216,7 @@ impl Worker {
 
     /// Its next request begins a new session. It stops working on what it has.
     fn end_session(&mut self, queue: &mut Queue) {
-        (self.term, self.end, self.unanswered) = (None, None, None);
+        (self.generation, self.end, self.unanswered) = (None, None, None);
         queue.at_work.retain(|_, (worker, _)| *worker != self.number);
     }
 }
@@ -247,12 +245,12 @@ impl Client for Worker {
         }
         let request = self.unanswered.take().unwrap_or_else(|| self.share(turn));
         self.asked = Question::Share { request: request.clone(), sent: now };
-        Some(GroupRequest::Share(Box::new((request, self.settings.clone()))))
+        Some(GroupRequest::Share(Box::new((ShareRequest::Member(request), self.settings.clone()))))
     }
 
     fn miss(&mut self) {
         if let Question::Share { request, .. } = &self.asked {
-            self.unanswered = Some(ShareRequest { is_repeated: true, ..request.clone() });
+            self.unanswered = Some(MemberRequest { is_retry: true, ..request.clone() });
         }
     }
 
@@ -264,8 +262,8 @@ impl Client for Worker {
                 self.next_heartbeat = Timestamp(turn.now.0 + i64::from(response.interval_ms));
             }
             (Question::Leave, _) => turn.coverage.hit("worker left"),
-            (Question::Share { request, sent }, GroupResponse::Share(answer)) => {
-                self.take(&request, sent, &answer, turn)?;
+            (Question::Share { request, sent }, GroupResponse::Share(response)) => {
+                self.take(&request, sent, &response, turn)?;
             }
             (
                 asked,
@@ -284,7 +282,7 @@ impl Client for Worker {
                 }
                 code => {
                     if let Question::Share { mut request, .. } = asked {
-                        request.is_repeated |= code == ErrorCode::CoordinatorNotAvailable;
+                        request.is_retry |= code == ErrorCode::CoordinatorNotAvailable;
                         self.unanswered = Some(request);
                     }
                     return Ok(false);

@@ -18,7 +18,7 @@ use crate::group::config::{NEW_MEMBER_JOIN_TIMEOUT_MS, PENDING_MEMBERS_MAX};
 use crate::group::context::GroupContext;
 use crate::group::history::{Cause, Participant};
 use crate::group::ids::{GroupId, MemberId, TEXT_BYTES_MAX};
-use crate::group::modern::Kind;
+use crate::group::kind::Kind;
 use crate::group::records::GroupRecord;
 use crate::group::request::JoinRequest;
 use crate::group::response::{GroupResponse, JoinResponse};

@@ -6,10 +6,11 @@ use bytes::Bytes;
 use vltava_protocol::ids::Timestamp;
 
 use crate::group::Token;
+use crate::group::client::{Client, Protocol};
 use crate::group::history::Participant;
 use crate::group::ids::{InstanceId, MemberId, Text};
 use crate::group::records::MemberMetadata;
-use crate::group::request::{Client, JoinRequest, Protocol};
+use crate::group::request::JoinRequest;
 
 /// A member's parked request. Its connection may have closed since then. The member still counts as waiting,
 /// until its session times out.

@@ -16,10 +16,9 @@ use super::state::State;
 use crate::group::context::GroupContext;
 use crate::group::history::Cause;
 use crate::group::ids::{GroupId, MemberId, Text};
-use crate::group::offsets::Answer;
 use crate::group::records::GroupRecord;
 use crate::group::request::{HeartbeatRequest, SyncRequest};
-use crate::group::response::{GroupResponse, JoinResponse, SyncResponse};
+use crate::group::response::{GroupResponse, JoinResponse, Outcome, SyncResponse};
 use crate::group::store::AfterCommit;
 use crate::group::timers::Timer;
 use crate::group::{Effect, Group, GroupShard, Token};
@@ -33,7 +32,7 @@ impl GroupShard {
         request: SyncRequest,
         now: Timestamp,
         out: &mut Vec<Effect>,
-    ) -> Answer {
+    ) -> Outcome {
         let mut answer = Err(ErrorCode::UnknownMemberId);
         if matches!(self.groups.get(group_id), Some(Group::Modern(_))) {
             let metadata = Arc::clone(&self.metadata);
@@ -67,7 +66,7 @@ impl GroupShard {
 }
 
 impl ClassicGroup {
-    fn sync(&mut self, token: Token, request: SyncRequest, cx: &mut GroupContext<'_>) -> Answer {
+    fn sync(&mut self, token: Token, request: SyncRequest, cx: &mut GroupContext<'_>) -> Outcome {
         let SyncRequest { member_id, instance_id, generation, .. } = &request;
         self.check_member(member_id, instance_id.as_ref())?;
         if *generation != self.generation {

@@ -14,16 +14,16 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, Timestamp};
 
 use super::ModernGroup;
-use super::assignment::{Assigned, Assignment, MemberState};
 use super::heartbeat::{Place, Update};
-use super::records::{ClassicProtocol, Subscription};
+use crate::group::assignment::{Assigned, Assignment, MemberState};
 use crate::group::classic::subscription::{CONSUMER, ConsumerSubscription};
+use crate::group::client::Protocol;
 use crate::group::context::GroupContext;
 use crate::group::history::Cause;
 use crate::group::ids::{GroupId, InstanceId, MemberId};
-use crate::group::offsets::Answer;
-use crate::group::request::{HeartbeatRequest, JoinRequest, LeavingMember, Protocol, SyncRequest};
-use crate::group::response::{GroupResponse, JoinResponse, LeftMember, SyncResponse};
+use crate::group::records::modern::{ClassicProtocol, Subscription};
+use crate::group::request::{HeartbeatRequest, JoinRequest, LeavingMember, SyncRequest};
+use crate::group::response::{GroupResponse, JoinResponse, LeftMember, Outcome, SyncResponse};
 use crate::group::timers::Timer;
 use crate::group::{Effect, Group, GroupShard, Token};
 use crate::wire::put_text;
@@ -179,7 +179,7 @@ impl ModernGroup {
         request: &SyncRequest,
         metadata: &MetadataImage,
         cx: &mut GroupContext<'_>,
-    ) -> Answer {
+    ) -> Outcome {
         let member_id = self.find_classic(&request.member_id, request.instance_id.as_ref())?;
         let (member, current) = (Arc::clone(&self.members[&member_id]), self.current(&member_id));
         let classic = member.classic.as_ref().expect("just checked");

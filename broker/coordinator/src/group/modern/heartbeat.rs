@@ -12,47 +12,19 @@ use vltava_metadata::MetadataImage;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Timestamp, TopicName};
 
-use super::assignment::{Assigned, Assignment, MemberAssignment, MemberState, Target};
-use super::records::{ModernValue, Part, ResolvedPattern, Subscription};
-use super::{Kind, ModernGroup, ModernState};
+use super::{ModernGroup, ModernState};
+use crate::group::assignment::{Assigned, Assignment, MemberAssignment, MemberState, Target};
 use crate::group::config::GroupConfig;
 use crate::group::context::GroupContext;
 use crate::group::history::Cause;
 use crate::group::ids::{GroupId, InstanceId, MemberId, TEXT_BYTES_MAX, Text};
+use crate::group::kind::Kind;
 use crate::group::records::GroupRecord;
-use crate::group::request::Client;
+use crate::group::records::modern::{ModernValue, Part, ResolvedPattern, Subscription};
+use crate::group::request::{LEAVE, LEAVE_STATIC, ModernHeartbeat};
 use crate::group::response::{GroupResponse, HeartbeatResponse, Rejection};
 use crate::group::timers::Timer;
 use crate::group::{Effect, Group, GroupShard, Token};
-
-/// The epoch with which a member leaves.
-pub const LEAVE: i32 = -1;
-/// The epoch with which a static member leaves for a short time. It keeps its partitions.
-pub const LEAVE_STATIC: i32 = -2;
-
-/// ConsumerGroupHeartbeat or ShareGroupHeartbeat. What is `None` has not changed since the last one.
-#[derive(Clone, Debug)]
-pub struct ModernHeartbeat {
-    pub kind: Kind,
-    /// Chosen by the client. Empty only in version 0 of ConsumerGroupHeartbeat.
-    pub member_id: MemberId,
-    /// 0 to join, [`LEAVE`] or [`LEAVE_STATIC`] to leave.
-    pub epoch: i32,
-    /// `group.instance.id` of a static member.
-    pub instance_id: Option<InstanceId>,
-    pub rack: Option<Text>,
-    pub client: Client,
-    pub rebalance_timeout_ms: Option<i32>,
-    pub topics: Option<BTreeSet<TopicName>>,
-    /// A regular expression for more topics; empty for none.
-    pub pattern: Option<Text>,
-    pub assignor: Option<Text>,
-    /// The partitions that the member reads now.
-    pub owned: Option<Assignment>,
-    /// The topics of all patterns that the coordinator has [asked](GroupResponse::ResolvePatterns) for.
-    pub resolved: Vec<(Text, BTreeSet<TopicName>)>,
-    pub metadata: Arc<MetadataImage>,
-}
 
 /// A changed member, and how it gets its place.
 pub(super) struct Update {

@@ -3,8 +3,9 @@
 use vltava_protocol::ErrorCode;
 use vltava_storage::bugs::{Bug, planted};
 
-use super::{Kind, ModernGroup};
+use super::ModernGroup;
 use crate::group::ids::MemberId;
+use crate::group::kind::Kind;
 use crate::group::request::OffsetCommitRequest;
 
 impl ModernGroup {

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use regex::{Regex, RegexBuilder};
 use vltava_metadata::MetadataImage;
 
-use super::heartbeat::ModernHeartbeat;
 use crate::group::ids::{GroupId, Text};
+use crate::group::request::ModernHeartbeat;
 use crate::group::{Group, GroupShard};
 
 /// The largest compiled expression, in bytes.

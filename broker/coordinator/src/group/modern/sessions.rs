@@ -6,12 +6,12 @@ use vltava_metadata::MetadataImage;
 use vltava_protocol::ids::Timestamp;
 
 use super::ModernGroup;
-use super::assignment::{MemberAssignment, MemberState};
-use super::records::Part;
+use crate::group::assignment::{MemberAssignment, MemberState};
 use crate::group::context::GroupContext;
 use crate::group::history::Cause;
 use crate::group::ids::MemberId;
 use crate::group::records::GroupRecord;
+use crate::group::records::modern::Part;
 use crate::group::timers::Timer;
 
 /// The heartbeat interval while a group changes. Without it, each step of a rebalance would take a whole
@@ -97,7 +97,9 @@ impl ModernGroup {
         cx.timers.cancel(&Timer::Session(self.id.clone(), member_id.clone()));
         cx.timers.cancel(&Timer::Rebalance(self.id.clone(), member_id.clone()));
         self.session.deadlines.remove(member_id);
-        self.session.sharing.forget(member_id);
+        if let Some(share) = &mut self.share {
+            share.forget_member(member_id);
+        }
         let id = || member_id.clone();
         for part in [Part::Current(id()), Part::Target(id()), Part::Member(id())] {
             self.write(part, None, records);
@@ -118,7 +120,7 @@ impl ModernGroup {
 
     /// Starts new sessions for the members of a group that was just loaded.
     pub(crate) fn resume(&mut self, cx: &mut GroupContext<'_>) {
-        self.renew_locks(cx);
+        self.resume_locks(cx);
         let members: Vec<_> =
             self.members.iter().map(|(id, it)| (id.clone(), Arc::clone(it))).collect();
         for (member_id, member) in members {

@@ -1,178 +1,200 @@
-//! What members say about their records: accepted, given back, or rejected and set aside.
+//! Applies acknowledgements, and tracks the records that were set aside.
 
-use vltava_protocol::ids::Timestamp;
+use vltava_protocol::ids::{Offset, Timestamp};
 
-use super::deliver::Taker;
-use super::request::{Acknowledgement, SetAside};
+use super::partition::{Reason, Run, RunState, SharePartition};
+use super::request::{
+    AcknowledgeType, Acknowledgement, PartitionRequest, PartitionResponse, SetAside, ShareResponse,
+};
 use super::settings::ShareSettings;
-use super::{Holder, Reason, Run, RunState, SharePartition, block_of};
+use super::{Requester, ShareState};
+use crate::group::ids::{MemberId, TopicIdPartition};
 
-/// `AcknowledgeType` of `GAP` and `ACCEPT`: the record is done.
-const DONE: std::ops::RangeInclusive<i8> = 0..=1;
-/// `AcknowledgeType.RELEASE`.
-const RELEASE: i8 = 2;
-
-/// The most records of a partition that are remembered after they were set aside.
+/// The maximum number of set-aside runs that a partition remembers.
 const SET_ASIDE_MAX: usize = 10_000;
-/// The most records that are copied to the dead letter topic at a time.
+/// The maximum number of records that are copied to the dead letter topic at a time.
 const COPIED_MAX: usize = 100;
 
-impl SharePartition {
-    /// Applies acknowledgements, all or none. Returns whether they counted.
-    pub(super) fn acknowledge(
+impl ShareState {
+    /// Applies the acknowledgements for one partition, all or none. Returns whether they were applied.
+    pub(super) fn apply_acknowledgements(
         &mut self,
-        acknowledgements: &[Acknowledgement],
-        is_repeated: bool,
-        taker: &Taker<'_>,
-        change: &mut impl FnMut(i64),
+        request: &PartitionRequest,
+        is_retry: bool,
+        by: Requester<'_>,
     ) -> bool {
-        let may_count = |acknowledged: &Acknowledgement| {
-            self.holds(acknowledged, taker.holder)
-                || is_repeated && self.may_have_counted(acknowledged, taker.holder)
+        if let Some(offset) = request.initial_offset {
+            self.partitions
+                .entry(request.id)
+                .or_insert_with(|| SharePartition::starting_at(offset));
+        }
+        let Some(partition) = self.partitions.get_mut(&request.id) else {
+            return request.acknowledgements.is_empty();
         };
-        if !acknowledgements.iter().all(may_count) {
+        // Deleted records are done, so acknowledgements for them are ignored instead of rejected.
+        let log_start = request.log_start.unwrap_or(Offset::ZERO);
+        partition.drop_before(log_start);
+        let acks = request.acknowledgements.iter().filter_map(|ack| ack.starting_at(log_start));
+        let acks: Vec<_> = acks.collect();
+
+        let member_id = &by.holder.member_id;
+        let is_valid = |ack| {
+            partition.is_held_by(ack, member_id)
+                || is_retry && partition.may_be_applied_already(ack, member_id)
+        };
+        if !acks.iter().all(is_valid) {
             return false;
         }
-        for Acknowledgement { first, last, types } in acknowledgements {
-            let mut at = *first;
-            while at <= *last {
-                // Neighbors with the same type are handled together.
-                let place = |offset: i64| (offset - first) as usize;
-                let kind = types.get(place(at)).or(types.first()).copied().unwrap_or_default();
-                let is_other = |next: &i64| types.get(place(*next)).is_some_and(|it| *it != kind);
-                let next = if types.len() > 1 { (at..=*last).find(is_other) } else { None };
-                let end = next.unwrap_or(last + 1);
-                self.decide(at, end, kind, taker, change);
-                at = end;
-            }
+        for ack in &acks {
+            partition.acknowledge(ack, by);
         }
         true
     }
 
-    /// Whether a member holds all of these records.
-    fn holds(&self, acknowledged: &Acknowledgement, holder: &Holder) -> bool {
-        let Acknowledgement { first, last, .. } = *acknowledged;
-        let before = self.open.range(..=first).next_back();
-        let from = before.filter(|(_, run)| run.last >= first).map_or(first, |(from, _)| *from);
-        let mut at = first;
-        for (from, run) in self.open.range(from..=last.max(from)) {
-            let is_held = run.is_held_by(&holder.member_id);
-            if *from > at || !is_held {
-                return false;
-            }
-            at = run.last + 1;
+    /// Records that the leader has copied records to the dead letter topic. Responds with the next ones.
+    pub(in crate::group) fn mark_copied(
+        &mut self,
+        partition: TopicIdPartition,
+        copied: &[SetAside],
+        settings: &ShareSettings,
+    ) -> ShareResponse {
+        let mut response = PartitionResponse::default();
+        if let Some(partition) = self.partitions.get_mut(&partition) {
+            partition.mark_copied(copied);
+            response.to_copy = partition.to_copy(settings);
         }
-        first <= last && at > last
+        ShareResponse { partitions: vec![response], ..ShareResponse::default() }
+    }
+}
+
+impl SharePartition {
+    /// The runs that overlap the range of an acknowledgement, with the first and last offset of each overlap.
+    fn overlaps(&self, ack: &Acknowledgement) -> impl Iterator<Item = (Offset, Offset, &Run)> {
+        let Acknowledgement { first, last, .. } = *ack;
+        let from = self.open.range(..=first).next_back().map_or(first, |(from, _)| *from);
+        let runs = self.open.range(from..=last).filter(move |(_, run)| run.last >= first);
+        runs.map(move |(from, run)| (first.max(*from), last.min(run.last), run))
     }
 
-    /// Whether the same acknowledgement may have counted before: then no record that it accepts is open,
-    /// unless the member still holds it.
-    fn may_have_counted(&self, acknowledged: &Acknowledgement, holder: &Holder) -> bool {
-        let Acknowledgement { first, last, types } = acknowledged;
-        let from = self.open.range(..=*first).next_back().map_or(*first, |(from, _)| *from);
-        self.open.range(from..=*last.max(&from)).all(|(from, run)| {
-            let (from, to) = ((*from).max(*first), run.last.min(*last));
-            let of_run = if types.len() > 1 && from <= to {
-                &types[(from - first) as usize..=(to - first) as usize]
-            } else {
-                &types[..]
-            };
-            from > to
-                || run.is_held_by(&holder.member_id)
-                || !of_run.iter().any(|kind| DONE.contains(kind))
+    /// Whether a member holds all records of an acknowledgement.
+    fn is_held_by(&self, ack: &Acknowledgement, member_id: &MemberId) -> bool {
+        let mut next = ack.first;
+        for (first, last, run) in self.overlaps(ack) {
+            if first != next || !run.is_held_by(member_id) {
+                return false;
+            }
+            next = last.next();
+        }
+        next > ack.last
+    }
+
+    /// Whether an earlier attempt may have applied this acknowledgement. If so, no record that it completes
+    /// is open, unless the member still holds it.
+    fn may_be_applied_already(&self, ack: &Acknowledgement, member_id: &MemberId) -> bool {
+        self.overlaps(ack).all(|(first, last, run)| {
+            run.is_held_by(member_id) || !ack.types_of(first, last).iter().any(|it| it.completes())
         })
     }
 
-    fn decide(
+    fn acknowledge(&mut self, ack: &Acknowledgement, by: Requester<'_>) {
+        if let [kind] = ack.types[..] {
+            return self.acknowledge_range(ack.first, ack.last.next(), kind, by);
+        }
+        let mut first = ack.first;
+        for same in ack.types.chunk_by(|a, b| a == b) {
+            let end = first + same.len() as i64;
+            self.acknowledge_range(first, end, same[0], by);
+            first = end;
+        }
+    }
+
+    /// `end` is exclusive.
+    fn acknowledge_range(
         &mut self,
-        first: i64,
-        end: i64,
-        kind: i8,
-        taker: &Taker<'_>,
-        change: &mut impl FnMut(i64),
+        first: Offset,
+        end: Offset,
+        kind: AcknowledgeType,
+        by: Requester<'_>,
     ) {
-        self.cut(first);
-        self.cut(end);
-        let firsts: Vec<i64> = self.open.range(first..end).map(|(first, _)| *first).collect();
-        for first in firsts {
-            let run = self.open.get_mut(&first).expect("just found");
-            if !run.is_held_by(&taker.holder.member_id) {
-                // A repeated word about a record that was decided before.
-                continue;
-            }
-            change(block_of(first));
+        self.split_at(first);
+        self.split_at(end);
+        // In a retry, the member may no longer hold some of the records.
+        let held =
+            self.open.range(first..end).filter(|(_, run)| run.is_held_by(&by.holder.member_id));
+        let held: Vec<Offset> = held.map(|(first, _)| *first).collect();
+        for first in held {
+            self.mark_changed(first);
+            let run = self.open.get_mut(&first).expect("the run was just found");
             match kind {
-                _ if DONE.contains(&kind) => _ = self.open.remove(&first),
-                RELEASE => run.release(taker.settings, taker.now),
-                Acknowledgement::RENEW => {
+                AcknowledgeType::Gap | AcknowledgeType::Accept => _ = self.open.remove(&first),
+                AcknowledgeType::Release => run.release(by.settings, by.now),
+                AcknowledgeType::Reject => {
+                    run.state = RunState::set_aside(Reason::Rejected, by.now)
+                }
+                AcknowledgeType::Renew => {
                     if let RunState::Held { until, .. } = &mut run.state {
-                        *until = taker.locked_until();
+                        *until = by.lock_deadline();
                     }
                 }
-                Acknowledgement::UNSENT => {
+                AcknowledgeType::Unsent => {
                     run.deliveries = run.deliveries.saturating_sub(1);
-                    // A suspect remains one.
-                    let is_lost = matches!(run.state, RunState::Held { is_alone: true, .. });
-                    run.state = RunState::Ready { not_before: Timestamp(0), is_lost, ended: None };
+                    // A suspect remains a suspect.
+                    let is_lost = run.is_held_alone();
+                    run.state =
+                        RunState::Ready { not_before: Timestamp(0), is_lost, expired: None };
                 }
-                _ => run.state = RunState::set_aside(Reason::Rejected, taker.now),
             }
         }
     }
 
-    /// Those that the dead letter topic lacks.
+    /// The next set-aside records that are not in the dead letter topic yet.
     pub(super) fn to_copy(&self, settings: &ShareSettings) -> Vec<SetAside> {
         if settings.dead_letter_topic.is_none() {
             return Vec::new();
         }
-        let lacking = self.set_aside().filter(|(_, is_copied)| !is_copied);
-        lacking.map(|(record, _)| record).take(COPIED_MAX).collect()
+        let uncopied = self.set_aside().filter(|(_, is_copied)| !is_copied);
+        uncopied.map(|(record, _)| record).take(COPIED_MAX).collect()
     }
 
-    pub(super) fn mark_copied(&mut self, copied: &[SetAside], change: &mut impl FnMut(i64)) {
-        for SetAside { offset, at_ms, .. } in copied {
-            self.cut(*offset);
-            self.cut(offset + 1);
+    fn mark_copied(&mut self, copied: &[SetAside]) {
+        for record in copied {
+            self.split_at(record.offset);
+            self.split_at(record.offset.next());
             if let Some(Run { state: RunState::SetAside { at, is_copied, .. }, .. }) =
-                self.open.get_mut(offset)
-                && at.0 == *at_ms
+                self.open.get_mut(&record.offset)
+                && *at == record.at
             {
                 *is_copied = true;
-                change(block_of(*offset));
+                self.mark_changed(record.offset);
             }
         }
     }
 
-    /// Forgets the oldest records that were set aside, if there are too many.
-    pub(super) fn bound_set_aside(
-        &mut self,
-        settings: &ShareSettings,
-        change: &mut impl FnMut(i64),
-    ) {
+    /// Drops the oldest set-aside records if there are too many, except those that must still be copied.
+    pub(super) fn limit_set_aside(&mut self, settings: &ShareSettings) {
         if self.open.len() <= SET_ASIDE_MAX {
             return;
         }
         let is_needed = |is_copied: bool| !is_copied && settings.dead_letter_topic.is_some();
-        let aside = self.open.iter().filter(|(_, run)| {
+        let droppable = self.open.iter().filter(|(_, run)| {
             matches!(run.state, RunState::SetAside { is_copied, .. } if !is_needed(is_copied))
         });
-        let aside: Vec<i64> = aside.map(|(first, _)| *first).collect();
-        let surplus = aside.len().saturating_sub(SET_ASIDE_MAX);
-        for first in &aside[..surplus] {
+        let droppable: Vec<Offset> = droppable.map(|(first, _)| *first).collect();
+        for first in &droppable[..droppable.len().saturating_sub(SET_ASIDE_MAX)] {
             self.open.remove(first);
-            change(block_of(*first));
+            self.mark_changed(*first);
         }
     }
 }
 
 impl Run {
-    /// Gives the records back after a delivery, or sets them aside after the last attempt.
+    /// Schedules the next delivery after a failed one, or sets the records aside after the last attempt.
     pub(super) fn release(&mut self, settings: &ShareSettings, now: Timestamp) {
-        let attempts = self.deliveries.saturating_sub(self.excused);
+        let attempts = self.deliveries.saturating_sub(self.uncounted_deliveries);
         self.state = if attempts >= settings.deliveries_max {
             RunState::set_aside(Reason::Undeliverable, now)
         } else {
-            RunState::ready(Timestamp(now.0.saturating_add(settings.delay_after(attempts))))
+            RunState::ready_at(Timestamp(now.0.saturating_add(settings.delay_after(attempts))))
         };
     }
 }

@@ -1,369 +1,262 @@
-//! Which records a member gets.
+//! Handles a member's request: applies its acknowledgements, then chooses the records that it acquires.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::Timestamp;
+use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_storage::bugs::{Bug, planted};
 
-use super::locks::Lost;
-use super::records::ShareKey;
+use super::partition::{RUNS_MAX, Reason, Run, RunState, SharePartition};
 use super::request::{
-    Acknowledgement, Acquired, Ahead, ShareAnswer, ShareRequest, SharedAnswer, SharedPartition,
+    Acquired, Candidates, DeliveryTime, MemberRequest, PartitionRequest, PartitionResponse,
+    ShareResponse,
 };
 use super::settings::ShareSettings;
-use super::{Changed, Holder, RUNS_MAX, Reason, Run, RunState, SharePartition, block_of};
-use crate::group::context::GroupContext;
-use crate::group::ids::{GroupId, MemberId};
-use crate::group::modern::records::{ModernValue, Part};
-use crate::group::modern::{Kind, ModernGroup};
-use crate::group::records::GroupRecord;
-use crate::group::response::GroupResponse;
-use crate::group::timers::Timer;
-use crate::group::{Effect, Group, GroupShard, Token};
+use super::suspects::Isolation;
+use super::{Requester, ShareState};
 
-/// A member that takes records.
-pub(super) struct Taker<'a> {
-    pub(super) holder: &'a Holder,
-    pub(super) settings: &'a ShareSettings,
-    pub(super) now: Timestamp,
-    /// How many more it wants.
-    pub(super) left: u64,
-    /// How many it has got.
-    pub(super) taken: u64,
-    /// Whether it has records from before, of any partition.
-    pub(super) holds_others: bool,
-    /// Whether it may only get a [suspect](super::suspects).
-    pub(super) is_draining: bool,
-    /// Whether it has taken a suspect of the current partition, or had to pass over one.
-    pub(super) has_met_suspect: bool,
+/// The progress of one request in acquiring records, over all its partitions.
+struct Acquisition<'a> {
+    by: Requester<'a>,
+    isolation: Isolation,
+    /// How many more records the member may acquire.
+    remaining: u64,
+    /// How many it has acquired in this request.
+    count: u64,
 }
 
-impl GroupShard {
-    /// A member's acknowledgements, and its wish for records.
-    pub(crate) fn share(
+/// The progress of one request in one partition.
+struct Delivery {
+    /// How many more records may be acquired here.
+    remaining: u64,
+    /// The keys of the records that block later ones.
+    blocked_keys: BTreeSet<u64>,
+    acquired: Vec<Acquired>,
+    /// Whether a suspect was due, whether or not the member could acquire it.
+    has_met_suspect: bool,
+}
+
+impl ShareState {
+    /// Handles a member's request. A former member may still acknowledge, but acquires nothing.
+    ///
+    /// Errors: `SHARE_SESSION_NOT_FOUND`, before any record is changed.
+    pub(in crate::group) fn handle(
         &mut self,
-        token: Token,
-        group_id: &GroupId,
-        (request, settings): (&ShareRequest, &ShareSettings),
+        request: &MemberRequest,
+        settings: &ShareSettings,
+        is_member: bool,
         now: Timestamp,
-        out: &mut Vec<Effect>,
-    ) -> Result<Option<GroupResponse>, ErrorCode> {
-        match self.groups.get(group_id) {
-            Some(Group::Modern(group)) if group.kind == Kind::Share => {}
-            _ => return Err(ErrorCode::GroupIdNotFound),
-        }
-        let mut answer = Ok(None);
-        self.with_modern(group_id, now, out, |group, cx| {
-            let mut records = Vec::new();
-            let shared = if request.member_id.is_empty() {
-                Ok(group.note_copies(request, settings, &mut records))
-            } else {
-                group.share(request, settings, &mut records, cx)
-            };
-            answer = shared.map(|answer| {
-                let response = GroupResponse::Share(answer);
-                if planted(Bug::DeliveredBeforeCommit) {
-                    cx.out.push(Effect::Reply { token, response });
-                    cx.store.append_in_batches(records, cx.out);
-                } else {
-                    cx.reply_after(records, token, response);
-                }
-                None
-            });
-        });
-        answer
-    }
-}
+    ) -> Result<ShareResponse, ErrorCode> {
+        let holder = self.holder_of(request, is_member)?;
+        let by = Requester { holder: &holder, settings, now };
 
-impl ModernGroup {
-    /// The leader of partitions has copied records to the dead letter topic. It gets the next ones.
-    fn note_copies(
-        &mut self,
-        request: &ShareRequest,
-        settings: &ShareSettings,
-        records: &mut Vec<GroupRecord>,
-    ) -> ShareAnswer {
-        let (mut changed, mut answer) = (Changed::new(), ShareAnswer::default());
-        for asked in &request.partitions {
-            let id = asked.id();
-            let to_copy = self.shared.get_mut(&id).map(|shared| {
-                shared.mark_copied(&asked.copied, &mut |block| _ = changed.insert((id, block)));
-                shared.to_copy(settings)
-            });
-            let to_copy = to_copy.unwrap_or_default();
-            answer.partitions.push(SharedAnswer { to_copy, ..SharedAnswer::default() });
-        }
-        self.write_shared(changed, records);
-        answer
-    }
-
-    fn share(
-        &mut self,
-        request: &ShareRequest,
-        settings: &ShareSettings,
-        records: &mut Vec<GroupRecord>,
-        cx: &mut GroupContext<'_>,
-    ) -> Result<ShareAnswer, ErrorCode> {
-        let holder = self.holder(request)?;
-        if *self.share_settings != *settings {
-            let value = ModernValue::ShareSettings(Arc::new(settings.clone()));
-            self.write(Part::ShareSettings, Some(value), records);
-        }
-        // One that has left may still acknowledge.
-        let is_member = self.member(&holder.member_id).is_some();
-        let left = if is_member { request.records_max } else { 0 };
-        let mut taker = Taker::new(&holder, settings, cx.now, left);
+        // 1. This needs the delivery times of the acknowledged records, which step 2 removes.
         if settings.is_ordered {
-            self.renew_prefetched(request, &taker);
+            self.renew_prefetched(request, by);
         }
-        let mut changed = Changed::new();
-        let hear = |asked| self.hear(asked, request.is_repeated, &taker, &mut changed);
-        let partitions = request.partitions.iter().map(hear).collect();
-        let (term, lock_ms) = (holder.term, settings.lock_ms);
-        let mut answer = ShareAnswer { term, lock_ms, partitions, ..ShareAnswer::default() };
-        self.take_back(request, &taker, &mut changed);
-        self.settle_voided(request, cx.now);
-        self.isolate(&mut taker);
-        answer.is_draining = taker.is_draining;
-        for (asked, answered) in request.partitions.iter().zip(&mut answer.partitions) {
-            let may_deliver =
-                asked.log_start.is_some() && !self.waits_for_voided(asked.id(), &taker);
-            let Some(shared) = self.shared.get_mut(&asked.id()) else { continue };
-            let mut change = |block| _ = changed.insert((asked.id(), block));
-            if request.is_repeated {
-                answered.acquired = shared.deliver_again(&taker, &mut change);
-            }
-            if answered.acquired.is_empty() && may_deliver {
-                answered.acquired = shared.deliver(&mut taker, asked.ahead.as_ref(), &mut change);
-            }
-            shared.bound_set_aside(settings, &mut change);
-            (answered.end, answered.to_copy) = (shared.end, shared.to_copy(settings));
-            answer.holds |= shared.open.values().any(|run| run.is_held_by(&holder.member_id));
-            if std::mem::take(&mut taker.has_met_suspect) {
-                self.drain(&taker, asked.id());
-            }
+
+        // 2. All partitions are acknowledged before any delivers, because step 5 depends on what the member
+        //    still holds anywhere.
+        let mut partitions = Vec::with_capacity(request.partitions.len());
+        for partition in &request.partitions {
+            let is_acknowledged = self.apply_acknowledgements(partition, request.is_retry, by);
+            partitions.push(PartitionResponse { is_acknowledged, ..PartitionResponse::default() });
         }
-        let mut words = request.partitions.iter().flat_map(|asked| &asked.acknowledgements);
-        if words.any(|words| words.types.contains(&Acknowledgement::RENEW)) {
-            self.renew_term(&taker);
+
+        // 3. After step 2, because the last request of a session may still accept records.
+        self.reclaim_from_ended_session(request, by);
+
+        // 4. Before step 5, because a voided delivery counts as a held record and blocks its partition.
+        self.settle_voided(request, now);
+
+        // 5. Now it is known what the member holds, and so what it may acquire.
+        let records_max = if is_member { request.records_max } else { 0 };
+        let (isolation, remaining) = self.isolate(by, records_max);
+        let mut acquisition = Acquisition { by, isolation, remaining, count: 0 };
+        let mut holds_records = false;
+        for (partition, response) in request.partitions.iter().zip(&mut partitions) {
+            response.acquired = self.acquire(partition, request.is_retry, &mut acquisition);
+            let Some(state) = self.partitions.get_mut(&partition.id) else { continue };
+            state.limit_set_aside(settings);
+            (response.end, response.to_copy) = (Some(state.end), state.to_copy(settings));
+            holds_records |= state.open.values().any(|run| run.is_held_by(&holder.member_id));
         }
-        if answer.partitions.iter().any(|partition| !partition.acquired.is_empty()) {
-            cx.timers.no_later_than(Timer::Lock(self.id.clone()), cx.after(settings.lock_ms));
-        }
-        self.write_shared(changed, records);
-        Ok(answer)
+
+        // 6. Independent of the other steps: it only extends locks that the session still has.
+        self.renew_session_if_requested(request, by);
+
+        Ok(ShareResponse {
+            session_generation: holder.session_generation,
+            lock_ms: settings.lock_ms,
+            holds_records,
+            is_draining: isolation.is_draining,
+            partitions,
+        })
     }
 
-    /// The session of a request. Only members can begin one.
-    fn holder(&mut self, request: &ShareRequest) -> Result<Holder, ErrorCode> {
-        let member_id = MemberId::from(request.member_id.as_str());
-        let term = if self.member(&member_id).is_some() {
-            self.terms_of(&member_id).enter(request.term)
-        } else {
-            let known = self.session.sharing.terms.get(&member_id);
-            request.term.filter(|term| known.is_none_or(|terms| !terms.ended.contains(term)))
-        };
-        let term = term.ok_or(ErrorCode::ShareSessionNotFound)?;
-        Ok(Holder { member_id, term, request: request.number })
-    }
-
-    /// Applies what a request says about a partition.
-    fn hear(
+    /// Acquires records of one partition.
+    fn acquire(
         &mut self,
-        asked: &SharedPartition,
-        is_repeated: bool,
-        taker: &Taker<'_>,
-        changed: &mut Changed,
-    ) -> SharedAnswer {
-        let mut change = |block| _ = changed.insert((asked.id(), block));
-        if let Some(end) = asked.initial {
-            self.shared.entry(asked.id()).or_insert_with(|| {
-                change(ShareKey::END);
-                SharePartition { end, ..SharePartition::default() }
-            });
+        request: &PartitionRequest,
+        is_retry: bool,
+        acquisition: &mut Acquisition<'_>,
+    ) -> Vec<Acquired> {
+        let by = acquisition.by;
+        let may_deliver = request.log_start.is_some() && !self.waits_for_voided(request.id, by);
+        let Some(partition) = self.partitions.get_mut(&request.id) else { return Vec::new() };
+        let repeated = if is_retry { partition.repeat_delivery(by) } else { Vec::new() };
+        if !repeated.is_empty() || !may_deliver {
+            return repeated;
         }
-        let mut is_acknowledged = asked.acknowledgements.is_empty();
-        if let Some(shared) = self.shared.get_mut(&asked.id()) {
-            // What was deleted meanwhile is done.
-            let log_start = asked.log_start.unwrap_or_default();
-            shared.forget_before(log_start, &mut change);
-            let acknowledged = asked.acknowledgements.iter();
-            let acknowledged: Vec<_> = acknowledged.filter_map(|it| it.from(log_start)).collect();
-            is_acknowledged = shared.acknowledge(&acknowledged, is_repeated, taker, &mut change);
+        let delivery = partition.deliver(request.candidates.as_ref(), acquisition);
+        if delivery.has_met_suspect {
+            self.start_draining(&by.holder.member_id, request.id);
         }
-        SharedAnswer { is_acknowledged, end: -1, ..SharedAnswer::default() }
-    }
-
-    /// Takes back the records of a session that has ended, or that a new one replaces. Unless the member has
-    /// ended it, the member may still work on them. So with an order by key, their time must run out.
-    fn take_back(&mut self, request: &ShareRequest, taker: &Taker<'_>, changed: &mut Changed) {
-        let may_overlap = !taker.settings.is_ordered;
-        if request.is_disconnected && may_overlap {
-            self.lose(Lost::OfSession(taker.holder), taker.now, changed);
-        } else if request.gives_back || request.term.is_none() && may_overlap {
-            let led = request.partitions.iter().filter(|asked| asked.log_start.is_some());
-            let led: Vec<_> = led.map(SharedPartition::id).collect();
-            self.lose(Lost::OfMember(taker.holder, &led), taker.now, changed);
-        }
+        delivery.acquired
     }
 }
 
 impl SharePartition {
-    /// Records before this offset are deleted.
-    fn forget_before(&mut self, log_start: i64, change: &mut impl FnMut(i64)) {
-        if self.open.first_key_value().is_some_and(|(first, _)| *first < log_start) {
-            self.cut(log_start);
-            let kept = self.open.split_off(&log_start);
-            self.open.keys().for_each(|first| change(block_of(*first)));
-            self.open = kept;
-        }
-        if self.end < log_start {
-            self.end = log_start;
-            change(ShareKey::END);
-        }
-    }
-
-    /// Gives a member again what its request was given, because the response was lost.
-    fn deliver_again(&mut self, taker: &Taker<'_>, change: &mut impl FnMut(i64)) -> Vec<Acquired> {
+    /// Returns what an earlier attempt of the same request acquired, with new locks: its response was lost.
+    fn repeat_delivery(&mut self, requester: Requester<'_>) -> Vec<Acquired> {
         let mut acquired = Vec::new();
-        for (first, run) in &mut self.open {
-            if let RunState::Held { by, until, .. } = &mut run.state
-                && by == taker.holder
-            {
-                *until = taker.locked_until();
-                change(block_of(*first));
-                let Run { last, deliveries, .. } = *run;
-                push(&mut acquired, Acquired { first: *first, last, deliveries });
+        self.update_runs(|first, run| match &mut run.state {
+            RunState::Held { by, until, .. } if by == requester.holder => {
+                *until = requester.lock_deadline();
+                push_merged(&mut acquired, first, run);
+                true
             }
-        }
+            _ => false,
+        });
         acquired
     }
 
-    /// Gives records to a member: first those that were given back, then new ones.
+    /// Delivers open records first, then new ones. The order keeps each key in sequence.
     fn deliver(
         &mut self,
-        taker: &mut Taker<'_>,
-        ahead: Option<&Ahead>,
-        change: &mut impl FnMut(i64),
-    ) -> Vec<Acquired> {
-        let held = self.open.iter().filter(|(_, run)| matches!(run.state, RunState::Held { .. }));
-        // A held record holds its key also against earlier ones, which a redrive opens again.
-        let mut keys: BTreeSet<_> = held.clone().filter_map(|(_, run)| run.key).collect();
-        let held: u64 = held.map(|(first, run)| (run.last - first + 1) as u64).sum();
-        let mut room = taker.settings.locks_max.saturating_sub(held).min(taker.left);
+        candidates: Option<&Candidates>,
+        acquisition: &mut Acquisition<'_>,
+    ) -> Delivery {
+        let held = self.open.iter().filter(|(_, run)| run.is_held());
+        let held_count: u64 = held.clone().map(|(first, run)| run.count(*first)).sum();
+        let free_locks = acquisition.by.settings.locks_max.saturating_sub(held_count);
+        let mut delivery = Delivery {
+            remaining: free_locks.min(acquisition.remaining),
+            blocked_keys: BTreeSet::new(),
+            acquired: Vec::new(),
+            has_met_suspect: false,
+        };
+        // A held record also blocks earlier records with its key, which a redrive has opened again.
+        delivery.blocked_keys.extend(held.filter_map(|(_, run)| run.key));
+        self.deliver_open(&mut delivery, acquisition);
+        // The candidates are stale if another request has moved the end since the leader read them.
+        if let Some(candidates) = candidates
+            && candidates.from == self.end
+            && candidates.until > candidates.from
+            && !acquisition.isolation.is_draining
+        {
+            let end = self.deliver_new(candidates, &mut delivery, acquisition);
+            self.set_end(end);
+        }
+        delivery
+    }
+
+    /// Delivers open records that are due and not blocked by their key.
+    fn deliver_open(&mut self, delivery: &mut Delivery, acquisition: &mut Acquisition<'_>) {
+        let by = acquisition.by;
         let mut chosen = Vec::new();
-        for (&first, run) in &self.open {
-            if room == 0 {
+        for (&first, run) in self.open.iter().filter(|(_, run)| !run.is_set_aside()) {
+            if delivery.remaining == 0 {
                 break;
             }
-            if matches!(run.state, RunState::SetAside { .. }) {
+            // Every open record blocks its key, even one that is not due yet.
+            let is_unblocked = delivery.claim_key(run.key) || planted(Bug::KeyOvertaken);
+            if !is_unblocked || !run.is_due(by.now) {
                 continue;
             }
-            // Any open record holds its key, whether it can be delivered now or not.
-            let is_first = run.key.is_none_or(|key| keys.insert(key));
-            if !is_first && !planted(Bug::KeyOvertaken) || !run.is_due(taker.now) {
+            let batch_size_max = run.batch_size_max(by.settings);
+            let is_suspect = batch_size_max == 1;
+            delivery.has_met_suspect |= is_suspect;
+            if !acquisition.isolation.admits(batch_size_max, acquisition.count) {
                 continue;
             }
-            let company = run.company_max(taker);
-            if !taker.admits(company) {
-                continue;
-            }
-            taker.left = taker.left.min(company - taker.taken);
-            room = room.min(taker.left);
-            let last = run.last.min(first + room as i64 - 1);
-            let count = (last - first + 1) as u64;
-            room -= count;
-            taker.count(count);
-            chosen.push((first, last, company == 1));
+            acquisition.remaining = acquisition.remaining.min(batch_size_max - acquisition.count);
+            delivery.remaining = delivery.remaining.min(acquisition.remaining);
+            chosen.push((first, delivery.take(first, run.last, acquisition), is_suspect));
         }
-        let mut acquired = Vec::new();
         for (first, last, is_alone) in chosen {
-            self.cut(last + 1);
-            let run = self.open.get_mut(&first).expect("it was just found");
-            run.state = taker.held(is_alone);
-            run.deliveries = run.deliveries.saturating_add(1);
-            change(block_of(first));
-            push(&mut acquired, Acquired { first, last, deliveries: run.deliveries });
+            self.split_at(last.next());
+            self.mark_changed(first);
+            let run = self.open.get_mut(&first).expect("the run was just chosen");
+            run.lock(by, is_alone);
+            push_merged(&mut delivery.acquired, first, run);
         }
-        let ahead = ahead.filter(|ahead| ahead.from == self.end && ahead.until > ahead.from);
-        if let Some(ahead) = ahead.filter(|_| !taker.is_draining) {
-            self.end = self.deliver_new(ahead, taker, room, &mut keys, &mut acquired, change);
-            change(ShareKey::END);
-        }
-        acquired
     }
 
-    /// Returns the offset at which new records begin now.
+    /// Opens new records, and delivers those that are due and not blocked. Returns the new end.
     fn deliver_new(
         &mut self,
-        ahead: &Ahead,
-        taker: &mut Taker<'_>,
-        mut room: u64,
-        keys: &mut BTreeSet<u64>,
-        acquired: &mut Vec<Acquired>,
-        change: &mut impl FnMut(i64),
-    ) -> i64 {
-        for new in &ahead.records {
-            if room == 0 || self.open.len() >= RUNS_MAX {
+        candidates: &Candidates,
+        delivery: &mut Delivery,
+        acquisition: &mut Acquisition<'_>,
+    ) -> Offset {
+        let by = acquisition.by;
+        for new in &candidates.records {
+            if delivery.remaining == 0 || self.open.len() >= RUNS_MAX {
                 return new.first;
             }
-            let not_before = Timestamp(new.not_before);
-            let mut run = Run {
-                last: new.last,
-                deliveries: 0,
-                excused: 0,
-                key: new.key,
-                state: RunState::ready(not_before),
+            let state = match new.delivery_time {
+                DeliveryTime::Now => RunState::READY,
+                DeliveryTime::At(time) => RunState::ready_at(time),
+                DeliveryTime::Invalid => RunState::set_aside(Reason::InvalidDeliverAt, by.now),
             };
-            if new.has_invalid_time {
-                run.state = RunState::set_aside(Reason::InvalidDeliverAt, taker.now);
-            } else if new.key.is_none_or(|key| keys.insert(key)) && not_before <= taker.now {
-                run.last = new.last.min(new.first + room as i64 - 1);
-                run.state = taker.held(false);
-                run.deliveries = 1;
-                push(acquired, Acquired { first: new.first, last: run.last, deliveries: 1 });
-                let count = (run.last - new.first + 1) as u64;
-                room -= count;
-                taker.count(count);
+            let mut run =
+                Run { last: new.last, deliveries: 0, uncounted_deliveries: 0, key: new.key, state };
+            if !run.is_set_aside() && delivery.claim_key(run.key) && run.is_due(by.now) {
+                run.last = delivery.take(new.first, new.last, acquisition);
+                run.lock(by, false);
+                push_merged(&mut delivery.acquired, new.first, &run);
             }
-            (block_of(new.first)..=block_of(run.last)).for_each(&mut *change);
-            self.add(new.first, &run);
+            self.insert(new.first, &run);
             if run.last < new.last {
-                return run.last + 1;
+                return run.last.next();
             }
         }
-        ahead.until
+        candidates.until
     }
 }
 
-impl<'a> Taker<'a> {
-    fn new(holder: &'a Holder, settings: &'a ShareSettings, now: Timestamp, left: u64) -> Self {
-        let (holds_others, is_draining, has_met_suspect) = (false, false, false);
-        Self { holder, settings, now, left, taken: 0, holds_others, is_draining, has_met_suspect }
+impl Delivery {
+    /// Blocks a key for later records. Returns whether it was free.
+    fn claim_key(&mut self, key: Option<u64>) -> bool {
+        key.is_none_or(|key| self.blocked_keys.insert(key))
     }
 
-    fn count(&mut self, records: u64) {
-        (self.left, self.taken) = (self.left - records, self.taken + records);
-    }
-
-    fn held(&self, is_alone: bool) -> RunState {
-        let (since, until) = (self.now, self.locked_until());
-        RunState::Held { by: self.holder.clone(), since, until, is_alone }
-    }
-
-    pub(super) fn locked_until(&self) -> Timestamp {
-        Timestamp(self.now.0.saturating_add(self.settings.lock_ms.into()))
+    /// Counts as many records from `first` to `last` as the limits allow. Returns the last of them.
+    fn take(&mut self, first: Offset, last: Offset, acquisition: &mut Acquisition<'_>) -> Offset {
+        let count = self.remaining.min((last - first + 1) as u64);
+        self.remaining -= count;
+        acquisition.remaining -= count;
+        acquisition.count += count;
+        first + (count as i64 - 1)
     }
 }
 
-/// Adds records, together with their neighbors if those were delivered as often.
-fn push(acquired: &mut Vec<Acquired>, next: Acquired) {
+impl Run {
+    /// Starts a delivery.
+    fn lock(&mut self, by: Requester<'_>, is_alone: bool) {
+        let (since, until) = (by.now, by.lock_deadline());
+        self.state = RunState::Held { by: by.holder.clone(), since, until, is_alone };
+        self.deliveries = self.deliveries.saturating_add(1);
+    }
+}
+
+/// Appends a run, merged with the previous entry if it is adjacent and has the same delivery count.
+fn push_merged(acquired: &mut Vec<Acquired>, first: Offset, run: &Run) {
     match acquired.last_mut() {
-        Some(last) if last.last + 1 == next.first && last.deliveries == next.deliveries => {
-            last.last = next.last;
+        Some(before) if before.last.next() == first && before.deliveries == run.deliveries => {
+            before.last = run.last;
         }
-        _ => acquired.push(next),
+        _ => acquired.push(Acquired { first, last: run.last, deliveries: run.deliveries }),
     }
 }

@@ -1,184 +1,185 @@
-//! Records that a member loses without a word: its lock runs out, or its session ends.
+//! Renews locks, and reclaims records that are *lost*: their lock expired or their session ended, without an
+//! acknowledgement.
 //!
-//! Nobody knows how far the member came, because acknowledgements travel with the next request. One of the
-//! records may even have killed it. So a loss counts as an attempt only for a record that was alone with
-//! its member ([`super::suspects`]). For others it is excused.
-
-use std::collections::BTreeSet;
+//! It is unknown how far the member got, because it sends acknowledgements with its next request. One of the
+//! records may even have crashed it. So a lost delivery counts as an attempt only if the member held no other
+//! record ([`super::suspects`]).
 
 use vltava_protocol::ids::Timestamp;
-use vltava_storage::bugs::{Bug, planted};
 
-use super::deliver::Taker;
-use super::request::ShareRequest;
+use super::partition::{Holder, Run, RunState};
+use super::request::{AcknowledgeType, MemberRequest, SessionEnd};
 use super::settings::ShareSettings;
-use super::{Changed, Holder, Run, RunState, block_of};
-use crate::group::context::GroupContext;
-use crate::group::ids::GroupId;
-use crate::group::modern::ModernGroup;
-use crate::group::modern::assignment::TopicIdPartition;
-use crate::group::timers::Timer;
-use crate::group::{Effect, GroupShard};
+use super::{Requester, ShareState};
+use crate::group::ids::{MemberId, TopicIdPartition};
 
-/// Of how many former members the ended terms are remembered.
-const FORMER_MEMBERS_MAX: usize = 1_000;
-
-/// By how much a response of one node may overtake that of another on its way to a member.
+/// By how much the response of one node may overtake that of another on the way to a member.
 const OVERTAKING_MS: i64 = 1_000;
 
-/// Which records are lost.
+/// Which held records are lost.
 #[derive(Clone, Copy)]
-pub(super) enum Lost<'a> {
-    /// Those whose locks have run out.
-    Late,
+enum Lost<'a> {
+    /// Those whose locks have expired.
+    Expired,
     /// All of this holder's session.
     OfSession(&'a Holder),
-    /// All that this holder's member has of these partitions.
-    OfMember(&'a Holder, &'a [TopicIdPartition]),
+    /// All that this member holds of these partitions.
+    OfMember(&'a MemberId, &'a [TopicIdPartition]),
 }
 
-impl Lost<'_> {
-    /// The holder of a run, if it loses the run.
-    fn holder<'r>(self, id: &TopicIdPartition, run: &'r Run, now: Timestamp) -> Option<&'r Holder> {
-        let RunState::Held { by, until, .. } = &run.state else { return None };
-        let is_lost = match self {
-            Self::Late => *until <= now,
-            Self::OfSession(holder) => by.is_of_session(holder),
-            Self::OfMember(holder, ids) => by.member_id == holder.member_id && ids.contains(id),
-        };
-        is_lost.then_some(by)
-    }
-}
-
-impl GroupShard {
-    /// Takes records from members whose locks have run out.
-    pub(crate) fn lock_timer(&mut self, group_id: &GroupId, now: Timestamp, out: &mut Vec<Effect>) {
-        self.with_modern(group_id, now, out, |group, cx| {
-            let (mut changed, mut records) = (Changed::new(), Vec::new());
-            // If a member is only slow, its late words must not be taken for the next delivery.
-            for holder in group.lose(Lost::Late, now, &mut changed) {
-                let Holder { member_id, term, .. } = &holder;
-                tracing::debug!(group = %group_id, %member_id, term, "a member has held records for too long");
-                group.end_term(&holder);
-            }
-            if let Some(next) = group.locks().map(|(_, until)| *until).min() {
-                cx.timers.set(Timer::Lock(group_id.clone()), next);
-            }
-            group.write_shared(changed, &mut records);
-            cx.store.append_in_batches(records, cx.out);
-        });
-    }
-}
-
-impl ModernGroup {
-    /// Takes records from their holders. Returns the holders.
-    pub(super) fn lose(
+impl ShareState {
+    /// Reclaims the records whose locks have expired, and ends the sessions that held them. Returns their
+    /// holders.
+    pub(in crate::group) fn expire_locks(
         &mut self,
-        lost: Lost<'_>,
+        member_count: usize,
+        is_member: &dyn Fn(&MemberId) -> bool,
         now: Timestamp,
-        changed: &mut Changed,
-    ) -> BTreeSet<Holder> {
-        let mut holders = BTreeSet::new();
-        for (id, partition) in &mut self.shared {
-            for (first, run) in &mut partition.open {
-                let Some(holder) = lost.holder(id, run, now).cloned() else { continue };
-                run.lose(lost, &self.share_settings, now);
-                holders.insert(holder);
-                changed.insert((*id, block_of(*first)));
-            }
+    ) -> Vec<Holder> {
+        let settings = self.settings.clone();
+        let mut holders = self.reclaim(Lost::Expired, &settings, now);
+        holders.sort_unstable();
+        holders.dedup();
+        for holder in &holders {
+            self.end_session(holder, member_count, is_member);
         }
         holders
     }
 
-    /// Makes a holder begin a new session, also if it has to join the group again first.
-    fn end_term(&mut self, holder: &Holder) {
-        if self.session.sharing.terms.len() > self.members().len() + FORMER_MEMBERS_MAX {
-            let mut terms = std::mem::take(&mut self.session.sharing.terms);
-            terms.retain(|member_id, _| self.member(member_id).is_some());
-            self.session.sharing.terms = terms;
-        }
-        self.terms_of(&holder.member_id).end(holder.term);
-    }
-
-    /// Gives a member more time for everything that it has from a node: when one of its locks runs out, its
-    /// session ends, and with it the others.
-    pub(super) fn renew_term(&mut self, taker: &Taker<'_>) {
-        for (_, until) in self.locks().filter(|(by, _)| by.is_of_session(taker.holder)) {
-            *until = taker.locked_until();
-        }
-    }
-
-    /// Gives a member more time for the records that wait behind those that it acknowledges or renews.
-    ///
-    /// Java fetches from all nodes at once, and hands out one response after the other. The application
-    /// cannot renew what it has not seen yet, and would work on it when its key has long moved on. Earlier
-    /// records get no time: the member has skipped them, or has never received them.
-    pub(super) fn renew_prefetched(&mut self, request: &ShareRequest, taker: &Taker<'_>) {
-        let member_id = &taker.holder.member_id;
-        let named = request.partitions.iter().flat_map(|asked| {
-            let partition = self.shared.get(&asked.id());
-            asked.acknowledgements.iter().filter_map(move |it| partition?.run_at(it.first))
-        });
-        let delivered = named.filter_map(|run| match &run.state {
-            RunState::Held { by, since, .. } if by.member_id == *member_id => Some(*since),
+    /// When the next lock expires.
+    pub(in crate::group) fn next_expiry(&self) -> Option<Timestamp> {
+        let deadlines = self.runs().filter_map(|run| match run.state {
+            RunState::Held { until, .. } => Some(until),
             _ => None,
         });
-        let Some(oldest) = delivered.min() else { return };
-        for run in self.shared.values_mut().flat_map(|partition| partition.open.values_mut()) {
-            if let RunState::Held { by, since, until, .. } = &mut run.state
-                && by.member_id == *member_id
-                && since.0 >= oldest.0 - OVERTAKING_MS
+        deadlines.min()
+    }
+
+    /// Gives every lock its full duration again after a failover. Renewals are not always written to the
+    /// log, so otherwise two consumers might process the same record.
+    pub(in crate::group) fn renew_all_locks(&mut self, now: Timestamp) {
+        let deadline = Timestamp(now.0.saturating_add(self.settings.lock_ms.into()));
+        self.locks().for_each(|(_, _, until)| *until = deadline);
+    }
+
+    /// Reclaims the records of a session that ends with this request, or that a new session replaces.
+    ///
+    /// Unless the member has closed the session itself, it may still be processing them. So with
+    /// `share.order=key` they stay locked until they expire.
+    pub(super) fn reclaim_from_ended_session(
+        &mut self,
+        request: &MemberRequest,
+        by: Requester<'_>,
+    ) {
+        let may_overlap = !by.settings.is_ordered;
+        let is_replaced = request.session_generation.is_none();
+        if request.session_end == Some(SessionEnd::Disconnected) && may_overlap {
+            self.reclaim(Lost::OfSession(by.holder), by.settings, by.now);
+        } else if request.session_end == Some(SessionEnd::Closed) || is_replaced && may_overlap {
+            let led = request.partitions.iter().filter(|it| it.log_start.is_some());
+            let led: Vec<_> = led.map(|it| it.id).collect();
+            self.reclaim(Lost::OfMember(&by.holder.member_id, &led), by.settings, by.now);
+        }
+    }
+
+    /// If a request renews any lock, renews all locks of its session. Otherwise another one would expire and
+    /// end the session, with the renewed lock.
+    pub(super) fn renew_session_if_requested(
+        &mut self,
+        request: &MemberRequest,
+        by: Requester<'_>,
+    ) {
+        let mut acks = request.partitions.iter().flat_map(|it| &it.acknowledgements);
+        if acks.any(|ack| ack.types.contains(&AcknowledgeType::Renew)) {
+            for (_, _, until) in
+                self.locks().filter(|(holder, ..)| holder.has_same_session(by.holder))
             {
-                *until = taker.locked_until().max(*until);
+                *until = by.lock_deadline();
             }
         }
     }
 
-    /// Gives every lock its full time again, after another coordinator has taken over. Otherwise two
-    /// consumers might have the same record.
-    pub(in crate::group) fn renew_locks(&mut self, cx: &mut GroupContext<'_>) {
-        if planted(Bug::LocksForgotten) {
-            return;
-        }
-        let renewed = cx.after(self.share_settings.lock_ms);
-        self.locks().for_each(|(_, until)| *until = renewed);
-        if self.locks().next().is_some() {
-            cx.timers.no_later_than(Timer::Lock(self.id.clone()), renewed);
+    /// Renews the locks of the records that a member has prefetched: those that it got after the ones which
+    /// it acknowledges or renews now.
+    ///
+    /// The Java client fetches from all nodes at once, and returns one response after the other. The
+    /// application cannot renew a record that it has not seen yet, and would process it after later records
+    /// with its key. Earlier records are not renewed: the member has skipped them, or never received them.
+    pub(super) fn renew_prefetched(&mut self, request: &MemberRequest, by: Requester<'_>) {
+        let member_id = &by.holder.member_id;
+        let acknowledged = request.partitions.iter().flat_map(|request| {
+            let partition = self.partitions.get(&request.id);
+            request.acknowledgements.iter().filter_map(move |ack| partition?.run_at(ack.first))
+        });
+        let delivery_times = acknowledged.filter_map(|run| match &run.state {
+            RunState::Held { by, since, .. } if by.member_id == *member_id => Some(*since),
+            _ => None,
+        });
+        let Some(oldest) = delivery_times.min() else { return };
+        for (holder, since, until) in self.locks() {
+            if holder.member_id == *member_id && since.0 >= oldest.0 - OVERTAKING_MS {
+                *until = by.lock_deadline().max(*until);
+            }
         }
     }
 
-    /// The holder of each held run, and the end of its lock.
-    fn locks(&mut self) -> impl Iterator<Item = (&Holder, &mut Timestamp)> {
-        let runs = self.shared.values_mut().flat_map(|partition| partition.open.values_mut());
+    /// Makes lost records available again. Returns the holder of each run.
+    fn reclaim(&mut self, lost: Lost<'_>, settings: &ShareSettings, now: Timestamp) -> Vec<Holder> {
+        let mut holders = Vec::new();
+        for (id, partition) in &mut self.partitions {
+            partition.update_runs(|_, run| {
+                let Some(holder) = lost.holder_of(id, run, now).cloned() else { return false };
+                run.lose(lost, &holder, settings, now);
+                holders.push(holder);
+                true
+            });
+        }
+        holders
+    }
+
+    /// The holder, the time of delivery and the lock deadline of each held run.
+    fn locks(&mut self) -> impl Iterator<Item = (&Holder, Timestamp, &mut Timestamp)> {
+        let runs = self.partitions.values_mut().flat_map(|partition| partition.open.values_mut());
         runs.filter_map(|run| match &mut run.state {
-            RunState::Held { by, until, .. } => Some((&*by, until)),
+            RunState::Held { by, since, until, .. } => Some((&*by, *since, until)),
             _ => None,
         })
     }
 }
 
-impl Holder {
-    fn is_of_session(&self, other: &Self) -> bool {
-        (&self.member_id, self.term) == (&other.member_id, other.term)
+impl Lost<'_> {
+    /// The holder of a run, if the run is lost.
+    fn holder_of<'r>(
+        self,
+        id: &TopicIdPartition,
+        run: &'r Run,
+        now: Timestamp,
+    ) -> Option<&'r Holder> {
+        let RunState::Held { by, until, .. } = &run.state else { return None };
+        let is_lost = match self {
+            Self::Expired => *until <= now,
+            Self::OfSession(holder) => by.has_same_session(holder),
+            Self::OfMember(member_id, ids) => by.member_id == *member_id && ids.contains(id),
+        };
+        is_lost.then_some(by)
     }
 }
 
 impl Run {
-    fn lose(&mut self, lost: Lost<'_>, settings: &ShareSettings, now: Timestamp) {
-        let RunState::Held { by, is_alone, .. } = self.state.clone() else { return };
-        if is_alone {
-            // If it has killed this consumer, it has killed the earlier ones, too. A member that speaks again
-            // proves less.
+    fn lose(&mut self, lost: Lost<'_>, holder: &Holder, settings: &ShareSettings, now: Timestamp) {
+        if self.is_held_alone() {
+            // A record that crashed this consumer has presumably crashed the earlier ones too, so all its
+            // deliveries count. A member that sends another request has not crashed.
             if !matches!(lost, Lost::OfMember(..)) {
-                self.excused = 0;
+                self.uncounted_deliveries = 0;
             }
             self.release(settings, now);
         } else {
-            self.excused = self.excused.saturating_add(1);
-            self.state = RunState::ready(Timestamp(0));
+            self.uncounted_deliveries = self.uncounted_deliveries.saturating_add(1);
+            self.state = RunState::READY;
         }
-        if let RunState::Ready { is_lost, ended, .. } = &mut self.state {
-            (*is_lost, *ended) = (true, matches!(lost, Lost::Late).then_some(by));
+        if let RunState::Ready { is_lost, expired, .. } = &mut self.state {
+            (*is_lost, *expired) = (true, matches!(lost, Lost::Expired).then(|| holder.clone()));
         }
     }
 }

@@ -1,151 +1,208 @@
-//! What the leader of partitions and the coordinator of a share group say to each other.
+//! The messages between the leader of partitions and the coordinator of a share group.
 
 use serde::{Deserialize, Serialize};
-use vltava_protocol::ids::{PartitionIndex, TopicId};
+use vltava_protocol::ids::{Offset, Timestamp};
 
-use super::Reason;
-use crate::group::modern::assignment::TopicIdPartition;
+use super::partition::Reason;
+use crate::group::ids::{MemberId, TopicIdPartition};
 
-/// Passes on a member's acknowledgements, and asks for records.
+/// A request of a partition leader to the coordinator.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ShareRequest {
+    Member(MemberRequest),
+    /// The leader has copied these records to the dead letter topic. The response has one partition, with
+    /// the next records to copy.
+    Copied {
+        partition: TopicIdPartition,
+        records: Vec<SetAside>,
+    },
+}
+
+/// Forwards a member's acknowledgements, and acquires records for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShareRequest {
-    /// Empty if the leader only reports [copies](SharedPartition::copied).
-    pub member_id: String,
-    /// The term that the coordinator gave with the last response; `None` in a new session.
-    pub term: Option<u32>,
-    /// How many records the member wants, of all partitions together.
+pub struct MemberRequest {
+    pub member_id: MemberId,
+    /// From the coordinator's last response in this session; `None` opens a new session.
+    pub session_generation: Option<u32>,
+    /// The maximum number of records to acquire, over all partitions.
     pub records_max: u64,
-    /// Unlike that of the requests before it in the session.
+    /// Unique within the session.
     pub number: u32,
-    /// Whether the same request may have arrived before.
-    pub is_repeated: bool,
-    /// Whether the member gives back everything that it holds of these partitions.
-    pub gives_back: bool,
-    /// Whether the connection of the session is closed, so that the member loses what it got in it.
-    pub is_disconnected: bool,
-    pub partitions: Vec<SharedPartition>,
+    /// Whether this is a retry of a request that the coordinator may already have handled.
+    pub is_retry: bool,
+    /// Set in the last request of a session.
+    pub session_end: Option<SessionEnd>,
+    pub partitions: Vec<PartitionRequest>,
 }
 
-/// One partition of a [`ShareRequest`].
+/// How a share session ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SessionEnd {
+    /// The member has closed it, and releases all records that it holds of the request's partitions.
+    Closed,
+    /// Its connection was closed. The member may still be processing the records of the session.
+    Disconnected,
+}
+
+/// One partition of a [`MemberRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SharedPartition {
-    pub topic: TopicId,
-    pub partition: i32,
+pub struct PartitionRequest {
+    pub id: TopicIdPartition,
     pub acknowledgements: Vec<Acknowledgement>,
-    /// Records before this offset are deleted. `None` if the node does not lead the partition. Then it
-    /// cannot deliver records of it.
-    pub log_start: Option<i64>,
-    /// Where the group begins if it has never read the partition. Only its leader knows that.
-    pub initial: Option<i64>,
-    /// The records that follow [`SharedAnswer::end`], as far as they are known.
-    pub ahead: Option<Ahead>,
-    /// Records that were copied to the dead letter topic.
-    pub copied: Vec<SetAside>,
+    /// Records before this offset are deleted. `None` if the sender does not lead the partition, and so cannot
+    /// deliver its records.
+    pub log_start: Option<Offset>,
+    /// Where the group starts if it has never read the partition. Only the leader knows that.
+    pub initial_offset: Option<Offset>,
+    /// The records from [`PartitionResponse::end`] on, if the sender knows that offset.
+    pub candidates: Option<Candidates>,
 }
 
-impl SharedPartition {
-    pub(super) fn id(&self) -> TopicIdPartition {
-        (self.topic, PartitionIndex(self.partition))
-    }
-}
-
-/// What became of a range of records.
+/// The outcome of a range of records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acknowledgement {
-    pub first: i64,
-    pub last: i64,
-    /// One for each record, or one for all: 0 for an offset without a record, 1 accept, 2 release, 3
-    /// reject, [`RENEW`](Self::RENEW), or [`UNSENT`](Self::UNSENT).
-    pub types: Vec<i8>,
+    pub first: Offset,
+    pub last: Offset,
+    /// One for each record, or one for all. Never empty.
+    pub types: Vec<AcknowledgeType>,
+}
+
+/// The outcome of a record (Kafka's `AcknowledgeType`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AcknowledgeType {
+    /// There is no record at the offset.
+    Gap,
+    /// The record was processed.
+    Accept,
+    /// The record should be delivered again.
+    Release,
+    /// The record cannot be processed.
+    Reject,
+    /// The member needs more time (KIP-1222).
+    Renew,
+    /// The record was never sent, because the response was full or the client had disconnected. This type is
+    /// not in Kafka's protocol; only the leader of the partition uses it.
+    Unsent,
+}
+
+impl AcknowledgeType {
+    /// Converts Kafka's number. `None` if it is unknown.
+    pub fn from_code(code: i8) -> Option<Self> {
+        match code {
+            0 => Some(Self::Gap),
+            1 => Some(Self::Accept),
+            2 => Some(Self::Release),
+            3 => Some(Self::Reject),
+            4 => Some(Self::Renew),
+            _ => None,
+        }
+    }
+
+    /// Whether the record is done afterwards.
+    pub(super) fn completes(self) -> bool {
+        matches!(self, Self::Gap | Self::Accept)
+    }
 }
 
 impl Acknowledgement {
+    /// The same outcome for all records from `first` to `last`.
+    pub fn uniform(first: Offset, last: Offset, kind: AcknowledgeType) -> Self {
+        Self { first, last, types: vec![kind] }
+    }
+
+    /// The types of the records from `first` to `last`, which must be within the range: one for each record,
+    /// or one for all.
+    pub(super) fn types_of(&self, first: Offset, last: Offset) -> &[AcknowledgeType] {
+        match self.types.len() {
+            1 => &self.types,
+            _ => &self.types[(first - self.first) as usize..=(last - self.first) as usize],
+        }
+    }
+
     /// The part from this offset on, if there is one.
-    pub fn from(&self, start: i64) -> Option<Self> {
-        let Self { first, last, ref types } = *self;
-        (last >= start).then(|| {
-            let before = (start - first).clamp(0, types.len() as i64 - 1) as usize;
-            let types = if types.len() > 1 { &types[before..] } else { &types[..] };
-            Self { first: first.max(start), last, types: types.to_vec() }
-        })
+    pub(super) fn starting_at(&self, start: Offset) -> Option<Self> {
+        let (first, last) = (self.first.max(start), self.last);
+        (first <= last).then(|| Self { first, last, types: self.types_of(first, last).to_vec() })
     }
 
-    /// Whether it ends the delivery of a record.
-    pub(super) fn ends(&self, offset: i64) -> bool {
+    /// Whether it ends the delivery of the record at this offset.
+    pub(super) fn ends_delivery_of(&self, offset: Offset) -> bool {
         (self.first..=self.last).contains(&offset)
-            && self.types.get((offset - self.first) as usize).or(self.types.first())
-                != Some(&Self::RENEW)
+            && self.types_of(offset, offset) != [AcknowledgeType::Renew]
     }
-
-    /// The member needs more time (KIP-1222).
-    pub const RENEW: i8 = 4;
-
-    /// The member never got the record, because the response was full or the member is gone. Only the
-    /// leader of the partition says so.
-    pub const UNSENT: i8 = -1;
 }
 
-/// New records.
+/// The next records in a partition's log, which the group has never delivered.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ahead {
-    pub from: i64,
-    /// Between `from` and here, there are no others.
-    pub until: i64,
+pub struct Candidates {
+    pub from: Offset,
+    /// `records` has all records between `from` and this offset, which is exclusive.
+    pub until: Offset,
     pub records: Vec<NewRecords>,
 }
 
-/// Neighboring new records.
+/// Consecutive records of [`Candidates`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewRecords {
-    pub first: i64,
-    pub last: i64,
-    /// A hash of the key, if keys are kept in order.
+    pub first: Offset,
+    pub last: Offset,
+    /// A hash of the key, with `share.order=key`.
     pub key: Option<u64>,
-    /// The time before which they must not be delivered, or 0.
-    pub not_before: i64,
-    /// Whether their header `deliver-at` cannot be read.
-    pub has_invalid_time: bool,
+    pub delivery_time: DeliveryTime,
+}
+
+/// The earliest time of a record's first delivery, from its header `deliver-at`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeliveryTime {
+    #[default]
+    Now,
+    At(Timestamp),
+    /// The header cannot be parsed.
+    Invalid,
 }
 
 /// The response to a [`ShareRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShareAnswer {
-    pub term: u32,
+pub struct ShareResponse {
+    /// To be sent with the next request of the session.
+    pub session_generation: u32,
     /// How long the member may hold records.
     pub lock_ms: i32,
-    /// Whether the member holds any.
-    pub holds: bool,
-    /// Whether the member gets no records but those that must be alone, which may be at another node.
+    /// Whether the member holds records of the request's partitions.
+    pub holds_records: bool,
+    /// Whether the member only gets records that must be delivered alone, which another node may have.
     pub is_draining: bool,
     /// In the order of the request.
-    pub partitions: Vec<SharedAnswer>,
+    pub partitions: Vec<PartitionResponse>,
 }
 
-/// One partition of a [`ShareAnswer`].
+/// One partition of a [`ShareResponse`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SharedAnswer {
-    /// Whether the acknowledgements counted. Either all do or none.
+pub struct PartitionResponse {
+    /// Whether the acknowledgements were applied. Either all are or none.
     pub is_acknowledged: bool,
     pub acquired: Vec<Acquired>,
-    /// New records begin here; -1 if the group does not know the partition.
-    pub end: i64,
+    /// New records begin here. `None` if the group has never read the partition.
+    pub end: Option<Offset>,
     /// Records to copy to the dead letter topic.
     pub to_copy: Vec<SetAside>,
 }
 
-/// Records that the member holds now.
+/// Consecutive records that the member has acquired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acquired {
-    pub first: i64,
-    pub last: i64,
+    pub first: Offset,
+    pub last: Offset,
+    /// The number of deliveries, including this one.
     pub deliveries: u16,
 }
 
 /// A record that was set aside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetAside {
-    pub offset: i64,
+    pub offset: Offset,
     pub reason: Reason,
-    pub at_ms: i64,
+    /// When it was set aside.
+    pub at: Timestamp,
     pub deliveries: u16,
 }

@@ -7,7 +7,6 @@ use vltava_metadata::config::resource::ResourceKind;
 
 /// The settings of one share group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct ShareSettings {
     /// `share.record.lock.duration.ms`.
     pub lock_ms: i32,
@@ -49,6 +48,7 @@ impl Default for ShareSettings {
 }
 
 impl ShareSettings {
+    /// The settings of a group: its own, or the defaults.
     pub fn of(metadata: &MetadataImage, group: &str) -> Self {
         let own = metadata.resource_configs.get(&(ResourceKind::Group, group.to_owned()));
         let Some(own) = own else { return Self::default() };
@@ -75,7 +75,7 @@ impl ShareSettings {
         }
     }
 
-    /// How long a record waits after so many attempts.
+    /// How long a record waits after this many attempts.
     pub(super) fn delay_after(&self, attempts: u16) -> i64 {
         let doubled = 1_i64.checked_shl(u32::from(attempts.saturating_sub(1)));
         let delay =
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_double() {
+    fn retry_delay_doubles_up_to_maximum() {
         let settings = ShareSettings {
             retry_delay_ms: 100,
             retry_delay_max_ms: 500,

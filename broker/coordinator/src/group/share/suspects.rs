@@ -1,81 +1,87 @@
-//! Finds the record that kills its consumers, without blaming others.
+//! Finds a record that crashes its consumers, without counting the crashes against other records.
 //!
-//! Fewer lost records travel together each time. In the end each is a *suspect*, and travels *alone*: its
-//! member has no other record, from any node. A busy member would never be free for one. So a member that
-//! meets a suspect is *drained*: it gets nothing else while that partition has suspects.
+//! Lost records are redelivered in ever smaller batches. A record whose batch size has reached one is a
+//! *suspect*, and is delivered *alone*: its member holds no other record, from any node. A busy member would
+//! never be idle for that. So a member that meets a suspect is *drained*: it gets no other records while that
+//! partition has suspects.
 
 use vltava_protocol::ids::Timestamp;
 
-use super::deliver::Taker;
-use super::{Run, RunState};
-use crate::group::modern::ModernGroup;
-use crate::group::modern::assignment::TopicIdPartition;
+use super::partition::{Run, RunState};
+use super::settings::ShareSettings;
+use super::{Requester, ShareState};
+use crate::group::ids::{MemberId, TopicIdPartition};
 
-/// How many lost records are delivered together, by the number of their deliveries so far.
-const COMPANY_MAX: [u64; 5] = [512, 128, 32, 8, 2];
-/// For how long a member that is free and asks for records is kept waiting for a suspect. It may not
-/// reach the suspect's leader at all.
+/// The maximum batch size for lost records, by the number of their deliveries so far.
+const BATCH_SIZES_MAX: [u64; 5] = [512, 128, 32, 8, 2];
+/// How long an idle member that requests records is reserved for a suspect. The limit is needed because the
+/// member may be unable to reach the leader of the suspect's partition.
 const DRAIN_MS: i64 = 1_000;
 
-/// A member that is kept free for the suspects of a partition.
+/// The reservation of a member for the suspects of a partition.
 #[derive(Clone, Debug)]
 pub(super) struct Draining {
     partition: TopicIdPartition,
-    /// `None` until the member is free, however long its work takes.
+    /// `None` until the member is idle, however long its current work takes.
     until: Option<Timestamp>,
 }
 
-impl ModernGroup {
-    /// Limits what a member takes, if it holds a suspect or is kept free for one.
-    pub(super) fn isolate(&mut self, taker: &mut Taker<'_>) {
-        let (member_id, now) = (&taker.holder.member_id, taker.now);
-        taker.holds_others = self.has_voided(member_id);
-        let mut runs = self.shared.values().flat_map(|partition| partition.open.values());
-        if let Some(run) = runs.find(|run| run.is_held_by(member_id)) {
-            taker.holds_others = true;
-            if matches!(run.state, RunState::Held { is_alone: true, .. }) {
-                taker.left = 0;
+/// What decides whether a member may acquire suspects, or other records, in one request.
+#[derive(Clone, Copy)]
+pub(super) struct Isolation {
+    /// Whether the member holds no record from an earlier request, of any partition.
+    is_idle: bool,
+    /// Whether the member may only acquire a suspect.
+    pub(super) is_draining: bool,
+}
+
+impl ShareState {
+    /// Returns the isolation of a member, and how many of `records_max` records it may acquire: none while it
+    /// holds a suspect. Ends its draining if that has expired or no suspect is due.
+    pub(super) fn isolate(&mut self, by: Requester<'_>, records_max: u64) -> (Isolation, u64) {
+        let (member_id, now) = (&by.holder.member_id, by.now);
+        let held = self.runs().find(|run| run.is_held_by(member_id));
+        let records_max = if held.is_some_and(Run::is_held_alone) { 0 } else { records_max };
+        let is_idle = held.is_none() && !self.has_voided(member_id);
+
+        let mut is_draining = false;
+        if let Some(draining) = self.draining.get_mut(member_id) {
+            if is_idle && records_max > 0 {
+                draining.until.get_or_insert(Timestamp(now.0 + DRAIN_MS));
+            }
+            let partition = self.partitions.get(&draining.partition);
+            let mut runs = partition.into_iter().flat_map(|partition| partition.open.values());
+            is_draining = draining.until.is_none_or(|until| until > now)
+                && runs.any(|run| run.is_due(now) && run.batch_size_max(by.settings) == 1);
+            if !is_draining {
+                self.draining.remove(member_id);
             }
         }
-        let Some(draining) = self.session.sharing.draining.get_mut(member_id) else { return };
-        if !taker.holds_others && taker.left > 0 {
-            draining.until.get_or_insert(Timestamp(now.0 + DRAIN_MS));
-        }
-        let partition = self.shared.get(&draining.partition);
-        let mut runs = partition.into_iter().flat_map(|partition| partition.open.values());
-        taker.is_draining = draining.until.is_none_or(|until| until > now)
-            && runs.any(|run| run.is_due(now) && run.company_max(taker) == 1);
-        if !taker.is_draining {
-            self.session.sharing.draining.remove(member_id);
-        }
+        (Isolation { is_idle, is_draining }, records_max)
     }
 
-    /// Keeps a member free for the suspects of a partition, after it has met one.
-    pub(super) fn drain(&mut self, taker: &Taker<'_>, partition: TopicIdPartition) {
-        let draining = Draining { partition, until: None };
-        self.session.sharing.draining.insert(taker.holder.member_id.clone(), draining);
+    /// Reserves a member for the suspects of a partition, from its next request on.
+    pub(super) fn start_draining(&mut self, member_id: &MemberId, partition: TopicIdPartition) {
+        self.draining.insert(member_id.clone(), Draining { partition, until: None });
     }
 }
 
-impl Taker<'_> {
-    /// Whether it may get records that travel in a company of at most this size.
-    pub(super) fn admits(&mut self, company: u64) -> bool {
-        if company > 1 {
-            return self.taken < company && !self.is_draining;
-        }
-        self.has_met_suspect = true;
-        self.taken == 0 && !self.holds_others
+impl Isolation {
+    /// Whether a member that has acquired `count` records in this request may add records with this limit.
+    pub(super) fn admits(self, batch_size_max: u64, count: u64) -> bool {
+        let is_suspect = batch_size_max == 1;
+        count < batch_size_max && if is_suspect { self.is_idle } else { !self.is_draining }
     }
 }
 
 impl Run {
-    /// With how many records it may be delivered together. A culprit is alone by its last attempt, so it
-    /// kills no more consumers than it has attempts.
-    pub(super) fn company_max(&self, taker: &Taker<'_>) -> u64 {
+    /// The maximum size of a batch that contains these records. A record is alone by its last attempt, so it
+    /// crashes no more consumers than it has attempts.
+    pub(super) fn batch_size_max(&self, settings: &ShareSettings) -> u64 {
         match self.state {
             RunState::Ready { is_lost: true, .. } => {
-                let company = COMPANY_MAX.get(usize::from(self.deliveries)).copied();
-                company.filter(|_| self.deliveries + 1 < taker.settings.deliveries_max).unwrap_or(1)
+                let size = BATCH_SIZES_MAX.get(usize::from(self.deliveries)).copied();
+                size.filter(|_| self.deliveries + 1 < settings.deliveries_max).unwrap_or(1)
             }
             _ => u64::MAX,
         }

@@ -16,12 +16,13 @@ use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId, TopicName};
 
+use crate::group::assignment::Assignment;
 use crate::group::classic::assignment;
-use crate::group::ids::{MemberId, Text};
-use crate::group::modern::assignment::{Assignment, TopicIdPartition};
-use crate::group::modern::heartbeat::{LEAVE, ModernHeartbeat};
-use crate::group::modern::{Kind, pattern};
-use crate::group::request::*;
+use crate::group::client::Protocol;
+use crate::group::ids::{MemberId, Text, TopicIdPartition};
+use crate::group::kind::Kind;
+use crate::group::modern::pattern;
+use crate::group::request::{LEAVE, ModernHeartbeat, *};
 use crate::group::response::*;
 use crate::group::{CoordinatorShard, Effect, Group, GroupConfig, GroupRecord, GroupShard, Token};
 
@@ -295,7 +296,7 @@ impl History {
             epoch: client.epoch,
             instance_id: None,
             rack: None,
-            client: super::super::request::Client::default(),
+            client: crate::group::client::Client::default(),
             rebalance_timeout_ms: is_full.then_some(20_000),
             topics: is_full.then(|| client.topics.clone()),
             pattern: is_full.then(|| client.pattern.clone().unwrap_or_default()),
@@ -425,7 +426,7 @@ impl History {
         JoinRequest {
             member_id: client.id.clone(),
             instance_id: None,
-            client: super::super::request::Client::default(),
+            client: crate::group::client::Client::default(),
             session_timeout_ms: 10_000,
             rebalance_timeout_ms: 20_000,
             protocol_type: "consumer".into(),

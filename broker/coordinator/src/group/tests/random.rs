@@ -16,6 +16,7 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, Topic
 
 use super::scene::subscription;
 use crate::group::classic::state::State;
+use crate::group::client::{Client, Protocol};
 use crate::group::ids::{GroupId, InstanceId, MemberId};
 use crate::group::records::{CommittedOffset, GroupRecord, OffsetKey};
 use crate::group::request::*;
@@ -417,11 +418,11 @@ impl History {
         let offsets = store.offsets.range(&first).map(|(key, _)| key.group_id.clone());
         let recorded: BTreeSet<GroupId> = metadata.chain(offsets).collect();
         let known: BTreeSet<GroupId> = self.shard.group_ids().cloned().collect();
-        assert!(recorded.is_subset(&known), "{recorded:?} {known:?}");
+        assert!(recorded.iter().all(|it| known.contains(it)), "{recorded:?} {known:?}");
         let listed = self.shard.list(&ListFilter::default());
         let listed: BTreeSet<GroupId> = listed.into_iter().map(|group| group.group_id).collect();
         let committed = store.committed_groups();
-        assert!(committed.is_subset(&listed), "{committed:?} {listed:?}");
+        assert!(committed.iter().all(|it| listed.contains(it)), "{committed:?} {listed:?}");
     }
 
     /// Lets everything settle, without new requests.

@@ -5,6 +5,7 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 use super::scene::{Scene, play, subscription};
+use crate::group::client::{Client, Protocol};
 use crate::group::config::PENDING_MEMBERS_MAX;
 use crate::group::request::*;
 use crate::group::response::GroupResponse;

@@ -18,6 +18,7 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicName};
 
 use crate::group::classic::ClassicGroup;
+use crate::group::client::{Client, Protocol};
 use crate::group::ids::{GroupId, MemberId};
 use crate::group::records::GroupRecord;
 use crate::group::request::*;

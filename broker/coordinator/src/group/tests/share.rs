@@ -1,4 +1,4 @@
-//! Random histories of a share group: consumers take records, accept, release and reject them, fall silent,
+//! Random histories of a share group: consumers take records, accept, release and reject them, stall,
 //! disconnect, leave and return; responses are lost, appends are refused, and other nodes take over.
 //!
 //! No record is worked on by two consumers, none with the same key before an earlier one is done, and in
@@ -15,29 +15,26 @@ use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId, TopicName};
 
-use crate::group::modern::Kind;
-use crate::group::modern::heartbeat::{LEAVE, ModernHeartbeat};
-use crate::group::request::{Client, GroupRequest};
+use crate::group::client::Client;
+use crate::group::kind::Kind;
+use crate::group::request::{GroupRequest, LEAVE, ModernHeartbeat};
 use crate::group::response::{GroupResponse, Rejection};
+use crate::group::share::partition::{RunState, SharePartition};
+use crate::group::share::request::AcknowledgeType::{Accept, Reject, Release};
 use crate::group::share::request::*;
 use crate::group::share::settings::ShareSettings;
-use crate::group::share::{RunState, SharePartition};
-use crate::group::{CoordinatorShard, Effect, Group, GroupConfig, GroupRecord, GroupShard, Token};
+use crate::group::{CoordinatorShard, Effect, GroupConfig, GroupRecord, GroupShard, Token};
 
 const GROUP: &str = "g";
 const TOPIC: TopicId = TopicId(uuid::Uuid::from_u128(1));
 const STEPS: usize = 300;
 const LAST_STEPS: usize = 10_000;
-/// `AcknowledgeType`s.
-const ACCEPT: i8 = 1;
-const RELEASE: i8 = 2;
-const REJECT: i8 = 3;
 
 #[derive(Debug, Default)]
 struct Consumer {
     number: usize,
     epoch: i32,
-    term: Option<u32>,
+    generation: Option<u32>,
     requests: u32,
     end: Option<i64>,
     /// The records that it works on, and until when.
@@ -102,8 +99,8 @@ impl History {
         history
     }
 
-    fn carry_out(&mut self, mut out: Vec<Effect>) -> Option<GroupResponse> {
-        let mut answer = None;
+    fn execute(&mut self, mut out: Vec<Effect>) -> Option<GroupResponse> {
+        let mut reply = None;
         while !out.is_empty() {
             let (mut next, mut is_refused) = (Vec::new(), false);
             for effect in std::mem::take(&mut out) {
@@ -123,22 +120,22 @@ impl History {
                         self.log.extend(records);
                         self.shard.on_committed(seq, self.now, &mut next);
                     }
-                    Effect::Reply { response, .. } => answer = Some(response),
+                    Effect::Reply { response, .. } => reply = Some(response),
                     Effect::Start(work) => match work {},
                 }
             }
             out = next;
         }
-        answer
+        reply
     }
 
-    fn ask(&mut self, request: GroupRequest) -> Option<GroupResponse> {
+    fn submit(&mut self, request: GroupRequest) -> Option<GroupResponse> {
         self.tokens += 1;
         let mut out = Vec::new();
         self.shard.handle(Token(self.tokens), (GROUP.into(), request), self.now, &mut out);
-        let answer = self.carry_out(out);
+        let response = self.execute(out);
         let is_lost = !self.is_last && self.rng.random_ratio(1, 20);
-        answer.filter(|_| !is_lost)
+        response.filter(|_| !is_lost)
     }
 
     fn pass(&mut self, ms: i64) {
@@ -151,7 +148,7 @@ impl History {
         while self.shard.next_deadline().is_some_and(|due| due <= self.now) {
             let mut out = Vec::new();
             self.shard.on_time(self.now, &mut out);
-            self.carry_out(out);
+            self.execute(out);
         }
     }
 
@@ -177,7 +174,7 @@ impl History {
         self.log.iter().for_each(|record| self.shard.apply_committed(record.clone()));
         let mut out = Vec::new();
         self.shard.on_elected(self.now, &mut out);
-        self.carry_out(out);
+        self.execute(out);
     }
 
     fn act(&mut self, at: usize) {
@@ -202,13 +199,16 @@ impl History {
     }
 
     fn disconnect(&mut self, at: usize) {
-        let request = ShareRequest {
-            member_id: format!("m{at}"),
-            term: self.consumers[at].term,
-            is_disconnected: true,
-            ..ShareRequest::default()
+        let request = MemberRequest {
+            member_id: format!("m{at}").into(),
+            session_generation: self.consumers[at].generation,
+            session_end: Some(SessionEnd::Disconnected),
+            ..MemberRequest::default()
         };
-        self.ask(GroupRequest::Share(Box::new((request, self.settings.clone()))));
+        self.submit(GroupRequest::Share(Box::new((
+            ShareRequest::Member(request),
+            self.settings.clone(),
+        ))));
         self.consumers[at].end_session();
     }
 
@@ -228,7 +228,7 @@ impl History {
             resolved: Vec::new(),
             metadata: Arc::clone(&self.metadata),
         };
-        match self.ask(GroupRequest::ModernHeartbeat(Box::new(request))) {
+        match self.submit(GroupRequest::ModernHeartbeat(Box::new(request))) {
             Some(GroupResponse::ModernHeartbeat(response)) if epoch >= 0 => {
                 self.consumers[at].epoch = response.epoch;
             }
@@ -243,56 +243,59 @@ impl History {
     }
 
     /// The records from an offset on. Every seventh offset has none.
-    fn ahead(&self, from: i64) -> Ahead {
+    fn candidates(&self, from: i64) -> Candidates {
         let until = (self.keys.len() as i64).min(from + 30);
         let new = (from..until).filter(|offset| offset % 7 != 6).map(|offset| NewRecords {
-            first: offset,
-            last: offset,
+            first: Offset(offset),
+            last: Offset(offset),
             key: self.settings.is_ordered.then(|| self.keys[offset as usize]),
             ..NewRecords::default()
         });
-        Ahead { from, until, records: new.collect() }
+        Candidates { from: Offset(from), until: Offset(until), records: new.collect() }
     }
 
     fn share(&mut self, at: usize) {
         // It works in order, and is done with the first few.
         let done = self.rng.random_range(0..6);
-        let words = self.consumers[at].has.keys().take(done).copied().collect::<Vec<_>>();
-        let words = words.into_iter().map(|offset| {
+        let acks = self.consumers[at].has.keys().take(done).copied().collect::<Vec<_>>();
+        let acks = acks.into_iter().map(|offset| {
             let kind = match self.rng.random_range(0..20) {
-                0..2 if !self.is_last => RELEASE,
-                2 if !self.is_last => REJECT,
-                _ => ACCEPT,
+                0..2 if !self.is_last => Release,
+                2 if !self.is_last => Reject,
+                _ => Accept,
             };
-            Acknowledgement { first: offset, last: offset, types: vec![kind] }
+            Acknowledgement::uniform(Offset(offset), Offset(offset), kind)
         });
-        let acknowledgements: Vec<_> = words.collect();
+        let acknowledgements: Vec<_> = acks.collect();
         let consumer = &mut self.consumers[at];
         consumer.requests += 1;
         let consumer = &self.consumers[at];
-        let request = ShareRequest {
+        let request = MemberRequest {
             number: consumer.requests,
-            member_id: format!("m{at}"),
-            term: consumer.term,
+            member_id: format!("m{at}").into(),
+            session_generation: consumer.generation,
             records_max: if consumer.has.len() > 10 { 0 } else { 8 },
-            partitions: vec![SharedPartition {
-                topic: TOPIC,
+            partitions: vec![PartitionRequest {
+                id: (TOPIC, PartitionIndex(0)),
                 acknowledgements: acknowledgements.clone(),
-                ahead: consumer.end.map(|end| self.ahead(end)),
-                log_start: Some(0),
-                initial: Some(0),
-                ..SharedPartition::default()
+                candidates: consumer.end.map(|end| self.candidates(end)),
+                log_start: Some(Offset::ZERO),
+                initial_offset: Some(Offset::ZERO),
+                ..PartitionRequest::default()
             }],
-            ..ShareRequest::default()
+            ..MemberRequest::default()
         };
         let settings = self.settings.clone();
-        let answer = self.ask(GroupRequest::Share(Box::new((request, settings))));
-        // Whether the words were heard or not, it does not work on these records any more.
-        for word in &acknowledgements {
-            self.consumers[at].has.remove(&word.first);
+        let response =
+            self.submit(GroupRequest::Share(Box::new((ShareRequest::Member(request), settings))));
+        // Whether or not the acknowledgements were applied, it does not work on these records any more.
+        for ack in &acknowledgements {
+            self.consumers[at].has.remove(&ack.first.0);
         }
-        match answer {
-            Some(GroupResponse::Share(answer)) => self.hear(at, &acknowledgements, &answer),
+        match response {
+            Some(GroupResponse::Share(response)) => {
+                self.on_response(at, &acknowledgements, &response);
+            }
             Some(GroupResponse::Failed(
                 ErrorCode::ShareSessionNotFound | ErrorCode::GroupIdNotFound,
             ))
@@ -302,30 +305,30 @@ impl History {
         }
     }
 
-    fn hear(&mut self, at: usize, words: &[Acknowledgement], answer: &ShareAnswer) {
-        let partition = &answer.partitions[0];
+    fn on_response(&mut self, at: usize, acks: &[Acknowledgement], response: &ShareResponse) {
+        let partition = &response.partitions[0];
         if partition.is_acknowledged {
-            for word in words.iter().filter(|word| word.types == [ACCEPT]) {
-                assert!(self.accepted.insert(word.first), "{} is accepted twice", word.first);
+            for ack in acks.iter().filter(|ack| ack.types == [Accept]) {
+                assert!(self.accepted.insert(ack.first.0), "{} is accepted twice", ack.first.0);
             }
         }
-        let until = Timestamp(self.now.0 + i64::from(answer.lock_ms));
+        let until = Timestamp(self.now.0 + i64::from(response.lock_ms));
         let consumer = &mut self.consumers[at];
-        (consumer.term, consumer.end) = (Some(answer.term), Some(partition.end));
+        (consumer.generation, consumer.end) =
+            (Some(response.session_generation), partition.end.map(i64::from));
         for acquired in &partition.acquired {
-            // Up to the limit, all deliveries may be excused. After that, every other one.
+            // Up to the limit, all deliveries may be uncounted. After that, every other one.
             assert!(acquired.deliveries <= 3 * self.settings.deliveries_max);
-            for offset in acquired.first..=acquired.last {
+            for offset in acquired.first.0..=acquired.last.0 {
                 assert!(offset % 7 != 6, "there is no record at {offset}");
-                assert!(!self.accepted.contains(&offset), "{offset} comes again");
+                assert!(!self.accepted.contains(&offset), "{offset} is delivered again");
                 self.consumers[at].has.insert(offset, until);
             }
         }
     }
 
     fn partition(&self) -> Option<&SharePartition> {
-        let Group::Modern(group) = self.shard.group(GROUP)? else { return None };
-        group.shared_partition(TOPIC, PartitionIndex(0))
+        self.shard.group(GROUP)?.share()?.partitions().get(&(TOPIC, PartitionIndex(0)))
     }
 
     fn check(&self) {
@@ -345,7 +348,7 @@ impl History {
         // All earlier records with the key are done.
         for offset in by_offset.keys() {
             let key = Some(self.keys[*offset as usize]);
-            let earlier = partition.open.range(..offset);
+            let earlier = partition.open.range(..Offset(*offset));
             let mut open = earlier.filter(|(_, run)| {
                 run.key == key && !matches!(run.state, RunState::SetAside { .. })
             });
@@ -357,7 +360,7 @@ impl History {
         let is_aside = |state: &_| matches!(state, RunState::SetAside { .. });
         self.partition().is_none_or(|partition| {
             let mut open = partition.open.values();
-            partition.end == self.keys.len() as i64 && open.all(|run| is_aside(&run.state))
+            partition.end.0 == self.keys.len() as i64 && open.all(|run| is_aside(&run.state))
         })
     }
 
@@ -380,39 +383,49 @@ impl Consumer {
 
     /// Its next request begins a new session. It still works on what it has.
     fn end_session(&mut self) {
-        (self.term, self.end) = (None, None);
+        (self.generation, self.end) = (None, None);
         self.has.clear();
     }
 }
 
 /// The first consumer, with a session for each record: as if each came from another node.
 impl History {
-    /// Returns the term of the session.
+    /// Returns the generation of the session.
     fn take(&mut self, offset: i64) -> u32 {
-        let ahead = Some(self.ahead(offset));
-        let answer = self.send(None, SharedPartition { ahead, ..SharedPartition::default() });
-        let acquired = Acquired { first: offset, last: offset, deliveries: 1 };
-        assert_eq!(answer.partitions[0].acquired, [acquired]);
-        answer.term
+        let candidates = Some(self.candidates(offset));
+        let response =
+            self.send(None, PartitionRequest { candidates, ..PartitionRequest::default() });
+        let acquired = Acquired { first: Offset(offset), last: Offset(offset), deliveries: 1 };
+        assert_eq!(response.partitions[0].acquired, [acquired]);
+        response.session_generation
     }
 
-    fn say(&mut self, term: u32, offset: i64, kind: i8) {
-        let word = Acknowledgement { first: offset, last: offset, types: vec![kind] };
-        let asked = SharedPartition { acknowledgements: vec![word], ..SharedPartition::default() };
-        assert!(self.send(Some(term), asked).partitions[0].is_acknowledged, "{offset}");
+    fn acknowledge(&mut self, generation: u32, offset: i64, kind: AcknowledgeType) {
+        let ack = Acknowledgement::uniform(Offset(offset), Offset(offset), kind);
+        let partition =
+            PartitionRequest { acknowledgements: vec![ack], ..PartitionRequest::default() };
+        assert!(self.send(Some(generation), partition).partitions[0].is_acknowledged, "{offset}");
     }
 
-    fn send(&mut self, term: Option<u32>, asked: SharedPartition) -> ShareAnswer {
-        let asked = SharedPartition { topic: TOPIC, log_start: Some(0), initial: Some(0), ..asked };
-        let request = ShareRequest {
-            member_id: "m0".to_owned(),
-            term,
-            records_max: asked.ahead.is_some().into(),
-            partitions: vec![asked],
-            ..ShareRequest::default()
+    fn send(&mut self, generation: Option<u32>, partition: PartitionRequest) -> ShareResponse {
+        let partition = PartitionRequest {
+            id: (TOPIC, PartitionIndex(0)),
+            log_start: Some(Offset::ZERO),
+            initial_offset: Some(Offset::ZERO),
+            ..partition
         };
-        match self.ask(GroupRequest::Share(Box::new((request, self.settings.clone())))) {
-            Some(GroupResponse::Share(answer)) => answer,
+        let request = MemberRequest {
+            member_id: "m0".into(),
+            session_generation: generation,
+            records_max: partition.candidates.is_some().into(),
+            partitions: vec![partition],
+            ..MemberRequest::default()
+        };
+        match self.submit(GroupRequest::Share(Box::new((
+            ShareRequest::Member(request),
+            self.settings.clone(),
+        )))) {
+            Some(GroupResponse::Share(response)) => response,
             other => panic!("{other:?}"),
         }
     }
@@ -432,15 +445,18 @@ fn prefetched_records_stay_locked_while_earlier_ones_are_worked_on() {
     let third = history.take(3);
     history.take_over();
     // Each step is within the lock time of five seconds.
-    let renew = (first, 2, Acknowledgement::RENEW);
-    for (term, offset, kind) in
-        [renew, renew, (first, 2, ACCEPT), (second, 1, ACCEPT), (third, 3, ACCEPT)]
+    let renew = (first, 2, AcknowledgeType::Renew);
+    for (generation, offset, kind) in
+        [renew, renew, (first, 2, Accept), (second, 1, Accept), (third, 3, Accept)]
     {
         history.pass(4_000);
-        history.say(term, offset, kind);
+        history.acknowledge(generation, offset, kind);
     }
     let open = &history.partition().unwrap().open;
-    assert!(open.len() == 1 && matches!(open[&0].state, RunState::Ready { .. }), "{open:?}");
+    assert!(
+        open.len() == 1 && matches!(open[&Offset::ZERO].state, RunState::Ready { .. }),
+        "{open:?}"
+    );
 }
 
 #[test]

@@ -3,14 +3,15 @@
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, TopicName};
 use vltava_protocol::record::TransactionResult;
 
-use super::super::modern::Kind;
-use super::super::modern::assignment::Assignment;
-use super::super::modern::heartbeat::ModernHeartbeat;
 use super::super::request::{
-    ByTopic, Client, EndedTransaction, OffsetCommitRequest, OffsetFetchRequest, OffsetToCommit,
+    ByTopic, EndedTransaction, OffsetCommitRequest, OffsetFetchRequest, OffsetToCommit,
     TransactionalCommit,
 };
 use super::super::*;
+use crate::group::assignment::Assignment;
+use crate::group::client::Client;
+use crate::group::kind::Kind;
+use crate::group::request::ModernHeartbeat;
 
 const COMMIT: TransactionResult = TransactionResult::Commit;
 const ABORT: TransactionResult = TransactionResult::Abort;

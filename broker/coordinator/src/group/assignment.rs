@@ -10,10 +10,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vltava_protocol::ids::{PartitionIndex, TopicId};
+use vltava_protocol::ids::TopicId;
 
-/// Identifies a partition, even if its topic is deleted and created again.
-pub type TopicIdPartition = (TopicId, PartitionIndex);
+use crate::group::ids::TopicIdPartition;
 
 /// A set of partitions.
 pub type Assignment = BTreeSet<TopicIdPartition>;
@@ -22,10 +21,13 @@ pub type Assignment = BTreeSet<TopicIdPartition>;
 pub type Assigned = BTreeMap<TopicIdPartition, i32>;
 
 /// Partitions by topic, in order.
-pub fn by_topic(partitions: &Assignment) -> BTreeMap<TopicId, Vec<i32>> {
-    let mut topics = BTreeMap::<_, Vec<_>>::new();
+pub fn by_topic(partitions: &Assignment) -> Vec<(TopicId, Vec<i32>)> {
+    let mut topics: Vec<(TopicId, Vec<i32>)> = Vec::new();
     for (topic, partition) in partitions {
-        topics.entry(*topic).or_default().push(partition.0);
+        match topics.last_mut() {
+            Some((last, indexes)) if last == topic => indexes.push(partition.0),
+            _ => topics.push((*topic, vec![partition.0])),
+        }
     }
     topics
 }
@@ -161,6 +163,8 @@ fn still_owns(owned: Option<&Assignment>, partitions: &Assigned) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use vltava_protocol::ids::PartitionIndex;
+
     use super::*;
 
     fn partitions(indexes: &[i32]) -> Assignment {

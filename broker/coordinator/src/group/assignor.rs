@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vltava_protocol::ids::{PartitionIndex, TopicId};
 
-use super::assignment::{Assignment, TopicIdPartition};
+use super::assignment::Assignment;
+use super::ids::TopicIdPartition;
 use crate::group::ids::{InstanceId, MemberId};
 
 /// An assignor for consumer groups, by Kafka's name.
@@ -70,7 +71,7 @@ fn partitions_of(topic: TopicId, count: i32) -> impl Iterator<Item = TopicIdPart
 fn range(members: &[Candidate<'_>], topics: &PartitionCounts) -> Vec<Assignment> {
     // A static member keeps its place when a new process takes over.
     let mut order: Vec<usize> = (0..members.len()).collect();
-    order.sort_by_key(|&at| (members[at].instance_id, members[at].member_id));
+    order.sort_unstable_by_key(|&at| (members[at].instance_id, members[at].member_id));
     let mut parts = vec![Assignment::new(); members.len()];
     for (&topic, &count) in topics {
         let readers: Vec<usize> =

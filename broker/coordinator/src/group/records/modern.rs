@@ -13,20 +13,17 @@
 //! All values have version 0, which is flexible. Kafka's subscription metadata (4 and 9) is not written;
 //! Kafka itself has replaced it by a hash since 4.1.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId, TopicName};
 
-use super::Kind;
-use super::assignment::{Assigned, Assignment, MemberAssignment, MemberState, TopicIdPartition};
-use crate::group::ids::{GroupId, InstanceId, MemberId, Text};
-use crate::group::request::{Client, Protocol};
-use crate::group::share::Run;
-use crate::group::share::records::{
-    SHARE_KEY, SHARE_SETTINGS_KEY, ShareKey, decode_runs, encode_runs,
-};
+use crate::group::assignment::{Assigned, Assignment, MemberAssignment, MemberState};
+use crate::group::client::{Client, Protocol};
+use crate::group::ids::{GroupId, InstanceId, MemberId, Text, TopicIdPartition};
+use crate::group::kind::Kind;
+use crate::group::share::records::{SHARE_KEY, SHARE_SETTINGS_KEY, ShareKey, ShareValue};
 use crate::group::share::settings::ShareSettings;
 use crate::wire::{
     DecodeError, Reader, put_compact_bytes, put_compact_length, put_compact_text,
@@ -71,10 +68,7 @@ pub enum ModernValue {
     Member(Arc<Subscription>),
     Target(Arc<Assignment>),
     Current(Arc<MemberAssignment>),
-    /// For [`ShareKey::END`].
-    ShareEnd(i64),
-    /// For a block of offsets.
-    ShareRuns(Arc<Vec<(i64, Run)>>),
+    Share(ShareValue),
     ShareSettings(Arc<ShareSettings>),
 }
 
@@ -194,10 +188,7 @@ impl ModernKey {
             Part::Current(_) => {
                 ModernValue::Current(Arc::new(MemberAssignment::decode(self.kind, &mut value)?))
             }
-            Part::Share(ShareKey { block: ShareKey::END, .. }) => {
-                ModernValue::ShareEnd(value.i64()?)
-            }
-            Part::Share(_) => ModernValue::ShareRuns(Arc::new(decode_runs(&mut value)?)),
+            Part::Share(key) => ModernValue::Share(key.decode_value(&mut value)?),
             Part::ShareSettings => {
                 let settings = serde_json::from_slice(value.bytes()?).map_err(|_| DecodeError)?;
                 ModernValue::ShareSettings(Arc::new(settings))
@@ -215,7 +206,7 @@ impl ModernValue {
     pub fn bytes(&self) -> usize {
         const PARTITION: usize = 8;
         match self {
-            Self::Epoch(_) | Self::ShareEnd(_) => 8,
+            Self::Epoch(_) => 8,
             Self::Pattern(pattern) => pattern.topics.iter().map(|topic| topic.len() + 2).sum(),
             Self::Member(member) => {
                 let topics = member.topics.iter().map(|topic| topic.len() + 2).sum::<usize>();
@@ -226,7 +217,7 @@ impl ModernValue {
             Self::Current(current) => {
                 2 * PARTITION * (current.assigned.len() + current.revoking.len())
             }
-            Self::ShareRuns(runs) => 100 * runs.len(),
+            Self::Share(share) => share.bytes(),
             Self::ShareSettings(_) => 256,
         }
     }
@@ -245,8 +236,7 @@ impl ModernValue {
                 put_partitions(&mut value, partitions.iter().map(|partition| (partition, None)));
             }
             Self::Current(current) => current.encode(kind, &mut value),
-            Self::ShareEnd(end) => value.put_i64(*end),
-            Self::ShareRuns(runs) => encode_runs(runs, &mut value),
+            Self::Share(share) => share.encode(&mut value),
             Self::ShareSettings(settings) => {
                 let settings = serde_json::to_vec(&**settings).expect("numbers and texts are JSON");
                 put_compact_bytes(&mut value, &settings);
@@ -390,19 +380,22 @@ fn read_topics(value: &mut Reader<'_>) -> Result<BTreeSet<TopicName>, DecodeErro
 /// The tag of the epochs in which partitions were assigned.
 const EPOCHS_TAG: u32 = 0;
 
-/// Writes partitions by topic, each with the epoch in which it was assigned, if that is known.
+/// Writes sorted partitions by topic, each with the epoch in which it was assigned, if that is known.
 fn put_partitions<'a>(
     value: &mut BytesMut,
     partitions: impl Iterator<Item = (&'a TopicIdPartition, Option<&'a i32>)>,
 ) {
-    let mut topics: BTreeMap<TopicId, (Vec<i32>, Vec<i32>)> = BTreeMap::new();
+    let mut topics: Vec<(TopicId, Vec<i32>, Vec<i32>)> = Vec::new();
     for ((topic, partition), epoch) in partitions {
-        let (indexes, epochs) = topics.entry(*topic).or_default();
+        if topics.last().is_none_or(|(last, ..)| last != topic) {
+            topics.push((*topic, Vec::new(), Vec::new()));
+        }
+        let (_, indexes, epochs) = topics.last_mut().expect("the topic was just added");
         indexes.push(partition.0);
         epochs.extend(epoch);
     }
     put_compact_length(value, topics.len());
-    for (topic, (indexes, epochs)) in topics {
+    for (topic, indexes, epochs) in topics {
         value.put_slice(topic.0.as_bytes());
         put_numbers(value, &indexes);
         if epochs.is_empty() {

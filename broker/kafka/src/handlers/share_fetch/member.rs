@@ -1,0 +1,276 @@
+//! Sends a share group member's requests to its coordinator. Common to ShareFetch and ShareAcknowledge.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use vltava_coordinator::group::ids::TopicIdPartition;
+use vltava_coordinator::group::share::request::{
+    AcknowledgeType, Acknowledgement, Acquired, MemberRequest, PartitionRequest, SessionEnd,
+    ShareRequest, ShareResponse,
+};
+use vltava_coordinator::group::share::settings::ShareSettings;
+use vltava_metadata::config::offset_reset::OffsetReset;
+use vltava_metadata::security::Operation;
+use vltava_node::access::{Access, Group};
+use vltava_node::partition::Partition;
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{Offset, Timestamp};
+use vltava_protocol::messages::share::RENEWALS_FROM;
+use vltava_protocol::messages::{GroupId, StrBytes};
+
+use super::{dead_letters, read};
+use crate::context::RequestContext;
+use crate::handlers::blocking;
+use crate::server::ClientConnection;
+use crate::sessions::share::{ConnectionKey, SessionKey, ShareSession, ShareSessions};
+
+/// How long requests are retried while the coordinator is changing, and the delay between attempts.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The acknowledgements of a request, by partition; `None` if one of them is invalid.
+pub(in crate::handlers) type Acknowledgements =
+    HashMap<TopicIdPartition, Option<Vec<Acknowledgement>>>;
+
+/// What a request to the coordinator does after it has applied the acknowledgements.
+#[derive(Clone, Copy)]
+pub(in crate::handlers) enum Intent {
+    /// Acquires at most this many records.
+    Acquire(u64),
+    AcknowledgeOnly,
+    /// Ends the session, and releases the records that the member still holds.
+    Close,
+}
+
+/// One partition of a client's request, and its part of the response.
+pub(in crate::handlers) struct Target {
+    pub(in crate::handlers) id: TopicIdPartition,
+    /// An error unless this node leads the partition and the member may read it.
+    pub(super) partition: Result<Arc<Partition>, ErrorCode>,
+    /// Sent with the next request to the coordinator.
+    pub(super) acknowledgements: Vec<Acknowledgement>,
+    /// Why the client's acknowledgements were not applied.
+    pub(in crate::handlers) acknowledge_error: Option<ErrorCode>,
+    pub(super) acquired: Vec<Acquired>,
+    /// The batches that contain the acquired records.
+    pub(super) records: Bytes,
+}
+
+/// A member of a share group, for the duration of one authorized request.
+pub(in crate::handlers) struct ShareMember<'a> {
+    cx: &'a RequestContext,
+    group: Group<'a>,
+    key: SessionKey,
+    settings: ShareSettings,
+}
+
+impl<'a> ShareMember<'a> {
+    pub(in crate::handlers) fn new(
+        cx: &'a RequestContext,
+        group_id: Option<&'a GroupId>,
+        member_id: Option<&StrBytes>,
+    ) -> Result<Self, ErrorCode> {
+        let group_id = group_id.ok_or(ErrorCode::InvalidRequest)?;
+        let member_id = member_id.filter(|id| !id.is_empty()).ok_or(ErrorCode::InvalidRequest)?;
+        let group = cx.group(Operation::Read, group_id)?;
+        let key = (group_id.to_string(), member_id.to_string());
+        Ok(Self { cx, group, key, settings: group.share_settings() })
+    }
+
+    pub(in crate::handlers) fn take_session(&self, epoch: i32) -> Result<ShareSession, ErrorCode> {
+        self.cx.shared.share_sessions.take(&self.key, epoch, self.cx.clock().now())
+    }
+
+    pub(in crate::handlers) fn keep_session(&self, mut session: ShareSession) {
+        // With `share.order=key`, a member must be able to continue on another connection, because no other
+        // member gets its records before their locks expire.
+        session.connection = (!self.settings.is_ordered).then(|| connection_of(&self.cx.client));
+        self.cx.shared.share_sessions.keep(self.key.clone(), session, self.cx.clock().now());
+    }
+
+    /// Converts an `AcknowledgementBatch`. `None` if the types are unknown, not allowed, or do not match the
+    /// offsets.
+    pub(in crate::handlers) fn parse_acknowledgement(
+        &self,
+        first: i64,
+        last: i64,
+        codes: &[i8],
+    ) -> Option<Acknowledgement> {
+        let span = usize::try_from(last.checked_sub(first)?).ok()?;
+        let has_one_per_record = codes.len().checked_sub(1) == Some(span);
+        if last == i64::MAX || codes.len() != 1 && !has_one_per_record {
+            return None;
+        }
+        let may_renew = self.cx.api_version >= RENEWALS_FROM && self.settings.may_renew;
+        let is_allowed = |kind: &_| may_renew || *kind != AcknowledgeType::Renew;
+        let types = codes.iter().map(|code| AcknowledgeType::from_code(*code).filter(is_allowed));
+        Some(Acknowledgement {
+            first: Offset(first),
+            last: Offset(last),
+            types: types.collect::<Option<_>>()?,
+        })
+    }
+
+    /// The partitions of the session, followed by the others that have acknowledgements.
+    pub(in crate::handlers) fn targets(
+        &self,
+        session: &ShareSession,
+        mut acknowledgements: Acknowledgements,
+    ) -> Vec<Target> {
+        let mut ids: Vec<_> = session.partitions.iter().map(|it| it.id).collect();
+        ids.extend(acknowledgements.keys().filter(|id| session.partition(**id).is_none()));
+        let target = |id| {
+            let partition = self.led_partition(id);
+            let (acknowledgements, acknowledge_error) =
+                match (acknowledgements.remove(&id), &partition) {
+                    (None, _) => (Vec::new(), None),
+                    (Some(None), _) => (Vec::new(), Some(ErrorCode::InvalidRequest)),
+                    // The coordinator knows what the member has acquired through a former leader.
+                    (Some(Some(acks)), Ok(_) | Err(ErrorCode::NotLeaderOrFollower)) => (acks, None),
+                    (Some(Some(_)), Err(code)) => (Vec::new(), Some(*code)),
+                };
+            let (acquired, records) = (Vec::new(), Bytes::new());
+            Target { id, partition, acknowledgements, acknowledge_error, acquired, records }
+        };
+        ids.into_iter().map(target).collect()
+    }
+
+    fn led_partition(&self, (topic, index): TopicIdPartition) -> Result<Arc<Partition>, ErrorCode> {
+        let partition = self.cx.topic(Operation::Read, topic)?.partition(index)?;
+        let is_leader = partition.leadership().is_leader;
+        if is_leader { Ok(partition) } else { Err(ErrorCode::NotLeaderOrFollower) }
+    }
+
+    /// Sends one request to the coordinator, with the pending acknowledgements of the targets. The response
+    /// has the partitions in the order of the targets.
+    pub(in crate::handlers) async fn send(
+        &self,
+        session: &mut ShareSession,
+        targets: &mut [Target],
+        intent: Intent,
+    ) -> Result<ShareResponse, ErrorCode> {
+        let (records_max, session_end) = match intent {
+            Intent::Acquire(records_max) => (records_max, None),
+            Intent::AcknowledgeOnly => (0, None),
+            Intent::Close => (0, Some(SessionEnd::Closed)),
+        };
+        let mut partitions = Vec::with_capacity(targets.len());
+        for target in &mut *targets {
+            let end = session.partition(target.id).and_then(|it| it.end);
+            partitions.push(self.partition_request(target, end, records_max).await?);
+        }
+        let request = MemberRequest {
+            member_id: self.key.1.as_str().into(),
+            session_generation: session.generation,
+            records_max,
+            number: session.next_number(),
+            is_retry: false,
+            session_end,
+            partitions,
+        };
+        let mut response = self.send_with_retries(request).await?;
+        session.generation = Some(response.session_generation);
+        for (target, response) in targets.iter().zip(&mut response.partitions) {
+            if let (Some(topic), Ok(partition)) =
+                (&self.settings.dead_letter_topic, &target.partition)
+            {
+                let records = std::mem::take(&mut response.to_copy);
+                dead_letters::start_copy(self.cx, &self.key.0, partition, topic, records);
+            }
+        }
+        Ok(response)
+    }
+
+    /// Retries while the coordinator is changing, so that clients do not notice a failover.
+    async fn send_with_retries(
+        &self,
+        mut request: MemberRequest,
+    ) -> Result<ShareResponse, ErrorCode> {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        loop {
+            match self.group.share(ShareRequest::Member(request.clone())).await {
+                Err(
+                    code @ (ErrorCode::NotCoordinator
+                    | ErrorCode::CoordinatorNotAvailable
+                    | ErrorCode::CoordinatorLoadInProgress),
+                ) if Instant::now() <= deadline => {
+                    request.is_retry |= code == ErrorCode::CoordinatorNotAvailable;
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Describes a partition for the coordinator. `end` is where its new records begin, if that is known.
+    async fn partition_request(
+        &self,
+        target: &mut Target,
+        end: Option<Offset>,
+        records_max: u64,
+    ) -> Result<PartitionRequest, ErrorCode> {
+        let acknowledgements = std::mem::take(&mut target.acknowledgements);
+        let mut request =
+            PartitionRequest { id: target.id, acknowledgements, ..PartitionRequest::default() };
+        let Ok(partition) = &target.partition else { return Ok(request) };
+        let view = partition.view();
+        request.log_start = Some(view.log_start_offset);
+        match end.filter(|_| records_max > 0) {
+            None => request.initial_offset = Some(self.initial_offset(partition).await?),
+            Some(end) if end < view.last_stable_offset => {
+                let settings = self.settings.clone();
+                let candidates =
+                    blocking(move || read::candidates(&view, end, records_max, &settings)).await;
+                request.candidates = Some(candidates.map_err(|error| {
+                    tracing::warn!(partition = %partition.tp(), %error, "cannot read records for share group");
+                    ErrorCode::KafkaStorageError
+                })?);
+            }
+            Some(_) => {}
+        }
+        Ok(request)
+    }
+
+    /// Where the group starts in a partition that it has never read (`share.auto.offset.reset`).
+    async fn initial_offset(&self, partition: &Partition) -> Result<Offset, ErrorCode> {
+        let view = partition.view();
+        match self.settings.reset {
+            OffsetReset::Earliest => Ok(view.log_start_offset),
+            OffsetReset::Latest => Ok(view.last_stable_offset),
+            OffsetReset::ByDuration(ms) => {
+                let from = Timestamp(self.cx.clock().now().0 - ms);
+                let found = blocking(move || view.offset_for_timestamp(from)).await;
+                let found = found.map_err(|_| ErrorCode::KafkaStorageError)?;
+                Ok(found.map_or(partition.view().last_stable_offset, |found| found.0))
+            }
+        }
+    }
+}
+
+/// Ends the sessions of a closed connection, so that other members get their records at once
+/// (`ShareSessionCache.connectionDisconnectListener`). If the coordinator is unreachable, the locks expire.
+pub(crate) fn disconnect(access: &Access, sessions: &ShareSessions, client: &ClientConnection) {
+    for ((group, member_id), session) in sessions.take_of(connection_of(client)) {
+        let request = ShareRequest::Member(MemberRequest {
+            member_id: member_id.into(),
+            session_generation: session.generation,
+            session_end: Some(SessionEnd::Disconnected),
+            ..MemberRequest::default()
+        });
+        let access = access.clone();
+        // Nobody joins this task. The timeout of a request to the coordinator bounds it.
+        tokio::spawn(async move {
+            let sent = async { access.group(Operation::Read, &group)?.share(request).await };
+            if let Err(code) = sent.await {
+                tracing::debug!(%group, %code, "cannot release the records of a closed connection");
+            }
+        });
+    }
+}
+
+fn connection_of(client: &ClientConnection) -> ConnectionKey {
+    (client.local, client.connection)
+}
