@@ -2,15 +2,15 @@
 //!
 //! [`GroupShard`] is the coordinator of the groups that hash to one partition of `__consumer_offsets`. It is
 //! a plain deterministic state machine without log, socket or clock. The caller passes in requests, the time
-//! and commits, and carries out the [`Effect`]s in order.
+//! and commits, and executes the [`Effect`]s in order.
 //!
 //! Every replica of the partition has a shard and applies committed records to it; only the leader's shard
 //! handles requests. What survives a failover is in the records ([`records`]): committed offsets, and each
 //! group as of its last completed rebalance. Sessions, parked requests and a rebalance in progress exist only
 //! on the leader and are lost with the leadership. The members then find the new leader and continue.
 //!
-//! Two rules keep the answers correct. Uncommitted state is never shown: reads use the committed part, and
-//! the answer to a change is sent once its records are committed. Decisions see everything decided before
+//! Two rules keep the responses correct. Uncommitted state is never shown: reads use the committed part, and
+//! the response to a change is sent once its records are committed. Decisions see everything decided before
 //! them: they use the appended part as well.
 //!
 //! There are two families of groups. In a [classic] group, one of the members computes the assignment; in
@@ -82,7 +82,7 @@ pub use super::timeline_map::Seq;
 pub use super::wire::DecodeError;
 use crate::replay::Replayed;
 
-/// An action that the shard asks for. Actions are carried out in order.
+/// An action that the shard asks for. Actions are executed in order.
 pub type Effect = super::shard::Effect<GroupRecord, GroupResponse>;
 
 /// The coordinator of the groups of one partition.
@@ -101,12 +101,12 @@ pub struct GroupShard {
     is_clock_doubted: bool,
     counters: Counters,
     ended: EndedTransactions,
-    /// The newest metadata that a request brought along.
+    /// The newest metadata image of any request.
     metadata: Arc<MetadataImage>,
 }
 
-/// A group, by the protocol that its members speak. Code that depends on the protocol matches on this, so
-/// that the compiler finds all such places when a variant is added.
+/// A group, by the protocol that its members use. Code that depends on the protocol matches on this, so that
+/// the compiler finds all such places when a variant is added.
 #[derive(Clone, Debug)]
 pub enum Group {
     Classic(ClassicGroup),
@@ -172,7 +172,7 @@ impl GroupShard {
     }
 
     /// Keeps the newest metadata.
-    fn learn(&mut self, metadata: &Arc<MetadataImage>) {
+    fn update_metadata(&mut self, metadata: &Arc<MetadataImage>) {
         if metadata.applied > self.metadata.applied {
             self.metadata = Arc::clone(metadata);
         }
@@ -252,7 +252,7 @@ impl CoordinatorShard for GroupShard {
             Ok(Some(record)) => self.apply_committed(record),
             // A record of a newer version.
             Ok(None) => {}
-            Err(error) => tracing::warn!(%error, "a record of a group is passed over"),
+            Err(error) => tracing::warn!(%error, "cannot decode group record; skipping it"),
         }
     }
 
@@ -353,11 +353,11 @@ impl CoordinatorShard for GroupShard {
         if !self.leading {
             return;
         }
-        let (taken_back, hanging) = self.store.refuse(seq);
-        for group_id in taken_back {
+        let (rolled_back, waiting) = self.store.refuse(seq);
+        for group_id in rolled_back {
             self.restore(&group_id, now, out);
         }
-        for after in hanging {
+        for after in waiting {
             self.refused(after, code, now, out);
         }
     }
@@ -394,7 +394,7 @@ impl CoordinatorShard for GroupShard {
                 Timer::Lock(group_id) => self.lock_timer(&group_id, now, out),
                 Timer::Expiry if self.is_clock_doubted => self.schedule_expiry(now),
                 Timer::Expiry => {
-                    // Checks some of the groups and sets the timer again, so that requests are not held up.
+                    // Checks some of the groups and sets the timer again, so that requests are not delayed.
                     self.expire_offsets(now, out);
                     return;
                 }

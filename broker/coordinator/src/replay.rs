@@ -65,7 +65,7 @@ pub enum ReplayError {
     #[error(transparent)]
     Batch(#[from] BatchError),
     /// A batch is damaged.
-    #[error("{} is damaged at position {position}: a batch does not fit its checksum or offset", file.display())]
+    #[error("{} is damaged at position {position}: a batch does not match its checksum or offset", file.display())]
     Damaged {
         /// The segment's file.
         file: PathBuf,
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn records_come_with_their_offsets_and_their_producer() {
+    fn replay_yields_offset_and_producer_of_each_record() {
         for codec in [Codec::None, Codec::Lz4] {
             let mut builder = BatchBuilder::new(codec, None);
             builder.append(Timestamp(0), Some(b"a"), Some(b"1"), &[]);

@@ -17,7 +17,7 @@ use crate::replay::Replayed;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
-/// An action that a shard asks for. Actions are carried out in order.
+/// An action that a shard asks for. Actions are executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect<R, A, W = Infallible> {
     /// Append these records as one batch. The shard already treats them as appended.
@@ -31,7 +31,7 @@ pub enum Effect<R, A, W = Infallible> {
         /// One or more.
         records: Vec<R>,
     },
-    /// Answer a request. Everything that the answer depends on is committed.
+    /// Respond to a request. Everything that the response depends on is committed.
     Reply {
         /// The request to answer.
         token: Token,

@@ -171,7 +171,7 @@ impl Snapshots {
         };
         let decoded = read().ok().and_then(|bytes| decode(self.replica, offset, &bytes));
         if decoded.is_none() {
-            tracing::warn!(path = %path.display(), "a coordinator's snapshot is passed over");
+            tracing::warn!(path = %path.display(), "cannot load coordinator snapshot; skipping it");
         }
         decoded
     }
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn takes_only_what_it_wrote() {
+    fn decoding_rejects_damaged_or_foreign_snapshot() {
         let bytes = encode(REPLICA, &snapshot(13));
         let read = |bytes: Bytes| decode(REPLICA, Offset(13), &bytes);
         assert_eq!(read(bytes.clone()), Some(snapshot(13)));
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_good_one_that_is_committed_is_taken() {
+    fn newest_valid_committed_snapshot_is_loaded() {
         let snapshots = snapshots();
         let newest = |start, committed| snapshots.newest_in(Offset(start)..=Offset(committed));
         assert_eq!(newest(0, 100), None);
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn other_names_are_no_snapshots() {
+    fn files_with_other_names_are_ignored() {
         for name in ["unfinished.committed", "10.committed", "0000000000000010.log"] {
             assert_eq!(parse_name(name), None, "{name}");
         }

@@ -45,7 +45,7 @@ pub trait Log {
 /// Responses to send, each with the token of its request.
 pub type Replies<S> = Vec<(Token, <S as CoordinatorShard>::Response)>;
 
-/// See the module.
+/// Drives a [`CoordinatorShard`]: replays records as a follower, and executes its effects as a leader.
 pub struct CoordinatorState<S: CoordinatorShard> {
     shard: S,
     applied: Offset,
@@ -172,7 +172,7 @@ impl<S: CoordinatorShard> CoordinatorState<S> {
     /// Handles the commit of the oldest uncommitted append.
     pub fn on_committed(&mut self, now: Timestamp, log: &mut dyn Log, replies: &mut Replies<S>) {
         let Some(leading) = &mut self.leading else { return };
-        let (seq, end) = leading.appends.pop_front().expect("an append is there to be committed");
+        let (seq, end) = leading.appends.pop_front().expect("there is an uncommitted append");
         self.applied = end;
         match seq {
             Some(seq) => {
@@ -243,7 +243,7 @@ impl<S: CoordinatorShard> CoordinatorState<S> {
         }
     }
 
-    /// Rests until the log has `records` more.
+    /// Postpones the next sweep until the log has `records` more records.
     fn end_sweep(&mut self, records: i64) {
         let leading = self.leading.as_mut().expect("only a leader sweeps");
         leading.sweep = None;
@@ -275,7 +275,7 @@ impl<S: CoordinatorShard> CoordinatorState<S> {
         std::mem::take(&mut self.work)
     }
 
-    /// Carries out the shard's effects, and those that result from them.
+    /// Executes the shard's effects, and those that result from them.
     fn execute(&mut self, now: Timestamp, log: &mut dyn Log, replies: &mut Replies<S>) {
         while !self.effects.is_empty() {
             let mut effects = std::mem::take(&mut self.effects);

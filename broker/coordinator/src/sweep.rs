@@ -1,5 +1,5 @@
 //! Keeps the log of a coordinator short, without a log cleaner: the leader appends the live records once
-//! more, and then moves the log start behind their old places.
+//! more, and then moves the log start past their old offsets.
 //!
 //! ```text
 //!            log start              until                             end
@@ -7,11 +7,12 @@
 //!   after:                                │ a=3   c=1                  │
 //! ```
 //!
-//! Live is the latest value of each key, so the log means the same before, during and after a sweep. A key
-//! that was written since the sweep began is left out, because its latest value is already behind `until`.
+//! A record is live if it is the latest value of its key, so the log means the same before, during and after
+//! a sweep. A key that was written since the sweep began is left out, because its latest value is already
+//! after `until`.
 //!
-//! **Invariant:** the log start moves only when all live records are committed behind it. Whoever has applied
-//! less than that has missed tombstones, and starts from nothing.
+//! **Invariant:** the log start moves only when all live records are committed after it. A replica that has
+//! applied less has missed tombstones, and reloads from an empty state.
 
 use std::collections::HashSet;
 

@@ -100,7 +100,7 @@ impl<K: Ord + Clone, V: Clone> TimelineMap<K, V> {
     /// Commits all appends up to `seq`.
     pub fn commit(&mut self, seq: Seq) {
         while self.appends.front().is_some_and(|(first, _)| *first <= seq) {
-            let (_, key) = self.appends.pop_front().expect("just looked at");
+            let (_, key) = self.appends.pop_front().expect("it was just found");
             let changes = self.pending.get_mut(&key).expect("an append has its change");
             let change = changes.pop_front().expect("an append has its change");
             if changes.is_empty() {
@@ -114,7 +114,7 @@ impl<K: Ord + Clone, V: Clone> TimelineMap<K, V> {
     pub fn refuse(&mut self, seq: Seq) -> Vec<K> {
         let mut keys = Vec::new();
         while self.appends.back().is_some_and(|(last, _)| *last >= seq) {
-            let (_, key) = self.appends.pop_back().expect("just looked at");
+            let (_, key) = self.appends.pop_back().expect("it was just found");
             let changes = self.pending.get_mut(&key).expect("an append has its change");
             changes.pop_back().expect("an append has its change");
             if changes.is_empty() {
@@ -175,7 +175,7 @@ impl<'a, K: Ord, V> Iterator for Merged<Entries<'a, K, V>, Entries<'a, K, VecDeq
             if self.committed.peek().is_some_and(|(committed, _)| committed == key) {
                 self.committed.next();
             }
-            let (key, changes) = self.pending.next().expect("just looked at");
+            let (key, changes) = self.pending.next().expect("it was just found");
             if let Some(value) = changes.back().expect("a pending key has a change") {
                 return Some((key, value));
             }

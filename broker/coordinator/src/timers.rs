@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_purpose_has_one_deadline() {
+    fn each_timer_has_one_deadline() {
         let mut timers = Timers::default();
         timers.set("join", Timestamp(10));
         timers.set("expiry", Timestamp(5));

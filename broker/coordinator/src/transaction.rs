@@ -6,12 +6,12 @@
 //!
 //! ```text
 //! first records in a partition ─▶ its leader asks: Verify ─▶ Ongoing
-//! EndTxn ─▶ Prepare is appended ─▶ committed: the client gets its response, the markers leave
+//! EndTxn ─▶ Prepare is appended ─▶ committed: the client gets its response, the markers are sent
 //!        ─▶ all partitions have their marker ─▶ Complete is appended ─▶ the next transaction may start
 //! ```
 //!
-//! **Invariants.** Markers leave only once the decision is committed, so no failover can reverse it.
-//! Responses rest on committed state alone. Each transaction of an id has a higher `started` than the one
+//! **Invariants.** Markers are sent only once the decision is committed, so no failover can reverse it.
+//! Responses depend only on committed state. Each transaction of an id has a higher `started` than the one
 //! before, and its markers contain it. So a marker that arrives late or twice ends no other transaction.
 //!
 //! The semantics are those of Kafka's `TransactionCoordinator`, including KIP-890.
@@ -38,14 +38,14 @@ use super::timeline_map::{Seq, TimelineMap};
 use super::timers::Timers;
 use crate::replay::Replayed;
 
-/// An action that the shard asks for. Actions are carried out in order.
+/// An action that the shard asks for. Actions are executed in order.
 pub type Effect = EffectOf<TransactionShard>;
 
-/// The pause before something is tried again that the log has refused.
+/// The delay before a change that the log has refused is retried.
 const RETRY_MS: i64 = 1_000;
 /// After a failover, a producer has at least this long to find the new coordinator and end its transaction.
 const FAILOVER_GRACE_MS: i64 = 2_000;
-/// How often to look for expired ids (`transaction.remove.expired.transaction.cleanup.interval.ms`).
+/// How often to check for expired ids (`transaction.remove.expired.transaction.cleanup.interval.ms`).
 const EXPIRY_INTERVAL_MS: i64 = 3_600_000;
 
 /// The purpose of a timer.
@@ -241,7 +241,7 @@ impl TransactionShard {
         let Some(current) = self.ids.get(&id).cloned() else { return };
         match current.state {
             TransactionState::Ongoing => {
-                tracing::info!(%id, producer = %current.producer_id, "the transaction timed out");
+                tracing::info!(%id, producer = %current.producer_id, "transaction timed out; aborting it");
                 self.append(id, Some(current.fenced(now)), now, out);
             }
             state if state.is_prepared() => self.write_markers(&id, out),
@@ -283,7 +283,7 @@ impl CoordinatorShard for TransactionShard {
         match TransactionRecord::decode(key, value) {
             Ok(Some(TransactionRecord { id, value })) => self.ids.apply_committed(id, value),
             Ok(None) => {}
-            Err(error) => tracing::warn!(%error, "a record of a transaction is passed over"),
+            Err(error) => tracing::warn!(%error, "cannot decode transaction record; skipping it"),
         }
     }
 
@@ -350,7 +350,7 @@ impl CoordinatorShard for TransactionShard {
     fn on_refused(&mut self, seq: Seq, code: ErrorCode, now: Timestamp, out: &mut Vec<Effect>) {
         for id in self.ids.refuse(seq) {
             match self.ids.get(&id).cloned() {
-                // Unless somebody waits for its end, the transaction continues.
+                // Unless a request waits for its end, the transaction continues.
                 Some(current)
                     if current.state == TransactionState::Ongoing
                         && !self.waiting.contains_key(&id) =>

@@ -1,11 +1,11 @@
-//! What a member of a modern group should have, what it has, and how it gets from one to the other.
+//! The target and current assignment of a member of a modern group, and the reconciliation between them.
 //!
-//! A consumer reconciles at its own pace (KIP-848, `CurrentAssignmentBuilder`). First it gives up partitions,
+//! A consumer reconciles at its own pace (KIP-848, `CurrentAssignmentBuilder`). First it revokes partitions,
 //! in its old epoch. When its heartbeats no longer list them, it moves to the epoch of the target assignment
-//! and gets the partitions that are free. It gets the others when their owners have given them up.
+//! and gets the partitions that are free. It gets the others when their owners have revoked them.
 //!
 //! ```text
-//! Stable ──new target──▶ UnrevokedPartitions ──given up──▶ UnreleasedPartitions ──all free──▶ Stable
+//! Stable ──new target──▶ UnrevokedPartitions ──revoked───▶ UnreleasedPartitions ──all free──▶ Stable
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,9 +38,9 @@ pub enum MemberState {
     /// It has everything that the target assignment gives it.
     #[default]
     Stable,
-    /// It must give up partitions.
+    /// It must revoke partitions.
     UnrevokedPartitions,
-    /// Other members must give up partitions that it will get.
+    /// Other members must revoke partitions that it will get.
     UnreleasedPartitions,
     /// Written by a newer broker.
     Unknown,
@@ -66,20 +66,20 @@ impl MemberState {
     }
 }
 
-/// What a member has.
+/// The current assignment of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberAssignment {
     /// The epoch that the member must send in its next heartbeat.
     pub epoch: i32,
-    /// The epoch before. The member sends it again if the response with the current one was lost.
+    /// The previous epoch. The member sends it again if the response with the current one was lost.
     pub previous_epoch: i32,
     pub state: MemberState,
     pub assigned: Assigned,
-    /// Partitions that the member must give up, and still owns.
+    /// Partitions that the member must revoke, and still owns.
     pub revoking: Assigned,
 }
 
-/// Where a member is going.
+/// A member's target assignment, and its epoch.
 pub(crate) struct Target<'a> {
     pub(crate) epoch: i32,
     pub(crate) partitions: &'a Assignment,
@@ -96,8 +96,8 @@ impl MemberAssignment {
         self.state == MemberState::Stable && self.epoch == target_epoch
     }
 
-    /// The next step towards the target. `owned` are the partitions that the member still reads, as its
-    /// heartbeat says; `None` if it did not say. `is_free` tells whether no other member owns a partition.
+    /// The next step towards the target. `owned` are the partitions that the member still reads, according to
+    /// its heartbeat; `None` if that omits them. `is_free` returns whether no other member owns a partition.
     pub(crate) fn step(
         &self,
         target: &Target<'_>,
@@ -121,7 +121,7 @@ impl MemberAssignment {
         }
     }
 
-    /// Gives up what the target does not include. If nothing is left to give up, takes what is free.
+    /// Revokes the partitions that the target does not include. If there are none, takes those that are free.
     fn towards(
         &self,
         epoch: i32,
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_gives_up_before_it_takes() {
+    fn member_revokes_partitions_before_it_gets_new_ones() {
         let all = partitions(&[0, 1, 2]);
         let target = Target { epoch: 1, partitions: &all };
         let member = MemberAssignment::default().step(&target, Some(&partitions(&[])), |_| true);
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_that_returns_while_it_is_given_up_is_free_for_its_owner() {
+    fn partition_reassigned_during_revocation_returns_to_its_owner() {
         let (both, one) = (partitions(&[0, 1]), partitions(&[0]));
         let member =
             MemberAssignment::default()

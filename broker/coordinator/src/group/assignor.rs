@@ -18,7 +18,7 @@ pub enum Assignor {
     /// partitions that have a replica in its rack (KIP-881).
     Uniform,
     /// Gives each member a range of each topic. Topics with the same members and partitions are divided
-    /// alike, as joins need it.
+    /// identically, as joins require.
     Range,
 }
 
@@ -69,7 +69,7 @@ fn partitions_of(topic: TopicId, count: i32) -> impl Iterator<Item = TopicIdPart
 }
 
 fn range(members: &[Candidate<'_>], topics: &PartitionCounts) -> Vec<Assignment> {
-    // A static member keeps its place when a new process takes over.
+    // A static member keeps its position when a new process takes over.
     let mut order: Vec<usize> = (0..members.len()).collect();
     order.sort_unstable_by_key(|&at| (members[at].instance_id, members[at].member_id));
     let mut parts = vec![Assignment::new(); members.len()];
@@ -99,7 +99,7 @@ impl Balance<'_> {
         self.by_load.iter().find(reads).copied()
     }
 
-    /// A partition of the member with the most, that another one should have instead.
+    /// A partition that should move from the most loaded member to another one.
     fn next_move(&self) -> Option<(usize, TopicIdPartition, usize)> {
         let (least, _) = *self.by_load.first()?;
         let heavy = self.by_load.iter().rev().take_while(|(load, _)| *load > least + 1);
@@ -123,7 +123,8 @@ fn uniform(members: &[Candidate<'_>], topics: &PartitionCounts) -> Vec<Assignmen
         topics.iter().flat_map(|(&topic, &count)| partitions_of(topic, count)).collect();
     let mut parts = Vec::with_capacity(members.len());
     for member in members {
-        // What is gone, no longer read or given to another member already is not free.
+        // A member does not keep partitions that are deleted, unsubscribed or already assigned to another
+        // one.
         let kept = member.had.iter().filter(|(topic, _)| member.topics.contains(topic));
         parts.push(kept.filter(|partition| free.remove(partition)).copied().collect());
     }
@@ -173,8 +174,8 @@ fn exchange_by_rack(members: &[Candidate<'_>], parts: &mut [Assignment]) {
     }
 }
 
-/// The assignor of share groups. Several members may get the same partition, so that a slow one does not hold
-/// up its records: each partition has at least [`SHARERS`] members, if there are so many.
+/// The assignor of share groups. Several members may get the same partition, so that a slow one does not
+/// delay its records: each partition has at least [`MEMBERS_PER_PARTITION_MIN`] members, if there are that many.
 pub(crate) fn share(members: &[Candidate<'_>], topics: &PartitionCounts) -> Vec<Assignment> {
     let mut parts = vec![Assignment::new(); members.len()];
     let mut next = 0;
@@ -184,7 +185,7 @@ pub(crate) fn share(members: &[Candidate<'_>], topics: &PartitionCounts) -> Vec<
         if readers.is_empty() {
             continue;
         }
-        let sharers = readers.len().div_ceil(count.max(1) as usize).max(SHARERS);
+        let sharers = readers.len().div_ceil(count.max(1) as usize).max(MEMBERS_PER_PARTITION_MIN);
         for partition in partitions_of(topic, count) {
             for place in next..next + sharers.min(readers.len()) {
                 parts[readers[place % readers.len()]].insert(partition);
@@ -195,8 +196,8 @@ pub(crate) fn share(members: &[Candidate<'_>], topics: &PartitionCounts) -> Vec<
     parts
 }
 
-/// The fewest members that share a partition.
-const SHARERS: usize = 3;
+/// The minimum number of members that share a partition.
+const MEMBERS_PER_PARTITION_MIN: usize = 3;
 
 #[cfg(test)]
 mod tests {
@@ -246,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn uniform_is_balanced_and_moves_little() {
+    fn uniform_is_balanced_and_moves_few_partitions() {
         let mut group = members(&[&[1, 2], &[1, 2], &[1, 2]]);
         assert_eq!(assign(Assignor::Uniform, &mut group, &[(1, 7), (2, 4)]), [4, 4, 3]);
         let before: Vec<_> = group.iter().map(|member| member.2.clone()).collect();
@@ -255,13 +256,13 @@ mod tests {
         assert_eq!(assign(Assignor::Uniform, &mut group, &[(1, 7), (2, 4)]), [3, 3, 3, 2]);
         let moved = group.iter().zip(&before).map(|(now, had)| had.difference(&now.2).count());
         assert_eq!(moved.sum::<usize>(), 2);
-        // A member leaves, and a topic shrinks as it is made anew.
+        // A member leaves, and a topic shrinks because it is created again.
         group.remove(0);
         assert_eq!(assign(Assignor::Uniform, &mut group, &[(1, 2), (2, 4)]), [2, 2, 2]);
     }
 
     #[test]
-    fn uniform_respects_what_each_member_reads() {
+    fn uniform_respects_subscriptions() {
         let mut group = members(&[&[1], &[1, 2], &[2, 3]]);
         assert_eq!(assign(Assignor::Uniform, &mut group, &[(1, 6), (2, 6), (3, 1)]), [4, 4, 5]);
         let mut group = members(&[&[1], &[2]]);
@@ -290,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn range_divides_topics_alike() {
+    fn range_divides_topics_identically() {
         let mut group = members(&[&[1, 2], &[1, 2], &[1]]);
         assert_eq!(assign(Assignor::Range, &mut group, &[(1, 5), (2, 5)]), [5, 4, 1]);
         let mut group = members(&[&[1, 2], &[1, 2]]);
@@ -304,13 +305,13 @@ mod tests {
     }
 
     #[test]
-    fn members_of_a_share_group_have_partitions_in_common() {
+    fn share_assignor_gives_each_partition_to_several_members() {
         let one: &[u128] = &[1];
         let group = members(&[one; 5]);
         let candidates = candidates(&group);
         let counts = [(topic(1), 5)].into();
         let parts = share(&candidates, &counts);
-        assert!(parts.iter().all(|part| part.len() == SHARERS), "{parts:?}");
+        assert!(parts.iter().all(|part| part.len() == MEMBERS_PER_PARTITION_MIN), "{parts:?}");
         let counts = [(topic(1), 1)].into();
         assert!(share(&candidates, &counts).iter().all(|part| part.len() == 1));
         assert_eq!(share(&candidates[..1], &[(topic(1), 9)].into())[0].len(), 9);

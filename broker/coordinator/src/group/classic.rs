@@ -174,7 +174,7 @@ impl ClassicGroup {
         self.state_since = now;
     }
 
-    /// Whether the members speak the standard consumer protocol.
+    /// Whether the members use the standard consumer protocol.
     pub fn is_of_consumers(&self) -> bool {
         self.protocol_type.as_deref() == Some(CONSUMER)
     }

@@ -12,8 +12,8 @@ use super::kind::Kind;
 /// request is parked, so a client that keeps retrying would fill the group with dead members.
 pub const NEW_MEMBER_JOIN_TIMEOUT_MS: i64 = 5 * 60 * 1000;
 
-/// The most pending members of one group: those that were given an id and have not joined with it yet. Kafka
-/// has no such limit, so one client could fill the coordinator's memory.
+/// The maximum number of pending members of one group: those that were given an id and have not joined with
+/// it yet. Kafka has no such limit, so one client could fill the coordinator's memory.
 pub const PENDING_MEMBERS_MAX: usize = 10_000;
 
 /// Limits and timeouts of groups, under Kafka's names.

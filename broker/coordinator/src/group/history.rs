@@ -29,7 +29,7 @@ pub enum Cause {
     MetadataChanged,
     /// The leader joined again, as it does when partitions were added to a topic.
     LeaderRejoined,
-    /// Another process took the place of a static member, and the chosen protocol changed.
+    /// Another process replaced a static member, and the chosen protocol changed.
     StaticReplaced,
     /// Members joined, but did not send a SyncGroup in time.
     SyncTimedOut,
@@ -39,11 +39,11 @@ pub enum Cause {
     OverCapacity,
     /// Topics that members read were created or deleted, or have more partitions.
     TopicsChanged,
-    /// A member did not give up partitions in time, or did not join again.
+    /// A member did not revoke partitions in time, or did not join again.
     RevocationTimedOut,
     /// The last member with the consumer protocol left.
     ProtocolChanged,
-    /// Somebody set the group's offsets.
+    /// An operator reset the group's offsets.
     OffsetsReset,
 }
 
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_go_and_reasons_are_cut() {
+    fn history_drops_oldest_rebalances_and_truncates_reasons() {
         let mut history = History::default();
         for n in 0..20 {
             let reason = "ř".repeat(200);

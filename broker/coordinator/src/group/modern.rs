@@ -9,8 +9,8 @@
 //! | file | contains |
 //! | --- | --- |
 //! | `heartbeat` | what a heartbeat changes: the member, the epoch, the target, and the member's next step |
-//! | `classic_members` | members that speak the classic protocol in a consumer group |
-//! | `conversion` | a group changes its protocol while it works |
+//! | `classic_members` | members that use the classic protocol in a consumer group |
+//! | `conversion` | a group changes its protocol while it is running |
 //! | `pattern` | topics by regular expression |
 //! | `sessions` | session timeouts, and the removal of members |
 //! | `share` | the requests that only share groups have |
@@ -82,7 +82,7 @@ pub struct ModernGroup {
     pub(crate) session: Session,
 }
 
-/// What only the coordinator knows. A new one starts without it.
+/// The state that is not in the log. A new coordinator starts without it.
 #[derive(Clone, Debug)]
 pub(crate) struct Session {
     /// When each member's session expires.
@@ -193,7 +193,7 @@ impl ModernGroup {
         }
     }
 
-    /// Removes what a member has.
+    /// Removes the current assignment of a member.
     fn release(&mut self, member_id: &MemberId) {
         let Some(before) = self.current.remove(member_id) else { return };
         for partition in before.owned() {
@@ -252,12 +252,12 @@ impl ModernGroup {
         self.statics.get(instance_id)
     }
 
-    /// What a member has. Nothing, if it just joined.
+    /// The current assignment of a member; empty if it has just joined.
     pub fn current(&self, member_id: &str) -> Arc<MemberAssignment> {
         self.current.get(member_id).cloned().unwrap_or_default()
     }
 
-    /// What a member should have.
+    /// The target assignment of a member.
     pub fn target(&self, member_id: &str) -> Arc<Assignment> {
         self.targets.get(member_id).cloned().unwrap_or_default()
     }

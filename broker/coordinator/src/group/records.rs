@@ -1,11 +1,11 @@
 //! The records of `__consumer_offsets`, in Kafka's format, so that external tools can read them.
 //!
 //! A key starts with its type: 0 and 1 are an offset commit, 2 is the metadata of a classic group, and 1000
-//! is an offset that belongs to an open transaction. Other types belong to other protocols and newer
-//! brokers and are skipped. Those of modern groups are in [`modern`]. A
-//! value starts with its version; from version 4 on it is flexible (compact lengths, tagged fields). All
-//! versions can be read. Written are those of Kafka 4.3: 3 for a group, 4 for an offset, or 1 for an offset
-//! with its own expiration time (`OffsetCommitValue.json`, `GroupMetadataValue.json`).
+//! is an offset that belongs to an open transaction. Other types belong to other protocols and newer brokers
+//! and are skipped. Those of modern groups are in [`modern`]. A value starts with its version; from version 4
+//! on it is flexible (compact lengths, tagged fields). All versions can be read. The versions of Kafka 4.3
+//! are written: 3 for a group, 4 for an offset, or 1 for an offset with its own expiration time
+//! (`OffsetCommitValue.json`, `GroupMetadataValue.json`).
 
 pub mod modern;
 
@@ -61,7 +61,7 @@ pub struct PendingKey {
 pub struct PendingOffset {
     /// Higher than that of every pending offset which was there before.
     pub order: i64,
-    /// The start of the transaction, which names it.
+    /// The start of the transaction, which identifies it.
     pub started: Timestamp,
     pub offset: CommittedOffset,
 }

@@ -136,7 +136,8 @@ pub struct ModernHeartbeat {
     pub assignor: Option<Text>,
     /// The partitions that the member reads now.
     pub owned: Option<Assignment>,
-    /// The topics of all patterns that the coordinator has [requested](super::GroupResponse::ResolvePatterns).
+    /// The topics of all patterns that the coordinator has
+    /// [requested](super::GroupResponse::ResolvePatterns).
     pub resolved: Vec<(Text, BTreeSet<TopicName>)>,
     pub metadata: Arc<MetadataImage>,
 }
@@ -168,7 +169,7 @@ pub struct OffsetCommitRequest {
     /// The offsets, only for topics that exist. They include the topic ids: Kafka 4.3 stores those in any
     /// version of the request.
     pub topics: Vec<ByTopic<OffsetToCommit>>,
-    /// Whether members must join again, so that they go on from these offsets. Only from outside.
+    /// Whether members must join again, so that they continue from these offsets. Only from outside.
     pub restarts_members: bool,
 }
 

@@ -14,7 +14,7 @@ use super::request::ByTopic;
 use super::share::administer::ShareOffset;
 use super::share::request::ShareResponse;
 
-/// The answer to a [`GroupRequest`](super::request::GroupRequest).
+/// The response to a [`GroupRequest`](super::request::GroupRequest).
 #[derive(Clone, Debug, PartialEq)]
 pub enum GroupResponse {
     /// The whole request failed. The handler puts the error code where the API has one: at the top level, or
@@ -40,9 +40,9 @@ pub enum GroupResponse {
     DescribeModern(DescribedModern),
     /// How many records were redriven.
     ShareGroupAltered(u64),
-    /// How far a share group is in each partition.
+    /// The progress of a share group in each partition.
     ShareOffsets(Vec<ShareOffset>),
-    /// The records that a member of a share group got.
+    /// The records that a member of a share group has acquired.
     Share(ShareResponse),
     /// The response to DeleteGroups.
     Delete,

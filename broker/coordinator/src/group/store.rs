@@ -52,7 +52,7 @@ pub(crate) enum AfterCommit {
         /// The assignment of each member.
         assignments: BTreeMap<MemberId, Bytes>,
     },
-    /// Another process has taken the place of a static member.
+    /// Another process has replaced a static member.
     StaticReplaced {
         group_id: GroupId,
         /// The new id.
@@ -175,7 +175,7 @@ impl GroupStore {
         from.take_while(move |(key, _)| key.group_id == *group_id)
     }
 
-    /// Appends records as one batch. `after` is carried out once they are committed.
+    /// Appends records as one batch. `after` is executed once they are committed.
     pub(crate) fn append(
         &mut self,
         records: Vec<GroupRecord>,
@@ -216,7 +216,7 @@ impl GroupStore {
         }
     }
 
-    /// Carries out `after` once the last append is committed. That append must be from the same call.
+    /// Executes `after` once the last append is committed. That append must be from the same call.
     pub(crate) fn after_last(&mut self, after: AfterCommit) {
         if let AfterCommit::Reply(token, _) = &after {
             self.park(*token, ParkedRequest::Commit);
@@ -261,8 +261,8 @@ impl GroupStore {
         groups.extend(self.pending.refuse(seq).into_iter().map(|key| key.group_id));
         groups.extend(self.modern.refuse(seq).into_iter().map(|key| key.group_id));
         let kept = self.awaiting.partition_point(|(awaited, _)| *awaited < seq);
-        let hanging = self.awaiting.split_off(kept).into_iter().map(|(_, after)| after);
-        (sorted_unique(groups), hanging.collect())
+        let waiting = self.awaiting.split_off(kept).into_iter().map(|(_, after)| after);
+        (sorted_unique(groups), waiting.collect())
     }
 
     pub(crate) fn park(&mut self, token: Token, place: ParkedRequest) {

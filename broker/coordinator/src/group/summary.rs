@@ -42,7 +42,7 @@ impl Group {
     /// Kafka's names of the states that a group can be in.
     pub fn state_names() -> impl Iterator<Item = &'static str> {
         let modern = [ModernState::Assigning, ModernState::Reconciling].map(ModernState::name);
-        State::LIVING.into_iter().map(State::name).chain(modern)
+        State::EXISTING.into_iter().map(State::name).chain(modern)
     }
 
     pub fn id(&self) -> &GroupId {

@@ -20,7 +20,7 @@ pub(crate) enum Timer {
     Sync(GroupId),
     /// A member of a modern group has not done in time what the next assignment requires of it.
     Rebalance(GroupId, MemberId),
-    /// A member of a share group may have held records for too long.
+    /// A member of a share group may hold an expired lock.
     Lock(GroupId),
     /// The next check for expired offsets is due.
     Expiry,

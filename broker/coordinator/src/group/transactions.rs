@@ -25,8 +25,8 @@ use super::response::{GroupResponse, Outcome};
 use super::store::AfterCommit;
 use super::{Effect, GroupShard, Token};
 
-/// How many ended transactions are remembered. The verification of a request takes much less time than so
-/// many transactions.
+/// How many ended transactions are remembered. Verifying a request takes much less time than this many
+/// transactions.
 const ENDED_MAX: usize = 10_000;
 
 /// The newest ended transaction of each producer, on a leader. Offsets that arrive later are refused.
@@ -36,7 +36,7 @@ pub(crate) struct EndedTransactions(BTreeMap<ProducerId, Timestamp>);
 impl EndedTransactions {
     fn insert(&mut self, producer: ProducerId, started: Timestamp) {
         if self.0.len() >= ENDED_MAX {
-            // By the time of their start, half of them are old.
+            // Drops the older half, by start time.
             let mut starts: Vec<_> = self.0.values().copied().collect();
             let (_, middle, _) = starts.select_nth_unstable(ENDED_MAX / 2);
             let middle = *middle;

@@ -45,7 +45,7 @@ fn put(
 }
 
 #[test]
-fn an_answer_leaves_when_its_append_is_committed() {
+fn response_is_sent_when_its_append_is_committed() {
     let mut log = ListLog::default();
     let mut state = leading(&mut log);
     assert!(put(&mut state, 1, "a", &mut log).is_empty());
@@ -71,7 +71,7 @@ fn a_refused_append_is_answered_at_once() {
 }
 
 #[test]
-fn nothing_is_appended_behind_a_refused_append() {
+fn nothing_is_appended_after_refused_append() {
     let mut log = ListLog { refuses: Some(ErrorCode::KafkaStorageError), ..ListLog::default() };
     let mut state = leading(&mut log);
     let mut replies = Vec::new();
@@ -87,7 +87,7 @@ fn nothing_is_appended_behind_a_refused_append() {
 }
 
 #[test]
-fn a_lost_leadership_leaves_a_follower_at_what_was_committed() {
+fn deposed_leader_keeps_only_committed_state() {
     let mut log = ListLog::default();
     let mut state = leading(&mut log);
     for (token, text) in [(1, "a"), (2, "b"), (3, "c")] {

@@ -1,10 +1,10 @@
-//! Tells a late EndTxn from a current one, for clients of the old protocol.
+//! Distinguishes a late EndTxn from a current one, for clients of the old protocol.
 //!
-//! Their epoch stays the same from one transaction to the next. So an EndTxn that its client gave up on, and
-//! repeated on a new connection, would end the *next* transaction when it arrives after all (Jepsen's report
+//! Their epoch stays the same from one transaction to the next. So an EndTxn that its client abandoned, and
+//! retried on a new connection, would end the *next* transaction when it arrives after all (Jepsen's report
 //! on Bufstream 0.1.0, KAFKA-17754). But it is the last request on its connection. So an EndTxn counts only
-//! if its connection has carried another request during the open transaction. Otherwise it gets an error
-//! that makes a living client repeat it. That includes the first one after a failover.
+//! if its connection has carried another request during the open transaction. Otherwise it gets an error that
+//! makes a live client retry it. That includes the first one after a failover.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,7 +19,7 @@ const CONNECTIONS_MAX: usize = 16;
 pub(super) struct Connections(BTreeMap<TransactionalId, VecDeque<u64>>);
 
 impl Connections {
-    /// Notes a request. Returns whether it is the first one on its connection during this transaction.
+    /// Records a request. Returns whether it is the first one on its connection during this transaction.
     pub(super) fn insert(&mut self, id: &TransactionalId, connection: u64) -> bool {
         let known = self.0.entry(id.clone()).or_default();
         if known.contains(&connection) {

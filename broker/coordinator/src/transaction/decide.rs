@@ -195,7 +195,7 @@ pub(super) fn end(
 ) -> Decision {
     let Some(current) = current else { return fail(ErrorCode::InvalidProducerIdMapping) };
     let Producer { id, epoch } = request.producer;
-    // The first answer was lost, and the producer already has its next epoch, or its next id.
+    // The first response was lost, and the producer already has its next epoch, or its next id.
     let is_retry = request.starts_epoch
         && (current.producer_id == id && current.producer_epoch == next_epoch(epoch)
             || current.previous_producer_id == id
@@ -261,7 +261,7 @@ pub(super) fn end(
     Decision::Change(next, response)
 }
 
-/// Gives a producer without epochs a new id. Its last transaction has ended.
+/// Gives a producer whose epochs are exhausted a new id. Its last transaction has ended.
 fn renewed(current: &TransactionMetadata, fresh: Option<ProducerId>, now: Timestamp) -> Decision {
     let Some(producer_id) = fresh else {
         return Decision::Reply(TransactionResponse::NeedsProducerId);
@@ -302,7 +302,7 @@ impl TransactionMetadata {
     }
 
     /// The same state, changed at this time. The clocks of two coordinators may differ, but the time of the
-    /// last change never descends.
+    /// last change never decreases.
     fn at(&self, now: Timestamp) -> Self {
         Self { updated: now.max(self.updated), ..self.clone() }
     }
@@ -327,7 +327,7 @@ impl TransactionMetadata {
         next
     }
 
-    /// The state after the coordinator itself aborts the open transaction. Its producer gets no further
+    /// The state after the coordinator itself aborts the open transaction. Its producer cannot continue
     /// without a new epoch.
     pub(super) fn fenced(&self, now: Timestamp) -> Self {
         Self {

@@ -56,7 +56,7 @@ pub enum TransactionState {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub struct TransactionPartition {
     pub topic: TopicName,
-    /// Tells the topic from a later one with the same name.
+    /// Distinguishes the topic from a later one with the same name.
     pub id: TopicId,
     pub partition: PartitionIndex,
 }
@@ -65,9 +65,9 @@ pub struct TransactionPartition {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransactionMetadata {
     pub producer_id: ProducerId,
-    /// The producer id before the epochs ran out, or `NONE`.
+    /// The producer id before the epochs were exhausted, or `NONE`.
     pub previous_producer_id: ProducerId,
-    /// The producer id that follows this transaction, because the epochs have run out, or `NONE`.
+    /// The producer id that follows this transaction, because the epochs are exhausted, or `NONE`.
     pub next_producer_id: ProducerId,
     pub producer_epoch: ProducerEpoch,
     /// The epoch that the producer had when it asked for this one, to recognize its retries; or `NONE`.
@@ -75,9 +75,9 @@ pub struct TransactionMetadata {
     pub timeout_ms: i32,
     pub state: TransactionState,
     pub partitions: BTreeSet<TransactionPartition>,
-    /// The time of the last change. Never descends.
+    /// The time of the last change. Never decreases.
     pub updated: Timestamp,
-    /// The start of the transaction, which identifies it: ascends with each transaction of the id. `NONE`
+    /// The start of the transaction, which identifies it: increases with each transaction of the id. `NONE`
     /// before the first one.
     pub started: Timestamp,
     /// The protocol of the client: 2 if it starts a new epoch with each transaction (KIP-890).
@@ -106,7 +106,7 @@ impl TransactionState {
         }
     }
 
-    /// The state with this name of Kafka's.
+    /// Parses Kafka's name of a state.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|state| state.name() == name)
     }
@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_read_back() {
+    fn records_round_trip() {
         let id = |bits| TopicId::from_bits(bits);
         let partition = |topic: &str, bits, partition| TransactionPartition {
             topic: TopicName::new(topic),
@@ -270,7 +270,7 @@ mod tests {
 
     /// As Kafka 3 writes it: version 0, without tagged fields, and without partitions.
     #[test]
-    fn the_older_version_is_read() {
+    fn kafkas_version_0_is_decoded() {
         let mut value = BytesMut::new();
         value.put_i16(0);
         value.put_i64(7);

@@ -47,7 +47,7 @@ pub struct InitRequest {
     pub timeout_ms: i32,
     /// The producer as it was before an error, after which it wants to continue (KIP-360).
     pub expected: Option<Producer>,
-    /// A new producer id, in case that one is needed.
+    /// A new producer id, in case one is needed.
     pub fresh: Option<ProducerId>,
 }
 
@@ -58,7 +58,7 @@ pub struct EndRequest {
     pub result: TransactionResult,
     /// Whether the producer gets a new epoch for its next transaction (version 5, KIP-890).
     pub starts_epoch: bool,
-    /// A new producer id, in case that the epochs have run out.
+    /// A new producer id, in case the epochs are exhausted.
     pub fresh: Option<ProducerId>,
     /// The number of the client's connection on this node.
     pub connection: u64,

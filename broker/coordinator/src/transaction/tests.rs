@@ -8,7 +8,7 @@ use super::*;
 const TIMEOUT_MS: i32 = 60_000;
 const EXPIRATION_MS: i64 = 1 << 40;
 
-/// A shard whose appends are committed when a test says so, and the log of all replicas.
+/// A shard whose appends are committed when a test requests it, and the log of all replicas.
 struct Scene {
     shard: TransactionShard,
     log: Vec<TransactionRecord>,
@@ -194,7 +194,7 @@ fn a_new_producer_fences_the_old_one() {
 }
 
 #[test]
-fn a_producer_without_epochs_gets_another_id() {
+fn producer_with_exhausted_epochs_gets_new_id() {
     let last = producer(7, i16::MAX - 1);
     for times_out in [false, true] {
         let mut scene = Scene::new();
@@ -218,7 +218,7 @@ fn a_producer_without_epochs_gets_another_id() {
 }
 
 #[test]
-fn a_producer_goes_on_after_a_timeout() {
+fn producer_continues_after_timeout() {
     let mut scene = Scene::new();
     scene.ask(init(None, 7));
     scene.ask(add(producer(7, 0), 1));
@@ -278,7 +278,7 @@ fn a_refused_append_changes_nothing() {
     scene.act(|shard, now, out| shard.on_refused(seq, ErrorCode::KafkaStorageError, now, out));
     assert_eq!(scene.replies.remove(&ending), Some(failed(ErrorCode::NotCoordinator)));
     assert_eq!(scene.ask(end(producer(7, 0), COMMIT, false)), is(7, 0));
-    // The markers are written, but the log refuses to say so.
+    // The markers are written, but the log refuses the record of that.
     let work = scene.work.pop().unwrap();
     scene.send(TransactionRequest::Complete { started: work.started });
     let (seq, _) = scene.appended.pop().unwrap();
@@ -288,7 +288,7 @@ fn a_refused_append_changes_nothing() {
 }
 
 #[test]
-fn epochs_run_out() {
+fn exhausted_epochs_move_producer_to_new_id() {
     const LAST: i16 = i16::MAX - 1;
     let mut scene = Scene::new();
     scene.ask(init(None, 7));
@@ -308,7 +308,7 @@ fn epochs_run_out() {
 }
 
 #[test]
-fn errors_are_kafkas() {
+fn error_codes_match_kafka() {
     let unknown = failed(ErrorCode::InvalidProducerIdMapping);
     let invalid = failed(ErrorCode::InvalidTxnState);
     let mut scene = Scene::new();

@@ -10,7 +10,7 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::ProducerEpoch;
 use vltava_protocol::messages::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 
-use super::transactions::{ask, for_version};
+use super::transactions::{for_version, submit};
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -31,7 +31,7 @@ async fn add(cx: &RequestContext, request: &AddOffsetsToTxnRequest) -> Result<()
     cx.metadata().check(Operation::Write, Resource::TransactionalId(id))?;
     let group = cx.group(Operation::Read, &request.group_id)?;
     if let Err(error) = cx.ensure_coordinators_topic(OFFSETS_TOPIC).await {
-        tracing::warn!(%error, "the groups' topic is not created");
+        tracing::warn!(%error, "cannot create the offsets topic");
     }
     let partition = group.offsets_partition()?;
     let producer =
@@ -42,5 +42,5 @@ async fn add(cx: &RequestContext, request: &AddOffsetsToTxnRequest) -> Result<()
         partitions: [partition.clone()].into(),
         connection,
     };
-    ask(cx, id, add).await.map(drop)
+    submit(cx, id, add).await.map(drop)
 }

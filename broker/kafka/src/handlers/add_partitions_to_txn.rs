@@ -21,7 +21,7 @@ use vltava_protocol::messages::add_partitions_to_txn_response::{
 };
 use vltava_protocol::messages::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
 
-use super::transactions::{ask, for_version, partition_of};
+use super::transactions::{for_version, partition_of, submit};
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -84,7 +84,7 @@ async fn add(
         partitions: partitions.clone(),
         connection,
     };
-    ask(cx, id, add).await.map(drop).map_err(|code| vec![code; count])
+    submit(cx, id, add).await.map(drop).map_err(|code| vec![code; count])
 }
 
 fn find(

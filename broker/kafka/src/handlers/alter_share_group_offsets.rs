@@ -15,7 +15,7 @@ use vltava_protocol::messages::alter_share_group_offsets_response::{
 use vltava_protocol::messages::extensions::{REDRIVE_TAG, RESTART_MEMBERS_TAG};
 use vltava_protocol::messages::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
 
-use super::groups::{answer, failure, text};
+use super::groups::{await_response, failure, text};
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -86,7 +86,7 @@ async fn alter(
     } else {
         ShareChange::Reset(offsets)
     };
-    match answer(group.submit(GroupRequest::AlterShareGroup(change))).await {
+    match await_response(group.submit(GroupRequest::AlterShareGroup(change))).await {
         GroupResponse::ShareGroupAltered(count) => {
             let mut response = AlterShareGroupOffsetsResponse::default().with_responses(topics);
             if is_redrive {

@@ -1,7 +1,7 @@
-//! `ConsumerGroupDescribe` (key 69), versions 0-1: the members of consumer groups, what they have and what
-//! they will get (KIP-848). From version 1, each member has the type of its protocol.
+//! `ConsumerGroupDescribe` (key 69), versions 0-1: the members of consumer groups, with their current and
+//! target assignments (KIP-848). From version 1, each member has the type of its protocol.
 //!
-//! It requires the right to describe all topics of a group.
+//! The client must be authorized to describe all topics of the group.
 
 use vltava_coordinator::group::assignment;
 use vltava_coordinator::group::kind::Kind;

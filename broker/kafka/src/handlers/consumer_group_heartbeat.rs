@@ -20,7 +20,7 @@ use vltava_protocol::ids::{PartitionIndex, TopicId, TopicName};
 use vltava_protocol::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
 use vltava_protocol::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 
-use super::groups::{answer, client, copied, rejection, text};
+use super::groups::{await_response, client, copied, rejection, text};
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -70,7 +70,7 @@ async fn heartbeat(
     let mut heartbeat = decode(cx, request, &group);
     for _ in 0..ATTEMPTS {
         let request = GroupRequest::ModernHeartbeat(Box::new(heartbeat.clone()));
-        match answer(group.submit(request)).await {
+        match await_response(group.submit(request)).await {
             GroupResponse::ModernHeartbeat(response) => return Ok(response),
             GroupResponse::ResolvePatterns(patterns) => {
                 heartbeat.metadata = group.metadata();

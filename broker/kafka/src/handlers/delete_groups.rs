@@ -9,7 +9,7 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::messages::delete_groups_response::DeletableGroupResult;
 use vltava_protocol::messages::{DeleteGroupsRequest, DeleteGroupsResponse};
 
-use super::groups::{answer, failure, text};
+use super::groups::{await_response, failure, text};
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -22,7 +22,7 @@ pub async fn handle(cx: &RequestContext, request: DeleteGroupsRequest) -> Delete
     for group_id in request.groups_names.iter().filter(|group_id| seen.insert(*group_id)) {
         let group = cx.group(Operation::Delete, group_id);
         let response = group.and_then(|group| group.submit(GroupRequest::Delete));
-        let code = match answer(response).await {
+        let code = match await_response(response).await {
             GroupResponse::Delete => ErrorCode::None,
             other => failure(&other),
         };

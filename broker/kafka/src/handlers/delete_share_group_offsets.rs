@@ -1,4 +1,5 @@
-//! `DeleteShareGroupOffsets` (key 92), version 0: a share group without members forgets topics.
+//! `DeleteShareGroupOffsets` (key 92), version 0: a share group without members deletes its offsets of
+//! topics.
 
 use vltava_coordinator::group::share::administer::ShareChange;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
@@ -8,7 +9,7 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::messages::delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic;
 use vltava_protocol::messages::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
 
-use super::groups::{answer, failure, text};
+use super::groups::{await_response, failure, text};
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -50,7 +51,9 @@ async fn delete(
         // Nothing is left to delete.
         return Ok(DeleteShareGroupOffsetsResponse::default().with_responses(topics));
     }
-    match answer(group.submit(GroupRequest::AlterShareGroup(ShareChange::Delete(ids)))).await {
+    match await_response(group.submit(GroupRequest::AlterShareGroup(ShareChange::Delete(ids))))
+        .await
+    {
         GroupResponse::ShareGroupAltered(_) => {
             Ok(DeleteShareGroupOffsetsResponse::default().with_responses(topics))
         }

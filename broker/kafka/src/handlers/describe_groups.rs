@@ -1,8 +1,7 @@
 //! `DescribeGroups` (key 15), versions 0-6: the state and members of groups.
 //!
 //! A group that does not exist is in state `Dead`, or `GROUP_ID_NOT_FOUND` from version 6 (KIP-1043). From
-//! version 3, authorized operations are returned on request (KIP-430). These are all operations, since
-//! nothing is forbidden here.
+//! version 3, authorized operations are returned on request (KIP-430).
 
 use vltava_coordinator::group::{GroupRequest, GroupResponse, response};
 use vltava_metadata::security::{Operation, Resource};
@@ -10,7 +9,7 @@ use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use vltava_protocol::messages::{DescribeGroupsRequest, DescribeGroupsResponse, GroupId};
 
-use super::groups::{answer, failure, text};
+use super::groups::{await_response, failure, text};
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -37,7 +36,7 @@ async fn describe(cx: &RequestContext, group_id: &GroupId) -> DescribedGroup {
     let knows_group_id_not_found = cx.api_version >= GROUP_ID_NOT_FOUND_FROM;
     let request = GroupRequest::Describe { knows_group_id_not_found };
     let group = cx.group(Operation::Describe, group_id);
-    match answer(group.and_then(|group| group.submit(request))).await {
+    match await_response(group.and_then(|group| group.submit(request))).await {
         GroupResponse::Describe(group) => {
             cx.count(group.error);
             encode(group, cx.api_version)

@@ -11,7 +11,7 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{TopicId, TopicName};
 use vltava_protocol::messages::GroupId;
 
-use super::groups::{answer, rejection};
+use super::groups::{await_response, rejection};
 use crate::context::RequestContext;
 
 /// The value of `authorized_operations` if the client has not requested them.
@@ -36,7 +36,7 @@ pub(super) async fn describe(
 ) -> Result<(DescribedModern, i32), Rejection> {
     let request = GroupRequest::DescribeModern(kind);
     let response = cx.group(Operation::Describe, group_id).and_then(|group| group.submit(request));
-    let response = answer(response).await;
+    let response = await_response(response).await;
     let metadata = cx.metadata();
     let described = match response {
         GroupResponse::DescribeModern(group) => {

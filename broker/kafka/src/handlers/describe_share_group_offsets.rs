@@ -22,7 +22,7 @@ use vltava_protocol::messages::{
 };
 
 use super::blocking;
-use super::groups::{answer, failure, text};
+use super::groups::{await_response, failure, text};
 use crate::connection::Reply;
 use crate::context::RequestContext;
 
@@ -50,7 +50,8 @@ async fn describe(
     group: &DescribeShareGroupOffsetsRequestGroup,
 ) -> Result<DescribeShareGroupOffsetsResponseGroup, ErrorCode> {
     let coordinated = cx.group(Operation::Describe, &group.group_id)?;
-    let offsets = match answer(coordinated.submit(GroupRequest::DescribeShareOffsets)).await {
+    let offsets = match await_response(coordinated.submit(GroupRequest::DescribeShareOffsets)).await
+    {
         GroupResponse::ShareOffsets(offsets) => offsets,
         // The group has read nothing yet.
         GroupResponse::Failed(ErrorCode::GroupIdNotFound) => Vec::new(),

@@ -13,7 +13,7 @@ use vltava_protocol::ids::{ProducerEpoch, ProducerId};
 use vltava_protocol::messages::{EndTxnRequest, EndTxnResponse};
 use vltava_protocol::record::TransactionResult;
 
-use super::transactions::{ask, for_version};
+use super::transactions::{for_version, submit};
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -49,7 +49,7 @@ async fn end(cx: &RequestContext, request: &EndTxnRequest) -> Result<Producer, E
             connection: cx.connection,
         })
     };
-    match ask(cx, &request.transactional_id, end).await? {
+    match submit(cx, &request.transactional_id, end).await? {
         TransactionResponse::Producer(producer) => Ok(producer),
         _ => Err(ErrorCode::UnknownServerError),
     }

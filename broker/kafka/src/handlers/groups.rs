@@ -17,22 +17,22 @@ use crate::connection::Stage;
 use crate::context::RequestContext;
 
 /// For requests that wait for other members. The coordinator has its own timeouts for them.
-pub(super) const ENDLESS: Duration = Duration::MAX;
+pub(super) const NO_TIMEOUT: Duration = Duration::MAX;
 
 /// The rest of a request that the coordinator has already decided. The connection's next overlapping request
 /// may start meanwhile. The request is dropped if the client closes the connection, and fails if the server
-/// shuts down or `patience` runs out.
+/// shuts down or `timeout` expires.
 pub(super) fn park<R: Encodable + HeaderVersion>(
     cx: RequestContext,
     response: Result<Response<GroupShard>, ErrorCode>,
-    patience: Duration,
+    timeout: Duration,
     respond: impl FnOnce(&RequestContext, GroupResponse) -> R + Send + 'static,
 ) -> Stage {
-    let answer = |cx: &RequestContext, response| cx.reply(&respond(cx, response));
+    let reply = |cx: &RequestContext, response| cx.reply(&respond(cx, response));
     let parked = match response {
         Ok(Response::Deferred(deferred)) => deferred,
-        Ok(Response::Ready(response)) => return Stage::Done(answer(&cx, response)),
-        Err(code) => return Stage::Done(answer(&cx, GroupResponse::Failed(code))),
+        Ok(Response::Ready(response)) => return Stage::Done(reply(&cx, response)),
+        Err(code) => return Stage::Done(reply(&cx, GroupResponse::Failed(code))),
     };
     Stage::Ordered(Box::pin(async move {
         let response = tokio::select! {
@@ -40,17 +40,19 @@ pub(super) fn park<R: Encodable + HeaderVersion>(
             response = parked => response.unwrap_or_else(GroupResponse::Failed),
             () = cx.client.ended() => return cx.silence(),
             () = cx.shutdown.requested() => GroupResponse::Failed(ErrorCode::NotCoordinator),
-            () = tokio::time::sleep(patience) => {
+            () = tokio::time::sleep(timeout) => {
                 GroupResponse::Failed(ErrorCode::CoordinatorNotAvailable)
             }
         };
-        answer(&cx, response)
+        reply(&cx, response)
     }))
 }
 
 /// Waits for the response to a request that does not depend on other members. An error of the coordinator
 /// becomes a response as well.
-pub(super) async fn answer(response: Result<Response<GroupShard>, ErrorCode>) -> GroupResponse {
+pub(super) async fn await_response(
+    response: Result<Response<GroupShard>, ErrorCode>,
+) -> GroupResponse {
     match response {
         Ok(response) => response.wait().await.unwrap_or_else(GroupResponse::Failed),
         Err(code) => GroupResponse::Failed(code),
@@ -127,11 +129,11 @@ impl Outcomes {
     }
 
     /// Fills in the shard's results, which are in the order in which the partitions were passed to it.
-    pub(super) fn merge(self, answered: Vec<ByTopic<ErrorCode>>) -> Vec<Vec<ErrorCode>> {
-        let mut answers = answered.into_iter().flat_map(|topic| topic.partitions);
+    pub(super) fn merge(self, results: Vec<ByTopic<ErrorCode>>) -> Vec<Vec<ErrorCode>> {
+        let mut results = results.into_iter().flat_map(|topic| topic.partitions);
         let mut merge = |decided: Option<ErrorCode>| {
             decided.unwrap_or_else(|| {
-                answers.next().map_or(ErrorCode::UnknownServerError, |(_, code)| code)
+                results.next().map_or(ErrorCode::UnknownServerError, |(_, code)| code)
             })
         };
         let topics = self.topics.into_iter();
@@ -152,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_are_written_as_java_writes_them() {
+    fn hosts_are_formatted_as_in_java() {
         for (ip, expected) in [
             ("127.0.0.1", "/127.0.0.1"),
             ("::ffff:10.0.0.7", "/10.0.0.7"),

@@ -1,4 +1,4 @@
-//! `Heartbeat` (key 12), versions 0-4: keeps a member's session alive and tells it about rebalances.
+//! `Heartbeat` (key 12), versions 0-4: keeps a member's session alive and notifies it of rebalances.
 //!
 //! While the coordinator is loading, the response is a success, because new sessions start when it is done
 //! (`GroupCoordinatorService.heartbeat`).
@@ -9,7 +9,7 @@ use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::messages::{HeartbeatRequest, HeartbeatResponse};
 
-use super::groups::{answer, copied, failure};
+use super::groups::{await_response, copied, failure};
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -23,7 +23,7 @@ pub async fn handle(cx: &RequestContext, request: HeartbeatRequest) -> Heartbeat
     };
     let group = cx.group(Operation::Read, &request.group_id);
     let response = group.and_then(|group| group.submit(GroupRequest::Heartbeat(heartbeat)));
-    let code = match answer(response).await {
+    let code = match await_response(response).await {
         GroupResponse::Heartbeat | GroupResponse::Failed(ErrorCode::CoordinatorLoadInProgress) => {
             ErrorCode::None
         }

@@ -14,7 +14,7 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{ProducerEpoch, ProducerId};
 use vltava_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse};
 
-use super::transactions::ask;
+use super::transactions::submit;
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -62,7 +62,7 @@ async fn init(cx: &RequestContext, request: &InitProducerIdRequest) -> Result<Pr
             }
             let init =
                 |fresh| TransactionRequest::Init(InitRequest { timeout_ms, expected, fresh });
-            match ask(cx, id, init).await? {
+            match submit(cx, id, init).await? {
                 TransactionResponse::Producer(producer) => Ok(producer),
                 _ => Err(ErrorCode::UnknownServerError),
             }
@@ -71,7 +71,7 @@ async fn init(cx: &RequestContext, request: &InitProducerIdRequest) -> Result<Pr
             cx.check_idempotent_write()?;
             let id = cx.shared.producer_ids.next(async || cx.allocate_producer_ids().await);
             let id = id.await.map_err(|error| {
-                warn!(%error, "no producer ids");
+                warn!(%error, "cannot allocate producer ids");
                 // Clients retry on this error until a block is available.
                 ErrorCode::CoordinatorLoadInProgress
             })?;

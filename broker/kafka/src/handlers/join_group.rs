@@ -2,7 +2,7 @@
 //!
 //! The response waits for the other members. From version 4, a member without an id is given one and must
 //! join again with it (KIP-394). From version 5, it may be static (KIP-345). From version 8, it gives a
-//! reason for joining (KIP-800). From version 9, a leader may be told to skip the assignment (KIP-814).
+//! reason for joining (KIP-800). From version 9, a leader may be instructed to skip the assignment (KIP-814).
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::messages::join_group_response::JoinGroupResponseMember;
 use vltava_protocol::messages::{JoinGroupRequest, JoinGroupResponse, StrBytes};
 
-use super::groups::{ENDLESS, client, copied, failure, park, text};
+use super::groups::{NO_TIMEOUT, client, copied, failure, park, text};
 use crate::connection::Stage;
 use crate::context::RequestContext;
 
@@ -30,7 +30,7 @@ const REBALANCE_TIMEOUT_FROM: i16 = 1;
 const MEMBER_ID_FROM: i16 = 4;
 /// First version whose protocol name may be null.
 const NULL_PROTOCOL_FROM: i16 = 7;
-/// First version in which a leader can be told to skip the assignment.
+/// First version in which a leader can be instructed to skip the assignment.
 const SKIP_ASSIGNMENT_FROM: i16 = 9;
 /// The estimated size of a member in its group's record, without its metadata.
 const MEMBER_BYTES: usize = 512;
@@ -44,7 +44,7 @@ pub async fn start(cx: RequestContext, request: JoinGroupRequest) -> Stage {
         let join = join(&cx, &request, group.metadata());
         group.submit(GroupRequest::Join(join))
     });
-    park(cx, response, ENDLESS, move |cx, response| respond(cx, &member_id, response))
+    park(cx, response, NO_TIMEOUT, move |cx, response| respond(cx, &member_id, response))
 }
 
 fn join(
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_version_takes_every_answer() {
+    fn every_response_encodes_in_every_version() {
         let member = JoinedMember {
             member_id: "m".into(),
             instance_id: Some("i".into()),

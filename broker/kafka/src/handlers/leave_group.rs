@@ -10,7 +10,7 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::messages::leave_group_response::MemberResponse;
 use vltava_protocol::messages::{LeaveGroupRequest, LeaveGroupResponse};
 
-use super::groups::{answer, copied, failure, text};
+use super::groups::{await_response, copied, failure, text};
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -33,7 +33,7 @@ pub async fn handle(cx: &RequestContext, request: LeaveGroupRequest) -> LeaveGro
     };
     let group = cx.group(Operation::Read, &request.group_id);
     let response = group.and_then(|group| group.submit(GroupRequest::Leave(members)));
-    let (code, members) = match answer(response).await {
+    let (code, members) = match await_response(response).await {
         GroupResponse::Leave(members) => (ErrorCode::None, members),
         other => (failure(&other), Vec::new()),
     };

@@ -16,7 +16,7 @@ use vltava_protocol::messages::offset_delete_response::{
 };
 use vltava_protocol::messages::{OffsetDeleteRequest, OffsetDeleteResponse};
 
-use super::groups::{Outcomes, answer, failure, text};
+use super::groups::{Outcomes, await_response, failure, text};
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -26,7 +26,7 @@ pub async fn handle(cx: &RequestContext, request: OffsetDeleteRequest) -> Offset
     let (outcomes, topics) = sort(&cx.metadata(), &request);
     let group = cx.group(Operation::Delete, &request.group_id);
     let response = group.and_then(|group| group.submit(GroupRequest::OffsetDelete(topics)));
-    match answer(response).await {
+    match await_response(response).await {
         GroupResponse::OffsetDelete(answered) => encode(cx, &request, outcomes.merge(answered)),
         other => {
             let code = failure(&other);

@@ -22,7 +22,7 @@ use vltava_protocol::messages::offset_fetch_response::{
     OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
 
-use super::groups::{answer, failure, text};
+use super::groups::{await_response, failure, text};
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -87,7 +87,7 @@ async fn fetch(
     let fetch = OffsetFetchRequest { topics: known, require_stable, member };
     let response = cx.group(Operation::Describe, &group.group_id);
     let response = response.and_then(|group| group.submit(GroupRequest::OffsetFetch(fetch)));
-    let fetched = match answer(response).await {
+    let fetched = match await_response(response).await {
         GroupResponse::OffsetFetch(fetched) => fetched,
         other => return refuse(cx, group, failure(&other)),
     };

@@ -7,7 +7,8 @@
 //!        └── new records, or POLL_INTERVAL ◀─┘
 //! ```
 //!
-//! The coordinator may be on another node. During a failover the request waits, so that clients do not notice.
+//! The coordinator may be on another node. During a failover the request waits, so that clients do not
+//! notice.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! `ShareGroupDescribe` (key 77), version 1: the members of share groups and their partitions (KIP-932).
 //!
-//! It requires the right to describe all topics of a group.
+//! The client must be authorized to describe all topics of the group.
 
 use vltava_coordinator::group::assignment;
 use vltava_coordinator::group::kind::Kind;

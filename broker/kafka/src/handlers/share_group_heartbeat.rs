@@ -12,7 +12,7 @@ use vltava_protocol::ids::TopicName;
 use vltava_protocol::messages::share_group_heartbeat_response::{Assignment, TopicPartitions};
 use vltava_protocol::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 
-use super::groups::{answer, client, copied, rejection, text};
+use super::groups::{await_response, client, copied, rejection, text};
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -58,7 +58,7 @@ async fn heartbeat(
         resolved: Vec::new(),
         metadata: group.metadata(),
     };
-    match answer(group.submit(GroupRequest::ModernHeartbeat(Box::new(heartbeat)))).await {
+    match await_response(group.submit(GroupRequest::ModernHeartbeat(Box::new(heartbeat)))).await {
         GroupResponse::ModernHeartbeat(response) => Ok(response),
         other => Err(rejection(other)),
     }

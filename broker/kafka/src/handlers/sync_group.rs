@@ -11,7 +11,7 @@ use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::messages::{SyncGroupRequest, SyncGroupResponse};
 
-use super::groups::{ENDLESS, copied, failure, park, text};
+use super::groups::{NO_TIMEOUT, copied, failure, park, text};
 use crate::connection::Stage;
 use crate::context::RequestContext;
 
@@ -35,7 +35,7 @@ pub async fn start(cx: RequestContext, request: SyncGroupRequest) -> Stage {
     }
     let group = cx.group(Operation::Read, &request.group_id);
     let response = group.and_then(|group| group.submit(GroupRequest::Sync(sync(&request))));
-    park(cx, response, ENDLESS, respond)
+    park(cx, response, NO_TIMEOUT, respond)
 }
 
 fn sync(request: &SyncGroupRequest) -> SyncRequest {

@@ -1,4 +1,4 @@
-//! Common to the handlers of transactions: questions to the coordinator on this node.
+//! Common to the handlers of transactions: requests to the coordinator on this node.
 
 use std::sync::Arc;
 
@@ -18,8 +18,8 @@ const FENCED_FROM: i16 = 2;
 
 /// Sends a request to the coordinator, and waits for the response. `request` gets a new producer id if the
 /// coordinator needs one. While the markers of the previous transaction are written, the request waits, but
-/// at most for some seconds; then the error is `CONCURRENT_TRANSACTIONS`.
-pub(super) async fn ask(
+/// for a few seconds at most; then the error is `CONCURRENT_TRANSACTIONS`.
+pub(super) async fn submit(
     cx: &RequestContext,
     id: &str,
     request: impl Fn(Option<ProducerId>) -> TransactionRequest,
@@ -37,7 +37,7 @@ pub(super) async fn ask(
             TransactionResponse::NeedsProducerId if fresh.is_none() => {
                 let allocate = async || transaction.allocate_producer_ids().await;
                 let id = cx.shared.producer_ids.next(allocate).await.map_err(|error| {
-                    tracing::warn!(%error, "no producer ids");
+                    tracing::warn!(%error, "cannot allocate producer ids");
                     // Clients retry on this error until a block is available.
                     ErrorCode::CoordinatorLoadInProgress
                 })?;

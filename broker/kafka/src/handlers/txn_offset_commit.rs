@@ -1,7 +1,7 @@
 //! `TxnOffsetCommit` (key 28), versions 0-5: commits a group's offsets together with a producer's
 //! transaction.
 //!
-//! The coordinator of the group first asks that of the transaction whether the group is part of it. From
+//! The coordinator of the group first asks the transaction coordinator whether the group is part of it. From
 //! version 5, that adds the group (KIP-890).
 
 use vltava_coordinator::group::request::{ByTopic, OffsetToCommit, TransactionalCommit};
@@ -23,7 +23,7 @@ use vltava_protocol::messages::{
     OffsetCommitRequest, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
 
-use super::groups::{Outcomes, answer, copied, failure};
+use super::groups::{Outcomes, await_response, copied, failure};
 use super::offset_commit::sort;
 use crate::context::RequestContext;
 

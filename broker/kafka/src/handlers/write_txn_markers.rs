@@ -1,4 +1,4 @@
-//! `WriteTxnMarkers` (key 27), version 1: ends transactions by hand.
+//! `WriteTxnMarkers` (key 27), version 1: ends transactions on behalf of an operator.
 //!
 //! Kafka's brokers use it among themselves, ours do not. Operators use it to abort a transaction that no
 //! coordinator knows any more (`kafka-transactions.sh abort`, KIP-664). Such a marker names no transaction,

@@ -51,7 +51,7 @@ pub struct ShareSession {
     pub generation: Option<u32>,
     /// The connection with which it ends, if there is one.
     pub connection: Option<ConnectionKey>,
-    /// The partitions that the member reads here, the next one to read first.
+    /// The partitions that the member reads here, starting with the one to read next.
     pub partitions: Vec<SessionPartition>,
 }
 

@@ -37,8 +37,8 @@ use crate::clock::Clock;
 use crate::partition::admission::Writer;
 use crate::partition::{AckFuture, Leadership, Partition, Waiter};
 
-/// The pause before loading is retried after a failure.
-const LOAD_AGAIN_MS: i64 = 5_000;
+/// The delay before loading is retried after a failure.
+const LOAD_RETRY_MS: i64 = 5_000;
 
 /// The log keeps at least this many records.
 const LOG_RECORDS_MIN: i64 = 2_000;
@@ -50,7 +50,7 @@ pub type MakeShard<S> = Arc<dyn Fn() -> S + Send + Sync>;
 pub type Worker<S> =
     Arc<dyn Fn(Arc<CoordinatorContext<S>>, <S as CoordinatorShard>::Work) + Send + Sync>;
 
-/// See the module.
+/// Runs one shard on its partition: serializes requests, appends records and delivers responses.
 pub struct CoordinatorContext<S: CoordinatorShard> {
     partition: Arc<Partition>,
     make: MakeShard<S>,
@@ -72,17 +72,17 @@ struct Inner<S: CoordinatorShard> {
     next_token: u64,
     /// The deadline that the task sleeps until.
     due: Option<Timestamp>,
-    broken: Option<Broken>,
+    load_failure: Option<LoadFailure>,
     is_closed: bool,
 }
 
 /// A failed attempt to load the log.
-struct Broken {
+struct LoadFailure {
     /// The leader epoch of the partition at that time.
     epoch: LeaderEpoch,
     /// The time of the next attempt.
-    again: Timestamp,
-    failure: String,
+    retry_at: Timestamp,
+    message: String,
 }
 
 /// The response to a request, now or later.
@@ -92,11 +92,11 @@ pub enum Response<S: CoordinatorShard> {
     Deferred(DeferredResponse<S>),
 }
 
-/// Resolves to the answer, or to an error. Dropping it cancels the request.
+/// Resolves to the response, or to an error. Dropping it cancels the request.
 pub struct DeferredResponse<S: CoordinatorShard> {
     context: Arc<CoordinatorContext<S>>,
     token: Token,
-    answer: Option<oneshot::Receiver<S::Response>>,
+    reply: Option<oneshot::Receiver<S::Response>>,
 }
 
 /// The next step of the task.
@@ -128,7 +128,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
             replies: Vec::new(),
             next_token: 0,
             due: None,
-            broken: None,
+            load_failure: None,
             is_closed: false,
         };
         Arc::new(Self {
@@ -154,7 +154,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
     }
 
     /// Sends a request to the shard. When this returns, the request is decided and its records have their
-    /// place in the log; the answer may come later. Errors: `NOT_COORDINATOR`,
+    /// offsets in the log; the response may come later. Errors: `NOT_COORDINATOR`,
     /// `COORDINATOR_LOAD_IN_PROGRESS`, `COORDINATOR_NOT_AVAILABLE`.
     pub fn submit(self: &Arc<Self>, request: S::Request) -> Result<Response<S>, ErrorCode> {
         self.submit_in(None, request)
@@ -188,7 +188,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         Ok(Response::Deferred(DeferredResponse {
             context: self.clone(),
             token,
-            answer: Some(receiver),
+            reply: Some(receiver),
         }))
     }
 
@@ -223,7 +223,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
 
     /// Why the log cannot be loaded, if requests are refused because of that.
     pub fn failure(&self) -> Option<String> {
-        self.inner.lock().broken.as_ref().map(|broken| broken.failure.clone())
+        self.inner.lock().load_failure.as_ref().map(|load_failure| load_failure.message.clone())
     }
 
     /// Stops the task. Parked requests get `NOT_COORDINATOR`.
@@ -238,7 +238,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         let view = self.partition.view();
         if let Err(error) = self.snapshots.renew(&view) {
             let partition = self.partition.tp();
-            tracing::warn!(%partition, %error, "the coordinator's snapshot was not written");
+            tracing::warn!(%partition, %error, "cannot write coordinator snapshot");
         }
     }
 
@@ -266,7 +266,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         }
         match inner.state.epoch() {
             Some(epoch) if epoch == leadership.epoch => Ok(()),
-            _ if inner.broken.as_ref().is_some_and(|it| it.epoch == leadership.epoch) => {
+            _ if inner.load_failure.as_ref().is_some_and(|it| it.epoch == leadership.epoch) => {
                 Err(ErrorCode::CoordinatorNotAvailable)
             }
             _ => Err(ErrorCode::CoordinatorLoadInProgress),
@@ -309,7 +309,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         }
         if inner.state.epoch().is_none() {
             inner.due = None;
-            if let Some(turn) = self.approach(inner, leadership, led_since, now) {
+            if let Some(turn) = self.catch_up(inner, leadership, led_since, now) {
                 return turn;
             }
         } else if inner.due.is_some_and(|due| due <= now) {
@@ -336,7 +336,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
             }
             Some(SweepStep::MoveLogStart(offset)) => {
                 if let Err(code) = self.partition.delete_records(offset) {
-                    tracing::debug!(partition = %self.partition.tp(), ?code, "the log stays long");
+                    tracing::debug!(partition = %self.partition.tp(), ?code, "cannot advance the start of the coordinator's log");
                 }
             }
         }
@@ -346,7 +346,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         let view = self.partition.view();
         let compacted = Snapshot::compact(&view, self.snapshots.newest(&view));
         if let Err(error) = &compacted {
-            tracing::warn!(partition = %self.partition.tp(), %error, "the log cannot be shortened");
+            tracing::warn!(partition = %self.partition.tp(), %error, "cannot compact the coordinator's log");
         }
         let rows = compacted.ok().map(|compacted| compacted.entries);
         self.inner.lock().state.on_rows(until, rows);
@@ -355,7 +355,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
 
     /// A follower's turn: replays what is committed, then takes over if this node leads the partition.
     /// Returns `None` once it leads.
-    fn approach(
+    fn catch_up(
         &self,
         inner: &mut Inner<S>,
         leadership: Leadership,
@@ -367,11 +367,11 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         } else {
             *led_since = None;
         }
-        if let Some(broken) = &inner.broken
-            && broken.epoch == leadership.epoch
-            && now < broken.again
+        if let Some(load_failure) = &inner.load_failure
+            && load_failure.epoch == leadership.epoch
+            && now < load_failure.retry_at
         {
-            return Some(Turn::Wait(Some(broken.again)));
+            return Some(Turn::Wait(Some(load_failure.retry_at)));
         }
         // Read after the leadership: if that is confirmed, this high watermark covers all records of former
         // leaders.
@@ -381,12 +381,12 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         if !leadership.is_leader || !leadership.confirmed {
             return Some(Turn::Wait(None));
         }
-        inner.broken = None;
+        inner.load_failure = None;
         let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };
         inner.state.on_elected(leadership.epoch, now, &mut log, &mut inner.replies);
         let took = led_since.take().map_or(Duration::ZERO, |since| since.elapsed());
         self.metrics.load_duration.observe(took);
-        tracing::debug!(partition = %self.partition.tp(), ?took, "the coordinator is loaded");
+        tracing::debug!(partition = %self.partition.tp(), ?took, "coordinator loaded");
         None
     }
 
@@ -416,10 +416,10 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
             Err(panic) => panic.to_string(),
         };
         let partition = self.partition.tp();
-        tracing::error!(%partition, failure, "the coordinator cannot be loaded yet");
+        tracing::error!(%partition, failure, "cannot load coordinator; will retry");
         let epoch = self.partition.leadership().epoch;
-        let again = Timestamp(self.clock.steady().0 + LOAD_AGAIN_MS);
-        self.inner.lock().broken = Some(Broken { epoch, again, failure });
+        let retry_at = Timestamp(self.clock.steady().0 + LOAD_RETRY_MS);
+        self.inner.lock().load_failure = Some(LoadFailure { epoch, retry_at, message: failure });
     }
 
     fn replay(&self, from: Offset) -> Result<(), ReplayError> {
@@ -462,18 +462,18 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
 }
 
 impl<S: CoordinatorShard> Inner<S> {
-    /// Sends all answers but the one to `own`, which it returns.
+    /// Sends all responses but the one to `own`, which it returns.
     fn deliver(&mut self, own: Option<Token>) -> Option<S::Response> {
-        let mut answer = None;
+        let mut reply = None;
         for (token, response) in self.replies.drain(..) {
             if Some(token) == own {
-                answer = Some(response);
+                reply = Some(response);
             } else if let Some(sender) = self.parked.remove(&token) {
                 // The client may be gone.
                 let _ = sender.send(response);
             }
         }
-        answer
+        reply
     }
 
     fn depose(&mut self) {
@@ -486,7 +486,7 @@ impl<S: CoordinatorShard> Inner<S> {
 }
 
 impl<S: CoordinatorShard> Response<S> {
-    /// Waits for the answer.
+    /// Waits for the response.
     pub async fn wait(self) -> Result<S::Response, ErrorCode> {
         match self {
             Self::Ready(response) => Ok(response),
@@ -499,16 +499,16 @@ impl<S: CoordinatorShard> Future for DeferredResponse<S> {
     type Output = Result<S::Response, ErrorCode>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let receiver = self.answer.as_mut().expect("it is not polled after it resolved");
-        let Poll::Ready(answer) = Pin::new(receiver).poll(cx) else { return Poll::Pending };
-        self.answer = None;
-        Poll::Ready(answer.map_err(|_| ErrorCode::NotCoordinator))
+        let receiver = self.reply.as_mut().expect("it is not polled after it resolved");
+        let Poll::Ready(reply) = Pin::new(receiver).poll(cx) else { return Poll::Pending };
+        self.reply = None;
+        Poll::Ready(reply.map_err(|_| ErrorCode::NotCoordinator))
     }
 }
 
 impl<S: CoordinatorShard> Drop for DeferredResponse<S> {
     fn drop(&mut self) {
-        if self.answer.is_some() {
+        if self.reply.is_some() {
             self.context.cancel(self.token);
         }
     }

@@ -37,7 +37,7 @@ pub struct CoordinatorMetrics {
     pub load_duration: Histogram,
 }
 
-/// See the module.
+/// The coordinators of one internal topic on this node, one for each local replica.
 pub struct CoordinatorRuntime<S: CoordinatorShard> {
     topic: &'static str,
     partitions: Arc<Partitions>,
@@ -186,7 +186,7 @@ impl<S: CoordinatorShard> CoordinatorRuntime<S> {
         let tasks = std::mem::take(&mut *self.tasks.lock());
         for task in tasks {
             if let Err(failure) = task.await {
-                tracing::error!(%failure, "the task of a coordinator failed");
+                tracing::error!(%failure, "coordinator task failed");
             }
         }
     }
@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_lie_where_kafka_looks_for_them() {
+    fn keys_map_to_same_partitions_as_in_kafka() {
         for (key, partitions, expected) in [
             ("", 50, Some(0)),
             ("a", 50, Some(97 % 50)),

@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_version_is_read_and_rubbish_is_none() {
+    fn assignment_of_any_version_parses_and_garbage_fails() {
         let assignment =
             b"\0\x01\0\0\0\x02\0\x01b\0\0\0\x02\0\0\0\x01\0\0\0\x03\0\x01a\0\0\0\0rest";
         assert_eq!(read(assignment), Ok(vec![("b", vec![1, 3]), ("a", vec![])]));

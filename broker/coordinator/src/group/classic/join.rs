@@ -48,7 +48,7 @@ impl GroupShard {
         if self.is_of_pipeline(group_id) {
             return refused(ErrorCode::InconsistentGroupProtocol);
         }
-        self.learn(&request.metadata);
+        self.update_metadata(&request.metadata);
         let new_id = request.member_id.is_empty().then(|| self.new_member_id(request));
         let mut tombstones = Vec::new();
         let is_new = match self.groups.get(group_id) {
@@ -139,7 +139,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Whether the group has room for the member (`GroupMetadataManager.acceptJoiningMember`). During the
+    /// Whether the group has capacity for the member (`GroupMetadataManager.acceptJoiningMember`). During the
     /// join phase, only members that have joined count: if the group is over its maximum size, the last ones
     /// to join are rejected.
     fn accepts(&self, member_id: &str, max_size: usize) -> bool {
@@ -220,7 +220,7 @@ impl ClassicGroup {
             _ if changed => Cause::MetadataChanged,
             // The leader wants a new assignment, perhaps because partitions were added.
             State::Stable if self.is_leader(member_id) => Cause::LeaderRejoined,
-            // The member missed the answer or needs it again. The generation is still valid.
+            // The member missed the response or needs it again. The generation is still valid.
             State::CompletingRebalance | State::Stable => {
                 let told_members = self.state() == State::CompletingRebalance;
                 return Some(self.joined(member_id, told_members));
@@ -246,9 +246,9 @@ impl ClassicGroup {
         });
     }
 
-    /// A new process takes the place of a static member under a new id, and the old process is fenced
-    /// (KIP-345). If the group is stable and the chosen protocol stays the same, the new process takes over
-    /// the assignment without a rebalance, once the record with its id is committed.
+    /// A new process replaces a static member under a new id, and the old process is fenced (KIP-345). If the
+    /// group is stable and the chosen protocol stays the same, the new process takes over the assignment
+    /// without a rebalance, once the record with its id is committed.
     fn replace_static(
         &mut self,
         token: Token,
@@ -320,7 +320,7 @@ impl ClassicGroup {
             response.leader = leader;
         }
         let group_id = self.id.clone();
-        let member = self.member_mut(member_id).expect("just looked at");
+        let member = self.member_mut(member_id).expect("it was just found");
         cx.answer_join(member, response);
         // The session may have expired unnoticed while the request was parked.
         let timeout_ms = member.session_timeout_ms.into();
@@ -339,7 +339,7 @@ impl ClassicGroup {
             return;
         }
         cx.timers.cancel(&Timer::Session(self.id.clone(), member_id.clone()));
-        let member = self.member_mut(member_id).expect("just looked at");
+        let member = self.member_mut(member_id).expect("it was just found");
         cx.answer_join(member, JoinResponse::refused(MemberId::default(), code));
         self.rename(member_id, old_id.clone());
         let group_id = self.id.clone();

@@ -142,7 +142,7 @@ impl ClassicGroup {
             cx.timers.set(Timer::Session(self.id.clone(), member_id.clone()), deadline);
             return;
         }
-        if self.member(member_id).is_some_and(Member::may_be_silent) {
+        if self.member(member_id).is_some_and(Member::needs_no_heartbeat) {
             // A new session starts when the parked request is answered.
             return;
         }

@@ -77,7 +77,7 @@ impl Member {
     pub fn update(&mut self, request: &JoinRequest, now: Timestamp) {
         self.rebalance_timeout_ms = request.rebalance_timeout_ms;
         self.session_timeout_ms = request.session_timeout_ms;
-        self.protocols = without_doubles(&request.protocols);
+        self.protocols = without_duplicates(&request.protocols);
         self.joined_at = now;
     }
 
@@ -131,7 +131,7 @@ impl Member {
 
     /// Whether these are the protocols and metadata that the member already has.
     pub fn matches(&self, protocols: &[Protocol]) -> bool {
-        self.protocols == without_doubles(protocols)
+        self.protocols == without_duplicates(protocols)
     }
 
     /// The candidate that the member prefers.
@@ -145,7 +145,7 @@ impl Member {
     /// Whether a missing heartbeat is no sign of failure, because the member waits for a parked request. This
     /// does not hold for a new member, see
     /// [`NEW_MEMBER_JOIN_TIMEOUT_MS`](crate::group::config::NEW_MEMBER_JOIN_TIMEOUT_MS).
-    pub fn may_be_silent(&self) -> bool {
+    pub fn needs_no_heartbeat(&self) -> bool {
         !self.is_new && (self.join.is_some() || self.sync.is_some())
     }
 
@@ -156,7 +156,7 @@ impl Member {
 }
 
 /// Removes protocols with duplicate names; the first one counts.
-fn without_doubles(protocols: &[Protocol]) -> Vec<Protocol> {
+fn without_duplicates(protocols: &[Protocol]) -> Vec<Protocol> {
     let mut names = BTreeSet::new();
     protocols.iter().filter(|protocol| names.insert(&protocol.name)).cloned().collect()
 }

@@ -25,7 +25,7 @@ pub enum State {
 
 impl State {
     /// All but [`State::Dead`], which no existing group is in.
-    pub const LIVING: [Self; 4] =
+    pub const EXISTING: [Self; 4] =
         [Self::Empty, Self::PreparingRebalance, Self::CompletingRebalance, Self::Stable];
 
     /// Kafka's name.

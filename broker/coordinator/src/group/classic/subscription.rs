@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn topics_are_read_from_any_version_and_rubbish_is_none() {
+    fn topics_parse_from_any_version_and_garbage_fails() {
         let mut topics = BTreeSet::new();
         let metadata = b"\0\x03\0\0\0\x02\0\x01b\0\x01a\xff\xff\xff\xff rest of version 3";
         read_topics(metadata, &mut topics).unwrap();
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn all_of_a_subscription_is_read() {
+    fn subscription_parses_with_all_fields() {
         let metadata = b"\0\x03\0\0\0\x01\0\x01a\0\0\0\x01x\0\0\0\x01\0\x01a\0\0\0\x01\0\0\0\x05\
             \0\0\0\x07\0\x01r";
         let subscription = ConsumerSubscription::read(metadata).unwrap();

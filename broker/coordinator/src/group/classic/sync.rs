@@ -101,7 +101,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Notes that a member has sent its SyncGroup.
+    /// Records that a member has sent its SyncGroup.
     fn synced(&mut self, member_id: &str, cx: &mut GroupContext<'_>) {
         self.unsynced.remove(member_id);
         if self.unsynced.is_empty() {

@@ -1,9 +1,9 @@
-//! Members that speak the classic protocol in a consumer group, while the clients of a group are upgraded
-//! one by one (KIP-848, "Online migration").
+//! Members that use the classic protocol in a consumer group, while the clients of a group are upgraded one
+//! by one (KIP-848, "Online migration").
 //!
-//! To such a member, each of its steps looks like a rebalance: a heartbeat tells it to join again,
-//! JoinGroup takes the step, and SyncGroup returns the partitions. Its generation is its member epoch. No
-//! member leads, since the coordinator computes the assignment.
+//! To such a member, each of its steps looks like a rebalance: a heartbeat makes it join again, JoinGroup
+//! takes the step, and SyncGroup returns the partitions. Its generation is its member epoch. No member leads,
+//! since the coordinator computes the assignment.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, Timestamp};
 
 use super::ModernGroup;
-use super::heartbeat::{Place, Update};
+use super::heartbeat::{Membership, Update};
 use crate::group::assignment::{Assigned, Assignment, MemberState};
 use crate::group::classic::subscription::{CONSUMER, ConsumerSubscription};
 use crate::group::client::Protocol;
@@ -40,11 +40,11 @@ impl GroupShard {
         out: &mut Vec<Effect>,
     ) -> Option<GroupResponse> {
         let member_id = new_id.unwrap_or(&request.member_id).clone();
-        let mut answer = Ok(());
+        let mut result = Ok(());
         self.with_modern(group_id, now, out, |group, cx| {
-            answer = group.join_classic(token, request, &member_id, cx);
+            result = group.join_classic(token, request, &member_id, cx);
         });
-        let code = answer.err()?;
+        let code = result.err()?;
         let told =
             if code == ErrorCode::MemberIdRequired { member_id } else { request.member_id.clone() };
         Some(GroupResponse::Join(JoinResponse::refused(told, code)))
@@ -63,7 +63,7 @@ impl GroupShard {
             let LeavingMember { member_id, instance_id, reason } = leaving;
             let found = match self.groups.get(group_id) {
                 Some(Group::Modern(group)) => group.find_classic(member_id, instance_id.as_ref()),
-                // The member before was the last one with the consumer protocol.
+                // The previous member was the last one with the consumer protocol.
                 _ => Err(ErrorCode::UnknownMemberId),
             };
             if let Ok(member_id) = &found {
@@ -78,8 +78,7 @@ impl GroupShard {
 }
 
 impl ModernGroup {
-    /// A member that speaks the classic protocol. An administrator names a static member by its instance
-    /// alone.
+    /// A member that uses the classic protocol. An administrator names a static member by its instance alone.
     fn find_classic(
         &self,
         member_id: &MemberId,
@@ -89,11 +88,11 @@ impl ModernGroup {
             Some(present) if member_id.is_empty() => present.clone(),
             _ => self.find(member_id, instance_id).map_err(|rejection| rejection.error)?,
         };
-        let speaks_classic = self.members.get(&found).is_some_and(|it| it.classic.is_some());
-        if speaks_classic { Ok(found) } else { Err(ErrorCode::UnknownMemberId) }
+        let is_classic = self.members.get(&found).is_some_and(|it| it.classic.is_some());
+        if is_classic { Ok(found) } else { Err(ErrorCode::UnknownMemberId) }
     }
 
-    /// Whether a member with these protocols can join: it must have one in common with all others that speak
+    /// Whether a member with these protocols can join: it must have one in common with all others that use
     /// the classic protocol.
     fn supports(&self, protocol_type: &str, protocols: &[Protocol]) -> bool {
         let is_common = |protocol: &Protocol| {
@@ -118,11 +117,11 @@ impl ModernGroup {
         let subscription = subscription.map_err(|_| ErrorCode::InconsistentGroupProtocol)?;
         let (has_no_id, instance_id) = (request.member_id.is_empty(), request.instance_id.as_ref());
         let present = instance_id.and_then(|instance_id| self.statics.get(instance_id));
-        let place = match present {
-            Some(present) if has_no_id => Place::Replaces(present.clone()),
+        let membership = match present {
+            Some(present) if has_no_id => Membership::Replaces(present.clone()),
             _ if self.members.contains_key(member_id) => {
                 self.find(member_id, instance_id).map_err(|rejection| rejection.error)?;
-                Place::Known
+                Membership::Known
             }
             _ if instance_id.is_some() && !has_no_id => return Err(ErrorCode::UnknownMemberId),
             _ if self.members.len() >= cx.config.consumer_max_size => {
@@ -131,7 +130,7 @@ impl ModernGroup {
             _ if has_no_id && instance_id.is_none() && request.requires_member_id => {
                 return Err(ErrorCode::MemberIdRequired);
             }
-            _ => Place::New,
+            _ => Membership::New,
         };
         let owned = subscription.owned_ids(&request.metadata);
         let rebalance_timeout_ms = request.rebalance_timeout_ms;
@@ -150,7 +149,7 @@ impl ModernGroup {
                     protocols: request.protocols.clone(),
                 }),
             },
-            place,
+            membership,
             owned: Some(owned),
         };
         let mut records = Vec::new();

@@ -1,4 +1,4 @@
-//! A group changes its protocol while it works (`GroupMetadataManager.convertToConsumerGroup` and
+//! A group changes its protocol while it is running (`GroupMetadataManager.convertToConsumerGroup` and
 //! `convertToClassicGroup`).
 //!
 //! It becomes a consumer group when the first member with the new protocol joins, and a classic group again
@@ -102,8 +102,8 @@ impl GroupShard {
 }
 
 impl ModernGroup {
-    /// The same members with the same partitions, which speak the classic protocol. `None` if a
-    /// subscription or an assignment is malformed.
+    /// The same members with the same partitions, which use the classic protocol. `None` if a subscription or
+    /// an assignment is malformed.
     fn from_classic(
         classic: &ClassicGroup,
         metadata: &MetadataImage,

@@ -1,5 +1,5 @@
-//! ConsumerGroupHeartbeat and ShareGroupHeartbeat: members join, say what they read and own, and learn what
-//! to do next (`GroupMetadataManager.consumerGroupHeartbeat`).
+//! ConsumerGroupHeartbeat and ShareGroupHeartbeat: members join, report their subscriptions and partitions,
+//! and get their next assignment (`GroupMetadataManager.consumerGroupHeartbeat`).
 //!
 //! One heartbeat may take all steps at once: the member's subscription changes, so the group's epoch
 //! increases, so there is a new target assignment, so the member gets partitions. All of that is one
@@ -26,20 +26,20 @@ use crate::group::response::{GroupResponse, HeartbeatResponse, Rejection};
 use crate::group::timers::Timer;
 use crate::group::{Effect, Group, GroupShard, Token};
 
-/// A changed member, and how it gets its place.
+/// A changed member, and how it relates to the group.
 pub(super) struct Update {
     pub(super) member_id: MemberId,
     pub(super) subscription: Subscription,
-    pub(super) place: Place,
+    pub(super) membership: Membership,
     pub(super) owned: Option<Assignment>,
 }
 
 /// How a request relates to the members of the group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum Membership {
     New,
     /// The member joins again. It owns nothing any more.
-    Again,
+    Rejoining,
     Known,
     /// A new process of this static member.
     Replaces(MemberId),
@@ -109,10 +109,10 @@ impl ModernHeartbeat {
     /// Whether the member repeats everything, because it joins or has missed a response. Then the response
     /// has the assignment, too.
     fn is_full(&self) -> bool {
-        let says_topics = self.topics.is_some() || self.pattern.is_some();
+        let has_subscription = self.topics.is_some() || self.pattern.is_some();
         let is_consumer =
-            self.rebalance_timeout_ms.is_some() && says_topics && self.owned.is_some();
-        self.epoch == 0 || is_consumer || self.kind == Kind::Share && says_topics
+            self.rebalance_timeout_ms.is_some() && has_subscription && self.owned.is_some();
+        self.epoch == 0 || is_consumer || self.kind == Kind::Share && has_subscription
     }
 
     /// The member's subscription, changed by this heartbeat.
@@ -162,7 +162,7 @@ impl GroupShard {
         if request.member_id.is_empty() {
             request.member_id = self.random_id();
         }
-        self.learn(&request.metadata);
+        self.update_metadata(&request.metadata);
         if request.epoch < 0 {
             return self.leave_modern(token, group_id, &request, now, out);
         }
@@ -170,17 +170,17 @@ impl GroupShard {
             return Ok(Some(GroupResponse::ResolvePatterns(patterns)));
         }
         let mut records = self.make_modern(group_id, &request, now, out)?;
-        let mut answer = Ok(());
+        let mut result = Ok(());
         self.with_modern(group_id, now, out, |group, cx| {
-            answer = group.heartbeat(request, &mut records, cx).map(|response| {
+            result = group.heartbeat(request, &mut records, cx).map(|response| {
                 cx.reply_after(records, token, GroupResponse::ModernHeartbeat(response));
             });
         });
-        if answer.is_err() {
+        if result.is_err() {
             // The group may be new.
             self.restore(group_id, now, out);
         }
-        answer.map(|()| None)
+        result.map(|()| None)
     }
 
     /// Ensures that there is a group of the request's kind. Returns the records for that. They must be
@@ -314,28 +314,32 @@ impl ModernGroup {
         }
     }
 
-    /// Finds the place of a heartbeat's member.
-    fn place(&self, request: &ModernHeartbeat, config: &GroupConfig) -> Result<Place, Rejection> {
+    /// Determines how a heartbeat relates to the members of the group.
+    fn membership(
+        &self,
+        request: &ModernHeartbeat,
+        config: &GroupConfig,
+    ) -> Result<Membership, Rejection> {
         let ModernHeartbeat { member_id, instance_id, .. } = request;
         if request.epoch != 0 {
             self.find(member_id, instance_id.as_ref())?;
             self.check_epoch(request)?;
-            return Ok(Place::Known);
+            return Ok(Membership::Known);
         }
         let present = instance_id.as_ref().and_then(|instance_id| self.statics.get(instance_id));
         if let Some(present) = present.filter(|present| *present != member_id) {
-            let speaks_classic =
+            let is_classic =
                 self.members.get(present).is_some_and(|member| member.classic.is_some());
-            if !speaks_classic && self.current(present).epoch != LEAVE_STATIC {
+            if !is_classic && self.current(present).epoch != LEAVE_STATIC {
                 let message = format!(
                     "Static member {member_id} cannot join: its instance id is owned by member {present}."
                 );
                 return Err(reject(ErrorCode::UnreleasedInstanceId, message));
             }
-            return Ok(Place::Replaces(present.clone()));
+            return Ok(Membership::Replaces(present.clone()));
         }
         if self.members.contains_key(member_id) {
-            return Ok(Place::Again);
+            return Ok(Membership::Rejoining);
         }
         let members_max = match self.kind {
             Kind::Consumer => config.consumer_max_size,
@@ -348,10 +352,10 @@ impl ModernGroup {
             );
             return Err(reject(ErrorCode::GroupMaxSizeReached, message));
         }
-        Ok(Place::New)
+        Ok(Membership::New)
     }
 
-    /// A member may repeat the epoch before, if the response with its current one was lost.
+    /// A member may repeat its previous epoch, if the response with its current one was lost.
     fn check_epoch(&self, request: &ModernHeartbeat) -> Result<(), Rejection> {
         let current = self.current(&request.member_id);
         let is_subset = |owned: &Assignment| {
@@ -379,16 +383,16 @@ impl ModernGroup {
         records: &mut Vec<GroupRecord>,
         cx: &mut GroupContext<'_>,
     ) -> Result<HeartbeatResponse, Rejection> {
-        let place = self.place(&request, cx.config)?;
-        let before = match &place {
-            Place::Replaces(old) => self.members.get(old),
+        let membership = self.membership(&request, cx.config)?;
+        let before = match &membership {
+            Membership::Replaces(old) => self.members.get(old),
             _ => self.members.get(&request.member_id),
         };
         let had: Vec<_> = self.current(&request.member_id).assigned.keys().copied().collect();
         let update = Update {
             member_id: request.member_id.clone(),
             subscription: request.apply_to(before.map(|member| &**member)),
-            place,
+            membership,
             owned: request.owned.clone(),
         };
         let current = self.update(update, &request.resolved, &request.metadata, records, cx);
@@ -418,12 +422,12 @@ impl ModernGroup {
         records: &mut Vec<GroupRecord>,
         cx: &mut GroupContext<'_>,
     ) -> Arc<MemberAssignment> {
-        let Update { member_id, subscription, place, owned } = update;
-        let before = match &place {
-            Place::Replaces(old) => self.members.get(old).cloned(),
+        let Update { member_id, subscription, membership, owned } = update;
+        let before = match &membership {
+            Membership::Replaces(old) => self.members.get(old).cloned(),
             _ => self.members.get(&member_id).cloned(),
         };
-        if let Place::Replaces(old) = &place {
+        if let Membership::Replaces(old) = &membership {
             self.replace(old, &member_id, records, cx);
         }
         let mut cause = self.subscribe(&member_id, subscription, before.as_deref(), records);
@@ -449,8 +453,8 @@ impl ModernGroup {
         if self.epoch > self.target_epoch && (has_subscribed || cx.now.0 >= next) {
             self.set_target(metadata, records, cx);
         }
-        let is_again = matches!(place, Place::Again);
-        self.reconcile(&member_id, owned.as_ref(), is_again, records, cx)
+        let is_rejoining = matches!(membership, Membership::Rejoining);
+        self.reconcile(&member_id, owned.as_ref(), is_rejoining, records, cx)
     }
 
     /// Applies a record and adds it to those that will be written.
@@ -464,7 +468,7 @@ impl ModernGroup {
         records.push(GroupRecord::Modern(self.key(part), value));
     }
 
-    /// Gives the place of a static member to its new process.
+    /// Transfers the assignment of a static member to its new process.
     fn replace(
         &mut self,
         old: &MemberId,
@@ -569,7 +573,7 @@ impl ModernGroup {
         &mut self,
         member_id: &MemberId,
         owned: Option<&Assignment>,
-        is_again: bool,
+        is_rejoining: bool,
         records: &mut Vec<GroupRecord>,
         cx: &mut GroupContext<'_>,
     ) -> Arc<MemberAssignment> {
@@ -580,14 +584,14 @@ impl ModernGroup {
         let nothing = MemberAssignment::default();
         let now = match self.kind {
             // What it had is free, and nobody else can have taken it yet.
-            Kind::Consumer if is_again => nothing.step(&target, owned, is_free),
+            Kind::Consumer if is_rejoining => nothing.step(&target, owned, is_free),
             Kind::Consumer => before.step(&target, owned, is_free),
-            Kind::Share if before.is_reconciled(target.epoch) && !is_again => (*before).clone(),
+            Kind::Share if before.is_reconciled(target.epoch) && !is_rejoining => (*before).clone(),
             Kind::Share => MemberAssignment {
                 epoch: target.epoch,
                 previous_epoch: before.epoch,
                 state: MemberState::Stable,
-                // Nobody asks in which epoch a shared partition was assigned, so it is not stored.
+                // The epoch in which a shared partition was assigned is never needed, so it is not stored.
                 assigned: partitions.iter().map(|partition| (*partition, 0)).collect(),
                 revoking: Assigned::new(),
             },

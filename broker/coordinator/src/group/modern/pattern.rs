@@ -18,14 +18,14 @@ use crate::group::{Group, GroupShard};
 /// The largest compiled expression, in bytes.
 const COMPILED_BYTES_MAX: usize = 1 << 20;
 
-/// Compiles an expression that must match a whole name. Clients write expressions for Java or RE2. Both know
-/// quotes (`\Q…\E`), which Java's `Pattern.quote` writes.
+/// Compiles an expression that must match a whole name. Clients write expressions for Java or RE2. Both
+/// support quotes (`\Q…\E`), which Java's `Pattern.quote` writes.
 pub fn compile(pattern: &str) -> Result<Regex, regex::Error> {
     let pattern = format!("^(?:{})$", unquoted(pattern));
     RegexBuilder::new(&pattern).size_limit(COMPILED_BYTES_MAX).build()
 }
 
-/// Escapes what stands between `\Q` and `\E`.
+/// Escapes the text between `\Q` and `\E`.
 fn unquoted(pattern: &str) -> Cow<'_, str> {
     let Some((before, rest)) = pattern.split_once(r"\Q") else { return pattern.into() };
     let (quoted, after) = rest.split_once(r"\E").unwrap_or((rest, ""));
@@ -40,7 +40,7 @@ fn may_match_others(before: &Arc<MetadataImage>, now: &Arc<MetadataImage>) -> bo
 }
 
 impl GroupShard {
-    /// The patterns whose topics this heartbeat must bring along.
+    /// The patterns that must be resolved before this heartbeat is handled.
     pub(super) fn unresolved(
         &self,
         group_id: &GroupId,
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_names_match_and_quotes_are_known() {
+    fn pattern_matches_whole_names_and_supports_quotes() {
         let matches = |pattern: &str, name: &str| compile(pattern).unwrap().is_match(name);
         assert!(matches("a|b", "a") && !matches("a|b", "ab"));
         assert!(matches(r"\Qa.b\E.*", "a.bc") && !matches(r"\Qa.b\E.*", "axbc"));

@@ -1,4 +1,4 @@
-//! How long members stay: their sessions, and what is removed with them.
+//! The sessions of members, and their removal from the group.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ const CHANGING_MS: i64 = 30_000;
 
 impl ModernGroup {
     /// Removes a member, which makes a new assignment necessary. Records of a share group stay with it until
-    /// its share sessions end or its locks run out: it may still work on them, or acknowledge them.
+    /// its share sessions end or its locks expire: it may still process them, or acknowledge them.
     pub(super) fn remove(
         &mut self,
         member_id: &MemberId,
@@ -58,7 +58,7 @@ impl ModernGroup {
         self.finish_rebalance(None, cx.now);
     }
 
-    /// Notes in the history that all members have their partitions. `last` got them last.
+    /// Records in the history that all members have their partitions. `last` got them last.
     pub(super) fn finish_rebalance(&mut self, last: Option<&MemberId>, now: Timestamp) {
         let slowest = last.map(|member_id| (self.participant(member_id), now));
         self.session.history.joined(now, self.epoch, slowest, Vec::new());
@@ -68,7 +68,7 @@ impl ModernGroup {
     /// When a member should send its next heartbeat, in milliseconds.
     ///
     /// A member learns of a change only with a heartbeat, and changes come in series: instances are added or
-    /// restarted one after the other. So a group that has just changed is asked to come more often.
+    /// restarted one after the other. So a group that has just changed gets a shorter heartbeat interval.
     pub(super) fn heartbeat_interval_ms(
         &self,
         current: &MemberAssignment,

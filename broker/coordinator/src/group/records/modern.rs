@@ -51,7 +51,7 @@ pub enum Part {
     TargetEpoch,
     /// A member's part of the target assignment.
     Target(MemberId),
-    /// What a member has now.
+    /// The current assignment of a member.
     Current(MemberId),
     /// The records of a partition that a share group works on.
     Share(ShareKey),
@@ -90,15 +90,15 @@ pub struct Subscription {
     pub topics: BTreeSet<TopicName>,
     /// A regular expression for more topics.
     pub pattern: Option<Text>,
-    /// How long the member may take to give up partitions.
+    /// How long the member may take to revoke partitions.
     pub rebalance_timeout_ms: i32,
     /// The assignor that the member prefers.
     pub assignor: Option<Text>,
-    /// Set if the member speaks the classic protocol.
+    /// Set if the member uses the classic protocol.
     pub classic: Option<ClassicProtocol>,
 }
 
-/// How a member speaks the classic protocol in a consumer group.
+/// How a member uses the classic protocol in a consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClassicProtocol {
     pub session_timeout_ms: i32,
@@ -282,7 +282,7 @@ impl Subscription {
         put_nullable_compact_text(value, self.assignor.as_deref());
         let Some(classic) = &self.classic else { return end(value) };
         let mut field = BytesMut::new();
-        // A nullable struct begins with a byte that tells whether it is there.
+        // A nullable struct begins with a byte that indicates whether it is present.
         field.put_i8(1);
         field.put_i32(classic.session_timeout_ms);
         put_compact_length(&mut field, classic.protocols.len());
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_read_as_written() {
+    fn records_round_trip() {
         let topic = TopicId(uuid::Uuid::from_u128(7));
         let partitions = |indexes: &[i32]| -> Assigned {
             indexes.iter().map(|index| ((topic, PartitionIndex(*index)), index + 1)).collect()

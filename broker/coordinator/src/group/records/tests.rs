@@ -49,7 +49,7 @@ fn read_back(record: &GroupRecord) {
 }
 
 #[test]
-fn what_is_written_is_read() {
+fn records_round_trip() {
     for value in [
         Some(offset("")),
         Some(offset("metadata ř")),
@@ -72,7 +72,7 @@ fn what_is_written_is_read() {
 }
 
 #[test]
-fn the_bytes_are_kafkas() {
+fn encoding_matches_kafkas_bytes() {
     let (key, value) = GroupRecord::Offset(key(), Some(offset("m"))).encode();
     assert_eq!(&key[..], b"\0\x01\0\x01g\0\x01t\0\0\0\x02");
     let expected = b"\0\x04\0\0\0\0\0\0\0\x07\0\0\0\x03\x02m\0\0\0\0\0\0\x03\xe8\0";
@@ -137,7 +137,7 @@ fn older_and_flexible_versions_are_read() {
 }
 
 #[test]
-fn unknown_keys_are_skipped_and_lies_refused() {
+fn unknown_keys_are_skipped_and_malformed_values_rejected() {
     for key_type in [4_i16, 9, 15, 17, -1] {
         assert_eq!(GroupRecord::decode(&key_type.to_be_bytes(), None), Ok(None));
     }

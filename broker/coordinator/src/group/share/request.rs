@@ -49,8 +49,8 @@ pub enum SessionEnd {
 pub struct PartitionRequest {
     pub id: TopicIdPartition,
     pub acknowledgements: Vec<Acknowledgement>,
-    /// Records before this offset are deleted. `None` if the sender does not lead the partition, and so cannot
-    /// deliver its records.
+    /// Records before this offset are deleted. `None` if the sender does not lead the partition, and so
+    /// cannot deliver its records.
     pub log_start: Option<Offset>,
     /// Where the group starts if it has never read the partition. Only the leader knows that.
     pub initial_offset: Option<Offset>,

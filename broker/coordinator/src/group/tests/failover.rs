@@ -16,7 +16,7 @@ fn play_pair(script: &str) {
 }
 
 #[test]
-fn members_go_on_as_if_nothing_had_happened() {
+fn stable_group_continues_after_failover() {
     play_pair(
         "
         offsets b t-0=5    => b offsets t-0=NONE
@@ -36,7 +36,7 @@ fn members_go_on_as_if_nothing_had_happened() {
 }
 
 #[test]
-fn a_rebalance_under_way_is_forgotten() {
+fn failover_drops_rebalance_in_progress() {
     play_pair(
         "
         join c v=3         =>
@@ -52,7 +52,7 @@ fn a_rebalance_under_way_is_forgotten() {
 }
 
 #[test]
-fn what_was_not_committed_is_lost_and_nobody_was_told() {
+fn failover_drops_uncommitted_changes_without_acknowledging_them() {
     play_pair(
         "
         offsets a t-0=1    => a offsets t-0=NONE
@@ -71,7 +71,7 @@ fn what_was_not_committed_is_lost_and_nobody_was_told() {
 }
 
 #[test]
-fn a_static_member_is_known_by_its_name() {
+fn static_member_keeps_instance_id_after_failover() {
     play(
         "
         join s static=i    =>

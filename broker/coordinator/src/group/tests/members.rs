@@ -4,7 +4,7 @@ use super::scene::{play, play_with};
 use crate::group::GroupConfig;
 
 #[test]
-fn a_group_comes_together() {
+fn members_join_and_group_becomes_stable() {
     play(
         "
         join a             => a join MEMBER_ID_REQUIRED
@@ -31,7 +31,7 @@ fn a_group_comes_together() {
 }
 
 #[test]
-fn versions_before_4_are_members_at_once() {
+fn join_before_version_4_needs_no_member_id() {
     play(
         "
         join a v=3         =>
@@ -64,7 +64,7 @@ fn the_first_rebalance_waits_for_more_members() {
 }
 
 #[test]
-fn the_delay_ends_when_nobody_comes() {
+fn initial_delay_ends_if_no_member_joins() {
     play_with(
         GroupConfig::default(),
         "
@@ -76,7 +76,7 @@ fn the_delay_ends_when_nobody_comes() {
 }
 
 #[test]
-fn silence_ends_a_session() {
+fn session_expires_without_heartbeats() {
     play(
         "
         join a v=3         =>
@@ -121,7 +121,7 @@ fn heartbeats_and_commits_keep_a_session() {
 }
 
 #[test]
-fn a_given_id_expires() {
+fn pending_member_id_expires() {
     play(
         "
         join a             => a join MEMBER_ID_REQUIRED
@@ -133,7 +133,7 @@ fn a_given_id_expires() {
 }
 
 #[test]
-fn members_on_their_way_are_waited_for() {
+fn rebalance_waits_for_pending_members() {
     play(
         "
         join a v=3         =>
@@ -155,7 +155,7 @@ fn members_on_their_way_are_waited_for() {
 }
 
 #[test]
-fn a_new_member_whose_connection_is_gone_is_given_up() {
+fn new_member_is_removed_if_its_connection_closes() {
     play(
         "
         join a v=3 session=1800000 rebalance=900000 =>
@@ -173,7 +173,7 @@ fn a_new_member_whose_connection_is_gone_is_given_up() {
 }
 
 #[test]
-fn leaving() {
+fn leave_group_removes_members() {
     play(
         "
         join a v=3         =>
@@ -193,7 +193,7 @@ fn leaving() {
 }
 
 #[test]
-fn a_group_has_a_size() {
+fn join_is_rejected_above_max_size() {
     let config = GroupConfig { max_size: 2, initial_rebalance_delay_ms: 0, ..Default::default() };
     play_with(
         config,

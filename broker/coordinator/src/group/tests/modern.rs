@@ -1,6 +1,5 @@
-//! Random histories of a consumer group: members with both protocols join, leave, fall silent and change
-//! what they read; topics are created and grow; responses are lost, appends are refused, and other nodes
-//! take over.
+//! Random histories of a consumer group: members with both protocols join, leave, stall and change what they
+//! read; topics are created and grow; responses are lost, appends are refused, and other nodes take over.
 //!
 //! After each step, no partition is read by two members. At the end, every partition is read by exactly
 //! one, and a coordinator loaded from the log equals the one that ran.
@@ -30,7 +29,7 @@ const GROUP: &str = "g";
 const TOPICS: [&str; 4] = ["a", "ab", "b", "c"];
 const PATTERN: &str = "a.*";
 const STEPS: usize = 400;
-/// As long as it takes everybody to settle.
+/// Long enough for all members to converge.
 const LAST_STEPS: usize = 600;
 
 /// A consumer, as its client library sees it.
@@ -45,7 +44,7 @@ struct Client {
     reads: Assignment,
     /// Whether the next heartbeat repeats everything.
     is_full: bool,
-    /// Whether it speaks the classic protocol, and how far it is.
+    /// Whether it uses the classic protocol, and how far it is.
     classic: Option<Phase>,
     /// The members of a classic group, if it leads.
     members: Vec<MemberId>,
@@ -135,8 +134,8 @@ impl History {
         client.classic = client.classic.map(|_| Phase::Join);
     }
 
-    /// Carries out effects, and delivers the responses.
-    fn carry_out(&mut self, mut out: Vec<Effect>) {
+    /// Executes effects, and delivers the responses.
+    fn execute(&mut self, mut out: Vec<Effect>) {
         let mut replies = Vec::new();
         while !out.is_empty() {
             let mut next = Vec::new();
@@ -183,7 +182,7 @@ impl History {
         let mut out = Vec::new();
         let request = (GROUP.into(), request);
         self.shard.handle(Token(self.tokens), request, self.now, &mut out);
-        self.carry_out(out);
+        self.execute(out);
     }
 
     fn step(&mut self) {
@@ -191,7 +190,7 @@ impl History {
         while self.shard.next_deadline().is_some_and(|due| due <= self.now) {
             let mut out = Vec::new();
             self.shard.on_time(self.now, &mut out);
-            self.carry_out(out);
+            self.execute(out);
         }
         if !self.is_last {
             match self.rng.random_range(0..120) {
@@ -218,7 +217,7 @@ impl History {
         self.shard = self.loaded();
         let mut out = Vec::new();
         self.shard.on_elected(self.now, &mut out);
-        self.carry_out(out);
+        self.execute(out);
     }
 
     fn loaded(&self) -> GroupShard {
@@ -276,7 +275,7 @@ impl History {
         }
         self.clients[at].waiting = None;
         if self.rng.random_ratio(1, 2) {
-            // The application is upgraded, or goes back.
+            // The application is upgraded, or downgraded.
             let client = &mut self.clients[at];
             client.classic = if client.classic.is_some() { None } else { Some(Phase::Join) };
             self.change_subscription(at);
@@ -378,7 +377,7 @@ impl History {
         topics.map(|topic| topic.name.clone()).collect()
     }
 
-    /// A member with an eager assignor: it gives up everything before it joins.
+    /// A member with an eager assignor: it revokes all partitions before it joins.
     fn speak_classic(&mut self, at: usize, phase: Phase) {
         let (member_id, generation) = (self.clients[at].id.clone(), self.clients[at].epoch);
         let request = match phase {
@@ -495,7 +494,7 @@ impl Client {
         if self.reads.is_subset(&assignment) {
             self.reads = assignment;
         } else {
-            // It gives up first, and says so at once.
+            // It revokes first, and reports that at once.
             self.reads = self.reads.intersection(&assignment).copied().collect();
             self.is_full = true;
             self.next = now;
@@ -517,7 +516,7 @@ fn put_text(to: &mut BytesMut, text: &str) {
 }
 
 #[test]
-fn no_partition_has_two_readers_and_none_is_forgotten() {
+fn each_partition_has_exactly_one_owner_in_random_histories() {
     let mut modern = 0;
     for seed in 0..100 {
         let mut history = History::new(seed);

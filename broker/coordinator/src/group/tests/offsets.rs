@@ -4,7 +4,7 @@ use super::scene::{play, play_with};
 use crate::group::GroupConfig;
 
 #[test]
-fn a_commit_alone_makes_a_simple_group() {
+fn commit_without_members_creates_simple_group() {
     play(
         "
         fetch t-0          => fetch t-0=-1
@@ -21,7 +21,7 @@ fn a_commit_alone_makes_a_simple_group() {
 }
 
 #[test]
-fn who_may_commit() {
+fn commit_requires_current_member_or_empty_group() {
     play(
         "
         offsets a gen=1 id=x t-0=1 => a offsets GROUP_ID_NOT_FOUND
@@ -45,7 +45,7 @@ fn who_may_commit() {
 }
 
 #[test]
-fn metadata_has_a_size() {
+fn oversized_offset_metadata_is_rejected() {
     let config = GroupConfig { offset_metadata_bytes_max: 4, ..GroupConfig::default() };
     play_with(
         config,
@@ -59,7 +59,7 @@ fn metadata_has_a_size() {
 }
 
 #[test]
-fn what_is_not_committed_is_not_shown() {
+fn fetch_omits_uncommitted_offsets() {
     play(
         "
         offsets - t-0=1    => - offsets t-0=NONE
@@ -83,7 +83,7 @@ fn what_is_not_committed_is_not_shown() {
 }
 
 #[test]
-fn a_refused_commit_is_as_if_it_had_not_been() {
+fn commit_is_rolled_back_if_append_fails() {
     play(
         "
         refuse MESSAGE_TOO_LARGE =>
@@ -101,7 +101,7 @@ fn a_refused_commit_is_as_if_it_had_not_been() {
 }
 
 #[test]
-fn who_waits_for_what_is_appended_does_not_wait_for_what_was_refused() {
+fn response_does_not_wait_for_refused_append() {
     play(
         "
         hold               =>
@@ -115,7 +115,7 @@ fn who_waits_for_what_is_appended_does_not_wait_for_what_was_refused() {
 }
 
 #[test]
-fn a_canceled_commit_counts_all_the_same() {
+fn canceled_commit_is_still_applied() {
     play(
         "
         hold               =>
@@ -150,7 +150,7 @@ fn groups_are_deleted_when_they_are_empty() {
 }
 
 #[test]
-fn offsets_are_deleted_where_nobody_reads() {
+fn offset_delete_only_removes_unsubscribed_topics() {
     play(
         "
         forget t-0         => forget GROUP_ID_NOT_FOUND
@@ -171,7 +171,7 @@ fn offsets_are_deleted_where_nobody_reads() {
 }
 
 #[test]
-fn deleted_topics_take_their_offsets_along() {
+fn deleting_topic_deletes_its_offsets() {
     play(
         "
         offsets - t-0=1 u-0=2 => - offsets t-0=NONE u-0=NONE
@@ -217,7 +217,7 @@ fn offsets_of_an_empty_group_expire_after_it_became_empty() {
 }
 
 #[test]
-fn offsets_of_a_simple_group_expire_each_by_itself() {
+fn offsets_of_simple_group_expire_individually() {
     play_with(
         short(),
         "
@@ -261,7 +261,7 @@ fn offsets_that_a_stable_group_reads_do_not_expire() {
 }
 
 #[test]
-fn where_the_topics_are_unknown_nothing_expires() {
+fn offsets_do_not_expire_if_subscriptions_are_unknown() {
     play_with(
         short(),
         "
@@ -277,7 +277,7 @@ fn where_the_topics_are_unknown_nothing_expires() {
 }
 
 #[test]
-fn an_empty_group_without_offsets_goes() {
+fn empty_group_without_offsets_is_removed() {
     play_with(
         short(),
         "
@@ -293,7 +293,7 @@ fn an_empty_group_without_offsets_goes() {
 }
 
 #[test]
-fn the_group_of_a_pipeline_takes_no_members() {
+fn group_of_pipeline_rejects_members() {
     play(
         "
         offsets - t-0=5:vltava => - offsets t-0=NONE

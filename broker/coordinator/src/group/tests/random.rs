@@ -100,14 +100,14 @@ impl History {
         let mut out = Vec::new();
         self.shard.on_elected(self.now, &mut out);
         self.leading = true;
-        self.carry_out(out);
+        self.execute(out);
     }
 
     fn lose(&mut self) {
         let mut out = Vec::new();
         self.shard.on_lost(&mut out);
         self.leading = false;
-        self.carry_out(out);
+        self.execute(out);
         assert!(self.waiting.is_empty(), "everybody is told");
         assert_eq!(self.shard.parked(), 0);
         assert_eq!(self.shard.next_deadline(), None);
@@ -136,7 +136,7 @@ impl History {
                 let topics = [(TopicName::new("u"), TopicId::ZERO)].into();
                 let mut out = Vec::new();
                 self.shard.on_topics_deleted(&topics, &mut out);
-                self.carry_out(out);
+                self.execute(out);
             }
             _ if self.leading => self.lose(),
             _ => self.elect(),
@@ -160,7 +160,7 @@ impl History {
             _ => None,
         });
         self.waiting.get_mut(&token).unwrap().seq = last;
-        self.carry_out(out);
+        self.execute(out);
     }
 
     fn request(&mut self, client: usize) -> GroupRequest {
@@ -257,7 +257,7 @@ impl History {
         }
         let mut out = Vec::new();
         self.shard.on_committed(self.committed, self.now, &mut out);
-        self.carry_out(out);
+        self.execute(out);
     }
 
     fn wait(&mut self, ms: i64) {
@@ -267,7 +267,7 @@ impl History {
             self.now = self.now.max(deadline);
             let mut out = Vec::new();
             self.shard.on_time(self.now, &mut out);
-            self.carry_out(out);
+            self.execute(out);
             steps += 1;
             assert!(steps < 10_000, "time goes on");
         }
@@ -283,7 +283,7 @@ impl History {
         }
     }
 
-    fn carry_out(&mut self, effects: Vec<Effect>) {
+    fn execute(&mut self, effects: Vec<Effect>) {
         let mut refused = false;
         for effect in effects {
             self.trace.push(format!("{effect:?}"));
@@ -294,7 +294,7 @@ impl History {
                     let mut out = Vec::new();
                     let code = ErrorCode::NotEnoughReplicas;
                     self.shard.on_refused(seq, code, self.now, &mut out);
-                    self.carry_out(out);
+                    self.execute(out);
                 }
                 Effect::Append { seq, records } => {
                     assert!(self.appended.last().is_none_or(|(last, _)| *last < seq));
@@ -456,7 +456,7 @@ fn run(seed: u64, steps: usize) -> History {
 }
 
 #[test]
-fn any_history_keeps_the_rules() {
+fn invariants_hold_in_random_histories() {
     let mut replies: BTreeMap<String, u32> = BTreeMap::new();
     for seed in 0..300 {
         let caught = std::panic::catch_unwind(|| run(seed, 300));
@@ -473,7 +473,7 @@ fn any_history_keeps_the_rules() {
 }
 
 #[test]
-fn the_same_history_twice_is_the_same() {
+fn same_seed_gives_same_history() {
     for seed in [3, 14, 159] {
         assert_eq!(run(seed, 200).trace, run(seed, 200).trace);
     }

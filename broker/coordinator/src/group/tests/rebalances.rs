@@ -34,7 +34,7 @@ fn the_leader_rebalances_by_joining_again() {
 }
 
 #[test]
-fn other_metadata_rebalances() {
+fn changed_member_metadata_triggers_rebalance() {
     play_pair(
         "
         join b topics=u    =>
@@ -45,7 +45,7 @@ fn other_metadata_rebalances() {
 }
 
 #[test]
-fn who_waits_for_an_assignment_joins_again() {
+fn new_rebalance_makes_syncing_members_rejoin() {
     play_pair(
         "
         join a             =>
@@ -63,7 +63,7 @@ fn who_waits_for_an_assignment_joins_again() {
 }
 
 #[test]
-fn who_does_not_come_is_removed() {
+fn member_that_does_not_rejoin_is_removed() {
     play(
         "
         join a v=3 session=1000000 rebalance=5000 =>
@@ -81,7 +81,7 @@ fn who_does_not_come_is_removed() {
 }
 
 #[test]
-fn the_next_leader_is_one_who_came() {
+fn next_leader_is_member_that_rejoined() {
     play(
         "
         join a v=3 session=1000000 =>
@@ -97,7 +97,7 @@ fn the_next_leader_is_one_who_came() {
 }
 
 #[test]
-fn who_does_not_sync_is_removed() {
+fn member_that_does_not_sync_is_removed() {
     play(
         "
         join a v=3 session=1000000 =>
@@ -129,7 +129,7 @@ fn a_leader_that_does_not_assign_is_removed() {
 }
 
 #[test]
-fn who_waits_is_not_silent() {
+fn session_does_not_expire_while_request_is_parked() {
     play(
         "
         join a v=3 rebalance=300000 =>
@@ -150,7 +150,7 @@ fn who_waits_is_not_silent() {
 }
 
 #[test]
-fn most_members_choose_the_protocol() {
+fn protocol_is_chosen_by_majority() {
     play(
         "
         join a v=3 protocols=range,sticky =>
@@ -197,7 +197,7 @@ fn generations_and_members_are_checked() {
 }
 
 #[test]
-fn a_request_that_is_sent_again_takes_the_place_of_the_first() {
+fn retried_request_replaces_parked_one() {
     play_pair(
         "
         join a             =>
@@ -213,7 +213,7 @@ fn a_request_that_is_sent_again_takes_the_place_of_the_first() {
 }
 
 #[test]
-fn nothing_is_told_before_it_is_committed() {
+fn responses_wait_for_commit() {
     play_pair(
         "
         join a             =>
@@ -230,7 +230,7 @@ fn nothing_is_told_before_it_is_committed() {
 }
 
 #[test]
-fn an_assignment_that_comes_too_late_is_dropped() {
+fn assignment_of_obsolete_generation_is_dropped() {
     play_pair(
         "
         join a             =>
@@ -245,7 +245,7 @@ fn an_assignment_that_comes_too_late_is_dropped() {
 }
 
 #[test]
-fn an_assignment_that_the_log_refuses_is_tried_again() {
+fn group_rebalances_if_append_of_assignment_fails() {
     play_pair(
         "
         join a             =>
@@ -262,7 +262,7 @@ fn an_assignment_that_the_log_refuses_is_tried_again() {
 }
 
 #[test]
-fn a_group_that_the_log_refuses_never_was() {
+fn new_group_is_rolled_back_if_append_fails() {
     play(
         "
         refuse NOT_ENOUGH_REPLICAS =>
@@ -275,7 +275,7 @@ fn a_group_that_the_log_refuses_never_was() {
 }
 
 #[test]
-fn the_history_says_why() {
+fn history_records_cause_of_rebalance() {
     let mut scene = play_with(
         GroupConfig { initial_rebalance_delay_ms: 0, ..GroupConfig::default() },
         &format!(

@@ -12,7 +12,7 @@ use crate::group::response::GroupResponse;
 use crate::group::{CoordinatorShard, Effect, GroupConfig, GroupRequest, Seq, Token};
 
 #[test]
-fn an_empty_group_id_names_no_group_to_join() {
+fn empty_group_id_is_rejected_for_membership_requests() {
     play(
         "
         join a group=      => a join INVALID_GROUP_ID
@@ -29,7 +29,7 @@ fn an_empty_group_id_names_no_group_to_join() {
 }
 
 #[test]
-fn lists_have_filters() {
+fn list_groups_applies_filters() {
     play(
         "
         offsets - t-0=1 group=simple => - offsets t-0=NONE
@@ -59,7 +59,7 @@ fn followers_refuse_everything() {
 }
 
 #[test]
-fn an_offset_of_an_earlier_topic_of_that_name_is_none() {
+fn fetch_omits_offset_of_earlier_topic_with_same_name() {
     let mut scene = Scene::new(GroupConfig::default());
     let id = |id| TopicId(uuid::Uuid::from_u128(id));
     let topic = |topic_id| ByTopic {
@@ -130,7 +130,7 @@ fn ask(scene: &mut Scene, token: u64, group: &str, request: GroupRequest) -> Gro
 }
 
 #[test]
-fn texts_that_no_record_holds_are_refused() {
+fn strings_too_long_for_record_are_rejected() {
     let mut scene = Scene::new(GroupConfig::default());
     let longest = "x".repeat(0x7fff);
     let long = "x".repeat(0x8000);
@@ -152,7 +152,7 @@ fn texts_that_no_record_holds_are_refused() {
 }
 
 #[test]
-fn ids_given_to_nobody_are_limited() {
+fn pending_members_are_limited() {
     let mut scene = Scene::new(GroupConfig::default());
     for token in 0..=PENDING_MEMBERS_MAX as u64 {
         let request = GroupRequest::Join(join("c", subscription("t")));

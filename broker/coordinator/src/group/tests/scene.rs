@@ -103,7 +103,7 @@ impl Scene {
         }
         let mut out = Vec::new();
         self.shard.on_elected(self.now, &mut out);
-        self.carry_out(out)
+        self.execute(out)
     }
 
     fn step(&mut self, step: &str) -> Vec<String> {
@@ -150,7 +150,7 @@ impl Scene {
                 self.shard.handle(token, (group_id, request), self.now, &mut out);
             }
         }
-        self.carry_out(out)
+        self.execute(out)
     }
 
     /// Advances the time, timer by timer.
@@ -161,7 +161,7 @@ impl Scene {
             self.now = self.now.max(deadline);
             let mut out = Vec::new();
             self.shard.on_time(self.now, &mut out);
-            told.extend(self.carry_out(out));
+            told.extend(self.execute(out));
         }
         self.now = until;
         told
@@ -175,10 +175,10 @@ impl Scene {
         self.log.extend(std::mem::take(&mut self.appended).into_iter().flat_map(|(_, r)| r));
         let mut out = Vec::new();
         self.shard.on_committed(seq, self.now, &mut out);
-        self.carry_out(out)
+        self.execute(out)
     }
 
-    fn carry_out(&mut self, effects: Vec<Effect>) -> Vec<String> {
+    fn execute(&mut self, effects: Vec<Effect>) -> Vec<String> {
         for (id, member) in self.shard.classic_groups().flat_map(ClassicGroup::members) {
             self.names.entry(id.clone()).or_insert_with(|| member.client.id.to_string());
         }
@@ -192,7 +192,7 @@ impl Scene {
                         refused = true;
                         let mut out = Vec::new();
                         self.shard.on_refused(seq, code, self.now, &mut out);
-                        told.extend(self.carry_out(out));
+                        told.extend(self.execute(out));
                     }
                     None => self.appended.push((seq, records)),
                 },

@@ -51,7 +51,7 @@ fn a_leader_that_is_replaced_keeps_the_assignment() {
 }
 
 #[test]
-fn another_choice_of_protocol_rebalances() {
+fn replacement_that_changes_protocol_triggers_rebalance() {
     play(
         "
         join a v=3 protocols=range,sticky =>
@@ -83,7 +83,7 @@ fn a_replacement_while_the_leader_assigns_rebalances() {
 }
 
 #[test]
-fn a_replacement_while_members_gather_fences_the_one_that_waits() {
+fn replacement_during_join_phase_fences_parked_member() {
     play_stable(
         "
         join s static=i topics=u =>
@@ -94,7 +94,7 @@ fn a_replacement_while_members_gather_fences_the_one_that_waits() {
 }
 
 #[test]
-fn a_static_member_that_does_not_come_stays_until_its_session_ends() {
+fn static_member_that_does_not_rejoin_stays_until_session_expires() {
     play_stable(
         "
         join a topics=u rebalance=5000 session=1000000 =>
@@ -120,7 +120,7 @@ fn a_static_member_that_does_not_come_stays_until_its_session_ends() {
 }
 
 #[test]
-fn an_administrator_removes_by_name() {
+fn administrator_removes_static_member_by_instance_id() {
     play_stable(
         "
         leave @nobody @i   => leave UNKNOWN_MEMBER_ID,NONE
@@ -130,7 +130,7 @@ fn an_administrator_removes_by_name() {
 }
 
 #[test]
-fn a_refused_replacement_leaves_the_old_member() {
+fn old_member_is_restored_if_append_of_replacement_fails() {
     play_stable(
         "
         refuse NOT_ENOUGH_REPLICAS =>
@@ -145,7 +145,7 @@ fn a_refused_replacement_leaves_the_old_member() {
 }
 
 #[test]
-fn a_replacement_that_a_rebalance_overtakes_waits_for_that() {
+fn uncommitted_replacement_waits_for_new_rebalance() {
     play_stable(
         "
         hold               =>

@@ -121,7 +121,7 @@ fn commit(offset: i64) -> OffsetCommitRequest {
 }
 
 #[test]
-fn offsets_count_with_their_transaction() {
+fn pending_offsets_apply_when_transaction_commits() {
     let unstable = Err(ErrorCode::UnstableOffsetCommit);
     let mut scene = Scene::new();
     scene.commit(10);
@@ -137,7 +137,7 @@ fn offsets_count_with_their_transaction() {
     assert_eq!(scene.offsets(), (20, Ok(20)));
 }
 
-/// What the log has later counts, whatever is decided last.
+/// The later record in the log wins, whichever transaction is decided last.
 #[test]
 fn the_later_commit_wins() {
     let mut scene = Scene::new();
@@ -214,7 +214,7 @@ fn a_decision_that_finds_nothing_is_confirmed_only_after_a_commit() {
 }
 
 #[test]
-fn a_late_decision_leaves_the_next_transaction_alone() {
+fn late_decision_does_not_affect_next_transaction() {
     let mut scene = Scene::new();
     scene.add(7, 10, 100);
     scene.end(7, 10, COMMIT);

@@ -1,7 +1,7 @@
 //! Reads the log for share groups: the candidates for delivery, and the batches of acquired records.
 //!
-//! Only committed records are read. Unless a setting of the group needs their keys or headers, records are not
-//! parsed.
+//! Only committed records are read. Unless a setting of the group needs their keys or headers, records are
+//! not parsed.
 
 use bytes::{Bytes, BytesMut};
 use vltava_coordinator::group::share::request::{Acquired, Candidates, DeliveryTime, NewRecords};
@@ -112,8 +112,8 @@ fn parse_time(value: &[u8]) -> Option<Timestamp> {
     }
 }
 
-/// The batches that contain these records, in order. If they exceed `bytes_max`, also returns the first offset
-/// that was left out. Blocks on the disk.
+/// The batches that contain these records, in order. If they exceed `bytes_max`, also returns the first
+/// offset that was left out. Blocks on the disk.
 pub(super) fn batches(
     view: &ReadView,
     acquired: &[Acquired],
