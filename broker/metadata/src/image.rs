@@ -471,7 +471,7 @@ impl MetadataImage {
             MetadataRecord::LoginSecret(secret) => self.login_secret = secret,
             MetadataRecord::Acls { removed, added } => self.change_acls(&removed, added),
             // The follower looks for these records before it applies the log.
-            MetadataRecord::PassedOver { .. } => {}
+            MetadataRecord::SkippedRecord { .. } => {}
             MetadataRecord::ProducerIds { next } => {
                 let had = self.next_producer_id;
                 if next <= had {

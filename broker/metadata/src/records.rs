@@ -124,7 +124,7 @@ pub enum MetadataRecord {
         added: Vec<AclBinding>,
     },
     /// An operator made all nodes skip the record at this offset, because they could not apply it.
-    PassedOver { offset: i64 },
+    SkippedRecord { offset: i64 },
     /// All producer ids below `next` are allocated.
     ProducerIds {
         /// The next free id.
@@ -295,7 +295,7 @@ mod tests {
             MetadataRecord::LoginSecret(Secret(vec![1, 2])),
             MetadataRecord::User { name: "u".into(), credentials: BTreeMap::new() },
             MetadataRecord::Acls { removed: Vec::new(), added: Vec::new() },
-            MetadataRecord::PassedOver { offset: 7 },
+            MetadataRecord::SkippedRecord { offset: 7 },
             MetadataRecord::ProducerIds { next: 1000 },
         ] {
             assert_eq!(MetadataRecord::decode(&record.encode()), Ok(Some(record)));

@@ -474,7 +474,7 @@ impl Controller {
         if leadership.is_leader {
             let _appending = self.appending.lock().await;
             let epoch = self.wait_until_committed().await?;
-            let record = MetadataRecord::PassedOver { offset: offset.0 };
+            let record = MetadataRecord::SkippedRecord { offset: offset.0 };
             return self.append(epoch, &record).await?.await.map_err(refusal);
         }
         let leader = leadership.leader.ok_or(ControlError::Log(ErrorCode::NotController))?;

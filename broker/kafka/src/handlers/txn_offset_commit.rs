@@ -110,8 +110,8 @@ async fn commit(
         topics,
     };
     let commit = TransactionalCommit { producer, started, commit };
-    let asked = group.submit_in(Some(epoch), GroupRequest::CommitInTransaction(commit));
-    match answer(asked).await {
+    let response = group.submit_in(Some(epoch), GroupRequest::CommitInTransaction(commit));
+    match await_response(response).await {
         GroupResponse::OffsetCommit(answered) => Ok(answered),
         other => Err(failure(&other)),
     }

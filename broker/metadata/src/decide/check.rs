@@ -34,7 +34,7 @@ pub enum InvalidRecord {
     #[error("the block of producer ids up to {0} is too large")]
     ProducerIds(i64),
     #[error("only `vltava cluster recover` can skip a record")]
-    PassedOver,
+    SkippedRecord,
     #[error("cluster version {0} is newer than this node supports")]
     Version(ClusterVersion),
     #[error("only the metadata leader can write a metadata snapshot")]
@@ -78,7 +78,7 @@ fn check_one(image: &MetadataImage, record: &MetadataRecord) -> Result<(), Inval
         {
             Err(InvalidRecord::ProducerIds(*next))
         }
-        MetadataRecord::PassedOver { .. } => Err(InvalidRecord::PassedOver),
+        MetadataRecord::SkippedRecord { .. } => Err(InvalidRecord::SkippedRecord),
         MetadataRecord::Version { version } if *version > ClusterVersion::newest() => {
             Err(InvalidRecord::Version(*version))
         }

@@ -26,8 +26,8 @@ use crate::partition::{Partition, Waiter};
 
 /// The pause before a failed read is retried.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Occurs in every `PassedOver` record.
-const PASSED_OVER: &[u8] = b"PassedOver";
+/// Occurs in every `SkippedRecord` record.
+const SKIPPED_RECORD: &[u8] = b"SkippedRecord";
 /// How long a starting node that fails on a record waits for more of the log to be committed. A later
 /// record may mark the failing one as skipped.
 const MORE_WAIT: Duration = Duration::from_secs(10);
@@ -49,7 +49,7 @@ pub enum FollowError {
     #[error(
         "the cluster has skipped a metadata record that this node has applied: restart the node"
     )]
-    PassedOver,
+    SkippedRecord,
     /// A subscriber panicked.
     #[error("{0}")]
     Panic(String),
@@ -58,7 +58,7 @@ pub enum FollowError {
 impl FollowError {
     /// Whether a retry is pointless.
     pub fn is_final(&self) -> bool {
-        matches!(self, Self::Record(..) | Self::Contradiction(..) | Self::PassedOver)
+        matches!(self, Self::Record(..) | Self::Contradiction(..) | Self::SkippedRecord)
     }
 
     /// Whether an operator may have all nodes skip the record at `offset`. Records of a newer version must
@@ -254,12 +254,13 @@ fn skipped_records(view: &ReadView, from: Offset) -> Result<BTreeSet<Offset>, Fo
     replay::visit(view, from, |_, replayed| {
         let Replayed::Record { value: Some(value), .. } = replayed else { return Ok(()) };
         // Avoids parsing most records twice.
-        let may_be = value.windows(PASSED_OVER.len()).any(|part| part == PASSED_OVER);
+        let may_be = value.windows(SKIPPED_RECORD.len()).any(|part| part == SKIPPED_RECORD);
         if may_be
-            && let Ok(Some(MetadataRecord::PassedOver { offset })) = MetadataRecord::decode(value)
+            && let Ok(Some(MetadataRecord::SkippedRecord { offset })) =
+                MetadataRecord::decode(value)
         {
             if offset < from.0 {
-                return Err(FollowError::PassedOver);
+                return Err(FollowError::SkippedRecord);
             }
             passed.insert(Offset(offset));
         }

@@ -10,7 +10,7 @@ use vltava_findings::mirror::is_of_mirror;
 use vltava_metadata::MetadataImage;
 use vltava_node::Node;
 use vltava_node::access::lag::{Lag, lags};
-use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
+use vltava_protocol::ids::{LeaderEpoch, Timestamp, TopicPartition};
 
 /// A group and its progress.
 #[derive(Clone, Debug)]
