@@ -118,7 +118,7 @@ fn print_members(report: &GroupReport, findings: &Findings) -> Result<(), Comman
             or_dash(member(&lag.member_id).map(partitions).filter(|it| !it.is_empty())),
             // The lag is unknown if the group has never committed an offset.
             or_dash((!report.offsets.is_empty()).then_some(lag.lag_records)),
-            or_dash(lag.lag_ms.map(span)),
+            or_dash(lag.lag_ms.map(duration)),
             or_dash(lag.rebalances_delayed),
             or_dash(lag.rebalances_caused),
         ]
@@ -169,7 +169,7 @@ fn print_rebalances(rebalances: &[RebalanceReport]) -> Result<(), CommandError> 
             rebalance.cause.clone(),
             rebalance.member_id.clone(),
             rebalance.client_host.clone(),
-            or_dash(rebalance.took_ms.map(span)),
+            or_dash(rebalance.took_ms.map(duration)),
             or_dash(rebalance.slowest_member.as_ref()),
             reason.unwrap_or("-").to_owned(),
         ]
