@@ -1,10 +1,9 @@
-//! The deterministic simulator ([`sim`]), the harness for tests with real processes ([`harness`]), and the
-//! pipelines that those tests run.
+//! The harness for tests with real processes, and the pipelines that those tests run. The simulator is the
+//! crate `vltava-sim`.
 
 pub mod fragile;
 pub mod harness;
 pub mod numbers;
-pub mod sim;
 
 /// Compiles the code in `README.md`.
 #[cfg(doctest)]

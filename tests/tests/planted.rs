@@ -4,7 +4,7 @@
 //! `cargo test --release -p vltava-tests --features planted-bugs --test planted`. It is a single test,
 //! because a planted bug is active in the whole process.
 
-use vltava_tests::sim::planted::{BUGS, hunt};
+use vltava_sim::planted::{BUGS, hunt};
 
 /// The first seed. It is fixed, so that the results are reproducible.
 const FIRST: u64 = 100;

@@ -13,10 +13,10 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
-use vltava_tests::sim::coverage::Coverage;
-use vltava_tests::sim::plan::Plan;
-use vltava_tests::sim::simulate::{Outcome, run, scenario, shrink};
-use vltava_tests::sim::{coordinators, groups, transactions};
+use vltava_sim::coverage::Coverage;
+use vltava_sim::plan::Plan;
+use vltava_sim::simulate::{Outcome, run, scenario, shrink};
+use vltava_sim::{coordinators, groups, transactions};
 
 /// The fewest steps of a history that counts toward `--seeds`.
 const STEPS_MIN: u64 = 2000;
@@ -167,7 +167,7 @@ fn report_failure(arguments: &Arguments, seed: u64, plan: &Plan, outcome: &Outco
 
 #[cfg(feature = "planted-bugs")]
 fn hunt(name: &str, first: u64, seeds_max: u64) -> ExitCode {
-    use vltava_tests::sim::planted::{BUGS, hunt};
+    use vltava_sim::planted::{BUGS, hunt};
 
     std::panic::set_hook(Box::new(|_| {}));
     let wanted: Vec<_> = BUGS.iter().filter(|(bug, _)| name == "all" || *bug == name).collect();

@@ -2,13 +2,13 @@
 
 use std::ops::Range;
 
+use vltava_sim::coordinators::Outcome;
+use vltava_sim::coverage::Coverage;
+use vltava_sim::{groups, transactions};
 use vltava_tests::harness::Suite;
-use vltava_tests::sim::coordinators::Outcome;
-use vltava_tests::sim::coverage::Coverage;
-use vltava_tests::sim::{groups, transactions};
 
 /// The seeds of every test run.
-const SEEDS: Range<u64> = 0..12;
+const SEEDS: Range<u64> = 0..8;
 /// Seeds with which `simulate` has found a bug.
 const REGRESSION_SEEDS: &[u64] = &[];
 

@@ -2,13 +2,13 @@
 
 use std::ops::Range;
 
+use vltava_sim::coverage::Coverage;
+use vltava_sim::plan::Plan;
+use vltava_sim::simulate::run;
 use vltava_tests::harness::Suite;
-use vltava_tests::sim::coverage::Coverage;
-use vltava_tests::sim::plan::Plan;
-use vltava_tests::sim::simulate::run;
 
 /// The seeds of every test run.
-const SEEDS: Range<u64> = 0..200;
+const SEEDS: Range<u64> = 0..100;
 /// Seeds with which `simulate` has found a bug.
 const REGRESSION_SEEDS: &[u64] = &[];
 

@@ -1,8 +1,8 @@
 //! Runs the scenarios in `testdata/`, one test per file, and compares the answers exactly. `VLTAVA_BLESS=1`
 //! writes the actual answers into the files.
 
+use vltava_sim::script::{BLESS, check};
 use vltava_tests::harness::{Suite, paths};
-use vltava_tests::sim::script::{BLESS, check};
 
 pub(super) fn add(suite: &mut Suite) {
     let is_blessed = std::env::var_os(BLESS).is_some_and(|value| value == "1");

@@ -1,0 +1,347 @@
+//! Simulates groups: every replica of a simulated partition of `__consumer_offsets` has a coordinator
+//! shard. Consumers of a classic group and of a modern one join, commit, fetch, time out and leave, and the
+//! workers of a share group take records. One group has consumers of both kinds, so it changes its protocol
+//! again and again, and another one gets its offsets in transactions. Meanwhile nodes crash, lose power, are
+//! isolated and transfer leadership, and replicas are removed and return.
+//!
+//! Members call the [coordinators](crate::coordinators) directly; some requests and some responses are lost.
+//!
+//! ```text
+//! world ──▶ replicas ──▶ coordinators (state, shard) ◀──▶ members ──▶ promises
+//! ```
+//!
+//! Checks:
+//! - a group continues from the acknowledged commits, whichever node coordinates it;
+//! - an offset of a transaction counts if and when the transaction is committed;
+//! - no partition has two owners in one generation;
+//! - no two workers have records with the same key, and what was accepted does not come again;
+//! - no request gets two responses;
+//! - after all faults, every member works again, and every record of the queue is accepted or set aside;
+//! - and at the end, all replicas have the same groups.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use vltava_coordinator::group::config::ModernSettings;
+use vltava_coordinator::group::{GroupConfig, GroupRecord, GroupResponse, GroupShard, Token};
+use vltava_coordinator::replay;
+use vltava_coordinator::replay::ReplayError;
+use vltava_coordinator::shard::CoordinatorShard;
+use vltava_metadata::MetadataImage;
+use vltava_metadata::config::resource::ResourceKind;
+use vltava_metadata::records::MetadataRecord;
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{LeaderEpoch, Offset, TopicId};
+use vltava_storage::ids::ReplicaId;
+use vltava_storage::log::Durability;
+
+use self::classic::ClassicConsumer;
+use self::member::{Client, Member, Promises, Said, Turn};
+use self::modern::ModernConsumer;
+use self::queue::Worker;
+use self::transactional::TransactionalProducer;
+use crate::checker::{Violation, violated};
+use crate::coordinators::{Coordinators, Outcome, Sent, faults, now, world};
+use crate::coverage::Coverage;
+use crate::network::Time;
+use crate::world::{TICK, World};
+
+mod classic;
+mod commits;
+mod member;
+mod modern;
+mod queue;
+mod transactional;
+
+/// What all groups read.
+const TOPIC: (&str, TopicId) = ("t", TopicId(uuid::Uuid::from_u128(1)));
+const PARTITIONS: i32 = 7;
+/// The group with consumers of both protocols.
+const MIXED: &str = "mixed";
+const SESSION_MS: i32 = 3_000;
+const HEARTBEAT_MS: i32 = 150;
+/// How long a worker may have a record.
+const LOCK_MS: i32 = 1_000;
+/// Virtual microseconds between two rounds of coordinators and members.
+const SLICE: Time = TICK / 4;
+/// How long faults occur.
+const LENGTH: Time = 1_500 * TICK;
+/// How long the groups may take to recover at the end.
+const SETTLE: Time = 4_000 * TICK;
+/// The partition's group.
+const GROUP: usize = 0;
+/// How many of a thousand requests, and of a thousand responses, are lost.
+const LOST_PERMILLE: u32 = 20;
+
+/// Runs the history of a seed.
+pub fn run(seed: u64) -> Outcome {
+    let scenario = faults::plan(seed, LENGTH, 1);
+    let mut groups = Groups::new(seed);
+    for (at, action) in &scenario {
+        groups.world.plan(*at, action.clone());
+    }
+    let violation = groups.live().err();
+    let mut coverage = std::mem::take(&mut groups.world.coverage);
+    coverage.add(&groups.coverage);
+    Outcome { steps: groups.world.steps, coverage, violation, scenario }
+}
+
+/// See the module.
+struct Groups {
+    world: World,
+    rng: ChaCha8Rng,
+    coordinators: Coordinators<GroupShard>,
+    members: Vec<Member>,
+    /// The member that waits for each token.
+    waiting: BTreeMap<Token, usize>,
+    next_token: u64,
+    promises: Promises,
+    coverage: Coverage,
+    /// There are no more faults.
+    is_steady: bool,
+}
+
+impl Groups {
+    fn new(seed: u64) -> Self {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x6f66_6673);
+        let world = world(seed, &[Durability::Fsync], &mut rng);
+        let image = metadata();
+        let metadata = || Arc::clone(&image);
+        let mut members: Vec<Box<dyn Client>> = Vec::new();
+        for number in 0..rng.random_range(2..6) {
+            members.push(Box::new(ClassicConsumer::new("classic", number, metadata())));
+        }
+        for number in 0..rng.random_range(2..5) {
+            members.push(Box::new(ModernConsumer::new("modern", number, metadata())));
+        }
+        for number in 0..rng.random_range(2..4) {
+            members.push(Box::new(Worker::new(number, metadata())));
+        }
+        for number in 0..2 {
+            members.push(Box::new(ClassicConsumer::new(MIXED, number, metadata())));
+            members.push(Box::new(TransactionalProducer::new(number as i32)));
+        }
+        members.push(Box::new(ModernConsumer::new(MIXED, 0, metadata())));
+        Self {
+            world,
+            rng,
+            coordinators: Coordinators::new(GROUP, |seed| GroupShard::new(config(), seed)),
+            members: members.into_iter().map(Member::new).collect(),
+            waiting: BTreeMap::new(),
+            next_token: 0,
+            promises: Promises::default(),
+            coverage: Coverage::default(),
+            is_steady: false,
+        }
+    }
+
+    fn live(&mut self) -> Result<(), Violation> {
+        while self.world.now() < LENGTH {
+            self.step()?;
+        }
+        self.world.heal();
+        self.is_steady = true;
+        let before = self.acknowledged();
+        let deadline = self.world.now() + SETTLE;
+        while !self.is_alive(&before) {
+            if self.world.now() > deadline {
+                let idle = self.members.iter().filter(|member| !member.is_working());
+                let idle: Vec<_> = idle.map(Member::group).collect();
+                violated!(
+                    "no life in the groups after all faults ended, members do not work: {idle:?}"
+                );
+            }
+            self.step()?;
+        }
+        self.world.finish()?;
+        self.keep_coordinators()?;
+        self.check_end()
+    }
+
+    /// The number of acknowledged commits of each group.
+    fn acknowledged(&self) -> Vec<usize> {
+        self.promises.commits.values().map(|commits| commits.acknowledged).collect()
+    }
+
+    /// Whether all members work, and much was acknowledged since there were so many commits.
+    fn is_alive(&self, before: &[usize]) -> bool {
+        let is_queue_done = self.coordinators.leading().into_iter().any(|id| {
+            let coordinator = self.coordinators.get(id);
+            coordinator.is_some_and(|it| self.promises.queue.is_done(it.state.shard()))
+        });
+        let mut progress = self.acknowledged().into_iter().zip(before);
+        let goes_on = progress.all(|(now, before)| now >= before + self.members.len());
+        self.members.iter().all(Member::is_working) && is_queue_done && goes_on
+    }
+
+    /// Advances the world, then lets coordinators and members act.
+    fn step(&mut self) -> Result<(), Violation> {
+        self.world.run_until(self.world.now() + SLICE)?;
+        self.keep_coordinators()?;
+        for member in 0..self.members.len() {
+            self.ask(member)?;
+        }
+        Ok(())
+    }
+
+    /// Every active replica has a coordinator, which checks for changes.
+    fn keep_coordinators(&mut self) -> Result<(), Violation> {
+        self.coordinators.keep(&self.world, &mut self.rng, &mut self.coverage);
+        for id in self.coordinators.ids() {
+            let sent = self.coordinators.turn(id, &mut self.world, &mut self.coverage)?;
+            self.deliver(sent)?;
+        }
+        Ok(())
+    }
+
+    fn deliver(&mut self, sent: Sent<GroupShard>) -> Result<(), Violation> {
+        for (token, response) in sent.replies {
+            self.answer(token, response, sent.epoch)?;
+        }
+        Ok(())
+    }
+
+    fn answer(
+        &mut self,
+        token: Token,
+        response: GroupResponse,
+        epoch: Option<LeaderEpoch>,
+    ) -> Result<(), Violation> {
+        let Some(member) = self.waiting.remove(&token) else { return Ok(()) };
+        if self.rng.random_ratio(LOST_PERMILLE, 1000) {
+            self.coverage.hit("answer lost");
+            return Ok(());
+        }
+        let is_newest = epoch.is_some_and(|epoch| self.world.models[GROUP].is_newest(epoch));
+        if epoch.is_some() && !is_newest {
+            self.coverage.hit("answer of a deposed coordinator");
+        }
+        let (member, mut turn) = self.turn(member, is_newest);
+        member.hear(token, response, &mut turn)
+    }
+
+    fn turn(&mut self, member: usize, is_newest: bool) -> (&mut Member, Turn<'_>) {
+        let now = now(&self.world);
+        let Self { members, rng, promises, coverage, is_steady, .. } = self;
+        let is_steady = *is_steady;
+        (&mut members[member], Turn { now, is_steady, is_newest, rng, promises, coverage })
+    }
+
+    /// Sends the next request of a member, if it has one, to the coordinator that it knows.
+    fn ask(&mut self, member: usize) -> Result<(), Violation> {
+        let leading = self.coordinators.leading();
+        let now = now(&self.world);
+        let newest = self.world.leader(GROUP).map(|(_, id, _)| id);
+        let found = if self.rng.random_ratio(1, 10) {
+            // Any node that believes it leads.
+            let pick = self.rng.random_range(0..leading.len().max(1));
+            leading.get(pick).copied()
+        } else {
+            newest.filter(|id| leading.contains(id))
+        };
+        if let Some(token) = self.members[member].give_up(now) {
+            self.coverage.hit("request timed out");
+            self.waiting.remove(&token);
+            self.coordinators.cancel(token);
+            return Ok(());
+        }
+        let (this, mut turn) = self.turn(member, true);
+        let Some(Said { coordinator, group, request }) = this.speak(found, &mut turn) else {
+            return Ok(());
+        };
+        self.next_token += 1;
+        let token = Token(self.next_token);
+        self.members[member].wait(token, now);
+        self.waiting.insert(token, member);
+        if self.rng.random_ratio(LOST_PERMILLE, 1000) {
+            self.coverage.hit("request lost");
+            return Ok(());
+        }
+        if !leading.contains(&coordinator) {
+            let refused = GroupResponse::Failed(ErrorCode::NotCoordinator);
+            return self.answer(token, refused, None);
+        }
+        let request = (group.into(), request);
+        let sent = self.coordinators.ask(coordinator, token, request, &mut self.world)?;
+        self.deliver(sent)
+    }
+
+    /// Checks that all replicas have the same groups, with everything that was promised.
+    fn check_end(&mut self) -> Result<(), Violation> {
+        let mut first: Option<(ReplicaId, Vec<GroupRecord>)> = None;
+        for (_, id, live) in self.world.lives(GROUP) {
+            let Some(log) = live.replica.log() else { violated!("replica {id} has no log") };
+            let mut shard = GroupShard::new(config(), 0);
+            let view = log.view().read();
+            if let Err(error) = replay::visit::<ReplayError>(&view, Offset::ZERO, |_, replayed| {
+                shard.replay(replayed);
+                Ok(())
+            }) {
+                violated!("replica {id} cannot be replayed: {error}");
+            }
+            let records: Vec<_> = shard.iter_committed().collect();
+            for (group, commits) in &self.promises.commits {
+                commits.check(group, &shard)?;
+            }
+            // Only a leader's shard has groups, not only records.
+            shard.on_elected(now(&self.world), &mut Vec::new());
+            self.promises.queue.check(&shard)?;
+            match &first {
+                None => first = Some((id, records)),
+                Some((other, known)) if *known != records => {
+                    violated!("replicas {other} and {id} hold different groups");
+                }
+                Some(_) => {}
+            }
+            // A coordinator that kept up has the same state as a newly loaded one.
+            let Some(coordinator) = self.coordinators.get(id) else { continue };
+            if coordinator.state.applied() == view.high_watermark || coordinator.is_settled() {
+                let kept: Vec<_> = coordinator.state.shard().iter_committed().collect();
+                if first.as_ref().is_some_and(|(_, known)| *known != kept) {
+                    violated!("the coordinator of replica {id} holds other groups than its log");
+                }
+                self.coverage.hit("coordinator compared with its log");
+            }
+        }
+        Ok(())
+    }
+}
+
+fn config() -> GroupConfig {
+    let modern = ModernSettings {
+        session_timeout_ms: SESSION_MS,
+        heartbeat_interval_ms: HEARTBEAT_MS,
+        assignment_interval_ms: 0,
+    };
+    GroupConfig {
+        min_session_timeout_ms: 1,
+        initial_rebalance_delay_ms: 50,
+        consumer: modern,
+        share: modern,
+        ..GroupConfig::default()
+    }
+}
+
+/// The topic, and the settings of the share group.
+fn metadata() -> Arc<MetadataImage> {
+    let mut image = MetadataImage::default();
+    let topic = MetadataRecord::Topic {
+        name: TOPIC.0.to_owned(),
+        id: TOPIC.1,
+        partitions: vec![vec![(1, 1)]; PARTITIONS as usize],
+        config: BTreeMap::new(),
+    };
+    let config =
+        [("share.order", "key".to_owned()), ("share.record.lock.duration.ms", LOCK_MS.to_string())];
+    let config = MetadataRecord::ResourceConfig {
+        kind: ResourceKind::Group,
+        name: queue::GROUP.to_owned(),
+        config: config.map(|(name, value)| (name.to_owned(), value)).into(),
+    };
+    for (record, offset) in [topic, config].into_iter().zip(1..) {
+        image.apply(Offset(offset), record).expect("nothing else is there");
+    }
+    Arc::new(image)
+}
