@@ -208,7 +208,7 @@ impl Cluster {
                 match client.call(5, &request)?.groups[0].error_code {
                     0 => Ok(Some(())),
                     code => {
-                        Err(Failed::from(format!("group {letter}: its coordinator says {code}")))
+                        Err(Failed::from(format!("group {letter}: its coordinator returns {code}")))
                     }
                 }
             })?;

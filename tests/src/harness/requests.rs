@@ -162,7 +162,7 @@ fn present_leader(bootstrap: &str, name: &str, partition: i32) -> Tested<RawClie
     let code = response.topics.first().and_then(|topic| Some(topic.partitions.first()?.error_code));
     match code {
         Some(0) => Ok(client),
-        code => Err(Failed::from(format!("{name} [{partition}]: its leader says {code:?}"))),
+        code => Err(Failed::from(format!("{name} [{partition}]: its leader returns {code:?}"))),
     }
 }
 

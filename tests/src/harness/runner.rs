@@ -80,9 +80,12 @@ fn clean_environment() -> Tested {
     let is_inherited = |name: &OsString| {
         let name = name.to_string_lossy();
         let is_for_tests = name.starts_with("VLTAVA_TEST_") || name == "VLTAVA_BLESS";
-        name.starts_with("VLTAVA_") && !is_for_tests || name.starts_with("OTEL_") || name == "NOTIFY_SOCKET"
+        name.starts_with("VLTAVA_") && !is_for_tests
+            || name.starts_with("OTEL_")
+            || name == "NOTIFY_SOCKET"
     };
-    let inherited: Vec<_> = std::env::vars_os().map(|(name, _)| name).filter(is_inherited).collect();
+    let inherited: Vec<_> =
+        std::env::vars_os().map(|(name, _)| name).filter(is_inherited).collect();
     if inherited.is_empty() && std::env::var_os("RUST_LIB_BACKTRACE").is_some_and(|it| it == "0") {
         return Ok(());
     }

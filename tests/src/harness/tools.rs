@@ -141,30 +141,30 @@ impl Tools {
 
     /// Runs a tool that must succeed and print exactly these lines.
     pub fn check<S: AsRef<str>>(&mut self, command: &str, expected: &[S]) -> Tested {
-        let said = self.run(command)?;
+        let result = self.run(command)?;
         let expected: Vec<&str> = expected.iter().map(AsRef::as_ref).collect();
-        assert_eq!(said.code, 0, "{command}: {said:#?}");
-        assert_eq!(lines(&said.out), expected, "{command}: {}", said.err);
+        assert_eq!(result.code, 0, "{command}: {result:#?}");
+        assert_eq!(lines(&result.out), expected, "{command}: {}", result.err);
         Ok(())
     }
 
     /// Like [`Tools::check`], for tools that print their lines in any order.
     pub fn check_in_any_order(&mut self, command: &str, expected: &[String]) -> Tested {
-        let said = self.run(command)?;
-        let mut printed = lines(&said.out);
+        let result = self.run(command)?;
+        let mut printed = lines(&result.out);
         printed.sort();
-        assert_eq!((said.code, printed.as_slice()), (0, expected), "{command}: {}", said.err);
+        assert_eq!((result.code, printed.as_slice()), (0, expected), "{command}: {}", result.err);
         Ok(())
     }
 
     /// Like [`Tools::check`], for tools that print the lines below their heading in any order.
     pub fn check_below_heading(&mut self, command: &str, expected: &[String]) -> Tested {
-        let said = self.run(command)?;
-        let mut printed = lines(&said.out);
+        let result = self.run(command)?;
+        let mut printed = lines(&result.out);
         if let Some(below) = printed.get_mut(1..) {
             below.sort();
         }
-        assert_eq!((said.code, printed.as_slice()), (0, expected), "{command}: {}", said.err);
+        assert_eq!((result.code, printed.as_slice()), (0, expected), "{command}: {}", result.err);
         Ok(())
     }
 
@@ -172,8 +172,8 @@ impl Tools {
     pub fn await_lines(&mut self, command: &str, expected: &[&str]) -> Tested {
         let end = Instant::now() + TOOL_DEADLINE;
         while Instant::now() < end {
-            let said = self.run(command)?;
-            if said.code == 0 && lines(&said.out) == expected {
+            let result = self.run(command)?;
+            if result.code == 0 && lines(&result.out) == expected {
                 return Ok(());
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -183,10 +183,10 @@ impl Tools {
 
     /// Runs a tool that must fail and print `expected` somewhere.
     pub fn refuse(&mut self, command: &str, expected: &str) -> Tested {
-        let said = self.run(command)?;
-        assert_ne!(said.code, 0, "{command}: {said:#?}");
-        let all = format!("{}{}", said.out, said.err);
-        assert!(all.contains(expected), "{command}: {said:#?}");
+        let result = self.run(command)?;
+        assert_ne!(result.code, 0, "{command}: {result:#?}");
+        let all = format!("{}{}", result.out, result.err);
+        assert!(all.contains(expected), "{command}: {result:#?}");
         Ok(())
     }
 

@@ -46,7 +46,7 @@ pub(crate) fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-pub(crate) fn told(message: Option<&StrBytes>) -> Option<String> {
+pub(crate) fn message_of(message: Option<&StrBytes>) -> Option<String> {
     message.map(ToString::to_string)
 }
 
@@ -131,7 +131,7 @@ pub(crate) fn alter(
     let response = client.call(1, &request)?;
     let answer = response.responses.first().ok_or("no resource in the response")?;
     assert_eq!((answer.resource_type, &*answer.resource_name), (kind, name));
-    Ok((answer.error_code, told(answer.error_message.as_ref())))
+    Ok((answer.error_code, message_of(answer.error_message.as_ref())))
 }
 
 /// Sets a key, which must succeed.
@@ -163,7 +163,7 @@ pub(crate) fn replace(
     let request = AlterConfigsRequest::default().with_resources(vec![resource]);
     let response = client.call(2, &request)?;
     let answer = response.responses.first().ok_or("no resource in the response")?;
-    Ok((answer.error_code, told(answer.error_message.as_ref())))
+    Ok((answer.error_code, message_of(answer.error_message.as_ref())))
 }
 
 /// Describes a resource, all keys or some, with synonyms and documentation.

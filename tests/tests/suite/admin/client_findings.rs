@@ -49,7 +49,7 @@ pub(super) fn are_reported() -> Tested {
     ]);
     let deadline = Instant::now() + DEADLINE;
     while !missing.is_empty() {
-        assert!(Instant::now() < deadline, "not told: {missing:?}");
+        assert!(Instant::now() < deadline, "not reported: {missing:?}");
         let old = now_ms() - 2 * DAY_MS;
         let send = |producer: &ThreadedProducer<_>, topic: &str, value: &str, time| {
             let record = BaseRecord::<str, str>::to(topic).payload(value).timestamp(time);

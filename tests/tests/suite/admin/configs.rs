@@ -4,8 +4,8 @@ use kafka_protocol::messages::IncrementalAlterConfigsRequest;
 use vltava_tests::harness::{Broker, RawClient, Tested, eventually, requests};
 
 use super::calls::{
-    self, APPEND, BROKER, DELETE, SET, SUBTRACT, TOPIC, alter, fine, key, refused, replace,
-    resource, told, value,
+    self, APPEND, BROKER, DELETE, SET, SUBTRACT, TOPIC, alter, fine, key, message_of, refused,
+    replace, resource, value,
 };
 use crate::suite::BrokerTest;
 
@@ -121,7 +121,9 @@ fn append_and_subtract_change_lists(broker: &Broker) -> Tested {
     let synonyms: Vec<_> = policy
         .synonyms
         .iter()
-        .map(|synonym| (synonym.name.to_string(), told(synonym.value.as_ref()), synonym.source))
+        .map(|synonym| {
+            (synonym.name.to_string(), message_of(synonym.value.as_ref()), synonym.source)
+        })
         .collect();
     let some = |text: &str| Some(text.to_owned());
     let expected = [
@@ -207,7 +209,7 @@ fn repeated_resources(broker: &Broker) -> Tested {
         .map(|answer| (&*answer.resource_name, answer.error_code))
         .collect();
     assert_eq!(verdicts, [(&*twice, 42), (&*once, 0), (&*twice, 42)]);
-    let text = told(response.responses[0].error_message.as_ref());
+    let text = message_of(response.responses[0].error_message.as_ref());
     assert_eq!(text.as_deref(), Some("Each resource must appear at most once."));
     assert_eq!(key(&mut client, TOPIC, &twice, "retention.ms")?.config_source, 5);
     await_source(&mut client, &once, "retention.ms", 1)?;
@@ -370,7 +372,7 @@ fn layers(
 ) -> Tested<(String, i8, Vec<i8>)> {
     let described = key(client, kind, name, wanted)?;
     let synonyms = described.synonyms.iter().map(|synonym| synonym.source).collect();
-    let value = told(described.value.as_ref()).unwrap_or_default();
+    let value = message_of(described.value.as_ref()).unwrap_or_default();
     Ok((value, described.config_source, synonyms))
 }
 
@@ -557,7 +559,7 @@ fn describing_missing_resources(broker: &Broker) -> Tested {
         (3, "", 42, malformed.to_owned()),
     ] {
         let result = calls::describe(&mut client, kind, name, &[])?;
-        let got = (result.error_code, told(result.error_message.as_ref()));
+        let got = (result.error_code, message_of(result.error_message.as_ref()));
         assert_eq!(got, refused(code, &text), "{kind} {name}");
         assert_eq!(result.configs, []);
     }

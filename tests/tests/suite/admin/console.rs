@@ -293,8 +293,8 @@ fn action_is_previewed_before_it_runs(broker: &Broker) -> Tested {
 
     let shorten = json!({ "do": "set-retention", "topic": topic, "retention_ms": 3_600_000 });
     let (_, answer) = act(shorten, json!([]))?;
-    let said = answer["changes"][0].as_str().ok_or("no change")?;
-    assert_eq!(said, format!("{topic} keeps records for 1 h. Now, it keeps them for 7 days."));
+    let printed = answer["changes"][0].as_str().ok_or("no change")?;
+    assert_eq!(printed, format!("{topic} keeps records for 1 h. Now, it keeps them for 7 days."));
     assert_eq!(get_json(broker, &format!("topics/{topic}"))?["row"]["retention_ms"], 3_600_000);
 
     let unknown = json!({ "do": "set-retention", "topic": "no-such", "retention_ms": 1 });
@@ -302,9 +302,9 @@ fn action_is_previewed_before_it_runs(broker: &Broker) -> Tested {
     // All records are older than that, in the newest segment, too.
     let delete = json!({ "do": "set-retention", "topic": topic, "retention_ms": 0 });
     let (_, answer) = act(delete, Value::Null)?;
-    let said = answer["changes"].to_string();
-    assert!(said.contains("Retention deletes 10 records"), "{said}");
-    assert!(said.contains(&format!("{group} has not read 7 of them.")), "{said}");
+    let printed = answer["changes"].to_string();
+    assert!(printed.contains("Retention deletes 10 records"), "{printed}");
+    assert!(printed.contains(&format!("{group} has not read 7 of them.")), "{printed}");
     let drain = json!({ "do": "drain-node", "node": 1 });
     assert_eq!(act(drain, json!([]))?.0, 404, "it is the only one");
     Ok(())
@@ -353,11 +353,11 @@ fn find_and_doctor_agree_with_the_console(broker: &Broker) -> Tested {
     assert!(!missing.status.success() && missing.stderr.contains("no match"));
 
     let overview = get_json(broker, "overview")?;
-    let told = run(&["doctor", "--json"])?;
-    let told: Value = serde_json::from_str(&told.stdout)?;
-    assert_eq!(told["topics"], overview["topics"]);
+    let reported = run(&["doctor", "--json"])?;
+    let reported: Value = serde_json::from_str(&reported.stdout)?;
+    assert_eq!(reported["topics"], overview["topics"]);
     let sentences = run(&["doctor"])?.stdout;
-    let titles = told["findings"].as_array().ok_or("no findings")?.iter();
+    let titles = reported["findings"].as_array().ok_or("no findings")?.iter();
     for title in titles.filter_map(|finding| finding["title"].as_str()) {
         assert!(sentences.contains(title), "{title} is not in\n{sentences}");
     }
@@ -387,14 +387,14 @@ pub(super) fn each_node_answers_for_all() -> Tested {
         let known = get_json(broker, &format!("topics/{topic}"))?;
         assert_eq!(known["row"]["records"], 10 * PARTITIONS, "node {node}: {known:#}");
     }
-    let is_told = |broker: &Broker| -> Tested<bool> {
+    let is_reported = |broker: &Broker| -> Tested<bool> {
         let overview = get_json(broker, "overview")?;
         let findings = overview["findings"].as_array().ok_or("no findings")?;
         Ok(findings.iter().any(|finding| finding["title"] == "Node 3 is down"))
     };
-    assert!(!is_told(cluster.node(1))?);
+    assert!(!is_reported(cluster.node(1))?);
     cluster.node(3).kill9()?;
-    eventually("the missing node is told", || is_told(cluster.node(1)))
+    eventually("the missing node is reported", || is_reported(cluster.node(1)))
 }
 
 /// Uses all pages in a browser, in light and dark mode and on a phone: `tests/clients/browser/console.py`.

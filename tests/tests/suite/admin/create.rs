@@ -6,7 +6,7 @@ use kafka_protocol::messages::{CreateTopicsResponse, DeleteTopicsRequest};
 use uuid::Uuid;
 use vltava_tests::harness::{Broker, RawClient, Tested, requests};
 
-use super::calls::{Verdict, assigned, counts, create, fine, refused, told};
+use super::calls::{Verdict, assigned, counts, create, fine, message_of, refused};
 use crate::suite::BrokerTest;
 
 pub(crate) const TESTS: &[BrokerTest] = &[
@@ -25,7 +25,7 @@ pub(crate) const TESTS: &[BrokerTest] = &[
 fn verdicts(response: &CreateTopicsResponse) -> Vec<(String, Verdict)> {
     let verdict =
         |topic: &kafka_protocol::messages::create_topics_response::CreatableTopicResult| {
-            let verdict = (topic.error_code, told(topic.error_message.as_ref()));
+            let verdict = (topic.error_code, message_of(topic.error_message.as_ref()));
             (topic.name.to_string(), verdict)
         };
     response.topics.iter().map(verdict).collect()
@@ -325,7 +325,7 @@ fn zero_timeout_creates_nothing(broker: &Broker) -> Tested {
         let code = |name: &str| {
             let is_it =
                 |topic: &&kafka_protocol::messages::metadata_response::MetadataResponseTopic| {
-                    topic.name.as_ref().is_some_and(|told| told.as_str() == name)
+                    topic.name.as_ref().is_some_and(|reported| reported.as_str() == name)
                 };
             metadata.topics.iter().find(is_it).map(|topic| topic.error_code)
         };
@@ -357,7 +357,7 @@ fn deletions(
         .iter()
         .map(|answer| {
             let name = answer.name.as_ref().map(|name| name.to_string());
-            let verdict = (answer.error_code, told(answer.error_message.as_ref()));
+            let verdict = (answer.error_code, message_of(answer.error_message.as_ref()));
             (name, answer.topic_id, verdict)
         })
         .collect();

@@ -11,7 +11,7 @@ use kafka_protocol::messages::{
 use uuid::Uuid;
 use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, eventually, now_ms, requests};
 
-use super::calls::told;
+use super::calls::reported;
 use crate::suite::BrokerTest;
 
 pub(crate) const TESTS: &[BrokerTest] = &[
@@ -48,7 +48,7 @@ fn page(names: &[&str], limit: i32, cursor: Option<(&str, i32)>) -> DescribeTopi
 type Page = (Vec<(String, i16, Vec<i32>)>, Option<(String, i32)>);
 
 /// Names, errors and partition indexes of the topics, and the next cursor.
-fn told_page(response: &DescribeTopicPartitionsResponse) -> Page {
+fn page_of(response: &DescribeTopicPartitionsResponse) -> Page {
     let topics = response.topics.iter().map(|topic| {
         let name = topic.name.as_ref().map(|name| name.to_string()).unwrap_or_default();
         let partitions = topic.partitions.iter().map(|partition| partition.partition_index);
@@ -86,14 +86,14 @@ fn pages_of_partitions(broker: &Broker) -> Tested {
     ];
     for (request, expected) in cases {
         let response = client.call(0, &request)?;
-        assert_eq!(told_page(&response), expected, "{request:?}");
+        assert_eq!(page_of(&response), expected, "{request:?}");
     }
     // All pages together contain every partition once.
     let mut seen = Vec::new();
     let mut request = page(&[], 2, None);
     loop {
         let response = client.call(0, &request)?;
-        let (topics, cursor) = told_page(&response);
+        let (topics, cursor) = page_of(&response);
         let partitions = topics.iter().map(|(_, _, indexes)| indexes.len()).sum::<usize>();
         assert!(partitions <= 2, "a page of {partitions}");
         for (name, _, indexes) in topics {
@@ -137,7 +137,7 @@ fn invalid_cursors(broker: &Broker) -> Tested {
     let topic = requests::create_topic(&mut client, "cursor", 1, &[])?;
     for cursor in [(&*topic, -1), ("zzzz", 0), ("aaaa", 0)] {
         let response = client.call(0, &page(&[&topic], 9, Some(cursor)))?;
-        assert_eq!(told_page(&response), (vec![(topic.clone(), 42, vec![])], None), "{cursor:?}");
+        assert_eq!(page_of(&response), (vec![(topic.clone(), 42, vec![])], None), "{cursor:?}");
         assert_eq!(response.topics[0].topic_authorized_operations, NO_OPERATIONS);
     }
     Ok(())
@@ -164,13 +164,13 @@ fn log_dirs(broker: &Broker) -> Tested {
         assert!(dir.log_dir.starts_with('/'), "{}", &*dir.log_dir);
         let has_room = dir.total_bytes > 0 && (0..=dir.total_bytes).contains(&dir.usable_bytes);
         assert_eq!(has_room, version >= 4, "{} of {}", dir.usable_bytes, dir.total_bytes);
-        let [told] = dir.topics.as_slice() else { return Err("one topic".into()) };
-        assert_eq!(told.name.as_str(), topic);
-        let mut indexes: Vec<i32> = told.partitions.iter().map(|p| p.partition_index).collect();
+        let [reported] = dir.topics.as_slice() else { return Err("one topic".into()) };
+        assert_eq!(reported.name.as_str(), topic);
+        let mut indexes: Vec<i32> = reported.partitions.iter().map(|p| p.partition_index).collect();
         indexes.sort_unstable();
         assert_eq!(indexes, [0, 1]);
-        assert!(told.partitions.iter().all(|p| p.offset_lag == 0 && !p.is_future_key));
-        let first = told.partitions.iter().find(|partition| partition.partition_index == 0);
+        assert!(reported.partitions.iter().all(|p| p.offset_lag == 0 && !p.is_future_key));
+        let first = reported.partitions.iter().find(|partition| partition.partition_index == 0);
         Ok(first.map_or(-1, |partition| partition.partition_size))
     };
     let before = size(&mut client, 4)?;
@@ -228,7 +228,7 @@ fn producers_of_partitions(broker: &Broker) -> Tested {
     }
     let of = |at: usize| {
         let partition = &response.topics[at].partitions[0];
-        (partition.error_code, told(partition.error_message.as_ref()).unwrap_or_default())
+        (partition.error_code, message_of(partition.error_message.as_ref()).unwrap_or_default())
     };
     assert_eq!(of(1), (3, "This server does not host this topic-partition.".to_owned()));
     assert_eq!(of(2).0, 17);
@@ -295,7 +295,7 @@ fn quorums_of_other_topics_are_refused(broker: &Broker) -> Tested {
             for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
                 assert_eq!((partition.error_code, partition.high_watermark), (3, 0));
                 if version >= 2 {
-                    let text = told(partition.error_message.as_ref()).unwrap_or_default();
+                    let text = message_of(partition.error_message.as_ref()).unwrap_or_default();
                     assert_eq!(text, "This server does not host this topic-partition.");
                 }
             }

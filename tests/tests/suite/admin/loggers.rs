@@ -2,7 +2,9 @@
 
 use vltava_tests::harness::{Broker, RawClient, Tested, eventually};
 
-use super::calls::{self, APPEND, DELETE, LOGGERS, SET, SUBTRACT, alter, fine, key, refused, told};
+use super::calls::{
+    self, APPEND, DELETE, LOGGERS, SET, SUBTRACT, alter, fine, key, message_of, refused,
+};
 use crate::suite::BrokerTest;
 
 pub(crate) const TESTS: &[BrokerTest] = &[
@@ -17,7 +19,7 @@ fn levels_are_described_and_changed(broker: &Broker) -> Tested {
     let root = key(&mut client, LOGGERS, &node, "root")?;
     assert_eq!((root.config_source, root.config_type, root.synonyms.len()), (6, 0, 0));
     assert!(!root.read_only && !root.is_sensitive);
-    let before = told(root.value.as_ref()).ok_or("the root has a level")?;
+    let before = message_of(root.value.as_ref()).ok_or("the root has a level")?;
     calls::set(&mut client, LOGGERS, &node, "root", "ERROR")?;
     let now = calls::value(&mut client, LOGGERS, &node, "root")?;
     assert_eq!(now.as_deref(), Some("ERROR"));
@@ -81,7 +83,7 @@ fn level_refusals(broker: &Broker) -> Tested {
         ("77", format!("Unexpected broker id, expected {node} but received 77")),
     ] {
         let result = calls::describe(&mut client, LOGGERS, name, &[])?;
-        let got = (result.error_code, told(result.error_message.as_ref()));
+        let got = (result.error_code, message_of(result.error_message.as_ref()));
         assert_eq!(got, refused(42, &text));
     }
     Ok(())

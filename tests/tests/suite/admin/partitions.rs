@@ -5,7 +5,7 @@ use kafka_protocol::messages::list_partition_reassignments_request::ListPartitio
 use kafka_protocol::messages::{ElectLeadersRequest, ListPartitionReassignmentsRequest};
 use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, now_ms, requests};
 
-use super::calls::{Verdict, create_partitions, fine, grow, refused, told};
+use super::calls::{Verdict, create_partitions, fine, grow, message_of, refused};
 use crate::suite::BrokerTest;
 
 pub(crate) const TESTS: &[BrokerTest] = &[
@@ -73,7 +73,7 @@ fn growth_refusals(broker: &Broker) -> Tested {
             let response = client.call(3, &request)?;
             assert_eq!(response.results.len(), 1);
             let answer = &response.results[0];
-            let verdict = (answer.error_code, told(answer.error_message.as_ref()));
+            let verdict = (answer.error_code, message_of(answer.error_message.as_ref()));
             assert_eq!((&answer.name, verdict), (&asked.name, expected.clone()), "{asked:?}");
         }
     }
@@ -170,7 +170,7 @@ fn results(
     let mut all = Vec::new();
     for topic in &response.replica_election_results {
         for result in &topic.partition_result {
-            let verdict = (result.error_code, told(result.error_message.as_ref()));
+            let verdict = (result.error_code, message_of(result.error_message.as_ref()));
             all.push((topic.topic.to_string(), result.partition_id, verdict));
         }
     }
@@ -226,7 +226,7 @@ fn all_elections_leave_out_those_not_needed(broker: &Broker) -> Tested {
         let response = client.call(version, &elect(0, None))?;
         assert_eq!((response.error_code, results(&response).len()), (0, 0));
         let topics = &response.replica_election_results;
-        assert!(topics.iter().any(|told| told.topic.as_str() == topic));
+        assert!(topics.iter().any(|reported| reported.topic.as_str() == topic));
         let none = client.call(version, &elect(0, Some(&[])))?;
         assert_eq!(none.replica_election_results.len(), 0);
     }
@@ -249,7 +249,7 @@ fn nothing_is_reassigned(broker: &Broker) -> Tested {
                 .with_topics(topics.clone())
                 .with_timeout_ms(timeout_ms);
             let response = client.call(0, &request)?;
-            assert_eq!((response.error_code, told(response.error_message.as_ref())), fine());
+            assert_eq!((response.error_code, message_of(response.error_message.as_ref())), fine());
             assert_eq!(response.topics, []);
         }
     }

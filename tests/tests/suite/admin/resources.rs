@@ -5,7 +5,7 @@ use kafka_protocol::messages::list_config_resources_response::ConfigResource;
 use vltava_tests::harness::{Broker, RawClient, Tested, eventually, requests};
 
 use super::calls::{
-    self, BROKER, CLIENT_METRICS, GROUP, LOGGERS, SET, TOPIC, alter, key, refused, told,
+    self, BROKER, CLIENT_METRICS, GROUP, LOGGERS, SET, TOPIC, alter, key, message_of, refused,
 };
 use crate::suite::BrokerTest;
 
@@ -33,7 +33,7 @@ fn unconfigured_group_has_defaults(broker: &Broker) -> Tested {
         assert_eq!(synonyms, [format!("group.{name}")]);
     }
     let nobody = calls::describe(&mut client, GROUP, "", &[])?;
-    let got = (nobody.error_code, told(nobody.error_message.as_ref()));
+    let got = (nobody.error_code, message_of(nobody.error_message.as_ref()));
     assert_eq!(got, refused(42, "Group name must not be empty"));
     Ok(())
 }
@@ -89,7 +89,7 @@ fn client_metrics(broker: &Broker) -> Tested {
     calls::unset(&mut client, CLIENT_METRICS, &name, "interval.ms")?;
     let nobody = calls::describe(&mut client, CLIENT_METRICS, "", &[])?;
     let text = "Client metrics subscription name must not be empty";
-    assert_eq!((nobody.error_code, told(nobody.error_message.as_ref())), refused(42, text));
+    assert_eq!((nobody.error_code, message_of(nobody.error_message.as_ref())), refused(42, text));
     Ok(())
 }
 

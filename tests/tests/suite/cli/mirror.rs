@@ -54,8 +54,8 @@ fn topics_and_groups_migrate_in() -> Tested {
     assert_eq!(deleted.topics[0].partitions[0].error_code, 0);
 
     let mirror = ["mirror", "--from", source.bootstrap(), "--topics", "moving*", "--until-in-sync"];
-    let said = on(&target, &mirror, "")?;
-    let last = said.lines().last().unwrap_or_default();
+    let printed = on(&target, &mirror, "")?;
+    let last = printed.lines().last().unwrap_or_default();
     assert_eq!(last, "in sync  partitions 1  records behind 0  groups 1  waiting 0  switched 0");
     assert_eq!(read(&target, "4")?, read(&source, "4")?);
     let mut client = RawClient::connect(target.bootstrap())?;
@@ -70,16 +70,16 @@ fn topics_and_groups_migrate_in() -> Tested {
     assert_eq!(read(&target, "5")?, read(&source, "5")?);
     assert!(on(&target, &["topic", "describe", &topic], "")?.contains("retention.ms=9000000"));
 
-    // The group goes on at its position, and producers after the last record.
+    // The group continues at its position, and producers after the last record.
     produce(&target, "none", "h:8\n")?;
     assert_eq!(on(&target, &next, "")?, "4\n5\n6\n");
     assert!(read(&target, "6")?.lines().last().is_some_and(|line| line.starts_with("7 ")));
 
-    // If the original goes on, too, the mirror does not mix the two, and says from where on they differ.
+    // If the original continues, too, the mirror does not mix the two, and says from where on they differ.
     produce(&source, "none", "i:9\n")?;
     let mixed = run(&[&mirror[..], &["--bootstrap", target.bootstrap()]].concat(), "")?;
-    let said = format!("Those of {} from offset 7 on are missing", source.bootstrap());
-    assert!(mixed.stderr.contains(&said), "{}", mixed.stderr);
+    let printed = format!("Those of {} from offset 7 on are missing", source.bootstrap());
+    assert!(mixed.stderr.contains(&printed), "{}", mixed.stderr);
 
     // A topic that was created again is another one.
     on(&source, &["topic", "delete", &topic], "")?;
@@ -90,7 +90,7 @@ fn topics_and_groups_migrate_in() -> Tested {
 }
 
 /// The target has a topic with other records, one that a consumer has created with other settings, and a
-/// group that goes on at its own position.
+/// group that continues at its own position.
 fn one_topic_that_cannot_move_stops_no_other() -> Tested {
     let source = Broker::start(BrokerOptions::new(BINARY))?;
     let target = Broker::start(BrokerOptions::new(BINARY))?;
@@ -141,8 +141,8 @@ fn topics_and_groups_migrate_out() -> Tested {
     on(&source, &mirror, "")?;
     on(&source, &["produce", &topic], "7\n")?;
     on(&source, &["topic", "alter", &topic, "--partitions", "2"], "")?;
-    let said = on(&source, &mirror, "")?;
-    assert!(said.contains("in sync  partitions 2"), "{said}");
+    let printed = on(&source, &mirror, "")?;
+    assert!(printed.contains("in sync  partitions 2"), "{printed}");
     let all = ["consume", &topic, "--partition", "0", "--offset", "0", "--max-messages", "5"];
     let all = [&all[..], &["--format", "%o %v"]].concat();
     assert_eq!(on(&other, &all, "")?, "0 3\n1 4\n2 5\n3 6\n4 7\n");
@@ -153,8 +153,8 @@ fn topics_and_groups_migrate_out() -> Tested {
     on(&source, &mirror, "")?;
     on(&source, &["produce", &topic, "--partition", "0"], "9\n")?;
     let refused = run(&[&mirror[..], &["--bootstrap", source.bootstrap()]].concat(), "")?;
-    let said = "both clusters have records of their own";
-    assert!(refused.stderr.contains(said), "{} {}", refused.stdout, refused.stderr);
+    let printed = "both clusters have records of their own";
+    assert!(refused.stderr.contains(printed), "{} {}", refused.stdout, refused.stderr);
     let all = [&all[..7], &["6", "--format", "%v"]].concat();
     assert_eq!(on(&other, &all, "")?, "3\n4\n5\n6\n7\n8\n");
     Ok(())
@@ -180,8 +180,13 @@ fn a_transaction_in_the_copy_hides_no_records() -> Tested {
         }
         produce("c:3\nd:4\ne:5\n")?;
         let refused = run(&[&mirror[..], &["--bootstrap", target.bootstrap()]].concat(), "")?;
-        let said = "from offset 2 on are missing";
-        assert!(refused.stderr.contains(said), "{policy}: {} {}", refused.stdout, refused.stderr);
+        let printed = "from offset 2 on are missing";
+        assert!(
+            refused.stderr.contains(printed),
+            "{policy}: {} {}",
+            refused.stdout,
+            refused.stderr
+        );
     }
     Ok(())
 }
@@ -271,8 +276,8 @@ fn commit(broker: &Broker, topic: &str, offset: i64) -> Tested {
 /// The position of the group "shop", if it has one.
 fn position(broker: &Broker, topic: &str) -> Tested<Option<i64>> {
     let export = ["group", "reset-offsets", "shop", "--all-topics", "--to-current", "--export"];
-    let said = run(&[&export[..], &["--bootstrap", broker.bootstrap()]].concat(), "")?.stdout;
-    Ok(said.trim().strip_prefix(&format!("{topic},0,")).and_then(|offset| offset.parse().ok()))
+    let printed = run(&[&export[..], &["--bootstrap", broker.bootstrap()]].concat(), "")?.stdout;
+    Ok(printed.trim().strip_prefix(&format!("{topic},0,")).and_then(|offset| offset.parse().ok()))
 }
 
 fn transactional(broker: &Broker, id: &str) -> Tested<ThreadedProducer<DefaultProducerContext>> {

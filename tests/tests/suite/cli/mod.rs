@@ -48,13 +48,15 @@ pub(super) fn add(suite: &mut Suite) {
         ("configs", configs::PORTABLE, true),
         ("groups", groups::PORTABLE, true),
         ("groups", groups::TESTS, false),
-        ("mirror", mirror::TESTS, false),
         ("pipelines", pipelines::TESTS, false),
         ("terminal", terminal::TESTS, false),
     ] {
         for (name, test) in tests {
             suite.add(&format!("{area}::{name}"), test).portable(is_portable).takes(2, 30);
         }
+    }
+    for (name, test) in mirror::TESTS {
+        suite.add(&format!("mirror::{name}"), test).system().takes(8, 40);
     }
     suite
         .add("terminal::progress_bar_is_drawn_on_a_terminal_only", terminal::progress_bar)

@@ -35,8 +35,8 @@ fn lines(broker: &Broker, arguments: &[&str]) -> Tested<Vec<String>> {
 
 /// The single JSON document of a command, which must succeed.
 fn document(broker: &Broker, arguments: &[&str]) -> Tested<Value> {
-    let told = lines(broker, &[arguments, &["--json"]].concat())?;
-    Ok(serde_json::from_str(&told.join("\n"))?)
+    let reported = lines(broker, &[arguments, &["--json"]].concat())?;
+    Ok(serde_json::from_str(&reported.join("\n"))?)
 }
 
 /// Sends records of one producer. The pipeline rejects number 7, makes one part of number 0, and two of number
@@ -140,11 +140,11 @@ fn state_stores_are_printed() -> Tested {
     send(&broker, "k:5 0\nk:5 1\nl:5 2\n")?;
     // The windows are still open, and the records may be in two of them.
     eventually("three records are in windows", || {
-        let told = lines(&broker, &["query", SECONDS, "a-second", "5"])?.join("");
-        let answer: Value = serde_json::from_str(&told)?;
+        let reported = lines(&broker, &["query", SECONDS, "a-second", "5"])?.join("");
+        let answer: Value = serde_json::from_str(&reported)?;
         let windows = answer["kept"].as_array().ok_or("no rows")?;
-        assert!(windows.iter().all(|window| window["start"].is_i64()), "{told}");
-        assert!(answer["positions"][0]["offset"].is_i64(), "{told}");
+        assert!(windows.iter().all(|window| window["start"].is_i64()), "{reported}");
+        assert!(answer["positions"][0]["offset"].is_i64(), "{reported}");
         Ok(windows.iter().filter_map(|window| window["value"].as_i64()).sum::<i64>() == 3)
     })?;
     fails(&["query", SECONDS, "a-second"], broker.admin(), "ask for a single key")?;
@@ -158,8 +158,8 @@ fn reset_deletes_the_state() -> Tested {
     let broker = Broker::start(options)?;
     let counted = |count: i64| {
         eventually(&format!("{count} records are counted"), || {
-            let told = lines(&broker, &["query", SECONDS, "a-second", "5"])?.join("");
-            let answer: Value = serde_json::from_str(&told)?;
+            let reported = lines(&broker, &["query", SECONDS, "a-second", "5"])?.join("");
+            let answer: Value = serde_json::from_str(&reported)?;
             let windows = answer["kept"].as_array().ok_or("no rows")?.iter();
             Ok(windows.filter_map(|window| window["value"].as_i64()).sum::<i64>() == count)
         })
@@ -168,9 +168,9 @@ fn reset_deletes_the_state() -> Tested {
     send(&broker, "k:5 0\nk:5 1\nl:5 2\n")?;
     counted(3)?;
     for (target, count) in [("--to-latest", 0), ("--to-earliest", 3), ("--to-earliest", 3)] {
-        let told = lines(&broker, &[&["reset", SECONDS, target][..], &bootstrap].concat())?;
-        let last = told.last().map(String::as_str);
-        assert_eq!(last, Some("seconds was reset, and is running"), "{told:#?}");
+        let reported = lines(&broker, &[&["reset", SECONDS, target][..], &bootstrap].concat())?;
+        let last = reported.last().map(String::as_str);
+        assert_eq!(last, Some("seconds was reset, and is running"), "{reported:#?}");
         counted(count)?;
     }
     send(&broker, "k:5 3\n")?;

@@ -181,7 +181,7 @@ pub(crate) fn run(command: &Command, arguments: &[&str], expected: usize) -> Tes
     let mut command = again(command);
     command.args(arguments);
     let output = process::succeed(&mut command, b"", STEP_DEADLINE)?;
-    let said = output.stdout.lines().filter(|line| line.starts_with("ok ")).count();
-    assert_eq!(said, expected, "{arguments:?} passed over some of its runs:\n{}", output.stdout);
+    let result = output.stdout.lines().filter(|line| line.starts_with("ok ")).count();
+    assert_eq!(result, expected, "{arguments:?} passed over some of its runs:\n{}", output.stdout);
     Ok(())
 }

@@ -129,8 +129,8 @@ fn mirror(broker: &Broker, way: [&str; 2], topic: &str) -> Command {
     command
 }
 
-/// Three libraries read a topic of Apache Kafka while a mirror copies it. They stop in the middle, go on
-/// here, stop again, and go on at Apache Kafka, where the records have other offsets.
+/// Three libraries read a topic of Apache Kafka while a mirror copies it. They stop in the middle, continue
+/// here, stop again, and continue at Apache Kafka, where the records have other offsets.
 pub(crate) fn there_and_back(broker: &Broker) -> Tested {
     let kafka = ApacheKafka::start()?;
     let mut programs = Vec::new();

@@ -119,7 +119,7 @@ fn read(bootstrap: &str, topic: &str) -> Tested<Found> {
                 }
             }
             Some(Err(KafkaError::PartitionEOF(_))) => ended += 1,
-            // It tries again, also while a node is away.
+            // It tries again, also while a node is down.
             Some(Err(_)) | None => {}
         }
     }

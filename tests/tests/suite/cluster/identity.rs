@@ -63,11 +63,11 @@ pub(crate) fn defective_node() -> Tested {
                 "directory_epoch": 1, "address": "" })
     };
     let unknown = identity(77, "x", "");
-    let told = ask(&addresses[0], &unknown, PeerApi::DescribeNode, &Value::Null)?;
-    let told = &told["Ok"];
-    let cluster_id = told["cluster_id"].as_str().ok_or("a cluster has an id")?;
+    let reported = ask(&addresses[0], &unknown, PeerApi::DescribeNode, &Value::Null)?;
+    let reported = &reported["Ok"];
+    let cluster_id = reported["cluster_id"].as_str().ok_or("a cluster has an id")?;
     let directory_ids: Vec<_> = (0..NODES)
-        .map(|at| told["controllers"][at]["directory_id"].as_str().unwrap_or_default())
+        .map(|at| reported["controllers"][at]["directory_id"].as_str().unwrap_or_default())
         .collect();
     let outsider = identity(77, "x", cluster_id);
     let second = identity(2, directory_ids[1], cluster_id);
@@ -149,14 +149,14 @@ pub(crate) fn taken_id() -> Tested {
     #[allow(clippy::disallowed_methods)] // Not a broker's file.
     let errors = std::fs::File::create(&log)?;
     let mut another = another.stderr(errors).spawn()?;
-    let said = cluster.await_that(|_| {
-        let said = std::fs::read_to_string(&log)?;
-        Ok(said.contains("its id stays reserved").then_some(said))
+    let printed = cluster.await_that(|_| {
+        let printed = std::fs::read_to_string(&log)?;
+        Ok(printed.contains("its id stays reserved").then_some(printed))
     });
     let back = cluster.node(2).restart();
     let ended = another.wait()?;
     std::fs::remove_file(&log)?;
-    said?;
+    printed?;
     back?;
     assert!(!ended.success(), "{ended}");
     Ok(())

@@ -49,9 +49,9 @@ pub(super) fn all_partitions() -> Tested {
         })?;
         let overview = cluster.await_that(|cluster| {
             let overview = get_json(cluster, node, "/console/api/overview")?;
-            let is_told = |it: &Value| it["name"] == *group && it["lag_records"] == behind;
+            let is_reported = |it: &Value| it["name"] == *group && it["lag_records"] == behind;
             let groups =
-                |it: &Value| it["groups"].as_array().is_some_and(|it| it.iter().any(is_told));
+                |it: &Value| it["groups"].as_array().is_some_and(|it| it.iter().any(is_reported));
             Ok(overview.filter(groups))
         })?;
         let findings = overview["findings"].to_string();

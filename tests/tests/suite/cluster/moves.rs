@@ -11,9 +11,9 @@ use crate::suite::{BINARY, vltava};
 pub(crate) fn drained_and_back() -> Tested {
     let busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
     busy.await_in_sync()?;
-    let told = cluster_command(&busy.cluster, &["drain", "3"])?;
-    assert!(told.contains("lose a replica"), "{told}");
-    assert!(told.contains("node 3 is empty"), "{told}");
+    let reported = cluster_command(&busy.cluster, &["drain", "3"])?;
+    assert!(reported.contains("lose a replica"), "{reported}");
+    assert!(reported.contains("node 3 is empty"), "{reported}");
     let status = cluster_command(&busy.cluster, &["status"])?;
     assert!(status.contains("Partitions with two replicas"), "{status}");
     busy.await_progress()?;

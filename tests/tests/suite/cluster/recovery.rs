@@ -39,10 +39,10 @@ pub(crate) fn lost_majority() -> Tested {
     }
     cluster.restart(&nodes)?;
     let name = format!("{topic}-{index}");
-    let told = recover(&mut cluster, left, &[])?;
-    assert!(told.contains(&format!("{name} has no leader")), "{told}");
-    let told = recover(&mut cluster, left, &["--accept-loss"])?;
-    assert!(told.contains(&format!("{name} was recovered")), "{told}");
+    let reported = recover(&mut cluster, left, &[])?;
+    assert!(reported.contains(&format!("{name} has no leader")), "{reported}");
+    let reported = recover(&mut cluster, left, &["--accept-loss"])?;
+    assert!(reported.contains(&format!("{name} was recovered")), "{reported}");
     cluster.await_in_sync(&topic, NODES)?;
     cluster.await_that(|cluster| is_whole(cluster, &topic, LAST))
 }
@@ -59,7 +59,7 @@ pub(crate) fn lost_cluster() -> Tested {
     for node in [2, 3] {
         cluster.node(node).wipe()?;
     }
-    let refused = recover(&mut cluster, 1, &["--accept-loss"]).expect_err("it must be told more");
+    let refused = recover(&mut cluster, 1, &["--accept-loss"]).expect_err("it needs --metadata");
     let refused = refused.message().unwrap_or_default();
     assert!(refused.contains("--metadata"), "{refused}");
     recover(&mut cluster, 1, &["--accept-loss", "--metadata"])?;
@@ -84,7 +84,7 @@ pub(crate) fn lost_cluster() -> Tested {
     Ok(())
 }
 
-/// Two nodes are given up too early, and return with their disks. They are a majority of the old cluster, but
+/// Two nodes are declared lost too early, and return with their disks. They are a majority of the old cluster, but
 /// they stop when they find the new one. After a restart, they join it.
 pub(crate) fn given_up_too_early() -> Tested {
     let mut cluster = Cluster::start(BINARY, NODES)?;
@@ -157,7 +157,7 @@ pub(crate) fn given_out_once() -> Tested {
 }
 
 /// A transaction that was open at a loss may have lost records, or its marker. Its producer must abort
-/// it, and then goes on.
+/// it, and then continues.
 pub(crate) fn open_transaction() -> Tested {
     let mut cluster = Cluster::start(BINARY, NODES)?;
     let topic = filled_topic(&cluster, 1)?;
@@ -204,7 +204,7 @@ fn write(bootstrap: &str, topic: &str, index: i32) -> Tested<i64> {
     Ok(answer.base_offset)
 }
 
-/// Restarts nodes that were given up: they stop when they learn about it, and join after another start.
+/// Restarts nodes that were declared lost: they stop when they learn about it, and join after another start.
 fn come_back(cluster: &mut Cluster, nodes: &[usize]) -> Tested {
     // They may become ready before they learn about it.
     let _ = cluster.restart(nodes);

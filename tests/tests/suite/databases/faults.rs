@@ -72,7 +72,7 @@ impl SinkConnection for Connection {
             2 => {
                 let mut hanging = self.faults.hanging.lock();
                 hanging.extend(self.inner.take());
-                failed("the writer hangs, and another one goes on")
+                failed("the writer hangs, and another one continues")
             }
             _ => inner.commit(changes, next),
         }

@@ -147,7 +147,7 @@ pub(crate) fn rows_follow_their_records(case: &Case<'_>) -> Tested {
     Ok(())
 }
 
-/// It grows past the sink's position before anybody looks.
+/// It grows past the sink's position before the sink runs again.
 pub(crate) fn sink_continues_after_the_log_lost_its_end(case: &Case<'_>) -> Tested {
     case.prepare()?;
     let write = |keys: &[&str]| {
@@ -404,7 +404,7 @@ pub(crate) fn new_generation_fences_the_old_one(case: &Case<'_>) -> Tested {
     eventually("both", || Ok(cities() == ["Brno", "Praha"]))
 }
 
-/// A server that takes connections and never says a word.
+/// A server that takes connections and never responds.
 pub(crate) fn silent_server_blocks_no_other_task(case: &Case<'_>) -> Tested {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("a:b@{}/c", silent.local_addr().unwrap());

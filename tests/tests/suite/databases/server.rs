@@ -260,7 +260,7 @@ impl Server {
     /// Whether somebody is connected to a database with encryption. The tests themselves are not.
     pub(crate) fn encrypted(&self, database: &str) -> bool {
         match self.kind {
-            // It tells it only of all connections together.
+            // MariaDB only counts all connections together.
             Kind::MariaDb => {
                 let finished = "SELECT variable_value FROM information_schema.global_status \
                                 WHERE variable_name = 'Ssl_finished_accepts'";
@@ -287,7 +287,7 @@ impl Server {
         self.table_at(&self.address(database), table, columns, patience)
     }
 
-    /// The same at an address that says more.
+    /// The same at an address with parameters.
     pub(crate) fn table_at(
         &self,
         address: &str,

@@ -23,7 +23,7 @@ use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::message::Message;
 use vltava_tests::harness::batch::RawBatch;
 use vltava_tests::harness::{
-    Broker, BrokerOptions, Failed, RawClient, Suite, Tested, now_ms, requests,
+    Broker, BrokerOptions, Failed, RawClient, Suite, Tested, eventually, now_ms, requests,
 };
 
 use crate::suite::BINARY;
@@ -33,6 +33,8 @@ const RECORDS: i32 = 50;
 const DEADLINE: Duration = Duration::from_mins(1);
 /// The lowest session timeout that the broker allows.
 const SESSION_MS: i32 = 6_000;
+/// A commit may fail while the group forms again, so the member needs new records from time to time.
+const REFILL_INTERVAL: Duration = Duration::from_secs(2);
 const REBALANCE_IN_PROGRESS: i16 = 27;
 
 pub(super) fn add(suite: &mut Suite) {
@@ -62,34 +64,33 @@ fn silent_member(bootstrap: &str) -> Tested {
     let join = |_| member(bootstrap, &group, &topic, &stop, &read);
     let members: Vec<_> = (0..2).map(join).collect();
     // The first member is the leader and assigns the partitions; it must not be the one that goes silent.
-    await_owners(&mut client, &group, 2, Instant::now() + DEADLINE)?;
+    await_owners(&mut client, &group, 2)?;
     let mut silent = join_silently(bootstrap, &group, &topic)?;
     assert_eq!(silent.assigned.len(), 2, "each of three members has two of six partitions");
     // It stays alive for a while, and keeps its partitions.
+    let mut last_heartbeat = Instant::now();
     for _ in 0..3 {
+        last_heartbeat = Instant::now();
         assert_eq!(silent.heartbeat()?, 0, "the group is stable");
         std::thread::sleep(Duration::from_millis(200));
     }
     drop(silent.client);
-    let fallen = Instant::now();
+
     let all: BTreeSet<i32> = (0..PARTITIONS).collect();
-    await_owners(&mut client, &group, 2, fallen + DEADLINE)?;
-    let took = fallen.elapsed();
-    assert!(took >= Duration::from_millis(SESSION_MS as u64 - 1_000), "only after {took:?}");
+    await_owners(&mut client, &group, 2)?;
+    let took = last_heartbeat.elapsed();
+    assert!(took >= Duration::from_millis(SESSION_MS as u64 - 100), "only after {took:?}");
 
     // The others read its partitions from the start, because it had committed nothing.
     let wanted: BTreeSet<_> =
         all.iter().flat_map(|&p| (0..i64::from(RECORDS)).map(move |offset| (p, offset))).collect();
-    let end = Instant::now() + DEADLINE;
-    while Instant::now() < end && read.lock().len() < wanted.len() {
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    eventually("all records are read", || Ok(read.lock().len() >= wanted.len()))?;
     stop.store(true, Ordering::Relaxed);
     for member in members {
         member.join().map_err(|_| "a member's thread panicked")??;
     }
     assert_eq!(*read.lock(), wanted);
-    await_owners(&mut client, &group, 0, Instant::now() + DEADLINE)
+    await_owners(&mut client, &group, 0)
 }
 
 /// Kafka allows it, too: all groups and their offsets are gone, and the next FindCoordinator creates the
@@ -101,21 +102,22 @@ fn deleted_topic(bootstrap: &str) -> Tested {
     let group = requests::unique("group");
     let (stop, read) = (Arc::default(), Read::default());
     let member = member(bootstrap, &group, &topic, &stop, &read);
-    let end = Instant::now() + DEADLINE;
-    while committed(&mut client, &group, &topic)? != i64::from(RECORDS) {
-        assert!(Instant::now() < end, "nothing is committed");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    eventually("the first commit", || {
+        Ok(committed(&mut client, &group, &topic)? == i64::from(RECORDS))
+    })?;
     let names = vec![requests::topic_name("__consumer_offsets")];
     let request = DeleteTopicsRequest::default().with_topic_names(names).with_timeout_ms(30_000);
     let deleted = client.call(5, &request)?;
     assert_eq!(deleted.responses[0].error_code, 0, "{deleted:?}");
     // The member gets new records, and commits above its old offset.
-    while committed(&mut client, &group, &topic)? <= i64::from(RECORDS) {
-        assert!(Instant::now() < end, "nothing is committed after the deletion");
-        fill(&mut client, &topic)?;
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    let mut filled = None;
+    eventually("a commit after the deletion", || {
+        if filled.is_none_or(|filled: Instant| filled.elapsed() > REFILL_INTERVAL) {
+            fill(&mut client, &topic)?;
+            filled = Some(Instant::now());
+        }
+        Ok(committed(&mut client, &group, &topic)? > i64::from(RECORDS))
+    })?;
     stop.store(true, Ordering::Relaxed);
     member.join().map_err(|_| "the member's thread panicked")?
 }
@@ -277,9 +279,9 @@ fn partitions(assignment: Bytes) -> Tested<BTreeSet<i32>> {
 
 /// Waits until a stable group of `members` members owns each partition once. For 0 members, until the group
 /// is empty.
-fn await_owners(client: &mut RawClient, group: &str, members: usize, end: Instant) -> Tested {
+fn await_owners(client: &mut RawClient, group: &str, members: usize) -> Tested {
     let request = DescribeGroupsRequest::default().with_groups(vec![group_id(group)]);
-    while Instant::now() < end {
+    eventually(&format!("{group} has {members} members"), || {
         let response = client.call(4, &request)?;
         let group = response.groups.first().ok_or("no group in the response")?;
         let state = if members == 0 { "Empty" } else { "Stable" };
@@ -291,11 +293,10 @@ fn await_owners(client: &mut RawClient, group: &str, members: usize, end: Instan
                 }
             }
             assert!(members == 0 || owned.len() == PARTITIONS as usize, "{owned:?}");
-            return Ok(());
+            return Ok(true);
         }
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    Err(Failed::from(format!("{group} is not a group of {members}")))
+        Ok(false)
+    })
 }
 
 fn group_id(group: &str) -> GroupId {

@@ -42,7 +42,7 @@ fn start(sets: &[(&str, &str)]) -> Tested<Broker> {
 }
 
 fn resident(broker: &Broker) -> Tested<u64> {
-    Ok(broker.resident_bytes()?.ok_or("no process to look at")?)
+    Ok(broker.resident_bytes()?.ok_or("no broker process")?)
 }
 
 fn hello(client: &mut RawClient) -> Tested {

@@ -27,6 +27,14 @@ use crate::suite::BINARY;
 /// hold is a frame of 100 MiB, and no test completes one.
 const RESIDENT_BYTES_MAX: u64 = 512 << 20;
 
+/// Tests that take many seconds.
+const SLOW: &[&str] = &[
+    "produce::gzip_bomb_is_bounded",
+    "produce::zstd_bomb_is_bounded",
+    "load::a_hundred_thousand_partitions_in_one_fetch",
+    "group_limits::disconnected_members_block_no_rebalance",
+];
+
 pub(super) fn add(suite: &mut Suite) {
     // Few at a time, so that the flooding tests do not slow down the others too much.
     let broker = Shared::new(2, || Broker::start(BrokerOptions::new(BINARY)));
@@ -46,7 +54,11 @@ pub(super) fn add(suite: &mut Suite) {
     ] {
         for &(name, test) in tests {
             let name = format!("{area}::{name}");
-            suite.add_with(&broker, &name, move |broker| attack(broker, test)).portable(true);
+            let test =
+                suite.add_with(&broker, &name, move |broker| attack(broker, test)).portable(true);
+            if SLOW.contains(&name.as_str()) {
+                test.system().takes(10, 80);
+            }
         }
     }
     suite.add_area("load", |suite| {

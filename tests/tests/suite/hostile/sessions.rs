@@ -49,7 +49,7 @@ fn session_is_created_and_followed(broker: &Broker) -> Tested {
     // The session already has the partition; the new offset is a change.
     let response = call(&mut client, &step(id, 1, Some((&topic, 2))))?;
     assert_eq!((response.error_code, response.session_id), (0, id));
-    assert!(response.responses.is_empty(), "nothing new, nothing said");
+    assert!(response.responses.is_empty(), "unchanged partitions are omitted");
     let response = call(&mut client, &step(id, 2, None))?;
     assert!(response.responses.is_empty());
 

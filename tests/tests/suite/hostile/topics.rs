@@ -4,7 +4,7 @@ use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::{DeleteTopicsRequest, DescribeConfigsRequest};
 use kafka_protocol::protocol::StrBytes;
-use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, now_ms, requests};
+use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, eventually, now_ms, requests};
 
 use crate::suite::BrokerTest;
 
@@ -168,12 +168,7 @@ fn delete_in_every_version(broker: &Broker) -> Tested {
 
 /// Waits until a topic is gone, because a broker may respond before its metadata is updated.
 fn await_gone(client: &mut RawClient, topic: &str) -> Tested {
-    let end = std::time::Instant::now() + std::time::Duration::from_secs(10);
-    while exists(client, topic)? {
-        assert!(std::time::Instant::now() < end, "{topic} is still there");
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
-    Ok(())
+    eventually(&format!("{topic} is deleted"), || Ok(!exists(client, topic)?))
 }
 
 fn deleted_topic_comes_back_empty(broker: &Broker) -> Tested {

@@ -496,14 +496,14 @@ fn back_pressure() -> Tested {
         stream.writer.write_all(&vec![b' '; BODY_BYTES])?;
         greedy.push(stream);
     }
-    // The last data may still be in transit. The server gives up on a body that does not arrive.
+    // The last data may still be in transit. The server times out if a body does not arrive.
     let headers = [JSON, ("content-length", "12000000")];
     eventually("a new client is refused", || {
         let mut stream = Stream::open(broker.http()?, &line, &headers)?;
         stream.writer.shutdown(std::net::Shutdown::Write)?;
         let Ok((status, headers)) = stream.head() else { return Ok(false) };
-        let is_told = headers.contains(&("retry-after".to_owned(), "1".to_owned()));
-        Ok(status == 429 && is_told)
+        let is_reported = headers.contains(&("retry-after".to_owned(), "1".to_owned()));
+        Ok(status == 429 && is_reported)
     })?;
     drop(greedy);
     let path = format!("/topics/{topic}");

@@ -46,8 +46,8 @@ pub(crate) fn metadata() -> Tested {
     let changed = change(&broker, topic.as_bytes(), topic.to_uppercase().as_bytes())?;
     let failed = broker.restart().expect_err("it does not start");
     let message = failed.message().unwrap_or_default();
-    for told in [name_of(&changed)?, "is damaged at position", "checksum"] {
-        assert!(message.contains(told), "{told} is not told: {message}");
+    for reported in [name_of(&changed)?, "is damaged at position", "checksum"] {
+        assert!(message.contains(reported), "{reported} is not reported: {message}");
     }
     Ok(())
 }
@@ -73,9 +73,9 @@ pub(crate) fn offsets() -> Tested {
     broker.terminate()?;
     change(&broker, b"readers-of-it", b"readers-of-IT")?;
     broker.restart()?;
-    eventually("health tells of it", || {
-        let told = health(&broker)?;
-        Ok(told.contains("groups of 1 coordinator partitions") && told.contains("checksum"))
+    eventually("/health reports it", || {
+        let reported = health(&broker)?;
+        Ok(reported.contains("groups of 1 coordinator partitions") && reported.contains("checksum"))
     })
 }
 
@@ -163,9 +163,9 @@ pub(crate) fn repair() -> Tested {
     }
     // A consumer that was further ahead keeps its position.
     assert_eq!(requests::fetch(&mut client, &topic, 39)?.error_code, CORRUPT_MESSAGE);
-    let told = health(&broker)?;
+    let reported = health(&broker)?;
     for part in [format!("{topic}-0 is damaged from offset {intact} on"), "log repair".into()] {
-        assert!(told.contains(&part), "{part} is not told: {told}");
+        assert!(reported.contains(&part), "{part} is not reported: {reported}");
     }
     let metrics = super::get_admin(&broker, "/metrics")?;
     assert!(metrics.contains("vltava_raft_groups_fenced_total 1"), "{metrics}");
@@ -177,14 +177,17 @@ pub(crate) fn repair() -> Tested {
         process::succeed(&mut command, b"", TIMEOUT)
     };
     for _ in 0..2 {
-        let told = repair(&[])?.stdout;
-        assert!(told.contains("is damaged at") && told.contains("nothing was changed"), "{told}");
+        let reported = repair(&[])?.stdout;
+        assert!(
+            reported.contains("is damaged at") && reported.contains("nothing was changed"),
+            "{reported}"
+        );
     }
-    let told = repair(&["--execute"])?.stdout;
-    let kept = told.split("before ").nth(1).and_then(|rest| rest.split_whitespace().next());
+    let reported = repair(&["--execute"])?.stdout;
+    let kept = reported.split("before ").nth(1).and_then(|rest| rest.split_whitespace().next());
     let kept: i64 = kept.ok_or("an offset")?.parse()?;
-    assert_eq!(kept, intact, "{told}");
-    assert!((10..40).contains(&kept), "{told}");
+    assert_eq!(kept, intact, "{reported}");
+    assert!((10..40).contains(&kept), "{reported}");
     broker.restart()?;
     let mut client = RawClient::connect(broker.bootstrap())?;
     requests::await_leaders(&mut client, &topic, 1)?;
@@ -222,9 +225,12 @@ pub(crate) fn producers() -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     requests::await_leaders(&mut client, &topic, 1)?;
     assert_eq!(super::produce(&mut client, &topic, 100)?, Ok(40));
-    let told = super::get_admin(&broker, "/health")?;
-    assert!(told.starts_with("HTTP/1.1 200"), "{told}");
-    assert!(told.contains(&format!("{topic}-0 lost the state of some producers")), "{told}");
+    let reported = super::get_admin(&broker, "/health")?;
+    assert!(reported.starts_with("HTTP/1.1 200"), "{reported}");
+    assert!(
+        reported.contains(&format!("{topic}-0 lost the state of some producers")),
+        "{reported}"
+    );
     broker.restart()?;
     assert!(super::get_admin(&broker, "/health")?.ends_with("\r\n\r\nok\n"));
     Ok(())

@@ -32,8 +32,8 @@ pub(crate) fn few_descriptors() -> Tested {
             assert_eq!((answer.error_code, answer.base_offset), (0, round), "{partition}");
         }
         assert_eq!(health(&broker)?, "");
-        let told = super::get_admin(&broker, "/health")?;
-        assert!(told.contains("of at most 80 partitions"), "{told}");
+        let reported = super::get_admin(&broker, "/health")?;
+        assert!(reported.contains("of at most 80 partitions"), "{reported}");
         if round == 0 {
             broker.kill9()?;
         } else {
@@ -61,7 +61,7 @@ pub(crate) fn idle_connections() -> Tested {
     Ok(())
 }
 
-/// Standard error is a full pipe: clients notice nothing, and the broker still stops when told to.
+/// Standard error is a full pipe: clients notice nothing, and the broker still stops at SIGTERM.
 pub(crate) fn unread_log() -> Tested {
     let directory = paths::fresh("unread-log")?;
     let pipe = directory.path().join("pipe");
@@ -73,7 +73,7 @@ pub(crate) fn unread_log() -> Tested {
     let options = after(&format!("exec 2> {}", pipe.display()));
     let mut broker = Broker::start(options.argument("--log-level").argument("debug"))?;
     let mut client = RawClient::connect(broker.bootstrap())?;
-    let topic = requests::create_topic(&mut client, "told", 100, &[])?;
+    let topic = requests::create_topic(&mut client, "logged", 100, &[])?;
     assert_eq!(produce(&mut client, &topic, 100)?, Ok(0));
     eventually("lines are dropped and counted", || {
         for _ in 0..500 {
@@ -108,11 +108,11 @@ pub(crate) fn hangup() -> Tested {
 
 /// There is not enough address space for any log: the broker reports the reason and exits.
 pub(crate) fn address_space() -> Tested {
-    for (limit, told) in [("-v 1000000", "`ulimit -v`"), ("-f 1000", "`ulimit -f`")] {
+    for (limit, reported) in [("-v 1000000", "`ulimit -v`"), ("-f 1000", "`ulimit -f`")] {
         let shell = format!("ulimit {limit}");
         let refused = Broker::start(after(&shell)).expect_err("it ends");
         let message = refused.message().unwrap_or_default();
-        assert!(message.contains(told), "{message}");
+        assert!(message.contains(reported), "{message}");
     }
     Ok(())
 }

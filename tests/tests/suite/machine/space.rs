@@ -92,7 +92,7 @@ pub(crate) fn read_only() -> Tested {
     }
     volume.turn_read_only()?;
     eventually("writes are refused", || Ok(produce(&mut client, &topic, 1000)?.is_err()))?;
-    eventually("health tells of it", || Ok(!health(&broker)?.is_empty()))?;
+    eventually("/health reports it", || Ok(!health(&broker)?.is_empty()))?;
     broker.kill9()?;
     volume.remount()?;
     broker.restart()?;

@@ -133,7 +133,7 @@ impl Shop {
             if sinks.clone().any(is_at_work) && sinks.clone().all(|it| it["stopped"].is_null()) {
                 return Ok(());
             }
-            assert!(begun.elapsed() < TIMEOUT, "waited in vain for the tables: {status:#}");
+            assert!(begun.elapsed() < TIMEOUT, "timed out waiting for the tables: {status:#}");
             let reason = sinks.find_map(|task| task["stopped"].as_str());
             if let Some((_, statement)) =
                 reason.and_then(|it| it.split_once("Run this in the database: "))
@@ -154,14 +154,14 @@ impl Shop {
 
     /// Waits until the program has compared all results and ended. Returns its output.
     fn close(mut self) -> Tested<Vec<String>> {
-        let mut said = Vec::new();
+        let mut result = Vec::new();
         // It prints nothing until it closes, which takes as long as it is open.
         while let Ok(line) = self.lines.recv_timeout(3 * TIMEOUT) {
-            said.push(line);
+            result.push(line);
         }
         let status = self.process.wait()?;
-        assert!(status.success(), "{status}: {said:?}");
-        Ok(said)
+        assert!(status.success(), "{status}: {result:?}");
+        Ok(result)
     }
 }
 

@@ -1,14 +1,13 @@
-//! A table that is read from a compacted topic, by a pipeline that is away for longer than tombstones stay.
+//! A table that is read from a compacted topic, by a pipeline that is stopped for longer than tombstones stay.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
 
 use vltava::{Broker, Config};
 use vltava_streams::{Topology, utf8};
-use vltava_tests::harness::{RawBatch, RawClient, Tested, batch, load, now_ms, requests};
+use vltava_tests::harness::{
+    RawBatch, RawClient, Tested, batch, eventually, load, now_ms, requests, until,
+};
 
-const DEADLINE: Duration = Duration::from_mins(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const COMPACTED: [(&str, &str); 4] = [
     ("cleanup.policy", "compact"),
     ("internal.segment.bytes", "1000"),
@@ -50,12 +49,10 @@ pub(crate) fn a_missed_tombstone_deletes_its_row() -> Tested {
     requests::await_leaders(&mut client, &orders, 1)?;
     requests::await_leaders(&mut client, &joined, 1)?;
     send(&mut client, &customers, "gone", None)?;
-    let end = Instant::now() + DEADLINE;
-    while has_key(&mut client, &customers, b"gone")? {
-        assert!(Instant::now() < end, "the tombstone stays");
+    eventually("the tombstone is removed", || {
         send(&mut client, &customers, "busy", Some("Charlie"))?;
-        std::thread::sleep(POLL_INTERVAL);
-    }
+        Ok(!has_key(&mut client, &customers, b"gone")?)
+    })?;
     order(&mut client)?;
     let _pipeline = topology().run_in(&broker)?;
     assert_eq!(await_values(&mut client, &joined, 4)?, ["Alfa", "Bravo", "-", "Bravo"]);
@@ -89,14 +86,9 @@ fn has_key(client: &mut RawClient, topic: &str, key: &[u8]) -> Tested<bool> {
 
 /// Waits until a topic has this many records, and returns their values.
 fn await_values(client: &mut RawClient, topic: &str, count: usize) -> Tested<Vec<String>> {
-    let end = Instant::now() + DEADLINE;
-    loop {
-        let records = load::read(client, topic, 0)?;
-        if records.len() >= count {
-            let values = records.into_iter().map(|(_, record)| record.value.unwrap_or_default());
-            return Ok(values.map(String::from_utf8).collect::<Result<_, _>>()?);
-        }
-        assert!(Instant::now() < end, "{topic} has only {records:?}");
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    let records = until(&format!("{topic} has {count} records"), || {
+        Ok(Some(load::read(client, topic, 0)?).filter(|records| records.len() >= count))
+    })?;
+    let values = records.into_iter().map(|(_, record)| record.value.unwrap_or_default());
+    Ok(values.map(String::from_utf8).collect::<Result<_, _>>()?)
 }

@@ -107,7 +107,7 @@ fn finish(broker: &mut Broker) -> Tested {
 /// Waits until the pipeline has read everything and its outputs are committed. Returns the end offsets of its
 /// sources.
 fn await_idle(broker: &Broker) -> Tested<Vec<i64>> {
-    let give_up = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + DEADLINE;
     loop {
         let mut command = vltava();
         command.args(["pipeline", "describe", NUMBERS, "--json", "--admin", broker.admin()]);
@@ -120,7 +120,7 @@ fn await_idle(broker: &Broker) -> Tested<Vec<i64>> {
             let end = |task: &Value| Ok(task["committable_offset"].as_i64().ok_or("a number")?);
             return tasks.iter().map(end).collect();
         }
-        if Instant::now() >= give_up {
+        if Instant::now() >= deadline {
             return Err(Failed::from(format!("not idle within {DEADLINE:?}: {status}")));
         }
         std::thread::sleep(POLL_INTERVAL);

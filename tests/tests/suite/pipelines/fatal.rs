@@ -46,10 +46,11 @@ pub(crate) fn one_node_comes_back() -> Tested {
     let mut broker = Broker::start(options.stable_port()?)?;
     for name in FRAGILE {
         send(&mut RawClient::connect(broker.bootstrap())?, name)?;
-        for _ in 0..2 {
-            broker.await_exit()?;
-            broker.restart()?;
-        }
+        broker.await_exit()?;
+        // The second process may reach the record before it prints its ready line.
+        let _ = broker.restart();
+        broker.await_exit()?;
+        broker.restart()?;
         until("the third process", || is_through(broker.bootstrap(), name))?;
         assert!(broker.is_running()?, "{}", broker.stderr_tail());
     }

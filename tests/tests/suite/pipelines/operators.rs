@@ -1,7 +1,7 @@
 //! Runs the operator tables in a broker: clients must read exactly what the test driver produces, including
 //! offsets, timestamps and headers.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rdkafka::config::ClientConfig;
 use rdkafka::message::{Header, OwnedHeaders};
@@ -10,15 +10,13 @@ use vltava::Broker;
 use vltava_protocol::ids::Timestamp;
 use vltava_streams::testing::{TestDriver, TestRecord};
 use vltava_streams::{Pipeline, PipelineStatus};
-use vltava_tests::harness::{Failed, RawClient, Tested, now_ms, requests};
+use vltava_tests::harness::{RawClient, Tested, now_ms, requests, until};
 
 use super::readers;
 use super::tables::{TABLES, Table};
 
-/// How long a pipeline may take to read everything, and a producer to send it.
+/// How long a producer may take to send everything.
 const DEADLINE: Duration = Duration::from_mins(1);
-/// How often to check whether a pipeline is idle.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// librdkafka reads the same records as the driver.
 pub(crate) fn read_by_librdkafka() -> Tested {
@@ -121,19 +119,12 @@ fn send(producer: &BaseProducer, topic: &str, record: &TestRecord) -> Tested {
 
 /// Waits until every task has read everything, or has stopped, and all outputs are committed.
 fn await_idle(pipeline: &Pipeline) -> Tested<PipelineStatus> {
-    let give_up = Instant::now() + DEADLINE;
-    loop {
+    until("the pipeline is idle", || {
         let status = pipeline.status();
         let is_idle = status.tasks.iter().all(|task| {
             let is_through = task.lag == 0 || task.stopped.is_some();
             is_through && task.position == task.committable_offset
         });
-        if is_idle {
-            return Ok(status);
-        }
-        if Instant::now() >= give_up {
-            return Err(Failed::from(format!("not idle within {DEADLINE:?}: {status:?}")));
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
+        Ok(is_idle.then_some(status))
+    })
 }

@@ -21,13 +21,13 @@ const DEADLINE: Duration = Duration::from_mins(2);
 pub(crate) fn expected(topic: &str, records: &[TestRecord]) -> Tested<Vec<String>> {
     let mut partitions: BTreeMap<i32, Vec<&TestRecord>> = BTreeMap::new();
     for record in records {
-        let partition = record.partition.ok_or("the driver says where a record is")?;
+        let partition = record.partition.ok_or("the driver sets the partition")?;
         partitions.entry(partition.0).or_default().push(record);
     }
     let mut lines = Vec::new();
     for (partition, records) in partitions {
         for (offset, record) in records.into_iter().enumerate() {
-            let time = record.timestamp.ok_or("the driver says when a record is")?.0;
+            let time = record.timestamp.ok_or("the driver sets the timestamp")?.0;
             let headers = record.headers.iter().map(|(name, value)| (&**name, value.as_deref()));
             let (key, value) = (record.key.as_deref(), record.value.as_deref());
             lines.push(line(topic, partition, offset as i64, time, key, value, headers));
@@ -65,14 +65,14 @@ fn read(consumer: &BaseConsumer, topic: &str, partition: i32, lines: &mut Vec<St
     let mut assignment = TopicPartitionList::new();
     assignment.add_partition_offset(topic, partition, Offset::Offset(start))?;
     consumer.assign(&assignment)?;
-    let give_up = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + DEADLINE;
     let mut next = start;
     while next < end {
         if let Some(message) = consumer.poll(Duration::from_millis(100)) {
             let message = message?;
             next = message.offset() + 1;
             lines.push(line_of(&message)?);
-        } else if Instant::now() >= give_up {
+        } else if Instant::now() >= deadline {
             return Err(Failed::from(format!("{topic} [{partition}]: {next}, not {end}")));
         }
     }

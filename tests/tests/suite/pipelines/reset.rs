@@ -1,18 +1,17 @@
 //! Resets a pipeline that reads its own output: new results are appended after the old ones, exactly once.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use vltava::{Broker, Config};
 use vltava_streams::{Topology, raw};
 use vltava_tests::harness::batch::RawBatch;
-use vltava_tests::harness::{Failed, RawClient, Tested, load, now_ms, process, requests};
+use vltava_tests::harness::{RawClient, Tested, load, now_ms, process, requests, until};
 
 use crate::suite::vltava;
 
 const SOME: i32 = 10;
 const DEADLINE: Duration = Duration::from_mins(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) fn own_outputs_are_read_once() -> Tested {
     let (data, anywhere) = (tempfile::tempdir()?, SocketAddr::from(([127, 0, 0, 1], 0)));
@@ -50,14 +49,9 @@ fn send(client: &mut RawClient, topic: &str, count: i32, value: &'static str) ->
 
 /// Waits until the topic ends with this value. Returns the number of its records.
 fn read_up_to(client: &mut RawClient, topic: &str, value: &str) -> Tested<usize> {
-    let end = Instant::now() + DEADLINE;
-    while Instant::now() < end {
+    until(&format!("{topic} ends with {value:?}"), || {
         let records = load::read(client, topic, 0)?;
         let last = records.last().and_then(|(_, record)| record.value.as_deref());
-        if last == Some(value.as_bytes()) {
-            return Ok(records.len());
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    Err(Failed::from(format!("{topic} does not end with {value:?}")))
+        Ok((last == Some(value.as_bytes())).then_some(records.len()))
+    })
 }

@@ -1,9 +1,9 @@
 //! `vltava user` and `vltava acl`, with the client settings that `--secure` has written.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use vltava_protocol::scram::ScramMechanism;
-use vltava_tests::harness::{Broker, RawClient, Tested, paths, process, requests};
+use vltava_tests::harness::{Broker, RawClient, Tested, eventually, paths, process, requests};
 
 use super::PASSWORD;
 use crate::suite::vltava;
@@ -58,11 +58,9 @@ pub(crate) fn users_and_rules(broker: &Broker) -> Tested {
     let describe = format!("topic describe {topic}");
     assert!(!run_as(broker, &own_settings, &describe)?.status.success());
     let grant = format!("acl allow User:{user} describe --topic {topic}");
-    let end = Instant::now() + DEADLINE;
-    while !broker.stderr_tail().contains(&format!("vltava {grant}")) {
-        assert!(Instant::now() < end, "no line about it: {}", broker.stderr_tail());
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    eventually("the refusal is logged", || {
+        Ok(broker.stderr_tail().contains(&format!("vltava {grant}")))
+    })?;
     let explained = as_admin(&format!("acl explain User:{user} describe --topic {topic}"))?;
     assert!(explained.contains("denied") && explained.contains(&grant), "{explained}");
     as_admin(&grant)?;

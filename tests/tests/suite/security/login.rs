@@ -19,7 +19,7 @@ use super::{PASSWORD, connect_as, new_user, text};
 const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
 const ILLEGAL_SASL_STATE: i16 = 34;
 const SASL_AUTHENTICATION_FAILED: i16 = 58;
-/// So often a stranger may ask for the versions.
+/// How often an unauthenticated client may send ApiVersions.
 const VERSIONS_MAX: usize = 3;
 /// Requests in a sequence.
 const STEPS: u32 = 4;
@@ -144,7 +144,7 @@ pub(crate) fn deleted_user(broker: &Broker) -> Tested {
     let request = AlterUserScramCredentialsRequest::default().with_deletions(vec![deletion]);
     let response = RawClient::connect(broker.bootstrap())?.call(0, &request)?;
     assert_eq!(response.results[0].error_code, 0, "{response:?}");
-    assert!(send(&mut client, &user, Step::Metadata).is_err(), "the connection goes on");
+    assert!(send(&mut client, &user, Step::Metadata).is_err(), "the connection continues");
     Ok(())
 }
 

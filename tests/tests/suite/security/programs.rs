@@ -17,7 +17,7 @@ use super::commands::{run_as_admin, settings_of};
 
 const DEADLINE: Duration = Duration::from_mins(3);
 
-/// A right as `vltava acl allow` takes it, and what a program says without it.
+/// A right as `vltava acl allow` takes it, and what a program prints without it.
 type Right = (String, String);
 
 /// Creates a user with these rights, and a file with the settings of its clients.
@@ -52,20 +52,20 @@ fn needs_exactly(
         let granted = rights.iter().filter(|right| Some(*right) != missing);
         let settings = user_with(broker, scratch.path(), granted)?;
         let log = scratch.path().join("log");
-        #[allow(clippy::disallowed_methods, reason = "what the program says")]
+        #[allow(clippy::disallowed_methods, reason = "the program's output")]
         let output = File::create(&log)?;
         let mut command = program(&settings)?;
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
         let mut running = command.spawn()?;
         let end = Instant::now() + DEADLINE;
         let outcome = loop {
-            let said = String::from_utf8_lossy(&std::fs::read(&log)?).into_owned();
+            let result = String::from_utf8_lossy(&std::fs::read(&log)?).into_owned();
             let is_done = match missing {
-                Some((_, expected)) => said.contains(expected),
+                Some((_, expected)) => result.contains(expected),
                 None => has_worked()?,
             };
             if is_done || Instant::now() > end {
-                break if is_done { Ok(()) } else { Err(format!("without {missing:?}: {said}")) };
+                break if is_done { Ok(()) } else { Err(format!("without {missing:?}: {result}")) };
             }
             std::thread::sleep(Duration::from_millis(50));
         };

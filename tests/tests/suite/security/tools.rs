@@ -13,11 +13,15 @@ pub(crate) fn users_and_rules(broker: &Broker) -> Tested {
     let own = tools.file("bob.properties", &settings_of(broker, &user, password)?)?;
 
     let mut says = |command: &str, expected: &str| -> Tested {
-        let said = tools.run(&command.replace("BOB", &user))?;
-        let (all, expected) = (format!("{}{}", said.out, said.err), expected.replace("BOB", &user));
-        let is_right =
-            if expected.is_empty() { said.out.trim().is_empty() } else { all.contains(&expected) };
-        assert!(is_right, "{command}: {said:#?}");
+        let printed = tools.run(&command.replace("BOB", &user))?;
+        let (all, expected) =
+            (format!("{}{}", printed.out, printed.err), expected.replace("BOB", &user));
+        let is_right = if expected.is_empty() {
+            printed.out.trim().is_empty()
+        } else {
+            all.contains(&expected)
+        };
+        assert!(is_right, "{command}: {printed:#?}");
         Ok(())
     };
     let config = format!("--command-config {admin}");

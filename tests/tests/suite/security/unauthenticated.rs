@@ -61,7 +61,7 @@ fn flood(broker: &Broker, count: usize, came: &AtomicUsize, stop: &AtomicBool) {
     }
 }
 
-/// A client that has logged in goes on, new ones get in, and the admin port answers.
+/// A client that has logged in continues, new ones get in, and the admin port answers.
 pub(crate) fn in_thousands() -> Tested {
     let broker = Broker::start(BrokerOptions::new(BINARY).secured())?;
     let (user, count) = (new_user(&broker)?, rounds(CONNECTIONS) as usize);

@@ -56,7 +56,7 @@ struct Work {
     end: i64,
 }
 
-/// The workers of one group. Each has a file, in which its successors go on.
+/// The workers of one group. Each has a file, in which its successors continue.
 struct Workers {
     arguments: [String; 3],
     running: Vec<Child>,

@@ -17,17 +17,17 @@ pub(crate) fn console(broker: &Broker) -> Tested {
     let produce = "console-producer --topic {topic} --reader-property parse.key=true \
                    --compression-codec";
     for (codec, part) in ["none", "gzip", "snappy", "lz4", "zstd"].iter().zip(sent.chunks(20)) {
-        let said = tools.run_with(&format!("{produce} {codec}"), &(part.join("\n") + "\n"))?;
-        assert_eq!(said.code, 0, "{said:#?}");
+        let result = tools.run_with(&format!("{produce} {codec}"), &(part.join("\n") + "\n"))?;
+        assert_eq!(result.code, 0, "{result:#?}");
     }
     tools.check("get-offsets --topic {topic}", &["{topic}:0:100"])?;
 
     let consume = "console-consumer --topic {topic} --formatter-property print.key=true \
                    --timeout-ms 60000";
     let printed = |tools: &mut Tools, how: &str| -> Tested<Vec<String>> {
-        let said = tools.run(&format!("{consume} {how}"))?;
-        assert_eq!(said.code, 0, "{how}: {said:#?}");
-        Ok(said.out.lines().map(str::to_owned).collect())
+        let result = tools.run(&format!("{consume} {how}"))?;
+        assert_eq!(result.code, 0, "{how}: {result:#?}");
+        Ok(result.out.lines().map(str::to_owned).collect())
     };
     let all = "--partition 0 --offset earliest --max-messages 100";
     assert_eq!(printed(&mut tools, all)?, sent);
@@ -47,18 +47,18 @@ pub(crate) fn perf(broker: &Broker) -> Tested {
     tools.check("topics --create --topic {topic} --partitions 1", &["Created topic {topic}."])?;
     let produce = "producer-perf-test --topic {topic} --num-records 20000 --record-size 200 \
                    --throughput -1 --command-property acks=all";
-    let said = tools.run(produce)?;
-    let summary = said.out.lines().rev().find(|line| line.starts_with("20000 records sent"));
-    assert!(summary.is_some_and(|line| line.contains("records/sec")), "{said:#?}");
+    let result = tools.run(produce)?;
+    let summary = result.out.lines().rev().find(|line| line.starts_with("20000 records sent"));
+    assert!(summary.is_some_and(|line| line.contains("records/sec")), "{result:#?}");
     tools.check("get-offsets --topic {topic}", &["{topic}:0:20000"])?;
 
     let consume = "consumer-perf-test --topic {topic} --num-records 20000 --group {group}";
-    let said = tools.run(consume)?;
-    let columns = lines(&said.out);
+    let result = tools.run(consume)?;
+    let columns = lines(&result.out);
     let names: Vec<&str> = columns[0].split(", ").collect();
     let at = names.iter().position(|name| *name == "data.consumed.in.nMsg");
     let counted = columns[1].split(", ").nth(at.ok_or("a column of counts")?);
-    assert_eq!(counted, Some("20000"), "{said:#?}");
+    assert_eq!(counted, Some("20000"), "{result:#?}");
     Ok(())
 }
 
@@ -68,8 +68,8 @@ pub(crate) fn client_metrics(broker: &Broker) -> Tested {
     tools.check("topics --create --topic {topic} --partitions 1", &["Created topic {topic}."])?;
     let subscribe = "configs --alter --entity-type client-metrics --entity-name {topic} \
                      --add-config metrics=org.apache.kafka.producer.,interval.ms=100";
-    let said = tools.run(subscribe)?;
-    assert_eq!(said.code, 0, "{said:#?}");
+    let result = tools.run(subscribe)?;
+    assert_eq!(result.code, 0, "{result:#?}");
     // They are forgotten when the producer ends, so it does not.
     tools.start("verifiable-producer --topic {topic} --throughput 10", "")?;
     let end = Instant::now() + DEADLINE;
@@ -90,21 +90,21 @@ pub(crate) fn verifiable(broker: &Broker) -> Tested {
     tools.check("topics --create --topic {topic} --partitions 3", &["Created topic {topic}."])?;
     // It prints the acknowledged records when its virtual machine exits, so it needs a separate one.
     let produce = "verifiable-producer --topic {topic} --max-messages 500 --acks -1";
-    let said = tools.run_alone(produce)?;
-    let events = events(&said.out)?;
+    let result = tools.run_alone(produce)?;
+    let events = events(&result.out)?;
     let named = |name: &str| events.iter().filter(|event| event["name"] == name).count();
     assert_eq!((named("producer_send_success"), named("producer_send_error")), (500, 0));
 
     let consume = "verifiable-consumer --topic {topic} --group-id {group} --max-messages 500 \
                    --reset-policy earliest --session-timeout 6000 --enable-autocommit";
-    let said = tools.run(consume)?;
-    let events = self::events(&said.out)?;
+    let result = tools.run(consume)?;
+    let events = self::events(&result.out)?;
     let consumed = events.iter().filter(|event| event["name"] == "records_consumed");
     let counts: i64 = consumed.map(|event| event["count"].as_i64().unwrap_or_default()).sum();
-    assert_eq!(counts, 500, "{said:#?}");
+    assert_eq!(counts, 500, "{result:#?}");
     let assigned = events.iter().find(|event| event["name"] == "partitions_assigned");
     let partitions = assigned.and_then(|event| event["partitions"].as_array());
-    assert_eq!(partitions.map(Vec::len), Some(3), "{said:#?}");
+    assert_eq!(partitions.map(Vec::len), Some(3), "{result:#?}");
     Ok(())
 }
 

@@ -28,15 +28,15 @@ fn prepare(tools: &mut Tools) -> Tested {
     assert_eq!(tools.run_with(produce, &input.concat())?.code, 0);
     let consume = "console-consumer --topic {topic} --group {group} --from-beginning \
                    --max-messages 20 --timeout-ms 60000";
-    let said = tools.run(consume)?;
-    assert_eq!((said.code, lines(&said.out).len()), (0, 20), "{said:#?}");
+    let output = tools.run(consume)?;
+    assert_eq!((output.code, lines(&output.out).len()), (0, 20), "{output:#?}");
     Ok(())
 }
 
 /// The end offsets of the two partitions: ten keys, used twice each, are distributed by their hashes.
 fn ends(tools: &mut Tools) -> Tested<(i64, i64)> {
-    let said = tools.run("get-offsets --topic {topic}")?;
-    let lines = lines(&said.out);
+    let output = tools.run("get-offsets --topic {topic}")?;
+    let lines = lines(&output.out);
     let end = |index: usize| -> Tested<i64> {
         let line = lines.get(index).ok_or("a line for each partition")?;
         Ok(line.rsplit(':').next().ok_or("an offset after the last colon")?.parse()?)
@@ -71,11 +71,11 @@ pub(crate) fn empty(broker: &Broker) -> Tested {
         ("groups --list --group-type classic", "{group} Classic consumer"),
         ("groups --list --consumer", "{group} Classic consumer"),
     ] {
-        let said = tools.run(list)?;
-        assert!(lines(&said.out).iter().any(|listed| listed == line), "{list}: {said:#?}");
+        let output = tools.run(list)?;
+        assert!(lines(&output.out).iter().any(|listed| listed == line), "{list}: {output:#?}");
     }
-    let said = tools.run("consumer-groups --list --state stable")?;
-    assert!(!said.out.contains("{group}"), "{said:#?}");
+    let output = tools.run("consumer-groups --list --state stable")?;
+    assert!(!output.out.contains("{group}"), "{output:#?}");
 
     reset(tools, first, second)?;
 
@@ -91,13 +91,13 @@ pub(crate) fn empty(broker: &Broker) -> Tested {
         &moved(&[(0, 0), (1, 0)]),
     )?;
     tools.check("consumer-groups --delete --group {group}", &[gone])?;
-    let said = tools.run(describe)?;
-    assert!(said.out.contains("Group {group} not found."), "{said:#?}");
-    let said = tools.run("consumer-groups --delete --group {group}")?;
+    let output = tools.run(describe)?;
+    assert!(output.out.contains("Group {group} not found."), "{output:#?}");
+    let output = tools.run("consumer-groups --delete --group {group}")?;
     let missing = "* Group '{group}' could not be deleted due to: \
                    org.apache.kafka.common.errors.GroupIdNotFoundException: The group id does \
                    not exist.";
-    assert!(lines(&said.out).iter().any(|line| line == missing), "{said:#?}");
+    assert!(lines(&output.out).iter().any(|line| line == missing), "{output:#?}");
     Ok(())
 }
 
@@ -171,11 +171,11 @@ pub(crate) fn live(broker: &Broker) -> Tested {
     while lines(&tools.run(&format!("{describe} --state"))?.out) != stable {
         assert!(Instant::now() < end, "the member does not join");
     }
-    let said = tools.run(&format!("{describe} --members --verbose"))?;
-    let printed = lines(&said.out);
+    let output = tools.run(&format!("{describe} --members --verbose"))?;
+    let printed = lines(&output.out);
     let member_id = printed.get(1).and_then(|line| line.split(' ').nth(1));
-    let member_id = member_id.ok_or_else(|| format!("no member: {said:#?}"))?.to_owned();
-    assert!(member_id.starts_with("console-consumer-"), "{said:#?}");
+    let member_id = member_id.ok_or_else(|| format!("no member: {output:#?}"))?.to_owned();
+    assert!(member_id.starts_with("console-consumer-"), "{output:#?}");
     let who = format!("{member_id} /127.0.0.1 console-consumer");
     assert_eq!(printed, [VERBOSE, &format!("{{group}} {who} 2 - {{topic}}:0,1 - -")]);
     tools.check(&format!("{describe} --members"), &[MEMBERS, &format!("{{group}} {who} 2")])?;
@@ -183,16 +183,16 @@ pub(crate) fn live(broker: &Broker) -> Tested {
         |partition: i32, end: i64| format!("{{group}} {{topic}} {partition} {end} {end} 0 {who}");
     tools.check(describe, &[OFFSETS, &at(0, first), &at(1, second)])?;
 
-    let said = tools.run(&format!("{RESET_TOPIC} --to-earliest --execute"))?;
+    let output = tools.run(&format!("{RESET_TOPIC} --to-earliest --execute"))?;
     let refused = "Error: Assignments can only be reset if the group '{group}' is inactive, but \
                    the current state is Stable.";
-    assert!(lines(&said.out).iter().any(|line| line == refused), "{said:#?}");
-    let said = tools.run("consumer-groups --delete --group {group}")?;
-    assert!(said.out.contains("GroupNotEmptyException: The group is not empty."), "{said:#?}");
-    let said = tools.run("consumer-groups --delete-offsets --group {group} --topic {topic}")?;
+    assert!(lines(&output.out).iter().any(|line| line == refused), "{output:#?}");
+    let output = tools.run("consumer-groups --delete --group {group}")?;
+    assert!(output.out.contains("GroupNotEmptyException: The group is not empty."), "{output:#?}");
+    let output = tools.run("consumer-groups --delete-offsets --group {group} --topic {topic}")?;
     let forbidden = "GroupSubscribedToTopicException: Deleting offsets of a topic is forbidden \
                      while the consumer group is actively subscribed to it.";
-    assert_eq!(said.out.matches(forbidden).count(), 2, "{said:#?}");
+    assert_eq!(output.out.matches(forbidden).count(), 2, "{output:#?}");
 
     // The member's process is killed with its virtual machine, so its session must time out.
     drop(member);

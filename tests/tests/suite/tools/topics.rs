@@ -27,15 +27,15 @@ pub(crate) fn topics(broker: &Broker) -> Tested {
 }
 
 fn check_description(tools: &mut Tools, partitions: usize) -> Tested {
-    let said = tools.run("topics --describe --topic {topic}")?;
-    let mut printed = lines(&said.out);
+    let output = tools.run("topics --describe --topic {topic}")?;
+    let mut printed = lines(&output.out);
     let head = printed.remove(0);
     let words: Vec<&str> = head.split(' ').collect();
     let id = words.get(3).copied().unwrap_or_default();
-    assert_eq!(id.len(), 22, "a topic id: {said:#?}");
+    assert_eq!(id.len(), 22, "a topic id: {output:#?}");
     // The cluster's features determine whether min.insync.replicas is listed.
     let expected = format!("Topic: {{topic}} TopicId: {id} PartitionCount: {partitions} Replic");
-    assert!(head.starts_with(&expected) && head.contains("retention.ms=7200000"), "{said:#?}");
+    assert!(head.starts_with(&expected) && head.contains("retention.ms=7200000"), "{output:#?}");
     assert_eq!(printed.len(), partitions);
     for (index, line) in printed.iter().enumerate() {
         let expected =
@@ -62,12 +62,12 @@ pub(crate) fn configs(broker: &Broker) -> Tested {
     tools.await_lines(&format!("{topic} --describe"), &[head, message_bytes, retention])?;
     tools.check(&format!("{topic} --alter --delete-config retention.ms"), &completed)?;
     tools.await_lines(&format!("{topic} --describe"), &[head, message_bytes])?;
-    let said = tools.run(&format!("{topic} --describe --all"))?;
-    let all = lines(&said.out);
+    let output = tools.run(&format!("{topic} --describe --all"))?;
+    let all = lines(&output.out);
     let default = "cleanup.policy=delete sensitive=false \
                    synonyms={DEFAULT_CONFIG:log.cleanup.policy=delete}";
     for expected in [message_bytes, default, "retention.ms=604800000 sensitive=false synonyms={}"] {
-        assert!(all.iter().any(|line| line == expected), "no {expected}: {said:#?}");
+        assert!(all.iter().any(|line| line == expected), "no {expected}: {output:#?}");
     }
     let unknown = "InvalidConfigurationException: Unknown topic config name: no.such";
     tools.refuse(&format!("{topic} --alter --add-config no.such=1"), unknown)?;
@@ -78,8 +78,8 @@ pub(crate) fn configs(broker: &Broker) -> Tested {
         .check(&format!("{brokers} --alter --add-config log.retention.ms=86400000"), &completed)?;
     let expected = "log.retention.ms=86400000 sensitive=false \
                     synonyms={DYNAMIC_DEFAULT_BROKER_CONFIG:log.retention.ms=86400000}";
-    let said = tools.run(&format!("{brokers} --describe"))?;
-    assert!(lines(&said.out).iter().any(|line| line == expected), "{said:#?}");
+    let output = tools.run(&format!("{brokers} --describe"))?;
+    assert!(lines(&output.out).iter().any(|line| line == expected), "{output:#?}");
     tools.check(&format!("{brokers} --alter --delete-config log.retention.ms"), &completed)?;
     let refused = "Cannot update these configs dynamically: [process.roles]";
     let one = "configs --entity-type brokers --entity-name 1";
@@ -97,9 +97,9 @@ pub(crate) fn records_and_offsets(broker: &Broker) -> Tested {
     tools.check(offsets, &["{topic}:0:20"])?;
     tools.check(&format!("{offsets} --time earliest"), &["{topic}:0:0"])?;
     tools.check(&format!("{offsets} --time 0"), &["{topic}:0:0"])?;
-    let said = tools.run(&format!("{offsets} --time max-timestamp"))?;
-    let found = said.out.trim().rsplit(':').next().unwrap_or_default().parse::<i64>()?;
-    assert!((0..20).contains(&found), "{said:#?}");
+    let output = tools.run(&format!("{offsets} --time max-timestamp"))?;
+    let found = output.out.trim().rsplit(':').next().unwrap_or_default().parse::<i64>()?;
+    assert!((0..20).contains(&found), "{output:#?}");
 
     let before = "{\"partitions\":[{\"topic\":\"{topic}\",\"partition\":0,\"offset\":7}],\
                   \"version\":1}";
@@ -113,21 +113,21 @@ pub(crate) fn records_and_offsets(broker: &Broker) -> Tested {
     tools.check(&format!("{offsets} --time earliest"), &["{topic}:0:7"])?;
     let all = before.replace('7', "-1");
     let file = tools.file("delete-all.json", &all)?;
-    let said = tools.run(&format!("delete-records --offset-json-file {file}"))?;
-    assert!(said.out.contains("low_watermark: 20"), "{said:#?}");
+    let output = tools.run(&format!("delete-records --offset-json-file {file}"))?;
+    assert!(output.out.contains("low_watermark: 20"), "{output:#?}");
     tools.check(&format!("{offsets} --time earliest"), &["{topic}:0:20"])?;
 
-    let said = tools.run("log-dirs --describe --topic-list {topic}")?;
-    let json = said.out.lines().find(|line| line.starts_with('{')).ok_or("a line of JSON")?;
+    let output = tools.run("log-dirs --describe --topic-list {topic}")?;
+    let json = output.out.lines().find(|line| line.starts_with('{')).ok_or("a line of JSON")?;
     let described: Value = serde_json::from_str(json)?;
     let directory = &described["brokers"][0]["logDirs"][0];
     let partition = &directory["partitions"][0];
-    assert_eq!(described["brokers"][0]["broker"], 1, "{said:#?}");
-    assert_eq!(directory["error"], Value::Null, "{said:#?}");
-    assert_eq!(partition["partition"], "{topic}-0", "{said:#?}");
-    assert!(partition["size"].as_u64().is_some(), "{said:#?}");
-    assert_eq!(partition["offsetLag"], 0, "{said:#?}");
-    assert_eq!(partition["isFuture"], false, "{said:#?}");
+    assert_eq!(described["brokers"][0]["broker"], 1, "{output:#?}");
+    assert_eq!(directory["error"], Value::Null, "{output:#?}");
+    assert_eq!(partition["partition"], "{topic}-0", "{output:#?}");
+    assert!(partition["size"].as_u64().is_some(), "{output:#?}");
+    assert_eq!(partition["offsetLag"], 0, "{output:#?}");
+    assert_eq!(partition["isFuture"], false, "{output:#?}");
     Ok(())
 }
 
@@ -135,43 +135,43 @@ pub(crate) fn records_and_offsets(broker: &Broker) -> Tested {
 /// about itself.
 pub(crate) fn cluster(broker: &Broker) -> Tested {
     let mut tools = Tools::open(broker, "cluster")?;
-    let said = tools.run("cluster cluster-id")?;
-    let id = said.out.trim().strip_prefix("Cluster ID: ").map(str::to_owned);
-    let id = id.ok_or_else(|| format!("no cluster id: {said:#?}"))?;
-    assert!(!id.is_empty() && id != "null", "{said:#?}");
-    let said = tools.run("cluster list-endpoints")?;
+    let output = tools.run("cluster cluster-id")?;
+    let id = output.out.trim().strip_prefix("Cluster ID: ").map(str::to_owned);
+    let id = id.ok_or_else(|| format!("no cluster id: {output:#?}"))?;
+    assert!(!id.is_empty() && id != "null", "{output:#?}");
+    let output = tools.run("cluster list-endpoints")?;
     let (_, port) = broker.bootstrap().rsplit_once(':').ok_or("a port after the host")?;
     let expected = [
         "ID HOST PORT RACK STATE ENDPOINT_TYPE",
         &format!("1 127.0.0.1 {port} null unfenced broker"),
     ];
-    assert_eq!(lines(&said.out), expected, "{said:#?}");
+    assert_eq!(lines(&output.out), expected, "{output:#?}");
 
     // All APIs that the broker advertises, in versions that this tool supports.
     let mut client = RawClient::connect(broker.bootstrap())?;
     let advertised = requests::advertised(&mut client)?;
-    let said = tools.run("broker-api-versions")?;
-    assert_eq!(said.code, 0, "{said:#?}");
+    let output = tools.run("broker-api-versions")?;
+    assert_eq!(output.code, 0, "{output:#?}");
     for (key, (_, last)) in advertised {
         let named = format!("({key}): ");
-        let line = said.out.lines().find(|line| line.contains(&named));
-        let line = line.ok_or_else(|| format!("no API {key}: {said:#?}"))?;
+        let line = output.out.lines().find(|line| line.contains(&named));
+        let line = line.ok_or_else(|| format!("no API {key}: {output:#?}"))?;
         assert!(line.contains("usable: "), "{line} of API {key}, up to {last}");
     }
 
-    let said = tools.run("features describe")?;
+    let output = tools.run("features describe")?;
     let feature = "Feature: metadata.version SupportedMinVersion: 4.3-IV0 SupportedMaxVersion: \
                    4.3-IV0 FinalizedVersionLevel: 4.3-IV0 Epoch: ";
-    assert!(lines(&said.out).iter().any(|line| line.starts_with(feature)), "{said:#?}");
+    assert!(lines(&output.out).iter().any(|line| line.starts_with(feature)), "{output:#?}");
 
-    let said = tools.run("metadata-quorum describe --status")?;
-    let status = lines(&said.out);
+    let output = tools.run("metadata-quorum describe --status")?;
+    let status = lines(&output.out);
     for expected in [format!("ClusterId: {id}"), "LeaderId: 1".into(), "MaxFollowerLag: 0".into()] {
-        assert!(status.contains(&expected), "no {expected}: {said:#?}");
+        assert!(status.contains(&expected), "no {expected}: {output:#?}");
     }
-    let said = tools.run("metadata-quorum describe --replication")?;
-    let replication = lines(&said.out);
-    assert_eq!(replication.len(), 2, "{said:#?}");
-    assert!(replication[1].starts_with("1 ") && replication[1].ends_with(" Leader"), "{said:#?}");
+    let output = tools.run("metadata-quorum describe --replication")?;
+    let replication = lines(&output.out);
+    assert_eq!(replication.len(), 2, "{output:#?}");
+    assert!(replication[1].starts_with("1 ") && replication[1].ends_with(" Leader"), "{output:#?}");
     Ok(())
 }

@@ -44,8 +44,8 @@ pub(crate) fn open_transaction(broker: &Broker) -> Tested {
     let expected =
         [DESCRIBED, &format!("1 {{group}} {producer_id} 0 Ongoing 60000 - - {{topic}}-0")];
     assert_eq!(without(&mut tools, describe, &[6, 7])?, expected);
-    let said = tools.run("transactions describe --transactional-id nobody")?;
-    assert!(format!("{said:?}").contains("`nobody` failed because the ID could not be found"));
+    let output = tools.run("transactions describe --transactional-id nobody")?;
+    assert!(format!("{output:?}").contains("`nobody` failed because the ID could not be found"));
 
     let producers = "transactions describe-producers --topic {topic} --partition 0";
     let open = format!("{producer_id} 0 -1 0 - 0");
@@ -62,8 +62,8 @@ pub(crate) fn open_transaction(broker: &Broker) -> Tested {
 
 /// The output of a tool without the columns of some times.
 fn without(tools: &mut Tools, command: &str, columns: &[usize]) -> Tested<Vec<String>> {
-    let said = tools.run(command)?;
-    let mut lines = lines(&said.out);
+    let output = tools.run(command)?;
+    let mut lines = lines(&output.out);
     for line in lines.iter_mut().skip(1) {
         let words = line.split(' ').enumerate();
         let shown = words.map(|(at, word)| if columns.contains(&at) { "-" } else { word });

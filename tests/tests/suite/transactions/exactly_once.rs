@@ -329,7 +329,7 @@ pub(crate) fn read_committed(bootstrap: &str, topic: &str) -> Tested<BTreeMap<St
                 *found.entry(value.into_owned()).or_default() += 1;
             }
             Some(Err(rdkafka::error::KafkaError::PartitionEOF(_))) => ended += 1,
-            // It tries again, also while a node is away.
+            // It tries again, also while a node is down.
             Some(Err(_)) | None => {}
         }
     }

@@ -46,7 +46,7 @@ pub(crate) fn run(java: &Java) -> Tested {
     driver.arg(cluster.bootstrap());
     let output = std::thread::scope(|scope| {
         let driver = scope.spawn(|| process::succeed(&mut driver, b"", DRIVER_DEADLINE));
-        // ToolOutput at once, because the driver takes minutes to give up.
+        // Printed at once, because the driver takes minutes to fail.
         let killed = kill_in_turns(&mut cluster, &mut processors, start)
             .inspect_err(|failed| eprintln!("{}", failed.message().unwrap_or("no message")));
         killed.and(driver.join().map_err(|_| "the driver's thread has panicked")?)
@@ -55,8 +55,8 @@ pub(crate) fn run(java: &Java) -> Tested {
     // Its `SUCCESS` does not mind an echo that is there twice.
     let echoed = format!("recordProcessed={RECORDS}");
     for line in [&echoed, "ALL-RECORDS-DELIVERED", "SUCCESS"] {
-        let is_said = verdict.lines().any(|said| said == line);
-        assert!(is_said, "no {line}:\n{verdict}\n{}\n{}", output.stderr, cluster.stderr_tails());
+        let is_printed = verdict.lines().any(|result| result == line);
+        assert!(is_printed, "no {line}:\n{verdict}\n{}\n{}", output.stderr, cluster.stderr_tails());
     }
     processors.iter_mut().try_for_each(Processor::check)
 }
