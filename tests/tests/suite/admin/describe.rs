@@ -11,7 +11,7 @@ use kafka_protocol::messages::{
 use uuid::Uuid;
 use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, eventually, now_ms, requests};
 
-use super::calls::reported;
+use super::calls::message_of;
 use crate::suite::BrokerTest;
 
 pub(crate) const TESTS: &[BrokerTest] = &[
