@@ -20,6 +20,7 @@ use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::access::append::append_request;
 use vltava_node::access::read::ReadRecords;
+use vltava_node::access::set_offset::SetOffset;
 use vltava_node::access::share::ShareRecords;
 use vltava_node::access::transaction::VerifyTransaction;
 use vltava_node::coordinator::hanging::CheckTransactions;
@@ -40,7 +41,8 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::NodeId;
 use vltava_replication::replica::message::PeerMessage;
 use vltava_storage::log::Durability;
-use vltava_web::console::{Console, queries};
+use vltava_web::collect::{Collector, queries};
+use vltava_web::console::{RecordQuery, Search};
 
 mod append_metadata;
 mod check_transactions;
@@ -59,6 +61,7 @@ mod read_records;
 mod recover_unclean;
 mod report_compaction;
 mod resume_pipeline;
+mod set_offset;
 mod share_records;
 mod skip_metadata;
 mod transfer_leadership;
@@ -127,20 +130,20 @@ static HANDLERS: &[Handler] = &[
     handler!(pipeline_offsets, PipelineOffsets).up_to(LIST_BYTES_MAX),
     handler!(commit_pipeline_offsets, CommitPipelineOffsets).up_to(LIST_BYTES_MAX),
     handler!(lags, Lags),
-    handler!(console, queries::Figures),
+    handler!(console, queries::Stats),
     handler!(console, queries::Topics),
     handler!(console, queries::TopicsNamed),
     handler!(console, queries::Topic),
     handler!(console, queries::Group),
-    handler!(console, queries::Search),
-    handler!(console, queries::Record),
+    handler!(console, Search),
+    handler!(console, RecordQuery),
     handler!(verify_transaction, VerifyTransaction).up_to(LIST_BYTES_MAX),
     handler!(write_markers, WriteMarkers).up_to(LIST_BYTES_MAX),
     handler!(check_transactions, CheckTransactions),
     handler!(report_compaction, ReportCompaction).up_to(LIST_BYTES_MAX),
     handler!(share_records, ShareRecords).up_to(LIST_BYTES_MAX),
     handler!(console, queries::History).up_to(LIST_BYTES_MAX),
-    handler!(console, queries::SetOffset),
+    handler!(set_offset, SetOffset),
 ];
 
 /// Provides this node's services to other nodes.
@@ -153,7 +156,7 @@ pub(crate) struct PeerHandlers {
     /// The nodes that found the cluster together with this one.
     founders: Vec<NodeId>,
     /// Set once this node has found its cluster.
-    running: OnceLock<(Arc<Node>, Arc<Console>)>,
+    running: OnceLock<(Arc<Node>, Collector)>,
 }
 
 /// The context of a request.
@@ -183,8 +186,8 @@ impl PeerHandlers {
     }
 
     /// Enables all requests. Must only be called once.
-    pub(crate) fn serve(&self, node: &Arc<Node>, console: &Arc<Console>) {
-        let is_first = self.running.set((node.clone(), console.clone())).is_ok();
+    pub(crate) fn serve(&self, node: &Arc<Node>, collector: &Collector) {
+        let is_first = self.running.set((node.clone(), collector.clone())).is_ok();
         debug_assert!(is_first);
     }
 
@@ -207,11 +210,11 @@ impl PeerContext<'_> {
         self.running().map(|(node, _)| node)
     }
 
-    fn console(&self) -> Result<&Arc<Console>, PeerRefusal> {
-        self.running().map(|(_, console)| console)
+    fn collector(&self) -> Result<&Collector, PeerRefusal> {
+        self.running().map(|(_, collector)| collector)
     }
 
-    fn running(&self) -> Result<&(Arc<Node>, Arc<Console>), PeerRefusal> {
+    fn running(&self) -> Result<&(Arc<Node>, Collector), PeerRefusal> {
         let starting = || PeerRefusal::new(ErrorCode::NotController, "the node is starting");
         self.service.running.get().ok_or_else(starting)
     }

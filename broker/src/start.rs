@@ -55,13 +55,11 @@ use vltava_protocol::ids::NodeId;
 use vltava_storage::disk::Disk;
 use vltava_storage::disk::mapped::{DirLock, LockError, MappedDisk};
 use vltava_streams::Runtime;
-use vltava_web::console::Console;
-use vltava_web::console::watch::Watch;
+use vltava_web::alerts::Alerts;
+use vltava_web::collect::Collector;
 use vltava_web::http::HttpServer;
-use vltava_web::http::login::HttpLogin;
-use vltava_web::{admin, rest};
-
 pub use vltava_web::rest::SealedTopics;
+use vltava_web::{admin, rest};
 
 use self::founding::{Cluster, Exclusion};
 use self::obstacles::Obstacle;
@@ -295,19 +293,18 @@ async fn start_node(config: BrokerConfig, sealed: SealedTopics) -> Result<Runnin
         peers,
         config,
     });
-    let login = HttpLogin::default();
-    let console = Console::new(&node, login.clone());
-    peer_handlers.serve(&node, &console);
+    let collector = Collector::new(&node);
+    peer_handlers.serve(&node, &collector);
     let registering = if can_follow {
         let info = listeners::broker_info(&node.config, &listeners, &own_address);
         observe_metadata(&node, &cluster, info).await?
     } else {
         cluster::Registering::default()
     };
-    let background = start_background_tasks(&node, &console);
+    let background = start_background_tasks(&node, &collector);
     throttle(&node);
     let servers = listeners::serve(listeners, tls.as_ref(), &node).map_err(StartError::Thread)?;
-    let (admin, rest) = serve_pages(pages, &node, &console, &login, tls.as_ref(), sealed)?;
+    let (admin, rest) = serve_pages(pages, &node, &collector, tls.as_ref(), sealed)?;
     Ok(RunningNode {
         node,
         servers,
@@ -323,10 +320,15 @@ async fn start_node(config: BrokerConfig, sealed: SealedTopics) -> Result<Runnin
 }
 
 /// The background tasks of a node. Dropping this stops them.
-type BackgroundTasks = (Housekeeper, Scrubber, Cleaner, Watch);
+type BackgroundTasks = (Housekeeper, Scrubber, Cleaner, Alerts);
 
-fn start_background_tasks(node: &Arc<Node>, console: &Arc<Console>) -> BackgroundTasks {
-    (Housekeeper::start(node), Scrubber::start(node), Cleaner::start(node), Watch::start(console))
+fn start_background_tasks(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks {
+    (
+        Housekeeper::start(node),
+        Scrubber::start(node),
+        Cleaner::start(node),
+        Alerts::start(collector),
+    )
 }
 
 /// Makes the node follow the metadata from now on, and registers it. Returns when its
@@ -357,14 +359,12 @@ type Pages = (Option<HttpServer>, Option<HttpServer>);
 fn serve_pages(
     (admin, http): (Option<TcpListener>, Option<TcpListener>),
     node: &Arc<Node>,
-    console: &Arc<Console>,
-    login: &HttpLogin,
+    collector: &Collector,
     tls: Option<&Arc<TlsFiles>>,
     sealed: SealedTopics,
 ) -> Result<Pages, StartError> {
     let tls = tls.filter(|_| node.config.http_ssl_enable);
-    let operators =
-        |listener| admin::start(listener, node, console.pages(), login.clone(), tls.cloned());
+    let operators = |listener| admin::start(listener, node, collector, tls.cloned());
     let admin = admin.map(operators).transpose().map_err(StartError::Thread)?;
     let rest = http.map(|listener| {
         rest::start(

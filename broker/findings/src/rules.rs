@@ -444,7 +444,7 @@ fn missing(pipeline: &PipelineStats, commands: &Commands) -> impl Iterator<Item 
     let unread = (unread > 0).then(|| {
         (
             format!("{shown} has missed {}", records(unread)),
-            "They were deleted before it read them, so its outputs lack them.",
+            "This input was deleted before the pipeline read it, so its outputs are incomplete.",
         )
     });
     let lost = (lost > 0).then(|| {

@@ -37,7 +37,9 @@ mod admin;
 pub mod append;
 pub mod lag;
 mod metadata;
+mod pipelines;
 pub mod read;
+pub mod set_offset;
 pub mod share;
 pub mod transaction;
 

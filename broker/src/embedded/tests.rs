@@ -15,7 +15,7 @@ use vltava_protocol::messages::produce_request::{PartitionProduceData, TopicProd
 use vltava_protocol::record::Codec;
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::validate::Validated;
-use vltava_web::admin::health::health_problems;
+use vltava_web::collect::health_problems;
 
 use super::*;
 

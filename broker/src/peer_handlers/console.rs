@@ -1,13 +1,13 @@
-//! Runs a query for the console of another node.
+//! Runs a query for the console or the alerts of another node.
 
 use vltava_node::peers::request::PeerRefusal;
-use vltava_web::console::queries::ConsoleQuery;
+use vltava_web::collect::ClusterQuery;
 
 use super::PeerContext;
 
-pub(super) async fn handle<Q: ConsoleQuery>(
+pub(super) async fn handle<Q: ClusterQuery>(
     cx: PeerContext<'_>,
     query: Q,
 ) -> Result<Q::Response, PeerRefusal> {
-    Ok(cx.console()?.acting_as(cx.by.clone()).look_up(query).await?)
+    Ok(cx.collector()?.acting_as(cx.by.clone()).query_local(query).await?)
 }

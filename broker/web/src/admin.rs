@@ -1,8 +1,8 @@
-//! The admin listener, for operators: `/metrics` in Prometheus' text format, `/health`, and `/pipelines`
-//! ([`pipelines`]). The console adds its own pages, and `/groups/<name>` in the format of [`report`].
+//! The admin listener, for operators: `/metrics` in Prometheus' text format, `/health`, `/pipelines`
+//! (`admin/pipelines.rs`), and the console with `/groups/<name>`.
 //!
 //! `/health` responds with 200 `ok` while the node serves clients, and otherwise with 503. Either way, it
-//! lists what is wrong, one problem a line.
+//! lists what is wrong, one problem per line.
 //!
 //! With an authorizer, all but `/health` needs a login and a right (`admin/guard.rs`).
 
@@ -17,25 +17,23 @@ use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tokio::net::TcpListener;
-use tracing::error;
 use vltava_findings::health::HealthProblem;
-use vltava_metadata::security::Caller;
 use vltava_node::Node;
-use vltava_node::access::Access;
 use vltava_node::security::tls::TlsFiles;
 use vltava_node::telemetry::metrics::Metrics;
 
 use self::guard::Guard;
+use crate::collect::{Collector, health_problems};
+use crate::console;
 use crate::http::login::HttpLogin;
-use crate::http::{HttpConfig, HttpServer, HttpShutdown, ResponseMemory};
+use crate::http::{HttpConfig, HttpServer, HttpShutdown, LINGER_TIMEOUT, ResponseMemory};
+use crate::spawn::run_blocking;
 
-pub mod explain;
-pub mod group_metrics;
+mod group_metrics;
 mod guard;
-pub mod health;
-pub mod node_metrics;
-pub mod pipelines;
-pub mod progress;
+mod node_metrics;
+mod pipeline_metrics;
+mod pipelines;
 
 /// Connections at a time. Few, because the broker's files need the descriptors.
 const CONNECTIONS_MAX: usize = 16;
@@ -47,25 +45,25 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// What is wrong with the node, for `/health`.
 type HealthProblems = Arc<dyn Fn() -> Vec<HealthProblem> + Send + Sync>;
 
-/// Serves the node's pages and those of the console on `listener`, which
-/// the caller has bound.
+/// Serves the admin pages and the console on `listener`, which the caller has bound. `collector` must have
+/// the rights of the node itself.
 pub fn start(
     listener: TcpListener,
     node: &Arc<Node>,
-    console: Router,
-    login: HttpLogin,
+    collector: &Collector,
     tls: Option<Arc<TlsFiles>>,
 ) -> io::Result<HttpServer> {
-    node_metrics::gather(node);
-    group_metrics::gather(node);
-    pipelines::gather(node);
-    let of_pipelines = pipelines::pages(node);
+    node_metrics::register(node);
+    group_metrics::register(node);
+    pipeline_metrics::register(node);
+    let (access, login) = (collector.access().clone(), HttpLogin::default());
+    let console = console::routes(collector.clone(), login.clone());
+    let pipelines = pipelines::routes(node, access.clone());
     let metrics = Arc::clone(&node.metrics);
-    let access = Access::new(node.clone(), Caller::system("console"));
     let node = Arc::clone(node);
-    let health_problems: HealthProblems = Arc::new(move || health::health_problems(&node));
-    let guard = from_fn_with_state(Guard { access, login }, guard::guarded);
-    let pages = pages(metrics, health_problems).merge(of_pipelines).layer(guard).merge(console);
+    let problems: HealthProblems = Arc::new(move || health_problems(&node));
+    let guard = from_fn_with_state(Guard { access, login }, guard::authorize);
+    let pages = pages(metrics, problems).merge(pipelines).layer(guard).merge(console);
     serve(listener, pages, tls)
 }
 
@@ -78,6 +76,7 @@ fn serve(
         connections_max: CONNECTIONS_MAX,
         header_timeout: HEADER_TIMEOUT,
         write_timeout: WRITE_TIMEOUT,
+        linger_timeout: LINGER_TIMEOUT,
         urgent: Some("/health"),
         error_response: refuse,
         tls,
@@ -87,8 +86,8 @@ fn serve(
     HttpServer::start(listener, pages.layer(from_fn(json_only)), config)
 }
 
-fn refuse(status: StatusCode, why: &'static str) -> Response {
-    (status, format!("{why}\n")).into_response()
+fn refuse(status: StatusCode, reason: &'static str) -> Response {
+    (status, format!("{reason}\n")).into_response()
 }
 
 /// Refuses changes that are not posted as JSON, which no form of a foreign web page can send.
@@ -127,9 +126,8 @@ fn pages(metrics: Arc<Metrics>, health_problems: HealthProblems) -> Router {
 
 /// Builds a page on a thread that may block.
 async fn blocking(page: impl FnOnce() -> Response + Send + 'static) -> Response {
-    let made = tokio::task::spawn_blocking(page).await;
-    made.unwrap_or_else(|failure| {
-        error!(%failure, "an admin page panicked");
+    run_blocking(page).await.unwrap_or_else(|error| {
+        tracing::error!(%error, "cannot build an admin page");
         StatusCode::INTERNAL_SERVER_ERROR.into_response()
     })
 }
@@ -145,40 +143,40 @@ mod tests {
 
     use super::*;
 
-    async fn ask(addr: SocketAddr, path: &str) -> String {
+    async fn get_page(addr: SocketAddr, path: &str) -> String {
         let mut socket = TcpStream::connect(addr).await.unwrap();
         let request =
             format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
         socket.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        socket.read_to_string(&mut answer).await.unwrap();
-        answer
+        let mut response = String::new();
+        socket.read_to_string(&mut response).await.unwrap();
+        response
     }
 
-    async fn start(wrong: &'static [(ProblemKind, &'static str)]) -> HttpServer {
+    async fn start(problems: &'static [(ProblemKind, &'static str)]) -> HttpServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let problem =
             |(kind, line): &(_, &str)| HealthProblem { kind: *kind, line: (*line).into() };
-        let health_problems = move || wrong.iter().map(problem).collect();
+        let health_problems = move || problems.iter().map(problem).collect();
         let pages = pages(Arc::default(), Arc::new(health_problems));
         serve(listener, pages, None).unwrap()
     }
 
     #[tokio::test]
-    async fn pages_answer_until_shutdown() {
+    async fn pages_are_served_until_shutdown() {
         let server = start(&[]).await;
         let addr = server.addr();
-        let metrics = ask(addr, "/metrics").await;
+        let metrics = get_page(addr, "/metrics").await;
         assert!(metrics.starts_with("HTTP/1.1 200"), "{metrics}");
         assert!(metrics.contains("vltava_connections_open 0"), "{metrics}");
-        assert!(ask(addr, "/health").await.ends_with("ok\n"));
-        assert!(ask(addr, "/").await.starts_with("HTTP/1.1 404"));
+        assert!(get_page(addr, "/health").await.ends_with("ok\n"));
+        assert!(get_page(addr, "/").await.starts_with("HTTP/1.1 404"));
         server.shutdown_within(Duration::ZERO).await;
         assert!(TcpStream::connect(addr).await.is_err());
     }
 
     #[tokio::test]
-    async fn changes_are_posted_as_json() {
+    async fn post_without_json_content_type_is_refused() {
         let pages = Router::new().route("/change", post(async || "done"));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let server = serve(listener, pages, None).unwrap();
@@ -199,17 +197,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn health_tells_what_is_wrong() {
+    async fn health_lists_problems_and_fails_unless_all_are_warnings() {
         const FENCED: (ProblemKind, &str) = (ProblemKind::OutOfService, "2 partitions fenced");
         const LOST: (ProblemKind, &str) = (ProblemKind::ProducersLost, "producers lost");
-        for (problems, status, told) in [
+        for (problems, status, body) in [
             (&[FENCED, LOST][..], 503, "\n\r\n2 partitions fenced\nproducers lost\n"),
             (&[LOST], 200, "\n\r\nok\nproducers lost\n"),
         ] {
             let server = start(problems).await;
-            let answer = ask(server.addr(), "/health").await;
-            assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{answer}");
-            assert!(answer.ends_with(told), "{answer}");
+            let response = get_page(server.addr(), "/health").await;
+            assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{response}");
+            assert!(response.ends_with(body), "{response}");
             server.shutdown_within(Duration::ZERO).await;
         }
     }

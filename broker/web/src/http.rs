@@ -31,10 +31,11 @@ use vltava_client::stream::Stream;
 use vltava_node::limits::connections::{ActiveRequest, ConnectionLimit, Limit, Slot, SlotGuard};
 use vltava_node::security::tls::TlsFiles;
 
-pub use self::response_memory::{Reservation, ResponseMemory};
+pub(crate) use self::response_memory::{Reservation, ResponseMemory};
 use self::socket::Socket;
 
-pub mod login;
+mod linger;
+pub(crate) mod login;
 mod origin_guard;
 mod response_memory;
 mod socket;
@@ -46,30 +47,35 @@ const HEADERS_MAX: usize = 64;
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// The usual [`HttpConfig::linger_timeout`]. Short, because a shutdown waits for it.
+pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The limits of a listener.
 #[derive(Clone, Debug)]
-pub struct HttpConfig {
+pub(crate) struct HttpConfig {
     /// Connections at a time, without the reserve connection.
-    pub connections_max: usize,
+    pub(crate) connections_max: usize,
     /// How long a request may take to send its headers, and how long a connection may be idle.
-    pub header_timeout: Duration,
-    /// How long a client may read nothing of its response.
-    pub write_timeout: Duration,
+    pub(crate) header_timeout: Duration,
+    /// How long a client may read nothing of its response, or keep sending after the last one.
+    pub(crate) write_timeout: Duration,
+    /// How long a closing connection waits for more data from its client.
+    pub(crate) linger_timeout: Duration,
     /// The path that the reserve connection serves.
-    pub urgent: Option<&'static str>,
+    pub(crate) urgent: Option<&'static str>,
     /// Formats a refusal the way the pages format their errors.
-    pub error_response: fn(StatusCode, &'static str) -> Response<Body>,
+    pub(crate) error_response: fn(StatusCode, &'static str) -> Response<Body>,
     /// The certificate, if the listener uses TLS.
-    pub tls: Option<Arc<TlsFiles>>,
+    pub(crate) tls: Option<Arc<TlsFiles>>,
     /// Memory for large responses, which the pages reserve.
-    pub responses: ResponseMemory,
+    pub(crate) responses: ResponseMemory,
     /// Signals the shutdown of the listener to pages that wait.
-    pub shutdown: HttpShutdown,
+    pub(crate) shutdown: HttpShutdown,
 }
 
 /// The address of the client, as an extension of each request.
 #[derive(Clone, Copy, Debug)]
-pub struct ClientIp(pub IpAddr);
+pub(crate) struct ClientIp(pub(crate) IpAddr);
 
 /// The client of a connection, by which connections are limited.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -81,7 +87,7 @@ struct Client {
 
 /// Signals the shutdown of a listener to requests that wait for a long time. Clones share the signal.
 #[derive(Clone, Debug, Default)]
-pub struct HttpShutdown(watch::Sender<bool>);
+pub(crate) struct HttpShutdown(watch::Sender<bool>);
 
 /// A running listener. Dropping it lets its connections finish in the background.
 #[derive(Debug)]
@@ -102,7 +108,7 @@ struct Shared {
 
 impl HttpShutdown {
     /// Returns when the listener shuts down. Cancel-safe.
-    pub async fn requested(&self) {
+    pub(crate) async fn requested(&self) {
         // Cannot fail, because `self` owns the sender.
         let _ = self.0.subscribe().wait_for(|is_requested| *is_requested).await;
     }
@@ -116,7 +122,11 @@ impl Drop for HttpServer {
 
 impl HttpServer {
     /// Serves `pages` on `listener`, which the caller has bound.
-    pub fn start(listener: TcpListener, pages: Router, config: HttpConfig) -> io::Result<Self> {
+    pub(crate) fn start(
+        listener: TcpListener,
+        pages: Router,
+        config: HttpConfig,
+    ) -> io::Result<Self> {
         let (addr, shutdown) = (listener.local_addr()?, config.shutdown.clone());
         let (connections, is_local) = (ConnectionLimit::default(), addr.ip().is_loopback());
         let shared = Arc::new(Shared { pages, config, connections, is_local });
@@ -153,7 +163,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
                 if let Some(guard) = shared.admit(from.ip().to_canonical()) {
                     connections.spawn(serve(stream, guard, Arc::clone(&shared)));
                 } else {
-                    tracing::debug!(%from, "HTTP connection refused: all connections are busy");
+                    tracing::debug!(%from, "cannot admit an HTTP connection: all connections are busy");
                 }
             }
             Err(error) => {
@@ -184,15 +194,15 @@ impl Shared {
     fn refusal(&self, client: Client, request: &Request<Incoming>) -> Option<Response<Body>> {
         let refuse = self.config.error_response;
         if client.is_reserve && self.config.urgent != Some(request.uri().path()) {
-            let why = "too many requests at a time: try again later";
-            let mut response = refuse(StatusCode::SERVICE_UNAVAILABLE, why);
+            let reason = "too many requests at a time: try again later";
+            let mut response = refuse(StatusCode::SERVICE_UNAVAILABLE, reason);
             let headers = response.headers_mut();
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
             return Some(response);
         }
-        let why = origin_guard::refusal(self.is_local, request.headers())?;
-        Some(refuse(StatusCode::FORBIDDEN, why))
+        let reason = origin_guard::refusal(self.is_local, request.headers())?;
+        Some(refuse(StatusCode::FORBIDDEN, reason))
     }
 }
 
@@ -245,7 +255,7 @@ async fn serve(stream: TcpStream, guard: SlotGuard<Client>, shared: Arc<Shared>)
         }
     };
     if let Err(error) = served {
-        tracing::debug!(%error, "an HTTP connection failed");
+        tracing::debug!(%error, "cannot serve an HTTP connection");
     }
 }
 

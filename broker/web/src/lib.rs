@@ -1,9 +1,17 @@
 //! The HTTP front end of a node: health and metrics, records over HTTP, the console, and alerts.
 //!
+//! ```text
+//! admin ──> console ──> collect <── alerts        collect: the statistics of all nodes
+//!   └─────────┴───────> http <───── rest          http: listener, limits and login
+//! ```
+//!
 //! **Invariant:** a request reaches records, names and changes only through `Access`, with its caller's
-//! rights. Only the code that collects this node's statistics uses the `Node` itself.
+//! rights. Only `collect` and `admin` use the `Node` itself.
 
 pub mod admin;
+pub mod alerts;
+pub mod collect;
 pub mod console;
 pub mod http;
 pub mod rest;
+mod spawn;

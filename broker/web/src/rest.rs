@@ -32,7 +32,9 @@ use vltava_streams::Keys;
 use self::body::{BODY_BYTES_MAX, BodyMemory, announced};
 use self::error::RestError;
 use crate::http::login::HttpLogin;
-use crate::http::{ClientIp, HttpConfig, HttpServer, HttpShutdown, Reservation, ResponseMemory};
+use crate::http::{
+    ClientIp, HttpConfig, HttpServer, HttpShutdown, LINGER_TIMEOUT, Reservation, ResponseMemory,
+};
 
 mod body;
 mod consume;
@@ -65,7 +67,7 @@ struct Api {
     /// Topics whose values are encrypted.
     sealed: Arc<SealedTopics>,
     /// Counts requests: their records without a key go to the partitions in turn.
-    turn: Arc<AtomicU32>,
+    round_robin: Arc<AtomicU32>,
     shutdown: HttpShutdown,
     login: HttpLogin,
 }
@@ -106,8 +108,9 @@ pub fn start(
         connections_max: most.clamp(1, CONNECTIONS_MAX),
         header_timeout: HEADER_TIMEOUT,
         write_timeout: WRITE_TIMEOUT,
+        linger_timeout: LINGER_TIMEOUT,
         urgent: None,
-        error_response: |status, why| RestError::new(status, why).into_response(),
+        error_response: |status, reason| RestError::new(status, reason).into_response(),
         tls,
         responses: ResponseMemory::default(),
         shutdown: HttpShutdown::default(),
@@ -117,7 +120,7 @@ pub fn start(
         memory: BodyMemory::default(),
         responses: config.responses.clone(),
         sealed: Arc::new(sealed),
-        turn: Arc::default(),
+        round_robin: Arc::default(),
         shutdown: config.shutdown.clone(),
         login: HttpLogin::default(),
         access,
@@ -138,11 +141,11 @@ impl Api {
         self.responses.reserve(bytes).await.ok_or_else(RestError::busy)
     }
 
-    /// Refuses a request that would write, before its body is read, if there is no room for it.
+    /// Refuses a request that would write, before its body is read, if there is no memory for it.
     fn admit(&self, headers: &HeaderMap) -> Result<(), RestError> {
         let bytes = announced(headers).unwrap_or(0).min(BODY_BYTES_MAX);
-        let has_room = self.memory.has(bytes) && self.access.has_append_capacity(bytes);
-        if has_room { Ok(()) } else { Err(RestError::busy()) }
+        let has_memory = self.memory.has(bytes) && self.access.has_append_capacity(bytes);
+        if has_memory { Ok(()) } else { Err(RestError::busy()) }
     }
 }
 

@@ -50,7 +50,7 @@ const STREAMS_LAYERS: &[&str] = &[
 ];
 
 /// The code outside `vltava-node` that may use `Node`: what starts it, and what collects its statistics.
-const NODE_USERS: &[&str] = &["broker/src/", "broker/web/src/admin", "broker/web/src/console"];
+const NODE_USERS: &[&str] = &["broker/src/", "broker/web/src/admin", "broker/web/src/collect"];
 
 /// A module, as the directory of its crate followed by its path.
 type Module = Vec<String>;

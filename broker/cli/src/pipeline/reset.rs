@@ -102,7 +102,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
             before.push((topic, ends));
         }
         execute(&mut connected, &name, &moved).await?;
-        let begun = post(&admin, &format!("{path}/begin-anew"), TIMEOUT).await?;
+        let begun = post(&admin, &format!("{path}/reset"), TIMEOUT).await?;
         read::<PipelineStatus>(&admin, &begun)?;
         for (topic, ends) in &before {
             connected.delete_records(topic, ends).await?;
@@ -130,7 +130,7 @@ async fn remove(
     client: &mut Client,
     json: bool,
 ) -> Result<(), CommandError> {
-    let path = format!("/pipelines/{}/begin-anew", percent_encoded(name));
+    let path = format!("/pipelines/{}/reset", percent_encoded(name));
     let Removed { deleted } = read(admin, &post(admin, &path, TIMEOUT).await?)?;
     match client.delete_group(name).await {
         Err(ClientError::Refused { code, .. }) if code == ErrorCode::GroupIdNotFound.code() => {}

@@ -103,11 +103,12 @@ pub(super) fn refused(client: &ClientStats, commands: &Commands) -> Option<Findi
             step("Check both machines for network errors:", "ip -s link".to_owned()),
         ),
     };
+    let writes = if *batches == 1 { "write".to_owned() } else { plural(*batches as i64, "write") };
     Some(Finding {
         level: Level::Critical,
         rule: Rule::RecordsRefused,
         title: format!("Records of {shown} are refused"),
-        cause: format!("{cause}. Its last {} to {named} failed.", plural(*batches as i64, "write")),
+        cause: format!("{cause}. Its last {writes} to {named} failed."),
         steps: vec![step],
         about: About::Client(client.client_id.clone()),
     })

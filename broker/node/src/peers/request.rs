@@ -50,7 +50,7 @@ pub enum PeerApi {
     PipelineOffsets = 13,
     CommitPipelineOffsets = 14,
     Lags = 15,
-    ConsoleFigures = 16,
+    ConsoleStats = 16,
     ConsoleTopics = 17,
     ConsoleTopicsNamed = 18,
     ConsoleTopic = 19,
@@ -63,7 +63,7 @@ pub enum PeerApi {
     ReportCompaction = 26,
     ShareRecords = 27,
     ConsoleHistory = 28,
-    ConsoleSetOffset = 29,
+    SetOffset = 29,
 }
 
 /// A request to another node. Defined by the module that needs the response.

@@ -3,7 +3,6 @@
 //! The first `group.metrics.max` groups, by name, have their own lines. All others share one line, without
 //! the lag in time, which requires reading the log of each partition.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
@@ -15,10 +14,11 @@ use vltava_coordinator::group::ids::GroupId;
 use vltava_coordinator::group::{Group, GroupShard};
 use vltava_node::Node;
 
-use super::progress::{self, GroupProgress, measure};
+use crate::collect::progress;
+use crate::collect::progress::{GroupProgress, measure};
 
 /// Registers the metrics of groups.
-pub fn gather(node: &Arc<Node>) {
+pub(super) fn register(node: &Arc<Node>) {
     // Weak, because the node owns its metrics.
     node.metrics.gather(GroupMetrics { node: Arc::downgrade(node) });
 }
@@ -31,7 +31,8 @@ struct GroupMetrics {
 /// All values of one scrape.
 #[derive(Debug, Default)]
 struct Page {
-    states: BTreeMap<&'static str, u64>,
+    /// The number of groups in each state.
+    states: Vec<(&'static str, u64)>,
     counters: Counters,
     lines: Vec<Line>,
 }
@@ -61,10 +62,11 @@ impl Page {
         }
         let mut groups = progress::groups(node, |_| true);
         groups.sort_unstable_by(|a, b| a.id.cmp(&b.id));
-        let mut states: BTreeMap<_, _> = Group::state_names().map(|state| (state, 0)).collect();
-        for group in &groups {
-            *states.entry(group.state).or_default() += 1;
-        }
+        let mut names: Vec<_> = Group::state_names().collect();
+        names.sort_unstable();
+        names.dedup();
+        let count = |state| (state, groups.iter().filter(|it| it.state == state).count() as u64);
+        let states = names.into_iter().map(count).collect();
         let groups_max = usize::try_from(node.config.group_metrics_max).unwrap_or(0);
         let mut others = groups.split_off(groups.len().min(groups_max));
         measure(node, groups.iter_mut().flat_map(|group| &mut group.partitions), true);
@@ -105,7 +107,7 @@ const COUNTS: &[Count] = &[
     ("group_offset_commits", "Offsets committed", |c| c.offset_commits),
     ("group_offset_deletions", "Offsets deleted", |c| c.offset_deletions),
     ("group_offsets_expired", "Offsets expired", |c| c.offsets_expired),
-    ("group_rebalances", "Rebalances begun", |c| c.rebalances),
+    ("group_rebalances", "Rebalances started", |c| c.rebalances),
     ("group_rebalances_completed", "Rebalances completed", |c| c.rebalances_completed),
 ];
 

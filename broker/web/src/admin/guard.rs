@@ -6,7 +6,7 @@
 //! | `/metrics`, `/pipelines` | describe the cluster |
 //! | `/pipelines/{name}` | describe the group of this name |
 //! | its stores | read all topics, because they hold records |
-//! | changes | alter the configuration of that group; delete it for `begin-anew` and `forget` |
+//! | changes | alter the configuration of that group; delete it for `reset` and `forget` |
 
 use axum::extract::rejection::RawPathParamsRejection;
 use axum::extract::{MatchedPath, RawPathParams, Request, State};
@@ -28,7 +28,7 @@ pub(super) struct Guard {
 }
 
 /// Processes a request only if its sender has the necessary right.
-pub(super) async fn guarded(
+pub(super) async fn authorize(
     State(guard): State<Guard>,
     route: Option<MatchedPath>,
     names: Result<RawPathParams, RawPathParamsRejection>,
@@ -38,18 +38,23 @@ pub(super) async fn guarded(
     if !guard.access.has_authorizer() {
         return next.run(request).await;
     }
-    let refuse = |status: StatusCode, why: String| (status, why + "\n").into_response();
+    let refuse = |status: StatusCode, reason: String| (status, reason + "\n").into_response();
     let from = request.extensions().get::<ClientIp>();
     let route = route.as_ref().map_or("", MatchedPath::as_str);
     let name = names.ok().and_then(|names| Some(names.iter().next()?.1.to_owned()));
     let name = name.unwrap_or_default();
     let (operation, resource) = needed(request.method(), route, &name);
     if route == "/health" {
-        let caller = guard.login.caller_at_once(&guard.access, request.headers(), from).await;
+        let caller =
+            guard.login.caller_without_waiting(&guard.access, request.headers(), from).await;
         let sees_reasons = guard.access.acting_as(caller).metadata().may(operation, resource);
         let response = next.run(request).await;
         let status = response.status();
-        return if sees_reasons { response } else { (status, short(status)).into_response() };
+        return if sees_reasons {
+            response
+        } else {
+            (status, without_reasons(status)).into_response()
+        };
     }
     let caller = match guard.login.caller(&guard.access, request.headers(), from).await {
         Ok(caller) => caller,
@@ -64,11 +69,13 @@ pub(super) async fn guarded(
         Ok(()) => {
             refuse(StatusCode::FORBIDDEN, "this page needs the right to read all topics".to_owned())
         }
-        Err(code) => refuse(StatusCode::FORBIDDEN, format!("a right is missing: {code}")),
+        Err(code) => {
+            refuse(StatusCode::FORBIDDEN, format!("not authorized to use this page ({code})"))
+        }
     }
 }
 
-fn short(status: StatusCode) -> &'static str {
+fn without_reasons(status: StatusCode) -> &'static str {
     if status.is_success() { "ok\n" } else { "not ok\n" }
 }
 
@@ -77,14 +84,14 @@ const ALL_TOPICS: Resource<'static> = Resource::Topic(TopicKey::Name(WILDCARD));
 /// The right that a request of this route needs, for the pipeline of this name.
 fn needed<'a>(method: &Method, route: &str, name: &'a str) -> (Operation, Resource<'a>) {
     let mut parts = route.trim_start_matches('/').split('/');
-    let (room, has_name, rest) = (parts.next(), parts.next().is_some(), parts.next());
-    if room != Some("pipelines") || !has_name {
+    let (section, has_name, rest) = (parts.next(), parts.next().is_some(), parts.next());
+    if section != Some("pipelines") || !has_name {
         return (Operation::Describe, Resource::Cluster);
     }
     let group = Resource::Group(name);
     match rest {
         Some("stores") => (Operation::Read, ALL_TOPICS),
-        Some("begin-anew" | "forget") => (Operation::Delete, group),
+        Some("reset" | "forget") => (Operation::Delete, group),
         _ if *method == Method::POST => (Operation::AlterConfigs, group),
         _ => (Operation::Describe, group),
     }
@@ -95,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_page_needs_its_right() {
+    fn each_route_requires_its_right() {
         let cluster = Resource::Cluster;
         let group = Resource::Group("orders");
         for (method, route, operation, resource) in [
@@ -103,7 +110,7 @@ mod tests {
             (Method::GET, "/pipelines", Operation::Describe, cluster),
             (Method::GET, "/pipelines/{name}", Operation::Describe, group),
             (Method::POST, "/pipelines/{name}/pause", Operation::AlterConfigs, group),
-            (Method::POST, "/pipelines/{name}/begin-anew", Operation::Delete, group),
+            (Method::POST, "/pipelines/{name}/reset", Operation::Delete, group),
             (Method::POST, "/pipelines/{name}/forget/{store}", Operation::Delete, group),
             (Method::GET, "/pipelines/{name}/stores/{store}/{key}", Operation::Read, ALL_TOPICS),
         ] {

@@ -1,6 +1,6 @@
 //! Metrics of partitions, gathered at each scrape.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,7 @@ use vltava_node::Node;
 use vltava_node::partitions::{Partitions, Unopened};
 
 /// Registers the metrics of partitions.
-pub fn gather(node: &Node) {
+pub(super) fn register(node: &Node) {
     node.metrics.gather(PartitionMetrics(Arc::clone(&node.partitions)));
 }
 
@@ -33,8 +33,9 @@ struct TopicMetrics {
 }
 
 impl PartitionMetrics {
-    fn by_topic(&self) -> BTreeMap<String, TopicMetrics> {
-        let mut topics: BTreeMap<String, TopicMetrics> = BTreeMap::new();
+    /// The sums of each topic, by name.
+    fn by_topic(&self) -> Vec<(String, TopicMetrics)> {
+        let mut topics: HashMap<String, TopicMetrics> = HashMap::new();
         for partition in self.0.all() {
             let topic = topics.entry(partition.tp().topic.to_string()).or_default();
             let (status, traffic) = (partition.status(), partition.traffic());
@@ -52,14 +53,16 @@ impl PartitionMetrics {
             topic.partitions += 1;
             topic.refusing += 1;
         }
+        let mut topics: Vec<_> = topics.into_iter().collect();
+        topics.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         topics
     }
 }
 
 /// Name, help, type and value of a metric.
-type Figure = (&'static str, &'static str, MetricType, fn(&TopicMetrics) -> u64);
+type Metric = (&'static str, &'static str, MetricType, fn(&TopicMetrics) -> u64);
 
-const FIGURES: &[Figure] = &[
+const METRICS: &[Metric] = &[
     ("topic_partitions", "Replicas on this node", MetricType::Gauge, |t| t.partitions),
     ("topic_leaders", "Partitions led by this node", MetricType::Gauge, |t| t.leaders),
     ("topic_partitions_refusing", "Partitions that refuse records", MetricType::Gauge, |t| {
@@ -75,7 +78,7 @@ const FIGURES: &[Figure] = &[
 impl Collector for PartitionMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let topics = self.by_topic();
-        for (name, help, kind, value) in FIGURES {
+        for (name, help, kind, value) in METRICS {
             let mut family = encoder.encode_descriptor(name, help, None, *kind)?;
             for (topic, stats) in &topics {
                 let labels = [("topic", topic.as_str())];

@@ -4,9 +4,8 @@
 use std::sync::{Arc, OnceLock};
 
 use axum::Router;
-use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
-use axum::middleware::{Next, from_fn};
+use axum::middleware::map_response;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use vltava_protocol::record::Codec;
@@ -32,22 +31,23 @@ macro_rules! file {
 const FILES: &[File] = &[
     ("/", HTML, include_bytes!("web/index.html")),
     file!("actions.js", SCRIPT),
+    file!("api.js", SCRIPT),
     file!("app.js", SCRIPT),
     file!("cluster.js", SCRIPT),
     file!("dom.js", SCRIPT),
     file!("find.js", SCRIPT),
     file!("flow.js", SCRIPT),
+    file!("format.js", SCRIPT),
     file!("groups.js", SCRIPT),
     file!("history.js", SCRIPT),
     file!("icon.svg", IMAGE),
     file!("jump.js", SCRIPT),
     file!("login.js", SCRIPT),
-    file!("now.js", SCRIPT),
+    file!("overview.js", SCRIPT),
     file!("parts.js", SCRIPT),
     file!("pipelines.js", SCRIPT),
     file!("style.css", STYLE),
     file!("topics.js", SCRIPT),
-    file!("words.js", SCRIPT),
 ];
 
 /// A file, ready to send.
@@ -62,25 +62,26 @@ struct Asset {
 impl Asset {
     fn of((_, kind, content): File) -> Self {
         let mut compressed = Vec::new();
-        compress(Codec::Gzip, Some(9), content, &mut compressed).expect("a vector takes all");
+        compress(Codec::Gzip, Some(9), content, &mut compressed)
+            .expect("writing to a vector cannot fail");
         let tag = format!("\"{:08x}-{:x}\"", crc32fast::hash(content), content.len());
         Self { kind, content, compressed, tag }
     }
 
-    fn answer(&self, asked: &HeaderMap) -> Response {
-        let says = |name: HeaderName, word: &str| {
-            let value = asked.get(name).and_then(|value| value.to_str().ok());
-            value.is_some_and(|value| value.contains(word))
+    fn respond(&self, request: &HeaderMap) -> Response {
+        let has = |name: HeaderName, token: &str| {
+            let value = request.get(name).and_then(|value| value.to_str().ok());
+            value.is_some_and(|value| value.contains(token))
         };
         let mut headers = HeaderMap::new();
-        let tag = HeaderValue::from_str(&self.tag).expect("digits and quotes");
+        let tag = HeaderValue::from_str(&self.tag).expect("a tag is ASCII");
         headers.insert(header::ETAG, tag);
         headers.insert(header::VARY, HeaderValue::from_static("accept-encoding"));
-        if says(header::IF_NONE_MATCH, &self.tag) {
+        if has(header::IF_NONE_MATCH, &self.tag) {
             return (StatusCode::NOT_MODIFIED, headers).into_response();
         }
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(self.kind));
-        if says(header::ACCEPT_ENCODING, "gzip") {
+        if has(header::ACCEPT_ENCODING, "gzip") {
             headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
             return (headers, self.compressed.clone()).into_response();
         }
@@ -89,22 +90,21 @@ impl Asset {
 }
 
 /// `/` and what it loads.
-pub(super) fn pages() -> Router {
-    let mut pages = Router::new();
+pub(super) fn routes() -> Router {
+    let mut routes = Router::new();
     for file in FILES {
         // Compressed at the first request.
-        let sent: Arc<OnceLock<Asset>> = Arc::default();
-        let page = move |headers: HeaderMap| async move {
-            sent.get_or_init(|| Asset::of(*file)).answer(&headers)
+        let asset: Arc<OnceLock<Asset>> = Arc::default();
+        let handler = move |headers: HeaderMap| async move {
+            asset.get_or_init(|| Asset::of(*file)).respond(&headers)
         };
-        pages = pages.route(file.0, get(page));
+        routes = routes.route(file.0, get(handler));
     }
-    pages.layer(from_fn(guarded))
+    routes.layer(map_response(add_security_headers))
 }
 
 /// Adds security headers, so that browsers do no more with a response than the page needs.
-pub(super) async fn guarded(request: Request, next: Next) -> Response {
-    let mut response = next.run(request).await;
+pub(super) async fn add_security_headers(mut response: Response) -> Response {
     for (name, value) in [
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -124,7 +124,7 @@ mod tests {
     const COMPRESSED_BYTES_MAX: usize = 40 << 10;
 
     #[test]
-    fn the_page_is_small() {
+    fn compressed_assets_fit_the_size_limit() {
         let sizes: Vec<_> =
             FILES.iter().map(|it| (it.0, Asset::of(*it).compressed.len())).collect();
         let sum: usize = sizes.iter().map(|(_, size)| size).sum();
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_a_script_imports_is_served() {
+    fn every_imported_script_is_served() {
         for (path, _, content) in FILES.iter().filter(|it| it.1 == SCRIPT) {
             let text = std::str::from_utf8(content).unwrap();
             for import in text.split(" from \"./").skip(1) {
@@ -144,28 +144,28 @@ mod tests {
 
     /// Text of records and names must not become markup or script.
     #[test]
-    fn the_page_knows_no_way_from_text_to_markup() {
+    fn assets_never_turn_text_into_markup() {
         for (path, _, content) in FILES {
             let text = std::str::from_utf8(content).unwrap();
-            for way in
+            for sink in
                 ["innerHTML", "outerHTML", "insertAdjacent", "document.write", "eval(", "srcdoc"]
             {
-                assert!(!text.contains(way), "{path}: {way}");
+                assert!(!text.contains(sink), "{path}: {sink}");
             }
             assert!(!text.contains("<script>") && !text.contains("style=\""), "{path}: inline");
         }
     }
 
     #[test]
-    fn a_file_that_is_known_is_not_sent_again() {
-        let sent = Asset::of(FILES[0]);
-        let mut asked = HeaderMap::new();
-        assert_eq!(sent.answer(&asked).status(), StatusCode::OK);
-        asked.insert(header::IF_NONE_MATCH, sent.tag.parse().unwrap());
-        assert_eq!(sent.answer(&asked).status(), StatusCode::NOT_MODIFIED);
-        asked.insert(header::IF_NONE_MATCH, "\"0-0\"".parse().unwrap());
-        asked.insert(header::ACCEPT_ENCODING, "br, gzip".parse().unwrap());
-        let answer = sent.answer(&asked);
-        assert_eq!(answer.headers()[header::CONTENT_ENCODING], "gzip");
+    fn cached_file_is_not_sent_again() {
+        let asset = Asset::of(FILES[0]);
+        let mut request = HeaderMap::new();
+        assert_eq!(asset.respond(&request).status(), StatusCode::OK);
+        request.insert(header::IF_NONE_MATCH, asset.tag.parse().unwrap());
+        assert_eq!(asset.respond(&request).status(), StatusCode::NOT_MODIFIED);
+        request.insert(header::IF_NONE_MATCH, "\"0-0\"".parse().unwrap());
+        request.insert(header::ACCEPT_ENCODING, "br, gzip".parse().unwrap());
+        let response = asset.respond(&request);
+        assert_eq!(response.headers()[header::CONTENT_ENCODING], "gzip");
     }
 }

@@ -1,16 +1,13 @@
 //! The page *History*: what was wrong at a time, what happened before, and which groups were late that day.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::ops::RangeInclusive;
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
-use super::watch::journal::{Event, What};
-use super::watch::late_groups::LateGroups;
+use crate::collect::history::{Event, HistoryPart, LateGroups, open_findings};
 
 const HOUR_MS: i64 = 3_600_000;
-/// Events of this time are read.
-pub(super) const DAYS_MS: i64 = 7 * DAY_MS;
 /// The lags of a day are shown, with some time after the one that is asked for.
 const DAY_MS: i64 = 24 * HOUR_MS;
 const AFTERWARDS_MS: i64 = 6 * HOUR_MS;
@@ -22,19 +19,10 @@ const GROUPS_MAX: usize = 10;
 /// Events that are shown.
 const EVENTS_MAX: usize = 200;
 
-/// What one node has noted.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct HistoryPart {
-    /// The newest first.
-    pub events: Vec<Event>,
-    pub late: Vec<LateGroups>,
-}
-
 /// `GET /console/api/history?at=`.
 #[derive(Debug, Serialize)]
 pub(super) struct History {
-    /// Findings that had begun and were not over, the most urgent first.
+    /// Findings that were open, the most urgent first.
     open: Vec<Event>,
     /// What happened before, the newest first.
     events: Vec<Event>,
@@ -55,50 +43,24 @@ struct LateGroup {
 
 /// The day whose lags are shown with the time `at_ms`.
 pub(super) fn day_around(at_ms: i64, now_ms: i64) -> RangeInclusive<i64> {
-    // Whole points, so that they do not change as time goes on.
+    // Whole points, so that they do not change as time passes.
     let end = at_ms.saturating_add(AFTERWARDS_MS).min(now_ms) / POINT_MS * POINT_MS + POINT_MS;
     end - DAY_MS..=end - 1
 }
 
 impl History {
-    pub(super) fn new(
-        parts: Vec<HistoryPart>,
-        day: &RangeInclusive<i64>,
-        unresponsive: Vec<i32>,
-    ) -> Self {
-        let (mut events, mut minutes) = (Vec::new(), Vec::new());
-        for part in parts {
-            events.extend(part.events);
-            minutes.extend(part.late);
-        }
-        events.sort_by(|a: &Event, b| (b.at_ms, &a.title).cmp(&(a.at_ms, &b.title)));
-        // Nodes copy them from each other.
-        events.dedup();
-        let open = open(&events);
+    /// `all` is the merged history of all nodes.
+    pub(super) fn new(all: HistoryPart, day: &RangeInclusive<i64>, unresponsive: Vec<i32>) -> Self {
+        let HistoryPart { mut events, late: minutes } = all;
+        let open = open_findings(&events);
         events.truncate(EVENTS_MAX);
         let late = late(&minutes, *day.start());
         Self { open, events, from_ms: *day.start(), point_ms: POINT_MS, late, unresponsive }
     }
 }
 
-/// Findings that are not over after these events, of which the newest comes first.
-pub(super) fn open(events: &[Event]) -> Vec<Event> {
-    let mut open = BTreeMap::new();
-    for event in events.iter().rev() {
-        let key = (event.rule, event.about.labels());
-        match event.what {
-            What::Begun => drop(open.insert(key, event)),
-            What::Over => drop(open.remove(&key)),
-            What::Changed => {}
-        }
-    }
-    let mut open: Vec<Event> = open.into_values().cloned().collect();
-    open.sort_by_key(|event| (event.level, event.rule));
-    open
-}
-
 fn late(minutes: &[LateGroups], from_ms: i64) -> Vec<LateGroup> {
-    let mut groups: BTreeMap<&str, Vec<i64>> = BTreeMap::new();
+    let mut groups: HashMap<&str, Vec<i64>> = HashMap::new();
     for minute in minutes {
         let Ok(at) = usize::try_from((minute.at_ms - from_ms).div_euclid(POINT_MS)) else {
             continue;
@@ -112,48 +74,18 @@ fn late(minutes: &[LateGroups], from_ms: i64) -> Vec<LateGroup> {
     }
     let group = |(name, lags_ms): (&str, _)| LateGroup { name: name.to_owned(), lags_ms };
     let mut late: Vec<_> = groups.into_iter().map(group).collect();
-    late.sort_by_key(|group| std::cmp::Reverse(group.lags_ms.iter().max().copied()));
+    let peak = |group: &LateGroup| group.lags_ms.iter().max().copied();
+    late.sort_unstable_by(|a, b| (peak(b), &a.name).cmp(&(peak(a), &b.name)));
     late.truncate(GROUPS_MAX);
     late
 }
 
 #[cfg(test)]
 mod tests {
-    use vltava_findings::rules::{About, Level, Rule};
-
     use super::*;
 
-    fn event(at_ms: i64, what: What, rule: Rule) -> Event {
-        Event {
-            at_ms,
-            what,
-            since_ms: at_ms,
-            level: Some(Level::Warning),
-            rule,
-            title: String::new(),
-            cause: String::new(),
-            command: None,
-            about: About::Group("mailer".to_owned()),
-        }
-    }
-
     #[test]
-    fn what_has_begun_is_open_until_it_is_over() {
-        let events = [
-            event(5, What::Begun, Rule::GroupBehind),
-            event(4, What::Changed, Rule::Other),
-            event(3, What::Begun, Rule::GroupStuck),
-            event(2, What::Over, Rule::GroupRebalancing),
-            event(1, What::Begun, Rule::GroupRebalancing),
-        ];
-        let rules = |events: &[Event]| open(events).iter().map(|it| it.rule).collect::<Vec<_>>();
-        assert_eq!(rules(&events), [Rule::GroupStuck, Rule::GroupBehind]);
-        assert_eq!(rules(&events[2..]), [Rule::GroupStuck]);
-        assert_eq!(rules(&events[4..]), [Rule::GroupRebalancing]);
-    }
-
-    #[test]
-    fn lags_are_the_greatest_of_ten_minutes() {
+    fn each_point_is_the_greatest_lag_of_ten_minutes() {
         let now = 100 * DAY_MS + 7 * 60_000;
         let day = day_around(now, now);
         assert!(day.contains(&now) && day.end() - now < POINT_MS);

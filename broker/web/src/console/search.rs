@@ -3,16 +3,16 @@
 //!
 //! Each step searches the last [`STEP_BYTES`] of the partition whose unsearched part has the newest
 //! records. A batch is searched as a whole, and only parsed if it contains the text. Searching a terabyte
-//! takes many short requests, and each response says how far back it came. For a key, the partitions where
+//! takes many short requests, and each response says how far back it reached. For a key, the partitions where
 //! producers send it are searched first.
 //!
-//! Limits: [`BUDGET_MS_MAX`] and half a core per search, [`SEARCHES_MAX`] at a time; a step of the log and an
+//! Limits: [`BUDGET_MS_MAX`] and half a core per search, a few searches at a time; a step of the log and an
 //! uncompressed batch in memory; [`MATCHES_MAX`] records, each truncated.
 
 mod pattern;
 
 use std::collections::BinaryHeap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use memchr::memmem::Finder;
@@ -22,17 +22,18 @@ use vltava_metadata::security::Operation;
 use vltava_node::access::Access;
 use vltava_node::partition::Partition;
 use vltava_node::partition::committed::{hidden, open_transactions};
+use vltava_node::peers::hello::Purpose;
+use vltava_node::peers::request::{PeerApi, PeerRequest};
 use vltava_protocol::ids::{Offset, ProducerId, Timestamp};
-use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches};
-use vltava_protocol::record::compression::{INFLATED_BYTES_MAX, decompress};
+use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::{Codec, Record, Records};
 use vltava_storage::read_view::ReadView;
 
+use self::pattern::InvalidPattern;
 pub(super) use self::pattern::Pattern;
+use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 
-/// Searches at a time on a node. Further ones wait.
-pub(super) const SEARCHES_MAX: usize = 2;
 /// The longest duration of a search.
 pub(super) const BUDGET_MS_MAX: u64 = 10_000;
 /// The most records in a response.
@@ -126,13 +127,13 @@ struct SearchCursor {
     open: Vec<(ProducerId, Offset)>,
     start: Offset,
     /// The end of that part.
-    left: Offset,
+    end: Offset,
     newest_ms: i64,
 }
 
 impl Ord for SearchCursor {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        let key = |place: &Self| (place.newest_ms, place.partition.replica_id());
+        let key = |cursor: &Self| (cursor.newest_ms, cursor.partition.replica_id());
         key(self).cmp(&key(other))
     }
 }
@@ -169,29 +170,48 @@ struct Searcher<'a> {
     found: SearchResult,
 }
 
-/// Searches the partitions that this node leads, unless `caller` goes away. Reads files, and sleeps as long
-/// as it works: for a thread that may block.
-pub(super) fn search(access: &Access, search: &Search, caller: &Weak<()>) -> SearchResult {
-    let begun = Instant::now();
+impl PeerRequest for Search {
+    const API: PeerApi = PeerApi::ConsoleSearch;
+    const PURPOSE: Purpose = Purpose::Reads;
+    type Response = SearchResult;
+
+    fn timeout(&self) -> Duration {
+        QUERY_TIMEOUT + Duration::from_millis(self.budget_ms.min(BUDGET_MS_MAX))
+    }
+}
+
+impl ClusterQuery for Search {
+    const IS_SEARCH: bool = true;
+
+    fn run(&self, collector: &Collector, cancellation: &Cancellation) -> SearchResult {
+        search(collector.access(), self, cancellation)
+    }
+}
+
+/// Searches the partitions that this node leads. Reads files, and sleeps as long as it works, so it must run
+/// on a thread that may block.
+fn search(access: &Access, search: &Search, cancellation: &Cancellation) -> SearchResult {
+    let started = Instant::now();
     let budget = Duration::from_millis(search.budget_ms.min(BUDGET_MS_MAX));
     let limit = search.limit.clamp(1, MATCHES_MAX);
-    // The node that was asked has checked the text.
+    // The node that started the search has validated the text.
     let Ok(mut searcher) = Searcher::new(search) else { return SearchResult::default() };
-    let is_likely =
-        |place: &SearchCursor| search.key.as_ref().is_some_and(|key| is_home(access, place, key));
-    let (mut likely, mut places): (BinaryHeap<_>, BinaryHeap<_>) =
-        searcher.places(access).into_iter().partition(is_likely);
+    let is_likely = |cursor: &SearchCursor| {
+        search.key.as_ref().is_some_and(|key| is_partition_of_key(access, cursor, key))
+    };
+    let (mut likely, mut cursors): (BinaryHeap<_>, BinaryHeap<_>) =
+        searcher.cursors(access).into_iter().partition(is_likely);
     if !likely.is_empty() {
-        searcher.go_back(&mut likely, limit, begun + budget / 2, caller);
-        places.append(&mut likely);
+        searcher.search_backwards(&mut likely, limit, started + budget / 2, cancellation);
+        cursors.append(&mut likely);
     }
-    searcher.go_back(&mut places, limit, begun + budget, caller);
-    searcher.finish(limit, begun)
+    searcher.search_backwards(&mut cursors, limit, started + budget, cancellation);
+    searcher.finish(limit, started)
 }
 
 /// Whether producers of Java or librdkafka send records with this key to this partition.
-fn is_home(access: &Access, place: &SearchCursor, key: &str) -> bool {
-    let tp = place.partition.tp();
+fn is_partition_of_key(access: &Access, cursor: &SearchCursor, key: &str) -> bool {
+    let tp = cursor.partition.tp();
     let metadata = access.metadata();
     let topic = metadata.topic(Operation::Read, tp.topic.as_str());
     let partitions = topic.map_or(1, |topic| topic.partitions.len().max(1));
@@ -201,7 +221,7 @@ fn is_home(access: &Access, place: &SearchCursor, key: &str) -> bool {
 }
 
 impl<'a> Searcher<'a> {
-    fn new(search: &'a Search) -> Result<Self, String> {
+    fn new(search: &'a Search) -> Result<Self, InvalidPattern> {
         let text = search.text.as_deref().filter(|text| !text.is_empty());
         let header = search.header.as_deref().map(|header| {
             let (name, value) =
@@ -221,52 +241,52 @@ impl<'a> Searcher<'a> {
     }
 
     /// Searches backwards until everything was searched, there are enough matches, the time is over, or the
-    /// caller has gone away.
-    fn go_back(
+    /// search is cancelled.
+    fn search_backwards(
         &mut self,
-        places: &mut BinaryHeap<SearchCursor>,
+        cursors: &mut BinaryHeap<SearchCursor>,
         limit: usize,
-        end: Instant,
-        caller: &Weak<()>,
+        deadline: Instant,
+        cancellation: &Cancellation,
     ) {
         (self.found.ended, self.found.reached_ms) = (Ended::All, None);
-        while let Some(mut place) = places.pop() {
-            if place.newest_ms < self.from_ms {
+        while let Some(mut cursor) = cursors.pop() {
+            if cursor.newest_ms < self.from_ms {
                 return;
             }
-            if self.has_newest(limit, place.newest_ms) {
+            if self.has_newest(limit, cursor.newest_ms) {
                 self.found.ended = Ended::Limit;
-            } else if Instant::now() >= end || caller.strong_count() == 0 {
+            } else if Instant::now() >= deadline || cancellation.is_cancelled() {
                 self.found.ended = Ended::Time;
             }
             if self.found.ended != Ended::All {
-                self.found.reached_ms = Some(place.newest_ms);
-                places.push(place);
+                self.found.reached_ms = Some(cursor.newest_ms);
+                cursors.push(cursor);
                 return;
             }
-            let begun = Instant::now();
-            if self.step(&mut place) {
-                places.push(place);
+            let started = Instant::now();
+            if self.step(&mut cursor) {
+                cursors.push(cursor);
             }
-            std::thread::sleep(begun.elapsed().min(end.saturating_duration_since(begun)));
+            std::thread::sleep(started.elapsed().min(deadline.saturating_duration_since(started)));
         }
     }
 
     /// The partitions that are led here and may contain matches.
-    fn places(&self, access: &Access) -> BinaryHeap<SearchCursor> {
+    fn cursors(&self, access: &Access) -> BinaryHeap<SearchCursor> {
         let wanted = |partition: &Arc<Partition>| {
             let topic = partition.tp().topic.as_str();
-            let is_asked = match &self.search.topics[..] {
+            let is_selected = match &self.search.topics[..] {
                 [] => !TopicKind::of(topic).is_internal(),
-                topics => topics.iter().any(|asked| asked == topic),
+                topics => topics.iter().any(|selected| selected == topic),
             };
-            is_asked && partition.leadership().is_leader
+            is_selected && partition.leadership().is_leader
         };
         let partitions = access.local(Operation::Read).into_iter().filter(wanted);
-        partitions.filter_map(|partition| self.place(partition)).collect()
+        partitions.filter_map(|partition| self.cursor(partition)).collect()
     }
 
-    fn place(&self, partition: Arc<Partition>) -> Option<SearchCursor> {
+    fn cursor(&self, partition: Arc<Partition>) -> Option<SearchCursor> {
         let view = partition.view();
         let newest_ms = view.pieces().map(|piece| piece.max_timestamp.0).max()?;
         if newest_ms < self.from_ms {
@@ -277,35 +297,35 @@ impl<'a> Searcher<'a> {
         if self.from_ms > 0 {
             start = first_at(self.from_ms)?.0;
         }
-        let mut left = view.high_watermark;
+        let mut end = view.high_watermark;
         let end_ms = self.to_ms.saturating_add(DISORDER_MS);
         if newest_ms > end_ms
             && let Some((offset, ..)) = first_at(end_ms)
         {
-            left = offset;
+            end = offset;
         }
         let newest_ms = newest_ms.min(self.to_ms);
         let open = open_transactions(&partition, &view);
-        (start < left).then_some(SearchCursor { partition, view, open, start, left, newest_ms })
+        (start < end).then_some(SearchCursor { partition, view, open, start, end, newest_ms })
     }
 
-    /// Searches the next step. Whether there is more.
-    fn step(&mut self, place: &mut SearchCursor) -> bool {
-        let Some(step) = place.view.step_back(place.left, STEP_BYTES) else { return false };
-        let from = step.from.max(place.start);
+    /// Searches the next step. Returns whether the partition has more to search.
+    fn step(&mut self, cursor: &mut SearchCursor) -> bool {
+        let Some(step) = cursor.view.step_back(cursor.end, STEP_BYTES) else { return false };
+        let from = step.from.max(cursor.start);
         let mut at = from;
-        while at < place.left {
-            let read = place.view.read(at, place.left, STEP_BYTES as usize, true);
+        while at < cursor.end {
+            let read = cursor.view.read(at, cursor.end, STEP_BYTES as usize, true);
             let Ok(slices) = read else { return false };
             let before = at;
-            let aborted = place.view.aborted(at, &slices);
+            let aborted = cursor.view.aborted(at, &slices);
             for slice in slices {
                 let Ok(bytes) = slice.read_once() else { return false };
                 for (header, batch) in split_batches(&bytes).flatten() {
                     at = header.end_offset();
                     if !header.attributes.is_control() {
-                        let transaction = hidden(&header, &aborted, &place.open);
-                        self.look_into(place, from, &header, &batch, transaction);
+                        let transaction = hidden(&header, &aborted, &cursor.open);
+                        self.search_batch(cursor, from, &header, &batch, transaction);
                     }
                 }
             }
@@ -313,14 +333,14 @@ impl<'a> Searcher<'a> {
                 break;
             }
         }
-        place.left = from;
-        place.newest_ms = place.newest_ms.min(step.max_timestamp_before.0);
-        from > place.start
+        cursor.end = from;
+        cursor.newest_ms = cursor.newest_ms.min(step.max_timestamp_before.0);
+        from > cursor.start
     }
 
-    fn look_into(
+    fn search_batch(
         &mut self,
-        place: &SearchCursor,
+        cursor: &SearchCursor,
         from: Offset,
         header: &BatchHeader,
         batch: &[u8],
@@ -329,22 +349,12 @@ impl<'a> Searcher<'a> {
         if header.max_timestamp.0 < self.from_ms || header.base_timestamp.0 > self.to_ms {
             return;
         }
-        let payload = &batch[BATCH_HEADER_BYTES..];
         let mut inflated = std::mem::take(&mut self.inflated);
-        let payload = match header.attributes.codec() {
-            Some(Codec::None) => Some(payload),
-            Some(codec) => {
-                inflated.clear();
-                let done = decompress(codec, payload, INFLATED_BYTES_MAX, &mut inflated);
-                done.is_ok().then_some(&inflated[..])
-            }
-            None => None,
-        };
-        if let Some(payload) = payload {
+        if let Ok(payload) = header.payload(batch, &mut inflated) {
             self.found.scanned_records += u64::from(header.record_count.unsigned_abs());
             self.found.scanned_bytes += payload.len() as u64;
-            if self.may_hold(payload) {
-                self.take_apart(place, from, header, payload, transaction);
+            if self.may_match(payload) {
+                self.search_records(cursor, from, header, payload, transaction);
             }
         }
         if inflated.capacity() <= KEPT_BYTES_MAX {
@@ -353,33 +363,33 @@ impl<'a> Searcher<'a> {
     }
 
     /// Whether it may contain a match.
-    fn may_hold(&self, payload: &[u8]) -> bool {
+    fn may_match(&self, payload: &[u8]) -> bool {
         self.key.as_ref().is_none_or(|key| key.find(payload).is_some())
             && self.header.as_ref().is_none_or(|header| header.name.find(payload).is_some())
             && self.text.as_ref().is_none_or(|text| text.may_match(payload))
     }
 
-    fn take_apart(
+    fn search_records(
         &mut self,
-        place: &SearchCursor,
+        cursor: &SearchCursor,
         from: Offset,
         header: &BatchHeader,
         payload: &[u8],
         transaction: Option<&'static str>,
     ) {
         for record in Records::new(payload, header.record_count).flatten() {
-            let offset = header.base_offset + i64::from(record.offset_delta);
+            let offset = header.offset_of(record.offset_delta);
             let time_ms = time_of(header, &record);
-            let is_here = (from..place.left).contains(&offset);
-            let is_then = (self.from_ms..=self.to_ms).contains(&time_ms);
-            if !is_here || !is_then || !self.is_wanted(&record) {
+            let is_in_step = (from..cursor.end).contains(&offset);
+            let is_in_time = (self.from_ms..=self.to_ms).contains(&time_ms);
+            if !is_in_step || !is_in_time || !self.is_wanted(&record) {
                 continue;
             }
-            let shown = show(&place.partition, header, &record, |value| self.cut(value));
+            let shown = view_of(&cursor.partition, header, &record, |value| self.excerpt(value));
             let transaction = transaction.map(str::to_owned);
             self.found.matches.push(RecordView { transaction, ..shown });
             if self.found.matches.len() >= 2 * MATCHES_MAX {
-                self.keep_newest(MATCHES_MAX);
+                self.found.keep_newest(MATCHES_MAX);
             }
         }
     }
@@ -408,7 +418,7 @@ impl<'a> Searcher<'a> {
     }
 
     /// The part of a value that is shown: its beginning, or the part around the match.
-    fn cut<'v>(&self, value: &'v [u8]) -> &'v [u8] {
+    fn excerpt<'v>(&self, value: &'v [u8]) -> &'v [u8] {
         let most = self.search.value_bytes.max(1);
         if value.len() <= most {
             return value;
@@ -423,29 +433,30 @@ impl<'a> Searcher<'a> {
         if self.found.matches.len() < limit {
             return false;
         }
-        self.keep_newest(MATCHES_MAX);
+        self.found.keep_newest(MATCHES_MAX);
         self.found.matches[limit - 1].time_ms >= before_ms
     }
 
-    fn keep_newest(&mut self, limit: usize) {
-        self.found.keep_newest(limit);
-    }
-
-    fn finish(mut self, limit: usize, begun: Instant) -> SearchResult {
+    fn finish(mut self, limit: usize, started: Instant) -> SearchResult {
         if self.found.matches.len() > limit {
             self.found.ended = self.found.ended.max(Ended::Limit);
         }
-        self.keep_newest(limit);
-        self.found.took_us = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
+        self.found.keep_newest(limit);
+        self.found.took_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.found
     }
 }
 
 impl SearchResult {
     pub(super) fn keep_newest(&mut self, limit: usize) {
-        let place = |it: &RecordView| (it.topic.clone(), it.partition, it.offset);
-        self.matches
-            .sort_by(|a, b| b.time_ms.cmp(&a.time_ms).then_with(|| place(a).cmp(&place(b))));
+        self.matches.sort_unstable_by(|a, b| {
+            (b.time_ms, &a.topic, a.partition, a.offset).cmp(&(
+                a.time_ms,
+                &b.topic,
+                b.partition,
+                b.offset,
+            ))
+        });
         self.matches.truncate(limit);
     }
 
@@ -485,10 +496,10 @@ pub(super) fn record_at(
     let transaction =
         hidden(&header, &view.aborted(offset, &slices), &open_transactions(partition, &view));
     let mut inflated = Vec::new();
-    let payload = vltava_coordinator::replay::payload(&header, &batch, &mut inflated).ok()?;
-    let mut records = Records::new(payload, header.record_count).flatten();
-    let record = records.find(|it| header.base_offset + i64::from(it.offset_delta) == offset)?;
-    let shown = show(partition, &header, &record, |value| &value[..value.len().min(value_bytes)]);
+    let mut records = header.records(&batch, &mut inflated).ok()?.flatten();
+    let record = records.find(|it| header.offset_of(it.offset_delta) == offset)?;
+    let shown =
+        view_of(partition, &header, &record, |value| &value[..value.len().min(value_bytes)]);
     Some(RecordView { transaction: transaction.map(str::to_owned), ..shown })
 }
 
@@ -500,21 +511,21 @@ fn time_of(header: &BatchHeader, record: &Record<'_>) -> i64 {
     header.timestamp_of(record.timestamp_delta).0
 }
 
-fn show<'r>(
+fn view_of<'r>(
     partition: &Partition,
     header: &BatchHeader,
     record: &Record<'r>,
-    cut: impl Fn(&'r [u8]) -> &'r [u8],
+    excerpt: impl Fn(&'r [u8]) -> &'r [u8],
 ) -> RecordView {
     let short = |bytes: &[u8]| text(&bytes[..bytes.len().min(SHORT_BYTES_MAX)]);
     let headers = record.headers.iter().take(HEADERS_MAX);
     RecordView {
         topic: partition.tp().topic.to_string(),
         partition: partition.tp().partition.0,
-        offset: header.base_offset.0 + i64::from(record.offset_delta),
+        offset: header.offset_of(record.offset_delta).0,
         time_ms: time_of(header, record),
         key: record.key.map(short),
-        value: record.value.map(|value| text(cut(value))),
+        value: record.value.map(|value| text(excerpt(value))),
         value_bytes: record.value.map_or(0, <[u8]>::len),
         headers: headers.map(|it| (short(it.key), short(it.value.unwrap_or_default()))).collect(),
         codec: header.attributes.codec().map_or("", Codec::name).to_owned(),
@@ -531,22 +542,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_value_is_cut_around_the_text() {
+    fn long_value_is_truncated_around_the_match() {
         let search = Search { text: Some("prague".into()), value_bytes: 20, ..Search::default() };
         let searcher = Searcher::new(&search).unwrap();
         let long = [&b"x".repeat(100)[..], b"prague", &b"y".repeat(100)].concat();
-        assert_eq!(text(searcher.cut(&long)), "xxxxxpragueyyyyyyyyy");
+        assert_eq!(text(searcher.excerpt(&long)), "xxxxxpragueyyyyyyyyy");
         assert_eq!(
-            text(searcher.cut(b"prague is first, and more follows")),
+            text(searcher.excerpt(b"prague is first, and more follows")),
             "prague is first, and"
         );
-        assert_eq!(text(searcher.cut(b"short")), "short");
+        assert_eq!(text(searcher.excerpt(b"short")), "short");
         let end = [&b"x".repeat(100)[..], b"prague"].concat();
-        assert_eq!(text(searcher.cut(&end)), "xxxxxprague");
+        assert_eq!(text(searcher.excerpt(&end)), "xxxxxprague");
     }
 
     #[test]
-    fn what_nodes_have_found_is_one_answer() {
+    fn merge_keeps_the_newest_matches_of_all_nodes() {
         let record = |time_ms| RecordView { time_ms, ..RecordView::default() };
         let part = |times: &[i64], ended, reached_ms| SearchResult {
             matches: times.iter().copied().map(record).collect(),

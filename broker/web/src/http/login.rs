@@ -25,14 +25,15 @@ use vltava_node::security::login::check_of;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::scram::are_equal;
 
-use crate::http::ClientIp;
+use super::ClientIp;
+use crate::spawn::run_blocking;
 
 /// How long a token is valid.
 const TOKEN_LIFETIME: Duration = Duration::from_hours(12);
 /// How long a correct password is cached: a check takes milliseconds, and some clients send the
 /// password with each request.
-const REMEMBERED: Duration = Duration::from_mins(1);
-const REMEMBERED_MAX: usize = 10_000;
+const CACHE_LIFETIME: Duration = Duration::from_mins(1);
+const CACHED_MAX: usize = 10_000;
 /// The maximum number of concurrent password checks.
 const CHECKS_MAX: usize = 1;
 /// The delay of the response to a wrong password.
@@ -41,16 +42,16 @@ const FAILURE_DELAY: Duration = Duration::from_millis(200);
 /// The credentials of a request are malformed, wrong or expired.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the login has failed: the user or the password is wrong, or the token has expired")]
-pub struct Unauthorized;
+pub(crate) struct Unauthorized;
 
-/// See the module. Clones share the cache of passwords.
+/// Authenticates requests, and issues tokens. Clones share the cache of passwords.
 #[derive(Clone, Debug)]
-pub struct HttpLogin(Arc<Shared>);
+pub(crate) struct HttpLogin(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
     /// Digests of correct passwords, and when they were checked.
-    remembered: Mutex<HashMap<Vec<u8>, Instant>>,
+    cache: Mutex<HashMap<Vec<u8>, Instant>>,
     /// The key for these digests. It is random, so that nobody else can compute them.
     key: hmac::Key,
     /// Held while a password is checked.
@@ -62,7 +63,7 @@ struct Shared {
 impl Default for HttpLogin {
     fn default() -> Self {
         Self(Arc::new(Shared {
-            remembered: Mutex::default(),
+            cache: Mutex::default(),
             key: hmac::Key::new(hmac::HMAC_SHA256, &random::<32>()),
             checks: Arc::new(Semaphore::new(CHECKS_MAX)),
             urgent: Semaphore::new(1),
@@ -72,7 +73,7 @@ impl Default for HttpLogin {
 
 impl HttpLogin {
     /// Returns the caller of a request with these headers. Without credentials, it is `User:ANONYMOUS`.
-    pub async fn caller(
+    pub(crate) async fn caller(
         &self,
         access: &Access,
         headers: &HeaderMap,
@@ -102,7 +103,7 @@ impl HttpLogin {
 
     /// Like [`HttpLogin::caller`], for an urgent request, which must not wait behind others of its kind. If
     /// it would have to, or if the login is invalid, the caller is `User:ANONYMOUS`.
-    pub async fn caller_at_once(
+    pub(crate) async fn caller_without_waiting(
         &self,
         access: &Access,
         headers: &HeaderMap,
@@ -125,8 +126,8 @@ impl HttpLogin {
         let image = access.login_metadata();
         let digest = image.users.get(name).map(|user| self.digest(name, password, user));
         if let Some(digest) = &digest {
-            let checked = self.0.remembered.lock().get(digest).copied();
-            if checked.is_some_and(|at| at.elapsed() < REMEMBERED) {
+            let checked = self.0.cache.lock().get(digest).copied();
+            if checked.is_some_and(|at| at.elapsed() < CACHE_LIFETIME) {
                 return image.users.get(name).cloned().ok_or(Unauthorized);
             }
         }
@@ -139,17 +140,17 @@ impl HttpLogin {
             drop(permit);
             checked
         };
-        let checked = tokio::task::spawn_blocking(work).await.ok().flatten();
+        let checked = run_blocking(work).await.ok().flatten();
         let Some(logged_in) = checked else {
-            tracing::warn!("a login over HTTP has failed");
+            tracing::warn!("cannot authenticate an HTTP client: wrong user or password");
             tokio::time::sleep(FAILURE_DELAY).await;
             return Err(Unauthorized);
         };
-        let mut remembered = self.0.remembered.lock();
-        if remembered.len() >= REMEMBERED_MAX {
-            remembered.clear();
+        let mut cache = self.0.cache.lock();
+        if cache.len() >= CACHED_MAX {
+            cache.clear();
         }
-        remembered.extend(digest.map(|digest| (digest, Instant::now())));
+        cache.extend(digest.map(|digest| (digest, Instant::now())));
         Ok(logged_in.user)
     }
 
@@ -160,7 +161,7 @@ impl HttpLogin {
     }
 
     /// Exchanges a password for a token.
-    pub async fn token(
+    pub(crate) async fn token(
         &self,
         access: &Access,
         name: &str,

@@ -1,7 +1,7 @@
 //! Refuses requests from foreign web pages.
 //!
 //! Any page in an operator's browser can send requests to localhost and, by pointing its own name at this
-//! address (DNS rebinding), even read the responses. The browser gives both away: `Origin` names the page,
+//! address (DNS rebinding), even read the responses. The browser reveals both: `Origin` names the page,
 //! and `Host` the name that it connected to.
 //!
 //! A plain form sends no `Origin` in old browsers, so whatever changes something must also insist on a
@@ -11,7 +11,7 @@ use std::net::IpAddr;
 
 use axum::http::{HeaderMap, header};
 
-/// Why a request is refused, if it is. `is_local` says that the listener is bound to loopback.
+/// Why a request is refused, if it is. `is_local` is whether the listener is bound to loopback.
 pub(super) fn refusal(is_local: bool, headers: &HeaderMap) -> Option<&'static str> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     // HTTP/1.0 probes may send no Host; browsers always do.

@@ -17,16 +17,16 @@ const RESPONSES_BYTES_MAX: usize = 64 << 20;
 const RESERVE_WAIT_MAX: Duration = Duration::from_secs(10);
 const _: () = assert!(RESPONSES_BYTES_MAX < u32::MAX as usize);
 
-/// See the module. Clones share the memory.
+/// The memory budget of a listener's responses. Clones share it.
 #[derive(Clone, Debug)]
-pub struct ResponseMemory {
+pub(crate) struct ResponseMemory {
     free: Arc<Semaphore>,
     waiting: Arc<AtomicUsize>,
 }
 
 /// Memory for one response.
 #[derive(Debug)]
-pub struct Reservation {
+pub(crate) struct Reservation {
     held: OwnedSemaphorePermit,
     memory: ResponseMemory,
 }
@@ -55,7 +55,7 @@ impl Drop for Waiting<'_> {
 
 impl ResponseMemory {
     /// Reserves `bytes`, at most the whole memory; `None` if other responses hold it for too long.
-    pub async fn reserve(&self, bytes: usize) -> Option<Reservation> {
+    pub(crate) async fn reserve(&self, bytes: usize) -> Option<Reservation> {
         let permits = u32::try_from(bytes.min(RESPONSES_BYTES_MAX)).expect("it is bounded");
         let _waiting = Waiting::begin(&self.waiting);
         let held = Arc::clone(&self.free).acquire_many_owned(permits);
@@ -71,21 +71,21 @@ impl ResponseMemory {
 
 impl Reservation {
     /// Grows the reservation to `bytes` or more; `None` if other responses hold the memory for too long.
-    pub async fn grow(mut self, bytes: usize) -> Option<Self> {
+    pub(crate) async fn grow(mut self, bytes: usize) -> Option<Self> {
         let missing = bytes.min(RESPONSES_BYTES_MAX).saturating_sub(self.held.num_permits());
         self.held.merge(self.memory.reserve(missing).await?.held);
         Some(self)
     }
 
     /// Bytes that hold their memory until they are sent. What was reserved beyond them is released.
-    pub fn bytes(mut self, bytes: impl Into<Vec<u8>>) -> Bytes {
+    pub(crate) fn bytes(mut self, bytes: impl Into<Vec<u8>>) -> Bytes {
         let bytes = bytes.into();
         drop(self.held.split(self.held.num_permits().saturating_sub(bytes.len())));
         Bytes::from_owner(Held { bytes, _reservation: self })
     }
 
     /// The same as the body of a response.
-    pub fn body(self, bytes: impl Into<Vec<u8>>) -> Body {
+    pub(crate) fn body(self, bytes: impl Into<Vec<u8>>) -> Body {
         Body::from(self.bytes(bytes))
     }
 }

@@ -2,8 +2,7 @@
 //!
 //! * A client that does not read its response is disconnected after [`HttpConfig::write_timeout`], or within
 //!   seconds if other requests wait for the memory of that response.
-//! * A connection that closes while the client still sends reads and discards some of it. Otherwise the
-//!   kernel would reset the connection, and the client might never see the response.
+//! * A connection that closes while the client still sends reads and discards the rest ([`Linger`]).
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -15,32 +14,37 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 use vltava_client::stream::Stream;
 
+use super::linger::Linger;
 use super::{HttpConfig, ResponseMemory, Slot};
 
 /// How often a blocked write checks whether others need its memory.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// How long, and how much, to read and discard after the last response.
-const LINGER_TIME_MAX: Duration = Duration::from_secs(1);
-const LINGER_BYTES_MAX: usize = 64 << 20;
-const DISCARD_BUFFER_BYTES: usize = 16 << 10;
 
-/// See the module.
+/// A connection as hyper sees it. Records its activity for the connection limit.
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: Stream,
     slot: Arc<Slot<super::Client>>,
     write_timeout: Duration,
+    linger_timeout: Duration,
     responses: ResponseMemory,
     /// When to check a blocked write next, and since when it has been blocked.
     blocked: Option<(Pin<Box<Sleep>>, Instant)>,
-    /// After our side is closed: until when to read on, and how many bytes more.
-    lingering: Option<(Pin<Box<Sleep>>, usize)>,
+    /// Set once our side is closed.
+    linger: Option<Linger>,
 }
 
 impl Socket {
     pub(super) fn new(stream: Stream, slot: Arc<Slot<super::Client>>, config: &HttpConfig) -> Self {
-        let (write_timeout, responses) = (config.write_timeout, config.responses.clone());
-        Self { stream, slot, write_timeout, responses, blocked: None, lingering: None }
+        Self {
+            stream,
+            slot,
+            write_timeout: config.write_timeout,
+            linger_timeout: config.linger_timeout,
+            responses: config.responses.clone(),
+            blocked: None,
+            linger: None,
+        }
     }
 
     /// Passes on the result of a write, and fails one that has been blocked for too long.
@@ -110,23 +114,14 @@ impl AsyncWrite for Socket {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { stream, lingering, .. } = &mut *self;
-        let (deadline, left) = match lingering {
-            Some(lingering) => lingering,
+        let Self { stream, linger, linger_timeout, write_timeout, .. } = &mut *self;
+        let linger = match linger {
+            Some(linger) => linger,
             none => {
                 ready!(Pin::new(&mut *stream).poll_shutdown(cx))?;
-                none.insert((Box::pin(sleep(LINGER_TIME_MAX)), LINGER_BYTES_MAX))
+                none.insert(Linger::new(*linger_timeout, *write_timeout))
             }
         };
-        let mut discarded = [0; DISCARD_BUFFER_BYTES];
-        while *left > 0 && deadline.as_mut().poll(cx).is_pending() {
-            let mut buffer = ReadBuf::new(&mut discarded);
-            let read = ready!(Pin::new(&mut *stream).poll_read(cx, &mut buffer));
-            if read.is_err() || buffer.filled().is_empty() {
-                break;
-            }
-            *left = left.saturating_sub(buffer.filled().len());
-        }
-        Poll::Ready(Ok(()))
+        linger.poll_discard(cx, stream).map(Ok)
     }
 }

@@ -16,8 +16,9 @@ fn config() -> HttpConfig {
         connections_max: CONNECTIONS,
         header_timeout: Duration::from_mins(10),
         write_timeout: Duration::from_mins(10),
+        linger_timeout: Duration::from_mins(10),
         urgent: Some("/health"),
-        error_response: |status, why| (status, why).into_response(),
+        error_response: |status, reason| (status, reason).into_response(),
         tls: None,
         responses: ResponseMemory::default(),
         shutdown: HttpShutdown::default(),
@@ -35,28 +36,28 @@ async fn send(server: &HttpServer, request: &str) -> TcpStream {
     client
 }
 
-async fn ask(server: &HttpServer, path: &str) -> String {
+async fn get_page(server: &HttpServer, path: &str) -> String {
     let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
-    let mut answer = String::new();
-    send(server, &request).await.read_to_string(&mut answer).await.unwrap();
-    answer
+    let mut response = String::new();
+    send(server, &request).await.read_to_string(&mut response).await.unwrap();
+    response
 }
 
 #[tokio::test]
 async fn idle_connections_do_not_block_new_ones() {
     let server = start(Router::new().route("/", get("here")), &config()).await;
     let mut idle = Vec::new();
-    for begun in ["", "GET / HT"].repeat(2 * CONNECTIONS) {
-        idle.push(send(&server, begun).await);
+    for started in ["", "GET / HT"].repeat(2 * CONNECTIONS) {
+        idle.push(send(&server, started).await);
     }
-    assert!(ask(&server, "/").await.ends_with("here"));
+    assert!(get_page(&server, "/").await.ends_with("here"));
     server.shutdown_within(Duration::ZERO).await;
 }
 
 #[tokio::test]
 async fn urgent_pages_are_served_at_the_connection_limit() {
-    let begun = Arc::new(Semaphore::new(0));
-    let counted = begun.clone();
+    let started = Arc::new(Semaphore::new(0));
+    let counted = started.clone();
     let endless = get(move || async move {
         counted.add_permits(1);
         std::future::pending::<()>().await;
@@ -67,22 +68,22 @@ async fn urgent_pages_are_served_at_the_connection_limit() {
     for _ in 0..CONNECTIONS / 2 {
         busy.push(send(&server, "GET /endless HTTP/1.1\r\nhost: localhost\r\n\r\n").await);
     }
-    begun.acquire_many(CONNECTIONS as u32 / 2).await.unwrap().forget();
-    assert!(ask(&server, "/health").await.ends_with("ok"));
-    assert!(ask(&server, "/endless").await.starts_with("HTTP/1.1 503"));
+    started.acquire_many(CONNECTIONS as u32 / 2).await.unwrap().forget();
+    assert!(get_page(&server, "/health").await.ends_with("ok"));
+    assert!(get_page(&server, "/endless").await.starts_with("HTTP/1.1 503"));
     server.shutdown_within(Duration::ZERO).await;
 }
 
 #[tokio::test]
-async fn headers_must_arrive_in_time() {
+async fn connection_is_closed_if_headers_arrive_too_late() {
     let config = HttpConfig { header_timeout: Duration::from_millis(10), ..config() };
     let server = start(Router::new(), &config).await;
-    let mut answer = String::new();
-    send(&server, "GET / HT").await.read_to_string(&mut answer).await.unwrap();
+    let mut response = String::new();
+    send(&server, "GET / HT").await.read_to_string(&mut response).await.unwrap();
     server.shutdown_within(Duration::ZERO).await;
 }
 
-/// Their responses wait for them until another request needs the memory.
+/// Their responses are kept until another request needs the memory.
 #[tokio::test]
 async fn clients_that_do_not_read_free_their_memory() {
     const RESPONSE_BYTES: usize = 20 << 20;
@@ -97,20 +98,20 @@ async fn clients_that_do_not_read_free_their_memory() {
     for _ in 0..5 {
         idle.push(send(&server, "GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").await);
     }
-    assert!(ask(&server, "/").await.len() > RESPONSE_BYTES);
+    assert!(get_page(&server, "/").await.len() > RESPONSE_BYTES);
     server.shutdown_within(Duration::ZERO).await;
 }
 
 #[tokio::test]
-async fn a_client_that_still_sends_gets_its_response() {
+async fn client_that_still_sends_gets_its_response() {
     let server = start(Router::new(), &config()).await;
     let head = "POST / HTTP/1.1\r\nhost: localhost\r\ncontent-length: 33554432\r\n\r\n";
     let mut client = send(&server, head).await;
-    // More than all buffers on the way hold.
+    // More than the buffers of both sockets hold.
     client.write_all(&vec![7; 32 << 20]).await.unwrap();
     client.shutdown().await.unwrap();
-    let mut answer = String::new();
-    client.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 404"), "{answer}");
+    let mut response = String::new();
+    client.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 404"), "{response}");
     server.shutdown_within(Duration::ZERO).await;
 }

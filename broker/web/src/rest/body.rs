@@ -67,12 +67,12 @@ impl Incoming {
             // Trailers are ignored.
             let Ok(bytes) = frame.into_data() else { continue };
             let permits = u32::try_from(bytes.len().min(BODIES_BYTES_MAX)).expect("it is bounded");
-            let room = Arc::clone(&self.memory.0).acquire_many_owned(permits);
-            let room = timeout_at(deadline, room).await.map_err(|_| RestError::busy())?;
-            let room = room.expect("it is never closed");
+            let permit = Arc::clone(&self.memory.0).acquire_many_owned(permits);
+            let permit = timeout_at(deadline, permit).await.map_err(|_| RestError::busy())?;
+            let permit = permit.expect("it is never closed");
             match &mut self.held {
-                Some(held) => held.merge(room),
-                none => *none = Some(room),
+                Some(held) => held.merge(permit),
+                none => *none = Some(permit),
             }
             return Ok(Some(bytes));
         }

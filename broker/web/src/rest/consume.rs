@@ -25,10 +25,12 @@ use vltava_metadata::time;
 use vltava_node::access::read::{LOG_BYTES_MAX, RecordsRead};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex};
+use vltava_protocol::record::record::PayloadError;
 
 use super::Api;
 use super::error::RestError;
 use super::json::{Shown, base64};
+use crate::spawn::run_blocking;
 
 /// Records in a response.
 const LIMIT_MAX: usize = 10_000;
@@ -76,7 +78,7 @@ struct Header<'a> {
     value: Option<String>,
 }
 
-/// See the module.
+/// Responds with the committed records of a partition, from the requested offset on.
 pub(super) async fn records(
     api: Api,
     Path((topic, partition)): Path<(String, String)>,
@@ -87,26 +89,26 @@ pub(super) async fn records(
     let index = partition.parse().map(PartitionIndex).ok();
     let index = index.filter(|index| topic.partition(*index).is_some());
     let index = index.ok_or_else(RestError::partition_not_found)?;
-    let asked = api.access.topic(Operation::Read, topic.id).map_err(refused)?;
+    let readable = api.access.topic(Operation::Read, topic.id).map_err(read_error)?;
     let found = tokio::select! {
-        found = asked.read(index, query.from, query.wait) => found,
+        found = readable.read(index, query.from, query.wait) => found,
         // The client continues at another node.
-        () = api.shutdown.requested() => asked.read(index, query.from, Duration::ZERO).await,
+        () = api.shutdown.requested() => readable.read(index, query.from, Duration::ZERO).await,
     };
-    let found = found.map_err(refused)?;
+    let found = found.map_err(read_error)?;
     if found.is_out_of_range {
         return Err(out_of_range(&found));
     }
     let bytes = if found.batches.is_empty() { 0 } else { RESPONSE_BYTES };
     let reservation = api.reserve(bytes).await?;
-    let written = tokio::task::spawn_blocking(move || {
+    let written = run_blocking(move || {
         let page = Page::read(&found)?;
         Ok(to_vec(&response(&page, query.limit)).expect("texts and numbers are JSON"))
     });
     let written =
-        written.await.expect("writing JSON does not panic").map_err(|reason: String| {
-            tracing::warn!(topic = %topic.name, %index, reason, "cannot read records");
-            refused(ErrorCode::KafkaStorageError)
+        written.await.expect("writing JSON does not panic").map_err(|error: PayloadError| {
+            tracing::warn!(topic = %topic.name, %index, %error, "cannot read records");
+            read_error(ErrorCode::KafkaStorageError)
         })?;
     // A single batch may exceed the limit of a read.
     let reservation = reservation.grow(written.len()).await.ok_or_else(RestError::busy)?;
@@ -118,23 +120,23 @@ impl Query {
         let mut query =
             Self { from: StartOffset::Earliest, limit: LIMIT_DEFAULT, wait: Duration::ZERO };
         for part in text.split('&').filter(|part| !part.is_empty()) {
-            let wrong =
+            let invalid =
                 || RestError::new(StatusCode::BAD_REQUEST, format!("invalid parameter {part:?}"));
-            let (name, value) = part.split_once('=').ok_or_else(wrong)?;
-            let number = || value.parse::<u64>().map_err(|_| wrong());
+            let (name, value) = part.split_once('=').ok_or_else(invalid)?;
+            let number = || value.parse::<u64>().map_err(|_| invalid());
             match (name, value) {
                 ("offset", "earliest") => query.from = StartOffset::Earliest,
                 ("offset", "latest") => query.from = StartOffset::Latest,
                 ("offset", _) => {
-                    let offset = i64::try_from(number()?).map_err(|_| wrong())?;
+                    let offset = i64::try_from(number()?).map_err(|_| invalid())?;
                     query.from = StartOffset::At(Offset(offset));
                 }
                 ("limit", _) => {
-                    let limit = usize::try_from(number()?).map_err(|_| wrong())?;
+                    let limit = usize::try_from(number()?).map_err(|_| invalid())?;
                     query.limit = limit.clamp(1, LIMIT_MAX);
                 }
                 ("wait_ms", _) => query.wait = Duration::from_millis(number()?.min(WAIT_MS_MAX)),
-                _ => return Err(wrong()),
+                _ => return Err(invalid()),
             }
         }
         Ok(query)
@@ -143,7 +145,7 @@ impl Query {
 
 impl Page {
     /// Parses the batches.
-    fn read(found: &RecordsRead) -> Result<Self, String> {
+    fn read(found: &RecordsRead) -> Result<Self, PayloadError> {
         let mut page = Self {
             records: Vec::new(),
             next: Offset(found.from),
@@ -151,8 +153,7 @@ impl Page {
             end: Offset(found.high_watermark),
         };
         for batches in &found.batches {
-            read(PartitionIndex(0), batches, Vec::new(), &mut page.next, &mut page.records)
-                .map_err(|error| error.to_string())?;
+            read(PartitionIndex(0), batches, Vec::new(), &mut page.next, &mut page.records)?;
         }
         Ok(page)
     }
@@ -170,7 +171,7 @@ fn out_of_range(found: &RecordsRead) -> RestError {
     RestError::new(StatusCode::RANGE_NOT_SATISFIABLE, message)
 }
 
-fn refused(code: ErrorCode) -> RestError {
+fn read_error(code: ErrorCode) -> RestError {
     match code {
         ErrorCode::LeaderNotAvailable | ErrorCode::NotLeaderOrFollower => {
             let code = 40_404;
@@ -179,8 +180,8 @@ fn refused(code: ErrorCode) -> RestError {
         ErrorCode::UnknownTopicId | ErrorCode::UnknownTopicOrPartition => {
             RestError::topic_not_found()
         }
-        ErrorCode::KafkaStorageError => RestError::of_kafka(code, "the log cannot be read"),
-        code => RestError::of_kafka(code, code.name()),
+        ErrorCode::KafkaStorageError => RestError::of_kafka(code, "cannot read the log"),
+        code => RestError::of_kafka(code, &format!("cannot read the partition ({code})")),
     }
 }
 
@@ -224,8 +225,8 @@ mod tests {
         let most = Duration::from_millis(WAIT_MS_MAX);
         let query = Query { from, limit: LIMIT_MAX, wait: most };
         assert_eq!(read("offset=7&limit=99999999&wait_ms=99999999"), Ok(query));
-        for wrong in ["offset", "offset=-1", "limit=x", "ofset=1", "offset=9223372036854775808"] {
-            assert_eq!(read(wrong), Err(400), "{wrong}");
+        for invalid in ["offset", "offset=-1", "limit=x", "ofset=1", "offset=9223372036854775808"] {
+            assert_eq!(read(invalid), Err(400), "{invalid}");
         }
     }
 

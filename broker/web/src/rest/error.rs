@@ -18,7 +18,7 @@ const KAFKA_ERROR: u32 = 50_002;
 /// A retry may succeed (`KAFKA_RETRIABLE_ERROR_ERROR_CODE`).
 const KAFKA_RETRIABLE_ERROR: u32 = 50_003;
 
-/// See the module.
+/// The HTTP status of an error, and the `error_code` and `message` of its body.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct RestError {
     pub(super) status: StatusCode,
@@ -48,18 +48,18 @@ impl RestError {
     }
 
     /// The body is not JSON, or not a valid request.
-    pub(super) fn malformed(why: impl Display) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, format!("Error processing JSON: {why}"))
+    pub(super) fn malformed(reason: impl Display) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, format!("Error processing JSON: {reason}"))
     }
 
     /// A valid request that cannot be fulfilled.
-    pub(super) fn unprocessable(why: impl Into<Cow<'static, str>>) -> Self {
-        Self::new(StatusCode::UNPROCESSABLE_ENTITY, why)
+    pub(super) fn unprocessable(reason: impl Into<Cow<'static, str>>) -> Self {
+        Self::new(StatusCode::UNPROCESSABLE_ENTITY, reason)
     }
 
     /// A key, a value or a header does not match its format.
-    pub(super) fn conversion(why: impl Display) -> Self {
-        let message = format!("Conversion of JSON to Object failed: {why}");
+    pub(super) fn conversion(reason: impl Display) -> Self {
+        let message = format!("Conversion of JSON to Object failed: {reason}");
         Self { code: 42_203, ..Self::unprocessable(message) }
     }
 
@@ -102,7 +102,7 @@ impl RestError {
                 "Messages are rejected since there are fewer in-sync replicas than required."
             }
             _ if is_unknown => "It is not known whether the record was written.",
-            _ => code.name(),
+            _ => return Self::of_kafka(code, &format!("The record was not written ({code}).")),
         };
         Self::of_kafka(code, text)
     }

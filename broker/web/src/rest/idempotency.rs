@@ -44,10 +44,10 @@ impl IdempotencyKey {
         let mut given = headers.get_all(HEADER).iter();
         let Some(key) = given.next() else { return Ok(None) };
         if key.is_empty() || key.len() > KEY_BYTES_MAX || given.next().is_some() {
-            let why = format!(
+            let reason = format!(
                 "Idempotency-Key must be a single value of 1 to {KEY_BYTES_MAX} characters"
             );
-            return Err(RestError::new(axum::http::StatusCode::BAD_REQUEST, why));
+            return Err(RestError::new(axum::http::StatusCode::BAD_REQUEST, reason));
         }
         // Includes the user, so that nobody can block the key of another one.
         let user = match by {
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_a_producer_and_a_body_its_sequence() {
+    fn key_determines_producer_id_and_body_determines_sequence() {
         let first = key("order-1").with_body("application/json", b"{}");
         assert_eq!(first, key("order-1").with_body("application/json", b"{}"));
         let fields = first.fields(0);
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_without_a_meaning_are_refused() {
+    fn empty_repeated_or_long_keys_are_refused() {
         assert_eq!(IdempotencyKey::of(&HeaderMap::new(), &Principal::Anonymous), Ok(None));
         for values in [&[""][..], &["a", "b"], &["x".repeat(KEY_BYTES_MAX + 1).as_str()]] {
             let mut headers = HeaderMap::new();

@@ -80,7 +80,7 @@ fn compact(json: &str) -> Vec<u8> {
         let string = token.contains('\\').then(|| serde_json::from_str::<String>(token).ok());
         match string.flatten() {
             Some(string) => {
-                serde_json::to_writer(&mut out, &string).expect("a vector takes everything");
+                serde_json::to_writer(&mut out, &string).expect("writing to a vector cannot fail");
             }
             None if token.trim_ascii().is_empty() => {}
             None => out.extend_from_slice(token.as_bytes()),
@@ -98,7 +98,7 @@ fn string_length(json: &str) -> usize {
         is_end
     };
     // The first quote is not the end.
-    json.bytes().skip(1).position(is_end).map_or(json.len(), |place| place + 2)
+    json.bytes().skip(1).position(is_end).map_or(json.len(), |position| position + 2)
 }
 
 #[cfg(test)]
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn formats_read_what_they_say() {
+    fn each_format_converts_its_data_to_bytes() {
         for (format, data, expected) in [
             (Format::Json, r#"{ "b" : [1, 2.50], "a": "x y" }"#, r#"{"b":[1,2.50],"a":"x y"}"#),
             (Format::Json, "12345678901234567890.10", "12345678901234567890.10"),
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_reads_back() {
+    fn bytes_are_shown_as_json_text_or_base64() {
         for (bytes, shown) in [
             (&br#"{"a":1.10}"#[..], r#"{"type":"JSON","data":{"a":1.10}}"#),
             (b"vltava", r#"{"type":"STRING","data":"vltava"}"#),
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn brackets_within_brackets_need_no_stack() {
+    fn deep_nesting_does_not_overflow_the_stack() {
         let deep = "[".repeat(100_000) + &"]".repeat(100_000);
         assert_eq!(Format::Json.read(Some(&raw(&deep))).unwrap().unwrap(), deep.as_bytes());
         assert!(serde_json::to_string(&Shown::of(deep.as_bytes())).unwrap().contains(&deep));

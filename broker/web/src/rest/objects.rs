@@ -16,9 +16,9 @@ pub(super) enum StreamItem {
 /// An invalid byte between two objects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("expected an object, found {:?}", char::from(*.0))]
-pub(super) struct Stray(u8);
+pub(super) struct UnexpectedByte(u8);
 
-/// See the module.
+/// Buffers the bytes of a stream, and returns each object once it is complete.
 #[derive(Debug)]
 pub(super) struct Objects {
     bytes_max: usize,
@@ -59,7 +59,7 @@ impl Objects {
     }
 
     /// The next object, if it is complete.
-    pub(super) fn next(&mut self) -> Result<Option<StreamItem>, Stray> {
+    pub(super) fn next(&mut self) -> Result<Option<StreamItem>, UnexpectedByte> {
         while let Some(&byte) = self.buffer.get(self.scanned) {
             self.scanned += 1;
             if self.depth == 0 {
@@ -69,11 +69,11 @@ impl Objects {
                         self.buffer.advance(1);
                         self.scanned = 0;
                     }
-                    _ => return Err(Stray(byte)),
+                    _ => return Err(UnexpectedByte(byte)),
                 }
                 continue;
             }
-            self.look(byte);
+            self.scan(byte);
             if self.depth == 0 {
                 let object = self.buffer.split_to(self.scanned).freeze();
                 self.scanned = 0;
@@ -94,8 +94,8 @@ impl Objects {
         Ok(None)
     }
 
-    /// Takes a byte within an object into account.
-    fn look(&mut self, byte: u8) {
+    /// Updates the state for a byte within an object.
+    fn scan(&mut self, byte: u8) {
         if self.is_in_string {
             self.is_in_string = byte != b'"' || self.is_escaped;
             self.is_escaped = byte == b'\\' && !self.is_escaped;
@@ -126,8 +126,8 @@ mod tests {
                     }
                     Ok(Some(StreamItem::TooLarge)) => found.push("-".to_owned()),
                     Ok(None) => break,
-                    Err(stray) => {
-                        found.push(stray.to_string());
+                    Err(error) => {
+                        found.push(error.to_string());
                         return found;
                     }
                 }

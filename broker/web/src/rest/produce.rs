@@ -71,17 +71,17 @@ pub(super) async fn produce(
     let without_key = if let Some(identity) = identity {
         identity.partition(partitions)
     } else {
-        let next = api.turn.fetch_add(1, Ordering::Relaxed) % partitions.unsigned_abs();
+        let next = api.round_robin.fetch_add(1, Ordering::Relaxed) % partitions.unsigned_abs();
         PartitionIndex(next.cast_signed())
     };
     let mut outcomes = Vec::with_capacity(drafts.len());
     let mut rows: BTreeMap<PartitionIndex, PartitionBatches> = BTreeMap::new();
     let (now, bytes_max) = (api.access.clock().now(), batch_bytes_max(api, topic));
     let keys = api.sealed.get(topic.name.as_str());
-    for (place, draft) in drafts.into_iter().enumerate() {
+    for (position, draft) in drafts.into_iter().enumerate() {
         // Replaced when the outcome is known.
-        outcomes.push(Err(RestError::of_kafka(ErrorCode::RequestTimedOut, "no answer")));
-        let placed = draft.and_then(|mut draft| {
+        outcomes.push(Err(RestError::of_kafka(ErrorCode::RequestTimedOut, "the write timed out")));
+        let partitioned = draft.and_then(|mut draft| {
             if let (Some(keys), Some(value)) = (keys, &mut draft.value) {
                 *value = sealed(keys, value)?;
             }
@@ -93,14 +93,14 @@ pub(super) async fn produce(
             };
             Ok((partition, draft))
         });
-        match placed {
+        match partitioned {
             Ok((partition, draft)) => {
                 let row = rows
                     .entry(partition)
                     .or_insert_with(|| PartitionBatches::new(identity, bytes_max));
-                row.push(place, &draft, now);
+                row.push(position, &draft, now);
             }
-            Err(error) => outcomes[place] = Err(error),
+            Err(error) => outcomes[position] = Err(error),
         }
     }
     // Aborted if the client disconnects.
@@ -109,8 +109,8 @@ pub(super) async fn produce(
         writing.spawn(append(api.access.clone(), topic.id, partition, row.finish()));
     }
     while let Some(written) = writing.join_next().await {
-        for (place, outcome) in written.expect("appending does not panic") {
-            outcomes[place] = outcome;
+        for (position, outcome) in written.expect("appending does not panic") {
+            outcomes[position] = outcome;
         }
     }
     outcomes
@@ -119,7 +119,9 @@ pub(super) async fn produce(
 /// Encrypts a value before it is written to disk.
 fn sealed(keys: &Keys, value: &[u8]) -> Result<Vec<u8>, RestError> {
     let text = std::str::from_utf8(value);
-    let text = text.map_err(|_| RestError::unprocessable("this topic takes text".to_owned()))?;
+    let text = text.map_err(|_| {
+        RestError::unprocessable("the values of this topic must be UTF-8 text".to_owned())
+    })?;
     Ok(keys.seal(SEALED_BODY, text).into_bytes())
 }
 
@@ -136,16 +138,16 @@ struct PartitionBatches {
     bytes_max: usize,
     done: Batches,
     builder: BatchBuilder,
-    places: Vec<usize>,
+    positions: Vec<usize>,
 }
 
 impl PartitionBatches {
     fn new(identity: Option<Identity>, bytes_max: usize) -> Self {
         let builder = BatchBuilder::new(Codec::None, None);
-        Self { identity, bytes_max, done: Vec::new(), builder, places: Vec::new() }
+        Self { identity, bytes_max, done: Vec::new(), builder, positions: Vec::new() }
     }
 
-    fn push(&mut self, place: usize, draft: &Draft, now: Timestamp) {
+    fn push(&mut self, position: usize, draft: &Draft, now: Timestamp) {
         let length = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
         let of_header = |(name, value): &(String, Option<Vec<u8>>)| {
             name.len() + length(value) + HEADER_OVERHEAD_BYTES
@@ -162,14 +164,14 @@ impl PartitionBatches {
             .collect();
         let timestamp = draft.timestamp.unwrap_or(now);
         self.builder.append(timestamp, draft.key.as_deref(), draft.value.as_deref(), &headers);
-        self.places.push(place);
+        self.positions.push(position);
     }
 
     fn close(&mut self) {
         let number = u32::try_from(self.done.len()).expect("a body has few batches");
         let fields = self.identity.map_or_else(BatchFields::default, |it| it.fields(number));
         let batch = self.builder.build(&fields).expect("nothing is compressed");
-        self.done.push((std::mem::take(&mut self.places), batch));
+        self.done.push((std::mem::take(&mut self.positions), batch));
     }
 
     fn finish(mut self) -> Batches {
@@ -188,7 +190,7 @@ async fn append(
     let deadline = Instant::now() + COMMIT_MAX;
     let mut outcomes = Vec::new();
     let mut end: Option<NotCommitted> = None;
-    for (places, batch) in batches {
+    for (positions, batch) in batches {
         let appended = match (end, access.topic(Operation::Write, topic)) {
             (Some(failed), _) => Err(failed),
             (None, Err(denied)) => Err(denied.into()),
@@ -199,9 +201,9 @@ async fn append(
         {
             end = Some(failed);
         }
-        for (place, offset) in places.into_iter().zip(0..) {
+        for (position, offset) in positions.into_iter().zip(0..) {
             let stored = appended.map(|base| Stored { partition, offset: base + offset });
-            outcomes.push((place, stored.map_err(RestError::of_batch)));
+            outcomes.push((position, stored.map_err(RestError::of_batch)));
         }
     }
     outcomes
@@ -216,17 +218,17 @@ mod tests {
     #[test]
     fn batches_have_a_maximum_size() {
         let mut row = PartitionBatches::new(None, 1000);
-        for (place, bytes) in [(0, 400), (2, 400), (3, 400), (4, 5000), (7, 10)] {
+        for (position, bytes) in [(0, 400), (2, 400), (3, 400), (4, 5000), (7, 10)] {
             let draft = Draft { value: Some(vec![7; bytes]), ..Draft::default() };
-            row.push(place, &draft, Timestamp(5));
+            row.push(position, &draft, Timestamp(5));
         }
         let batches = row.finish();
-        let places: Vec<_> = batches.iter().map(|(places, _)| places.clone()).collect();
-        assert_eq!(places, [vec![0, 2], vec![3], vec![4], vec![7]]);
-        for (places, batch) in &batches {
+        let positions: Vec<_> = batches.iter().map(|(positions, _)| positions.clone()).collect();
+        assert_eq!(positions, [vec![0, 2], vec![3], vec![4], vec![7]]);
+        for (positions, batch) in &batches {
             let header = BatchHeader::parse(batch).unwrap();
-            assert_eq!(header.record_count as usize, places.len());
-            assert!(batch.len() <= 1000 || places.len() == 1);
+            assert_eq!(header.record_count as usize, positions.len());
+            assert!(batch.len() <= 1000 || positions.len() == 1);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The routes against their description, and requests that a whole broker answers.
+//! Compares the routes with their `OpenAPI` description.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::*;
 
 #[test]
-fn the_description_names_every_route() {
+fn openapi_description_lists_every_route() {
     let openapi: Value = serde_json::from_str(OPENAPI).unwrap();
     let paths = openapi["paths"].as_object().unwrap();
     let described: BTreeSet<_> = paths.keys().map(String::as_str).collect();

@@ -68,7 +68,7 @@ pub(super) async fn topics(api: Api, headers: HeaderMap) -> Result<Response, Res
     let mut names: Vec<_> = topics.map(|topic| topic.name.as_str()).collect();
     names.sort_unstable();
     let names = to_json(&names);
-    Ok(answer(&headers, api.reserve(names.len()).await?, names))
+    Ok(respond(&headers, api.reserve(names.len()).await?, names))
 }
 
 /// `GET /topics/{topic}`: its configuration and its partitions.
@@ -91,7 +91,7 @@ pub(super) async fn topic(
         (0..).zip(&topic.partitions).map(|(index, _)| partition(&api, &topic, index)).collect();
     let described = json!({ "name": name, "configs": configs, "partitions": partitions });
     let described = to_json(&described);
-    Ok(answer(&headers, api.reserve(described.len()).await?, described))
+    Ok(respond(&headers, api.reserve(described.len()).await?, described))
 }
 
 fn partition(api: &Api, topic: &TopicImage, index: i32) -> Value {
@@ -200,7 +200,7 @@ fn produced(headers: &HeaderMap, reservation: Reservation, outcomes: &[Outcome])
         offsets: outcomes.iter().map(written).collect(),
         value_schema_id: (),
     });
-    let mut response = answer(headers, reservation, body);
+    let mut response = respond(headers, reservation, body);
     if let Some(refused) = refused {
         refused.mark(&mut response);
     }
@@ -251,11 +251,11 @@ fn to_json(value: &impl Serialize) -> Vec<u8> {
 }
 
 /// A response in the content type that the client uses.
-fn answer(headers: &HeaderMap, reservation: Reservation, json: Vec<u8>) -> Response {
+fn respond(headers: &HeaderMap, reservation: Reservation, json: Vec<u8>) -> Response {
     let mut response = reservation.body(json).into_response();
-    let asked = [header::ACCEPT, header::CONTENT_TYPE].map(|name| headers.get(name));
-    let speaks_v2 = |value: &HeaderValue| value.to_str().is_ok_and(|it| it.contains("vnd.kafka"));
-    let is_v2 = asked.into_iter().flatten().any(speaks_v2);
+    let types = [header::ACCEPT, header::CONTENT_TYPE].map(|name| headers.get(name));
+    let is_v2_type = |value: &HeaderValue| value.to_str().is_ok_and(|it| it.contains("vnd.kafka"));
+    let is_v2 = types.into_iter().flatten().any(is_v2_type);
     let content_type = HeaderValue::from_static(if is_v2 { V2_TYPE } else { "application/json" });
     response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     response
@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_status_says_whether_anything_was_written() {
+    async fn status_is_an_error_only_if_nothing_was_written() {
         use vltava_protocol::error_code::ErrorCode;
         use vltava_protocol::ids::Offset;
 
@@ -289,14 +289,18 @@ mod tests {
         ] {
             let reservation = ResponseMemory::default().reserve(0).await.unwrap();
             let response = produced(&HeaderMap::new(), reservation, &outcomes);
-            let told = response.headers().get(header::RETRY_AFTER);
+            let header_value = response.headers().get(header::RETRY_AFTER);
             assert_eq!(response.status(), status, "{outcomes:?}");
-            assert_eq!(told.map(|value| value.to_str().unwrap()), retry_after, "{outcomes:?}");
+            assert_eq!(
+                header_value.map(|value| value.to_str().unwrap()),
+                retry_after,
+                "{outcomes:?}"
+            );
         }
     }
 
     #[test]
-    fn bodies_are_read_record_by_record() {
+    fn invalid_record_fails_alone_and_invalid_body_fails_whole() {
         let body = br#"{"records":[{"key":"a","value":{"n": 1.0}},{"value":null,"partition":3}]}"#;
         let read = drafts(body, Format::Json, None).unwrap();
         let (key, value) = (Some(br#""a""#.to_vec()), Some(br#"{"n":1.0}"#.to_vec()));

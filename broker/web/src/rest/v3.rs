@@ -93,19 +93,19 @@ pub(super) async fn records(
         incoming,
         objects: Objects::new(BODY_BYTES_MAX),
         number: 0,
-        is_over: false,
+        is_finished: false,
         has_written: false,
         refused: None,
     };
-    let (mut begun, mut bytes) = (VecDeque::new(), 0);
+    let (mut ready_lines, mut bytes) = (VecDeque::new(), 0);
     while is_whole && !stream.has_written && bytes < REFUSED_BYTES_MAX {
         let Some(lines) = stream.next().await else { break };
         bytes += lines.len();
-        begun.push_back(lines);
+        ready_lines.push_back(lines);
     }
     let refused = stream.refused.take().filter(|_| is_whole && !stream.has_written);
     let next = refused.is_none().then(|| stream.into_next());
-    let body = Body::new(ResponseBody { begun, next });
+    let body = Body::new(ResponseBody { ready_lines, next });
     let mut response = ([(header::CONTENT_TYPE, "application/json")], body).into_response();
     if let Some(refused) = refused {
         refused.mark(&mut response);
@@ -116,7 +116,7 @@ pub(super) async fn records(
 /// The body of a response.
 struct ResponseBody {
     /// Lines that are complete.
-    begun: VecDeque<Bytes>,
+    ready_lines: VecDeque<Bytes>,
     next: Option<Next>,
 }
 
@@ -131,7 +131,7 @@ impl HttpBody for ResponseBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        if let Some(lines) = self.begun.pop_front() {
+        if let Some(lines) = self.ready_lines.pop_front() {
             return Poll::Ready(Some(Ok(Frame::data(lines))));
         }
         let Some(next) = &mut self.next else { return Poll::Ready(None) };
@@ -151,7 +151,7 @@ struct Stream {
     objects: Objects,
     /// The number of the next object.
     number: u64,
-    is_over: bool,
+    is_finished: bool,
     has_written: bool,
     /// Why nothing was written.
     refused: Option<RestError>,
@@ -165,12 +165,12 @@ impl Stream {
     /// The lines for the next objects; none at the end.
     async fn next(&mut self) -> Option<Bytes> {
         // Nothing may follow the last line: it would be taken for the next object's.
-        while !self.is_over {
+        while !self.is_finished {
             let (objects, end) = self.arrived();
-            self.is_over = end.is_some();
+            self.is_finished = end.is_some();
             if objects.is_empty() && end.is_none() {
                 if let Err(error) = self.read().await {
-                    self.is_over = true;
+                    self.is_finished = true;
                     return Some(self.refuse(&error).into());
                 }
                 continue;
@@ -178,7 +178,7 @@ impl Stream {
             let reservation = match self.api.reserve((objects.len() + 1) * LINE_BYTES).await {
                 Ok(reservation) => reservation,
                 Err(busy) => {
-                    self.is_over = true;
+                    self.is_finished = true;
                     return Some(self.refuse(&busy).into());
                 }
             };
@@ -196,7 +196,7 @@ impl Stream {
             match self.objects.next() {
                 Ok(Some(object)) => objects.push(object),
                 Ok(None) => break,
-                Err(stray) => return (objects, Some(RestError::malformed(stray))),
+                Err(error) => return (objects, Some(RestError::malformed(error))),
             }
         }
         (objects, None)
@@ -216,7 +216,7 @@ impl Stream {
             None if self.objects.is_open() => {
                 return Err(RestError::malformed("the last object is incomplete"));
             }
-            None => self.is_over = true,
+            None => self.is_finished = true,
         }
         Ok(())
     }
@@ -252,8 +252,8 @@ impl Stream {
                 outcomes
             }
         };
-        let answers = outcomes.iter().zip(&shapes);
-        answers.flat_map(|(outcome, shape)| self.answer(outcome, shape)).collect()
+        let results = outcomes.iter().zip(&shapes);
+        results.flat_map(|(outcome, shape)| self.result_line(outcome, shape)).collect()
     }
 
     /// The line of an object that was not written.
@@ -262,13 +262,13 @@ impl Stream {
         line(&error.to_json())
     }
 
-    fn answer(&mut self, outcome: &Outcome, shape: &Shape) -> Vec<u8> {
+    fn result_line(&mut self, outcome: &Outcome, shape: &Shape) -> Vec<u8> {
         let stored = match outcome {
             Ok(stored) => stored,
             Err(error) => return self.refuse(error),
         };
         self.has_written = true;
-        let mut answer = json!({
+        let mut fields = json!({
             "error_code": 200,
             "cluster_id": &*self.api.cluster_id,
             "topic_name": self.topic,
@@ -284,10 +284,10 @@ impl Stream {
         ];
         for (name, value) in more {
             if let Some(value) = value {
-                answer[name] = value;
+                fields[name] = value;
             }
         }
-        line(&answer)
+        line(&fields)
     }
 }
 
@@ -350,7 +350,8 @@ fn draft(object: &[u8]) -> Result<(Draft, Shape), RestError> {
     let request: ProduceRequest<'_> =
         serde_json::from_slice(object).map_err(RestError::malformed)?;
     let timestamp = request.timestamp.as_deref().map(time::datetime).transpose();
-    let timestamp = timestamp.map_err(|why| RestError::conversion(format!("timestamp: {why}")))?;
+    let timestamp =
+        timestamp.map_err(|reason| RestError::conversion(format!("timestamp: {reason}")))?;
     let header =
         |header: ProduceHeader| Ok((header.name, Format::Binary.read(header.value.as_deref())?));
     let headers: Result<Vec<_>, RestError> =
@@ -371,7 +372,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_become_records() {
+    fn valid_objects_become_records_and_invalid_ones_are_refused() {
         let object = br#"{"partition_id":1,"timestamp":"2026-01-02T03:04:05Z",
             "headers":[{"name":"h","value":"aGk="},{"name":"none"}],
             "key":{"type":"STRING","data":"k"},"value":{"data":"dmx0YXZh"}}"#;

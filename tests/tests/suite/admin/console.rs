@@ -221,7 +221,7 @@ fn record_page_lists_the_groups_that_read_it(broker: &Broker) -> Tested {
         let reader = &fate["readers"][0];
         assert_eq!(reader["group"], *group);
         assert_eq!(reader["has_read"], has_read, "{offset}");
-        assert_eq!(reader["before_it"], before_it, "{offset}");
+        assert_eq!(reader["unread_before"], before_it, "{offset}");
     }
     let gone = get_json(broker, &format!("record?topic={topic}&partition=0&offset=10"))?;
     assert!(gone["error"].as_str().is_some_and(|error| error.contains("does not exist")), "{gone}");
@@ -247,7 +247,7 @@ fn topic_page_lists_consumers_and_producers(broker: &Broker) -> Tested {
     let flow = get_json(broker, "flow")?;
     assert!(flow["topics"].as_array().is_some_and(|topics| !topics.is_empty()), "{flow:#}");
     let cluster = get_json(broker, "cluster")?;
-    assert_eq!(cluster["nodes"][0]["is_there"], true, "{cluster:#}");
+    assert_eq!(cluster["nodes"][0]["is_up"], true, "{cluster:#}");
     assert_eq!(cluster["moving"], 0, "{cluster:#}");
     // Only the last topics of a client that writes to many are remembered, and other tests use the same
     // client id.

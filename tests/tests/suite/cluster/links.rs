@@ -46,7 +46,7 @@ pub(crate) fn closed_under_load() -> Tested {
                 let status = status(&mut busy.cluster)?;
                 assert!(status.contains(&format!("{named}nodes 2, 3.")), "{status}");
                 let health = busy.cluster.get_admin(1, "/health")?;
-                assert!(health.contains("links without TLS: node 2, 3"), "{health}");
+                assert!(health.contains("links without TLS: nodes 2, 3"), "{health}");
             }
         }
         assert!(!status(&mut busy.cluster)?.contains(named));

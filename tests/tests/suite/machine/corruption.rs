@@ -75,7 +75,8 @@ pub(crate) fn offsets() -> Tested {
     broker.restart()?;
     eventually("/health reports it", || {
         let reported = health(&broker)?;
-        Ok(reported.contains("groups of 1 coordinator partitions") && reported.contains("checksum"))
+        Ok(reported.contains("groups of 1 coordinator partition are")
+            && reported.contains("checksum"))
     })
 }
 

@@ -38,7 +38,7 @@ const CASES: [Case; 14] = [
     (Listener::Admin, "GET /pipelines/NAME/explain", (GROUP, DESCRIBE), 403, 404),
     (Listener::Admin, "GET /pipelines/NAME/stores/s", (TOPIC, READ), 403, 404),
     (Listener::Admin, "POST /pipelines/NAME/pause", (GROUP, ALTER_CONFIGS), 403, 404),
-    (Listener::Admin, "POST /pipelines/NAME/begin-anew", (GROUP, DELETE), 403, 404),
+    (Listener::Admin, "POST /pipelines/NAME/reset", (GROUP, DELETE), 403, 404),
     (Listener::Admin, "GET /groups/NAME", (GROUP, DESCRIBE), 404, 200),
     (Listener::Admin, "GET /console/api/groups/NAME", (GROUP, DESCRIBE), 404, 200),
     (Listener::Admin, "GET /console/api/topics/NAME", (TOPIC, DESCRIBE), 404, 200),

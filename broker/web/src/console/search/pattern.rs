@@ -1,4 +1,4 @@
-//! What a search looks for in keys, values and headers: a text in any case, or a regular expression.
+//! Matches the keys, values and headers of records against the text of a search.
 
 use std::fmt::Write as _;
 
@@ -7,16 +7,20 @@ use regex::bytes::{Regex, RegexBuilder};
 /// The largest compiled expression, in bytes.
 const COMPILED_BYTES_MAX: usize = 1 << 20;
 
-/// See the module.
+/// A regular expression is not valid, for this reason.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
+pub(in crate::console) struct InvalidPattern(String);
+
+/// A text that matches in any case, or a regular expression.
 pub(in crate::console) struct Pattern {
     regex: Regex,
     is_expression: bool,
 }
 
 impl Pattern {
-    /// A text between slashes is a regular expression, and case matters in it. If it is not valid, the error
-    /// says why.
-    pub(in crate::console) fn new(text: &str) -> Result<Self, String> {
+    /// A text between slashes is a regular expression, and case matters in it.
+    pub(in crate::console) fn new(text: &str) -> Result<Self, InvalidPattern> {
         let inner = text.strip_prefix('/').and_then(|rest| rest.strip_suffix('/'));
         let expression = inner.filter(|inner| !inner.is_empty());
         let pattern = expression.map_or_else(|| literal(text), str::to_owned);
@@ -24,7 +28,7 @@ impl Pattern {
             .case_insensitive(expression.is_none())
             .size_limit(COMPILED_BYTES_MAX)
             .build()
-            .map_err(|error| reason(&error))?;
+            .map_err(|error| InvalidPattern(reason(&error)))?;
         Ok(Self { regex, is_expression: expression.is_some() })
     }
 
@@ -39,7 +43,7 @@ impl Pattern {
     }
 }
 
-/// The last line says it; those before it show the place.
+/// The last line of the error has the reason; the lines before it show the position.
 fn reason(error: &regex::Error) -> String {
     let text = error.to_string();
     let last = text.lines().last().unwrap_or_default();
@@ -65,7 +69,7 @@ fn in_ascii_json(text: &str) -> String {
         } else {
             let mut units = [0; 2];
             for unit in c.encode_utf16(&mut units) {
-                write!(escaped, "\\u{unit:04x}").expect("a string takes everything");
+                write!(escaped, "\\u{unit:04x}").expect("writing to a string cannot fail");
             }
         }
     }
@@ -77,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_found_in_any_case_and_as_json_writes_them() {
+    fn text_matches_in_any_case_and_in_json_escapes() {
         let finds = |text: &str, field: &str| Pattern::new(text).unwrap().find(field.as_bytes());
         assert_eq!(finds("ORDER-3007", "an order-3007"), Some(3));
         assert_eq!(finds("a.c", "abc"), None);
@@ -88,12 +92,12 @@ mod tests {
     }
 
     #[test]
-    fn expressions_stand_between_slashes() {
+    fn text_between_slashes_is_a_regular_expression() {
         let pattern = Pattern::new("/^order-[0-9]{4}$/").unwrap();
         assert_eq!(pattern.find(b"order-3007"), Some(0));
         assert_eq!(pattern.find(b"ORDER-3007"), None);
         assert!(pattern.may_match(b"\x14order-3007\x02"), "it begins within the payload");
-        assert_eq!(Pattern::new("/(/").err().as_deref(), Some("unclosed group"));
+        assert_eq!(Pattern::new("/(/").err(), Some(InvalidPattern("unclosed group".to_owned())));
         assert!(Pattern::new("/a{9999}{9999}/").is_err(), "too large");
     }
 }

@@ -1,37 +1,37 @@
-// Buttons for what the page can do itself. A dialog shows what will change, and asks.
+// Buttons for what the page can do itself. A dialog shows what will change, and asks for confirmation.
+import { send } from "./api.js";
 import { h } from "./dom.js";
-import { send } from "./words.js";
 
-async function ask(action) {
-  const said = h("div", null, h("p", { class: "soft" }, "Loading…"));
-  const go = h("button", { type: "button", class: "main", disabled: "" }, "Apply");
+async function confirmAndApply(action) {
+  const preview = h("div", null, h("p", { class: "soft" }, "Loading…"));
+  const apply = h("button", { type: "button", class: "main", disabled: "" }, "Apply");
   const cancel = h("button", { type: "button", onclick: () => dialog.close() }, "Cancel");
-  const dialog = h("dialog", { class: "action", "aria-label": "Confirm a change" }, h("h2", null, "This will change"), said, h("p", null, go, " ", cancel));
+  const dialog = h("dialog", { class: "action", "aria-label": "Confirm a change" }, h("h2", null, "This will change"), preview, h("p", null, apply, " ", cancel));
   dialog.onclose = () => dialog.remove();
   document.body.append(dialog);
   dialog.showModal();
-  let seen;
-  const tell = async (confirmed) => {
+  let shownChanges;
+  const submit = async (confirmed) => {
     try {
       const { changes } = await send("act", { action, confirmed });
-      seen = changes;
-      said.replaceChildren(...changes.map((text) => h("p", null, text)));
+      shownChanges = changes;
+      preview.replaceChildren(...changes.map((text) => h("p", null, text)));
       return true;
     } catch (error) {
-      said.replaceChildren(h("p", { role: "alert" }, error.told ? error.message : "The broker does not respond."));
+      preview.replaceChildren(h("p", { role: "alert" }, error.isFromBroker ? error.message : "The broker does not respond."));
       return false;
     }
   };
-  go.onclick = async () => {
-    go.disabled = true;
-    if (!(await tell(seen))) return;
+  apply.onclick = async () => {
+    apply.disabled = true;
+    if (!(await submit(shownChanges))) return;
     dialog.close();
     dispatchEvent(new Event("hashchange"));
   };
-  go.disabled = !(await tell(null));
-  if (!go.disabled) go.focus();
+  apply.disabled = !(await submit(null));
+  if (!apply.disabled) apply.focus();
 }
 
-/** A button, if the visitor may do this. */
+/** A button, if the user may apply the action. */
 export const act = (action, text = "Apply…") =>
-  action && h("button", { type: "button", class: "action", onclick: () => ask(action) }, text);
+  action && h("button", { type: "button", class: "action", onclick: () => confirmAndApply(action) }, text);

@@ -6,22 +6,22 @@ import { flow } from "./flow.js";
 import { group, groups } from "./groups.js";
 import { history } from "./history.js";
 import "./jump.js";
-import { loginPage, showLeave } from "./login.js";
-import { now } from "./now.js";
+import { loginPage, showLogout } from "./login.js";
+import { overview } from "./overview.js";
 import { pipelines } from "./pipelines.js";
 import { topic, topics } from "./topics.js";
 
-const PAGES = { "": now, flow, find, topics, topic, groups, group, pipelines, cluster, history };
+const PAGES = { "": overview, flow, find, topics, topic, groups, group, pipelines, cluster, history };
 /** The view that a page belongs to. */
 const PARENT = { topic: "topics", group: "groups" };
 const REFRESH_MS = 2000;
 /** Pages that are not refreshed. */
-const STILL = new Set(["find"]);
+const STATIC = new Set(["find"]);
 
 const main = document.querySelector("#main");
-const away = document.querySelector("#away");
+const offline = document.querySelector("#offline");
 let timer = 0;
-let turn = 0;
+let latestRequest = 0;
 let shown;
 
 function address() {
@@ -32,16 +32,16 @@ function address() {
 
 async function show(isRefresh) {
   clearTimeout(timer);
-  const mine = ++turn;
+  const request = ++latestRequest;
   const { path, page, name, query } = address();
-  let isStill = STILL.has(page);
-  showLeave();
+  let isStatic = STATIC.has(page);
+  showLogout();
   try {
-    const [title, ...content] = await (PAGES[page] ?? now)(query, name);
-    if (mine !== turn) return;
+    const [title, ...content] = await (PAGES[page] ?? overview)(query, name);
+    if (request !== latestRequest) return;
     document.title = `${title} · Vltava`;
     put(nodes(content), isRefresh);
-    away.hidden = true;
+    offline.hidden = true;
     if (!isRefresh && shown !== path) {
       scrollTo(0, 0);
       // Keep the focus in the search field.
@@ -52,16 +52,16 @@ async function show(isRefresh) {
     }
     shown = path;
   } catch (error) {
-    if (mine !== turn) return;
-    if (error.isStranger) {
-      // Built anew, because the old one may be half filled in.
-      isStill = true;
+    if (request !== latestRequest) return;
+    if (error.needsLogin) {
+      // Rebuilt, because the old one may be half filled in.
+      isStatic = true;
       main.replaceChildren(...loginPage(error.message, () => show(false)));
       main.querySelector("input").focus();
-    } else if (error.told) put([h("h1", null, error.message), h("p", null, h("a", { href: "#/" }, "Go to the overview"))]);
+    } else if (error.isFromBroker) put([h("h1", null, error.message), h("p", null, h("a", { href: "#/" }, "Go to the overview"))]);
     else {
-      away.hidden = false;
-      away.textContent = "The broker does not respond. This page shows old data, and retries automatically.";
+      offline.hidden = false;
+      offline.textContent = "The broker does not respond. This page shows old data, and retries automatically.";
     }
   }
   for (const link of document.querySelectorAll("nav a")) {
@@ -69,7 +69,7 @@ async function show(isRefresh) {
     if (isHere) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
-  if (!isStill) timer = setTimeout(() => document.hidden || show(true), REFRESH_MS);
+  if (!isStatic) timer = setTimeout(() => document.hidden || show(true), REFRESH_MS);
 }
 
 /** Changes the page in place. If the focused row moves, the focus follows. */

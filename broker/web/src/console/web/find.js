@@ -1,16 +1,17 @@
 // Finds records, and shows what happened to them.
+import { api } from "./api.js";
 import { h } from "./dom.js";
+import { bytes, count, duration, encode, exactly, plural, when } from "./format.js";
 import { link, sign } from "./parts.js";
-import { api, bytes, count, encode, exactly, plural, span, when } from "./words.js";
 
 const SINCE = { "": "Any time", 15: "Last 15 minutes", 60: "Last hour", 1440: "Last day" };
 const SHOWN = 50;
 /** Characters that are shown before a match. */
 const AROUND = 40;
 
-const place = (record) => `${record.topic}/${record.partition}/${record.offset}`;
-/** The same page with another record opened; none without a place. */
-function seeing(query, where) {
+const position = (record) => `${record.topic}/${record.partition}/${record.offset}`;
+/** The same page with another record opened; without `where`, with none. */
+function withRecord(query, where) {
   const to = new URLSearchParams(query);
   if (where) to.set("see", where);
   else to.delete("see");
@@ -27,7 +28,7 @@ function form(q, query) {
     const common = { name, id: `find-${name}`, value: q[name] ?? "", placeholder: hint };
     return h("label", null, label, h("input", { ...common, spellcheck: "false", autocomplete: "off", ...more }));
   };
-  const propose = async ({ target }) => {
+  const suggest = async ({ target }) => {
     const found = (await api("names", { q: target.value, limit: 50 })).filter(([kind]) => kind === "topic");
     document.querySelector("#topics")?.replaceChildren(...found.map(([, value]) => h("option", { value })));
   };
@@ -35,11 +36,11 @@ function form(q, query) {
     h("option", { value, selected: value === (q.since ?? "") ? "" : null }, text);
   return h(
     "form",
-    { class: "find", role: "search", onsubmit: submit, id: `form-${seeing(query)}` },
+    { class: "find", role: "search", onsubmit: submit, id: `form-${withRecord(query)}` },
     field("text", "Text or /regex/", "In keys, values and headers"),
     field("key", "Exact key", ""),
     field("header", "Header", "name=value"),
-    field("topic", "Topic", "All topics", { list: "topics", oninput: propose, onfocus: propose }),
+    field("topic", "Topic", "All topics", { list: "topics", oninput: suggest, onfocus: suggest }),
     h("datalist", { id: "topics" }),
     h("label", null, "Time", h("select", { name: "since" }, Object.entries(SINCE).sort().map(option))),
     h("button", { class: "main" }, "Find"),
@@ -52,14 +53,14 @@ function summary(found, q) {
     limit: "Only the newest are shown.",
     time: `Stopped at the time limit, after searching back to ${when(found.reached_ms ?? Date.now())}.`,
   };
-  const looked = `Searched ${plural(found.scanned_records, "record")} (${bytes(found.scanned_bytes)}) in ${span(Math.max(1, found.took_us / 1000))}.`;
-  const unread = found.leaderless ? ` ${plural(found.leaderless, "partition")} without a leader not searched.` : "";
+  const searched = `Searched ${plural(found.scanned_records, "record")} (${bytes(found.scanned_bytes)}) in ${duration(Math.max(1, found.took_us / 1000))}.`;
+  const unread = found.leaderless ? ` Skipped ${plural(found.leaderless, "partition")} without a leader.` : "";
   const further = `#/find?${new URLSearchParams({ ...q, before: found.reached_ms ?? "" })}`;
   const more = `#/find?${new URLSearchParams({ ...q, limit: 4 * (q.limit ?? SHOWN) })}`;
   return h(
     "p",
     { class: "soft", role: "status" },
-    `${plural(found.matches.length, "match", "matches")}. ${looked} ${ends[found.ended]}${unread} `,
+    `${plural(found.matches.length, "match", "matches")}. ${searched} ${ends[found.ended]}${unread} `,
     found.ended === "time" && h("a", { href: further }, "Search further back"),
     found.ended === "limit" && (q.limit ?? SHOWN) < 500 && h("a", { href: more }, "Show more"),
   );
@@ -89,9 +90,9 @@ function results(found, q, query) {
       h(
         "a",
         {
-          href: seeing(query, place(match)),
+          href: withRecord(query, position(match)),
           "data-row": "",
-          "aria-current": q.see === place(match) ? "true" : null,
+          "aria-current": q.see === position(match) ? "true" : null,
         },
         h("span", { class: "soft" }, when(match.time_ms)),
         h("span", { class: "where" }, match.topic),
@@ -136,36 +137,36 @@ function shape(text) {
   }
 }
 
-function pipelineFate(fate, query) {
-  const made = fate.outputs.length;
+function pipelineTrace(trace, query) {
+  const made = trace.outputs.length;
   const done = made ? `wrote ${plural(made, "record")} from it` : "filtered it out";
-  const said = fate.reason ? `rejected it: ${fate.reason}` : fate.is_done ? done : "has not read it yet";
+  const outcome = trace.reason ? `rejected it: ${trace.reason}` : trace.is_done ? done : "has not read it yet";
   const output = (record) =>
     h(
       "li",
       null,
-      h("a", { href: seeing(query, place(record)) }, record.topic),
+      h("a", { href: withRecord(query, position(record)) }, record.topic),
       h("span", { class: "snip" }, record.value ?? "(deleted)"),
     );
   return h(
     "li",
     null,
-    sign(fate.reason ? "info" : fate.is_done ? "ok" : "pending"),
-    h("a", { href: "#/pipelines" }, fate.pipeline),
-    ` ${said}`,
-    made > 0 && h("ul", null, fate.outputs.map(output)),
+    sign(trace.reason ? "info" : trace.is_done ? "ok" : "pending"),
+    h("a", { href: "#/pipelines" }, trace.pipeline),
+    ` ${outcome}`,
+    made > 0 && h("ul", null, trace.outputs.map(output)),
   );
 }
 
-function readerFate(fate) {
-  const gone = fate.has_members ? "" : ", no members";
-  const unread = `has not read it yet (${plural(fate.before_it, "record")} before it${gone})`;
+function readerTrace(trace) {
+  const members = trace.has_members ? "" : ", no members";
+  const unread = `has not read it yet (${plural(trace.unread_before, "record")} before it${members})`;
   return h(
     "li",
     null,
-    sign(fate.has_read ? "ok" : fate.has_members ? "pending" : "critical"),
-    h("a", { href: link("group", fate.group) }, fate.group),
-    ` ${fate.has_read ? "has read it" : unread}`,
+    sign(trace.has_read ? "ok" : trace.has_members ? "pending" : "critical"),
+    h("a", { href: link("group", trace.group) }, trace.group),
+    ` ${trace.has_read ? "has read it" : unread}`,
   );
 }
 
@@ -176,15 +177,15 @@ const TRANSACTIONS = {
 
 async function record(where, query) {
   const [, topic, partition, offset] = where.match(/^(.*)\/(\d+)\/(\d+)$/) ?? [];
-  const close = h("a", { href: seeing(query), id: "back" }, "Close");
-  let fate;
+  const close = h("a", { href: withRecord(query), id: "back" }, "Close");
+  let trace;
   try {
-    fate = await api("record", { topic, partition, offset });
+    trace = await api("record", { topic, partition, offset });
   } catch (error) {
-    if (!error.told) throw error;
+    if (!error.isFromBroker) throw error;
     return h("section", { class: "sheet record" }, h("p", null, error.message, " ", close));
   }
-  const it = fate.record;
+  const it = trace.record;
   const shown = it.value == null ? "(no value: the key is deleted)" : shape(it.value);
   const isCut = it.value != null && it.value_bytes > new Blob([it.value]).size;
   return h(
@@ -194,7 +195,7 @@ async function record(where, query) {
     h(
       "div",
       { class: "soft" },
-      `${exactly(it.time_ms)}, ${span(Math.max(0, Date.now() - it.time_ms))} ago, in `,
+      `${exactly(it.time_ms)}, ${duration(Math.max(0, Date.now() - it.time_ms))} ago, in `,
       h("a", { href: link("topic", topic) }, topic),
       `, partition ${partition}, offset ${count(it.offset)}. `,
       close,
@@ -210,35 +211,35 @@ async function record(where, query) {
         it.headers.map(([name, value]) => [h("dt", null, name), h("dd", null, value)]),
       ),
     ],
-    fate.pipelines.length + fate.readers.length > 0 && [
+    trace.pipelines.length + trace.readers.length > 0 && [
       h("h3", null, "What happened to it"),
       h(
         "ul",
-        { class: "fate" },
-        fate.pipelines.map((one) => pipelineFate(one, query)),
-        fate.readers.map(readerFate),
+        { class: "trace" },
+        trace.pipelines.map((one) => pipelineTrace(one, query)),
+        trace.readers.map(readerTrace),
       ),
     ],
   );
 }
 
 /** What was found, or why nothing can be. */
-async function search(asked) {
+async function search(params) {
   try {
-    return await api("search", asked);
+    return await api("search", params);
   } catch (error) {
-    if (!error.told || error.isStranger) throw error;
+    if (!error.isFromBroker || error.needsLogin) throw error;
     return { refused: error.message };
   }
 }
 
 export async function find(query) {
   const q = Object.fromEntries(query);
-  const isAsked = q.text || q.key || q.header || q.topic;
+  const hasQuery = q.text || q.key || q.header || q.topic;
   const { text, key, header, topic, limit = SHOWN, before } = q;
-  const asked = { text, key, header, topic, limit, to: before };
-  if (q.since) asked.since = q.since * 60e3;
-  const [found, shown] = await Promise.all([isAsked && search(asked), q.see && record(q.see, query)]);
+  const params = { text, key, header, topic, limit, to: before };
+  if (q.since) params.since = q.since * 60e3;
+  const [found, shown] = await Promise.all([hasQuery && search(params), q.see && record(q.see, query)]);
   return [
     "Find",
     h("h1", null, "Find a record"),

@@ -1,22 +1,23 @@
 // A map of producers, topics, pipelines and groups.
+import { api } from "./api.js";
 import { h } from "./dom.js";
+import { bytes, count, duration, plural, rate } from "./format.js";
 import { isUrgent, link, note } from "./parts.js";
-import { api, bytes, count, plural, rate, span } from "./words.js";
 
 const WIDTH = 1160;
 const TOP = 34;
 const BOX = { width: 186, height: 40, row: 50 };
-/** A line that passes a column by takes so much of it. */
+/** The height that a line takes in a column that it passes through. */
 const PASSAGE = 26;
 const LETTERS = 21;
-/** With more lines, the places are good enough, not the best. */
+/** With more lines, the layout is not optimized for the fewest crossings. */
 const LINES_MAX = 100;
 const LATE_MS = 10e3;
 
-let lit = null;
+let highlighted = null;
 let known = { key: "", order: new Map() };
 
-/** Boxes in columns, and lines between neighbours: a line that goes further gets a place on its way. */
+/** Boxes in columns, and lines between neighbors: a line that goes further gets a place on its way. */
 function graph(f) {
   const boxes = new Map();
   const lines = [];
@@ -25,7 +26,7 @@ function graph(f) {
   const heads = ["Producers", "Topics", ...inner, "Groups"];
   const box = (kind, name, column, sub, isLate) =>
     boxes.set(`${kind}:${name}`, { id: `${kind}:${name}`, name, column, sub, isLate, href: link(kind, name), near: [] });
-  const late = (ms) => (ms < 3000 ? "up to date" : `${span(ms)} behind`);
+  const late = (ms) => (ms < 3000 ? "up to date" : `${duration(ms)} behind`);
   for (const c of f.clients) box("client", c.client_id, 0, c.bytes_in_per_s < 1 ? "idle" : `${bytes(c.bytes_in_per_s)}/s`);
   for (const t of f.topics) box("topic", t.name, made.has(t.name) ? 3 : 1, rate(t.records_per_s));
   for (const p of f.pipelines) box("pipeline", p.name, 2, `${rate(p.records_per_s)}, ${late(p.lag_ms)}`, p.stopped);
@@ -61,7 +62,7 @@ function graph(f) {
     for (const t of p.writes) line(`pipeline:${p.name}`, `topic:${t}`, speed[t]);
   }
   for (const g of f.groups) {
-    // At the first look nobody knows yet how fast it reads.
+    // After the first sample, its rate is not known yet.
     const reads = (t) => (g.measured_ms ? g.records_per_s / g.topics.length : speed[t]);
     for (const t of g.topics) line(`topic:${t}`, `group:${g.name}`, g.members ? reads(t) : 0);
   }
@@ -93,7 +94,7 @@ function arrange({ boxes, lines, heads }) {
             sum += weight(side[i]) * weight(side[j]);
     return sum;
   };
-  // A map that moves by itself cannot be learned: while the same things are there, it stays.
+  // The layout stays the same while the boxes do, so that a refresh moves nothing.
   const key = [...boxes.keys()].sort().join();
   if (known.key === key) {
     for (const column of columns) column.sort((a, b) => known.order.get(a.id) - known.order.get(b.id));
@@ -101,7 +102,7 @@ function arrange({ boxes, lines, heads }) {
     return height;
   }
   columns.forEach(spread);
-  // Each box goes to the mean height of its neighbours, a few times …
+  // Each box goes to the mean height of its neighbors, a few times …
   for (let round = 0; round < 12; round++)
     for (const column of round % 2 ? [...columns].reverse() : columns) {
       const wish = (it) => (it.near.length ? it.near.reduce((sum, other) => sum + other.middle, 0) / it.near.length : it.middle);
@@ -155,7 +156,7 @@ function draw(f) {
   const height = arrange(all);
   const x = (column) => column * ((WIDTH - BOX.width - 2) / (heads.length - 1)) + 1;
   const paint = (svg) => {
-    const on = lit && boxes.has(lit) ? connected(boxes.get(lit), lines) : null;
+    const on = highlighted && boxes.has(highlighted) ? connected(boxes.get(highlighted), lines) : null;
     const is = (id) => on?.has(id);
     for (const box of svg.querySelectorAll("[data-id]")) box.classList.toggle("off", !!on && !is(box.dataset.id));
     for (const line of svg.querySelectorAll("[data-a]")) {
@@ -165,7 +166,7 @@ function draw(f) {
     }
   };
   const light = (id) => (event) => {
-    lit = id;
+    highlighted = id;
     paint(event.currentTarget.closest("svg"));
   };
   const path = ({ a, b, flow }) => {
@@ -203,7 +204,7 @@ function draw(f) {
   return svg;
 }
 
-/** The same in words: on a phone, and for those who do not see the map. */
+/** The same as text, for phones and screen readers. */
 function line(f, t) {
   const from = [
     ...f.clients.filter((c) => c.writes.includes(t.name)).map((c) => c.client_id),
@@ -215,7 +216,7 @@ function line(f, t) {
   ];
   const reader = ([name, late], at) => [
     at ? ", " : "",
-    late ? h("span", { class: late.level ?? "info" }, `${name} (${span(late.lag_ms)} behind)`) : name,
+    late ? h("span", { class: late.level ?? "info" }, `${name} (${duration(late.lag_ms)} behind)`) : name,
   ];
   return h(
     "li",
@@ -228,7 +229,7 @@ function line(f, t) {
 
 export async function flow(query) {
   const f = await api("flow");
-  const inWords = query.get("as") === "list";
+  const asList = query.get("as") === "list";
   const others = f.total - f.topics.length;
   return [
     "Flow",
@@ -236,14 +237,14 @@ export async function flow(query) {
     h(
       "p",
       { class: "lead wide" },
-      inWords ? "" : "Line width shows throughput. Hover over a box to highlight its connections. ",
-      h("a", { href: inWords ? "#/flow" : "#/flow?as=list" }, inWords ? "Show as map" : "Show as list"),
+      asList ? "" : "Line width shows throughput. Hover over a box to highlight its connections. ",
+      h("a", { href: asList ? "#/flow" : "#/flow?as=list" }, asList ? "Show as map" : "Show as list"),
     ),
     f.topics.length
       ? h(
           "div",
-          { class: inWords ? "sheet words" : "sheet" },
-          !inWords && draw(f),
+          { class: asList ? "sheet as-list" : "sheet" },
+          !asList && draw(f),
           h("ul", { class: "flow-list" }, f.topics.map((t) => line(f, t))),
         )
       : note("No topics yet."),

@@ -1,8 +1,9 @@
 // Consumer groups: members, rebalances and lag.
+import { api } from "./api.js";
 import { h } from "./dom.js";
+import { count, duration, list, plural, when } from "./format.js";
+import { findings, lagChart, link, note, sign, steps, table } from "./parts.js";
 import { filter } from "./topics.js";
-import { findings, lateness, link, note, sign, steps, table } from "./parts.js";
-import { api, count, list, plural, span, when } from "./words.js";
 
 const OFFSETS_SHOWN = 50;
 const REBALANCES_SHOWN = 8;
@@ -14,8 +15,8 @@ export async function groups(query) {
     h("h1", null, "Groups"),
     h("p", { class: "lead" }, "Lag is the age of the oldest record that a group has not read."),
     filter("groups", query),
-    all.length ? lateness(all) : note("No groups. A group appears once it has members or a committed offset."),
-    total > all.length && h("p", { class: "soft" }, `The ${all.length} groups with the greatest lag, of ${count(total)}.`),
+    all.length ? lagChart(all) : note("No groups. A group appears once it has members or a committed offset."),
+    total > all.length && h("p", { class: "soft" }, `The ${plural(all.length, "group")} with the greatest lag, of ${count(total)}.`),
   ];
 }
 
@@ -26,10 +27,10 @@ function members(report, hung) {
     const reads = member.assignment.map((it) => `${it.topic} ${it.partitions.join(", ")}`).join("; ");
     const stuck = hung.find((it) => it.client_id === member.client_id);
     return [
-      stuck ? [sign("warning"), ` ${member.client_id} has committed nothing for ${span(stuck.idle_ms)}`] : member.client_id,
+      stuck ? [sign("warning"), ` ${member.client_id} has committed nothing for ${duration(stuck.idle_ms)}`] : member.client_id,
       reads || "nothing (more members than partitions)",
       count(own.reduce((sum, offset) => sum + (offset.lag_records ?? 0), 0)),
-      span(Math.max(0, ...own.map((offset) => offset.lag_ms ?? 0))),
+      duration(Math.max(0, ...own.map((offset) => offset.lag_ms ?? 0))),
       member.client_host.replace("/", ""),
     ];
   };
@@ -43,12 +44,12 @@ function whyWaiting(partition) {
     partition.is_full && "Too many records are open, so no new ones are delivered.",
     backlog &&
       `${count(behind)} behind a record with the same key, ${count(backlog.records)} of them behind offset ${backlog.offset}.`,
-    backlog && held && `Offset ${held.offset} is in work, and locked for another ${span(held.locked_ms)}.`,
-    delayed > 0 && `${count(delayed)} delayed, the next one for ${span(due)}.`,
+    backlog && held && `Offset ${held.offset} is acquired, and locked for another ${duration(held.locked_ms)}.`,
+    delayed > 0 && `${count(delayed)} delayed, the next one for ${duration(due)}.`,
   ].filter(Boolean);
 }
 
-/** What a share group does with its records, and which it could not do. */
+/** What a share group does with its records, and which ones it has set aside. */
 function queue(report) {
   const row = (it) => [
     h("a", { href: link("topic", it.topic) }, it.topic),
@@ -60,7 +61,7 @@ function queue(report) {
     newest.map((it) => [topic, partition, count(it.offset), it.reason, it.deliveries]),
   );
   const waiting = report.shared.flatMap((it) => whyWaiting(it).map((why) => [it.topic, it.partition, why]));
-  const heads = ["Topic", ">Partition", ">In work", "~>Ready again", ">Waiting", ">Set aside", "~>Done before"];
+  const heads = ["Topic", ">Partition", ">Acquired", "~>Released", ">Waiting", ">Set aside", "~>Done before"];
   return [
     h("h2", null, "Queue"),
     table(heads, report.shared.slice(0, OFFSETS_SHOWN).map(row)),
@@ -85,7 +86,7 @@ function rebalances(report) {
     when(rebalance.at_ms),
     rebalance.cause.replace("member", rebalance.client_id || "a member") +
       (rebalance.reason ? ` (${rebalance.reason})` : ""),
-    rebalance.took_ms != null ? span(rebalance.took_ms) : rebalance === report.rebalances.at(-1) ? "in progress" : "",
+    rebalance.took_ms != null ? duration(rebalance.took_ms) : rebalance === report.rebalances.at(-1) ? "in progress" : "",
     rebalance.slowest_member ? clientOf(rebalance.slowest_member) : "",
   ];
   const newest = report.rebalances.slice(-REBALANCES_SHOWN).reverse();
@@ -99,7 +100,7 @@ export async function group(_, name) {
     it.partition,
     count(it.offset),
     it.end_offset == null ? "unknown" : count(it.end_offset),
-    span(it.lag_ms ?? 0),
+    duration(it.lag_ms ?? 0),
   ];
   const topics = row?.topics ?? [];
   return [
@@ -108,7 +109,7 @@ export async function group(_, name) {
     h(
       "p",
       { class: "lead" },
-      report.lag_records ? `${span(report.lag_ms)} behind, ${plural(report.lag_records, "unread record")}. ` : "Up to date. ",
+      report.lag_records ? `${duration(report.lag_ms)} behind, ${plural(report.lag_records, "unread record")}. ` : "Up to date. ",
       `${plural(report.members.length, "member")}${topics.length ? `, ${list(topics)}` : ""}.`,
     ),
     findings(found),

@@ -1,15 +1,16 @@
 // What was wrong at a time, what happened before it, and which groups were late that day.
+import { api } from "./api.js";
 import { h } from "./dom.js";
+import { DAY, duration, list, minute, plural, when } from "./format.js";
 import { command, isUrgent, link, note, sign } from "./parts.js";
-import { DAY, api, list, minute, plural, span, when } from "./words.js";
 
-const KINDS = { begun: "Began", over: "Over", changed: "Changed" };
+const KINDS = { opened: "Opened", resolved: "Resolved", changed: "Changed" };
 const HOUR = 3600e3;
 
 function row(event) {
-  const needsAction = event.what === "begun" && isUrgent(event.level);
-  const kind = event.what === "begun" ? event.level : event.what === "over" ? "ok" : "pending";
-  const lasted = event.what === "over" && ` It lasted ${span(event.at_ms - event.since_ms)}.`;
+  const needsAction = event.kind === "opened" && isUrgent(event.level);
+  const kind = event.kind === "opened" ? event.level : event.kind === "resolved" ? "ok" : "pending";
+  const lasted = event.kind === "resolved" && ` It lasted ${duration(event.at_ms - event.since_ms)}.`;
   return h(
     "li",
     null,
@@ -17,9 +18,9 @@ function row(event) {
     h(
       "div",
       null,
-      h("p", { class: "soft" }, `${when(event.at_ms)} · ${KINDS[event.what]}`),
+      h("p", { class: "soft" }, `${when(event.at_ms)} · ${KINDS[event.kind]}`),
       h("h2", null, h("a", { href: link(event.about.kind, event.about.name), "data-row": "" }, event.title)),
-      event.what === "begun" && h("p", null, event.cause),
+      event.kind === "opened" && h("p", null, event.cause),
       lasted && h("p", null, lasted),
       needsAction && event.command && h("details", null, h("summary", null, "What to do"), command(event.command)),
     ),
@@ -42,7 +43,7 @@ function choice(at) {
   );
 }
 
-/** Bars of the greatest lag in each point, in the scale of a logarithm, over the hours of the day. */
+/** Bars of the greatest lag in each point, on a logarithmic scale, over the hours of the day. */
 function lags({ late, from_ms: from, point_ms: point, events }, at) {
   const x = (ms) => `${((100 * (ms - from)) / DAY).toFixed(2)}%`;
   const mark = () => at && h("line", { class: "at", x1: x(at), x2: x(at), y1: 0, y2: 28 });
@@ -61,9 +62,9 @@ function lags({ late, from_ms: from, point_ms: point, events }, at) {
       null,
       h("a", { href: link("group", name), "data-row": "", title: name }, name),
       strip(all.map(bar)),
-      h("span", { class: "num" }, `up to ${span(Math.max(...all))}`),
+      h("span", { class: "num" }, `up to ${duration(Math.max(...all))}`),
     );
-  const changes = events.filter((event) => event.what === "changed" && event.at_ms > from);
+  const changes = events.filter((event) => event.kind === "changed" && event.at_ms > from);
   const change = ({ at_ms: ms }) => h("line", { class: "change", x1: x(ms), x2: x(ms), y1: 8, y2: 28 });
   const first = Math.ceil(from / (4 * HOUR)) * 4 * HOUR;
   const hours = [0, 1, 2, 3, 4, 5].map((index) => first + index * 4 * HOUR).filter((ms) => ms < from + DAY);
@@ -90,7 +91,7 @@ export async function history(query) {
     h("h1", null, at ? `${when(at)}: ${open.length ? plural(open.length, "finding") : "no findings"}` : "History"),
     choice(at),
     unresponsive.length > 0 &&
-      h("p", null, h("strong", null, `The part of ${list(unresponsive.map((node) => `node ${node}`))} is missing.`)),
+      h("p", null, h("strong", null, `The history of ${list(unresponsive.map((node) => `node ${node}`))} is missing.`)),
     at && open.length > 0 && rows(open),
     late.length > 0 && [h("h2", null, "Late groups"), lags(past, at)],
     h("h2", null, at ? "Before that" : "Events"),

@@ -1,27 +1,28 @@
 // The search field, and keyboard shortcuts.
+import { api } from "./api.js";
 import { h } from "./dom.js";
+import { encode } from "./format.js";
 import { link } from "./parts.js";
-import { api, encode } from "./words.js";
 
 const field = document.querySelector("#jump");
 const hints = document.querySelector("#jump-list");
 const GO = { o: "#/", f: "#/flow", s: "#/find", t: "#/topics", g: "#/groups", p: "#/pipelines", c: "#/cluster", h: "#/history" };
 /** How long `g` waits for a second key. */
 const SECOND_KEY_MS = 1200;
-let proposed = [];
+let suggestions = [];
 let chosen = 0;
-let asked = 0;
+let latestRequest = 0;
 
 const go = (href) => {
   field.value = "";
-  proposed = [];
+  suggestions = [];
   show();
   field.blur();
   location.hash = href;
 };
 
 function show() {
-  chosen = Math.max(0, Math.min(chosen, proposed.length - 1));
+  chosen = Math.max(0, Math.min(chosen, suggestions.length - 1));
   const option = ([name, kind, href], at) =>
     h(
       "li",
@@ -29,33 +30,33 @@ function show() {
       name,
       h("span", { class: "soft" }, kind),
     );
-  hints.replaceChildren(...proposed.map(option));
-  hints.hidden = !proposed.length;
-  field.setAttribute("aria-expanded", String(proposed.length > 0));
-  if (proposed.length) field.setAttribute("aria-activedescendant", `hint-${chosen}`);
+  hints.replaceChildren(...suggestions.map(option));
+  hints.hidden = !suggestions.length;
+  field.setAttribute("aria-expanded", String(suggestions.length > 0));
+  if (suggestions.length) field.setAttribute("aria-activedescendant", `hint-${chosen}`);
   else field.removeAttribute("aria-activedescendant");
 }
 
 /** Suggests names that contain the text, and a search for it. */
-async function propose() {
+async function suggest() {
   const text = field.value.trim();
-  const mine = ++asked;
+  const request = ++latestRequest;
   if (!text) {
-    proposed = [];
+    suggestions = [];
     return show();
   }
   const names = await api("names", { q: text }).catch(() => []);
-  if (mine !== asked) return;
-  proposed = names.map(([kind, name]) => [name, kind, link(kind, name)]);
-  proposed.push([`Find “${text}”`, "all topics", `#/find?text=${encode(text)}`]);
+  if (request !== latestRequest) return;
+  suggestions = names.map(([kind, name]) => [name, kind, link(kind, name)]);
+  suggestions.push([`Find “${text}”`, "all topics", `#/find?text=${encode(text)}`]);
   show();
 }
 
 field.oninput = () => {
   chosen = 0;
-  propose();
+  suggest();
 };
-field.onfocus = propose;
+field.onfocus = suggest;
 field.onblur = () => {
   hints.hidden = true;
 };
@@ -66,8 +67,8 @@ field.onkeydown = async (event) => {
     event.preventDefault();
   } else if (event.key === "Enter") {
     // After fast typing, the suggestions may be older than the text.
-    await propose();
-    if (proposed[chosen]) go(proposed[chosen][2]);
+    await suggest();
+    if (suggestions[chosen]) go(suggestions[chosen][2]);
   } else if (event.key === "Escape") {
     field.value = "";
     field.blur();

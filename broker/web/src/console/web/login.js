@@ -1,33 +1,33 @@
-// The login of this tab. Its token is no cookie, which the browser would send with the requests of other pages.
+// The login of this tab. Its token is not a cookie, which the browser would send with the requests of other pages.
 import { h } from "./dom.js";
 
 const KEY = "vltava";
 const token = () => sessionStorage.getItem(KEY);
-const leave = document.querySelector("#leave");
+const logout = document.querySelector("#logout");
 
 /** The headers that say who sends a request. */
 export const credentials = () => (token() ? { authorization: `Bearer ${token()}` } : {});
 
 /** A page to log in; `next` is called afterwards. */
 export function loginPage(reason, next) {
-  const said = h("p", { class: "soft", role: "alert" }, reason);
+  const message = h("p", { class: "soft", role: "alert" }, reason);
   const field = (name, label, type, autocomplete) =>
     h("label", null, label, h("input", { name, type, autocomplete, required: "" }));
   async function submit(event) {
     event.preventDefault();
-    const answer = await fetch("console/api/login", {
+    const response = await fetch("console/api/login", {
       method: "POST",
       headers: { "content-type": "application/json" },
       body: JSON.stringify(Object.fromEntries(new FormData(event.target))),
     });
-    const body = await answer.json();
-    if (!body.token) return void (said.textContent = body.error);
+    const body = await response.json();
+    if (!body.token) return void (message.textContent = body.error);
     sessionStorage.setItem(KEY, body.token);
     next();
   }
   return [
     h("h1", null, "Log in"),
-    said,
+    message,
     h(
       "form",
       { class: "login", onsubmit: submit },
@@ -38,10 +38,10 @@ export function loginPage(reason, next) {
   ];
 }
 
-/** Shows whether there is somebody to log out. */
-export const showLeave = () => void (leave.hidden = !token());
+/** Shows the button to log out if a user is logged in. */
+export const showLogout = () => void (logout.hidden = !token());
 
-leave.onclick = () => {
+logout.onclick = () => {
   sessionStorage.removeItem(KEY);
   location.reload();
 };

@@ -1,7 +1,7 @@
 // Parts of several pages: signs, commands, findings, tables, and the lag of groups.
 import { act } from "./actions.js";
 import { h } from "./dom.js";
-import { DAY, encode, rate, span } from "./words.js";
+import { DAY, duration, encode, rate } from "./format.js";
 
 /** Whether a finding of this level needs an operator. */
 export const isUrgent = (level) => level === "critical" || level === "warning";
@@ -15,7 +15,7 @@ const SIGNS = {
   ok: "M6.2 13.5L.8 8.2l2-2 3.4 3.3L13.2 2.6l2 2z",
 };
 
-/** A sign differs in its shape, not in its colour alone. */
+/** A sign differs in its shape, not in its color alone. */
 export const sign = (kind) =>
   h("svg", { class: `sign ${kind}`, viewBox: "0 0 16 16", "aria-hidden": "true" }, h("path", { d: SIGNS[kind] }));
 
@@ -67,7 +67,7 @@ function finding({ level, title, cause, steps: todo, about }, at) {
 export const findings = (all) =>
   all.length > 0 && h("div", { class: "sheet" }, h("ol", { class: "findings" }, all.map(finding)));
 
-/** A head begins with > where numbers stand under it, with ~ where a phone leaves it out. */
+/** A column header starts with > if the column has numbers, and with ~ if it is hidden on phones. */
 const kindOf = (head) =>
   [/^~?>/.test(head) && "num", head.startsWith("~") && "wide"].filter(Boolean).join(" ") || null;
 export function table(heads, rows) {
@@ -96,19 +96,19 @@ const AXIS = [
 const scale = (age) => Math.log10(1 + age / 300);
 const x = (age) => `${(100 * (1 - Math.min(1, scale(age) / scale(7 * DAY)))).toFixed(2)}%`;
 
-/** Clients commit every five seconds, so a shorter lag says nothing. */
+/** Clients commit every five seconds, so a shorter lag is noise. */
 const ON_TIME_MS = 10e3;
 
 function trend(group) {
   const growth = group.growth_ms_per_min;
   if (group.members === 0) return "no members";
   if (growth == null || group.lag_ms < ON_TIME_MS) return group.measured_ms ? `reads ${rate(group.records_per_s)}` : "";
-  if (growth > 2000) return `${span(growth)} more per minute`;
+  if (growth > 2000) return `${duration(growth)} more per minute`;
   return growth < -2000 ? "catching up" : "steady";
 }
 
 /** The lag of groups. Records older than `edge` are deleted. */
-export function lateness(groups, edge) {
+export function lagChart(groups, edge) {
   const row = (group) =>
     h(
       "li",
@@ -122,11 +122,11 @@ export function lateness(groups, edge) {
         h("line", { class: "run", x1: x(group.lag_ms), x2: "100%", y1: 9, y2: 9 }),
         h("circle", { cx: x(group.lag_ms), cy: 9, r: 5 }),
       ),
-      h("span", { class: "num" }, group.lag_ms < ON_TIME_MS ? "on time" : span(group.lag_ms)),
+      h("span", { class: "num" }, group.lag_ms < ON_TIME_MS ? "on time" : duration(group.lag_ms)),
       h("span", { class: "soft trend" }, trend(group)),
     );
-  const tick = ([age, name, room], at) =>
-    h("text", { class: room, x: x(age), y: 12, "text-anchor": at === AXIS.length - 1 ? "start" : "middle" }, name);
+  const tick = ([age, name, className], at) =>
+    h("text", { class: className, x: x(age), y: 12, "text-anchor": at === AXIS.length - 1 ? "start" : "middle" }, name);
   const axis = h(
     "li",
     { class: "axis", "aria-hidden": "true" },

@@ -1,10 +1,11 @@
 // Pipelines: their operators, rejected records and cost.
+import { api } from "./api.js";
 import { h } from "./dom.js";
+import { bytes, duration, rate } from "./format.js";
 import { link, note, steps } from "./parts.js";
-import { api, bytes, rate, span } from "./words.js";
 
 /** What operators do. */
-const DOES = {
+const DESCRIPTIONS = {
   stream: "input",
   to: "output",
   to_each: "output, topic chosen by each record",
@@ -19,7 +20,7 @@ const DEEPEST = 4;
 
 function state(pipeline) {
   if (pipeline.stopped) return h("p", { class: "critical" }, pipeline.stopped);
-  const lag = pipeline.lag_ms < 1000 ? "up to date" : `${span(pipeline.lag_ms)} behind`;
+  const lag = pipeline.lag_ms < 1000 ? "up to date" : `${duration(pipeline.lag_ms)} behind`;
   const runs = `${pipeline.state[0].toUpperCase()}${pipeline.state.slice(1)}, ${lag}.`;
   const times = `Latency: p50 ${(pipeline.p50_us / 1000).toFixed(2)} ms, p99 ${(pipeline.p99_us / 1000).toFixed(1)} ms.`;
   const kept = pipeline.state_bytes > 0 ? ` and ${bytes(pipeline.state_bytes)} of state` : "";
@@ -38,7 +39,7 @@ function inOrder(nodes) {
 
 function node(pipeline, most) {
   return (it) => {
-    const aside = it.rejects_per_s * 60 >= 0.5;
+    const hasRejects = it.rejects_per_s * 60 >= 0.5;
     const reasons = pipeline.reasons.map(([reason]) => reason).join(", ");
     return h(
       "li",
@@ -48,7 +49,7 @@ function node(pipeline, most) {
         { class: `in${it.depth}` },
         it.topic ? h("a", { href: link("topic", it.topic), "data-row": "" }, it.topic) : it.name,
         " ",
-        h("span", { class: "soft" }, DOES[it.operator] ?? it.operator),
+        h("span", { class: "soft" }, DESCRIPTIONS[it.operator] ?? it.operator),
       ),
       h("span", { class: "num" }, rate(it.records_per_s)),
       h(
@@ -59,7 +60,7 @@ function node(pipeline, most) {
       h(
         "span",
         { class: "why" },
-        aside &&
+        hasRejects &&
           h("span", { class: "info" }, `rejects ${rate(it.rejects_per_s)}${reasons ? `: ${reasons}` : ""}`),
       ),
     );

@@ -1,7 +1,8 @@
 // Topics: readers, writers, and what retention deletes next.
+import { api } from "./api.js";
 import { h } from "./dom.js";
-import { findings, lateness, link, note, sign, table } from "./parts.js";
-import { api, bytes, count, encode, few, list, plural, rate, span } from "./words.js";
+import { bytes, count, duration, encode, few, list, plural, rate } from "./format.js";
+import { findings, lagChart, link, note, sign, table } from "./parts.js";
 
 const WRITERS_SHOWN = 5;
 
@@ -19,19 +20,19 @@ export function filter(page, query) {
   });
 }
 
-const keeps = (row) =>
-  [row.retention_ms >= 0 && span(row.retention_ms), row.retention_bytes >= 0 && bytes(row.retention_bytes)]
+const retention = (row) =>
+  [row.retention_ms >= 0 && duration(row.retention_ms), row.retention_bytes >= 0 && bytes(row.retention_bytes)]
     .filter(Boolean)
     .join(" or ") || "forever";
-const goes = (deletion, now) =>
-  deletion.at_ms - now < 15e3 ? "at any moment" : `in ${span(deletion.at_ms - now)}`;
+const dueIn = (deletion, now) =>
+  deletion.at_ms - now < 15e3 ? "at any moment" : `in ${duration(deletion.at_ms - now)}`;
 
 export async function topics(query) {
   const { topics: all, total } = await api("topics", { q: query.get("q") });
   const soft = (text) => h("span", { class: "soft" }, text);
   const readers = (count, slowest) => {
     if (!slowest) return soft("no groups");
-    const lag = slowest.lag_ms > 3000 ? `, ${span(slowest.lag_ms)} behind` : "";
+    const lag = slowest.lag_ms > 3000 ? `, ${duration(slowest.lag_ms)} behind` : "";
     const who = count === 1 ? slowest.name : `${count}, slowest ${slowest.name}`;
     if (!slowest.level) return h("span", null, who, lag);
     return h("span", { class: slowest.level }, sign(slowest.level), " ", who, lag);
@@ -40,8 +41,8 @@ export async function topics(query) {
     h("a", { href: link("topic", topic.name), "data-row": "" }, topic.name),
     rate(topic.records_per_s),
     bytes(topic.bytes),
-    keeps(topic),
-    topic.next ? `${few(topic.next.records)} ${goes(topic.next, Date.now())}` : soft("nothing yet"),
+    retention(topic),
+    topic.next ? `${few(topic.next.records)} ${dueIn(topic.next, Date.now())}` : soft("nothing yet"),
     readers(count, slowest),
   ];
   return [
@@ -52,7 +53,7 @@ export async function topics(query) {
     all.length
       ? table(["Topic", ">Records in", "~>Size", "~Retention", "~Deleted next", "Read by"], all.map(row))
       : note("No topics. Create one with `vltava topic create`, or by writing to it."),
-    total > all.length && h("p", { class: "soft" }, `${all.length} topics are shown. Filter by name to see others.`),
+    total > all.length && h("p", { class: "soft" }, `${plural(all.length, "topic is", "topics are")} shown. Filter by name to see others.`),
   ];
 }
 
@@ -61,7 +62,7 @@ function deletions(t) {
     const all = Object.entries(deletion.unread).map(([group, records]) => `${group}: ${count(records)}`);
     return all.length ? h("span", { class: "critical" }, all.join(", ")) : h("span", { class: "soft" }, "read by all groups");
   };
-  const row = (deletion) => [goes(deletion, t.now_ms), count(deletion.records), bytes(deletion.bytes), unread(deletion)];
+  const row = (deletion) => [dueIn(deletion, t.now_ms), count(deletion.records), bytes(deletion.bytes), unread(deletion)];
   return table(["When", ">Records", "~>Size", "Unread by"], t.deletions.map(row));
 }
 
@@ -75,7 +76,7 @@ export async function topic(_, name) {
     part.partition,
     count(part.records),
     bytes(part.bytes),
-    part.oldest_ms == null ? "empty" : `${span(Math.max(0, t.now_ms - part.oldest_ms))} ago`,
+    part.oldest_ms == null ? "empty" : `${duration(Math.max(0, t.now_ms - part.oldest_ms))} ago`,
     `${Math.round((100 * part.records) / (t.row.records || 1))} %`,
     ...(nodes > 1 ? [`node ${part.leader}`] : []),
   ];
@@ -88,16 +89,16 @@ export async function topic(_, name) {
       arrives,
       t.writers.length > 0 && ` from ${list(t.writers.slice(0, WRITERS_SHOWN))}`,
       t.made_by.length > 0 && [t.writers.length ? ", and from " : " from ", pipelines(t.made_by)],
-      `. Retention: ${keeps(t.row)}. Size: ${plural(t.row.records, "record")}, ${bytes(t.row.bytes)}. `,
+      `. Retention: ${retention(t.row)}. Size: ${plural(t.row.records, "record")}, ${bytes(t.row.bytes)}. `,
       h("a", { href: `#/find?topic=${encode(name)}` }, "Show the newest records"),
     ),
     t.mirror.map((text) => h("p", null, text)),
     findings(t.findings),
     h("h2", null, "Consumer groups"),
-    t.groups.length ? lateness(t.groups, edge) : note("No groups. A group appears once it commits an offset."),
-    t.read_by.length > 0 && h("p", { class: "soft" }, "Also read by the pipelines ", pipelines(t.read_by), "."),
+    t.groups.length ? lagChart(t.groups, edge) : note("No groups. A group appears once it commits an offset."),
+    t.read_by.length > 0 && h("p", { class: "soft" }, `Also read by the pipeline${t.read_by.length === 1 ? "" : "s"} `, pipelines(t.read_by), "."),
     h("h2", null, "Retention and compaction"),
-    [...t.cleanup, t.without_it].map((text) => h("p", { class: "soft" }, text)),
+    [...t.cleanup, t.deletion_effect].map((text) => h("p", { class: "soft" }, text)),
     t.deletions.length > 0 && deletions(t),
     h("h2", null, "Partitions"),
     table(

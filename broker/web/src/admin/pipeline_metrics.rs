@@ -1,0 +1,91 @@
+//! Metrics of the pipelines in this process, gathered at each scrape.
+
+use std::fmt;
+use std::sync::Arc;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use vltava_node::Node;
+use vltava_node::pipelines::Pipelines;
+use vltava_streams::{Pipeline, PipelineStatus};
+
+/// Registers the metrics of pipelines.
+pub(super) fn register(node: &Node) {
+    node.metrics.gather(PipelineMetrics(node.pipelines.clone()));
+}
+
+#[derive(Debug)]
+struct PipelineMetrics(Arc<Pipelines>);
+
+/// Name, help and value of a count of a node.
+type NodeMetric = (&'static str, &'static str, fn(&vltava_streams::NodeStatus) -> u64);
+
+const NODE_METRICS: &[NodeMetric] = &[
+    ("pipeline_node_records", "Records that an operator received", |node| node.records),
+    ("pipeline_node_bytes", "Key and value bytes that an operator received", |node| node.bytes),
+    ("pipeline_node_rejects", "Records that an operator rejected", |node| node.rejects),
+    ("pipeline_node_faults", "Records that failed in an operator", |node| node.faults),
+];
+
+/// Name, help and value of a metric of a pipeline.
+type PipelineMetric = (&'static str, &'static str, fn(&PipelineStatus) -> f64);
+
+const PIPELINE_METRICS: &[PipelineMetric] = &[
+    ("pipeline_lag_records", "Records whose outputs are not committed yet", |p| {
+        p.tasks.iter().map(|task| task.lag as f64).sum()
+    }),
+    ("pipeline_lag_seconds", "Age of the oldest record whose outputs are not committed yet", |p| {
+        p.tasks.iter().map(|task| task.lag_ms).max().unwrap_or(0) as f64 / 1e3
+    }),
+    ("pipeline_tasks_stopped", "Tasks that have stopped", |p| {
+        p.tasks.iter().filter(|task| task.stopped.is_some()).count() as f64
+    }),
+    (
+        "pipeline_latency_p50_seconds",
+        "Median latency from the record's timestamp to its readable output",
+        |p| p.latency_us.p50 as f64 / 1e6,
+    ),
+    (
+        "pipeline_latency_p99_seconds",
+        "99th percentile of the latency from the record's timestamp to its readable output",
+        |p| p.latency_us.p99 as f64 / 1e6,
+    ),
+    ("pipeline_turnaround_p50_seconds", "Median time that a record takes in the pipeline", |p| {
+        p.turnaround_us.p50 as f64 / 1e6
+    }),
+    (
+        "pipeline_turnaround_p99_seconds",
+        "99th percentile of the time that a record takes in the pipeline",
+        |p| p.turnaround_us.p99 as f64 / 1e6,
+    ),
+    ("pipeline_busy_seconds", "Time spent in operators", |p| p.busy_seconds),
+];
+
+impl Collector for PipelineMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let pipelines: Vec<_> = self.0.all().iter().map(Pipeline::status).collect();
+        for (name, help, value) in NODE_METRICS {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+            for pipeline in &pipelines {
+                for node in &pipeline.nodes {
+                    let labels =
+                        [("pipeline", pipeline.name.as_str()), ("node", node.name.as_str())];
+                    let metric = family.encode_family(&labels)?;
+                    ConstCounter::new(value(node)).encode(metric)?;
+                }
+            }
+        }
+        for (name, help, value) in PIPELINE_METRICS {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for pipeline in &pipelines {
+                let labels = [("pipeline", pipeline.name.as_str())];
+                let metric = family.encode_family(&labels)?;
+                ConstGauge::new(value(pipeline)).encode(metric)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,167 @@
+//! Sends findings to a webhook: Slack, PagerDuty or Alertmanager.
+//!
+//! The URL is a secret, so it is in a file, `findings.webhook.file`. A second line has the routing key of
+//! PagerDuty. Slack and PagerDuty ignore each other's fields, so both take the same body. The API of
+//! Alertmanager, whose path ends with `/alerts`, gets its own list.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use ureq::Agent;
+use vltava_metadata::config::broker::BrokerConfig;
+use vltava_node::security::tls::http_client;
+
+use crate::collect::history::{Event, EventKind};
+use crate::spawn::spawn_blocking;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The most attempts to deliver one request.
+const ATTEMPTS: u32 = 3;
+
+/// The configured endpoint, and the client that posts to it.
+#[derive(Clone)]
+pub(super) struct Webhook {
+    agent: Agent,
+    url: String,
+    routing_key: Option<String>,
+}
+
+impl Webhook {
+    /// The webhook that is configured. A file that cannot be read is logged, because findings are also in
+    /// the log.
+    pub(super) fn configured(config: &BrokerConfig) -> Option<Self> {
+        let path = config.findings_webhook_file.as_ref()?;
+        let text = match std::fs::read_to_string(path) {
+            Ok(text) => text,
+            Err(error) => {
+                tracing::error!(%path, %error, "cannot read findings.webhook.file; findings are only logged");
+                return None;
+            }
+        };
+        Some(Self::new(&text))
+    }
+
+    fn new(text: &str) -> Self {
+        let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+        let url = lines.next().unwrap_or_default().to_owned();
+        Self { agent: http_client(TIMEOUT), url, routing_key: lines.next().map(str::to_owned) }
+    }
+
+    /// Whether it is Alertmanager, which needs the open findings repeated.
+    pub(super) fn is_alertmanager(&self) -> bool {
+        self.url.split('?').next().is_some_and(|url| url.ends_with("/alerts"))
+    }
+
+    /// Sends events in the background.
+    pub(super) fn send(&self, events: Vec<Event>) {
+        if events.is_empty() {
+            return;
+        }
+        let webhook = self.clone();
+        spawn_blocking(Box::new(move || {
+            for body in webhook.bodies(&events) {
+                if let Err(error) = webhook.post(&body) {
+                    // The URL is a secret.
+                    tracing::warn!(%error, "cannot send a finding to the webhook");
+                }
+            }
+        }));
+    }
+
+    fn post(&self, body: &Value) -> Result<(), ureq::Error> {
+        let mut attempt = 1;
+        loop {
+            match self.agent.post(&self.url).send_json(body) {
+                Err(_) if attempt < ATTEMPTS => {
+                    std::thread::sleep(Duration::from_secs(1 << attempt));
+                    attempt += 1;
+                }
+                result => return result.map(drop),
+            }
+        }
+    }
+
+    fn bodies(&self, events: &[Event]) -> Vec<Value> {
+        if self.is_alertmanager() {
+            // Alertmanager resolves an alert that is not repeated.
+            let opened = events.iter().filter(|event| event.kind == EventKind::Opened);
+            let alerts: Vec<Value> = opened.map(alert).collect();
+            return if alerts.is_empty() { Vec::new() } else { vec![Value::Array(alerts)] };
+        }
+        events.iter().map(|event| self.message(event)).collect()
+    }
+
+    fn message(&self, event: &Event) -> Value {
+        let (kind, name) = event.about.labels();
+        let is_resolved = event.kind == EventKind::Resolved;
+        let command = event.command.as_ref().map_or_else(String::new, |it| format!("\n`{it}`"));
+        let text = if is_resolved {
+            format!("Resolved: {}", event.title)
+        } else {
+            format!("*{}*\n{}{command}", event.title, event.cause)
+        };
+        json!({
+            "text": text,
+            "routing_key": self.routing_key,
+            "event_action": if is_resolved { "resolve" } else { "trigger" },
+            "dedup_key": format!("{} {kind} {name}", event.rule.name()),
+            "payload": {
+                "summary": event.title,
+                "source": "vltava",
+                "severity": event.level.name(),
+                "custom_details": { "cause": event.cause, "command": event.command },
+            },
+        })
+    }
+}
+
+fn alert(event: &Event) -> Value {
+    let (kind, name) = event.about.labels();
+    json!({
+        "labels": {
+            "alertname": event.rule.name(),
+            "severity": event.level.name(),
+            "kind": kind,
+            "name": name,
+        },
+        "annotations": {
+            "summary": event.title,
+            "description": event.cause,
+            "command": event.command.clone().unwrap_or_default(),
+        },
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_findings::rules::{About, Level, Rule};
+
+    use super::*;
+
+    #[test]
+    fn bodies_have_the_format_of_each_service() {
+        let opened = Event {
+            at_ms: 5,
+            kind: EventKind::Opened,
+            since_ms: 1,
+            level: Level::Critical,
+            rule: Rule::GroupStuck,
+            title: "mailer is stuck".to_owned(),
+            cause: "It makes no progress.".to_owned(),
+            command: Some("vltava group explain mailer".to_owned()),
+            about: About::Group("mailer".to_owned()),
+        };
+        let resolved = Event { kind: EventKind::Resolved, ..opened.clone() };
+        let events = [opened, resolved];
+        let bodies = Webhook::new("https://hooks.example/T1\nR0UT\n").bodies(&events);
+        let text = "*mailer is stuck*\nIt makes no progress.\n`vltava group explain mailer`";
+        assert_eq!(bodies[0]["text"], text);
+        assert_eq!(bodies[0]["routing_key"], "R0UT");
+        assert_eq!(bodies[0]["payload"]["severity"], "critical");
+        assert_eq!(bodies[0]["dedup_key"], bodies[1]["dedup_key"]);
+        assert_eq!(bodies[1]["event_action"], "resolve");
+        let bodies = Webhook::new("http://127.0.0.1:9093/api/v2/alerts").bodies(&events);
+        assert_eq!(bodies.len(), 1);
+        assert_eq!(bodies[0][0]["labels"]["alertname"], "GroupStuck");
+    }
+}

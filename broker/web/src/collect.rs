@@ -1,0 +1,238 @@
+//! Collects the statistics of this node, and queries those of the other nodes.
+//!
+//! ```text
+//! console, alerts ──query──> Collector ──the same query──> the Collector of each other node
+//!                                │
+//!              sampler · topics · group_report · journal        the data of this node
+//! ```
+//!
+//! Each node reports the partitions that it leads and the groups that it coordinates. The node that started
+//! a query combines the responses. A query carries its caller, so every node checks the same rights.
+
+use std::fmt;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+use vltava_metadata::image::TopicImage;
+use vltava_metadata::security::{Caller, Operation, Resource};
+use vltava_node::Node;
+use vltava_node::access::Access;
+use vltava_node::peers::request::PeerRequest;
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{NodeId, Offset, PartitionIndex};
+
+pub use self::health::health_problems;
+use self::history::{Event, HistoryPart, LateGroups};
+use self::journal::Journal;
+use self::metrics::StatsMetrics;
+use self::sampler::Sampler;
+use self::topics::Reader;
+use crate::spawn::{Tasks, run_blocking};
+
+pub(crate) mod cleanup;
+mod clients;
+mod disk;
+mod first_commits;
+mod formats;
+mod group_report;
+mod groups;
+mod health;
+pub(crate) mod history;
+mod journal;
+mod metrics;
+mod mirror;
+mod pipelines;
+pub(crate) mod progress;
+pub mod queries;
+mod sampler;
+mod samples;
+mod time_lags;
+pub(crate) mod topics;
+mod transactions;
+
+/// How long other nodes may take to respond, so that one that hangs does not block a page.
+pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Searches at a time on a node. Further ones wait.
+pub(crate) const SEARCHES_MAX: usize = 2;
+
+/// A query that each node runs on its own data. It changes nothing.
+pub trait ClusterQuery: PeerRequest + Clone {
+    /// Whether it scans logs. Only a few such queries run at a time; others wait.
+    const IS_SEARCH: bool = false;
+
+    /// Runs the query with the rights of the collector's caller. Reads files, so it must run on a thread
+    /// that may block. May end early once it is cancelled.
+    fn run(&self, collector: &Collector, cancellation: &Cancellation) -> Self::Response;
+}
+
+/// Signals to a running query that nobody waits for its response anymore.
+#[derive(Debug)]
+pub struct Cancellation(Weak<()>);
+
+impl Cancellation {
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.0.strong_count() == 0
+    }
+}
+
+/// The responses of all nodes to a query.
+pub(crate) struct Responses<T> {
+    /// The response of this node first, then the others by node id.
+    pub(crate) parts: Vec<T>,
+    /// Live nodes that did not respond, or whose response could not be read.
+    pub(crate) unresponsive: Vec<i32>,
+}
+
+/// Runs queries on behalf of one caller. Clones share the samples and the history.
+#[derive(Clone)]
+pub struct Collector {
+    access: Access,
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    node: Arc<Node>,
+    sampler: Arc<Sampler>,
+    searches: Semaphore,
+    events: Journal<Event>,
+    late_groups: Journal<LateGroups>,
+}
+
+impl Collector {
+    /// The collector of a node, with the rights of the node itself. Registers the metrics that are computed
+    /// from its statistics.
+    pub fn new(node: &Arc<Node>) -> Self {
+        let sampler = Arc::new(Sampler::new(node.clone()));
+        node.metrics.gather(StatsMetrics::new(&sampler));
+        let data_dir = &node.config.flags.data_dir;
+        let shared = Shared {
+            node: node.clone(),
+            sampler,
+            searches: Semaphore::new(SEARCHES_MAX),
+            events: Journal::new(data_dir),
+            late_groups: Journal::new(data_dir),
+        };
+        Self {
+            access: Access::new(node.clone(), Caller::system("console")),
+            shared: Arc::new(shared),
+        }
+    }
+
+    /// The same collector for another caller.
+    #[must_use]
+    pub fn acting_as(&self, caller: Caller) -> Self {
+        Self { access: self.access.acting_as(caller), shared: self.shared.clone() }
+    }
+
+    /// The node, with the rights of the caller.
+    pub(crate) fn access(&self) -> &Access {
+        &self.access
+    }
+
+    /// Runs a query on this node only. Dropping the future cancels it. Errors: `UNKNOWN_SERVER_ERROR` if the
+    /// query panics.
+    pub async fn query_local<Q: ClusterQuery>(&self, query: Q) -> Result<Q::Response, ErrorCode> {
+        let _permit = if Q::IS_SEARCH { Some(self.shared.searches.acquire().await) } else { None };
+        let (collector, waiting) = (self.clone(), Arc::new(()));
+        let cancellation = Cancellation(Arc::downgrade(&waiting));
+        let response = run_blocking(move || query.run(&collector, &cancellation)).await;
+        response.map_err(|error| {
+            tracing::error!(%error, api = ?Q::API, "cannot run a query of the console");
+            ErrorCode::UnknownServerError
+        })
+    }
+
+    /// Runs a query on another node; `None` if that node does not respond in time.
+    pub(crate) async fn query_node<Q: ClusterQuery>(
+        &self,
+        node: NodeId,
+        query: &Q,
+    ) -> Option<Q::Response> {
+        self.shared.node.peers.ask_as(self.access.caller().clone(), node, query).await.ok()
+    }
+
+    /// Runs a query on this node and on all other live ones, concurrently.
+    pub(crate) async fn query_all<Q: ClusterQuery>(&self, query: Q) -> Responses<Q::Response> {
+        let (mut tasks, mut pending) = (Tasks::default(), Vec::new());
+        for node in self.other_nodes().into_iter().filter(|node| self.access.is_alive(*node)) {
+            let (collector, query) = (self.clone(), query.clone());
+            pending
+                .push((node, tasks.spawn(async move { collector.query_node(node, &query).await })));
+        }
+        let (mut parts, mut unresponsive) =
+            (Vec::from_iter(self.query_local(query).await), Vec::new());
+        for (node, response) in pending {
+            match response.await {
+                Ok(Some(part)) => parts.push(part),
+                Ok(None) | Err(_) => unresponsive.push(node.0),
+            }
+        }
+        Responses { parts, unresponsive }
+    }
+
+    /// The other nodes of the cluster, live or not, by id.
+    fn other_nodes(&self) -> Vec<NodeId> {
+        let image = self.shared.node.follower.image();
+        let members = image.controllers.members.iter().map(|member| NodeId(member.node));
+        let mut others: Vec<_> = members.filter(|node| *node != self.access.node_id()).collect();
+        others.sort_unstable();
+        others
+    }
+
+    /// The ids of the nodes that are down.
+    pub(crate) fn down_nodes(&self) -> Vec<i32> {
+        let others = self.other_nodes().into_iter();
+        others.filter(|node| !self.access.is_alive(*node)).map(|node| node.0).collect()
+    }
+
+    /// The number of partitions of a topic that no live node leads.
+    pub(crate) fn leaderless(&self, topic: &TopicImage) -> u64 {
+        sampler::leaderless(&self.shared.node, topic)
+    }
+
+    /// The groups coordinated here that have committed offsets for a topic, as far as the caller may
+    /// describe them. Reads files.
+    pub(crate) fn readers(&self, topic: &str) -> Vec<Reader> {
+        let mut readers = topics::readers(&self.shared.node, topic);
+        readers.retain(|reader| self.may_describe_group(&reader.group));
+        readers
+    }
+
+    /// The pipelines that process a partition on this node, as far as the caller may describe them. Each
+    /// has the offset before which it has processed all records.
+    pub(crate) fn pipeline_offsets(
+        &self,
+        topic: &str,
+        partition: PartitionIndex,
+    ) -> Vec<(String, Offset)> {
+        let mut offsets = pipelines::offsets(&self.shared.node, topic, partition);
+        offsets.retain(|(pipeline, _)| self.may_describe_group(pipeline));
+        offsets
+    }
+
+    fn may_describe_group(&self, group: &str) -> bool {
+        self.access.metadata().may(Operation::Describe, Resource::Group(group))
+    }
+
+    /// Appends to the history on this node's disk. The entries must be in the order of their time.
+    pub(crate) async fn append_history(&self, new: HistoryPart) {
+        if new.events.is_empty() && new.late.is_empty() {
+            return;
+        }
+        let shared = self.shared.clone();
+        let written = run_blocking(move || {
+            shared.events.write(&new.events);
+            shared.late_groups.write(&new.late);
+        });
+        if let Err(error) = written.await {
+            tracing::error!(%error, "cannot write the history");
+        }
+    }
+}
+
+impl fmt::Debug for Collector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Collector").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,194 @@
+//! Predicts when a disk will be full, and recommends how to free space. The growth and the final size of
+//! each log follow from its segments and its retention, so no earlier measurement is needed; if there is
+//! one, sudden load counts as well.
+
+use std::collections::HashMap;
+
+use vltava_findings::stats::{DiskStats, SpaceSaving};
+use vltava_metadata::config::topic::TopicConfig;
+use vltava_metadata::image::TopicKind;
+use vltava_node::Node;
+use vltava_protocol::ids::TopicName;
+use vltava_storage::read_view::ReadView;
+
+use super::samples::Window;
+
+/// Younger logs count as this old, because a load of a minute does not fill a disk.
+const AGE_MS_MIN: i64 = 3_600_000;
+/// Later than this means never.
+const FULL_MS_MAX: f64 = 1e11;
+/// Steps of the binary search.
+const HALVINGS: usize = 50;
+/// A rate over less time is meaningless.
+const MEASURED_MS_MIN: i64 = 10_000;
+/// Topics for which a shorter retention is considered, the largest ones.
+const SAVINGS_MAX: usize = 3;
+const HOUR_MS: i64 = 3_600_000;
+const DAY_MS: i64 = 24 * HOUR_MS;
+/// Values of `retention.ms` that are recommended.
+const RETENTIONS_MS: [i64; 11] = [
+    30 * DAY_MS,
+    14 * DAY_MS,
+    7 * DAY_MS,
+    3 * DAY_MS,
+    DAY_MS,
+    12 * HOUR_MS,
+    6 * HOUR_MS,
+    3 * HOUR_MS,
+    HOUR_MS,
+    HOUR_MS / 2,
+    HOUR_MS / 6,
+];
+
+/// A log that still grows.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) struct Growth {
+    bytes_per_ms: f64,
+    /// How much it grows before retention deletes segments.
+    bytes_left: f64,
+}
+
+impl Growth {
+    pub(super) fn of(view: &ReadView, config: &TopicConfig, now_ms: i64) -> Option<Self> {
+        let first = view.pieces().next()?.first_timestamp.0;
+        let age_ms = now_ms.saturating_sub(first).max(AGE_MS_MIN);
+        let bytes = view.size_bytes() as f64;
+        let bytes_per_ms = bytes / age_ms as f64;
+        let is_limit = |limit: i64| config.cleanup_policy.delete && limit >= 0;
+        let mut bytes_left = f64::INFINITY;
+        if is_limit(config.retention_ms) {
+            bytes_left = bytes_per_ms * config.retention_ms.saturating_sub(age_ms) as f64;
+        }
+        if is_limit(config.retention_bytes) {
+            bytes_left = bytes_left.min(config.retention_bytes as f64 - bytes);
+        }
+        (bytes_left > 0.0).then_some(Self { bytes_per_ms, bytes_left })
+    }
+}
+
+/// Free and total bytes of the node's disk.
+pub(super) fn space(node: &Node) -> Option<(u64, u64)> {
+    let disk = rustix::fs::statvfs(&node.config.flags.data_dir).ok()?;
+    Some((disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize))
+}
+
+pub(super) fn stats(
+    node: &Node,
+    window: &Window,
+    growth: &[Growth],
+    sizes: &HashMap<TopicName, u64>,
+) -> DiskStats {
+    let path = node.config.flags.data_dir.display().to_string();
+    let Some((free_bytes, total_bytes)) = window.now.space else {
+        return DiskStats { path, ..DiskStats::default() };
+    };
+    let taken = window.before.space.map_or(0, |(free, _)| free.saturating_sub(free_bytes));
+    let measured = (window.ms() >= MEASURED_MS_MIN).then(|| taken as f64 / window.ms() as f64);
+    let full_in_ms = full_in_ms(free_bytes, growth, measured.unwrap_or(0.0));
+    DiskStats { path, free_bytes, total_bytes, full_in_ms, savings: savings(node, sizes) }
+}
+
+/// How the largest topics could shrink, the largest first.
+fn savings(node: &Node, sizes: &HashMap<TopicName, u64>) -> Vec<SpaceSaving> {
+    let of_users =
+        |(topic, size): &(&TopicName, &u64)| TopicKind::of(topic) == TopicKind::Data && **size > 0;
+    let mut largest: Vec<_> = sizes.iter().filter(of_users).collect();
+    largest.sort_unstable_by_key(|(topic, size)| (std::cmp::Reverse(**size), *topic));
+    largest.truncate(SAVINGS_MAX);
+    let now_ms = node.clock.now().0;
+    let saving = |(topic, bytes): (&TopicName, &u64)| {
+        let mut retention_ms = i64::MAX;
+        let mut segments = Vec::new();
+        let partitions = node.partitions.all();
+        for partition in partitions.iter().filter(|it| it.tp().topic == *topic) {
+            let config = partition.config();
+            if config.cleanup_policy.delete && config.retention_ms >= 0 {
+                retention_ms = config.retention_ms;
+            }
+            let pieces = partition.view();
+            let pieces = pieces.pieces().filter(|piece| piece.max_timestamp.0 >= 0);
+            segments.extend(pieces.map(|it| (now_ms - it.max_timestamp.0, it.bytes)));
+        }
+        let shorter = shorter_retention(&segments, retention_ms);
+        SpaceSaving { topic: topic.to_string(), bytes: *bytes, shorter_retention: shorter }
+    };
+    largest.into_iter().map(saving).collect()
+}
+
+/// The longest retention below the current one that deletes at least half of a topic, and how much it
+/// frees. None if nearly all records are new. Segments are ages and bytes.
+fn shorter_retention(segments: &[(i64, u64)], retention_ms: i64) -> Option<(i64, u64)> {
+    let all: u64 = segments.iter().map(|(_, bytes)| bytes).sum();
+    let freed = |shorter: i64| -> u64 {
+        segments.iter().filter(|(age_ms, _)| *age_ms > shorter).map(|(_, bytes)| bytes).sum()
+    };
+    let shorter = RETENTIONS_MS.into_iter().filter(|shorter| *shorter < retention_ms);
+    shorter
+        .map(|shorter| (shorter, freed(shorter)))
+        .find(|(_, freed)| *freed > 0 && 2 * freed >= all)
+}
+
+/// When logs with this growth have used the free bytes, also considering the `measured` growth in bytes per
+/// millisecond. None if retention prevents it.
+fn full_in_ms(free_bytes: u64, growth: &[Growth], measured: f64) -> Option<i64> {
+    let free = free_bytes as f64;
+    let taken = |ms: f64| -> f64 {
+        growth.iter().map(|log| (log.bytes_per_ms * ms).min(log.bytes_left)).sum()
+    };
+    if taken(FULL_MS_MAX) < free {
+        return None;
+    }
+    let (mut low, mut high) = (0.0, FULL_MS_MAX);
+    for _ in 0..HALVINGS {
+        let middle = f64::midpoint(low, high);
+        if taken(middle) < free { low = middle } else { high = middle }
+    }
+    Some(if measured > 0.0 { high.min(free / measured) } else { high } as i64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_until_full_follows_from_growth_and_retention() {
+        let log = |bytes_per_ms, bytes_left| Growth { bytes_per_ms, bytes_left };
+        for (free, growth, measured, full) in [
+            (1_000, vec![], 0.0, None),
+            (1_000, vec![log(1.0, f64::INFINITY)], 0.0, Some(1_000)),
+            (1_000, vec![log(1.0, 999.0)], 0.0, None),
+            // One stops at 200, the other continues alone.
+            (1_000, vec![log(1.0, 200.0), log(1.0, f64::INFINITY)], 0.0, Some(800)),
+            (0, vec![log(1.0, 5.0)], 0.0, Some(0)),
+            // The measured growth is much faster than the average of the logs.
+            (1_000, vec![log(1.0, f64::INFINITY)], 50.0, Some(20)),
+            (1_000, vec![log(1.0, f64::INFINITY)], 0.1, Some(1_000)),
+            // Retention deletes first.
+            (1_000, vec![log(1.0, 999.0)], 50.0, None),
+        ] {
+            assert_eq!(full_in_ms(free, &growth, measured), full, "{free} {growth:?} {measured}");
+        }
+    }
+
+    #[test]
+    fn shorter_retention_is_proposed_only_where_it_frees_space() {
+        let minutes = |minutes: i64| minutes * 60_000;
+        let steady: Vec<_> = (0..48).map(|hour| (hour * HOUR_MS, 10)).collect();
+        for (segments, retention_ms, shorter) in [
+            (&steady[..], i64::MAX, Some((12 * HOUR_MS, 350))),
+            (&steady[..], 12 * HOUR_MS, Some((6 * HOUR_MS, 410))),
+            // Filled today, within two hours.
+            (
+                &[(minutes(100), 60), (minutes(50), 30), (minutes(1), 10)],
+                7 * DAY_MS,
+                Some((HOUR_MS, 60)),
+            ),
+            // A retention of a minute must not be raised.
+            (&[(minutes(1), 60), (0, 10)], minutes(1), None),
+            (&[(0, 10)], 7 * DAY_MS, None),
+            (&[], 7 * DAY_MS, None),
+        ] {
+            assert_eq!(shorter_retention(segments, retention_ms), shorter, "{segments:?}");
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! Reports on a group: its state on the coordinator, its offsets and its lag.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use vltava_coordinator::group::Group;
+use vltava_coordinator::group::assignment::by_topic;
+use vltava_coordinator::group::classic::member::Member;
+use vltava_coordinator::group::classic::state::State;
+use vltava_coordinator::group::classic::{ClassicGroup, assignment};
+use vltava_coordinator::group::history::{Cause, Rebalance};
+use vltava_coordinator::group::ids::{MemberId, TopicIdPartition};
+use vltava_coordinator::group::kind::Kind;
+use vltava_coordinator::group::modern::ModernGroup;
+use vltava_coordinator::group::records::modern::Subscription;
+use vltava_coordinator::group::share::ShareState;
+use vltava_coordinator::group::share::partition::SharePartition;
+use vltava_findings::group_report::{
+    BacklogReport, CoordinatorReport, GroupReport, HeldReport, MemberReport, OffsetReport,
+    RebalanceReport, SetAsideReport, SharedReport, TopicReport,
+};
+use vltava_metadata::MetadataImage;
+use vltava_node::Node;
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicName, TopicPartition};
+
+use super::progress::{GroupProgress, PartitionProgress, measure};
+
+/// Reports on a group. Reads files, so it must run on a thread that may block. Errors:
+/// `GROUP_ID_NOT_FOUND`, and those of
+/// [`CoordinatorContext::ask`](vltava_node::coordinator::context::CoordinatorContext::ask).
+pub(super) fn report(node: &Node, group: &str) -> Result<GroupReport, ErrorCode> {
+    let context = node.groups.context_of(group)?;
+    let (now, metadata) = (node.clock.steady(), node.follower.image());
+    let known = context.read(|shard| {
+        let group = shard.group(group)?;
+        let report = match group {
+            Group::Classic(group) => describe(group),
+            Group::Modern(group) => GroupReport {
+                protocol: shard.assignor_of(group).to_owned(),
+                ..describe_modern(group, &metadata, now)
+            },
+        };
+        let report = GroupReport {
+            group: group.id().to_string(),
+            state: group.state_name().to_owned(),
+            protocol_type: group.protocol_type().to_string(),
+            rebalances: group.rebalances().map(rebalance_of).collect(),
+            ..report
+        };
+        Some((report, GroupProgress::of(shard, group.id(), &metadata, |_| true)?))
+    })?;
+    let (mut report, mut progress) = known.ok_or(ErrorCode::GroupIdNotFound)?;
+    measure(node, &mut progress.partitions, true);
+    let last = report.rebalances.last().filter(|last| last.took_ms.is_none());
+    report.rebalancing_ms = last.map(|last| (node.clock.steady().0 - last.at_ms).max(0));
+    report.coordinator =
+        CoordinatorReport { node: node.node_id.0, partition: context.partition().tp().partition.0 };
+    report.lag_records = progress.lag_records();
+    report.undecided_records = progress.undecided_records();
+    report.lag_ms = progress.lag_ms().unwrap_or(0);
+    let owners = owners(&report.members);
+    if report.shared.is_empty() {
+        report.offsets = progress.partitions.iter().map(|it| offset_of(it, &owners)).collect();
+    }
+    Ok(report)
+}
+
+/// The members of a group with their partitions.
+pub(super) fn members(group: &Group, metadata: &MetadataImage) -> Vec<MemberReport> {
+    match group {
+        Group::Classic(group) => describe(group).members,
+        Group::Modern(group) if group.kind == Kind::Share => Vec::new(),
+        Group::Modern(group) => describe_modern(group, metadata, Timestamp(0)).members,
+    }
+}
+
+fn describe(group: &ClassicGroup) -> GroupReport {
+    GroupReport {
+        protocol: group.protocol.as_deref().unwrap_or("").to_owned(),
+        generation: group.generation,
+        leader: group.leader.as_deref().map(str::to_owned),
+        members: group.members().iter().map(|member| member_of(group, member)).collect(),
+        ..GroupReport::default()
+    }
+}
+
+/// How many records of each partition are listed that a share group has set aside.
+const SET_ASIDE_MAX: usize = 20;
+
+fn shared_of(
+    ((topic, partition), shared): (&TopicIdPartition, &SharePartition),
+    metadata: &MetadataImage,
+    now: Timestamp,
+) -> Option<SharedReport> {
+    let summary = shared.summary(now);
+    let newest = shared.set_aside().rev().take(SET_ASIDE_MAX).map(|(aside, _)| SetAsideReport {
+        offset: aside.offset.0,
+        reason: aside.reason.name().to_owned(),
+        deliveries: aside.deliveries,
+    });
+    let mut newest: Vec<_> = newest.collect();
+    newest.reverse();
+    let backlog = summary
+        .longest_backlog
+        .map(|(offset, records)| BacklogReport { offset: offset.0, records });
+    Some(SharedReport {
+        topic: metadata.topic_by_id(*topic)?.name.to_string(),
+        partition: partition.0,
+        start: shared.start().0,
+        end: shared.end.0,
+        held: summary.held,
+        first_held: shared.first_held().map(|(offset, member_id, until)| HeldReport {
+            offset: offset.0,
+            member_id: member_id.to_string(),
+            locked_ms: (until.0 - now.0).max(0),
+        }),
+        ready: summary.ready,
+        delayed: summary.delayed,
+        next_due_in_ms: summary.next_due.map(|due| due.0.saturating_sub(now.0)),
+        behind_key: summary.behind_key,
+        longest_backlog: backlog,
+        is_full: summary.is_full,
+        set_aside: summary.set_aside,
+        newest_set_aside: newest,
+    })
+}
+
+fn describe_modern(group: &ModernGroup, metadata: &MetadataImage, now: Timestamp) -> GroupReport {
+    let member = |(member_id, member): (&MemberId, &Arc<Subscription>)| {
+        let current = group.current(member_id);
+        let assigned = by_topic(&current.assigned.keys().copied().collect());
+        let topic = |(topic, partitions)| {
+            let topic = metadata.topic_by_id(topic)?.name.to_string();
+            Some(TopicReport { topic, partitions })
+        };
+        MemberReport {
+            member_id: member_id.to_string(),
+            instance_id: member.instance_id.as_deref().map(str::to_owned),
+            client_id: member.client.id.to_string(),
+            client_host: member.client.host.to_string(),
+            session_timeout_ms: member.classic.as_ref().map_or(0, |it| it.session_timeout_ms),
+            rebalance_timeout_ms: member.rebalance_timeout_ms,
+            is_awaited: !current.is_reconciled(group.epoch),
+            assignment: assigned.into_iter().filter_map(topic).collect(),
+        }
+    };
+    GroupReport {
+        generation: group.epoch,
+        members: group.members().iter().map(member).collect(),
+        shared: group
+            .share()
+            .into_iter()
+            .flat_map(ShareState::partitions)
+            .filter_map(|it| shared_of(it, metadata, now))
+            .collect(),
+        ..GroupReport::default()
+    }
+}
+
+fn member_of(group: &ClassicGroup, (member_id, member): (&MemberId, &Member)) -> MemberReport {
+    // The format of assignments is only known for consumers.
+    let assigned = assignment::read(&member.assignment).unwrap_or_default();
+    let topic = |(topic, mut partitions): (&str, Vec<i32>)| {
+        partitions.sort_unstable();
+        TopicReport { topic: topic.to_owned(), partitions }
+    };
+    MemberReport {
+        member_id: member_id.to_string(),
+        instance_id: member.instance_id.as_deref().map(str::to_owned),
+        client_id: member.client.id.to_string(),
+        client_host: member.client.host.to_string(),
+        session_timeout_ms: member.session_timeout_ms,
+        rebalance_timeout_ms: member.rebalance_timeout_ms,
+        is_awaited: match group.state() {
+            State::PreparingRebalance => member.join.is_none(),
+            State::CompletingRebalance => group.unsynced.contains(member_id),
+            _ => false,
+        },
+        assignment: assigned.into_iter().map(topic).collect(),
+    }
+}
+
+fn rebalance_of(rebalance: &Rebalance) -> RebalanceReport {
+    let reason = match &rebalance.cause {
+        Cause::MemberLeft(reason) => reason.clone(),
+        _ => None,
+    };
+    let cause = match &rebalance.cause {
+        Cause::MemberLeft(_) => Cause::MemberLeft(None).describe(),
+        cause => cause.describe(),
+    };
+    let member = rebalance.member.clone().unwrap_or_default();
+    RebalanceReport {
+        at_ms: rebalance.started.0,
+        generation: rebalance.generation,
+        cause,
+        reason,
+        member_id: member.member_id.to_string(),
+        client_id: member.client.id.to_string(),
+        client_host: member.client.host.to_string(),
+        took_ms: rebalance.total_ms,
+        slowest_member: rebalance.slowest.as_ref().map(|(slow, _)| slow.member_id.to_string()),
+    }
+}
+
+/// The member that each partition is assigned to.
+fn owners(members: &[MemberReport]) -> HashMap<TopicPartition, String> {
+    let mut owners = HashMap::new();
+    for member in members {
+        for topic in &member.assignment {
+            for &partition in &topic.partitions {
+                let topic = TopicName::new(&topic.topic);
+                let tp = TopicPartition { topic, partition: PartitionIndex(partition) };
+                owners.insert(tp, member.member_id.clone());
+            }
+        }
+    }
+    owners
+}
+
+fn offset_of(
+    progress: &PartitionProgress,
+    owners: &HashMap<TopicPartition, String>,
+) -> OffsetReport {
+    let PartitionProgress { tp, committed, lag, .. } = progress;
+    OffsetReport {
+        topic: tp.topic.to_string(),
+        partition: tp.partition.0,
+        offset: committed.offset.0,
+        leader_epoch: committed.leader_epoch.0,
+        metadata: committed.metadata.to_string(),
+        committed_at_ms: committed.commit_timestamp.0,
+        end_offset: lag.map(|lag| lag.end_offset.0),
+        lag_records: lag.map(|lag| lag.records),
+        lag_ms: lag.and_then(|lag| lag.ms),
+        member_id: owners.get(tp).cloned(),
+    }
+}

@@ -1,0 +1,171 @@
+//! The problems of a node, for `/health` and the console.
+
+use vltava_findings::health::{HealthProblem, ProblemKind};
+use vltava_findings::text::plural;
+use vltava_node::Node;
+use vltava_node::partition::{Leadership, Partition, PartitionStatus};
+use vltava_node::partitions::Unopened;
+use vltava_protocol::ids::NodeId;
+
+/// All problems of the node.
+pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
+    let mut problems = Vec::new();
+    let mut add = |kind, line| problems.push(HealthProblem { kind, line });
+    if let Some(failure) = node.follower.failure() {
+        add(
+            ProblemKind::Metadata,
+            format!("this node cannot apply the cluster's metadata: {failure}"),
+        );
+    }
+    for line in node.peers.refusals() {
+        add(ProblemKind::RejectedByPeers, line);
+    }
+    for line in missing_leaders(node) {
+        add(ProblemKind::NodesMissing, line);
+    }
+    let log_dir = node.partitions.log_dir();
+    if log_dir.disk.is_short() {
+        let line = "the disk is full: no records are accepted until space is freed";
+        add(ProblemKind::DiskFull, line.to_owned());
+    }
+    if let Some(failure) = &*log_dir.flush_failure.lock() {
+        let line = format!("writes cannot be synced to disk: {failure}; retrying");
+        add(ProblemKind::DiskFailed, line);
+    }
+    let (damaged, others): (Vec<_>, Vec<_>) =
+        node.partitions.all().into_iter().partition(|it| it.damaged_from().is_some());
+    if let Some((first, from)) = damaged.first().and_then(|it| Some((it, it.damaged_from()?))) {
+        let more = and_more(damaged.len() - 1);
+        let line = format!(
+            "{} is damaged from offset {from} on{more}: earlier records can be read, but nothing can be \
+             written; `vltava log repair` truncates it",
+            first.tp()
+        );
+        add(ProblemKind::Damage, line);
+    }
+    let statuses: Vec<_> = others.iter().map(|partition| partition.status()).collect();
+    let count = |is: fn(&PartitionStatus) -> bool| statuses.iter().filter(|it| is(it)).count();
+    let (fenced, failed) = (count(|it| it.is_fenced), count(|it| it.has_failed_write));
+    if fenced > 0 {
+        let fenced = partitions_that(fenced, "is", "are");
+        let line = format!("{fenced} out of service until this node is restarted");
+        add(ProblemKind::OutOfService, line);
+    }
+    if failed > 0 {
+        let failed = partitions_that(failed, "accepts", "accept");
+        let line = format!("{failed} no records, because a file cannot be written");
+        add(ProblemKind::DiskFailed, line);
+    }
+    let broken: Vec<_> = node.groups.contexts().iter().filter_map(|it| it.failure()).collect();
+    if let Some(failure) = broken.first() {
+        let partitions = plural(broken.len() as i64, "coordinator partition");
+        let line = format!("the consumer groups of {partitions} are unavailable: {failure}");
+        add(ProblemKind::Coordinators, line);
+    }
+    let broken: Vec<_> =
+        node.transactions.contexts().iter().filter_map(|it| it.failure()).collect();
+    if let Some(failure) = broken.first() {
+        let partitions = plural(broken.len() as i64, "coordinator partition");
+        let line = format!("the transactions of {partitions} are unavailable: {failure}");
+        add(ProblemKind::Coordinators, line);
+    }
+    let without_secret = node.follower.image().controllers.without_secret();
+    if !without_secret.is_empty() {
+        let nodes = nodes_that(&without_secret, "has", "have");
+        add(
+            ProblemKind::LinksWithoutTls,
+            format!("links without TLS: {nodes} no cluster.secret.file"),
+        );
+    }
+    let unopened = node.partitions.unopened();
+    if let Some(Unopened { tp, error, .. }) = unopened.first() {
+        let partitions = plural(unopened.len() as i64, "partition");
+        let line = format!("{partitions} cannot be opened, first {tp}: {error}");
+        add(ProblemKind::DiskFailed, line);
+    }
+    problems.extend(lost_producers(node));
+    if let Some(line) = node.partitions.limit_warning() {
+        problems.push(HealthProblem { kind: ProblemKind::NearPartitionLimit, line });
+    }
+    problems
+}
+
+/// Partitions that have lost the state of producers whose records were deleted.
+fn lost_producers(node: &Node) -> Option<HealthProblem> {
+    let lost = node.partitions.log_dir().lost_producers.lock();
+    let lost: Vec<_> = lost.iter().filter_map(|it| node.partitions.by_replica(*it)).collect();
+    let first = lost.first()?.tp();
+    let more = and_more(lost.len() - 1);
+    let line = format!(
+        "{first}{more} lost the state of some producers with a damaged file: batches that they sent before \
+         this restart, and retry now, may be duplicated"
+    );
+    Some(HealthProblem { kind: ProblemKind::ProducersLost, line })
+}
+
+/// Partitions without a leader, because other nodes are down or no election succeeds.
+fn missing_leaders(node: &Node) -> Vec<String> {
+    let image = node.follower.image();
+    let down = image.controllers.members.iter().map(|member| NodeId(member.node));
+    let down: Vec<_> = down.filter(|other| !node.peers.is_alive(*other)).collect();
+    let nodes = nodes_that(&down, "is", "are");
+    // While all nodes are up, an election is a problem only if it does not end.
+    let is_leaderless = |partition: &Partition| {
+        let Leadership { leader, is_offline, .. } = partition.leadership();
+        partition.is_leaderless() || !down.is_empty() && leader.is_none() && !is_offline
+    };
+    let mut problems = Vec::new();
+    if is_leaderless(node.controller.group_zero()) {
+        problems.push(if down.is_empty() {
+            "the metadata has no leader, although all nodes are up: nothing can be created or configured"
+                .to_owned()
+        } else {
+            format!(
+                "the metadata has no leader while {nodes} down: nothing can be created or configured"
+            )
+        });
+    }
+    let count = node.partitions.all().iter().filter(|it| is_leaderless(it)).count();
+    if count > 0 {
+        let partitions = partitions_that(count, "has", "have");
+        problems.push(if down.is_empty() {
+            format!("{partitions} no leader, although all nodes are up")
+        } else {
+            format!("{partitions} no leader while {nodes} down")
+        });
+    }
+    problems
+}
+
+/// `1 partition is`, `2 partitions are`.
+fn partitions_that(count: usize, singular: &str, many: &str) -> String {
+    format!("{} {}", plural(count as i64, "partition"), if count == 1 { singular } else { many })
+}
+
+/// `node 2 is`, `nodes 2, 3 are`.
+fn nodes_that(nodes: &[impl ToString], singular: &str, many: &str) -> String {
+    let ids = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    if nodes.len() == 1 { format!("node {ids} {singular}") } else { format!("nodes {ids} {many}") }
+}
+
+/// ` (and 2 more partitions)`; empty for 0.
+fn and_more(count: usize) -> String {
+    match count {
+        0 => String::new(),
+        _ => format!(" (and {})", plural(count as i64, "more partition")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_agree_with_their_nouns_and_verbs() {
+        assert_eq!(partitions_that(1, "is", "are"), "1 partition is");
+        assert_eq!(partitions_that(2, "is", "are"), "2 partitions are");
+        assert_eq!(nodes_that(&[2], "is", "are"), "node 2 is");
+        assert_eq!(nodes_that(&[2, 3], "is", "are"), "nodes 2, 3 are");
+        assert_eq!([0, 1].map(and_more), ["", " (and 1 more partition)"]);
+    }
+}

@@ -1,0 +1,181 @@
+//! Statistics of the pipelines in this process: the rates of their operators, and why records are rejected.
+
+use std::collections::HashMap;
+
+use vltava_findings::stats::{PipelineNode, PipelineState, PipelineStats, rounded};
+use vltava_metadata::image::TopicKind;
+use vltava_node::Node;
+use vltava_node::partition::Partition;
+use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, PartitionIndex, TopicName};
+use vltava_protocol::record::batch::split_batches;
+use vltava_streams::{
+    Missing, NodeStatus, ORIGIN_HEADER, Pipeline, PipelineStatus, REASON_HEADER, TaskInfo,
+};
+
+use super::samples::{PipelineCounts, Window};
+
+/// How much to read from the end of each partition of a dead letter topic.
+const DEAD_LETTERS_BYTES: u64 = 64 << 10;
+const DEAD_LETTER_PARTITIONS_MAX: usize = 8;
+/// Reasons that are shown, the most frequent ones.
+const REASONS_MAX: usize = 10;
+
+/// How long missing records are reported.
+const MISSING_SHOWN_MS: u64 = 24 * 3_600_000;
+
+/// The statistics of all pipelines. Reads files.
+pub(super) fn stats(
+    node: &Node,
+    statuses: Vec<PipelineStatus>,
+    window: &Window,
+    sizes: &HashMap<TopicName, u64>,
+) -> Vec<PipelineStats> {
+    let with_state = |status: PipelineStatus| {
+        // There is one changelog for each source topic.
+        let sources = distinct(status.tasks.iter().map(|task| task.topic.clone()).collect());
+        let logs = sources.iter().map(|it| format!("{CHANGELOG_PREFIX}{}.{it}", status.name));
+        let state_bytes = logs.filter_map(|log| sizes.get(&*log)).sum();
+        PipelineStats { state_bytes, ..of_one(node, status, window) }
+    };
+    statuses.into_iter().map(with_state).collect()
+}
+
+fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats {
+    let now = window.now.pipelines.get(&status.name);
+    // A pipeline that was just started has no earlier counters.
+    let before = window.before.pipelines.get(&status.name).or(now);
+    let per_s = |of: &dyn Fn(&PipelineCounts) -> u64| {
+        window.per_s(now.map_or(0, of).saturating_sub(before.map_or(0, of)))
+    };
+    let rates = |(at, node): (usize, &NodeStatus)| PipelineNode {
+        name: node.name.clone(),
+        operator: node.operator.clone(),
+        input: node.input.clone(),
+        topic: node.topic.clone(),
+        records_per_s: per_s(&|it| it.nodes.get(at).map_or(0, |(records, _)| *records)),
+        rejects_per_s: per_s(&|it| it.nodes.get(at).map_or(0, |(_, rejects)| *rejects)),
+    };
+    let mut nodes: Vec<PipelineNode> = status.nodes.iter().enumerate().map(rates).collect();
+    // Rejected records are counted where they are rejected, so derive the rate of their outlet.
+    for at in 0..nodes.len() {
+        if nodes[at].operator == "rejects" {
+            let input = nodes.iter().find(|node| Some(&node.name) == nodes[at].input.as_ref());
+            nodes[at].records_per_s = input.map_or(0.0, |input| input.rejects_per_s);
+        }
+    }
+    let tasks = &status.tasks;
+    let is_data = |topic: &&String| !TopicKind::of(topic).is_internal();
+    let reads = distinct(tasks.iter().map(|task| &task.topic).filter(is_data).cloned().collect());
+    let topics = status.nodes.iter().filter_map(|node| node.topic.as_ref());
+    let writes = topics.chain(&status.outputs).filter(is_data).filter(|it| !reads.contains(*it));
+    let is_dead_letters =
+        |node: &&NodeStatus| ["rejects", "dead_letters"].contains(&&*node.operator);
+    let dead_letter_topic =
+        status.nodes.iter().filter(is_dead_letters).find_map(|node| node.topic.clone());
+    let rejects_per_s = rounded(nodes.iter().map(|node| node.rejects_per_s).sum());
+    let reasons = match &dead_letter_topic {
+        Some(topic) if rejects_per_s > 0.0 => reasons(node, topic, &reads),
+        _ => Vec::new(),
+    };
+    let missing = |of: fn(&TaskInfo) -> Option<Missing>| {
+        let missing = tasks.iter().filter_map(of).filter(|it| it.ago_ms < MISSING_SHOWN_MS);
+        missing.map(|missing| missing.records).sum()
+    };
+    let scattered = status.nodes.iter().filter(|node| node.scattered > 0);
+    let inputs =
+        nodes.iter().filter(|node| node.input.is_none() && node.operator != "dead_letters");
+    PipelineStats {
+        stopped: tasks.iter().find_map(|task| task.stopped.clone()),
+        lag_records: tasks.iter().map(|task| task.lag).sum(),
+        lag_ms: tasks.iter().map(|task: &TaskInfo| task.lag_ms).max().unwrap_or(0),
+        records_per_s: rounded(inputs.map(|node| node.records_per_s).sum()),
+        rejects_per_s,
+        dead_letter_topic,
+        reasons,
+        p50_us: status.turnaround_us.p50,
+        p99_us: status.turnaround_us.p99,
+        busy_share: per_s(&|it| it.busy_ms) / 1e3,
+        writes: distinct(writes.cloned().collect()),
+        reads,
+        state_bytes: 0,
+        deleted_unread: missing(|task| task.deleted_unread),
+        lost_after_reading: missing(|task| task.lost_after_reading),
+        group_taken: status.group_taken,
+        scattered: scattered.map(|node| node.name.clone()).collect(),
+        nodes,
+        name: status.name,
+        state: match status.state.as_str() {
+            "running" => PipelineState::Running,
+            "paused" => PipelineState::Paused,
+            "stopped" => PipelineState::Stopped,
+            "stuck" => PipelineState::Stuck,
+            _ => PipelineState::Other,
+        },
+    }
+}
+
+/// The reasons for which the newest records from these topics were rejected, with their counts.
+fn reasons(node: &Node, dead_letter_topic: &str, sources: &[String]) -> Vec<(String, u64)> {
+    let image = node.follower.image();
+    let Some(topic) = image.topic(dead_letter_topic) else { return Vec::new() };
+    let mut counts = HashMap::new();
+    let partitions = (0..topic.partitions.len() as i32).take(DEAD_LETTER_PARTITIONS_MAX);
+    for partition in partitions.filter_map(|at| node.partitions.get(dead_letter_topic, at.into())) {
+        count_reasons(&partition, sources, &mut counts);
+    }
+    let mut reasons: Vec<_> = counts.into_iter().collect();
+    reasons.sort_unstable_by(|(a, a_times), (b, b_times)| (b_times, a).cmp(&(a_times, b)));
+    reasons.truncate(REASONS_MAX);
+    reasons
+}
+
+fn count_reasons(partition: &Partition, sources: &[String], counts: &mut HashMap<String, u64>) {
+    let view = partition.view();
+    let Some(step) = view.step_back(view.high_watermark, DEAD_LETTERS_BYTES) else { return };
+    let most = 2 * DEAD_LETTERS_BYTES as usize;
+    let slices = view.read(step.from, view.high_watermark, most, true).unwrap_or_default();
+    let mut inflated = Vec::new();
+    for slice in slices {
+        let Ok(bytes) = slice.read_once() else { return };
+        for (header, batch) in split_batches(&bytes).flatten() {
+            let Ok(records) = header.records(&batch, &mut inflated) else { continue };
+            for record in records.flatten() {
+                let header_value = |name: &str| {
+                    let found = record.headers.iter().find(|header| header.key == name.as_bytes());
+                    found.and_then(|header| std::str::from_utf8(header.value?).ok())
+                };
+                let origin =
+                    header_value(ORIGIN_HEADER).and_then(|origin| origin.split('/').next());
+                if let Some(reason) = header_value(REASON_HEADER)
+                    && origin.is_some_and(|origin| sources.iter().any(|source| source == origin))
+                {
+                    *counts.entry(reason.to_owned()).or_default() += 1;
+                }
+            }
+        }
+    }
+}
+
+/// The pipelines with an active task for a partition, each with the offset before which it has processed
+/// all records.
+pub(super) fn offsets(
+    node: &Node,
+    topic: &str,
+    partition: PartitionIndex,
+) -> Vec<(String, Offset)> {
+    let reads_it =
+        |task: &&TaskInfo| !task.standby && task.topic == topic && task.partition == partition.0;
+    let offset = |pipeline: &Pipeline| {
+        let status = pipeline.status();
+        let offset = status.tasks.iter().find(reads_it)?.committable_offset;
+        Some((status.name, Offset(offset)))
+    };
+    node.pipelines.all().iter().filter_map(offset).collect()
+}
+
+/// Sorts names, and removes duplicates.
+fn distinct(mut names: Vec<String>) -> Vec<String> {
+    names.sort_unstable();
+    names.dedup();
+    names
+}

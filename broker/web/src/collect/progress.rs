@@ -1,0 +1,149 @@
+//! The progress of groups. Metrics, reports and the console all get the lag from here. It does not depend
+//! on the protocol that the members of a group use.
+
+use vltava_coordinator::group::ids::{GroupId, Text, TopicIdPartition};
+use vltava_coordinator::group::records::CommittedOffset;
+use vltava_coordinator::group::share::ShareState;
+use vltava_coordinator::group::share::partition::SharePartition;
+use vltava_coordinator::group::{Group, GroupShard};
+use vltava_findings::mirror::is_of_mirror;
+use vltava_metadata::MetadataImage;
+use vltava_node::Node;
+use vltava_node::access::lag::{Lag, lags};
+use vltava_protocol::ids::{LeaderEpoch, Timestamp, TopicPartition};
+
+/// A group and its progress.
+#[derive(Clone, Debug)]
+pub(crate) struct GroupProgress {
+    pub(crate) id: GroupId,
+    /// Kafka's name of its state.
+    pub(crate) state: &'static str,
+    pub(crate) members: usize,
+    /// Whether it never had members: its consumers choose their partitions themselves.
+    pub(crate) is_unmanaged: bool,
+    /// When it last committed an offset or changed its state.
+    pub(crate) last_active: Timestamp,
+    /// Its committed offsets, by topic and partition.
+    pub(crate) partitions: Vec<PartitionProgress>,
+}
+
+/// A committed offset and its lag.
+#[derive(Clone, Debug)]
+pub(crate) struct PartitionProgress {
+    pub(crate) tp: TopicPartition,
+    /// In a share group, the first offset that is not done.
+    pub(crate) committed: CommittedOffset,
+    /// Records after that offset that a share group has done already.
+    pub(crate) done_ahead: i64,
+    /// `None` before [`measure`], or if the partition is unavailable.
+    pub(crate) lag: Option<Lag>,
+}
+
+impl GroupProgress {
+    /// Copies the state of a group from the shard. `is_wanted` selects the partitions. Does not measure the
+    /// lags, because this may read files, and the shard is locked.
+    pub(crate) fn of(
+        shard: &GroupShard,
+        group_id: &GroupId,
+        metadata: &MetadataImage,
+        is_wanted: impl Fn(&TopicPartition) -> bool,
+    ) -> Option<Self> {
+        let group = shard.group(group_id)?;
+        let (mut last_active, mut partitions) = (group.state_since(), Vec::new());
+        for (key, committed) in shard.committed_offsets_of(group_id) {
+            last_active = last_active.max(committed.commit_timestamp);
+            if is_wanted(&key.tp) {
+                let (tp, committed) = (key.tp.clone(), committed.clone());
+                partitions.push(PartitionProgress { tp, committed, done_ahead: 0, lag: None });
+            }
+        }
+        if let Group::Modern(group) = group {
+            let shared = group
+                .share()
+                .into_iter()
+                .flat_map(ShareState::partitions)
+                .filter_map(|it| PartitionProgress::shared(it, metadata));
+            partitions.extend(shared.filter(|partition| is_wanted(&partition.tp)));
+        }
+        Some(Self {
+            id: group_id.clone(),
+            state: group.state_name(),
+            members: group.member_count(),
+            is_unmanaged: group.protocol_type().is_empty(),
+            last_active,
+            partitions,
+        })
+    }
+
+    /// The sum of the lags that are known.
+    pub(crate) fn lag_records(&self) -> i64 {
+        let records = |it: &PartitionProgress| Some((it.lag?.records - it.done_ahead).max(0));
+        self.partitions.iter().filter_map(records).sum()
+    }
+
+    /// How much of that lag is in or behind open transactions.
+    pub(crate) fn undecided_records(&self) -> i64 {
+        self.partitions.iter().filter_map(|it| it.lag).map(|lag| lag.records - lag.readable).sum()
+    }
+
+    /// The greatest lag in time that is known.
+    pub(crate) fn lag_ms(&self) -> Option<i64> {
+        self.partitions.iter().filter_map(|partition| partition.lag?.ms).max()
+    }
+}
+
+impl PartitionProgress {
+    fn shared(
+        ((topic, partition), shared): (&TopicIdPartition, &SharePartition),
+        metadata: &MetadataImage,
+    ) -> Option<Self> {
+        let topic = metadata.topic_by_id(*topic)?;
+        Some(Self {
+            tp: TopicPartition { topic: topic.name.clone(), partition: *partition },
+            committed: CommittedOffset {
+                offset: shared.start(),
+                leader_epoch: LeaderEpoch::NONE,
+                metadata: Text::default(),
+                commit_timestamp: Timestamp::NONE,
+                expire_timestamp: Timestamp::NONE,
+                topic_id: topic.id,
+            },
+            done_ahead: shared.done_ahead(),
+            lag: None,
+        })
+    }
+}
+
+/// Returns the groups that this node coordinates, with the selected partitions. Locks a shard
+/// for one group at a time.
+pub(crate) fn groups(
+    node: &Node,
+    is_wanted: impl Fn(&TopicPartition) -> bool,
+) -> Vec<GroupProgress> {
+    let (mut groups, metadata) = (Vec::new(), node.follower.image());
+    for context in node.groups.contexts() {
+        let ids = context.read(|shard| shard.group_ids().cloned().collect::<Vec<_>>());
+        // Fails if another node leads the partition. That node then reports the groups.
+        for id in ids.unwrap_or_default().into_iter().filter(|id| !is_of_mirror(id)) {
+            let group = context.read(|shard| GroupProgress::of(shard, &id, &metadata, &is_wanted));
+            groups.extend(group.ok().flatten());
+        }
+    }
+    groups
+}
+
+/// Measures the lags of all these partitions at once, which saves requests to other nodes. A partition that
+/// cannot be measured keeps its last lag. Without times, no file is read.
+pub(crate) fn measure<'a>(
+    node: &Node,
+    partitions: impl IntoIterator<Item = &'a mut PartitionProgress>,
+    with_times: bool,
+) {
+    let mut partitions: Vec<_> = partitions.into_iter().collect();
+    let position =
+        |partition: &&mut PartitionProgress| (partition.tp.clone(), partition.committed.offset);
+    let positions: Vec<_> = partitions.iter().map(position).collect();
+    for (partition, lag) in partitions.iter_mut().zip(lags(node, &positions, with_times)) {
+        partition.lag = lag.or(partition.lag);
+    }
+}

@@ -1,0 +1,149 @@
+//! The queries for statistics, topics, groups and the history. The console adds those that read records.
+
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+use vltava_findings::group_report::GroupReport;
+use vltava_findings::rules::About;
+use vltava_findings::stats::NodeStats;
+use vltava_metadata::security::{Operation, Resource, TopicKey};
+use vltava_node::peer_request;
+use vltava_protocol::error_code::ErrorCode;
+
+use super::history::{Event, HistoryPart};
+use super::topics::{self, TopicPart, TopicRow};
+use super::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT, Shared, group_report};
+
+/// The statistics of a node. They are not filtered: the node that started the query removes what its caller
+/// may not see.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Stats;
+
+/// The busiest topics whose names contain `filter`, in any case.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Topics {
+    pub(crate) filter: String,
+    pub(crate) limit: usize,
+}
+
+/// The rows of these topics.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TopicsNamed {
+    pub(crate) names: Vec<String>,
+}
+
+/// The partitions and the readers of one topic.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Topic {
+    pub(crate) name: String,
+    /// Lists what this retention time would delete, instead of the configured one.
+    pub(crate) retention_ms: Option<i64>,
+}
+
+/// The report on a group by its coordinator. Other nodes respond with an error code.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Group {
+    pub(crate) name: String,
+}
+
+/// The history in a node's journals. Times are milliseconds since the Unix epoch.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct History {
+    /// The time of the events.
+    pub(crate) events: RangeInclusive<i64>,
+    /// The time of the lags.
+    pub(crate) late: RangeInclusive<i64>,
+}
+
+peer_request!(Stats -> NodeStats, QUERY_TIMEOUT, ConsoleStats);
+peer_request!(Topics -> Vec<TopicRow>, QUERY_TIMEOUT, ConsoleTopics);
+peer_request!(TopicsNamed -> Vec<TopicRow>, QUERY_TIMEOUT, ConsoleTopicsNamed);
+peer_request!(Topic -> TopicPart, QUERY_TIMEOUT, ConsoleTopic);
+peer_request!(Group -> Result<GroupReport, i16>, QUERY_TIMEOUT, ConsoleGroup);
+peer_request!(History -> HistoryPart, QUERY_TIMEOUT, ConsoleHistory);
+
+impl ClusterQuery for Stats {
+    fn run(&self, collector: &Collector, _: &Cancellation) -> NodeStats {
+        NodeStats::clone(&collector.shared.sampler.stats())
+    }
+}
+
+impl ClusterQuery for Topics {
+    fn run(&self, collector: &Collector, _: &Cancellation) -> Vec<TopicRow> {
+        let Shared { node, sampler, .. } = &*collector.shared;
+        let metadata = collector.access.metadata();
+        let may =
+            |name: &str| metadata.may(Operation::Describe, Resource::Topic(TopicKey::Name(name)));
+        topics::busiest(node, &sampler.window(), &self.filter, self.limit, may)
+    }
+}
+
+impl ClusterQuery for TopicsNamed {
+    fn run(&self, collector: &Collector, _: &Cancellation) -> Vec<TopicRow> {
+        let Shared { node, sampler, .. } = &*collector.shared;
+        let metadata = collector.access.metadata();
+        let mut names = self.names.clone();
+        names.retain(|name| {
+            metadata.may(Operation::Describe, Resource::Topic(TopicKey::Name(name)))
+        });
+        topics::named(node, &sampler.window(), &names)
+    }
+}
+
+impl ClusterQuery for Topic {
+    fn run(&self, collector: &Collector, _: &Cancellation) -> TopicPart {
+        if collector.access.topic(Operation::Describe, self.name.as_str()).is_err() {
+            return TopicPart::default();
+        }
+        let part = topics::part(&collector.shared.node, &self.name, self.retention_ms);
+        TopicPart { readers: collector.readers(&self.name), ..part }
+    }
+}
+
+impl ClusterQuery for Group {
+    fn run(&self, collector: &Collector, _: &Cancellation) -> Result<GroupReport, i16> {
+        collector.access.group(Operation::Describe, &self.name).map_err(ErrorCode::code)?;
+        group_report::report(&collector.shared.node, &self.name).map_err(ErrorCode::code)
+    }
+}
+
+impl ClusterQuery for History {
+    fn run(&self, collector: &Collector, _: &Cancellation) -> HistoryPart {
+        let metadata = collector.access.metadata();
+        let is_visible = |event: &Event| {
+            let resource = match &event.about {
+                About::Topic(name) => Resource::Topic(TopicKey::Name(name)),
+                About::Group(name) | About::Pipeline(name) => Resource::Group(name),
+                About::Node(_) | About::Client(_) | About::Cluster => Resource::Cluster,
+            };
+            metadata.may(Operation::Describe, resource)
+        };
+        let mut events = collector.shared.events.read(&self.events);
+        events.retain(is_visible);
+        let mut late = collector.shared.late_groups.read(&self.late);
+        for minute in &mut late {
+            minute
+                .lags_ms
+                .retain(|name, _| metadata.may(Operation::Describe, Resource::Group(name)));
+        }
+        HistoryPart { events, late }
+    }
+}
+
+impl Collector {
+    /// The report on a group from its coordinator, whichever node that is. Errors: `GROUP_ID_NOT_FOUND`,
+    /// also for a group that the caller may not describe; `NOT_COORDINATOR` if no node coordinates it.
+    pub(crate) async fn group_report(&self, name: &str) -> Result<GroupReport, ErrorCode> {
+        let missing = [ErrorCode::GroupIdNotFound, ErrorCode::GroupAuthorizationFailed];
+        let missing = missing.map(ErrorCode::code);
+        let mut error = ErrorCode::NotCoordinator;
+        for part in self.query_all(Group { name: name.to_owned() }).await.parts {
+            match part {
+                Ok(report) => return Ok(report),
+                Err(code) if missing.contains(&code) => error = ErrorCode::GroupIdNotFound,
+                Err(_) => {}
+            }
+        }
+        Err(error)
+    }
+}

@@ -1,0 +1,270 @@
+//! Computes the statistics of this node on request, at most once a second. It has no thread or timer of its
+//! own. Its callers are the console, scrapes of `/metrics`, and the periodic check of `alerts`.
+//!
+//! The first sample already has everything that the logs, the coordinators and the disk provide. Only rates
+//! need an earlier sample (`samples`).
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use vltava_findings::stats::{GroupKind, GroupStats, NodeStats, UnevenTopic, rounded};
+use vltava_metadata::image::{PartitionImage, TopicImage, TopicKind};
+use vltava_node::Node;
+use vltava_node::partition::Partition;
+use vltava_protocol::ids::{PartitionIndex, TopicId, TopicName};
+
+use super::cleanup::most_frequent_key;
+use super::disk::{self, Growth};
+use super::first_commits::FirstCommits;
+use super::formats::Formats;
+use super::groups::CommitIntervals;
+use super::health::health_problems;
+use super::progress::GroupProgress;
+use super::samples::{GroupCounts, PipelineCounts, Sample, Samples, TrafficCounts, Window};
+use super::time_lags::TimeLags;
+use super::{clients, groups, pipelines, transactions};
+
+/// Requests within this time get the same statistics.
+const SAMPLE_INTERVAL_MS: i64 = 1_000;
+/// With fewer records, partitions may be uneven by chance: producers fill one after the other.
+const UNEVEN_RECORDS_MIN: i64 = 100_000;
+/// A topic is uneven if a partition has this many times its share.
+const UNEVEN_TIMES: f64 = 2.5;
+/// Uneven topics that are reported.
+const UNEVEN_MAX: usize = 5;
+
+/// The latest statistics of this node, and the state that is needed to compute the next ones.
+pub(super) struct Sampler {
+    node: Arc<Node>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    samples: Samples,
+    time_lags: TimeLags,
+    intervals: CommitIntervals,
+    first_commits: FirstCommits,
+    formats: Formats,
+    stats: Arc<NodeStats>,
+}
+
+impl Sampler {
+    pub(super) fn new(node: Arc<Node>) -> Self {
+        Self { node, state: Mutex::default() }
+    }
+
+    /// The latest statistics. Reads files, so it must run on a thread that may block.
+    pub(super) fn stats(&self) -> Arc<NodeStats> {
+        self.with_recent(|state| state.stats.clone())
+    }
+
+    /// The latest counters, and earlier ones.
+    pub(super) fn window(&self) -> Window {
+        self.with_recent(|state| state.samples.window())
+    }
+
+    /// Takes a sample unless there is a recent one.
+    fn with_recent<T>(&self, get: impl FnOnce(&State) -> T) -> T {
+        let mut state = self.state.lock();
+        let now = self.node.clock.steady().0;
+        if state.samples.last_at_ms().is_none_or(|last| now - last >= SAMPLE_INTERVAL_MS) {
+            self.sample(&mut state, now);
+        }
+        get(&state)
+    }
+
+    fn sample(&self, state: &mut State, now: i64) {
+        let node = &*self.node;
+        let mut survey = Survey::new(node);
+        node.partitions.all().iter().for_each(|partition| survey.visit(partition));
+        let running = node.pipelines.all();
+        let statuses: Vec<_> = running.iter().map(vltava_streams::Pipeline::status).collect();
+        let mut groups = groups::most_behind(node);
+        let clients = node.metrics.clients.known();
+        state.samples.push(Sample {
+            at_ms: now,
+            space: disk::space(node),
+            total: survey.total,
+            topics: std::mem::take(&mut survey.topics),
+            groups: groups.iter().map(|it| (it.id.clone(), GroupCounts::of(it))).collect(),
+            pipelines: statuses
+                .iter()
+                .map(|it| (it.name.clone(), PipelineCounts::of(it)))
+                .collect(),
+            clients: clients.into_iter().map(|(id, _, it)| (id, it.counts())).collect(),
+        });
+        state.time_lags.update(node, &mut groups, now);
+        state.intervals.update(&groups);
+        state.first_commits.update(node, &groups, now);
+        let window = state.samples.window();
+        let group = |group: &GroupProgress| {
+            let lag_ms = state.time_lags.ms(&group.id);
+            let stats = groups::stats(node, group, lag_ms, &state.intervals, &window);
+            let uncommitted = state.first_commits.missing(&group.id);
+            // Pipelines commit their offsets as groups do.
+            let is_pipeline = statuses.iter().any(|status| status.name == stats.name);
+            let kind = if is_pipeline { GroupKind::Pipeline } else { stats.kind };
+            GroupStats { kind, uncommitted, ..stats }
+        };
+        let mut groups: Vec<_> = groups.iter().map(group).collect();
+        groups.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        let (total, total_before) = (window.now.total, window.before.total);
+        let per_s =
+            |of: fn(TrafficCounts) -> u64| window.per_s(of(total).saturating_sub(of(total_before)));
+        state.stats = Arc::new(NodeStats {
+            node: node.node_id.0,
+            now_ms: node.clock.now().0,
+            measured_ms: window.ms(),
+            problems: health_problems(node),
+            records_in_per_s: per_s(|it| it.records_in),
+            bytes_in_per_s: per_s(|it| it.bytes_in),
+            bytes_out_per_s: per_s(|it| it.bytes_out),
+            history_in: state.samples.history(),
+            connections: node.metrics.connections.open.get(),
+            disk: disk::stats(node, &window, &survey.growth, &survey.sizes),
+            leaderless: survey.leaderless(),
+            leads: survey.leads,
+            replicas: survey.replicas,
+            moving: survey.moving,
+            uneven: survey.uneven(&window),
+            behind: survey.behind,
+            groups,
+            pipelines: pipelines::stats(node, statuses, &window, &survey.sizes),
+            clients: clients::stats(node, &window, &mut state.formats),
+            transactions: transactions::stats(node),
+        });
+    }
+}
+
+/// Sums over all partitions of this node.
+struct Survey<'a> {
+    node: &'a Node,
+    has_others: bool,
+    now_ms: i64,
+    total: TrafficCounts,
+    topics: HashMap<TopicName, TrafficCounts>,
+    /// Bytes by topic.
+    sizes: HashMap<TopicName, u64>,
+    /// Records by partition, of topics whose first partition is led here.
+    records: HashMap<TopicName, Vec<(PartitionIndex, i64)>>,
+    growth: Vec<Growth>,
+    behind: Vec<(i32, u64)>,
+    leads: u64,
+    replicas: u64,
+    moving: u64,
+}
+
+impl<'a> Survey<'a> {
+    fn new(node: &'a Node) -> Self {
+        Self {
+            node,
+            has_others: node.follower.image().controllers.members.len() > 1,
+            now_ms: node.clock.now().0,
+            total: TrafficCounts::default(),
+            topics: HashMap::new(),
+            sizes: HashMap::new(),
+            records: HashMap::new(),
+            growth: Vec::new(),
+            behind: Vec::new(),
+            leads: 0,
+            replicas: 0,
+            moving: 0,
+        }
+    }
+
+    fn visit(&mut self, partition: &Partition) {
+        let (topic, view) = (&partition.tp().topic, partition.view());
+        let is_leader = partition.leadership().is_leader;
+        self.replicas += 1;
+        self.leads += u64::from(is_leader);
+        partition.note_end();
+        self.growth.extend(Growth::of(&view, &partition.config(), self.now_ms));
+        *self.sizes.entry(topic.clone()).or_default() += view.size_bytes();
+        // Most replicas of the metadata have no vote, and are never in sync.
+        if is_leader && self.has_others && partition.topic_id() != TopicId::ZERO {
+            self.compare_replicas(partition);
+        }
+        if TopicKind::of(topic).is_internal() {
+            return;
+        }
+        let counts = TrafficCounts::of(partition);
+        self.total.add(counts);
+        self.topics.entry(topic.clone()).or_default().add(counts);
+        let records = view.high_watermark - view.log_start_offset;
+        self.records.entry(topic.clone()).or_default().push((partition.tp().partition, records));
+    }
+
+    fn compare_replicas(&mut self, partition: &Partition) {
+        let in_sync = partition.in_sync_nodes();
+        for node in partition.nodes().iter().filter(|node| !in_sync.contains(node)) {
+            match self.behind.binary_search_by_key(&node.0, |(node, _)| *node) {
+                Ok(at) => self.behind[at].1 += 1,
+                Err(at) => self.behind.insert(at, (node.0, 1)),
+            }
+        }
+        let image = self.node.follower.image();
+        let topic = image.topic(&partition.tp().topic);
+        let wanted = topic.and_then(|topic| topic.partition(partition.tp().partition));
+        self.moving += u64::from(wanted.is_some_and(PartitionImage::is_moving));
+    }
+
+    fn leaderless(&self) -> u64 {
+        if !self.has_others {
+            return 0;
+        }
+        let image = self.node.follower.image();
+        image.topics().map(|topic| leaderless(self.node, topic)).sum()
+    }
+
+    /// Topics in use in which one partition has far more than its share.
+    fn uneven(&self, window: &Window) -> Vec<UnevenTopic> {
+        let find = |(topic, partitions): (&TopicName, &Vec<(PartitionIndex, i64)>)| {
+            let total: i64 = partitions.iter().map(|(_, records)| records).sum();
+            let (partition, most) = partitions.iter().max_by_key(|(_, records)| *records)?;
+            let share = *most as f64 / total.max(1) as f64;
+            let is_uneven = partitions.len() > 1
+                && total >= UNEVEN_RECORDS_MIN
+                && share * partitions.len() as f64 >= UNEVEN_TIMES;
+            if !is_uneven || window.records_in(topic) == 0.0 {
+                return None;
+            }
+            // Only one node reports the topic.
+            let first = self.node.partitions.get(topic, PartitionIndex(0))?;
+            first.leadership().is_leader.then(|| UnevenTopic {
+                key: None,
+                topic: topic.to_string(),
+                partition: partition.0,
+                share: rounded(share),
+                partitions: partitions.len() as u64,
+            })
+        };
+        let mut uneven: Vec<_> = self.records.iter().filter_map(find).collect();
+        uneven.sort_unstable_by(|a, b| {
+            b.share.total_cmp(&a.share).then_with(|| a.topic.cmp(&b.topic))
+        });
+        uneven.truncate(UNEVEN_MAX);
+        for uneven in &mut uneven {
+            let largest = PartitionIndex(uneven.partition);
+            let largest = self.node.partitions.get(&TopicName::new(&uneven.topic), largest);
+            uneven.key = largest.and_then(|largest| most_frequent_key(&largest));
+        }
+        uneven
+    }
+}
+
+/// Partitions of a topic that no live node leads.
+pub(super) fn leaderless(node: &Node, topic: &TopicImage) -> u64 {
+    let peers = &node.peers;
+    let is_led = |index| {
+        let local = node.partitions.get_by_id(topic.id, index);
+        local.is_some_and(|local| local.leadership().is_leader)
+            || peers
+                .leaders
+                .get(topic.id, index)
+                .is_some_and(|leader| leader.node != node.node_id && peers.is_alive(leader.node))
+    };
+    let partitions = (0..topic.partitions.len() as i32).map(PartitionIndex);
+    partitions.filter(|index| !is_led(*index)).count() as u64
+}
