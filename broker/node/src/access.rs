@@ -413,8 +413,8 @@ impl Group<'_> {
         self.submit_in(None, request)
     }
 
-    /// Like [`submit`](Self::submit), but only if this node has coordinated the group without interruption since it
-    /// had this [epoch](Self::epoch).
+    /// Like [`submit`](Self::submit), but only if this node has coordinated the group without interruption
+    /// since it had this [epoch](Self::epoch).
     pub fn submit_in(
         &self,
         epoch: Option<LeaderEpoch>,

@@ -175,7 +175,8 @@ fn exchange_by_rack(members: &[Candidate<'_>], parts: &mut [Assignment]) {
 }
 
 /// The assignor of share groups. Several members may get the same partition, so that a slow one does not
-/// delay its records: each partition has at least [`MEMBERS_PER_PARTITION_MIN`] members, if there are that many.
+/// delay its records: each partition has at least [`MEMBERS_PER_PARTITION_MIN`] members, if there are that
+/// many.
 pub(crate) fn share(members: &[Candidate<'_>], topics: &PartitionCounts) -> Vec<Assignment> {
     let mut parts = vec![Assignment::new(); members.len()];
     let mut next = 0;
