@@ -11,6 +11,7 @@ const CYCLE_MODULES_MAX: usize = 3;
 const LAYERS: [(&str, &[&str]); 2] = [("broker/node", NODE_LAYERS), ("streams", STREAMS_LAYERS)];
 
 const NODE_LAYERS: &[&str] = &[
+    "tasks",
     "clock",
     "limits",
     "security",
