@@ -32,7 +32,6 @@ use vltava_metadata::decide::ControlError;
 use vltava_metadata::image::{BrokerInfo, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use vltava_metadata::live_config::LiveConfig;
 use vltava_metadata::security::Policy;
-use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::background::cleaner::Cleaner;
 use vltava_node::background::scrubber::Scrubber;
@@ -51,6 +50,7 @@ use vltava_node::peers::tls::NodeTlsError;
 use vltava_node::pipelines::Pipelines;
 use vltava_node::security::tls::{TlsError, TlsFiles};
 use vltava_node::telemetry::metrics::Metrics;
+use vltava_node::{Node, tasks};
 use vltava_protocol::ids::NodeId;
 use vltava_storage::disk::Disk;
 use vltava_storage::disk::mapped::{DirLock, LockError, MappedDisk};
@@ -529,7 +529,7 @@ impl RunningNode {
         // Stop the pipelines first, so that the next leaders of their partitions
         // continue from the last commit.
         let pipelines = node.pipelines.clone();
-        let stream_threads = tokio::task::spawn_blocking(move || pipelines.close()).await;
+        let stream_threads = tasks::spawn_blocking(move || pipelines.close()).await;
         let stream_threads = stream_threads.unwrap_or_else(|failure| {
             tracing::error!(%failure, "the pipelines did not shut down cleanly");
             None
@@ -551,7 +551,7 @@ impl RunningNode {
         drop(peer_listener);
         node.peers.set_addresses(&BTreeMap::new());
         tracing::info!(partitions = node.partitions.all().len(), "closing the logs");
-        let ending = tokio::task::spawn_blocking(move || {
+        let ending = tasks::spawn_blocking(move || {
             threads.close(&node.partitions);
             #[cfg(feature = "otlp")]
             node.otlp.stop();

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::Semaphore;
+use vltava_node::tasks;
 use vltava_protocol::api::Api;
 use vltava_protocol::messages::{RequestBody, StrBytes, decode_request};
 
@@ -279,7 +280,7 @@ fn decode<R: RequestBody>(cx: &RequestContext, body: Bytes) -> Result<R, Reply> 
 
 /// Runs `work` on the blocking pool and propagates its panics.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
+    match tasks::spawn_blocking(work).await {
         Ok(done) => done,
         Err(failed) => std::panic::resume_unwind(failed.into_panic()),
     }

@@ -17,6 +17,7 @@ use tracing::{debug, error, info, warn};
 use vltava_metadata::config::value::ConnectionsPerIp;
 use vltava_node::limits::connections::{ConnectionLimit, SlotGuard};
 use vltava_node::security::tls::TlsFiles;
+use vltava_node::tasks;
 use vltava_node::telemetry::metrics::ConnectionMetrics;
 
 use crate::connection::{CloseCause, Connection, ConnectionConfig, Ended, Service, do_not_pace};
@@ -212,7 +213,7 @@ impl Server {
             per_ip: HashMap::new(),
             accepted: 0,
         };
-        let accepting = tokio::spawn(acceptor.run(listener, make));
+        let accepting = tasks::spawn(acceptor.run(listener, make));
         Ok(Self { addr, end, accepting })
     }
 

@@ -36,6 +36,7 @@ pub mod peers;
 pub mod pipelines;
 pub mod security;
 pub mod stream_port;
+pub mod tasks;
 pub mod telemetry;
 
 /// The parts of a running node in one value. It has no logic of its own: `vltava` creates it at the start,

@@ -38,6 +38,7 @@ use self::messages::{Heartbeat, HeartbeatResponse};
 use self::outbox::{Lane, Outbox};
 use self::tls::NodeTls;
 use crate::clock::Clock;
+use crate::tasks;
 
 pub mod appends;
 mod clocks;
@@ -305,7 +306,7 @@ impl Peers {
         let link = |lane: Lane| {
             let outbox = outboxes[lane as usize].clone();
             let peers = Arc::downgrade(self);
-            self.runtime.spawn(link::run(peers, node, lane, outbox, sender.subscribe()))
+            tasks::spawn_on(&self.runtime, link::run(peers, node, lane, outbox, sender.subscribe()))
         };
         let links = [Lane::Control, Lane::Data, Lane::Chunks].map(link).into();
         Peer {

@@ -3,6 +3,7 @@
 use vltava_node::access::lag;
 use vltava_node::peers::messages::{Lag, Lags};
 use vltava_node::peers::request::PeerRefusal;
+use vltava_node::tasks;
 
 use super::PeerContext;
 
@@ -12,6 +13,6 @@ pub(super) async fn handle(
 ) -> Result<Vec<Option<Lag>>, PeerRefusal> {
     let node = cx.node()?.clone();
     // This may read files.
-    let lags = tokio::task::spawn_blocking(move || lag::lags_here(&node, &request));
+    let lags = tasks::spawn_blocking(move || lag::lags_here(&node, &request));
     Ok(lags.await.unwrap_or_default())
 }

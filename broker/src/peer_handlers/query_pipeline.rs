@@ -3,6 +3,7 @@
 use serde_json::value::RawValue;
 use vltava_node::peers::messages::QueryPipeline;
 use vltava_node::peers::request::PeerRefusal;
+use vltava_node::tasks;
 
 use super::PeerContext;
 
@@ -12,7 +13,7 @@ pub(super) async fn handle(
 ) -> Result<Option<Box<RawValue>>, PeerRefusal> {
     let Some(pipeline) = cx.node()?.pipelines.get(&request.pipeline) else { return Ok(None) };
     // This waits for the task.
-    let answer = tokio::task::spawn_blocking(move || pipeline.answer(request.query.get()));
+    let answer = tasks::spawn_blocking(move || pipeline.answer(request.query.get()));
     let answer = answer.await.ok().flatten();
     Ok(answer.map(|answer| RawValue::from_string(answer).expect("an answer is JSON")))
 }

@@ -31,6 +31,7 @@ use vltava_node::peers::identity::NodeIdentity;
 use vltava_node::peers::listener::PeerListener;
 use vltava_node::peers::tls::NodeTls;
 use vltava_node::pipelines::crash_file;
+use vltava_node::tasks;
 use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId, TopicPartition};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::MetadataReplica;
@@ -187,7 +188,7 @@ pub(super) async fn take_part(
                     partition.start();
                     if has_others && cluster.is_founder && replica == cluster.controllers[0].replica
                     {
-                        tokio::spawn(elect_first_leader(Arc::downgrade(&partition)));
+                        tasks::spawn(elect_first_leader(Arc::downgrade(&partition)));
                     }
                     return Ok((cluster, partition));
                 };
@@ -305,7 +306,7 @@ pub(super) fn listen(
     peers.listens_at(address);
     let (is_old_copy, log_dir) = (peers.is_old_copy(), Arc::downgrade(partitions.log_dir()));
     let others = Arc::downgrade(peers);
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         if is_old_copy.await
             && let (Some(log_dir), Some(peers)) = (log_dir.upgrade(), others.upgrade())
         {
@@ -380,7 +381,7 @@ impl Registering {
             }
             End::Registered
         };
-        let task = tokio::spawn(async move {
+        let task = tasks::spawn(async move {
             let end = tokio::select! {
                 end = registering => end,
                 exclusion = founding::exclusion(&peers, &log_dir) => End::Excluded(exclusion),

@@ -20,6 +20,7 @@ use tokio::net::TcpListener;
 use vltava_findings::health::HealthProblem;
 use vltava_node::Node;
 use vltava_node::security::tls::TlsFiles;
+use vltava_node::tasks::spawn_blocking;
 use vltava_node::telemetry::metrics::Metrics;
 
 use self::guard::Guard;
@@ -27,7 +28,6 @@ use crate::collect::{Collector, health_problems};
 use crate::console;
 use crate::http::login::HttpLogin;
 use crate::http::{HttpConfig, HttpServer, HttpShutdown, LINGER_TIMEOUT, ResponseMemory};
-use crate::spawn::run_blocking;
 
 mod group_metrics;
 mod guard;
@@ -126,7 +126,7 @@ fn pages(metrics: Arc<Metrics>, health_problems: HealthProblems) -> Router {
 
 /// Builds a page on a thread that may block.
 async fn blocking(page: impl FnOnce() -> Response + Send + 'static) -> Response {
-    run_blocking(page).await.unwrap_or_else(|error| {
+    spawn_blocking(page).await.unwrap_or_else(|error| {
         tracing::error!(%error, "cannot build an admin page");
         StatusCode::INTERNAL_SERVER_ERROR.into_response()
     })

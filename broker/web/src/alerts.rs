@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use vltava_findings::rules::{About, Commands, Level, findings};
 use vltava_metadata::security::{Operation, Resource};
+use vltava_node::tasks::Tasks;
 use vltava_protocol::ids::NodeId;
 
 use self::changes::ChangeDetector;
@@ -24,7 +25,6 @@ use self::open_findings::{FindingMetrics, OpenFindings};
 use self::webhook::Webhook;
 use crate::collect::history::{self, Event, EventKind, HISTORY_MS, HistoryPart};
 use crate::collect::{Collector, queries};
-use crate::spawn::Tasks;
 
 mod changes;
 mod late_groups;

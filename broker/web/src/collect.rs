@@ -19,6 +19,7 @@ use vltava_metadata::security::{Caller, Operation, Resource};
 use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::peers::request::PeerRequest;
+use vltava_node::tasks::{Tasks, spawn_blocking};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex};
 
@@ -28,7 +29,6 @@ use self::journal::Journal;
 use self::metrics::StatsMetrics;
 use self::sampler::Sampler;
 use self::topics::Reader;
-use crate::spawn::{Tasks, run_blocking};
 
 pub(crate) mod cleanup;
 mod clients;
@@ -136,7 +136,7 @@ impl Collector {
         let _permit = if Q::IS_SEARCH { Some(self.shared.searches.acquire().await) } else { None };
         let (collector, waiting) = (self.clone(), Arc::new(()));
         let cancellation = Cancellation(Arc::downgrade(&waiting));
-        let response = run_blocking(move || query.run(&collector, &cancellation)).await;
+        let response = spawn_blocking(move || query.run(&collector, &cancellation)).await;
         response.map_err(|error| {
             tracing::error!(%error, api = ?Q::API, "cannot run a query of the console");
             ErrorCode::UnknownServerError
@@ -221,7 +221,7 @@ impl Collector {
             return;
         }
         let shared = self.shared.clone();
-        let written = run_blocking(move || {
+        let written = spawn_blocking(move || {
             shared.events.write(&new.events);
             shared.late_groups.write(&new.late);
         });

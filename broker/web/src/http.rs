@@ -30,6 +30,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use vltava_client::stream::Stream;
 use vltava_node::limits::connections::{ActiveRequest, ConnectionLimit, Limit, Slot, SlotGuard};
 use vltava_node::security::tls::TlsFiles;
+use vltava_node::tasks;
 
 pub(crate) use self::response_memory::{Reservation, ResponseMemory};
 use self::socket::Socket;
@@ -130,7 +131,7 @@ impl HttpServer {
         let (addr, shutdown) = (listener.local_addr()?, config.shutdown.clone());
         let (connections, is_local) = (ConnectionLimit::default(), addr.ip().is_loopback());
         let shared = Arc::new(Shared { pages, config, connections, is_local });
-        Ok(Self { addr, shutdown, serving: tokio::spawn(accept(listener, shared)) })
+        Ok(Self { addr, shutdown, serving: tasks::spawn(accept(listener, shared)) })
     }
 
     /// The bound address, with the actual port.

@@ -14,4 +14,3 @@ pub mod collect;
 pub mod console;
 pub mod http;
 pub mod rest;
-mod spawn;

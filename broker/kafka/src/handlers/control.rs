@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use vltava_metadata::decide::ControlError;
+use vltava_node::tasks;
 use vltava_protocol::messages::StrBytes;
 
 /// Makes a change within the client's timeout. If the timeout is not positive, the result is a timeout and
@@ -22,8 +24,9 @@ pub async fn within<T: Send + 'static>(
 pub async fn to_its_end<T: Send + 'static>(
     change: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {
-    match tokio::spawn(change).await {
-        Ok(result) => Some(result),
+    let (sender, result) = oneshot::channel();
+    match tasks::spawn(async move { drop(sender.send(change.await)) }).await {
+        Ok(()) => result.await.ok(),
         Err(failed) if failed.is_panic() => std::panic::resume_unwind(failed.into_panic()),
         // The runtime is shutting down, and the caller with it.
         Err(_) => None,

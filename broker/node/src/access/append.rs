@@ -8,17 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, ProducerId, TopicId};
 use vltava_protocol::record::BatchHeader;
 
 use super::Topic;
-use crate::Node;
 use crate::partition::Partition;
 use crate::partition::admission::Writer;
 use crate::peers::appends::{Append, Appending, Refused};
+use crate::{Node, tasks};
 
 /// The pause between two attempts, and between two checks whether the leader is still alive.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -137,7 +136,7 @@ async fn append_here(
         validation
     } else {
         let batch = batch.clone();
-        let validation = spawn_blocking(move || admission.validate(&batch, now)).await;
+        let validation = tasks::spawn_blocking(move || admission.validate(&batch, now)).await;
         validation.expect("validation does not panic")
     };
     let validated = validated.map_err(|rejected| rejected.code)?;

@@ -19,6 +19,7 @@ use crate::partition::committed::read_committed;
 use crate::partition::{Leadership, Partition, Waiter};
 use crate::peers::hello::Purpose;
 use crate::peers::request::{PeerApi, PeerError, PeerRequest};
+use crate::tasks;
 
 /// How many bytes are read at once; a single batch may be longer.
 pub const LOG_BYTES_MAX: usize = 1 << 20;
@@ -169,7 +170,7 @@ async fn batches(
     view: ReadView,
     from: Offset,
 ) -> Result<Vec<Bytes>, ErrorCode> {
-    let reading = tokio::task::spawn_blocking(move || read_committed(&view, from, LOG_BYTES_MAX));
+    let reading = tasks::spawn_blocking(move || read_committed(&view, from, LOG_BYTES_MAX));
     reading.await.expect("reading does not panic").map_err(|error| {
         tracing::warn!(partition = %partition.tp(), %error, "cannot read records");
         ErrorCode::KafkaStorageError

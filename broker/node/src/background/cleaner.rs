@@ -15,9 +15,9 @@ use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::{CompactionState, ReadError};
 
 use super::scrubber::on_damage;
-use crate::Node;
 use crate::partition::Partition;
 use crate::peers::messages::ReportCompaction;
+use crate::{Node, tasks};
 
 /// The background task that compacts this node's logs. Dropping this ends the current compaction.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ impl Cleaner {
         let is_ended = Arc::new(AtomicBool::new(false));
         let cleaning =
             Cleaning { node: node.clone(), is_ended: is_ended.clone(), reported: HashMap::new() };
-        Self { task: tokio::spawn(cleaning.run()), is_ended }
+        Self { task: tasks::spawn(cleaning.run()), is_ended }
     }
 }
 
@@ -110,7 +110,7 @@ impl Cleaning {
     async fn compact(&self, partition: Arc<Partition>) {
         let (node, is_ended) = (self.node.clone(), self.is_ended.clone());
         let tp = partition.tp().clone();
-        let work = tokio::task::spawn_blocking(move || {
+        let work = tasks::spawn_blocking(move || {
             let (now, steady) = (node.clock.now(), node.clock.steady());
             let keys_max = node.config.log_cleaner_dedupe_buffer_size as usize / KEY_BYTES;
             let bytes_per_second = node.config.log_cleaner_io_max_bytes_per_second;

@@ -11,8 +11,8 @@ use vltava_protocol::ids::TopicId;
 use vltava_storage::ids::LogIndex;
 use vltava_storage::log::ReadError;
 
-use crate::Node;
 use crate::partition::Partition;
+use crate::{Node, tasks};
 
 /// How much to read at a time, and the pause after it: at most 10 MiB per second.
 const READ_BYTES: u64 = 1 << 20;
@@ -27,7 +27,7 @@ impl Scrubber {
     pub fn start(node: &Arc<Node>) -> Self {
         let every = Duration::from_millis(node.config.log_scrub_interval_ms.unsigned_abs());
         let node = Arc::clone(node);
-        Self(tokio::spawn(async move {
+        Self(tasks::spawn(async move {
             loop {
                 tokio::time::sleep(every).await;
                 for partition in node.partitions.all() {
@@ -49,7 +49,7 @@ async fn scrub(node: &Node, partition: Arc<Partition>) {
     let (mut next, end) = (LogIndex(0), partition.view().committed);
     while next <= end {
         let read = partition.clone();
-        let read = tokio::task::spawn_blocking(move || check(&read, next));
+        let read = tasks::spawn_blocking(move || check(&read, next));
         match read.await {
             Ok(Ok(Some(checked))) => next = checked.next(),
             Ok(Err(damage @ ReadError::Damaged { .. })) => {

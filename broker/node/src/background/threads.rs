@@ -20,12 +20,12 @@ use vltava_storage::flush::Unwritten;
 use vltava_storage::flusher::{FlushError, FlushQueue, Flusher};
 
 use super::leader_balance;
-use crate::Node;
 use crate::coordinator::hanging::HangingTransactions;
 use crate::log_dir::LogDir;
 use crate::log_dir::append_quota::AppendQuota;
 use crate::partitions::Partitions;
 use crate::telemetry::metrics::Metrics;
+use crate::{Node, tasks};
 
 /// The tick interval of the Raft groups.
 const TICK: Duration = Duration::from_millis(100);
@@ -275,9 +275,9 @@ impl Housekeeper {
         let hanging = HangingTransactions::new(node.transactions.clone(), node.markers.clone());
         let every_ms = node.config.transaction_cleanup_interval_ms.unsigned_abs();
         Self([
-            tokio::spawn(run_housekeeping(node.clone())),
-            tokio::spawn(reconcile_cluster(node.clone())),
-            tokio::spawn(hanging.run(Duration::from_millis(every_ms.into()))),
+            tasks::spawn(run_housekeeping(node.clone())),
+            tasks::spawn(reconcile_cluster(node.clone())),
+            tasks::spawn(hanging.run(Duration::from_millis(every_ms.into()))),
         ])
     }
 }
@@ -297,7 +297,7 @@ async fn run_housekeeping(node: Arc<Node>) {
         };
         was_full = node.partitions.log_dir().disk.is_short();
         let node = Arc::clone(&node);
-        let work = tokio::task::spawn_blocking(move || {
+        let work = tasks::spawn_blocking(move || {
             let disk = &node.partitions.log_dir().disk;
             if is_due || disk.is_short() {
                 node.partitions.housekeep(node.clock.now(), node.clock.steady());

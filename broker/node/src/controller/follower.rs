@@ -23,6 +23,7 @@ use vltava_protocol::ids::Offset;
 use vltava_storage::read_view::ReadView;
 
 use crate::partition::{Partition, Waiter};
+use crate::tasks;
 
 /// The pause before a failed read is retried.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -122,7 +123,7 @@ impl Follower {
     /// Starts the follower's task, which calls `on_stop` if it stops permanently.
     pub fn start(self: &Arc<Self>, on_stop: impl FnOnce() + Send + 'static) -> Following {
         let follower = self.clone();
-        Following(tokio::spawn(async move {
+        Following(tasks::spawn(async move {
             follower.run().await;
             on_stop();
         }))
@@ -183,7 +184,7 @@ impl Follower {
                 // This reads files and may open ten thousand partitions, which must not block a worker.
                 let follower = self.clone();
                 let start = self.group_zero.view().log_start_offset;
-                let advanced = tokio::task::spawn_blocking(move || follower.advance()).await;
+                let advanced = tasks::spawn_blocking(move || follower.advance()).await;
                 let result = advanced.unwrap_or_else(|p| Err(FollowError::Panic(p.to_string())));
                 let failure = result.err();
                 let view = self.group_zero.view();

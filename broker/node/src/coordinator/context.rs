@@ -36,6 +36,7 @@ use super::runtime::CoordinatorMetrics;
 use crate::clock::Clock;
 use crate::partition::admission::Writer;
 use crate::partition::{AckFuture, Leadership, Partition, Waiter};
+use crate::tasks;
 
 /// The delay before loading is retried after a failure.
 const LOAD_RETRY_MS: i64 = 5_000;
@@ -332,7 +333,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
             None => {}
             Some(SweepStep::ReadRows(until)) => {
                 let context = self.clone();
-                tokio::task::spawn_blocking(move || context.read_rows(until));
+                drop(tasks::spawn_blocking(move || context.read_rows(until)));
             }
             Some(SweepStep::MoveLogStart(offset)) => {
                 if let Err(code) = self.partition.delete_records(offset) {
@@ -409,7 +410,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
     /// Replays up to the high watermark.
     async fn replay_committed(self: &Arc<Self>, from: Offset) {
         let context = self.clone();
-        let followed = tokio::task::spawn_blocking(move || context.replay(from)).await;
+        let followed = tasks::spawn_blocking(move || context.replay(from)).await;
         let failure = match followed {
             Ok(Ok(())) => return,
             Ok(Err(error)) => error.to_string(),

@@ -33,10 +33,10 @@ use crate::controller::Controller;
 use crate::coordinator::context::{CoordinatorContext, Worker};
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::partitions::Partitions;
-use crate::peer_request;
 use crate::peers::Peers;
 use crate::peers::messages::PartitionId;
 use crate::peers::request::THIS_NODE;
+use crate::{peer_request, tasks};
 
 /// The delay before markers are sent again; it doubles up to the maximum.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
@@ -75,7 +75,7 @@ impl MarkerWriter {
     pub fn worker(self: &Arc<Self>) -> Worker<TransactionShard> {
         let (writer, runtime) = (self.clone(), Handle::current());
         Arc::new(move |context, markers| {
-            drop(runtime.spawn(writer.clone().write(context, markers)));
+            drop(tasks::spawn_on(&runtime, writer.clone().write(context, markers)));
         })
     }
 

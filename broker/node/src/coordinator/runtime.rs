@@ -28,6 +28,7 @@ use crate::clock::Clock;
 use crate::controller::follower::Follower;
 use crate::partition::Partition;
 use crate::partitions::Partitions;
+use crate::tasks;
 use crate::telemetry::metrics::Histogram;
 
 /// Metrics of a coordinator runtime.
@@ -134,7 +135,7 @@ impl<S: CoordinatorShard> CoordinatorRuntime<S> {
         );
         let mut tasks = self.tasks.lock();
         tasks.retain(|task| !task.is_finished());
-        tasks.push(self.runtime.spawn(context.clone().run()));
+        tasks.push(tasks::spawn_on(&self.runtime, context.clone().run()));
         context
     }
 

@@ -39,6 +39,7 @@ use vltava_replication::leaders::{LeaderTable, NOBODY};
 use super::hello::Purpose;
 use super::intake::Intake;
 use super::{Expected, Peers};
+use crate::tasks;
 
 /// The size of an append's header, without the length.
 const HEAD_BYTES: usize = 8 + 8 + 16 + 4 + 4;
@@ -157,7 +158,7 @@ impl Peers {
         let mut to = self.appends.to.lock();
         let sender = to.entry(session.node).or_insert_with(|| {
             let (sender, appends) = mpsc::channel(WAITING_BYTES_MAX / APPEND_BYTES_MIN);
-            self.runtime.spawn(send(Arc::downgrade(self), session.node, appends));
+            tasks::spawn_on(&self.runtime, send(Arc::downgrade(self), session.node, appends));
             Sender { appends: sender, capacity: Arc::new(Semaphore::new(WAITING_BYTES_MAX)) }
         });
         let bytes = (HEAD_BYTES + append.batch.len()).clamp(APPEND_BYTES_MIN, WAITING_BYTES_MAX);

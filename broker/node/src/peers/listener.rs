@@ -25,6 +25,7 @@ use super::outbox::Lane;
 use super::{Peers, hello, tls};
 use crate::limits::connections::{ActiveRequest, ConnectionLimit, Slot, SlotGuard};
 use crate::limits::request_memory::RequestMemory;
+use crate::tasks;
 
 /// The maximum number of connections that one member may use for requests. It has one more for each
 /// lane, and one for appends.
@@ -124,7 +125,7 @@ impl PeerListener {
             service,
             heard: Mutex::default(),
         });
-        Self(tokio::spawn(async move {
+        Self(tasks::spawn(async move {
             // All connections end with this task.
             let mut connections = tokio::task::JoinSet::new();
             loop {

@@ -18,6 +18,8 @@ use tokio_rustls::TlsAcceptor;
 use ureq::Agent;
 use ureq::tls::TlsConfig;
 
+use crate::tasks;
+
 /// How often to check whether the files have changed.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -70,7 +72,7 @@ impl TlsFiles {
         let config = config_of(&paths, &pem)?;
         let current = Mutex::new(Current { tried: pem, config });
         let files = Arc::new(Self { paths, current });
-        tokio::spawn(watch(Arc::downgrade(&files)));
+        tasks::spawn(watch(Arc::downgrade(&files)));
         Ok(files)
     }
 
@@ -114,7 +116,7 @@ async fn watch(files: Weak<TlsFiles>) {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Some(files) = files.upgrade() else { return };
         // Only the TLS library could panic here, and the panic hook logs that.
-        let _ = tokio::task::spawn_blocking(move || files.refresh()).await;
+        let _ = tasks::spawn_blocking(move || files.refresh()).await;
     }
 }
 

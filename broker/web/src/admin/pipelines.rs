@@ -10,19 +10,20 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use serde::Deserialize;
 use serde_json::json;
+use tokio::task::JoinError;
 use tokio::time::timeout;
 use vltava_metadata::decide::{ControlError, TopicRef};
 use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::peers::messages::DescribePipeline;
 use vltava_node::peers::request::PeerRequest;
+use vltava_node::tasks::spawn_blocking;
 use vltava_protocol::ids::{
     CHANGELOG_PREFIX, Offset, REPARTITION_PREFIX, Timestamp, TopicPartition,
 };
 use vltava_streams::{Kept, Pipeline, PipelineStatus, QueryError, RunError};
 
 use super::blocking;
-use crate::spawn::{TaskFailed, run_blocking};
 
 /// How long a request waits for a pipeline to pause, resume or restart.
 const CHANGE_WAIT: Duration = Duration::from_secs(8);
@@ -79,8 +80,8 @@ enum ChangeError {
     Metadata(#[from] ControlError),
     #[error(transparent)]
     Reset(#[from] RunError),
-    #[error(transparent)]
-    Task(#[from] TaskFailed),
+    #[error("an internal task has failed")]
+    Task(#[from] JoinError),
 }
 
 async fn list(State(Shared { node, .. }): State<Shared>) -> Response {
@@ -191,7 +192,7 @@ async fn wait_for_reset(node: &Node, pipeline: &Pipeline) -> Result<(), ChangeEr
         return Err(ChangeError::Running(name.to_owned()));
     }
     let handle = pipeline.clone();
-    run_blocking(move || handle.begin_anew()).await??;
+    spawn_blocking(move || handle.begin_anew()).await??;
     let restarted = timeout(CHANGE_WAIT, until(|| pipeline.is_whole())).await;
     restarted.map_err(|_| ChangeError::Restarting(name.to_owned()))
 }

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use ureq::Agent;
 use vltava_metadata::config::broker::BrokerConfig;
 use vltava_node::security::tls::http_client;
+use vltava_node::tasks::spawn_blocking;
 
 use crate::collect::history::{Event, EventKind};
-use crate::spawn::spawn_blocking;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The most attempts to deliver one request.
@@ -58,7 +58,7 @@ impl Webhook {
             return;
         }
         let webhook = self.clone();
-        spawn_blocking(Box::new(move || {
+        drop(spawn_blocking(move || {
             for body in webhook.bodies(&events) {
                 if let Err(error) = webhook.post(&body) {
                     // The URL is a secret.

@@ -22,11 +22,11 @@ use vltava_metadata::security::credentials::User;
 use vltava_metadata::security::{Caller, Principal};
 use vltava_node::access::Access;
 use vltava_node::security::login::check_of;
+use vltava_node::tasks::spawn_blocking;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::scram::are_equal;
 
 use super::ClientIp;
-use crate::spawn::run_blocking;
 
 /// How long a token is valid.
 const TOKEN_LIFETIME: Duration = Duration::from_hours(12);
@@ -140,7 +140,7 @@ impl HttpLogin {
             drop(permit);
             checked
         };
-        let checked = run_blocking(work).await.ok().flatten();
+        let checked = spawn_blocking(work).await.ok().flatten();
         let Some(logged_in) = checked else {
             tracing::warn!("cannot authenticate an HTTP client: wrong user or password");
             tokio::time::sleep(FAILURE_DELAY).await;

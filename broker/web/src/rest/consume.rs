@@ -23,6 +23,7 @@ use vltava_client::{ConsumedRecord, StartOffset, read};
 use vltava_metadata::security::Operation;
 use vltava_metadata::time;
 use vltava_node::access::read::{LOG_BYTES_MAX, RecordsRead};
+use vltava_node::tasks::spawn_blocking;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex};
 use vltava_protocol::record::record::PayloadError;
@@ -30,7 +31,6 @@ use vltava_protocol::record::record::PayloadError;
 use super::Api;
 use super::error::RestError;
 use super::json::{Shown, base64};
-use crate::spawn::run_blocking;
 
 /// Records in a response.
 const LIMIT_MAX: usize = 10_000;
@@ -101,7 +101,7 @@ pub(super) async fn records(
     }
     let bytes = if found.batches.is_empty() { 0 } else { RESPONSE_BYTES };
     let reservation = api.reserve(bytes).await?;
-    let written = run_blocking(move || {
+    let written = spawn_blocking(move || {
         let page = Page::read(&found)?;
         Ok(to_vec(&response(&page, query.limit)).expect("texts and numbers are JSON"))
     });

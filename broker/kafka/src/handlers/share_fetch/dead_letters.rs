@@ -17,6 +17,7 @@ use vltava_metadata::security::{Caller, Operation};
 use vltava_node::access::Access;
 use vltava_node::partition::Partition;
 use vltava_node::partition::committed::read_committed;
+use vltava_node::tasks;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
 use vltava_protocol::record::batch::split_batches;
@@ -60,7 +61,7 @@ pub(super) fn start_copy(
         from: Arc::clone(from),
     };
     let copier = Arc::new(copier);
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         if let Err(code) = copier.copy_all(to_copy).await {
             let Copier { group, to, from, .. } = &*copier;
             tracing::warn!(%group, from = %from.tp(), %to, %code, "cannot copy records to the dead letter topic; will retry");

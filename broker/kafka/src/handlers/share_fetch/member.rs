@@ -16,6 +16,7 @@ use vltava_metadata::config::offset_reset::OffsetReset;
 use vltava_metadata::security::Operation;
 use vltava_node::access::{Access, Group};
 use vltava_node::partition::Partition;
+use vltava_node::tasks;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_protocol::messages::share::RENEWALS_FROM;
@@ -262,7 +263,7 @@ pub(crate) fn disconnect(access: &Access, sessions: &ShareSessions, client: &Cli
         });
         let access = access.clone();
         // Nobody joins this task. The timeout of a request to the coordinator bounds it.
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let sent = async { access.group(Operation::Read, &group)?.share(request).await };
             if let Err(code) = sent.await {
                 tracing::debug!(%group, %code, "cannot release the records of a closed connection");

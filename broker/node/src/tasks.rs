@@ -1,0 +1,96 @@
+//! Spawns tasks like tokio does, but boxes them first.
+//!
+//! Tokio compiles its task code four times for each type of future, and twice for each type of closure. A
+//! box erases the type, so that code exists once. It costs an allocation or two per task.
+
+use std::any::Any;
+use std::pin::Pin;
+
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::task::{JoinError, JoinHandle, JoinSet};
+
+type Output = Box<dyn Any + Send>;
+
+/// Like [`tokio::spawn`].
+pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    spawn_on(&Handle::current(), task)
+}
+
+/// Like [`Handle::spawn`].
+pub fn spawn_on(
+    runtime: &Handle,
+    task: impl Future<Output = ()> + Send + 'static,
+) -> JoinHandle<()> {
+    spawn_boxed(runtime, Box::pin(task))
+}
+
+/// Like [`tokio::task::spawn_blocking`]: the work starts at once, and continues if the future is dropped.
+/// Errors: the work has panicked, or the runtime shut down before it started.
+pub fn spawn_blocking<T, F>(
+    work: F,
+) -> impl Future<Output = Result<T, JoinError>> + Send + use<T, F>
+where
+    T: Send + 'static,
+    F: FnOnce() -> T + Send + 'static,
+{
+    let task = spawn_blocking_boxed(Box::new(move || Box::new(work())));
+    async move { Ok(*task.await?.downcast().expect("the work returns this type")) }
+}
+
+/// Tasks that run concurrently. Dropping the set aborts them.
+#[derive(Debug, Default)]
+pub struct Tasks(JoinSet<()>);
+
+impl Tasks {
+    /// Starts a task. The receiver gets its output, or an error if the task panics or is aborted.
+    pub fn spawn<T: Send + 'static>(
+        &mut self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let (sender, output) = oneshot::channel();
+        self.spawn_boxed(Box::pin(async move { drop(sender.send(task.await)) }));
+        output
+    }
+
+    /// Starts a task without an output.
+    pub fn spawn_boxed(&mut self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        self.0.spawn(task);
+    }
+}
+
+fn spawn_boxed(runtime: &Handle, task: Pin<Box<dyn Future<Output = ()> + Send>>) -> JoinHandle<()> {
+    runtime.spawn(task)
+}
+
+fn spawn_blocking_boxed(work: Box<dyn FnOnce() -> Output + Send>) -> JoinHandle<Output> {
+    tokio::task::spawn_blocking(work)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn blocking_work_runs_although_its_future_is_dropped() {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        drop(spawn_blocking(move || sender.send(7)));
+        assert_eq!(receiver.await, Ok(7));
+    }
+
+    #[tokio::test]
+    async fn blocking_work_returns_its_result_or_its_panic() {
+        assert_eq!(spawn_blocking(|| "done").await.unwrap(), "done");
+        let failure = spawn_blocking::<(), _>(|| panic!("planned")).await.unwrap_err();
+        assert!(failure.is_panic());
+    }
+
+    #[tokio::test]
+    async fn dropping_the_set_aborts_its_tasks() {
+        let mut tasks = Tasks::default();
+        let endless = tasks.spawn(std::future::pending::<()>());
+        assert_eq!(tasks.spawn(async { 7 }).await, Ok(7));
+        drop(tasks);
+        assert!(endless.await.is_err());
+    }
+}
