@@ -41,7 +41,7 @@ pub fn error_of(address: &str, response: &HttpAnswer) -> CommandError {
         Ok(body) => body.error,
         // The login check responds in plain text.
         Err(_) if [401, 403].contains(&response.status) => {
-            String::from_utf8(response.body.to_vec()).ok()
+            String::from_utf8(response.body.clone()).ok()
         }
         Err(_) => None,
     };

@@ -131,7 +131,7 @@ impl Service for Router {
         let traffic = self.traffic(head.client_id.as_deref().unwrap_or_default());
         traffic.received(frame.len());
         self.watches_client = handler.watches_client;
-        Some((handler.begin)(self.context(handler, head, traffic), body))
+        Some((handler.begin)(self.context(handler, &head, traffic), body))
     }
 
     fn watches_client(&self) -> bool {
@@ -188,7 +188,7 @@ impl Router {
             };
             let handler = find(head.api_key, 0).expect("tokens are served");
             let traffic = self.traffic("");
-            let context = self.context(handler, head, traffic);
+            let context = self.context(handler, &head, traffic);
             return Ok(Gate::Token(Box::pin(sasl_authenticate::raw(context, frame.clone()))));
         }
         let api_key = frame.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
@@ -216,7 +216,7 @@ impl Router {
     fn context(
         &self,
         handler: &Handler,
-        head: RequestHead,
+        head: &RequestHead,
         traffic: Arc<ClientTraffic>,
     ) -> RequestContext {
         RequestContext {

@@ -262,7 +262,7 @@ mod tests {
         assert_eq!(found.rules(0.6, 5).count(), 56);
         let rules = found.rules(0.6, 5).filter(|rule| rule.premise.len() == 1);
         rules.for_each(|rule| {
-            assert!((rule.expected_max - rule.expected()).abs() < 1e-9, "{rule:?}")
+            assert!((rule.expected_max - rule.expected()).abs() < 1e-9, "{rule:?}");
         });
     }
 

@@ -38,5 +38,5 @@ fn scrape() -> String {
     let response =
         runtime.block_on(crate::admin::get(&admin, "/metrics", Duration::from_mins(1))).unwrap();
     assert_eq!(response.status, 200);
-    String::from_utf8(response.body.to_vec()).unwrap()
+    String::from_utf8(response.body.clone()).unwrap()
 }

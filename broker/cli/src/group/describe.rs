@@ -117,7 +117,7 @@ fn as_json<'a>(group: &'a GroupDescription, positions: &'a [Position]) -> GroupJ
     GroupJson {
         group: &group.group,
         state: &group.state,
-        kind: &group.kind,
+        kind: group.kind,
         protocol_type: &group.protocol_type,
         assignor: &group.assignor,
         epoch: group.epoch,

@@ -188,7 +188,7 @@ impl ModernGroup {
             Part::Current(member_id) => self.release(member_id),
             Part::Share(key) => self.share.iter_mut().for_each(|share| share.apply(key, None)),
             Part::ShareSettings => {
-                self.share.iter_mut().for_each(|share| share.settings = Arc::default())
+                self.share.iter_mut().for_each(|share| share.settings = Arc::default());
             }
         }
     }

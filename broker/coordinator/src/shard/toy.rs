@@ -60,7 +60,7 @@ impl CoordinatorShard for Toy {
 
     fn replay(&mut self, replayed: Replayed<'_>) {
         let Replayed::Record { key: Some(key), value, .. } = replayed else { return };
-        let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         match value {
             Some(value) => self.committed.insert(text(key), text(value)),
             None => self.committed.remove(&text(key)),

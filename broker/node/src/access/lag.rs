@@ -90,6 +90,8 @@ pub fn lags_here(node: &Node, request: &Lags) -> Vec<Option<Lag>> {
 fn lag_here(node: &Node, tp: &TopicPartition, offset: Offset, with_time: bool) -> Option<Lag> {
     let partition = node.partitions.get(&tp.topic, tp.partition)?;
     let (view, now) = (partition.view(), node.clock.now());
+    // A client can commit any number.
+    let offset = offset.max(Offset::ZERO);
     let mut lag = in_records(&view, offset, &partition.config(), now);
     if with_time {
         let stay = partition.stay(offset).filter(|_| lag.records > 0);

@@ -286,10 +286,10 @@ impl SinkTask {
         match (is_stop, is_new) {
             (true, true) => tracing::error!(pipeline, sink, %source, error, "the task stops"),
             (false, true) => {
-                tracing::warn!(pipeline, sink, %source, error, "the sink failed; retrying")
+                tracing::warn!(pipeline, sink, %source, error, "the sink failed; retrying");
             }
             (_, false) => {
-                tracing::debug!(pipeline, sink, %source, error, "the sink failed with the same error")
+                tracing::debug!(pipeline, sink, %source, error, "the sink failed with the same error");
             }
         }
     }

@@ -172,7 +172,6 @@ impl Worker {
             candidates: self.end.map(|end| queue.candidates(end)),
             log_start: Some(Offset::ZERO),
             initial_offset: Some(Offset::ZERO),
-            ..PartitionRequest::default()
         };
         self.requests += 1;
         MemberRequest {

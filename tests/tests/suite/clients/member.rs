@@ -49,24 +49,24 @@ struct Outputs {
 /// The members of one group, including dead ones. Members are identified by their numbers.
 pub(crate) struct Processes {
     outputs: Arc<Outputs>,
-    processes: Vec<Child>,
+    children: Vec<Child>,
     scratch: TempDir,
 }
 
 impl Processes {
     pub(crate) fn new() -> Tested<Processes> {
         let outputs = Arc::default();
-        Ok(Processes { outputs, processes: Vec::new(), scratch: paths::fresh("members")? })
+        Ok(Processes { outputs, children: Vec::new(), scratch: paths::fresh("members")? })
     }
 
     /// Starts a member and returns its number.
     pub(crate) fn start(&mut self, mut command: Command) -> Tested<usize> {
-        let number = self.processes.len();
+        let number = self.children.len();
         let stderr = std::fs::File::create(self.stderr_path(number))?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(stderr);
         let mut child = command.spawn()?;
         let stdout = child.stdout.take().ok_or("standard output is piped")?;
-        self.processes.push(child);
+        self.children.push(child);
         self.outputs.all.lock().push(MemberOutput::default());
         let outputs = Arc::clone(&self.outputs);
         // Ends with the member's standard output.
@@ -87,17 +87,17 @@ impl Processes {
 
     /// Sends SIGKILL. The broker notices it by the session timeout.
     pub(crate) fn kill(&mut self, member: usize) -> Tested {
-        self.processes[member].kill()?;
-        self.processes[member].wait()?;
+        self.children[member].kill()?;
+        self.children[member].wait()?;
         Ok(())
     }
 
     /// Closes the member's standard input and waits until it has left in order.
     pub(crate) fn leave(&mut self, member: usize) -> Tested {
-        drop(self.processes[member].stdin.take());
+        drop(self.children[member].stdin.take());
         let end = Instant::now() + DEADLINE;
         loop {
-            match self.processes[member].try_wait()? {
+            match self.children[member].try_wait()? {
                 Some(status) if status.success() => return Ok(()),
                 Some(status) => return Err(self.failed(&format!("{member} ended with {status}"))),
                 None if Instant::now() >= end => {
@@ -150,7 +150,7 @@ impl Processes {
 
 impl Drop for Processes {
     fn drop(&mut self) {
-        for process in &mut self.processes {
+        for process in &mut self.children {
             // This fails for those that have ended as expected.
             let _ = process.kill();
             let _ = process.wait();

@@ -110,7 +110,7 @@ pub(crate) fn hangup() -> Tested {
 pub(crate) fn address_space() -> Tested {
     for (limit, reported) in [("-v 1000000", "`ulimit -v`"), ("-f 1000", "`ulimit -f`")] {
         let shell = format!("ulimit {limit}");
-        let refused = Broker::start(after(&shell)).expect_err("it ends");
+        let refused = Broker::start(after(&shell)).err().ok_or("the broker has started")?;
         let message = refused.message().unwrap_or_default();
         assert!(message.contains(reported), "{message}");
     }

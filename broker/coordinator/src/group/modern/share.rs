@@ -95,7 +95,7 @@ impl GroupShard {
         let mut redriven = 0;
         match change {
             ShareChange::Reset(offsets) | ShareChange::Restart(offsets) => {
-                group.share_mut().reset(offsets)
+                group.share_mut().reset(offsets);
             }
             ShareChange::Delete(topics) => group.delete_share_topics(topics, &mut records),
             ShareChange::Redrive(selection) => redriven = group.share_mut().redrive(selection),

@@ -129,7 +129,7 @@ impl SharePartition {
                 AcknowledgeType::Gap | AcknowledgeType::Accept => _ = self.open.remove(&first),
                 AcknowledgeType::Release => run.release(by.settings, by.now),
                 AcknowledgeType::Reject => {
-                    run.state = RunState::set_aside(Reason::Rejected, by.now)
+                    run.state = RunState::set_aside(Reason::Rejected, by.now);
                 }
                 AcknowledgeType::Renew => {
                     if let RunState::Held { until, .. } = &mut run.state {

@@ -281,7 +281,6 @@ impl History {
                 candidates: consumer.end.map(|end| self.candidates(end)),
                 log_start: Some(Offset::ZERO),
                 initial_offset: Some(Offset::ZERO),
-                ..PartitionRequest::default()
             }],
             ..MemberRequest::default()
         };
