@@ -15,8 +15,8 @@
 //! - The prefix of a batch (offset, length, epoch, magic) is not covered by the batch's checksum, but all
 //!   of it is known from elsewhere: offsets have no gaps, the row contains the epochs, and the next batch
 //!   starts where this one ends. This is verified where no index covers the batch, and whenever a batch is
-//!   read (see `segments::BatchCursor`). At the end of the log and of every scanned segment, where no next batch
-//!   confirms the length, the checksum of the whole batch does.
+//!   read (see `segments::BatchCursor`). At the end of the log and of every scanned segment, where no next
+//!   batch confirms the length, the checksum of the whole batch does.
 //! - Checksums of whole batches are verified above the durable position, for internal batches that no index
 //!   covers, and when a batch is sent from the disk to a follower, or received.
 //!

@@ -115,8 +115,8 @@ pub fn topology() -> Topology {
     t
 }
 
-/// Counts the records of each producer and partition. Duplicates each record and drops the duplicate again, so
-/// the counts of a key must be 1, 2, 3 and so on, whatever happens.
+/// Counts the records of each producer and partition. Duplicates each record and drops the duplicate again,
+/// so the counts of a key must be 1, 2, 3 and so on, whatever happens.
 pub fn counts() -> Topology {
     let t = Topology::new(COUNTS);
     t.stream(NUMBERS, (raw(), utf8()))
@@ -136,8 +136,8 @@ pub fn counts() -> Topology {
     t
 }
 
-/// Counts the records per producer and second across all partitions. Each record is either in one window or too
-/// late.
+/// Counts the records per producer and second across all partitions. Each record is either in one window or
+/// too late.
 pub fn seconds() -> Topology {
     let t = Topology::new(SECONDS);
     t.stream(NUMBERS, (raw(), utf8()))

@@ -64,7 +64,7 @@ pub(crate) fn world(seed: u64, groups: &[Durability], rng: &mut ChaCha8Rng) -> W
     })
 }
 
-/// See the module.
+/// The coordinators of one partition, one for each running replica.
 pub(crate) struct Coordinators<S: CoordinatorShard> {
     /// The partition.
     group: GroupId,

@@ -88,7 +88,7 @@ pub fn run(seed: u64) -> Outcome {
     Outcome { steps: groups.world.steps, coverage, violation, scenario }
 }
 
-/// See the module.
+/// The workload of groups: their coordinators, and their simulated members.
 struct Groups {
     world: World,
     rng: ChaCha8Rng,

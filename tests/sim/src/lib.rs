@@ -1,8 +1,9 @@
 //! The deterministic simulator: real replicas, logs and coordinators of several nodes in one thread, on
 //! simulated disks and links. One seed is one history.
 //!
-//! [`plan`] turns a seed into faults, [`world`] runs them, and [`checker`] verifies the invariants. [`groups`]
-//! and [`transactions`] add coordinators and their clients. [`script`] runs hand-written scenarios.
+//! [`plan`] turns a seed into faults, [`world`] runs them, and [`checker`] verifies the invariants.
+//! [`groups`] and [`transactions`] add coordinators and their clients. [`script`] runs hand-written
+//! scenarios.
 
 pub mod checker;
 pub mod cluster;

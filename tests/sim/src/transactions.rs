@@ -81,7 +81,7 @@ pub fn run(seed: u64) -> Outcome {
     Outcome { steps: transactions.world.steps, coverage, violation, scenario }
 }
 
-/// See the module.
+/// The workload of transactions: producers, coordinators and markers.
 struct Transactions {
     world: World,
     rng: ChaCha8Rng,

@@ -223,7 +223,7 @@ pub(crate) enum Undo {
     Unpromoted(GroupId),
 }
 
-/// See the module.
+/// A simulated cluster: nodes, disks, network, clients and time.
 pub struct World {
     pub(crate) setup: Setup,
     pub(crate) now: Time,

@@ -1,8 +1,8 @@
 //! Idempotent producers that keep producing while the broker is killed, and an audit of the result.
 //!
-//! Every record contains its producer and its number among that producer's records for the partition. So the audit
-//! needs no log of attempts: an acknowledged record must be at its offset, no record may appear twice, and
-//! each producer's records must be in the order of their numbers.
+//! Every record contains its producer and its number among that producer's records for the partition. So the
+//! audit needs no log of attempts: an acknowledged record must be at its offset, no record may appear twice,
+//! and each producer's records must be in the order of their numbers.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -74,8 +74,8 @@ fn is_selected(test: &Test, arguments: &Arguments) -> bool {
 
 /// Replaces this process with one that has a clean environment, unless it has one already.
 ///
-/// Brokers in this process would read settings and collectors of telemetry from it. And with `RUST_BACKTRACE`,
-/// every decoding error in the fuzzer would capture a backtrace.
+/// Brokers in this process would read settings and collectors of telemetry from it. And with
+/// `RUST_BACKTRACE`, every decoding error in the fuzzer would capture a backtrace.
 fn clean_environment() -> Tested {
     let is_inherited = |name: &OsString| {
         let name = name.to_string_lossy();

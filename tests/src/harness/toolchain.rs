@@ -1,6 +1,7 @@
 //! Foreign clients, installed once under `target/test-tools` by their usual package managers.
 //!
-//! A test that uses one declares the matching [`Need`](super::Need), so it is installed before the test starts.
+//! A test that uses one declares the matching [`Need`](super::Need), so it is installed before the test
+//! starts.
 //!
 //! A file lock guards every installation, so that parallel tests install only once. A hash of its sources is
 //! stored with it, so that a changed list triggers a new installation.

@@ -26,8 +26,8 @@ fn page_is_up_to_date() {
     let page = format!(
         "# Kafka APIs
 
-A client asks a broker which APIs and versions it serves, and uses the newest version that both support. The last
-column includes versions that Kafka still marks as unstable.
+A client asks a broker which APIs and versions it serves, and uses the newest version that both support. The
+last column includes versions that Kafka still marks as unstable.
 
 ## Served
 

@@ -14,9 +14,9 @@ fn page_is_up_to_date() {
     let page = format!(
         "# Findings
 
-A finding is a problem that the cluster has detected. It has the name of its rule in alerts, in the label `rule` of the
-metric `vltava_finding`, and in `vltava doctor --json`. [Monitor a cluster](../operate/monitoring.md#alerts) shows how to
-receive alerts.
+A finding is a problem that the cluster has detected. It has the name of its rule in alerts, in the label
+`rule` of the metric `vltava_finding`, and in `vltava doctor --json`. [Monitor a
+cluster](../operate/monitoring.md#alerts) shows how to receive alerts.
 
 | level | meaning |
 | --- | --- |
@@ -24,7 +24,8 @@ receive alerts.
 | `warning` | Data will be lost, or something will stop working, unless somebody acts. |
 | `info` | It works, but could be better. |
 
-If a rule has several levels, the circumstances decide. Findings of the same level are shown in the order of this table.
+If a rule has several levels, the circumstances decide. Findings of the same level are shown in the order of
+this table.
 
 {rules}"
 );

@@ -51,9 +51,9 @@ Files and tools made for Kafka set keys that have no effect here. They are accep
 {without_effect}
 ## Unsupported keys
 
-A broker does not start with a key in its file or after `--set` that is not in the tables above. At run time it
-stores any unknown key, as Kafka does, except for the following ones. They require a restart in Kafka, so they
-are rejected.
+A broker does not start with a key in its file or after `--set` that is not in the tables above. At run time
+it stores any unknown key, as Kafka does, except for the following ones. They require a restart in Kafka, so
+they are rejected.
 
 {unsupported}"
     );

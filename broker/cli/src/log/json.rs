@@ -51,7 +51,7 @@ pub(super) enum Entry<'a> {
         bytes: usize,
         nonzero: usize,
     },
-    Index(IndexFile),
+    Index(SparseIndex),
     /// A snapshot of the producers of a partition.
     Producers {
         index: u64,
@@ -117,7 +117,7 @@ pub(super) struct BatchProducer {
 
 /// The index file of a segment.
 #[derive(Serialize)]
-pub(super) struct IndexFile {
+pub(super) struct SparseIndex {
     pub segment: u64,
     pub replica: u64,
     pub generation: u32,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use vltava_storage::dump::{IndexFile, SideFile, side_file};
 
-use super::json::{Entry, EpochStart, Index, InternalBatch, Producer};
+use super::json::{Entry, EpochStart, InternalBatch, Producer, SparseIndex};
 use super::{Line, Printer};
 use crate::CommandError;
 
@@ -57,7 +57,7 @@ fn index_line(index: &IndexFile) -> Line<'static> {
         position: *position,
         kind: format!("{kind:?}"),
     });
-    let json = Entry::Index(Index {
+    let json = Entry::Index(SparseIndex {
         segment: index.file.segment.0,
         replica: index.file.replica.0,
         generation: index.generation.0,

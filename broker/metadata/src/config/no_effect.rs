@@ -1,8 +1,8 @@
 //! Marks for keys that are accepted but have no effect.
 //!
 //! Kafka's files and tools set many keys, so Vltava accepts more than it uses. The tables mark the unused
-//! ones ([`ConfigKey::no_effect`](super::key::ConfigKey::no_effect)). The mark appears in `vltava settings`, in the documentation of DescribeConfigs, and in the log when such a key is set
-//! (`no_effect_log`).
+//! ones ([`ConfigKey::no_effect`](super::key::ConfigKey::no_effect)). The mark appears in `vltava settings`,
+//! in the documentation of DescribeConfigs, and in the log when such a key is set (`no_effect_log`).
 //!
 //! The compiler checks the marks: only a key with a field in its table's struct can be used, a field with a
 //! marked key is an error, and an unread field is a warning. A test checks that keys without a field are

@@ -113,7 +113,8 @@ impl Partition {
     }
 
     /// The replicas whose votes count, as known to this one. During joint consensus, decisions also need a
-    /// majority of the outgoing voters, so a new voter does not protect against a failure yet and is left out.
+    /// majority of the outgoing voters, so a new voter does not protect against a failure yet and is left
+    /// out.
     pub fn voters(&self) -> Vec<ReplicaId> {
         let replica = self.replica.lock();
         let Some(members) = replica.group().map(RaftNode::membership) else { return Vec::new() };

@@ -47,7 +47,7 @@ enum Question {
     Leave,
 }
 
-/// See the module.
+/// The state of a member that uses the classic protocol.
 #[derive(Debug)]
 pub(super) struct ClassicConsumer {
     group: &'static str,

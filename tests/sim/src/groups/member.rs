@@ -94,7 +94,7 @@ pub(super) struct Said {
     pub(super) request: GroupRequest,
 }
 
-/// See the module.
+/// A simulated member of a group, with its pending request and its timeouts.
 pub(super) struct Member {
     client: Box<dyn Client>,
     coordinator: Option<ReplicaId>,

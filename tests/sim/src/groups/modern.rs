@@ -29,7 +29,7 @@ enum Question {
     Leave,
 }
 
-/// See the module.
+/// The state of a member that uses the consumer protocol.
 #[derive(Debug)]
 pub(super) struct ModernConsumer {
     group: &'static str,

@@ -29,7 +29,7 @@ enum Phase {
     Ended,
 }
 
-/// See the module.
+/// A simulated producer that commits offsets in transactions.
 #[derive(Debug)]
 pub(super) struct TransactionalProducer {
     /// Also its producer id.

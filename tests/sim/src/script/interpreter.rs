@@ -40,7 +40,7 @@ pub(super) fn number(node: NodeId) -> usize {
     node + 1
 }
 
-/// See the module.
+/// Applies the commands of a scenario to one world.
 #[derive(Default)]
 pub(super) struct Interpreter {
     world: Option<World>,

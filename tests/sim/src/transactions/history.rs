@@ -23,7 +23,7 @@ pub(super) type TransactionKey = (usize, u64);
 /// A transaction as its coordinator knows it: the transactional id, and its start.
 pub(super) type TransactionName = (String, Timestamp);
 
-/// See the module.
+/// The records and the outcome of each transaction, against which reads are checked.
 #[derive(Default)]
 pub(super) struct History {
     names: BTreeMap<TransactionKey, TransactionName>,

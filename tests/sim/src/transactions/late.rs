@@ -11,7 +11,7 @@ const MESSAGES_MAX: usize = 100;
 /// The longest delay: several transactions, but much less than the expiration of a producer.
 const DELAY_TICKS_MAX: Time = 200;
 
-/// See the module.
+/// Delayed messages, each with the time at which it arrives.
 #[derive(Debug)]
 pub(super) struct Late<T>(Vec<(Time, T)>);
 

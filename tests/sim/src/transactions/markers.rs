@@ -19,7 +19,7 @@ use crate::coordinators::now;
 use crate::coverage::Coverage;
 use crate::world::World;
 
-/// See the module.
+/// The markers of decided transactions that are not written yet.
 #[derive(Default)]
 pub(super) struct Markers {
     ending: Vec<Ending>,

@@ -34,7 +34,7 @@ const DIES: u32 = 20;
 /// One of so many verified batches is held up on its way into the log.
 const HELD_UP: u32 = 30;
 
-/// See the module.
+/// A simulated transactional producer.
 #[derive(Debug)]
 pub(super) struct Producer {
     number: usize,

@@ -39,8 +39,8 @@ fn document(broker: &Broker, arguments: &[&str]) -> Tested<Value> {
     Ok(serde_json::from_str(&reported.join("\n"))?)
 }
 
-/// Sends records of one producer. The pipeline rejects number 7, makes one part of number 0, and two of number
-/// 1.
+/// Sends records of one producer. The pipeline rejects number 7, makes one part of number 0, and two of
+/// number 1.
 fn send(broker: &Broker, records: &str) -> Tested {
     on(broker, &["produce", NUMBERS, "--key-separator", ":"], records).map(drop)
 }

@@ -84,8 +84,8 @@ pub(crate) fn lost_cluster() -> Tested {
     Ok(())
 }
 
-/// Two nodes are declared lost too early, and return with their disks. They are a majority of the old cluster, but
-/// they stop when they find the new one. After a restart, they join it.
+/// Two nodes are declared lost too early, and return with their disks. They are a majority of the old
+/// cluster, but they stop when they find the new one. After a restart, they join it.
 pub(crate) fn given_up_too_early() -> Tested {
     let mut cluster = Cluster::start(BINARY, NODES)?;
     let topic = filled_topic(&cluster, NODES)?;

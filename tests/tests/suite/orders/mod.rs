@@ -1,5 +1,5 @@
-//! Runs the shop of `broker/examples/orders` and kills it while orders arrive. At the end, every order must be
-//! in the topics exactly once, and in the database if there is one.
+//! Runs the shop of `broker/examples/orders` and kills it while orders arrive. At the end, every order must
+//! be in the topics exactly once, and in the database if there is one.
 
 #![allow(clippy::unwrap_used)]
 #![allow(clippy::disallowed_methods, reason = "tests of real processes use real files")]

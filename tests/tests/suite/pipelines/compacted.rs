@@ -1,4 +1,5 @@
-//! A table that is read from a compacted topic, by a pipeline that is stopped for longer than tombstones stay.
+//! A table that is read from a compacted topic, by a pipeline that is stopped for longer than tombstones
+//! stay.
 
 use std::net::SocketAddr;
 

@@ -181,7 +181,8 @@ fn read(bootstrap: &str, topic: &str, partition: i32) -> Tested<Vec<(i64, RawRec
     Ok(load::read_from_leader(bootstrap, topic, partition)?.1)
 }
 
-/// How many records each producer has produced, how many of them are in windows or late, and how many are late.
+/// How many records each producer has produced, how many of them are in windows or late, and how many are
+/// late.
 fn read_windows(bootstrap: &str) -> Tested<(Counts, Counts, i64)> {
     let (mut made, mut counted, mut late) = (Counts::new(), Counts::new(), 0);
     let mut windows = BTreeSet::new();

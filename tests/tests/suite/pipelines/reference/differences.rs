@@ -1,4 +1,5 @@
-//! The exact deliberate differences from Kafka Streams. `docs/develop/pipelines.md` has a table with the reasons.
+//! The exact deliberate differences from Kafka Streams. `docs/develop/pipelines.md` has a table with the
+//! reasons.
 
 use std::collections::{BTreeMap, BTreeSet};
 
