@@ -5,12 +5,15 @@
 //! follow when these are complete. A slightly uneven cluster is left alone, since moving data is seldom worth
 //! it.
 //!
+//! A stateful task runs on the leader of its changelog, and reads only local replicas. So a changelog and the
+//! topics that belong with it never move just to balance the load: moved one by one, they would be separated.
+//!
 //! **Invariant:** only this module chooses the nodes of existing partitions, and no decision undoes another.
 //! So moves come to an end as long as the set of nodes does not change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vltava_protocol::ids::{NodeId, PartitionIndex};
+use vltava_protocol::ids::{CHANGELOG_PREFIX, NodeId, PartitionIndex};
 
 use super::Reassignment;
 use crate::image::{MetadataImage, PartitionImage, TopicImage, TopicKind};
@@ -117,6 +120,8 @@ pub fn moves(image: &MetadataImage, balance: &Balance) -> Vec<Reassignment> {
         }
     }
     let is_balanced = moves.is_empty();
+    let colocated = colocated_topics(image);
+    placed.retain(|partition| !colocated.contains(partition.topic.name.as_str()));
     while is_balanced
         && balance.evens_out
         && let Some((at, nodes)) = level(image, &placed, balance, &loads)
@@ -125,6 +130,21 @@ pub fn moves(image: &MetadataImage, balance: &Balance) -> Vec<Reassignment> {
         moves.push(begin(&partition, nodes, &mut loads));
     }
     moves
+}
+
+/// The names of the changelogs, of their source topics, and of the repartition topics.
+fn colocated_topics(image: &MetadataImage) -> BTreeSet<&str> {
+    let mut names = BTreeSet::new();
+    for topic in image.topics() {
+        if matches!(topic.kind(), TopicKind::Changelog | TopicKind::Repartition) {
+            names.insert(topic.name.as_str());
+        }
+        // The rest is `<pipeline>.<source>`, and both may contain dots.
+        if let Some(rest) = topic.name.as_str().strip_prefix(CHANGELOG_PREFIX) {
+            names.extend(rest.match_indices('.').map(|(at, _)| &rest[at + 1..]));
+        }
+    }
+    names
 }
 
 /// The target nodes of a partition.

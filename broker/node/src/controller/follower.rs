@@ -312,7 +312,7 @@ mod tests {
         let skipped = br#"{"v":9,"may_skip":true,"record":{"Later":{}}}"#;
         apply(&mut image, Offset(1), record(skipped)).unwrap();
         for (value, expected) in [
-            (&known[..], "at offset 2: producer ids"),
+            (&known[..], "at offset 2: cannot allocate producer ids"),
             (
                 br#"{"v":9,"record":{"Later":{}}}"#,
                 "at offset 2: the record requires cluster version 9",

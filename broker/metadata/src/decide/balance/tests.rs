@@ -288,3 +288,17 @@ fn happen(scene: &mut Scene, racks: i32, rng: &mut ChaCha8Rng) {
         _ => {}
     }
 }
+
+#[test]
+fn new_nodes_get_no_changelog_and_no_source_of_one() {
+    let mut scene = Scene::new(3, 0);
+    let colocated = ["shop.orders", "__streams.count.v2.shop.orders", "__repartition.count.keys"];
+    for name in colocated.into_iter().chain(["other"]) {
+        scene.create(name, 10, 3);
+    }
+    scene.join(4, 0);
+    scene.join(5, 0);
+    let wanted = moves(&scene.image, &scene.balance());
+    assert_eq!(BTreeSet::from_iter(wanted.iter().map(|it| &*it.topic)), ["other"].into());
+    scene.settle();
+}
