@@ -15,14 +15,10 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use vltava_protocol::ids::{Offset, ProducerEpoch, ProducerId};
-use vltava_protocol::record::batch::{
-    BATCH_HEADER_BYTES, BatchError, BatchHeader, split_batches, verify_crc,
-};
-use vltava_protocol::record::compression::{
-    Codec, CompressionError, INFLATED_BYTES_MAX, decompress,
-};
+use vltava_protocol::record::batch::{BatchError, BatchHeader, split_batches, verify_crc};
+use vltava_protocol::record::compression::CompressionError;
 use vltava_protocol::record::control::{ControlError, EndTxnMarker, TransactionResult};
-use vltava_protocol::record::record::{RecordError, Records};
+use vltava_protocol::record::record::RecordError;
 use vltava_storage::log::ReadError;
 use vltava_storage::read_view::ReadView;
 
@@ -75,9 +71,6 @@ pub enum ReplayError {
     /// A batch cannot be decompressed.
     #[error("batch at offset {0}: {1}")]
     Inflate(Offset, CompressionError),
-    /// A batch has a compression codec that Kafka does not define.
-    #[error("batch at offset {0} has an unknown codec")]
-    Codec(Offset),
     /// A record is damaged.
     #[error("batch at offset {0}: {1}")]
     Record(Offset, RecordError),
@@ -144,9 +137,12 @@ fn visit_batch<E: From<ReplayError>>(
             EndTxnMarker::parse(batch).map_err(|error| ReplayError::Marker(base_offset, error))?;
         return visitor(base_offset, Replayed::Marker { producer, epoch, result: marker.result });
     }
-    for record in Records::new(payload(header, batch, inflated)?, header.record_count) {
+    let records = header
+        .records(batch, inflated)
+        .map_err(|error| ReplayError::Inflate(base_offset, error))?;
+    for record in records {
         let record = record.map_err(|error| ReplayError::Record(base_offset, error))?;
-        let offset = base_offset + i64::from(record.offset_delta);
+        let offset = header.offset_of(record.offset_delta);
         if offset >= from {
             visitor(offset, Replayed::Record { producer, key: record.key, value: record.value })?;
         }
@@ -154,29 +150,11 @@ fn visit_batch<E: From<ReplayError>>(
     Ok(())
 }
 
-/// Returns the records of a batch. If they are compressed, decompresses them into `inflated`.
-pub fn payload<'a>(
-    header: &BatchHeader,
-    batch: &'a Bytes,
-    inflated: &'a mut Vec<u8>,
-) -> Result<&'a [u8], ReplayError> {
-    let offset = header.base_offset;
-    let payload = &batch[BATCH_HEADER_BYTES..];
-    match header.attributes.codec().ok_or(ReplayError::Codec(offset))? {
-        Codec::None => Ok(payload),
-        codec => {
-            inflated.clear();
-            decompress(codec, payload, INFLATED_BYTES_MAX, inflated)
-                .map_err(|error| ReplayError::Inflate(offset, error))?;
-            Ok(inflated)
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use vltava_protocol::ids::{LeaderEpoch, Timestamp};
     use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
+    use vltava_protocol::record::compression::Codec;
 
     use super::*;
 

@@ -4,19 +4,16 @@ use bytes::Bytes;
 use vltava_findings::text::plural;
 use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
-use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, verify_crc};
-use vltava_protocol::record::compression::{Codec, decompress};
+use vltava_protocol::record::batch::{BatchHeader, verify_crc};
+use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::control::{InternalBatch, InternalKind};
-use vltava_protocol::record::record::{Record, Records};
+use vltava_protocol::record::record::Record;
 use vltava_storage::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
 use super::json::{Batch, BatchContent, BatchProducer, Entry};
 use super::{Line, Printer, Shown};
 use crate::CommandError;
 use crate::output::{Data, to_json};
-
-/// The most bytes of an uncompressed batch.
-const INFLATED_BYTES_MAX: usize = 512 << 20;
 
 /// The position in the file, and what the next batch must continue.
 struct Cursor {
@@ -175,17 +172,12 @@ fn records(
     position: usize,
     shown: Shown,
 ) -> Result<(), CommandError> {
-    let payload = &bytes[BATCH_HEADER_BYTES..];
     let mut inflated = Vec::new();
-    let payload = match batch.attributes.codec() {
-        Some(Codec::None) => payload,
-        Some(codec) => match decompress(codec, payload, INFLATED_BYTES_MAX, &mut inflated) {
-            Ok(()) => &inflated,
-            Err(error) => return printer.damage(position as u64, &error.to_string()),
-        },
-        None => return printer.damage(position as u64, "unknown codec"),
+    let records = match batch.records(bytes, &mut inflated) {
+        Ok(records) => records,
+        Err(error) => return printer.damage(position as u64, &error.to_string()),
     };
-    for record in Records::new(payload, batch.record_count) {
+    for record in records {
         match record {
             Ok(record) => printer.print(&record_line(batch, &record, shown))?,
             Err(error) => return printer.damage(position as u64, &error.to_string()),

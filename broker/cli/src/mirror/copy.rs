@@ -1,17 +1,13 @@
 //! Copies the fetched batches of a partition to the target.
 
-use std::borrow::Cow;
-
 use bytes::{Bytes, BytesMut};
 use vltava_client::{Client, ClientError, EARLIEST, FetchedBatches};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp};
-use vltava_protocol::record::TimestampType;
-use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchError, BatchHeader, split_batches};
-use vltava_protocol::record::compression::{Codec, INFLATED_BYTES_MAX, decompress};
+use vltava_protocol::record::batch::{BatchError, BatchHeader, split_batches};
 use vltava_protocol::record::legacy::upgraded;
 use vltava_protocol::record::plain::{MIRROR, cut, empty, plain};
-use vltava_protocol::record::record::{Record, Records};
+use vltava_protocol::record::record::Record;
 
 use super::Clusters;
 use super::topics::TopicCopy;
@@ -143,35 +139,17 @@ pub(super) fn committed(fetched: &FetchedBatches) -> Result<CommittedBatches, St
     Ok(committed)
 }
 
-/// The records of a batch, not compressed.
-pub(super) fn payload((header, batch): &(BatchHeader, Bytes)) -> Result<Cow<'_, [u8]>, String> {
-    let codec = header.attributes.codec().ok_or("an unknown codec")?;
-    let (mut inflated, payload) = (Vec::new(), &batch[BATCH_HEADER_BYTES..]);
-    if codec == Codec::None {
-        return Ok(Cow::Borrowed(payload));
-    }
-    decompress(codec, payload, INFLATED_BYTES_MAX, &mut inflated).map_err(|it| it.to_string())?;
-    Ok(Cow::Owned(inflated))
-}
-
 /// Calls `take` for each record from `from` on, with its offset and timestamp.
 pub(super) fn records_from(
-    batch: &(BatchHeader, Bytes),
+    (header, batch): &(BatchHeader, Bytes),
     from: Offset,
     mut take: impl FnMut(Offset, Timestamp, &Record<'_>),
 ) -> Result<(), String> {
-    let (header, payload) = (&batch.0, payload(batch)?);
-    let is_appended = header.attributes.timestamp_type() == TimestampType::LogAppendTime;
-    for record in Records::new(&payload, header.record_count) {
+    for record in header.records(batch, &mut Vec::new()).map_err(|error| error.to_string())? {
         let record = record.map_err(|error| error.to_string())?;
-        let offset = header.base_offset + i64::from(record.offset_delta);
-        let timestamp = if is_appended {
-            header.max_timestamp
-        } else {
-            header.timestamp_of(record.timestamp_delta)
-        };
+        let offset = header.offset_of(record.offset_delta);
         if offset >= from {
-            take(offset, timestamp, &record);
+            take(offset, header.timestamp_of(record.timestamp_delta), &record);
         }
     }
     Ok(())
@@ -227,6 +205,7 @@ impl Plain {
 #[cfg(test)]
 mod tests {
     use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
+    use vltava_protocol::record::compression::Codec;
 
     use super::*;
 

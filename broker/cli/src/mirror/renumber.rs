@@ -24,7 +24,7 @@ use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
 
 use super::Clusters;
-use super::copy::{CommittedBatches, committed, payload, records_from};
+use super::copy::{CommittedBatches, committed, records_from};
 use super::topics::{Refusal, TopicCopy};
 use crate::CommandError;
 
@@ -450,8 +450,11 @@ fn renumbered(
         let own = batch.0.attributes.codec().ok_or("an unknown codec")?;
         // Each batch costs several round trips, so one with another codec is joined, too.
         let is_alike = own == codec || open.is_empty();
-        let mut bytes =
-            if is_alike { batch.1.len() } else { payload(batch)?.len().max(batch.1.len()) };
+        let mut bytes = batch.1.len();
+        if !is_alike {
+            let inflated = batch.0.payload(&batch.1, &mut Vec::new()).map(<[u8]>::len);
+            bytes = bytes.max(inflated.map_err(|error| error.to_string())?);
+        }
         if open.is_empty() || size + bytes > bytes_max {
             close(&mut open, end, None)?;
             (open, codec, size, bytes) = (BatchBuilder::new(own, None), own, 0, batch.1.len());

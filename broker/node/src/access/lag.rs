@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::task::JoinSet;
-use vltava_coordinator::replay::{ReplayError, payload};
+use vltava_coordinator::replay::ReplayError;
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::security::Operation;
 use vltava_protocol::ids::{NodeId, Offset, Timestamp, TopicPartition};
 use vltava_protocol::record::batch::{TimestampType, split_batches};
-use vltava_protocol::record::record::Records;
 use vltava_storage::read_view::ReadView;
 
 use super::Access;
@@ -143,8 +142,10 @@ fn timestamp_at(view: &ReadView, offset: Offset) -> Result<Option<Timestamp>, Re
         return Ok(Some(header.max_timestamp));
     }
     let mut inflated = Vec::new();
-    let payload = payload(&header, &batch, &mut inflated)?;
-    let mut records = Records::new(payload, header.record_count).map_while(Result::ok);
-    let record = records.find(|record| header.base_offset + i64::from(record.offset_delta) >= from);
+    let records = header
+        .records(&batch, &mut inflated)
+        .map_err(|error| ReplayError::Inflate(header.base_offset, error))?;
+    let mut records = records.map_while(Result::ok);
+    let record = records.find(|record| header.offset_of(record.offset_delta) >= from);
     Ok(record.map(|record| header.timestamp_of(record.timestamp_delta)))
 }

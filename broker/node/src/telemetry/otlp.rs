@@ -31,10 +31,8 @@ use prost::Message;
 use rand::RngExt;
 use ureq::Agent;
 use ureq::http::Uri;
-use vltava_coordinator::replay::payload;
 use vltava_protocol::api::ApiKey;
 use vltava_protocol::ids::{NodeId, Timestamp, TopicPartition};
-use vltava_protocol::record::record::Records;
 use vltava_protocol::record::validate::Validated;
 
 use super::metrics::Metrics;
@@ -202,8 +200,7 @@ fn headers(text: &str) -> Vec<(String, String)> {
 /// The trace context of the first record.
 fn trace_context(Validated { header, batch, .. }: &Validated) -> Option<([u8; 16], [u8; 8])> {
     let mut inflated = Vec::new();
-    let records = payload(header, batch, &mut inflated).ok()?;
-    let record = Records::new(records, header.record_count).next()?.ok()?;
+    let record = header.records(batch, &mut inflated).ok()?.next()?.ok()?;
     let context = record.headers.into_iter().find(|header| header.key == TRACE_PARENT)?;
     parse(context.value?)
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 use vltava_coordinator::group::share::request::{SetAside, ShareRequest};
-use vltava_coordinator::replay::{ReplayError, payload};
+use vltava_coordinator::replay::ReplayError;
 use vltava_metadata::security::{Caller, Operation};
 use vltava_node::access::Access;
 use vltava_node::partition::Partition;
@@ -21,7 +21,7 @@ use vltava_node::tasks;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
 use vltava_protocol::record::batch::split_batches;
-use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header, Records};
+use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header};
 use vltava_storage::read_view::ReadView;
 
 use crate::context::RequestContext;
@@ -127,9 +127,11 @@ impl Copier {
         for slice in read_committed(view, aside.offset, 1)? {
             for batch in split_batches(&slice) {
                 let (header, batch) = batch?;
-                let records = payload(&header, &batch, &mut inflated)?;
-                for record in Records::new(records, header.record_count).map_while(Result::ok) {
-                    if header.base_offset + i64::from(record.offset_delta) == aside.offset {
+                let records = header
+                    .records(&batch, &mut inflated)
+                    .map_err(|error| ReplayError::Inflate(header.base_offset, error))?;
+                for record in records.map_while(Result::ok) {
+                    if header.offset_of(record.offset_delta) == aside.offset {
                         let timestamp = header.timestamp_of(record.timestamp_delta);
                         let codec = header.attributes.codec().unwrap_or(Codec::None);
                         let mut builder = BatchBuilder::new(codec, None);

@@ -6,7 +6,7 @@
 use bytes::{Bytes, BytesMut};
 use vltava_coordinator::group::share::request::{Acquired, Candidates, DeliveryTime, NewRecords};
 use vltava_coordinator::group::share::settings::ShareSettings;
-use vltava_coordinator::replay::{ReplayError, payload};
+use vltava_coordinator::replay::ReplayError;
 use vltava_metadata::time;
 use vltava_node::partition::committed::read_committed;
 use vltava_protocol::ids::{Offset, Timestamp};
@@ -49,7 +49,9 @@ pub(super) fn candidates(
                 continue;
             }
             if needs_records {
-                let records = payload(&header, &batch, &mut inflated)?;
+                let records = header
+                    .records(&batch, &mut inflated)
+                    .map_err(|error| ReplayError::Inflate(header.base_offset, error))?;
                 let new = records_of(&header, records, settings)?;
                 candidates.records.extend(new.into_iter().filter(|new| new.first >= from));
             } else {
@@ -74,12 +76,12 @@ fn push_merged(records: &mut Vec<NewRecords>, first: Offset, last: Offset) {
 
 fn records_of(
     header: &BatchHeader,
-    records: &[u8],
+    records: Records<'_>,
     settings: &ShareSettings,
 ) -> Result<Vec<NewRecords>, ReplayError> {
-    let records = Records::new(records, header.record_count).map(|record| {
+    let records = records.map(|record| {
         let record = record.map_err(|error| ReplayError::Record(header.base_offset, error))?;
-        let offset = header.base_offset + i64::from(record.offset_delta);
+        let offset = header.offset_of(record.offset_delta);
         let key = record.key.filter(|_| settings.is_ordered).map(hash);
         let delivery_time = if settings.has_delivery_times {
             delivery_time(record.headers)
