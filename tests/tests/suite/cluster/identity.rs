@@ -60,7 +60,7 @@ pub(crate) fn defective_node() -> Tested {
     let addresses: Vec<_> = (1..=NODES).map(|node| cluster.peer_address(node).to_owned()).collect();
     let identity = |node: i32, directory_id: &str, cluster_id: &str| {
         json!({ "cluster_id": cluster_id, "node": node, "directory_id": directory_id, "broker_epoch": 1,
-                "directory_epoch": 1, "address": "" })
+                "directory_epoch": 1, "address": "", "crashes": [] })
     };
     let unknown = identity(77, "x", "");
     let reported = ask(&addresses[0], &unknown, PeerApi::DescribeNode, &Value::Null)?;
