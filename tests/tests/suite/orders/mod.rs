@@ -26,8 +26,9 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add("shop_counts_each_order_once_through_sigkill", without_database).takes(10, 60);
     suite
         .add("shop_writes_each_order_once_through_sigkill_of_its_database", with_database)
-        .needs(&[Kind::MariaDb.need(), Need::Browser])
-        .takes(40, 70);
+        .needs(&[Kind::MariaDb.need()])
+        .takes(20, 70);
+    suite.add("page_works_in_a_browser", in_a_browser).needs(&[Need::Browser]).takes(25, 150);
 }
 
 fn without_database() -> Tested {
@@ -47,7 +48,7 @@ fn with_database() -> Tested {
     let (directory, begun) = (paths::fresh("shop")?, Instant::now());
     let shop = Shop::open(Some(&server), directory.path(), A_DAY_S)?;
     shop.make_tables(&server)?;
-    check_page(&shop.page)?;
+
     server.kill();
     let before = shop.orders()?;
     eventually("orders while the database is down", || {
@@ -173,11 +174,13 @@ impl Drop for Shop {
 }
 
 /// Opens the page in a browser: `tests/clients/browser/shop.py`.
-fn check_page(page: &str) -> Tested {
+fn in_a_browser() -> Tested {
+    let directory = paths::fresh("shop")?;
+    let shop = Shop::open(None, directory.path(), A_DAY_S)?;
     let (browser, python) = toolchain::browser()?;
     let mut command = Command::new(python);
     command.arg(paths::tests_crate().join("clients/browser/shop.py"));
-    command.arg(format!("http://{page}/")).arg(browser);
+    command.arg(format!("http://{}/", shop.page)).arg(browser);
     process::succeed(&mut command, b"", TIMEOUT)?;
     Ok(())
 }
