@@ -109,7 +109,7 @@ fn topic_explain_describes_retention() -> Tested {
     let explain = ["topic", "explain", &name, "--admin", broker.admin()];
     let text = run(&explain, "")?.stdout;
     assert!(text.starts_with("Retention keeps records for 2 h.\n"), "{text}");
-    assert!(text.contains("Of the newest 3, 1 have none."), "{text}");
+    assert!(text.contains("Of the newest 3, 1 has none."), "{text}");
     on(&broker, &["topic", "alter", &name, "--config", "cleanup.policy=compact"], "")?;
     eventually("the other policy", || {
         let text = run(&explain, "")?.stdout;

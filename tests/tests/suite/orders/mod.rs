@@ -27,7 +27,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite
         .add("shop_writes_each_order_once_through_sigkill_of_its_database", with_database)
         .needs(&[Kind::MariaDb.need()])
-        .takes(20, 70);
+        .takes(130, 40);
     suite.add("page_works_in_a_browser", in_a_browser).needs(&[Need::Browser]).takes(25, 150);
 }
 

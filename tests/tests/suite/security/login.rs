@@ -23,8 +23,9 @@ const SASL_AUTHENTICATION_FAILED: i16 = 58;
 const VERSIONS_MAX: usize = 3;
 /// Requests in a sequence.
 const STEPS: u32 = 4;
-/// Sequences at a time: a failed login takes a moment.
-const THREADS: usize = 32;
+/// Sequences at a time, because a failed login takes a moment. With 1,024 open files, the broker allows 48
+/// unauthenticated connections from one address, and closed ones count until it notices them.
+const THREADS: usize = 12;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
@@ -95,7 +96,7 @@ fn send(client: &mut RawClient, user: &str, step: Step) -> Tested<i16> {
     })
 }
 
-fn play(address: &str, user: &str, steps: &[Step]) -> Tested {
+fn run_sequence(address: &str, user: &str, steps: &[Step]) -> Tested {
     let mut client = RawClient::connect(address)?;
     let mut state = State::New { versions: 0 };
     for step in steps {
@@ -125,15 +126,15 @@ pub(crate) fn all_orders(broker: &Broker) -> Tested {
     };
     let sequences: Vec<_> = (0..ALL.len().pow(STEPS)).map(sequence).collect();
     std::thread::scope(|scope| {
-        let share = |sequences| scope.spawn(move || play_all(address, user, sequences));
+        let share = |sequences| scope.spawn(move || run_sequences(address, user, sequences));
         let threads = sequences.chunks(sequences.len().div_ceil(THREADS)).map(share);
         let threads: Vec<_> = threads.collect();
         threads.into_iter().try_for_each(|it| it.join().map_err(|_| "a thread panicked")?)
     })
 }
 
-fn play_all(address: &str, user: &str, sequences: &[Vec<Step>]) -> Tested {
-    sequences.iter().try_for_each(|steps| play(address, user, steps))
+fn run_sequences(address: &str, user: &str, sequences: &[Vec<Step>]) -> Tested {
+    sequences.iter().try_for_each(|steps| run_sequence(address, user, steps))
 }
 
 pub(crate) fn deleted_user(broker: &Broker) -> Tested {
