@@ -18,6 +18,8 @@ const STEP_MS: i64 = 10;
 /// A task's time advances in real time while its input is silent. With this grace, that makes no record late.
 const GRACE: Duration = Duration::from_hours(1);
 const JUMP_MS: i64 = 2 * GRACE.as_millis() as i64;
+/// A half-life at which the weights of the clusters still count the records.
+const CENTURY: Duration = Duration::from_hours(100 * 365 * 24);
 
 fn topology() -> Topology {
     let t = Topology::new("mining");
@@ -30,7 +32,9 @@ fn topology() -> Topology {
         })
         .to("out");
     t.stream("in", (raw(), utf8()))
-        .clusters("alike", k_means(3), ["place"], |sale| [f64::from(sale.value.as_bytes()[0])])
+        .clusters("alike", k_means(3).half_life(CENTURY), ["place"], |sale| {
+            [f64::from(sale.value.as_bytes()[0])]
+        })
         .to("clusters");
     t
 }
