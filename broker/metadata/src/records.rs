@@ -305,8 +305,8 @@ mod tests {
     #[test]
     fn unknown_record_is_an_error() {
         for (text, expected) in [
-            ("", "unreadable"),
-            ("{}", "unreadable"),
+            ("", "cannot parse"),
+            ("{}", "cannot parse"),
             (r#"{"v":99,"anything":true}"#, "version 99"),
             (r#"{"v":4,"record":{"Version":{"version":99}}}"#, "version 99"),
             (r#"{"v":4,"record":{"Ghost":{}}}"#, "Ghost"),

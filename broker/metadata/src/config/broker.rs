@@ -431,8 +431,8 @@ config_table! {
     /// Principals that may do everything, separated by semicolons, such as `User:admin`.
     super_users: String = key("super.users", "");
     /// How often to check for hanging transactions, which no coordinator knows. Others end at their timeout.
-    transaction_cleanup_interval_ms: i32 = key("transaction.abort.timed.out.transaction.cleanup.interval.ms", "10000")
-        .at_least(1);
+    transaction_abort_timed_out_transaction_cleanup_interval_ms: i32 =
+        key("transaction.abort.timed.out.transaction.cleanup.interval.ms", "10000").at_least(1);
     /// The longest timeout that a producer may set for its transactions.
     transaction_max_timeout_ms: i32 = key("transaction.max.timeout.ms", "900000").at_least(1);
     /// Whether records of a transaction are only taken if their partition belongs to it.

@@ -273,7 +273,8 @@ pub struct Housekeeper([tokio::task::JoinHandle<()>; 3]);
 impl Housekeeper {
     pub fn start(node: &Arc<Node>) -> Self {
         let hanging = HangingTransactions::new(node.transactions.clone(), node.markers.clone());
-        let every_ms = node.config.transaction_cleanup_interval_ms.unsigned_abs();
+        let every_ms =
+            node.config.transaction_abort_timed_out_transaction_cleanup_interval_ms.unsigned_abs();
         Self([
             tasks::spawn(run_housekeeping(node.clone())),
             tasks::spawn(reconcile_cluster(node.clone())),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{ApiVersionsRequest, FetchRequest, ProduceRequest};
 use vltava_tests::harness::{
-    Broker, BrokerOptions, RawBatch, RawClient, Tested, eventually, good_client, now_ms, raw,
+    Broker, BrokerOptions, RawBatch, RawClient, Tested, eventually, good_client, http, now_ms, raw,
     requests,
 };
 
@@ -127,7 +127,7 @@ fn stalled_large_requests_block_no_client() -> Tested {
 /// Several requests of 20 MiB at once, with memory for one: all are answered.
 fn large_requests_are_served_in_turn() -> Tested {
     let broker = &start(&[("queued.max.request.bytes", "10000000")])?;
-    let (bootstrap, before) = (broker.bootstrap(), resident(broker)?);
+    let bootstrap = broker.bootstrap();
     let giant = |_| -> Tested {
         let mut client = RawClient::connect(bootstrap)?;
         // No topic accepts the batch, but the request is read completely.
@@ -140,10 +140,11 @@ fn large_requests_are_served_in_turn() -> Tested {
         let senders: Vec<_> = (0..8).map(|at| scope.spawn(move || giant(at))).collect();
         senders.into_iter().try_for_each(|sender| sender.join().map_err(|_| "panicked")?)
     })?;
-    // The allocator may keep the memory of each of them for a while.
-    let held = resident(broker)?.saturating_sub(before);
-    assert!(held <= 8 * (20 << 20) + (16 << 20), "{held} bytes after them");
-    Ok(())
+    // Resident memory proves nothing here: the allocator returns freed memory when it sees fit.
+    eventually("the requests have released their memory", || {
+        let metrics = http::request(broker.admin(), "GET /metrics", &[], "")?.body;
+        Ok(metrics.lines().any(|line| line == "vltava_request_memory_bytes 0"))
+    })
 }
 
 /// Idle and incomplete connections, as after a power failure of the clients.
