@@ -349,17 +349,17 @@ impl Broker {
     /// Starts a broker and waits until clients can connect. Can be called from anywhere. On an async
     /// runtime, it blocks the worker for tens of milliseconds, which [`Broker::start_async`] does not.
     pub fn start(config: Config) -> Result<Self, BrokerError> {
-        let (ready, told) = mpsc::sync_channel(1);
+        let (ready, started) = mpsc::sync_channel(1);
         let thread = spawn(config, move |outcome| drop(ready.try_send(outcome)))?;
-        Self::of(thread, told.recv().unwrap_or(Err(BrokerError::Panicked)))
+        Self::of(thread, started.recv().unwrap_or(Err(BrokerError::Panicked)))
     }
 
     /// Starts a broker, and completes when clients can connect. Works on any async runtime. If the future
     /// is dropped before that, the broker stops by itself.
     pub async fn start_async(config: Config) -> Result<Self, BrokerError> {
-        let (ready, told) = oneshot::channel();
+        let (ready, started) = oneshot::channel();
         let thread = spawn(config, move |outcome| drop(ready.send(outcome)))?;
-        Self::of(thread, told.await.unwrap_or(Err(BrokerError::Panicked)))
+        Self::of(thread, started.await.unwrap_or(Err(BrokerError::Panicked)))
     }
 
     fn of(

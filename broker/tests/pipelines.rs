@@ -7,7 +7,7 @@ use std::future::poll_fn;
 use std::time::Duration;
 
 use vltava::{Broker, Config};
-use vltava_client::http::{self, HttpAnswer};
+use vltava_client::http::{self, HttpResponse};
 use vltava_client::security::ClientSecurity;
 use vltava_client::{Client, ClientError, ClusterTopic, EARLIEST, Outgoing};
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
@@ -77,7 +77,7 @@ async fn receive(client: &mut Client, count: usize) -> Vec<String> {
             match find_output(client).await {
                 Ok(found) => break found,
                 // The pipeline is creating it right now.
-                Err(error) => assert!(error.is_passing(), "{error}"),
+                Err(error) => assert!(error.is_transient(), "{error}"),
             }
         };
         while values.len() < count {
@@ -270,7 +270,7 @@ async fn operators_see_and_pause_pipelines() {
     let pipeline = run(shouting(), &broker).unwrap();
     receive(&mut client, 1).await;
 
-    let status = async |answer: HttpAnswer| -> PipelineStatus {
+    let status = async |answer: HttpResponse| -> PipelineStatus {
         assert_eq!(answer.status, 200);
         serde_json::from_slice(&answer.body).unwrap()
     };

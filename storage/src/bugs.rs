@@ -75,7 +75,7 @@ pub enum Bug {
     /// When the log is loaded, the tombstone of a classic group also removes the records of other kinds.
     TombstoneOfOtherKind,
     /// The companions of a replica are kept when a later replica replaces it.
-    CompanionOutlivesReplica,
+    StateOutlivesReplica,
     /// Compaction removes a record because of a later one that was aborted.
     AbortedKeyCounts,
     /// A replica removes tombstones although another one still has the records that they delete.

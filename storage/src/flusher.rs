@@ -7,8 +7,8 @@
 //! ```
 //!
 //! **Invariants.** A ticket completes only when everything that its replica pushed before is durable. After a
-//! failed write nothing has changed: the items stay in the queue. After a failed sync the disk is given up
-//! permanently, because the result of a later sync of the same pages could not be trusted.
+//! failed write nothing has changed: the items stay in the queue. After a failed sync the disk is taken
+//! offline permanently, because the result of a later sync of the same pages could not be trusted.
 //!
 //! The flusher has no thread of its own: the broker's thread runs a loop around [`FlushQueue::wait`] and
 //! [`Flusher::round`], the simulator calls `round` directly. All state that must survive is in the

@@ -5,22 +5,25 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use vltava_client::ClientError;
-use vltava_client::http::{self, HttpAnswer};
+use vltava_client::http::{self, HttpResponse};
 
 use super::{CommandError, security};
 
 pub use vltava_client::http::percent_encoded;
 
-pub async fn get(address: &str, path: &str, limit: Duration) -> Result<HttpAnswer, ClientError> {
+pub async fn get(address: &str, path: &str, limit: Duration) -> Result<HttpResponse, ClientError> {
     http::get(address, path, limit, security()).await
 }
 
-pub async fn post(address: &str, path: &str, limit: Duration) -> Result<HttpAnswer, ClientError> {
+pub async fn post(address: &str, path: &str, limit: Duration) -> Result<HttpResponse, ClientError> {
     http::post(address, path, limit, security()).await
 }
 
 /// Parses the JSON of a response. If it is an error, returns the message in it.
-pub fn read<T: DeserializeOwned>(address: &str, response: &HttpAnswer) -> Result<T, CommandError> {
+pub fn read<T: DeserializeOwned>(
+    address: &str,
+    response: &HttpResponse,
+) -> Result<T, CommandError> {
     if response.status == 200
         && let Ok(value) = serde_json::from_slice(&response.body)
     {
@@ -36,7 +39,7 @@ struct ErrorBody {
 }
 
 /// The error that a response reports.
-pub fn error_of(address: &str, response: &HttpAnswer) -> CommandError {
+pub fn error_of(address: &str, response: &HttpResponse) -> CommandError {
     let message = match serde_json::from_slice::<ErrorBody>(&response.body) {
         Ok(body) => body.error,
         // The login check responds in plain text.

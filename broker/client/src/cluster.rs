@@ -26,7 +26,7 @@ pub struct Quorum {
     pub voters: Vec<NodeId>,
     /// The nodes that only have a copy.
     pub observers: Vec<NodeId>,
-    /// What the leader tells the operator, one sentence or two each.
+    /// What the leader reports to the operator, one sentence or two each.
     pub remarks: Vec<String>,
 }
 

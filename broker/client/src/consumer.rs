@@ -111,7 +111,7 @@ impl Client {
         let end = Instant::now() + self.timeout();
         let mut found = self.offsets_now(topic, partitions, timestamp).await;
         while let Err(error @ ClientError::Refused { .. }) = &found
-            && error.is_passing()
+            && error.is_transient()
             && Instant::now() < end
         {
             tokio::time::sleep(RETRY_BACKOFF).await;

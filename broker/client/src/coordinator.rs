@@ -47,7 +47,7 @@ impl Client {
         let end = Instant::now() + self.timeout();
         loop {
             match self.find_coordinator(key).await {
-                Err(error) if error.is_passing() && Instant::now() < end => {
+                Err(error) if error.is_transient() && Instant::now() < end => {
                     tokio::time::sleep(RETRY_BACKOFF).await;
                 }
                 found => return found,

@@ -17,7 +17,7 @@ const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 
 /// The status and the body of a response.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct HttpAnswer {
+pub struct HttpResponse {
     /// 200 means success.
     pub status: u16,
     pub body: Vec<u8>,
@@ -30,7 +30,7 @@ pub async fn get(
     path: &str,
     limit: Duration,
     security: &ClientSecurity,
-) -> Result<HttpAnswer, ClientError> {
+) -> Result<HttpResponse, ClientError> {
     ask("GET", address, path, limit, security).await
 }
 
@@ -40,7 +40,7 @@ pub async fn post(
     path: &str,
     limit: Duration,
     security: &ClientSecurity,
-) -> Result<HttpAnswer, ClientError> {
+) -> Result<HttpResponse, ClientError> {
     ask("POST", address, path, limit, security).await
 }
 
@@ -50,7 +50,7 @@ async fn ask(
     path: &str,
     limit: Duration,
     security: &ClientSecurity,
-) -> Result<HttpAnswer, ClientError> {
+) -> Result<HttpResponse, ClientError> {
     let begun = Instant::now();
     let (address, is_encrypted) = match address.strip_prefix("https://") {
         Some(address) => (address, true),
@@ -96,13 +96,13 @@ async fn ask(
     })
 }
 
-fn parse(mut answer: Vec<u8>) -> Option<HttpAnswer> {
+fn parse(mut answer: Vec<u8>) -> Option<HttpResponse> {
     const BLANK_LINE: &[u8] = b"\r\n\r\n";
     let head_bytes = answer.windows(BLANK_LINE.len()).position(|window| window == BLANK_LINE)?;
     let body = answer.split_off(head_bytes + BLANK_LINE.len());
     let head = std::str::from_utf8(&answer).ok()?;
     let status = head.strip_prefix("HTTP/1.")?.split(' ').nth(1)?.parse().ok()?;
-    Some(HttpAnswer { status, body })
+    Some(HttpResponse { status, body })
 }
 
 /// Percent-encodes a name for use in a path (RFC 3986: all except the unreserved characters).
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn http_responses_are_parsed() {
         let answer = b"HTTP/1.1 404 Not Found\r\ncontent-length: 2\r\n\r\n{}".to_vec();
-        assert_eq!(parse(answer), Some(HttpAnswer { status: 404, body: b"{}".to_vec() }));
+        assert_eq!(parse(answer), Some(HttpResponse { status: 404, body: b"{}".to_vec() }));
         for foreign in [&b""[..], b"HTTP/1.1 200 OK\r\n", b"\x00\x00\r\n\r\n", b"HTTP/1.1\r\n\r\n"]
         {
             assert_eq!(parse(foreign.to_vec()), None, "{foreign:?}");

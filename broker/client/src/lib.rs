@@ -129,7 +129,7 @@ impl ClientError {
     }
 
     /// Whether a retry may succeed, as after a broken connection or while the cluster elects a leader.
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Connect { .. } | Self::Broken { .. } | Self::Timeout { .. } => true,
             Self::Refused { code, .. } => {

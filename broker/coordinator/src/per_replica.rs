@@ -36,7 +36,7 @@ impl<T> PerReplica<T> {
     ) -> Option<T> {
         let slot = &mut self.all[index.0 as usize];
         let known = slot.as_ref().map(|(known, _)| *known);
-        if known == replica || known.is_some() && planted(Bug::CompanionOutlivesReplica) {
+        if known == replica || known.is_some() && planted(Bug::StateOutlivesReplica) {
             return None;
         }
         let removed = std::mem::replace(slot, replica.map(|replica| (replica, open())));

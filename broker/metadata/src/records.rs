@@ -113,7 +113,7 @@ pub enum MetadataRecord {
     },
     /// The complete credentials of a user. Without any, the user is deleted.
     User { name: String, credentials: BTreeMap<ScramMechanism, ScramCredential> },
-    /// The secret from which the salts of unknown users are derived, so that these cannot be told
+    /// The secret from which the salts of unknown users are derived, so that these cannot be distinguished
     /// from real ones.
     LoginSecret(Secret),
     /// Changes of the ACL rules. Each request is a single record, so it is atomic.

@@ -1,6 +1,7 @@
 //! Tagged fields that only Vltava knows. Other brokers skip them, as the protocol demands.
 
-/// In OffsetCommit and AlterShareGroupOffsets: the group may have members, and they go on from these offsets.
+/// In OffsetCommit and AlterShareGroupOffsets: the group may have members, and they resume from these
+/// offsets.
 pub const RESTART_MEMBERS_TAG: i32 = 10_000;
 
 /// In AlterShareGroupOffsets: the records at these offsets, or all for -1, were set aside and are delivered

@@ -42,7 +42,7 @@ pub(super) struct KeyMap {
     last: HashMap<KeyHash, Offset, BuildHasherDefault<Unchanged>>,
     keys_max: usize,
     start: Offset,
-    /// One bit for each offset from `start` on: whether a later record has its key. So the second look at a
+    /// One bit for each offset from `start` on: whether a later record has its key. So the second pass over a
     /// record needs no hash, and most batches need no second look.
     replaced: Vec<u64>,
 }

@@ -64,8 +64,8 @@ fn is_resident(part: &[u8]) -> bool {
     let mut pages = vec![0; length.div_ceil(PAGE_BYTES)];
     // SAFETY: the call reads none of our memory and writes one byte per page, for which there is room. If
     // pages are larger, it rejects the address or writes fewer bytes.
-    let told = unsafe { mincore(part.as_ptr().wrapping_sub(before), length, pages.as_mut_ptr()) };
-    told == 0 && pages.iter().all(|page| page & 1 == 1)
+    let status = unsafe { mincore(part.as_ptr().wrapping_sub(before), length, pages.as_mut_ptr()) };
+    status == 0 && pages.iter().all(|page| page & 1 == 1)
 }
 
 /// A directory of the operating system's file system.

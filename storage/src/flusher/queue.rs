@@ -79,7 +79,7 @@ impl FlushQueue {
     }
 
     /// Blocks until there is something to flush. Returns false if there never will be: the queue is closed
-    /// and empty, or the disk was given up.
+    /// and empty, or the disk is offline.
     pub fn wait(&self) -> bool {
         let mut inner = self.inner.lock();
         loop {
@@ -102,7 +102,7 @@ impl FlushQueue {
         self.filled.notify_all();
     }
 
-    /// Gives up the disk permanently, because a sync has failed and it is not known what is durable.
+    /// Takes the disk offline for good, because a sync has failed and it is not known what is durable.
     pub fn poison(&self) {
         let mut inner = self.inner.lock();
         inner.poisoned = true;
@@ -111,7 +111,7 @@ impl FlushQueue {
         self.filled.notify_all();
     }
 
-    /// Whether the disk was given up.
+    /// Whether the disk is offline.
     pub fn is_poisoned(&self) -> bool {
         self.inner.lock().poisoned
     }
@@ -246,7 +246,7 @@ mod tests {
             items.iter().map(|item| item.replica().map_or(0, |replica| replica.0)).collect()
         };
         assert_eq!(owners(&queue.take(1280)), [2, 2, 3]);
-        assert_eq!(owners(&queue.take(1280)), [1, 1], "the flood goes on every other time");
+        assert_eq!(owners(&queue.take(1280)), [1, 1], "the flood is served every other time");
         while !queue.is_empty() {
             let taken = owners(&queue.take(1280));
             assert!(taken == [1, 1] || taken == [0, 2], "{taken:?}");

@@ -5,7 +5,7 @@
 //! recovery would end the log at the failed segment, and acknowledged batches would be lost. The same could
 //! happen after the file was removed, if a power failure undoes the removal. As long as the log does not
 //! continue, there is no danger: a segment that starts at the end is empty, and one that starts earlier
-//! truncates only what raft has given up.
+//! truncates only what raft has discarded.
 //!
 //! **Invariant:** before a batch is written or another segment is started, the removal of every failed
 //! attempt is queued for the flusher. So it is durable before anything later is acknowledged.

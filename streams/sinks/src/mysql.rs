@@ -229,7 +229,7 @@ impl SinkConnection for Connection {
             format!("SELECT next, epoch, generation FROM vltava_positions {POSITION} FOR UPDATE");
         let found = self.server.exec_first(lock, &self.position).map_err(error)?;
         let (next, epoch, generation): (i64, i32, i32) =
-            found.ok_or_else(|| SinkError::Passing("the position was deleted".to_owned()))?;
+            found.ok_or_else(|| SinkError::Transient("the position was deleted".to_owned()))?;
         let next = Position { offset: Offset(next), leader_epoch: LeaderEpoch(epoch) };
         self.mapping.position_of(next, generation, self.first)
     }
@@ -355,7 +355,7 @@ fn error(error: mysql::Error) -> SinkError {
         mysql::Error::DriverError(DriverError::PacketTooLarge) => {
             SinkError::Record { offset: None, reason: text }
         }
-        _ => SinkError::Passing(text),
+        _ => SinkError::Transient(text),
     }
 }
 
@@ -369,10 +369,10 @@ fn kind_of(MySqlError { state, code, .. }: &MySqlError, text: String) -> SinkErr
             SinkError::Record { offset: None, reason: text }
         }
         // Too many connections of this user.
-        (1203 | 1226, _) => SinkError::Passing(text),
+        (1203 | 1226, _) => SinkError::Transient(text),
         // Missing or forbidden.
         (_, Some("28" | "42")) => SinkError::Stop(text),
-        _ => SinkError::Passing(text),
+        _ => SinkError::Transient(text),
     }
 }
 

@@ -123,7 +123,7 @@ enum Failure {
 impl Server {
     fn connect(database: &Postgres) -> Result<Self, SinkError> {
         let runtime = runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| SinkError::Passing(error.to_string()))?;
+        let runtime = runtime.map_err(|error| SinkError::Transient(error.to_string()))?;
         let client = match database.tls.clone() {
             Some(tls) => runtime.block_on(open(&database.config, tls)),
             None => runtime.block_on(open(&database.config, NoTls)),
@@ -227,7 +227,7 @@ impl SinkConnection for Connection {
         let found = self.server.wait(client.query_typed(&lock, &key)).map_err(error)?;
         let found = found.first();
         let found =
-            found.ok_or_else(|| SinkError::Passing("the position was deleted".to_owned()))?;
+            found.ok_or_else(|| SinkError::Transient("the position was deleted".to_owned()))?;
         let next =
             Position { offset: Offset(found.get(0)), leader_epoch: LeaderEpoch(found.get(1)) };
         self.mapping.position_of(next, found.get(2), self.first)
@@ -374,7 +374,7 @@ fn error(failure: Failure) -> SinkError {
         }
         // Missing or forbidden.
         (_, Some("28" | "3D" | "42")) => SinkError::Stop(text),
-        _ => SinkError::Passing(text),
+        _ => SinkError::Transient(text),
     }
 }
 

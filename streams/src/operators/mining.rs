@@ -270,7 +270,7 @@ impl<T> Combine<T> {
 }
 
 impl<T: Finding> Combine<T> {
-    /// Finds what there is in a window. False: a search goes on.
+    /// Computes the results of a window. Returns false while a search continues.
     fn find(&mut self, start: i64, cx: &mut TaskContext<'_>) -> bool {
         match self.searches.take(start) {
             Some(Poll::Pending) => return false,
@@ -449,8 +449,8 @@ impl<T: Finding> Operator<Blob, Blob> for Combine<T> {
             WindowState { rows: &mut cx.outputs.state, key: &key, start: start.0, partition };
         self.finding.combine(&mut state, record.value);
         // What comes late corrects what was passed on, but once for many parts.
-        let patience = millis(PARTS_WAIT);
-        let next_round = now.0.div_euclid(patience).saturating_add(1).saturating_mul(patience);
+        let wait_ms = millis(PARTS_WAIT);
+        let next_round = now.0.div_euclid(wait_ms).saturating_add(1).saturating_mul(wait_ms);
         let due = if now < closes { closes } else { Timestamp(next_round) };
         self.kept.set_timer(&mut cx.outputs.state, due, CLOSE, start.0);
         Ok(())

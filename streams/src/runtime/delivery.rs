@@ -18,7 +18,7 @@ use crate::state::output::Output;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum DeliveryError {
     /// Temporary: retry soon.
-    Passing,
+    Transient,
     /// Permanent: an operator has to act.
     Permanent(String),
     /// Permanent, unless the leader that reports it has been deposed.
@@ -171,7 +171,7 @@ impl Sender {
         for output in self.passed.drain(..).rev() {
             self.waiting.push_front(output);
         }
-        let Some(first) = self.waiting.front() else { return DeliveryError::Passing };
+        let Some(first) = self.waiting.front() else { return DeliveryError::Transient };
         let (tp, sequence, epoch) = (&first.tp, first.first, first.producer_epoch());
         match error {
             AppendError::OutOfOrder { last } => {
@@ -195,7 +195,7 @@ impl Sender {
                     ));
                 }
                 if last < first.end() {
-                    return DeliveryError::Passing;
+                    return DeliveryError::Transient;
                 }
                 // The partition is ahead of the task's log, so it may no longer recognize this batch.
                 if epoch == task_epoch {
@@ -207,7 +207,7 @@ impl Sender {
                 // The log has lost its end since these were written.
                 delivered.append(&mut self.passed);
                 delivered.extend(self.waiting.pop_front());
-                DeliveryError::Passing
+                DeliveryError::Transient
             }
             AppendError::Fenced if epoch < task_epoch => {
                 while let Some(earlier) =
@@ -215,9 +215,9 @@ impl Sender {
                 {
                     delivered.push(earlier);
                 }
-                DeliveryError::Passing
+                DeliveryError::Transient
             }
-            AppendError::Full | AppendError::Elsewhere(_) => DeliveryError::Passing,
+            AppendError::Full | AppendError::Elsewhere(_) => DeliveryError::Transient,
             // Another node may run this task by now, in a later epoch.
             AppendError::Fenced => DeliveryError::Lost(format!(
                 "{tp} has records of a later epoch of this task than {epoch}"

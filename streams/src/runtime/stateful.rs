@@ -185,7 +185,7 @@ impl StatefulExecutor {
         match &failure {
             Some(DeliveryError::Permanent(reason)) => self.stop(reason),
             Some(DeliveryError::Lost(reason)) => self.on_reported_loss(reason),
-            Some(DeliveryError::Passing) | None => {}
+            Some(DeliveryError::Transient) | None => {}
         }
         let is_held = self.pipeline.is_paused()
             || self.pipeline.is_ending()
@@ -210,7 +210,7 @@ impl StatefulExecutor {
             failure
         };
         match (failure, due) {
-            (Some(DeliveryError::Passing | DeliveryError::Lost(_)), _) => Err(Pause::Retry),
+            (Some(DeliveryError::Transient | DeliveryError::Lost(_)), _) => Err(Pause::Retry),
             _ if is_held => Err(Pause::Woken),
             (_, Some(due)) if !more => Err(Pause::Until(due)),
             _ => Ok(more),

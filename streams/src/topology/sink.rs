@@ -71,7 +71,7 @@ pub trait SinkConnection: Send {
 pub enum SinkError {
     /// A temporary error: the task retries, with growing delays.
     #[error("{0}")]
-    Passing(String),
+    Transient(String),
     /// An operator has to act. The task stops, and retries from time to time.
     #[error("{0}")]
     Stop(String),

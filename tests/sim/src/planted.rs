@@ -45,7 +45,7 @@ pub const BUGS: [(&str, Bug); 41] = [
     ("pending-offset-loaded", Bug::PendingOffsetLoaded),
     ("decision-without-name", Bug::DecisionWithoutName),
     ("tombstone-of-other-kind", Bug::TombstoneOfOtherKind),
-    ("companion-outlives-replica", Bug::CompanionOutlivesReplica),
+    ("state-outlives-replica", Bug::StateOutlivesReplica),
     ("offsets-given-twice", Bug::OffsetsGivenTwice),
     ("ids-given-twice", Bug::IdsGivenTwice),
     ("stale-epoch-commits", Bug::StaleEpochCommits),
@@ -69,7 +69,7 @@ pub fn hunt(bug: Bug, first: u64, seeds_max: u64) -> Option<Caught> {
     let caught = (0..seeds_max).find_map(|at| {
         let seed = first + at;
         let violation = match bug {
-            Bug::CompanionOutlivesReplica
+            Bug::StateOutlivesReplica
             | Bug::StaleEpochCommits
             | Bug::DeliveredBeforeCommit
             | Bug::LocksForgotten

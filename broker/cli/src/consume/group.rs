@@ -125,7 +125,7 @@ impl GroupConsumer {
                 Ok(Step::Done) => return Ok(()),
                 Ok(Step::Idle) => {}
                 Ok(Step::Progressed) => failing_since = None,
-                Err(CommandError::Client(error)) if error.is_passing() => {
+                Err(CommandError::Client(error)) if error.is_transient() => {
                     let since = *failing_since.get_or_insert_with(Instant::now);
                     if since.elapsed() >= self.client.timeout() {
                         return Err(error.into());
@@ -223,7 +223,7 @@ impl GroupConsumer {
         let mut positions = self.positions.clone();
         let fetched = self.client.fetch(&self.topic, &mut positions, wait).await;
         let consumed = match fetched {
-            Err(error) if error.is_passing() => {
+            Err(error) if error.is_transient() => {
                 // The leader may have changed.
                 self.topic = self.client.topic(&self.topic.name, false).await?;
                 return Err(error.into());
@@ -276,7 +276,7 @@ impl GroupConsumer {
         loop {
             match step(self).await {
                 Err(CommandError::Client(error))
-                    if error.is_passing() && Instant::now() + BACKOFF < end =>
+                    if error.is_transient() && Instant::now() + BACKOFF < end =>
                 {
                     tokio::time::sleep(BACKOFF).await;
                 }

@@ -156,7 +156,7 @@ impl Groups {
                 match self.sync_group(clusters, progress, ends, &group, positions).await {
                     Ok(mirrored) => drop(self.known.insert(group, mirrored)),
                     // The others may succeed.
-                    Err(error @ ClientError::Refused { .. }) if error.is_passing() => {
+                    Err(error @ ClientError::Refused { .. }) if error.is_transient() => {
                         failed = Some(error);
                     }
                     Err(error @ ClientError::Refused { .. }) => {

@@ -46,7 +46,7 @@ pub(super) struct TopicProgress {
 pub(super) struct Problem {
     pub reason: String,
     /// Whether a retry may succeed.
-    pub is_passing: bool,
+    pub is_transient: bool,
 }
 
 impl TopicProgress {
@@ -183,7 +183,7 @@ impl Progress {
     /// Topics and partitions without an end are new.
     pub(super) fn has_all(&self, ends: &EndOffsets) -> bool {
         let is_done = |(name, topic): (&String, &TopicProgress)| match &topic.problem {
-            Some(problem) => !problem.is_passing,
+            Some(problem) => !problem.is_transient,
             None => ends.get(name).into_iter().flatten().all(|(partition, end)| {
                 topic.copied.get(partition).is_some_and(|copied| copied >= end)
             }),
@@ -199,7 +199,7 @@ impl Progress {
 
     /// Whether any topic has a problem that retries will not fix.
     pub(super) fn has_permanent_problem(&self) -> bool {
-        let is_permanent = |problem: &Problem| !problem.is_passing;
+        let is_permanent = |problem: &Problem| !problem.is_transient;
         self.0.lock().values().any(|topic| topic.problem.as_ref().is_some_and(is_permanent))
     }
 

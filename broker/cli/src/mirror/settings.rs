@@ -68,13 +68,13 @@ pub(super) async fn align(
     if !changes.is_empty()
         && let Err(error) = target.alter_config(&resource, &changes, false).await
     {
-        if error.is_passing() {
+        if error.is_transient() {
             return Err(error);
         }
         // The target rejects at least one of them, so apply them one by one.
         for change in changes {
             match target.alter_config(&resource, std::slice::from_ref(&change), false).await {
-                Err(error) if error.is_passing() => return Err(error),
+                Err(error) if error.is_transient() => return Err(error),
                 Err(error) => not_applied.push(format!("{} ({error})", key(&change))),
                 Ok(()) => {}
             }

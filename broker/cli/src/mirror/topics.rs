@@ -253,7 +253,7 @@ async fn wait_until_ready(
     for _ in 0..READY_ATTEMPTS {
         match client.topic(name, false).await {
             Ok(topic) if is_ready(&topic) => return Ok(topic),
-            Err(error) if !error.is_passing() => return Err(error),
+            Err(error) if !error.is_transient() => return Err(error),
             _ => tokio::time::sleep(READY_BACKOFF).await,
         }
     }

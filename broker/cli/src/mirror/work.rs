@@ -89,7 +89,7 @@ impl Work {
                 Ok(()) => {
                     job.failures = 0;
                     let reason = job.copy.as_ref().and_then(TopicCopy::refusal);
-                    let problem = reason.map(|reason| Problem { reason, is_passing: false });
+                    let problem = reason.map(|reason| Problem { reason, is_transient: false });
                     self.progress.change(&job.name, |topic| {
                         if problem.is_none() {
                             topic.copied_ms = Clock::default().now().0;
@@ -221,8 +221,8 @@ impl Work {
             BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(job.failures)).min(BACKOFF_MAX);
         job.due = Instant::now() + backoff;
         job.failures += 1;
-        let is_passing = matches!(error, CommandError::Client(error) if error.is_passing());
-        let problem = Problem { reason: error.to_string(), is_passing };
+        let is_transient = matches!(error, CommandError::Client(error) if error.is_transient());
+        let problem = Problem { reason: error.to_string(), is_transient };
         self.progress.change(&job.name, |topic| topic.problem = Some(problem));
     }
 }

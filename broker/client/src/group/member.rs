@@ -6,7 +6,7 @@
 //!  └──────── a rebalance, or removal from group ─┘
 //! ```
 //!
-//! This is the eager protocol: a member gives up all its partitions before it rejoins. It has its own
+//! This is the eager protocol: a member revokes all its partitions before it rejoins. It has its own
 //! connection to the coordinator, because a `JoinGroup` is answered only when all members have joined,
 //! and blocks later requests on the same connection until then.
 //!
@@ -109,7 +109,7 @@ impl Member {
     }
 
     /// Joins the group, and repeats that until the group is stable. The caller may retry after an error
-    /// that [is passing](ClientError::is_passing).
+    /// that [is transient](ClientError::is_transient).
     pub async fn join(&mut self, client: &mut Client) -> Result<(), ClientError> {
         while matches!(self.try_join(client).await?, Attempt::Again) {}
         Ok(())

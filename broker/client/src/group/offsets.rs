@@ -85,7 +85,7 @@ impl Client {
         self.commit(group, commit_request(group, offsets)).await
     }
 
-    /// Like [`Client::set_offsets`], also for a group with members: they join again, and go on from these
+    /// Like [`Client::set_offsets`], also for a group with members: they join again, and continue from these
     /// offsets. Only Vltava can do this; other brokers refuse it.
     pub async fn restart_from(
         &mut self,

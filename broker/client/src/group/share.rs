@@ -132,7 +132,7 @@ impl Client {
         })
     }
 
-    /// Makes a share group go on from these offsets. Other brokers refuse it if the group has members.
+    /// Makes a share group continue from these offsets. Other brokers refuse it if the group has members.
     pub async fn restart_share_group(
         &mut self,
         group: &str,

@@ -55,12 +55,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn change_completes_after_its_caller_is_gone() {
-        let (ended, told) = tokio::sync::oneshot::channel();
+        let (ended, has_ended) = tokio::sync::oneshot::channel();
         let change = async move {
             tokio::time::sleep(Duration::from_secs(1)).await;
             ended.send(()).unwrap();
         };
         assert_eq!(within(5, change).await, None);
-        assert_eq!(told.await, Ok(()));
+        assert_eq!(has_ended.await, Ok(()));
     }
 }

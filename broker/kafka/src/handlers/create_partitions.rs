@@ -47,7 +47,7 @@ pub async fn handle(
                 // Kafka returns no message for an unknown topic.
                 let text = match &error {
                     ControlError::UnknownName(_) => None,
-                    told => message(told),
+                    other => message(other),
                 };
                 let answer = answer.with_error_code(error.code().code()).with_error_message(text);
                 match error {

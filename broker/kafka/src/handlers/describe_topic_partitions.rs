@@ -241,9 +241,9 @@ mod tests {
             .with_cursor(cursor)
     }
 
-    type Told<'a> = (&'a [(&'a str, i16, &'a [i32])], Option<(&'a str, i32)>);
+    type Expected<'a> = (&'a [(&'a str, i16, &'a [i32])], Option<(&'a str, i32)>);
 
-    fn check(request: &DescribeTopicPartitionsRequest, most: i32, expected: Told<'_>) {
+    fn check(request: &DescribeTopicPartitionsRequest, most: i32, expected: Expected<'_>) {
         let led = |_: &TopicImage, _| {
             (Leadership { leader: Some(NodeId(1)), ..Leadership::UNKNOWN }, None)
         };
@@ -271,16 +271,16 @@ mod tests {
 
     #[test]
     fn pagination_matches_kafka() {
-        let all: Told<'_> = (&[("a", 0, &[0]), ("b", 0, &[0, 1, 2]), ("c", 0, &[0, 1])], None);
+        let all: Expected<'_> = (&[("a", 0, &[0]), ("b", 0, &[0, 1, 2]), ("c", 0, &[0, 1])], None);
         check(&request(&[], 2000, None), 2000, all);
         check(&request(&[], 6, None), 2000, all);
         check(&request(&[], 1, None), 2000, (&[("a", 0, &[0])], Some(("b", 0))));
         check(&request(&[], 0, None), 2000, (&[("a", 0, &[0])], Some(("b", 0))));
         check(&request(&[], -1, None), 2000, (&[("a", 0, &[0])], Some(("b", 0))));
-        let two: Told<'_> = (&[("a", 0, &[0]), ("b", 0, &[0, 1])], Some(("b", 2)));
+        let two: Expected<'_> = (&[("a", 0, &[0]), ("b", 0, &[0, 1])], Some(("b", 2)));
         check(&request(&[], 3, None), 2000, two);
         check(&request(&[], 2000, None), 3, two);
-        let rest: Told<'_> = (&[("b", 0, &[2]), ("c", 0, &[0, 1])], None);
+        let rest: Expected<'_> = (&[("b", 0, &[2]), ("c", 0, &[0, 1])], None);
         check(&request(&[], 3, Some(("b", 2))), 2000, rest);
         check(&request(&["b"], 9, Some(("b", 7))), 2000, (&[("b", 0, &[])], None));
         check(&request(&[], 9, Some(("bb", 7))), 2000, (&[("c", 0, &[0, 1])], None));
@@ -289,7 +289,8 @@ mod tests {
 
     #[test]
     fn names_are_sorted_and_deduplicated() {
-        let reported: Told<'_> = (&[("a", 0, &[0]), ("c", 0, &[0, 1]), ("nobody", 3, &[])], None);
+        let reported: Expected<'_> =
+            (&[("a", 0, &[0]), ("c", 0, &[0, 1]), ("nobody", 3, &[])], None);
         check(&request(&["nobody", "c", "a", "c"], 9, None), 2000, reported);
         check(&request(&["a b", ""], 9, None), 2000, (&[("", 17, &[]), ("a b", 17, &[])], None));
         check(&request(&["x"], 9, Some(("x", 0))), 2000, (&[("x", 3, &[])], None));

@@ -70,9 +70,9 @@ pub async fn start(cx: RequestContext, request: AnyOffsetCommit) -> Stage {
         topics,
     };
     let response = group.and_then(|group| group.submit(GroupRequest::OffsetCommit(commit)));
-    let patience = u64::try_from(cx.config().offsets_commit_timeout_ms).unwrap_or(0);
-    let patience = Duration::from_millis(patience);
-    park(cx, response, patience, move |cx, response| {
+    let timeout = u64::try_from(cx.config().offsets_commit_timeout_ms).unwrap_or(0);
+    let timeout = Duration::from_millis(timeout);
+    park(cx, response, timeout, move |cx, response| {
         let codes = match response {
             GroupResponse::OffsetCommit(answered) => outcomes.merge(answered),
             other => outcomes.fail(failure(&other)),

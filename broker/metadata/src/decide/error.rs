@@ -256,7 +256,7 @@ impl ControlError {
     pub fn message(&self) -> Option<String> {
         match self {
             Self::TimedOut | Self::TooManyAdded => None,
-            told => Some(told.to_string()),
+            other => Some(other.to_string()),
         }
     }
 

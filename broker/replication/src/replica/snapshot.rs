@@ -21,7 +21,7 @@ use super::raft_node::ReceivedSnapshot;
 
 /// Maximum bytes of a segment in one chunk.
 pub(super) const CHUNK_BYTES_MAX: u64 = 1 << 20;
-/// Ticks without a request or a chunk after which a transfer is given up.
+/// Ticks without a request or a chunk after which a transfer is abandoned.
 const STALL_TICKS_MAX: u32 = 100;
 /// Ticks without a chunk after which it is requested again.
 const RETRY_TICKS: u32 = 10;

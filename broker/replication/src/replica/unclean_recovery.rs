@@ -11,7 +11,7 @@ use super::raft_node::{Role, TERMS_AHEAD_MAX};
 use super::vote_suspension::LogEnd;
 use super::{Output, Replica};
 
-/// How many epochs an unclean recovery skips. The replicas that were given up may still run, and may
+/// How many epochs an unclean recovery skips. The replicas that were abandoned may still run, and may
 /// elect a leader of their own before they learn of the recovery. Clients must consider the leader
 /// here to be the newer one.
 const EPOCHS_AHEAD: u64 = 1000;

@@ -192,7 +192,7 @@ async fn wait_for_reset(node: &Node, pipeline: &Pipeline) -> Result<(), ChangeEr
         return Err(ChangeError::Running(name.to_owned()));
     }
     let handle = pipeline.clone();
-    spawn_blocking(move || handle.begin_anew()).await??;
+    spawn_blocking(move || handle.reset()).await??;
     let restarted = timeout(CHANGE_WAIT, until(|| pipeline.is_whole())).await;
     restarted.map_err(|_| ChangeError::Restarting(name.to_owned()))
 }

@@ -22,7 +22,7 @@ impl Pipeline {
     /// Deletes the state of its tasks, and their repartition topics. The tasks start without state at the
     /// committed offsets. Call this while the pipeline is paused on all nodes. Blocks, so do not call it on
     /// an async worker.
-    pub fn begin_anew(&self) -> Result<(), RunError> {
+    pub fn reset(&self) -> Result<(), RunError> {
         let (program, access) = (self.program(), self.access());
         let mut topics = program.own_topics();
         topics.retain(|topic| access.topic(topic).is_some());

@@ -30,7 +30,7 @@ impl Chunk {
         from: Offset,
         bytes_max: usize,
     ) -> Result<Self, SinkError> {
-        let unread = |code| SinkError::Passing(format!("cannot read the log: {code:?}"));
+        let unread = |code| SinkError::Transient(format!("cannot read the log: {code:?}"));
         let leader_epoch = log.view().leader_epoch;
         let mut batches = Vec::new();
         for batch in log.read(from, bytes_max).map_err(unread)?.iter().flat_map(split_batches) {

@@ -200,7 +200,7 @@ impl SinkTask {
             Continuity::Whole => Ok(position),
             Continuity::LostFrom(offset) => self.follow_log(Position { offset, ..position }),
             Continuity::Behind => {
-                Err(SinkError::Passing(format!("this replica has not reached offset {from} yet")))
+                Err(SinkError::Transient(format!("this replica has not reached offset {from} yet")))
             }
             Continuity::Beyond => Err(unreachable),
         }
@@ -251,7 +251,7 @@ impl SinkTask {
         let culprit = match &error {
             SinkError::Record { offset, .. } => self.narrowing.refuse(&self.given, *offset),
             SinkError::Conflict(_) => self.narrowing.refuse(&self.given, None),
-            SinkError::Passing(_) => {
+            SinkError::Transient(_) => {
                 // If the transaction took too long, a smaller one may succeed.
                 let _ = self.narrowing.refuse(&self.given, None);
                 None
@@ -301,11 +301,11 @@ impl SinkTask {
         if !matches!(error, SinkError::Conflict(_)) {
             return false;
         }
-        let (now, patience) = (Instant::now(), self.sink.conflict_wait());
-        let known = self.conflicts.filter(|(_, last)| now - *last < patience.max(RETRY_MAX * 2));
+        let (now, wait) = (Instant::now(), self.sink.conflict_wait());
+        let known = self.conflicts.filter(|(_, last)| now - *last < wait.max(RETRY_MAX * 2));
         let (first, _) = known.unwrap_or((now, now));
         self.conflicts = Some((first, now));
-        now - first < patience
+        now - first < wait
     }
 
     /// Handles a record that the sink will never accept, as the topology's `on_fault` says.
@@ -335,7 +335,9 @@ impl SinkTask {
         reason: &str,
     ) -> Result<(), SinkError> {
         let lost = |what: &str| {
-            SinkError::Passing(format!("cannot write the dead letter for offset {offset}: {what}"))
+            SinkError::Transient(format!(
+                "cannot write the dead letter for offset {offset}: {what}"
+            ))
         };
         let (access, name) = (self.pipeline.access(), TopicName::new(topic));
         let (source, deadline) = (&self.status.task.tp, Instant::now() + DEAD_LETTER_WAIT);

@@ -363,7 +363,7 @@ impl Producer {
                     self.give_up_batch();
                 }
             }
-            (_, TransactionResponse::Failed(code)) if is_passing(code) => {}
+            (_, TransactionResponse::Failed(code)) if is_transient(code) => {}
             (_, TransactionResponse::Failed(_)) => {
                 coverage.hit("transactional producer fenced");
                 self.start_again();
@@ -388,7 +388,7 @@ fn partition(group: GroupId) -> TransactionPartition {
 }
 
 /// Whether a request may succeed later.
-fn is_passing(code: ErrorCode) -> bool {
+fn is_transient(code: ErrorCode) -> bool {
     matches!(
         code,
         ErrorCode::NotCoordinator

@@ -61,7 +61,7 @@ impl SinkConnection for Connection {
     }
 
     fn commit(&mut self, changes: &[RawRecord<'_>], next: Position) -> Result<(), SinkError> {
-        let failed = |what: &str| Err(SinkError::Passing(what.to_owned()));
+        let failed = |what: &str| Err(SinkError::Transient(what.to_owned()));
         let inner = self.inner.as_mut().expect("it has not failed");
         match self.faults.draw() {
             0 => failed("lost before the commit"),

@@ -45,9 +45,9 @@ impl GroupShard {
             result = group.join_classic(token, request, &member_id, cx);
         });
         let code = result.err()?;
-        let told =
+        let known_id =
             if code == ErrorCode::MemberIdRequired { member_id } else { request.member_id.clone() };
-        Some(GroupResponse::Join(JoinResponse::refused(told, code)))
+        Some(GroupResponse::Join(JoinResponse::refused(known_id, code)))
     }
 
     /// LeaveGroup in a consumer group.

@@ -299,6 +299,6 @@ fn new_nodes_get_no_changelog_and_no_source_of_one() {
     scene.join(4, 0);
     scene.join(5, 0);
     let wanted = moves(&scene.image, &scene.balance());
-    assert_eq!(BTreeSet::from_iter(wanted.iter().map(|it| &*it.topic)), ["other"].into());
+    assert_eq!(wanted.iter().map(|it| &*it.topic).collect::<BTreeSet<_>>(), ["other"].into());
     scene.settle();
 }
