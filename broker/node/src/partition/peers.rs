@@ -53,8 +53,9 @@ impl Partition {
     /// Asks for votes now, if the group has never had a leader. Returns whether it still has none.
     pub fn campaign_if_new(&self) -> bool {
         self.drive(|replica, output| {
-            let Some(group) = replica.group() else { return false };
             let is_empty = replica.log().is_some_and(|log| log.last_index() < log.first_index());
+            // It takes part once its initial state is durable.
+            let Some(group) = replica.group() else { return is_empty };
             let is_new = is_empty && group.leader().is_none();
             // Another campaign would start a new term, in which the pending votes do not count.
             if is_new && !group.awaits_votes() {
