@@ -20,7 +20,6 @@ use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::access::append::append_request;
 use vltava_node::access::read::ReadRecords;
-use vltava_node::access::set_offset::SetOffset;
 use vltava_node::access::share::ShareRecords;
 use vltava_node::access::transaction::VerifyTransaction;
 use vltava_node::coordinator::hanging::CheckTransactions;
@@ -34,6 +33,7 @@ use vltava_node::peers::messages::{
     Heartbeat, JoinCluster, Lags, LogEnds, PipelineOffsets, QueryPipeline, RecoverUnclean,
     ReportCompaction, ResumePipeline, SkipMetadata, TransferLeadership,
 };
+use vltava_node::peers::request::relay::Relay;
 use vltava_node::peers::request::{Call, PeerApi, PeerRefusal, PeerRequest, Reply};
 use vltava_node::peers::{Peers, membership};
 use vltava_node::stream_port::partition_access::append_for;
@@ -59,9 +59,9 @@ mod pipeline_offsets;
 mod query_pipeline;
 mod read_records;
 mod recover_unclean;
+mod relay;
 mod report_compaction;
 mod resume_pipeline;
-mod set_offset;
 mod share_records;
 mod skip_metadata;
 mod transfer_leadership;
@@ -143,7 +143,7 @@ static HANDLERS: &[Handler] = &[
     handler!(report_compaction, ReportCompaction).up_to(LIST_BYTES_MAX),
     handler!(share_records, ShareRecords).up_to(LIST_BYTES_MAX),
     handler!(console, queries::History).up_to(LIST_BYTES_MAX),
-    handler!(set_offset, SetOffset),
+    handler!(relay, Relay),
 ];
 
 /// Provides this node's services to other nodes.

@@ -1,14 +1,13 @@
 //! `vltava cluster`: shows nodes, and adds, drains and removes them. The cluster itself moves partitions;
 //! these commands change the desired state, and wait for it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use serde::Serialize;
 use vltava_client::admin::{ConfigChange, Resource};
-use vltava_client::cluster::{Election, Quorum};
-use vltava_client::{Client, ClientError, ClusterPartition, ClusterTopic, ClusterView};
+use vltava_client::cluster::Election;
+use vltava_client::waiting::Wait;
+use vltava_client::{Client, ClientError, ClusterPartition, ClusterView};
 use vltava_findings::text::plural;
 use vltava_protocol::ids::NodeId;
 
@@ -16,8 +15,10 @@ use super::{ClientArgs, CommandError, output};
 
 mod explain;
 mod recover;
+mod status;
 
 use recover::RecoverArgs;
+use status::loads;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After this long without progress, print a hint.
@@ -75,7 +76,7 @@ pub struct NodeArgs {
 /// Runs the subcommand.
 pub async fn run(command: ClusterCommand) -> Result<(), CommandError> {
     match command {
-        ClusterCommand::Status(args) => status(&args).await,
+        ClusterCommand::Status(args) => status::run(&args).await,
         ClusterCommand::Explain(args) => explain::run(&args).await,
         ClusterCommand::Add(args) => add(&args).await,
         ClusterCommand::Drain(args) => drain(&args).await,
@@ -99,219 +100,6 @@ pub async fn run(command: ClusterCommand) -> Result<(), CommandError> {
         }
         ClusterCommand::Recover(args) => recover::run(&args).await,
     }
-}
-
-/// The partitions of one node.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
-struct Load {
-    leads: usize,
-    replicas: usize,
-    /// Replicas that are not in sync.
-    behind: usize,
-}
-
-fn loads(topics: &[ClusterTopic]) -> BTreeMap<NodeId, Load> {
-    let mut loads: BTreeMap<NodeId, Load> = BTreeMap::new();
-    for partition in topics.iter().flat_map(|topic| &topic.partitions) {
-        if let Some(leader) = partition.leader {
-            loads.entry(leader).or_default().leads += 1;
-        }
-        for node in &partition.replicas {
-            let load = loads.entry(*node).or_default();
-            load.replicas += 1;
-            load.behind += usize::from(!partition.isr.contains(node));
-        }
-    }
-    loads
-}
-
-/// Nodes with replicas that are down.
-fn down(view: &ClusterView) -> BTreeSet<NodeId> {
-    let partitions = view.topics.iter().flat_map(|topic| &topic.partitions);
-    partitions.flat_map(|it| it.offline.iter().copied()).collect()
-}
-
-/// Nodes whose disks are full. One that does not respond has other problems.
-async fn full(client: &mut Client, view: &ClusterView) -> Vec<NodeId> {
-    let mut full = Vec::new();
-    for node in &view.nodes {
-        if client.is_full(node.id).await.unwrap_or_default() {
-            full.push(node.id);
-        }
-    }
-    full
-}
-
-/// The JSON of `vltava cluster status`.
-#[derive(Serialize)]
-struct StatusJson {
-    cluster: Option<String>,
-    controller: Option<i32>,
-    nodes: Vec<NodeJson>,
-    moving: usize,
-    findings: Vec<String>,
-}
-
-#[derive(Serialize)]
-struct NodeJson {
-    node: i32,
-    alive: bool,
-    #[serde(flatten)]
-    load: Load,
-    /// Whether it is a voter of the metadata log.
-    votes: bool,
-    disk_full: bool,
-}
-
-async fn status(args: &ClientArgs) -> Result<(), CommandError> {
-    let mut client = args.connect().await?;
-    let mut view = client.cluster(None, false).await?;
-    // A broker is listed for a while after it went down.
-    let down = down(&view);
-    view.nodes.retain(|node| !down.contains(&node.id));
-    let quorum = client.quorum().await?;
-    let moves = client.moves().await?;
-    let loads = loads(&view.topics);
-    let full = full(&mut client, &view).await;
-    let findings = findings(&view, &quorum, &loads, moves.len(), &full);
-    let members = quorum.voters.iter().chain(&quorum.observers).copied();
-    let nodes: BTreeSet<_> = loads.keys().copied().chain(members).collect();
-    if args.json {
-        let node = |node: &NodeId| NodeJson {
-            node: node.0,
-            alive: view.nodes.iter().any(|it| it.id == *node),
-            load: loads.get(node).copied().unwrap_or_default(),
-            votes: quorum.voters.contains(node),
-            disk_full: full.contains(node),
-        };
-        return output::json(&StatusJson {
-            nodes: nodes.iter().map(node).collect(),
-            controller: view.controller.map(|node| node.0),
-            cluster: view.cluster_id,
-            moving: moves.len(),
-            findings,
-        });
-    }
-    let row = |node: &NodeId| {
-        let load = loads.get(node).copied().unwrap_or_default();
-        let known = view.nodes.iter().find(|it| it.id == *node);
-        let address = known.map_or("-".to_owned(), |it| format!("{}:{}", it.host, it.port));
-        let role = match () {
-            () if view.controller == Some(*node) => "leader",
-            () if quorum.voters.contains(node) => "voter",
-            () => "observer",
-        };
-        let state = if known.is_some() { "up" } else { "down" };
-        vec![
-            node.to_string(),
-            state.to_owned(),
-            address,
-            load.leads.to_string(),
-            load.replicas.to_string(),
-            load.behind.to_string(),
-            role.to_owned(),
-        ]
-    };
-    let header = ["NODE", "STATE", "ADDRESS", "LEADS", "REPLICAS", "BEHIND", "METADATA"];
-    output::table(&header, nodes.iter().map(row).collect())?;
-    findings.iter().try_for_each(|finding| output::line(finding))
-}
-
-/// What an operator should know, one line each.
-fn findings(
-    view: &ClusterView,
-    quorum: &Quorum,
-    loads: &BTreeMap<NodeId, Load>,
-    moving: usize,
-    full: &[NodeId],
-) -> Vec<String> {
-    let is_up = |node: &NodeId| view.nodes.iter().any(|it| it.id == *node);
-    let partitions = || view.topics.iter().flat_map(|topic| &topic.partitions);
-    let mut findings = Vec::new();
-    for (node, load) in loads.iter().filter(|(node, _)| !is_up(node)) {
-        let held = load.replicas;
-        let needs_it = |it: &&ClusterPartition| it.leader.is_none() && it.replicas.contains(node);
-        findings.push(match partitions().filter(needs_it).count() {
-            0 => format!(
-                "Node {node} is down. Under-replicated partitions: {held}. Restart it; if its disk is lost, \
-                 start it with an empty one, and the other nodes restore its data."
-            ),
-            needed => format!(
-                "Node {node} is down. Partitions that may need it to elect a leader: {needed}. Restart it \
-                 with its disk."
-            ),
-        });
-    }
-    for node in full {
-        findings.push(format!(
-            "The disk of node {node} is full. Until space is freed, it accepts no records and leads only \
-             partitions that no other node can lead."
-        ));
-    }
-    findings.extend(quorum.remarks.clone());
-    let single = partitions().filter(|it| it.replicas.len() == 1).count();
-    if single > 0 && view.nodes.len() > 1 {
-        findings.push(format!(
-            "Partitions with a single replica: {single}. They are unavailable while its node is down, and \
-             lost if its disk is. Add replicas with kafka-reassign-partitions.sh."
-        ));
-    }
-    let leaderless = partitions().filter(|partition| partition.leader.is_none()).count();
-    if leaderless > 0 {
-        findings.push(format!(
-            "Partitions without a leader: {leaderless}. They need a majority of their replicas. If those are \
-             lost for good, see vltava cluster recover."
-        ));
-    }
-    let behind: usize =
-        loads.iter().filter(|(node, _)| is_up(node)).map(|(_, load)| load.behind).sum();
-    if behind > 0 {
-        findings.push(format!(
-            "Replicas catching up: {behind}. Do not stop another node until they are in sync."
-        ));
-    }
-    if moving > 0 {
-        findings.push(format!("Partitions moving to other nodes: {moving}."));
-    }
-    let votes = quorum.voters.iter().filter(|voter| is_up(voter)).count();
-    let needed = quorum.voters.len() / 2 + 1;
-    if votes == needed && quorum.voters.len() > 1 {
-        findings.push(
-            "If one more voter fails, topics and configuration cannot be changed.".to_owned(),
-        );
-    }
-    findings.extend(pairs(view));
-    if findings.is_empty() {
-        let healthy = match view.nodes.len() {
-            0..=2 => "No problems. With three nodes, the cluster would survive the loss of one.",
-            _ => "No problems: any single node can be stopped.",
-        };
-        findings.push(healthy.to_owned());
-    }
-    let members = quorum.voters.iter().chain(&quorum.observers);
-    for node in members.filter(|node| is_up(node) && !loads.contains_key(node)) {
-        findings.push(format!(
-            "Node {node} has no partitions. Unless it is drained, it gets partitions of new topics, and \
-             existing ones once another node has eight more."
-        ));
-    }
-    findings
-}
-
-/// Partitions that are unavailable while one of their nodes is down. With two nodes, that cannot be avoided.
-fn pairs(view: &ClusterView) -> Option<String> {
-    let partitions = view.topics.iter().flat_map(|topic| &topic.partitions);
-    let pairs: Vec<_> = partitions.filter(|it| it.replicas.len() == 2).collect();
-    let nodes: BTreeSet<_> = pairs.iter().flat_map(|it| &it.replicas).collect();
-    let nodes: Vec<_> = nodes.into_iter().map(ToString::to_string).collect();
-    (!pairs.is_empty() && view.nodes.len() > 2).then(|| {
-        format!(
-            "Partitions with two replicas: {}. They accept no records while one of their nodes is down. \
-             Their nodes: {}.",
-            pairs.len(),
-            nodes.join(", ")
-        )
-    })
 }
 
 async fn drain(args: &NodeArgs) -> Result<(), CommandError> {
@@ -419,7 +207,9 @@ async fn add(args: &NodeArgs) -> Result<(), CommandError> {
         ))?;
     }
     let describe = async |client: &mut Client| client.cluster(Some(&[]), false).await;
+    let mut wait = Wait::begin();
     while !has_joined(&retry_on_other_broker(&args.client, &mut client, describe).await?) {
+        wait.note(&format_args!("node {node} has not joined"));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     output::line(&format!(

@@ -14,6 +14,7 @@ use std::time::Duration;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
+use vltava_client::waiting::Wait;
 use vltava_client::{Client, ClientError, ClusterTopic, ConsumedRecord, StartOffset};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex};
@@ -114,6 +115,7 @@ async fn consume(args: ConsumeArgs) -> Result<(), CommandError> {
         if consumed.moved {
             topic = client.topic(&args.topic, false).await?;
         }
+        printer.note_blocked(&topic, &consumed.blocked);
         printer.print(consumed.records)?;
     }
     Ok(())
@@ -135,6 +137,8 @@ struct Printer {
     idle_max: Option<Duration>,
     last_record_at: Instant,
     progress: Progress,
+    /// Since when an open transaction has blocked a partition.
+    blocked: Wait,
 }
 
 impl Printer {
@@ -148,6 +152,7 @@ impl Printer {
             left: args.max_messages.unwrap_or(u64::MAX),
             idle_max: args.timeout.map(Duration::from_millis),
             last_record_at: Instant::now(),
+            blocked: Wait::begin(),
             progress: total.map_or_else(Progress::none, |total| Progress::items(total, "records")),
         }
     }
@@ -161,6 +166,17 @@ impl Printer {
         }
         let idle_left = self.idle_max.map(|most| most.saturating_sub(idle));
         Some(fetch_wait(request_timeout, idle_left))
+    }
+
+    /// Reports partitions that an open transaction has blocked for some time.
+    fn note_blocked(&mut self, topic: &ClusterTopic, blocked: &[PartitionIndex]) {
+        match blocked.first() {
+            Some(index) => {
+                let name = &topic.name;
+                self.blocked.note(&format_args!("an open transaction blocks {name}-{index}"));
+            }
+            None => self.blocked = Wait::begin(),
+        }
     }
 
     /// Restarts the timeout for idle topics.

@@ -19,11 +19,14 @@ const MEASURED_MS_MIN: i64 = 10_000;
 
 /// `vltava doctor`.
 #[derive(Debug, Args)]
-#[command(after_help = "The exit status is 1 if there is a finding of level critical or warning.
+#[command(
+    after_help = "The exit status is 1 if there is a finding of level critical or warning, or if a node
+does not respond.
 
 Examples:
   vltava doctor
-  vltava doctor --admin broker.example:9644 --json")]
+  vltava doctor --admin broker.example:9644 --json"
+)]
 pub struct DoctorArgs {
     /// Admin listener of any broker. It diagnoses the whole cluster.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
@@ -48,7 +51,11 @@ pub async fn run(args: DoctorArgs) -> Result<(), CommandError> {
         print(&overview)?;
     }
     match urgent {
-        0 => Ok(()),
+        0 if overview.unresponsive.is_empty() => Ok(()),
+        0 => Err(CommandError::Failed(format!(
+            "no response from {}",
+            output::nodes(&overview.unresponsive)
+        ))),
         1 => Err(CommandError::Failed("1 problem needs attention".to_owned())),
         more => Err(CommandError::Failed(format!("{more} problems need attention"))),
     }
@@ -60,7 +67,7 @@ async fn fetch_overview(admin: &str) -> Result<Overview, CommandError> {
 }
 
 fn print(overview: &Overview) -> Result<(), CommandError> {
-    if overview.findings.is_empty() {
+    if overview.findings.is_empty() && overview.unresponsive.is_empty() {
         output::line("No problems found.")?;
     }
     for finding in &overview.findings {
@@ -75,9 +82,9 @@ fn print(overview: &Overview) -> Result<(), CommandError> {
     for node in &overview.unresponsive {
         output::line(&format!("Node {node} does not respond, so its findings are missing."))?;
     }
-    let Overview { groups_total, groups_late, topics, nodes, .. } = overview;
+    let Overview { groups_total, groups_late, topics, nodes, nodes_total, .. } = overview;
     output::line(&format!(
-        "Groups that keep up: {} of {groups_total}. Topics: {topics}. Nodes: {nodes}.",
+        "Groups that keep up: {} of {groups_total}. Topics: {topics}. Nodes: {nodes} of {nodes_total}.",
         groups_total - groups_late
     ))
 }

@@ -136,11 +136,9 @@ pub async fn run(args: FindArgs) -> Result<(), CommandError> {
                 to = format!("&to={reached_ms}");
             }
             _ if found.leaderless > 0 => {
-                eprintln!(
-                    "Not searched: {} without a leader.",
-                    plural(found.leaderless, "partition")
-                );
-                break;
+                let partitions = plural(found.leaderless, "partition");
+                let error = format!("not searched: {partitions} without a leader that responds");
+                return Err(CommandError::Failed(error));
             }
             _ => break,
         }

@@ -2,7 +2,8 @@
 //!
 //! Every command prints its result on standard output: tables by default, JSON with `--json`. If it fails,
 //! it prints one line on standard error and exits with status 1; a usage error exits with status 2. A command
-//! on several items tries all of them, prints those that succeeded, and reports the first failure.
+//! on several items tries all of them, prints those that succeeded, and reports the first failure. One that
+//! has waited for some seconds says on standard error what it waits for ([`waiting`]).
 
 pub mod acl;
 pub mod admin;
@@ -37,7 +38,7 @@ use std::time::Duration;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use vltava_client::security::ClientSecurity;
-use vltava_client::{Client, ClientError};
+use vltava_client::{Client, ClientError, waiting};
 
 /// The broker that clients try first when none is given.
 pub const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
@@ -129,7 +130,35 @@ pub struct ClientArgs {
 }
 
 impl ClientArgs {
+    /// Connects to the cluster. A broker that does not reach all nodes misses leaders, and may have old
+    /// metadata. So the command continues with a better connected one, or else warns.
     pub async fn connect(&self) -> Result<Client, ClientError> {
+        let mut client = self.connect_directly().await?;
+        let mut connectivity = match client.connectivity().await {
+            Err(ClientError::Unsupported { .. }) => return Ok(client),
+            connectivity => connectivity?,
+        };
+        if connectivity.unreachable.is_empty() {
+            return Ok(client);
+        }
+        let (first, unreachable) =
+            (client.bootstrap().to_owned(), connectivity.unreachable.clone());
+        // Waiting for a node that is down would delay every command.
+        let asks_all = connectivity.is_in_minority();
+        let is_asked = |node| asks_all || !unreachable.contains(&node);
+        let better = client.ask_other_nodes(&mut connectivity, is_asked).await;
+        let problem = format!("{first} cannot reach {}", output::nodes(&unreachable));
+        if let Some(node) = better {
+            output::warn(&format!("{problem}; using node {node} instead"));
+        }
+        if connectivity.is_in_minority() {
+            output::warn(&format!("{problem}; without a majority, answers may be out of date"));
+        }
+        Ok(client)
+    }
+
+    /// Connects to the broker that was given, and to no other.
+    pub async fn connect_directly(&self) -> Result<Client, ClientError> {
         let timeout = Duration::from_millis(self.request_timeout);
         Client::connect_with(&self.bootstrap, timeout, security().clone()).await
     }
@@ -263,6 +292,7 @@ fn fail(error: &CommandError) -> ExitCode {
 /// Runs a client command on a small runtime. The future is boxed, or tokio would be compiled again for each
 /// command.
 fn run(command: impl Future<Output = Result<(), CommandError>>) -> Result<(), CommandError> {
+    waiting::report_to(|reason| output::warn(&format!("still waiting: {reason}")));
     let command: Pin<Box<dyn Future<Output = _> + '_>> = Box::pin(command);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -74,6 +74,12 @@ pub fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     if items.is_empty() { "-".to_owned() } else { items.join(",") }
 }
 
+/// `node 1`, `nodes 1, 3`.
+pub fn nodes<T: ToString>(ids: impl IntoIterator<Item = T>) -> String {
+    let ids: Vec<String> = ids.into_iter().map(|id| id.to_string()).collect();
+    format!("{} {}", if ids.len() == 1 { "node" } else { "nodes" }, ids.join(", "))
+}
+
 /// The key, the value or a header of a record in JSON: a string if it is UTF-8, else `{"base16": "..."}`.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]

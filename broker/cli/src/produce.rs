@@ -12,6 +12,7 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use tokio::sync::mpsc;
+use vltava_client::waiting::Wait;
 use vltava_client::{ClientError, ClusterTopic, Outgoing, partition_of_key};
 use vltava_findings::text::plural;
 use vltava_node::clock::Clock;
@@ -166,27 +167,16 @@ async fn wait_for_leaders(
     client: &mut vltava_client::Client,
     name: &str,
 ) -> Result<ClusterTopic, CommandError> {
-    let timeout = client.timeout();
-    let ask = async {
-        loop {
-            match client.topic(name, true).await {
-                Ok(topic) if topic.partitions.iter().all(|p| p.leader.is_some()) => {
-                    return Ok(topic);
-                }
-                Err(error @ ClientError::Refused { .. }) if !is_temporary(&error) => {
-                    return Err(error);
-                }
-                Ok(_) | Err(ClientError::Refused { .. }) => {}
-                Err(error) => return Err(error),
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-        }
-    };
-    match tokio::time::timeout(timeout, ask).await {
-        Ok(topic) => Ok(topic?),
-        Err(_) => {
-            Err(ClientError::Missing(format!("topic {name} has partitions without a leader"))
-                .into())
+    let mut wait = Wait::begin();
+    loop {
+        let error = match client.topic(name, true).await {
+            Ok(topic) if topic.partitions.iter().all(|it| it.leader.is_some()) => return Ok(topic),
+            Ok(_) => ClientError::Missing(format!("topic {name} has partitions without a leader")),
+            Err(error) if is_temporary(&error) => error,
+            Err(error) => return Err(error.into()),
+        };
+        if !wait.retry(client.timeout(), &error).await {
+            return Err(error.into());
         }
     }
 }

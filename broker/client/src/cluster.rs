@@ -1,7 +1,7 @@
 //! Requests about the cluster itself: its metadata quorum, and the placement and leaders of partitions.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{METADATA_TOPIC, NodeId, Offset, PartitionIndex};
@@ -14,11 +14,13 @@ use vltava_protocol::messages::{
 };
 
 use super::connection::Versions;
+use super::waiting::Wait;
 use super::{Client, ClientError, text};
 
-/// Maximum wait for the election of a controller, and the pause between two checks.
+/// Maximum wait for the election of a controller.
 const CONTROLLER_WAIT: Duration = Duration::from_secs(10);
-const CONTROLLER_PAUSE: Duration = Duration::from_millis(100);
+const NO_CONTROLLER: &str =
+    "the cluster has no controller: a majority of its voters must be running";
 
 /// The nodes that store the cluster's metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -57,16 +59,12 @@ impl Client {
         let topic = TopicData::default().with_topic_name(text(METADATA_TOPIC).into());
         let topic = topic.with_partitions(vec![partition]);
         let request = DescribeQuorumRequest::default().with_topics(vec![topic]);
-        let deadline = Instant::now() + self.timeout().min(CONTROLLER_WAIT);
+        let (mut wait, limit) = (Wait::begin(), self.timeout().min(CONTROLLER_WAIT));
         let controller = loop {
             match self.cluster(Some(&[]), false).await?.controller {
                 Some(controller) => break controller,
-                None if Instant::now() < deadline => tokio::time::sleep(CONTROLLER_PAUSE).await,
-                None => {
-                    let missing = "the cluster has no controller: a majority of its nodes must be running. On \
-                                   any running node, `vltava health` lists the missing ones";
-                    return Err(ClientError::Missing(missing.to_owned()));
-                }
+                None if wait.retry(limit, &NO_CONTROLLER).await => {}
+                None => return Err(ClientError::Missing(NO_CONTROLLER.to_owned())),
             }
         };
         let response = self.ask_node(controller, Versions::of(0, 2), |_| request).await?;

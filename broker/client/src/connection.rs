@@ -9,7 +9,6 @@ use rustls::CertificateError;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use vltava_protocol::api::KnownApi;
 use vltava_protocol::frame::FrameDecoder;
@@ -20,7 +19,7 @@ use vltava_protocol::messages::{
 
 use super::security::{ClientLogin, ClientSecurity, LoginMechanism, ScramClient};
 use super::stream::{Stream, TLS_ALERT};
-use super::{ClientError, text};
+use super::{ClientError, text, waiting};
 
 /// Maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
@@ -88,7 +87,8 @@ impl Connection {
                 .with_client_software_version(text(env!("CARGO_PKG_VERSION")))
         };
         let mut response = connection.call(Versions::of(3, 3), limit, request).await;
-        if !matches!(&response, Ok(response) if response.error_code == 0) {
+        let is_silent = matches!(response, Err(ClientError::Timeout { .. }));
+        if !is_silent && !matches!(&response, Ok(response) if response.error_code == 0) {
             // Older brokers answer in version 0 that they do not know version 3.
             response = connection.call(Versions::of(0, 0), limit, request).await;
         }
@@ -170,7 +170,7 @@ impl Connection {
             self.stream.flush().await?;
             self.receive().await
         };
-        let frame = within(&address, limit, exchange)
+        let frame = within(&address, api.name, limit, exchange)
             .await?
             .map_err(|error| ClientError::Broken { address: address.clone(), error })?;
         self.is_abandoned = false;
@@ -195,7 +195,7 @@ impl Connection {
             self.stream.write_all(&frame).await?;
             self.stream.flush().await
         };
-        within(&self.address, limit, sent)
+        within(&self.address, api.name, limit, sent)
             .await?
             .map_err(|error| ClientError::Broken { address: self.address.clone(), error })?;
         self.is_abandoned = false;
@@ -290,14 +290,16 @@ pub(super) async fn dial(
     tls: Option<&TlsConnector>,
 ) -> Result<Stream, ClientError> {
     let connect = |error| ClientError::Connect { address: address.to_owned(), error };
-    let stream = within(address, limit, TcpStream::connect(address)).await?.map_err(connect)?;
+    let stream = within(address, "the connection request", limit, TcpStream::connect(address))
+        .await?
+        .map_err(connect)?;
     // Requests are written as a whole, so waiting for more data would only delay them.
     let _ = stream.set_nodelay(true);
     let Some(tls) = tls else { return Ok(Stream::Plain(stream)) };
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
     let name = name.map_err(|error| connect(io::Error::other(error)))?;
-    let stream = within(address, limit, tls.connect(name, stream)).await?;
+    let stream = within(address, "the TLS handshake", limit, tls.connect(name, stream)).await?;
     Ok(Stream::Tls(Box::new(stream.map_err(|error| connect(explained(error)))?.into())))
 }
 
@@ -320,10 +322,11 @@ fn explained(error: io::Error) -> io::Error {
 /// Runs a step with a timeout.
 async fn within<F: Future>(
     address: &str,
+    what: &str,
     limit: Duration,
     step: F,
 ) -> Result<F::Output, ClientError> {
-    timeout(limit, step).await.map_err(|_| ClientError::Timeout {
+    waiting::for_step(address, what, limit, step).await.ok_or_else(|| ClientError::Timeout {
         address: address.to_owned(),
         timeout_ms: limit.as_millis(),
     })

@@ -5,7 +5,6 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::Instant;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, ProducerId, Timestamp};
 use vltava_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
@@ -18,10 +17,9 @@ use vltava_protocol::record::record::PayloadError;
 
 use super::connection::Versions;
 use super::producer::by_leader;
+use super::waiting::Wait;
 use super::{Client, ClientError, ClusterTopic, text};
 
-/// Pause before looking up a leader or coordinator again.
-pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// Maximum bytes requested by one Fetch.
 const FETCH_BYTES_MAX: i32 = 16 << 20;
 /// The `ListOffsets` timestamp that stands for the first record.
@@ -96,6 +94,8 @@ pub struct Consumed {
     pub moved: bool,
     /// Partitions whose position is before the start or after the end of the log.
     pub out_of_range: Vec<PartitionIndex>,
+    /// Partitions whose next records are in or behind an open transaction.
+    pub blocked: Vec<PartitionIndex>,
 }
 
 impl Client {
@@ -108,13 +108,12 @@ impl Client {
         partitions: &[PartitionIndex],
         timestamp: i64,
     ) -> Result<BTreeMap<PartitionIndex, Offset>, ClientError> {
-        let end = Instant::now() + self.timeout();
+        let mut wait = Wait::begin();
         let mut found = self.offsets_now(topic, partitions, timestamp).await;
         while let Err(error @ ClientError::Refused { .. }) = &found
             && error.is_transient()
-            && Instant::now() < end
+            && wait.retry(self.timeout(), error).await
         {
-            tokio::time::sleep(RETRY_BACKOFF).await;
             let topic = self.topic(&topic.name, false).await?;
             found = self.offsets_now(&topic, partitions, timestamp).await;
         }
@@ -288,6 +287,10 @@ impl Client {
             }
             let what = || format!("fetch from {}-{partition}", topic.name);
             ClientError::check(what, answer.error_code, None)?;
+            let undecided = answer.last_stable_offset..answer.high_watermark;
+            if positions.get(&partition).is_some_and(|position| undecided.contains(&position.0)) {
+                consumed.blocked.push(partition);
+            }
             let (Some(position), Some(records)) = (positions.get_mut(&partition), &answer.records)
             else {
                 continue;

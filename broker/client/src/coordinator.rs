@@ -1,12 +1,13 @@
 //! Finds the coordinator of a group or a transactional id, and sends it requests.
 
-use tokio::time::Instant;
+use std::collections::BTreeSet;
+
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::NodeId;
 use vltava_protocol::messages::{FindCoordinatorRequest, Request};
 
 use super::connection::{Connection, Versions};
-use super::consumer::RETRY_BACKOFF;
+use super::waiting::Wait;
 use super::{Client, ClientError, text};
 
 /// What a coordinator is responsible for.
@@ -44,13 +45,66 @@ impl std::fmt::Display for CoordinatorKey<'_> {
 impl Client {
     /// Returns the coordinator. Waits while the cluster is choosing one.
     pub async fn coordinator(&mut self, key: CoordinatorKey<'_>) -> Result<NodeId, ClientError> {
-        let end = Instant::now() + self.timeout();
+        let mut wait = Wait::begin();
         loop {
             match self.find_coordinator(key).await {
-                Err(error) if error.is_transient() && Instant::now() < end => {
-                    tokio::time::sleep(RETRY_BACKOFF).await;
-                }
+                Err(error) if error.is_transient() && wait.retry(self.timeout(), &error).await => {}
                 found => return found,
+            }
+        }
+    }
+
+    /// Sends a request to each coordinator of the internal `topic`. Waits until every partition of it has a
+    /// leader, and starts again if one has changed meanwhile: a node silently omits what it does not lead.
+    pub(super) async fn list_from_coordinators<R: Request>(
+        &mut self,
+        topic: &str,
+        versions: Versions,
+        request: impl Fn() -> R,
+        code: impl Fn(&R::Response) -> i16,
+    ) -> Result<Vec<(NodeId, R::Response)>, ClientError> {
+        let mut wait = Wait::begin();
+        loop {
+            let listed = async {
+                let before = self.coordinators(topic).await?;
+                let mut responses = Vec::new();
+                for node in before.iter().map(|(node, _)| *node).collect::<BTreeSet<_>>() {
+                    let response = self.ask_node(node, versions, |_| request()).await?;
+                    ClientError::check(
+                        || format!("the list of node {node}"),
+                        code(&response),
+                        None,
+                    )?;
+                    responses.push((node, response));
+                }
+                if self.coordinators(topic).await? != before {
+                    return Err(unavailable(topic, "a coordinator has moved".to_owned()));
+                }
+                Ok(responses)
+            };
+            match listed.await {
+                Err(error) if error.is_transient() && wait.retry(self.timeout(), &error).await => {}
+                listed => return listed,
+            }
+        }
+    }
+
+    /// The leader of each partition of an internal topic, with its epoch. All nodes if the topic does not
+    /// exist yet, or the user may not describe it.
+    async fn coordinators(&mut self, topic: &str) -> Result<Vec<(NodeId, i32)>, ClientError> {
+        let view = self.cluster(Some(&[topic]), false).await?;
+        let Some(known) = view.topics.first().filter(|known| known.error == 0) else {
+            if view.controller.is_none() {
+                return Err(unavailable(topic, "the cluster has no controller".to_owned()));
+            }
+            return Ok(view.nodes.iter().map(|node| (node.id, 0)).collect());
+        };
+        let leaders = known.partitions.iter().filter_map(|it| Some((it.leader?, it.leader_epoch)));
+        let (leaders, all): (Vec<_>, _) = (leaders.collect(), known.partitions.len());
+        match all - leaders.len() {
+            0 => Ok(leaders),
+            missing => {
+                Err(unavailable(topic, format!("no leader for {missing} of {all} partitions")))
             }
         }
     }
@@ -93,14 +147,15 @@ impl Client {
         build: impl Fn(i16) -> R,
         code: impl Fn(&R::Response) -> i16,
     ) -> Result<R::Response, ClientError> {
-        let end = Instant::now() + self.timeout();
+        let mut wait = Wait::begin();
         loop {
             let node = self.coordinator(key).await?;
             let response = self.ask_node(node, versions, &build).await?;
-            if !is_unsettled(code(&response)) || Instant::now() >= end {
+            let code = code(&response);
+            let reason = || ClientError::Refused { what: key.to_string(), code, message: None };
+            if !is_unsettled(code) || !wait.retry(self.timeout(), &reason()).await {
                 return Ok(response);
             }
-            tokio::time::sleep(RETRY_BACKOFF).await;
         }
     }
 
@@ -112,6 +167,15 @@ impl Client {
         let node = self.find_coordinator(key).await?;
         let (host, port) = &self.addresses[&node];
         Connection::open(&format!("{host}:{port}"), self.timeout, &self.security).await
+    }
+}
+
+fn unavailable(topic: &str, reason: String) -> ClientError {
+    let code = ErrorCode::CoordinatorNotAvailable.code();
+    ClientError::Refused {
+        what: format!("the coordinators in {topic}"),
+        code,
+        message: Some(reason),
     }
 }
 

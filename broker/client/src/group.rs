@@ -22,6 +22,8 @@ use super::{Client, ClientError, text};
 pub use offsets::{Committed, Offsets};
 use protocol::Partitions;
 
+/// The topic whose leaders coordinate groups.
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
 /// The state of a group that does not exist, in responses before version 6 of `DescribeGroups`.
 const DEAD: &str = "Dead";
 
@@ -79,26 +81,24 @@ pub struct GroupMember {
 
 impl Client {
     /// Returns all groups of the cluster that have one of these states and one of these kinds, ignoring
-    /// case. An empty list accepts all.
+    /// case. An empty list accepts all. Waits while a coordinator is unavailable.
     pub async fn list_groups(
         &mut self,
         states: &[String],
         kinds: &[String],
     ) -> Result<Vec<GroupListing>, ClientError> {
-        let nodes = self.cluster(Some(&[]), false).await?.nodes;
+        // Old brokers cannot filter, so the client does it.
+        let (versions, request) = (Versions::of(0, 5), ListGroupsRequest::default);
+        let listed =
+            self.list_from_coordinators(OFFSETS_TOPIC, versions, request, |it| it.error_code);
         let mut groups = Vec::new();
-        for node in nodes {
-            // Old brokers cannot filter, so the client does it.
-            let build = |_| ListGroupsRequest::default();
-            let response = self.ask_node(node.id, Versions::of(0, 5), build).await?;
-            let what = || format!("groups of node {}", node.id);
-            ClientError::check(what, response.error_code, None)?;
+        for (coordinator, response) in listed.await? {
             groups.extend(response.groups.iter().map(|listed| GroupListing {
                 group: listed.group_id.to_string(),
                 protocol_type: listed.protocol_type.to_string(),
                 state: listed.group_state.to_string(),
                 kind: listed.group_type.to_lowercase(),
-                coordinator: node.id,
+                coordinator,
             }));
         }
         let is_wanted = |wanted: &[String], is: &str| {

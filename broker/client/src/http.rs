@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::ClientError;
 use super::connection::dial;
 use super::security::ClientSecurity;
 use super::stream::TLS_ALERT;
+use super::{ClientError, waiting};
 
 /// Maximum size of a response.
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
@@ -83,7 +83,8 @@ async fn ask(
         Ok(answer)
     };
     let rest = limit.saturating_sub(begun.elapsed());
-    let answer = tokio::time::timeout(rest, exchange).await.map_err(|_| {
+    let what = format!("{method} {}", path.split('?').next().unwrap_or(path));
+    let answer = waiting::for_step(address, &what, rest, exchange).await.ok_or_else(|| {
         ClientError::Timeout { address: address.to_owned(), timeout_ms: limit.as_millis() }
     })??;
     if answer.starts_with(&TLS_ALERT) {

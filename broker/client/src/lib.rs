@@ -9,6 +9,7 @@
 pub mod admin;
 pub mod cluster;
 mod connection;
+pub mod connectivity;
 mod consumer;
 pub mod coordinator;
 mod error_text;
@@ -18,6 +19,7 @@ mod producer;
 pub mod security;
 pub mod stream;
 pub mod transaction;
+pub mod waiting;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -12,6 +12,7 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::record::Header;
 
 use super::connection::Versions;
+use super::waiting::Wait;
 use super::{Client, ClientError, ClusterPartition, ClusterTopic, text};
 
 /// Versions that name topics. Version 13 uses ids instead.
@@ -52,7 +53,7 @@ impl Client {
     ) -> Result<Vec<Sent>, ClientError> {
         let mut batches = batches(topic, records, codec)?;
         let mut topic = topic.clone();
-        let mut sent = Vec::new();
+        let (mut sent, mut wait) = (Vec::new(), Wait::begin());
         for attempt in 1.. {
             let mut moved = None;
             for (leader, partitions) in by_leader(&topic, batches.keys().copied())? {
@@ -71,9 +72,10 @@ impl Client {
             }
             match moved {
                 None => break,
-                Some(error) if attempt >= attempts => return Err(error),
-                Some(_) => {
-                    tokio::time::sleep(super::consumer::RETRY_BACKOFF).await;
+                Some(error) => {
+                    if attempt >= attempts || !wait.retry(self.timeout(), &error).await {
+                        return Err(error);
+                    }
                     topic = self.topic(&topic.name, false).await?;
                 }
             }

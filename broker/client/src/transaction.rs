@@ -1,6 +1,5 @@
 //! Shows the transactions of a cluster, and aborts them (KIP-664).
 
-use tokio::time::Instant;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, ProducerEpoch, ProducerId, Timestamp};
 use vltava_protocol::messages::describe_transactions_response::TransactionState;
@@ -9,10 +8,12 @@ use vltava_protocol::messages::{
 };
 
 use super::connection::Versions;
-use super::consumer::RETRY_BACKOFF;
 use super::coordinator::CoordinatorKey;
 use super::group::protocol::Partitions;
 use super::{Client, ClientError, text};
+
+/// The topic whose leaders coordinate transactions.
+const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 
 /// The timeout that an aborted producer leaves behind, until it starts again and sets its own.
 const TIMEOUT_MS: i32 = 60_000;
@@ -80,33 +81,18 @@ fn is_open(state: &str) -> bool {
 }
 
 impl Client {
-    /// Returns all transactional ids of the cluster. A node that has just died is listed for some
-    /// seconds: waits until others coordinate its transactions.
+    /// Returns all transactional ids of the cluster. Waits while a coordinator is unavailable.
     pub async fn list_transactions(&mut self) -> Result<Vec<TransactionListing>, ClientError> {
-        let end = Instant::now() + self.timeout();
-        loop {
-            match self.listed_transactions().await {
-                Err(ClientError::Connect { .. }) if Instant::now() < end => {
-                    tokio::time::sleep(RETRY_BACKOFF).await;
-                }
-                done => return done,
-            }
-        }
-    }
-
-    async fn listed_transactions(&mut self) -> Result<Vec<TransactionListing>, ClientError> {
-        let nodes = self.cluster(Some(&[]), false).await?.nodes;
+        let (versions, request) = (Versions::of(0, 1), ListTransactionsRequest::default);
+        let responses =
+            self.list_from_coordinators(TRANSACTIONS_TOPIC, versions, request, |it| it.error_code);
         let mut listed = Vec::new();
-        for node in nodes {
-            let build = |_| ListTransactionsRequest::default();
-            let response = self.ask_node(node.id, Versions::of(0, 1), build).await?;
-            let what = || format!("transactions of node {}", node.id);
-            ClientError::check(what, response.error_code, None)?;
+        for (coordinator, response) in responses.await? {
             listed.extend(response.transaction_states.iter().map(|state| TransactionListing {
                 id: state.transactional_id.to_string(),
                 state: state.transaction_state.to_string(),
                 producer_id: state.producer_id.into(),
-                coordinator: node.id,
+                coordinator,
             }));
         }
         listed.sort_by(|a, b| a.id.cmp(&b.id));

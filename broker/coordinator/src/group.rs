@@ -22,7 +22,7 @@
 //! | modules | contain |
 //! | --- | --- |
 //! | `ids`, `kind`, `client`, `counters`, `history`, `timers` | small types that everything else uses |
-//! | `assignment`, `assignor`, `share`, `config` | logic and settings that need no shard |
+//! | `assignment`, `assignor`, `share`, `config`, `missed` | logic and settings that need no shard |
 //! | `records`, `request`, `response` | what goes into and out of a shard |
 //! | `store`, `context`, `classic`, `modern` | the groups, and their access to the shard |
 //! | `offsets`, `transactions`, `expiry`, `describe`, `refusal`, `summary` | operations on any group |
@@ -39,6 +39,7 @@ mod expiry;
 pub mod history;
 pub mod ids;
 pub mod kind;
+pub mod missed;
 pub mod modern;
 mod offsets;
 pub mod records;

@@ -1,4 +1,4 @@
-//! The changes that a finding can offer as a button.
+//! The changes that a finding can offer as a button. None of them deletes or skips a record.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,10 +7,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "do")]
 pub enum Action {
-    /// A group continues at this offset. Its members start again from there.
-    SetOffset { group: String, topic: String, partition: i32, offset: i64 },
-    /// Sets `retention.ms` of a topic.
-    SetRetention { topic: String, retention_ms: i64 },
+    /// Raises `retention.ms` of a topic. The console refuses a shorter time than the current one.
+    ExtendRetention { topic: String, retention_ms: i64 },
     /// Pauses a pipeline on all nodes.
     PausePipeline { pipeline: String },
     /// Resumes a paused or stopped pipeline on all nodes.

@@ -72,6 +72,8 @@ pub struct GroupReport {
     pub lag_records: i64,
     /// How much of it is in or behind open transactions.
     pub undecided_records: i64,
+    /// Records that were deleted before it committed them. They count for a day after the last one.
+    pub missed_records: i64,
     /// The greatest known lag in time.
     pub lag_ms: i64,
     /// The partitions of a share group.

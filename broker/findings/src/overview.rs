@@ -26,7 +26,9 @@ pub struct Overview {
     pub groups_late: usize,
     pub topics: usize,
     pub partitions: usize,
+    /// The nodes whose statistics are included, and all of the cluster.
     pub nodes: usize,
+    pub nodes_total: usize,
     /// Nodes that are up but did not respond, so that their statistics are missing.
     pub unresponsive: Vec<i32>,
     /// The time over which rates were measured; 0 for the first request.
@@ -59,14 +61,16 @@ pub struct GroupRow {
 /// The statistics of all nodes, with their findings.
 pub struct Cluster {
     pub nodes: Vec<NodeStats>,
+    /// The ids of the nodes that are down.
+    pub down: Vec<i32>,
     pub findings: Vec<Finding>,
 }
 
 impl Cluster {
-    /// Computes the findings. `down` are the ids of the nodes that are down.
-    pub fn new(nodes: Vec<NodeStats>, down: &[i32], commands: &Commands) -> Self {
-        let findings = findings(&nodes, down, commands);
-        Self { nodes, findings }
+    /// Computes the findings.
+    pub fn new(nodes: Vec<NodeStats>, down: Vec<i32>, commands: &Commands) -> Self {
+        let findings = findings(&nodes, &down, commands);
+        Self { nodes, down, findings }
     }
 
     /// All groups except those of pipelines, the greatest lag first.
@@ -153,6 +157,7 @@ impl Cluster {
             topics,
             partitions,
             nodes: self.nodes.len(),
+            nodes_total: self.nodes.len() + self.down.len() + unresponsive.len(),
             unresponsive,
             measured_ms: self.nodes.iter().map(|node| node.measured_ms).min().unwrap_or(0),
             records_in_per_s: sum(|node| node.records_in_per_s),
@@ -228,13 +233,6 @@ pub fn group_steps(commands: &Commands, report: &GroupReport) -> Vec<Step> {
     if report.shared.iter().any(|partition| partition.set_aside > 0) {
         steps.push(step("Redeliver the records that were set aside:", "group redrive"));
     }
-    if report.members.is_empty() {
-        let reset = "group reset-offsets --all-topics --to-latest";
-        steps.push(step("Skip all unread records (add --execute to apply):", reset));
-        steps.push(step("Delete the group:", "group delete"));
-    } else if report.shared.is_empty() {
-        let explain = "To see why it rebalances, and which member is slow:";
-        steps.push(step(explain, "group explain"));
-    }
+    steps.push(step("To see its lag, its rebalances, and which member is slow:", "group explain"));
     steps
 }

@@ -3,6 +3,9 @@
 //! A finding must be something that an operator can act on. A lag that shrinks, a single restart of a
 //! client, or a failure that the cluster repairs without loss is not a finding.
 //!
+//! **No command of a finding deletes, skips or discards records.** Alerts carry a command without the text
+//! around it, and somebody will run it at night. Where only a loss would help, the command shows the facts.
+//!
 //! To add one, add a row to the table of [`Rule`], a function that checks the statistics, and a test.
 
 use serde::{Deserialize, Serialize};
@@ -12,21 +15,20 @@ pub use self::rule::Rule;
 use crate::action::Action;
 use crate::health::{HealthProblem, ProblemKind};
 use crate::stats::{
-    DiskStats, GroupKind, NodeStats, PipelineState, PipelineStats, SpaceSaving, TransactionStats,
-    UnevenTopic, all_clients,
+    GroupKind, NodeStats, PipelineState, PipelineStats, TransactionStats, UnevenTopic, all_clients,
 };
-use crate::text::{bytes, count, duration, list, name, plural};
+use crate::text::{duration, list, name, plural};
 
 mod clients;
+mod disks;
 mod groups;
+mod nodes;
 mod rule;
 
 /// Findings that are shown, the most urgent ones.
 pub const FINDINGS_MAX: usize = 20;
 /// A group counts as behind from this lag on. Clients commit every five seconds.
 pub const LATE_MS: i64 = 10_000;
-/// A disk that will be full within this time is a finding.
-const DISK_FILLING_MS: i64 = 2 * 86_400_000;
 
 /// How urgent a finding is, the most urgent level first. The names are `PagerDuty`'s severities.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -129,7 +131,7 @@ impl Commands {
     /// `vltava WHAT`.
     pub fn plain(&self, what: &str) -> String {
         let mut command = format!("vltava {what}");
-        let admin_commands = ["pipeline", "find", "doctor", "group explain"];
+        let admin_commands = ["pipeline", "find", "doctor", "group explain", "topic explain"];
         let uses_admin = admin_commands.iter().any(|it| what.starts_with(it));
         let options = [
             ("bootstrap", &self.bootstrap, !uses_admin || what.starts_with("group")),
@@ -148,8 +150,8 @@ impl Commands {
 pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<Finding> {
     let mut found = Vec::new();
     for node in nodes {
-        found.extend(node.problems.iter().map(|problem| health(node, problem, commands)));
-        found.extend(disk(node.node, &node.disk, commands));
+        found.extend(node.problems.iter().filter_map(|problem| health(node, problem, commands)));
+        found.extend(disks::filling(node.node, &node.disk, commands));
         found.extend(node.uneven.iter().map(|topic| uneven(topic, commands)));
         found.extend(node.transactions.iter().map(|it| transaction(it, commands)));
         let groups = node.groups.iter().filter(|group| group.kind != GroupKind::Pipeline);
@@ -157,8 +159,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
         found.extend(node.pipelines.iter().flat_map(|it| pipeline(it, commands)));
     }
     found.extend(all_clients(nodes).iter().flat_map(|it| clients::client(it, commands)));
-    found.extend(leaderless(nodes, commands));
-    found.extend(replication(nodes, down, commands));
+    found.extend(nodes::cluster(nodes, down, commands));
     found.sort_unstable_by(|a, b| {
         (a.level, a.rule, &a.title, &a.about, &a.cause)
             .cmp(&(b.level, b.rule, &b.title, &b.about, &b.cause))
@@ -176,14 +177,14 @@ fn step(text: impl Into<String>, command: String) -> Step {
 }
 
 /// A problem from `/health`, with a recommendation.
-fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Finding {
+fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Option<Finding> {
+    let is_full = node.problems.iter().any(|it| it.kind == ProblemKind::DiskFull);
     let id = node.node;
     let log = "journalctl -u vltava -n 100".to_owned();
     let rule = match problem.kind {
         ProblemKind::DiskFull => Rule::DiskFull,
         ProblemKind::DiskFailed => Rule::DiskFailing,
         ProblemKind::Damage => Rule::DataDamaged,
-        ProblemKind::NodesMissing => Rule::NodesMissing,
         _ => Rule::NodeProblem,
     };
     let about = About::Node(id);
@@ -191,8 +192,8 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Fin
         ProblemKind::DiskFull => {
             let title = format!("The disk of node {id} is full");
             let (cause, steps) =
-                (sentence(&problem.line), space_saving_steps(&node.disk, commands));
-            return Finding { level: Level::Critical, rule, title, cause, steps, about };
+                (disks::full_cause(&node.disk), disks::steps(&node.disk, commands));
+            return Some(Finding { level: Level::Critical, rule, title, cause, steps, about });
         }
         ProblemKind::Metadata => (
             format!("Node {id} cannot apply the cluster's metadata"),
@@ -202,10 +203,10 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Fin
             format!("Other nodes reject node {id}"),
             step("To see the state of the cluster:", commands.plain("cluster explain")),
         ),
-        ProblemKind::NodesMissing => (
-            "Too many nodes are down".to_owned(),
-            step("Restart them. To see what is affected:", commands.plain("cluster explain")),
-        ),
+        // One node cannot tell that: see `nodes`.
+        ProblemKind::NodesMissing => return None,
+        // Writes fail because it is full.
+        ProblemKind::DiskFailed if is_full => return None,
         ProblemKind::DiskFailed => (
             format!("The disk of node {id} is failing"),
             step(
@@ -252,7 +253,7 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Fin
     };
     let cause = sentence(&problem.line);
     let level = if problem.kind.is_warning() { Level::Warning } else { Level::Critical };
-    Finding { level, rule, title, cause, steps: vec![step], about }
+    Some(Finding { level, rule, title, cause, steps: vec![step], about })
 }
 
 /// Turns a log line into a sentence.
@@ -260,105 +261,6 @@ fn sentence(line: &str) -> String {
     let mut chars = line.chars();
     let first = chars.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
     format!("{first}{}.", chars.as_str().trim_end_matches('.'))
-}
-
-/// How to free space on a disk, the least harmful option first.
-fn space_saving_steps(disk: &DiskStats, commands: &Commands) -> Vec<Step> {
-    let shorten_retention = |saving: &SpaceSaving| {
-        let (retention_ms, freed) = saving.shorter_retention?;
-        let topic = name(&saving.topic);
-        let text = format!(
-            "Keep only the last {} of {topic}, to free {}:",
-            duration(retention_ms),
-            bytes(freed)
-        );
-        let alter = format!("topic alter --config retention.ms={retention_ms}");
-        let action = Action::SetRetention { topic: saving.topic.clone(), retention_ms };
-        Some(step(text, commands.about(&alter, &saving.topic)).with_action(action))
-    };
-    let mut steps: Vec<_> = disk.savings.iter().filter_map(shorten_retention).take(2).collect();
-    match disk.savings.first() {
-        Some(SpaceSaving { topic, bytes: size, .. }) => steps.push(step(
-            format!("If {} is no longer needed, delete it to free {}:", name(topic), bytes(*size)),
-            commands.about("topic delete", topic),
-        )),
-        None => steps.push(step(
-            "To see what uses the space:",
-            format!("du -xh {} | sort -h", word(&disk.path)),
-        )),
-    }
-    steps
-}
-
-fn disk(node: i32, disk: &DiskStats, commands: &Commands) -> Option<Finding> {
-    let full_in_ms = disk.full_in_ms.filter(|ms| *ms < DISK_FILLING_MS)?;
-    Some(Finding {
-        level: Level::Warning,
-        rule: Rule::DiskFilling,
-        title: format!("The disk of node {node} will be full in {}", duration(full_in_ms)),
-        cause: format!(
-            "{} of {} are free. At the current growth of topics, that is used up before retention deletes \
-             enough.",
-            bytes(disk.free_bytes),
-            bytes(disk.total_bytes)
-        ),
-        steps: space_saving_steps(disk, commands),
-        about: About::Node(node),
-    })
-}
-
-/// Partitions without a leader, as reported by the node that knows the most leaders.
-fn leaderless(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
-    let partitions = nodes.iter().map(|node| node.leaderless).min().filter(|it| *it > 0)?;
-    let (title, them, their) = match partitions {
-        1 => ("1 partition has no leader".to_owned(), "it", "its"),
-        more => (format!("{} partitions have no leader", count(more as i64)), "them", "their"),
-    };
-    Some(Finding {
-        level: Level::Critical,
-        rule: Rule::PartitionsLeaderless,
-        title,
-        cause: format!("Clients cannot use {them} until a majority of {their} replicas is up."),
-        steps: vec![
-            step("To see which nodes are down:", commands.plain("cluster explain")),
-            step("If their disks are lost for good:", commands.plain("cluster recover")),
-        ],
-        about: About::Cluster,
-    })
-}
-
-/// Nodes that are down, and replicas that are not in sync.
-fn replication(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<Finding> {
-    let behind = || nodes.iter().flat_map(|node| &node.behind);
-    let mut affected: Vec<i32> = behind().map(|(node, _)| node).chain(down).copied().collect();
-    affected.sort_unstable();
-    affected.dedup();
-    let finding = |node: i32| {
-        let replicas = behind().filter(|(it, _)| *it == node).map(|(_, count)| *count as i64).sum();
-        let partitions = match replicas {
-            0 => "No partition with a leader is under-replicated".to_owned(),
-            1 => "1 partition is under-replicated".to_owned(),
-            more => format!("{} partitions are under-replicated", count(more)),
-        };
-        let is_down = down.contains(&node);
-        let (level, title, cause, advice) = if is_down {
-            let title = format!("Node {node} is down");
-            (
-                Level::Warning,
-                title,
-                format!("{partitions}."),
-                "Restart it. To see what is affected:",
-            )
-        } else {
-            let title = format!("Node {node} is catching up");
-            let cause = format!("{partitions}. The other nodes are sending the missing records.");
-            (Level::Info, title, cause, "To see how long it takes:")
-        };
-        let steps = vec![step(advice, commands.plain("cluster explain"))];
-        let rule = if is_down { Rule::NodeDown } else { Rule::NodeCatchingUp };
-        Finding { level, rule, title, cause, steps, about: About::Node(node) }
-    };
-    affected.into_iter().map(finding).collect()
 }
 
 fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
@@ -475,7 +377,7 @@ fn rejects(
     let share = 100.0 * pipeline.rejects_per_s / pipeline.records_per_s.max(pipeline.rejects_per_s);
     let total: u64 = pipeline.reasons.iter().map(|(_, times)| times).sum();
     let reason = |(reason, times): &(String, u64)| {
-        format!("“{}” ({} %)", name(reason), (100 * times + total / 2) / total)
+        format!("“{}” ({} %)", name(reason), (100 * times + total / 2) / total.max(1))
     };
     let reasons: Vec<_> = pipeline.reasons.iter().take(2).map(reason).collect();
     let because =
@@ -536,10 +438,7 @@ fn transaction(transaction: &TransactionStats, commands: &Commands) -> Finding {
                 transaction.producer_id,
                 duration(transaction.left_ms)
             ),
-            vec![
-                step("To see its partitions:", describe),
-                step("If the producer is gone, abort it now:", commands.about("txn abort", id)),
-            ],
+            vec![step("Check whether the producer hangs. To see its partitions:", describe)],
         )
     };
     let about = transaction.topics.first().cloned().map_or(About::Cluster, About::Topic);
@@ -573,5 +472,7 @@ fn uneven(uneven: &UnevenTopic, commands: &Commands) -> Finding {
     }
 }
 
+#[cfg(test)]
+mod random_tests;
 #[cfg(test)]
 mod tests;

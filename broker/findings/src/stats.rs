@@ -32,6 +32,8 @@ pub struct NodeStats {
     pub behind: Vec<(i32, u64)>,
     /// Partitions of the cluster without a leader, as far as this node knows.
     pub leaderless: u64,
+    /// The nodes that this one does not reach.
+    pub unreachable: Vec<i32>,
     /// Partitions led here, and replicas stored here.
     pub leads: u64,
     pub replicas: u64,
@@ -56,6 +58,11 @@ pub struct DiskStats {
     pub path: String,
     pub free_bytes: u64,
     pub total_bytes: u64,
+    /// The size of all logs on it.
+    pub topic_bytes: u64,
+    /// How fast the used space grows, and how fast the logs do, in bytes; 0 if not measured yet.
+    pub used_per_s: f64,
+    pub topics_per_s: f64,
     /// When it will be full at the current growth; none if retention prevents that.
     pub full_in_ms: Option<i64>,
     /// The largest topics, and how they could shrink.
@@ -95,8 +102,10 @@ pub struct GroupStats {
     pub produced_per_s: f64,
     /// The time since its last commit.
     pub idle_ms: i64,
-    /// Records that were deleted before it read them.
+    /// Records that were deleted before it committed them. They count for a day after the last one.
     pub missed: Option<RecordLoss>,
+    /// The time since it last missed one; 0 while a committed offset is before the log start.
+    pub missed_ago_ms: i64,
     /// Unread records that retention deletes next.
     pub at_risk: Option<RecordLoss>,
     /// The client that causes the most rebalances.

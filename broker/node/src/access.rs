@@ -20,7 +20,7 @@ use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::image::{BrokerInfo, Controllers, OFFSETS_TOPIC, TopicImage};
 use vltava_metadata::security::{Caller, Operation, Resource, TopicKey};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
+use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId};
 use vltava_replication::leaders::Leader;
 use vltava_storage::log::Durability;
 
@@ -39,7 +39,6 @@ pub mod lag;
 mod metadata;
 mod pipelines;
 pub mod read;
-pub mod set_offset;
 pub mod share;
 pub mod transaction;
 
@@ -216,6 +215,11 @@ impl Access {
     ) -> (Leadership, Option<Arc<[NodeId]>>) {
         let known = self.node.peers.leaders.get(topic.id, index);
         (self.leadership(topic, index), known.map(|leader| leader.in_sync))
+    }
+
+    /// The log start offset that the leader of a partition has announced; 0 if none has.
+    pub fn log_start_offset(&self, topic: &TopicImage, index: PartitionIndex) -> Offset {
+        self.node.peers.leaders.get(topic.id, index).map_or(Offset::ZERO, |it| it.log_start_offset)
     }
 
     /// The node that leads group 0, as known to this node. Requires no right, because all clients need it.

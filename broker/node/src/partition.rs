@@ -40,6 +40,7 @@ pub use arrivals::Residence;
 pub use waiting::{AckFuture, Waiter};
 
 use self::arrivals::Arrivals;
+pub(crate) use self::peers::election_ticks;
 
 /// The waiter for a commit.
 pub(crate) type Sender = oneshot::Sender<Answer>;
@@ -96,8 +97,8 @@ pub struct Identity {
     pub replica: ReplicaId,
 }
 
-/// How long an election may take.
-const ELECTION_TICKS_MAX: u32 = 50;
+/// An election that takes more election timeouts than this is a problem.
+const ELECTION_TIMEOUTS_MAX: u32 = 5;
 /// Dropped watchers are removed once this many are registered.
 const WATCHERS_SWEEP_LEN: usize = 16;
 
@@ -439,7 +440,9 @@ impl Partition {
     pub fn is_leaderless(&self) -> bool {
         let Leadership { leader, is_offline, .. } = self.leadership();
         let ticks = self.leaderless_ticks.load(Ordering::Relaxed);
-        leader.is_none() && !is_offline && ticks > ELECTION_TICKS_MAX
+        leader.is_none()
+            && !is_offline
+            && ticks > ELECTION_TIMEOUTS_MAX * u32::from(election_ticks(&self.peers))
     }
 
     /// The status for the metrics.
@@ -500,7 +503,11 @@ impl Partition {
         let before = position(&replica);
         let result = call(&mut replica, &mut output);
         let has_new_leadership = self.publish(&replica);
-        let has_moved = has_new_leadership || position(&replica) != before;
+        let after = position(&replica);
+        let has_moved = has_new_leadership || after != before;
+        if after.1 != before.1 {
+            self.announce_log_start(after.1);
+        }
         // Under the lock, so that messages are sent in the order of the calls.
         for peer in self.send(std::mem::take(&mut output.messages)) {
             replica.report_unreachable(peer, &mut output);
@@ -537,8 +544,9 @@ impl Partition {
         } else if now.confirmed && in_sync.as_ref().is_none_or(|it| it.epoch != now.epoch) {
             let is_alive = |node| self.peers.is_alive(node);
             let voters = replica.membership().voters;
-            let new =
+            let mut new =
                 InSync::new(now.epoch, PATIENCE_TICKS, &self.assignment.read(), &voters, is_alive);
+            new.set_log_start(position(replica).1);
             self.announce(&new);
             *self.leads_since.lock() = Instant::now();
             self.arrivals.start(self.view().log_end_offset, Instant::now());

@@ -27,7 +27,7 @@ use vltava_storage::recovery::RecoverError;
 
 use crate::clock::JumpWatch;
 use crate::log_dir::{LogDir, OpenError};
-use crate::partition::{Identity, Partition, Sender, Waiter};
+use crate::partition::{Identity, Partition, Sender, Waiter, election_ticks};
 use crate::peers::Peers;
 use crate::telemetry::metrics::RaftMetrics;
 
@@ -434,7 +434,11 @@ impl Partitions {
         let partition = (identity.topic_id, identity.tp.partition);
         let (log, _) = self.log_dir.open_log(identity.replica, partition, image, log_config)?;
         let (seed, _) = uuid::Uuid::new_v4().as_u64_pair();
-        let group = GroupConfig { seed, ..GroupConfig::default() };
+        let group = GroupConfig {
+            seed,
+            election_ticks: election_ticks(&self.peers),
+            ..GroupConfig::default()
+        };
         let queue = self.log_dir.queue.clone();
         let mut replica = Replica::new(log, config.durability, group, queue);
         replica.set_target(&image.target, &image.observers, log_config);

@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
@@ -34,6 +34,7 @@ use vltava_streams::CrashNotes;
 use self::appends::Appends;
 use self::hello::{Hello, Purpose, Refusal};
 use self::identity::NodeIdentity;
+use self::liveness::{Heard, Pauses};
 use self::messages::{Heartbeat, HeartbeatResponse};
 use self::outbox::{Lane, Outbox};
 use self::tls::NodeTls;
@@ -48,14 +49,15 @@ pub mod identity;
 mod intake;
 mod link;
 pub mod listener;
+mod liveness;
 pub mod membership;
 pub mod messages;
 pub mod outbox;
 pub mod request;
 pub mod tls;
 
-/// A node that sends nothing for this long counts as down. It sends something every `PING_EVERY`.
-pub const SILENT_MAX: Duration = Duration::from_secs(1);
+/// The default of `cluster.node.timeout.ms`. A node sends something every `PING_EVERY`.
+const TIMEOUT_MS_DEFAULT: u32 = 1_000;
 
 /// Clients still get the address of a node for this long after its last message, as in Kafka until its
 /// session ends (`broker.session.timeout.ms`): librdkafka takes a second longer to find the next leader if
@@ -84,6 +86,11 @@ pub struct Peers {
     clock: Arc<Clock>,
     /// Whether a wrong clock has been logged.
     is_clock_off: AtomicBool,
+    /// How long another node may be silent before it counts as failed.
+    timeout_ms: AtomicU32,
+    pauses: Mutex<Pauses>,
+    /// Whether the runtime has run a task since the last check for silence.
+    has_run: Arc<AtomicBool>,
     runtime: Handle,
 }
 
@@ -117,21 +124,6 @@ enum Expected {
     Node(NodeId),
 }
 
-/// The last sign of life of another node.
-#[derive(Clone, Copy, Debug)]
-struct Heard {
-    at: Instant,
-    broker_epoch: u64,
-    /// The node was found to be down since then.
-    is_gone: bool,
-}
-
-impl Heard {
-    fn is_there(&self) -> bool {
-        !self.is_gone && self.at.elapsed() < SILENT_MAX
-    }
-}
-
 impl Drop for Peer {
     fn drop(&mut self) {
         self.links.iter().for_each(JoinHandle::abort);
@@ -159,6 +151,9 @@ impl Peers {
             tls,
             clock,
             is_clock_off: AtomicBool::new(false),
+            timeout_ms: AtomicU32::new(TIMEOUT_MS_DEFAULT),
+            pauses: Mutex::default(),
+            has_run: Arc::new(AtomicBool::new(true)),
             runtime: Handle::current(),
         })
     }
@@ -170,6 +165,16 @@ impl Peers {
 
     pub fn own_id(&self) -> NodeId {
         self.own_id
+    }
+
+    /// Sets `cluster.node.timeout.ms`. To be called before any connection or replica is opened.
+    pub fn set_timeout_ms(&self, timeout_ms: u32) {
+        self.timeout_ms.store(timeout_ms, Ordering::Relaxed);
+    }
+
+    /// How long another node may be silent before it counts as failed.
+    pub fn timeout(&self) -> Duration {
+        Duration::from_millis(self.timeout_ms.load(Ordering::Relaxed).into())
     }
 
     /// Sets the id of the cluster, once it is known.
@@ -287,7 +292,7 @@ impl Peers {
             return;
         }
         let is_new =
-            |peer: &Peer| !peer.is_named && peer.heard.lock().is_some_and(|heard| heard.is_there());
+            |peer: &Peer| !peer.is_named && peer.heard.lock().is_some_and(|heard| heard.is_alive());
         nodes.retain(|node, peer| addresses.contains_key(node) || is_new(peer));
         for (node, address) in addresses.iter().filter(|(node, _)| **node != self.own_id) {
             let peer = nodes.entry(*node).or_insert_with(|| self.connect(*node, address));
@@ -421,10 +426,11 @@ impl Peers {
     /// Notes a sign of life of another node. Returns whether the node was not alive before.
     fn heard(&self, node: NodeId, broker_epoch: u64) -> bool {
         let nodes = self.nodes.read();
-        let now = Heard { at: Instant::now(), broker_epoch, is_gone: false };
+        let now = Heard::new(Instant::now(), broker_epoch, self.timeout());
         nodes.get(&node).is_some_and(|peer| {
             let before = peer.heard.lock().replace(now);
-            before.is_none_or(|before| before.is_gone)
+            // It may have restarted during a pause of this node.
+            before.is_none_or(|before| !before.is_alive() || before.broker_epoch != broker_epoch)
         })
     }
 
@@ -434,20 +440,30 @@ impl Peers {
 
     /// Whether another process, with a different broker epoch, is alive as this node.
     fn is_taken(&self, node: NodeId, broker_epoch: u64) -> bool {
-        let is_another = |heard: Heard| heard.is_there() && heard.broker_epoch != broker_epoch;
+        let is_another = |heard: Heard| {
+            heard.is_alive()
+                && heard.at.elapsed() < self.timeout()
+                && heard.broker_epoch != broker_epoch
+        };
         self.last_heard(node).is_some_and(is_another)
     }
 
-    /// Marks a node as down until it sends something again, because its connection has ended. Returns
-    /// whether it was alive before.
+    /// Whether this node has just been paused for so long that others may have closed their links to it.
+    fn was_paused(&self) -> bool {
+        self.pauses.lock().was_paused(Instant::now(), self.timeout())
+    }
+
+    /// Handles the end of a node's connection. Returns whether the node has just failed: it then counts as
+    /// down until it sends something again.
     fn is_gone(&self, node: NodeId) -> bool {
+        let was_paused = self.was_paused();
         let mut nodes = self.nodes.write();
-        let was_there = nodes.get(&node).is_some_and(|peer| {
+        let has_failed = nodes.get(&node).is_some_and(|peer| {
             let mut heard = peer.heard.lock();
-            heard.as_mut().is_some_and(|heard| !std::mem::replace(&mut heard.is_gone, true))
+            heard.as_mut().is_some_and(|heard| heard.disconnect(was_paused, self.timeout()))
         });
         nodes.retain(|other, peer| *other != node || peer.is_named);
-        was_there
+        has_failed
     }
 
     /// A lower bound for how long a node has been down: only the time since this node's start counts.
@@ -457,30 +473,39 @@ impl Peers {
 
     /// Whether this node considers another one alive.
     pub fn is_alive(&self, node: NodeId) -> bool {
-        node == self.own_id || self.last_heard(node).is_some_and(|heard| heard.is_there())
+        node == self.own_id || self.last_heard(node).is_some_and(|heard| heard.is_alive())
     }
 
     /// Whether all other nodes are alive.
     pub fn are_all_alive(&self) -> bool {
-        let is_there = |peer: &Peer| peer.heard.lock().is_some_and(|heard| heard.is_there());
+        let is_there = |peer: &Peer| peer.heard.lock().is_some_and(|heard| heard.is_alive());
         self.nodes.read().values().all(is_there)
     }
 
     /// Whether clients get the address of a node. They still do for a while after it was last alive.
     pub fn is_listed(&self, node: NodeId) -> bool {
         let is_known = || self.last_heard(node).is_some_and(|it| it.at.elapsed() < LISTED_MAX);
-        node == self.own_id || is_known()
+        self.is_alive(node) || is_known()
     }
 
-    /// Returns the nodes that have fallen silent, each only once, and marks them as down.
+    /// Returns the nodes that have fallen silent, each only once, and marks them as down. To be called ten
+    /// times a second.
     pub fn take_silent(&self) -> Vec<NodeId> {
+        if self.nodes.read().is_empty() {
+            *self.pauses.lock() = Pauses::default();
+            return Vec::new();
+        }
+        // The runtime reads the connections. While it is stalled, this node does not listen.
+        if !self.has_run.swap(false, Ordering::Relaxed) {
+            return Vec::new();
+        }
+        let has_run = self.has_run.clone();
+        drop(tasks::spawn_on(&self.runtime, async move { has_run.store(true, Ordering::Relaxed) }));
+        let now = Instant::now();
+        let listened = self.pauses.lock().check(now, self.timeout());
         let nodes = self.nodes.read();
-        let is_silent = |peer: &Peer| match &mut *peer.heard.lock() {
-            Some(heard) if !heard.is_gone && !heard.is_there() => {
-                heard.is_gone = true;
-                true
-            }
-            _ => false,
+        let is_silent = |peer: &Peer| {
+            peer.heard.lock().as_mut().is_some_and(|heard| heard.count_silence(listened, now))
         };
         nodes.iter().filter(|(_, peer)| is_silent(peer)).map(|(node, _)| *node).collect()
     }

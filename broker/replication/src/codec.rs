@@ -5,6 +5,7 @@
 //! heads    any number: kind u8 | length u32 | fields of the kind, which are
 //!          a message: from u64 | to u64 | term u64 | fields of its body
 //!          a leader:  topic id 16 bytes | partition, epoch, version, node u32 | in sync: count, nodes u32
+//!                     | log start offset u64
 //! bulk     the batches, chunks and manifests that the heads name by their length, in that order
 //! ```
 //!
@@ -25,7 +26,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use uuid::Uuid;
-use vltava_protocol::ids::{LeaderEpoch, NodeId, PartitionIndex, Timestamp, TopicId};
+use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, Timestamp, TopicId};
 use vltava_protocol::record::batch::{BATCH_PREFIX_BYTES, verify_crc};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::Durability;
@@ -37,7 +38,7 @@ use crate::replica::message::{Known, Payload, PeerBody, PeerEntry, PeerMessage, 
 /// the prefix and the magic.
 const BATCH_UNCHECKED_BYTES: usize = BATCH_PREFIX_BYTES + 1;
 /// The version of this format. A peer of another version is refused.
-pub const FRAME_VERSION: u8 = 3;
+pub const FRAME_VERSION: u8 = 4;
 /// Maximum size of a frame, including its length field: the largest client request (Kafka's
 /// `socket.request.max.bytes`) plus room for heads.
 pub const FRAME_BYTES_MAX: usize = (100 << 20) + HEADS_BYTES_MAX;
@@ -372,6 +373,7 @@ fn put_leader(leader: &Leader, heads: &mut BytesMut) {
     heads.put_i32(leader.node.0);
     heads.put_u32(leader.in_sync.len() as u32);
     leader.in_sync.iter().for_each(|node| heads.put_i32(node.0));
+    heads.put_i64(leader.log_start_offset.0);
 }
 
 fn put_u64s(heads: &mut BytesMut, numbers: &[u64]) {
@@ -453,6 +455,7 @@ impl Reader {
                 let nodes = (0..count).map(|_| self.i32().map(NodeId));
                 nodes.collect::<Result<Vec<_>, _>>()?.into()
             },
+            log_start_offset: Offset(self.u64()?.cast_signed()),
         })
     }
 

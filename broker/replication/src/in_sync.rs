@@ -5,7 +5,7 @@
 //! makes no progress does not. Raft commits by majority and does not need the ISR; clients, tools and
 //! `min.insync.replicas` do.
 
-use vltava_protocol::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
+use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId};
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 
@@ -23,6 +23,7 @@ pub struct InSync {
     pub version: u32,
     /// The nodes in sync, in the order of the assignment.
     pub nodes: Vec<NodeId>,
+    log_start_offset: Offset,
     /// The replicas of `nodes`. A node whose disk was replaced has a new replica.
     replicas: Vec<ReplicaId>,
     lag_ticks_max: u32,
@@ -58,8 +59,15 @@ impl InSync {
 
     /// Returns the leader's announcement to all nodes.
     pub fn announcement(&self, topic: TopicId, partition: PartitionIndex, node: NodeId) -> Leader {
-        let Self { epoch, version, .. } = *self;
-        Leader { topic, partition, epoch, version, node, in_sync: self.nodes.as_slice().into() }
+        let Self { epoch, version, log_start_offset, .. } = *self;
+        let in_sync = self.nodes.as_slice().into();
+        Leader { topic, partition, epoch, version, node, in_sync, log_start_offset }
+    }
+
+    /// Sets the log start offset of the next announcement.
+    pub fn set_log_start(&mut self, offset: Offset) {
+        self.log_start_offset = offset;
+        self.version += 1;
     }
 
     /// The replicas in sync.

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use vltava_protocol::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
+use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId};
 use vltava_storage::bugs::{Bug, planted};
 
 /// A leader's announcement for one partition.
@@ -24,6 +24,8 @@ pub struct Leader {
     pub node: NodeId,
     /// The ISR: nodes whose replicas have all of the log, or nearly all.
     pub in_sync: Arc<[NodeId]>,
+    /// The log start offset, for coordinators without a replica: they count the records that groups miss.
+    pub log_start_offset: Offset,
 }
 
 /// Stands for "no leader", as in Kafka.
@@ -88,6 +90,7 @@ mod tests {
             version,
             node: NodeId(node),
             in_sync: [NodeId(node)].into(),
+            log_start_offset: Offset::ZERO,
         };
         assert!(table.hear(leader(5, 0, 1)));
         assert!(!table.hear(leader(4, 9, 2)), "it was on its way for long");

@@ -120,6 +120,7 @@ pub(super) fn peers(
         key: tls.as_ref().map(NodeTls::public_key),
     };
     let peers = Peers::new(own, clock.clone(), crashes, tls);
+    peers.set_timeout_ms(config.cluster_node_timeout_ms.unsigned_abs());
     peers.learn_keys(&node.controllers);
     Ok(peers)
 }

@@ -24,7 +24,7 @@ use self::late_groups::CurrentMinute;
 use self::open_findings::{FindingMetrics, OpenFindings};
 use self::webhook::Webhook;
 use crate::collect::history::{self, Event, EventKind, HISTORY_MS, HistoryPart};
-use crate::collect::{Collector, queries};
+use crate::collect::{Collector, Responses, queries};
 
 mod changes;
 mod late_groups;
@@ -108,11 +108,12 @@ impl Checker {
 
     async fn check(&mut self) {
         let access = self.collector.access();
-        let mut nodes = self.collector.query_all(queries::Stats).await.parts;
+        let Responses { parts: mut nodes, down, .. } =
+            self.collector.query_all(queries::Stats).await;
         // Keys of records must not reach logs or webhooks.
         nodes.iter_mut().flat_map(|node| &mut node.uneven).for_each(|uneven| uneven.key = None);
         let now_ms = access.clock().now().0;
-        let found = findings(&nodes, &self.collector.down_nodes(), &Commands::default());
+        let found = findings(&nodes, &down, &Commands::default());
         let mut events = Vec::new();
         if !std::mem::replace(&mut self.is_leader, true) {
             self.take_over(now_ms).await;

@@ -82,6 +82,15 @@ pub(crate) struct Responses<T> {
     pub(crate) parts: Vec<T>,
     /// Live nodes that did not respond, or whose response could not be read.
     pub(crate) unresponsive: Vec<i32>,
+    /// Nodes that neither this one reaches, nor those that it has asked to relay the query.
+    pub(crate) down: Vec<i32>,
+}
+
+impl<T> Responses<T> {
+    /// The nodes whose parts are missing.
+    pub(crate) fn missing(&self) -> Vec<i32> {
+        [&self.unresponsive[..], &self.down].concat()
+    }
 }
 
 /// Runs queries on behalf of one caller. Clones share the samples and the history.
@@ -143,32 +152,39 @@ impl Collector {
         })
     }
 
-    /// Runs a query on another node; `None` if that node does not respond in time.
+    /// Runs a query on another node, through a third one if the link is down; `None` if there is no response
+    /// in time.
     pub(crate) async fn query_node<Q: ClusterQuery>(
         &self,
         node: NodeId,
         query: &Q,
     ) -> Option<Q::Response> {
-        self.shared.node.peers.ask_as(self.access.caller().clone(), node, query).await.ok()
+        let (peers, caller) = (&self.shared.node.peers, self.access.caller().clone());
+        if self.access.is_alive(node) {
+            peers.ask_as(caller, node, query).await.ok()
+        } else {
+            peers.ask_indirectly(caller, node, query).await.ok()
+        }
     }
 
-    /// Runs a query on this node and on all other live ones, concurrently.
+    /// Runs a query on all nodes, concurrently.
     pub(crate) async fn query_all<Q: ClusterQuery>(&self, query: Q) -> Responses<Q::Response> {
         let (mut tasks, mut pending) = (Tasks::default(), Vec::new());
-        for node in self.other_nodes().into_iter().filter(|node| self.access.is_alive(*node)) {
+        for node in self.other_nodes() {
             let (collector, query) = (self.clone(), query.clone());
             pending
                 .push((node, tasks.spawn(async move { collector.query_node(node, &query).await })));
         }
-        let (mut parts, mut unresponsive) =
-            (Vec::from_iter(self.query_local(query).await), Vec::new());
+        let parts = Vec::from_iter(self.query_local(query).await);
+        let mut responses = Responses { parts, unresponsive: Vec::new(), down: Vec::new() };
         for (node, response) in pending {
             match response.await {
-                Ok(Some(part)) => parts.push(part),
-                Ok(None) | Err(_) => unresponsive.push(node.0),
+                Ok(Some(part)) => responses.parts.push(part),
+                _ if self.access.is_alive(node) => responses.unresponsive.push(node.0),
+                _ => responses.down.push(node.0),
             }
         }
-        Responses { parts, unresponsive }
+        responses
     }
 
     /// The other nodes of the cluster, live or not, by id.
@@ -180,15 +196,15 @@ impl Collector {
         others
     }
 
-    /// The ids of the nodes that are down.
-    pub(crate) fn down_nodes(&self) -> Vec<i32> {
+    /// The ids of the nodes that this one does not reach. Others may reach them.
+    fn unreachable_nodes(&self) -> Vec<i32> {
         let others = self.other_nodes().into_iter();
         others.filter(|node| !self.access.is_alive(*node)).map(|node| node.0).collect()
     }
 
-    /// The number of partitions of a topic that no live node leads.
-    pub(crate) fn leaderless(&self, topic: &TopicImage) -> u64 {
-        sampler::leaderless(&self.shared.node, topic)
+    /// The number of partitions of a topic that no node leads, or one of the `missing` ones.
+    pub(crate) fn leaderless(&self, topic: &TopicImage, missing: &[i32]) -> u64 {
+        sampler::leaderless(&self.shared.node, topic, |node| !missing.contains(&node.0))
     }
 
     /// The groups coordinated here that have committed offsets for a topic, as far as the caller may

@@ -11,7 +11,9 @@ use kafka_protocol::protocol::StrBytes;
 use super::broker::stable_port;
 use super::load::{self, Load};
 use super::members::Members;
-use super::{Broker, BrokerOptions, Failed, Network, RawClient, Tested, requests, until};
+use super::{
+    Broker, BrokerOptions, Failed, Network, PeerProxy, RawClient, Tested, requests, until,
+};
 
 /// How long the cluster may take to become healthy.
 pub const RECOVERY_DEADLINE: Duration = Duration::from_mins(1);
@@ -59,6 +61,13 @@ impl Cluster {
         let addresses = (1..=nodes).map(|node| format!("{}:9093", network.address(node)));
         Self::found(binary, addresses.collect(), |options, node| {
             options.on_host(network.namespace(node), format!("{}:9092", network.address(node)))
+        })
+    }
+
+    /// Like [`Cluster::start`], with links that pass through a proxy.
+    pub fn start_behind(binary: &str, proxy: &PeerProxy) -> Tested<Self> {
+        Self::found(binary, proxy.addresses().to_vec(), |options, node| {
+            options.argument("--listen-peers").argument(proxy.target(node))
         })
     }
 

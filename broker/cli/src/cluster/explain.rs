@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use vltava_client::Client;
 use vltava_client::cluster::Move;
+use vltava_client::connectivity::Connectivity;
 use vltava_findings::text::plural;
 use vltava_protocol::ids::NodeId;
 
-use super::{ClientArgs, CommandError, down, findings, full, loads, output};
+use super::status::Status;
+use crate::{ClientArgs, CommandError, output};
 
 /// Time between the two measurements that give the rate of a move.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
@@ -23,23 +25,18 @@ struct MoveProgress {
 }
 
 pub(super) async fn run(args: &ClientArgs) -> Result<(), CommandError> {
-    let mut client = args.connect().await?;
-    let view = client.cluster(None, false).await?;
-    let quorum = client.quorum().await?;
-    let moves = client.moves().await?;
-    let full = full(&mut client, &view).await;
-    for finding in findings(&view, &quorum, &loads(&view.topics), moves.len(), &full) {
-        output::line(&finding)?;
-    }
+    let mut client = args.connect_directly().await?;
+    let status = Status::of(&mut client).await?;
+    status.findings().iter().try_for_each(|finding| output::line(finding))?;
+    let (moves, connectivity) = (&status.moves, &status.connectivity);
     if moves.is_empty() {
-        return Ok(());
+        return status.finish();
     }
-    let before = progress(&mut client, &moves).await?;
+    let before = progress(&mut client, connectivity, moves).await;
     tokio::time::sleep(SAMPLE_INTERVAL).await;
-    let now = progress(&mut client, &moves).await?;
-    let down = down(&view);
+    let now = progress(&mut client, connectivity, moves).await;
     for (moving, (before, now)) in moves.iter().zip(before.iter().zip(&now)).take(SHOWN_MAX) {
-        let awaited = moving.adding.iter().find(|node| down.contains(node));
+        let awaited = moving.adding.iter().find(|node| !connectivity.is_up(**node));
         output::line(&match awaited {
             Some(node) => {
                 format!(
@@ -57,21 +54,27 @@ pub(super) async fn run(args: &ClientArgs) -> Result<(), CommandError> {
 }
 
 /// How far the new replicas of each move are.
-async fn progress(client: &mut Client, moves: &[Move]) -> Result<Vec<MoveProgress>, CommandError> {
+async fn progress(
+    client: &mut Client,
+    connectivity: &Connectivity,
+    moves: &[Move],
+) -> Vec<MoveProgress> {
     let mut sizes = HashMap::new();
     for node in moves.iter().flat_map(|it| &it.nodes) {
-        if !sizes.contains_key(node) {
+        if !sizes.contains_key(node) && connectivity.answers.contains_key(node) {
             // A node that does not respond shows no progress.
             sizes.insert(*node, client.replica_sizes(*node).await.unwrap_or_default());
         }
     }
     let of = |moving: &Move| {
         let key = (moving.topic.clone(), moving.partition);
-        let size = |node: &NodeId| sizes[node].get(&key).copied().unwrap_or_default();
+        let size = |node: &NodeId| {
+            sizes.get(node).and_then(|it| it.get(&key)).copied().unwrap_or_default()
+        };
         let of = moving.nodes.iter().map(size).max().unwrap_or_default();
         MoveProgress { has: moving.adding.iter().map(size).min().unwrap_or(of), of }
     };
-    Ok(moves.iter().map(of).collect())
+    moves.iter().map(of).collect()
 }
 
 fn sentence(moving: &Move, before: MoveProgress, now: MoveProgress) -> String {

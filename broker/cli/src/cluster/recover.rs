@@ -1,9 +1,12 @@
 //! `vltava cluster recover`: recovers partitions from the replicas that are left, after most of them were
 //! lost for good.
 
+use std::time::Duration;
+
 use clap::Args;
 use serde::Serialize;
 use vltava_client::cluster::Election;
+use vltava_client::waiting::Wait;
 use vltava_client::{ClientError, ClusterView};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex};
@@ -14,6 +17,8 @@ use crate::output::PartitionJson;
 const NO_CONTROLLER: &str = "the cluster's metadata has no leader, because most of its voters are down. \
     Start them with their disks. If the disks are lost for good, --accept-loss --metadata recovers the \
     metadata from this node";
+/// How long a node that has just started may take to connect to the others.
+const LINK_WAIT: Duration = Duration::from_secs(5);
 /// Partitions that are listed.
 const SHOWN_MAX: usize = 20;
 
@@ -50,12 +55,14 @@ struct RecoveryJson {
 }
 
 pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
-    let mut client = args.client.connect().await?;
+    // The metadata is recovered from the very node that was given.
+    let mut client = args.client.connect_directly().await?;
     let report = |text| if args.client.json { Ok(()) } else { output::line(text) };
     if let Some(offset) = args.skip_metadata {
         client.skip_metadata(Offset(offset)).await?;
         return report("All nodes skip the record from now on. Restart every node.");
     }
+    check_links(&args.client).await?;
     let waiting = "Waiting a few seconds, in case leaders can still be elected normally.";
     if args.metadata {
         report(waiting)?;
@@ -110,6 +117,23 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
              empty disks if necessary, and run this command again.",
         ),
         (true, true) => Ok(()),
+    }
+}
+
+/// Fails if a node that seems to be down is running: its partitions need no recovery, and would lose records.
+async fn check_links(args: &ClientArgs) -> Result<(), CommandError> {
+    let mut client = args.connect_directly().await?;
+    let mut wait = Wait::begin();
+    loop {
+        let mut connectivity = client.connectivity().await?;
+        client.ask_other_nodes(&mut connectivity, |_| true).await;
+        let Some((first, second)) = connectivity.cut_links().pop_first() else { return Ok(()) };
+        let problem =
+            format!("nodes {first} and {second} are running, but cannot reach each other");
+        if !wait.retry(LINK_WAIT, &problem).await {
+            let advice = "repair the network, or stop the node that is lost";
+            return Err(CommandError::Failed(format!("{problem}: {advice}")));
+        }
     }
 }
 

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use vltava_client::group::Offsets;
 use vltava_client::group::member::{Member, MemberOptions, Standing};
 use vltava_client::group::protocol::Partitions;
+use vltava_client::waiting::Wait;
 use vltava_client::{Client, ClusterTopic, ConsumedRecord, StartOffset};
 use vltava_protocol::ids::{Offset, PartitionIndex};
 
@@ -28,8 +29,6 @@ const REBALANCE_TIMEOUT: Duration = Duration::from_mins(1);
 const HEARTBEATS_PER_SESSION: u32 = 15;
 /// Timeout of the last commit, and of leaving the group.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a temporary failure.
-const BACKOFF: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub(super) struct GroupArgs {
@@ -119,20 +118,24 @@ impl GroupConsumer {
 
     /// Reads records. Tolerates temporary failures for up to the request timeout.
     async fn read(&mut self) -> Result<(), CommandError> {
-        let mut failing_since: Option<Instant> = None;
+        let (mut failing, mut unassigned) = (None, Wait::begin());
         loop {
             match self.step().await {
                 Ok(Step::Done) => return Ok(()),
-                Ok(Step::Idle) => {}
-                Ok(Step::Progressed) => failing_since = None,
+                Ok(Step::Idle) => {
+                    unassigned.note(&"the group has assigned no partition to this member");
+                }
+                Ok(Step::Progressed) => failing = None,
                 Err(CommandError::Client(error)) if error.is_transient() => {
-                    let since = *failing_since.get_or_insert_with(Instant::now);
-                    if since.elapsed() >= self.client.timeout() {
+                    let wait = failing.get_or_insert_with(Wait::begin);
+                    if !wait.retry(self.client.timeout(), &error).await {
                         return Err(error.into());
                     }
-                    tokio::time::sleep(BACKOFF).await;
                 }
                 Err(error) => return Err(error),
+            }
+            if !self.positions.is_empty() {
+                unassigned = Wait::begin();
             }
         }
     }
@@ -233,6 +236,7 @@ impl GroupConsumer {
         if consumed.moved {
             self.topic = self.client.topic(&self.topic.name, false).await?;
         }
+        self.printer.note_blocked(&self.topic, &consumed.blocked);
         let rest = self.printer.print(consumed.records)?;
         rewind(&mut positions, &rest);
         self.positions = positions;
@@ -272,14 +276,11 @@ impl GroupConsumer {
         &mut self,
         mut step: impl AsyncFnMut(&mut Self) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
-        let end = Instant::now() + LEAVE_TIMEOUT.min(self.client.timeout());
+        let (mut wait, limit) = (Wait::begin(), LEAVE_TIMEOUT.min(self.client.timeout()));
         loop {
             match step(self).await {
                 Err(CommandError::Client(error))
-                    if error.is_transient() && Instant::now() + BACKOFF < end =>
-                {
-                    tokio::time::sleep(BACKOFF).await;
-                }
+                    if error.is_transient() && wait.retry(limit, &error).await => {}
                 done => return done,
             }
         }

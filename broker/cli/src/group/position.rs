@@ -6,9 +6,10 @@ use vltava_client::group::protocol::Partitions;
 use vltava_client::group::share::SHARE;
 use vltava_client::group::{Committed, GroupDescription, GroupMember};
 use vltava_client::{Client, ClusterTopic, LATEST};
+use vltava_findings::text::plural;
 use vltava_protocol::ids::{Offset, PartitionIndex};
 
-use crate::CommandError;
+use crate::{CommandError, output};
 
 /// The progress of a group in a partition that it reads or has committed an offset for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -87,6 +88,10 @@ pub(super) async fn positions(
             topic.partitions.iter().any(|one| one.index == **index && one.leader.is_some())
         };
         let led: Vec<PartitionIndex> = partitions.iter().filter(has_leader).copied().collect();
+        if led.len() < partitions.len() {
+            let missing = plural(partitions.len() - led.len(), "partition");
+            output::warn(&format!("the lag of {missing} of {name} is unknown: no leader"));
+        }
         let found = client.list_offsets(topic, &led, LATEST).await?;
         ends.extend(found.into_iter().map(|(index, end)| ((name.clone(), index), end)));
     }

@@ -32,8 +32,8 @@ use super::of_consumer;
 use super::offsets::{OFFSET_COMMIT, Offsets, commit_request, is_rebalance, refusals};
 use super::protocol::{self, CONSUMER, Partitions};
 use crate::connection::{Connection, Versions};
-use crate::consumer::RETRY_BACKOFF;
 use crate::coordinator::CoordinatorKey;
+use crate::waiting::Wait;
 use crate::{Client, ClientError, text};
 
 /// The settings of a member.
@@ -111,7 +111,11 @@ impl Member {
     /// Joins the group, and repeats that until the group is stable. The caller may retry after an error
     /// that [is transient](ClientError::is_transient).
     pub async fn join(&mut self, client: &mut Client) -> Result<(), ClientError> {
-        while matches!(self.try_join(client).await?, Attempt::Again) {}
+        let (mut wait, reason) =
+            (Wait::begin(), format!("group {} is rebalancing", self.options.group));
+        while matches!(self.try_join(client).await?, Attempt::Again) {
+            wait.retry(Duration::MAX, &reason).await;
+        }
         Ok(())
     }
 
@@ -144,10 +148,7 @@ impl Member {
                 self.id.clear();
                 return Ok(Attempt::Again);
             }
-            Some(ErrorCode::RebalanceInProgress) => {
-                tokio::time::sleep(RETRY_BACKOFF).await;
-                return Ok(Attempt::Again);
-            }
+            Some(ErrorCode::RebalanceInProgress) => return Ok(Attempt::Again),
             _ => return Err(self.refused("join", response.error_code)),
         }
         self.id = response.member_id.to_string();

@@ -8,6 +8,7 @@ use super::classic::state::State;
 use super::history::Cause;
 use super::ids::{GroupId, TEXT_BYTES_MAX};
 use super::kind::Kind;
+use super::missed::MissedRecords;
 use super::records::{CommittedOffset, GroupRecord, OffsetKey};
 use super::request::{ByTopic, OffsetCommitRequest, OffsetFetchRequest, OffsetToCommit};
 use super::response::{FetchedOffset, GroupResponse, Outcome};
@@ -90,6 +91,15 @@ impl GroupShard {
                     return (partition, ErrorCode::OffsetMetadataTooLarge);
                 }
                 let tp = TopicPartition { topic: name.clone(), partition };
+                let key = OffsetKey { group_id: group_id.clone(), tp };
+                let previous = self.store.offsets.get(&key).filter(|it| it.topic_id == topic_id);
+                let previous = previous.map(|it| (it.offset, it.missed));
+                let missed = MissedRecords::after_commit(
+                    previous,
+                    offset.offset,
+                    offset.log_start_offset,
+                    now,
+                );
                 let value = CommittedOffset {
                     offset: offset.offset,
                     leader_epoch: offset.leader_epoch,
@@ -97,8 +107,9 @@ impl GroupShard {
                     commit_timestamp: now,
                     expire_timestamp,
                     topic_id,
+                    // The format with an expiration time has no place for it.
+                    missed: missed.filter(|_| retention_ms.is_none()),
                 };
-                let key = OffsetKey { group_id: group_id.clone(), tp };
                 offsets.push((key, value));
                 (partition, ErrorCode::None)
             };

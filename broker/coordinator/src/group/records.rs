@@ -18,7 +18,10 @@ use vltava_protocol::ids::{
 
 use self::modern::{ModernKey, ModernValue};
 use super::ids::{GroupId, InstanceId, MemberId, TEXT_BYTES_MAX, Text};
-use crate::wire::{DecodeError, Reader, put_bytes, put_compact_text, put_nullable_text, put_text};
+use super::missed::MissedRecords;
+use crate::wire::{
+    DecodeError, Reader, put_bytes, put_compact_text, put_nullable_text, put_tag, put_text,
+};
 
 const OFFSET_COMMIT_KEYS: std::ops::RangeInclusive<i16> = 0..=1;
 const OFFSET_COMMIT_KEY: i16 = 1;
@@ -36,6 +39,8 @@ const VERSION_MAX: i16 = 4;
 
 /// The tag of the topic id in an `OffsetCommitValue`.
 const TOPIC_ID_TAG: u32 = 0;
+/// A tag of our own, for [`MissedRecords`]. Kafka's tools skip tags that they do not know.
+const MISSED_TAG: u32 = 10_000;
 
 /// One change of a coordinator's state: a key and its new value. `None` removes the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,6 +116,7 @@ pub struct CommittedOffset {
     pub expire_timestamp: Timestamp,
     /// [`TopicId::ZERO`] if the client did not send it.
     pub topic_id: TopicId,
+    pub missed: Option<MissedRecords>,
 }
 
 /// A classic group as of its last completed rebalance.
@@ -285,12 +291,14 @@ impl CommittedOffset {
         value.put_i32(self.leader_epoch.0);
         put_compact_text(&mut value, &self.metadata);
         value.put_i64(self.commit_timestamp.0);
-        if self.topic_id == TopicId::ZERO {
-            value.put_u8(0);
-        } else {
-            let id = self.topic_id.0.as_bytes();
-            value.put_slice(&[1, TOPIC_ID_TAG as u8, id.len() as u8]);
-            value.put_slice(id);
+        let has_topic_id = self.topic_id != TopicId::ZERO;
+        value.put_u8(u8::from(has_topic_id) + u8::from(self.missed.is_some()));
+        if has_topic_id {
+            put_tag(&mut value, TOPIC_ID_TAG, self.topic_id.0.as_bytes());
+        }
+        if let Some(MissedRecords { records, counted_at, counted_to }) = self.missed {
+            let fields = [records, counted_at.0, counted_to.0].map(i64::to_be_bytes);
+            put_tag(&mut value, MISSED_TAG, fields.as_flattened());
         }
         value.freeze()
     }
@@ -304,15 +312,30 @@ impl CommittedOffset {
         let metadata = value.text()?.into();
         let commit_timestamp = Timestamp(value.i64()?);
         let expire_timestamp = if version == 1 { Timestamp(value.i64()?) } else { Timestamp::NONE };
-        let mut topic_id = TopicId::ZERO;
+        let (mut topic_id, mut missed) = (TopicId::ZERO, None);
         value.tags(|tag, bytes| {
             if tag == TOPIC_ID_TAG {
                 let bytes = bytes.try_into().map_err(|_| DecodeError)?;
                 topic_id = TopicId(uuid::Uuid::from_bytes(bytes));
+            } else if tag == MISSED_TAG {
+                let mut fields = Reader::new(bytes);
+                missed = Some(MissedRecords {
+                    records: fields.i64()?,
+                    counted_at: Timestamp(fields.i64()?),
+                    counted_to: Offset(fields.i64()?),
+                });
             }
             Ok(())
         })?;
-        Ok(Self { offset, leader_epoch, metadata, commit_timestamp, expire_timestamp, topic_id })
+        Ok(Self {
+            offset,
+            leader_epoch,
+            metadata,
+            commit_timestamp,
+            expire_timestamp,
+            topic_id,
+            missed,
+        })
     }
 }
 

@@ -202,6 +202,8 @@ pub struct OffsetToCommit {
     pub leader_epoch: LeaderEpoch,
     /// Metadata that the client stores with the offset; empty if null.
     pub metadata: Text,
+    /// Where the partition's log starts now; 0 if that is unknown.
+    pub log_start_offset: Offset,
 }
 
 /// A value for each of several partitions of a topic, in the order of the request.

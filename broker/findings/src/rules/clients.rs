@@ -7,8 +7,6 @@ use super::{About, Commands, Finding, Level, Rule, step};
 use crate::stats::{ClientStats, NonJsonRecords, RefusedWrites, WrongTimestamps};
 use crate::text::{duration, name, plural};
 
-/// A larger `max.message.bytes`, for producers that need one.
-const LARGER_BYTES: u32 = 10 << 20;
 /// New connections per minute.
 const CONNECTS_MIN: i64 = 20;
 
@@ -75,13 +73,7 @@ pub(super) fn refused(client: &ClientStats, commands: &Commands) -> Option<Findi
         ),
         ErrorCode::MessageTooLarge => (
             "They are larger than max.message.bytes".to_owned(),
-            step(
-                "Send smaller records, or allow larger ones:",
-                commands.about(
-                    &format!("topic alter --config max.message.bytes={LARGER_BYTES}"),
-                    topic,
-                ),
-            ),
+            step("Send smaller records, or raise the limit. To see it:", describe()),
         ),
         ErrorCode::TopicAuthorizationFailed => (
             format!("The user {} may not write to the topic", name(&client.user)),

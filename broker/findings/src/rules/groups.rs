@@ -1,7 +1,5 @@
 //! Findings about consumer groups.
 
-use vltava_metadata::shell::word;
-
 use super::{About, Commands, Finding, LATE_MS, Level, Rule, Step, step};
 use crate::action::Action;
 use crate::stats::{GroupKind, GroupStats, RecordLoss, RecordPosition};
@@ -23,19 +21,24 @@ const CHECKPOINT_MS: i64 = 15 * 60_000;
 const AT_RISK_MS: i64 = 3_600_000;
 /// A client that causes fewer rebalances may just have been restarted.
 const REBALANCES_MIN: u64 = 4;
+/// Records that a consumer processes between two commits, by default (`max.poll.records`).
+const POLL_RECORDS: i64 = 500;
 const DAY_MS: i64 = 86_400_000;
 
 pub(super) fn group(group: &GroupStats, commands: &Commands) -> Vec<Finding> {
     let mut found = Vec::new();
-    let loss = loss(group, commands);
+    let is_missing = group.missed.is_some() && group.missed_ago_ms < RESTART_MS;
+    // An earlier loss must not hide what happens now.
+    let at_risk = at_risk(group, commands).filter(|_| !is_missing);
     found.extend(hung(group, commands));
     found.extend(uncommitted(group, commands));
     // A group is not slow while one of its members hangs.
-    if loss.is_none() && found.is_empty() {
+    if !is_missing && at_risk.is_none() && found.is_empty() {
         found.extend(behind(group, commands));
         found.extend(without_members(group, commands));
     }
-    found.extend(loss);
+    found.extend(missed(group, commands));
+    found.extend(at_risk);
     found.extend(fails_at_record(group, commands).or_else(|| rebalancing(group, commands)));
     found.extend(shared(group, commands));
     found.extend(set_aside(group, commands));
@@ -133,74 +136,90 @@ fn uncommitted(group: &GroupStats, commands: &Commands) -> Option<Finding> {
     })
 }
 
-/// A client that restarts repeatedly, and never gets past a record.
+/// A client that restarts repeatedly, and never gets past its committed offset. Consumers commit after a
+/// batch, so only their own log tells which record is the cause: skipping the first may lose a good one.
 fn fails_at_record(group: &GroupStats, commands: &Commands) -> Option<Finding> {
     let cause = group.rebalance_cause.as_ref()?;
     let place = cause.fails_at.as_ref()?;
     let (client, topic) = (name(&cause.client_id), name(&place.topic));
     let RecordPosition { partition, offset, .. } = place;
-    let consume = format!("consume --partition {partition} --offset {offset} --max-messages 1");
-    let of_partition = word(&format!("{}:{partition}", place.topic));
-    let skip =
-        format!("group reset-offsets --topic {of_partition} --to-offset {} --execute", offset + 1);
+    let records = group.lag_records.clamp(1, POLL_RECORDS);
+    let consume = format!(
+        "consume --partition {partition} --offset {offset} --max-messages {records} --format '%o %k %v'"
+    );
     Some(Finding {
         level: Level::Warning,
         rule: Rule::ConsumerFailsAtRecord,
-        title: format!("{} keeps failing at the same record", name(&group.name)),
+        title: format!("{} keeps failing at or after offset {offset}", name(&group.name)),
         cause: format!(
             "{client} joined or left {} times in 5 minutes, and each time it starts at offset {offset} of \
-             partition {partition} of {topic}.",
+             partition {partition} of {topic}. The cause may be any record that it reads before its next commit.",
             cause.rebalances
         ),
-        steps: vec![
-            step("To see the record:", commands.about(&consume, &place.topic)),
-            step("To skip it:", commands.about(&skip, &group.name)).with_action(
-                Action::SetOffset {
-                    group: group.name.clone(),
-                    topic: place.topic.clone(),
-                    partition: *partition,
-                    offset: offset + 1,
-                },
+        steps: vec![step(
+            format!(
+                "Find the record in the log of {client}, and make it handle that. To see the next records:"
             ),
+            commands.about(&consume, &place.topic),
+        )],
+        about: About::Group(group.name.clone()),
+    })
+}
+
+/// Records that were deleted before they were read.
+fn missed(group: &GroupStats, commands: &Commands) -> Option<Finding> {
+    let lost = group.missed.as_ref()?;
+    let (records, topic) = (plural(lost.records, "record"), name(&lost.topic));
+    let (were, them) = if lost.records == 1 { ("was", "it") } else { ("were", "them") };
+    let when = match group.missed_ago_ms {
+        ..RESTART_MS => lateness(group),
+        ago_ms => format!("The last loss was {} ago.", duration(ago_ms)),
+    };
+    let fetched =
+        if group.members == 0 { "" } else { " Its members may have fetched some in time." };
+    Some(Finding {
+        // Less urgent if it is not running anyway.
+        level: if group.members == 0 { Level::Warning } else { Level::Critical },
+        rule: Rule::RecordsMissed,
+        title: format!("{} has missed {records}", name(&group.name)),
+        cause: format!(
+            "{when} {records} of {topic} {were} deleted before it committed {them}.{fetched}"
+        ),
+        steps: vec![
+            extend_retention(group, lost, commands),
+            step("To see its offsets:", commands.about("group explain", &group.name)),
         ],
         about: About::Group(group.name.clone()),
     })
 }
 
-/// Records that were deleted before they were read, or will be.
-fn loss(group: &GroupStats, commands: &Commands) -> Option<Finding> {
-    let shown = name(&group.name);
-    let since = match group.members {
+/// Unread records that retention deletes soon.
+fn at_risk(group: &GroupStats, commands: &Commands) -> Option<Finding> {
+    let at_risk = group.at_risk.as_ref().filter(|at_risk| is_at_risk(group, at_risk))?;
+    let when = match at_risk.in_ms {
+        ..RESTART_MS => "At any moment".to_owned(),
+        in_ms => format!("In {}", duration(in_ms)),
+    };
+    Some(Finding {
+        level: Level::Warning,
+        rule: Rule::RecordsAtRisk,
+        title: format!("{} is about to miss records", name(&group.name)),
+        cause: format!(
+            "{} {when}, retention starts to delete {} of {} that it has not read.",
+            lateness(group),
+            plural(at_risk.records, "record"),
+            name(&at_risk.topic)
+        ),
+        steps: vec![extend_retention(group, at_risk, commands)],
+        about: About::Group(group.name.clone()),
+    })
+}
+
+fn lateness(group: &GroupStats) -> String {
+    match group.members {
         0 => format!("It has had no members for {}.", duration(group.idle_ms)),
         _ => format!("It is {} behind.", duration(group.lag_ms)),
-    };
-    let (level, rule, title, cause, loss) = if let Some(lost) = &group.missed {
-        let (records, topic) = (plural(lost.records, "record"), name(&lost.topic));
-        let title = format!("{shown} has missed {}", plural(lost.records, "record"));
-        let (were, them) = if lost.records == 1 { ("was", "it") } else { ("were", "them") };
-        let cause = format!("{since} {records} of {topic} {were} deleted before it read {them}.");
-        // Less urgent if it is not running anyway.
-        let level = if group.members == 0 { Level::Warning } else { Level::Critical };
-        (level, Rule::RecordsMissed, title, cause, lost)
-    } else {
-        let at_risk = group.at_risk.as_ref().filter(|at_risk| is_at_risk(group, at_risk))?;
-        let title = format!("{shown} is about to miss records");
-        let when = match at_risk.in_ms {
-            ..RESTART_MS => "At any moment".to_owned(),
-            in_ms => format!("In {}", duration(in_ms)),
-        };
-        let (records, topic) = (plural(at_risk.records, "record"), name(&at_risk.topic));
-        let cause = format!(
-            "{since} {when}, retention starts to delete {records} of {topic} that it has not read."
-        );
-        (Level::Warning, Rule::RecordsAtRisk, title, cause, at_risk)
-    };
-    let mut steps = vec![extend_retention(group, loss, commands)];
-    if group.members == 0 {
-        let delete = commands.about("group delete", &group.name);
-        steps.push(step("If the group is no longer needed:", delete));
     }
-    Some(Finding { level, rule, title, cause, steps, about: About::Group(group.name.clone()) })
 }
 
 /// How to keep the records until the group has read them.
@@ -220,7 +239,7 @@ fn extend_retention(group: &GroupStats, loss: &RecordLoss, commands: &Commands) 
     let retention_ms = loss.retention_ms.max(age_ms).saturating_mul(2).max(DAY_MS);
     let longer = format!("topic alter --config retention.ms={retention_ms}");
     step(advice(&format!("for {}", duration(retention_ms))), commands.about(&longer, &loss.topic))
-        .with_action(Action::SetRetention { topic: loss.topic.clone(), retention_ms })
+        .with_action(Action::ExtendRetention { topic: loss.topic.clone(), retention_ms })
 }
 
 /// A group with members is at risk only if its lag is most of the retention time, and does not shrink.

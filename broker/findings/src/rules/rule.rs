@@ -50,7 +50,7 @@ macro_rules! rules {
 rules! {
     RecordsMissed [Critical, Warning, Info]:
         "Records were deleted before a group or a pipeline read them, or were lost after a \
-         pipeline had read them.",
+         pipeline had read them. The finding stays for a day.",
     RecordsAtRisk [Warning]:
         "Retention is about to delete records that a group has not read.",
     RecordsRefused [Critical]:
@@ -69,7 +69,9 @@ rules! {
         "The metadata or some partitions cannot elect a leader, usually because too many nodes \
          are down.",
     NodeDown [Warning]:
-        "A node is down.",
+        "No other node reaches a node.",
+    LinkDown [Warning]:
+        "Two nodes are running, but cannot reach each other.",
     PartitionsLeaderless [Critical]:
         "Partitions have no leader, so clients cannot use them.",
     NodeProblem [Critical, Warning]:
@@ -93,7 +95,7 @@ rules! {
     PipelineRejects [Info]:
         "A pipeline rejects records, or fails to process them.",
     ConsumerFailsAtRecord [Warning]:
-        "A consumer restarts repeatedly, and never gets past the same record.",
+        "A consumer restarts repeatedly, and never gets past its committed offset.",
     ConsumerHangs [Warning, Info]:
         "A member of a group sends heartbeats and has unread records, but commits no progress.",
     NothingCommitted [Warning]:

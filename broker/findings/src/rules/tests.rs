@@ -4,8 +4,8 @@ use vltava_protocol::error_code::ErrorCode;
 
 use super::*;
 use crate::stats::{
-    ClientStats, GroupStats, HungMember, NonJsonRecords, RebalanceCause, RecordLoss,
-    RecordPosition, RefusedWrites, WrongTimestamps,
+    ClientStats, DiskStats, GroupStats, HungMember, NonJsonRecords, RebalanceCause, RecordLoss,
+    RecordPosition, RefusedWrites, SpaceSaving, WrongTimestamps,
 };
 
 const SECOND: i64 = 1_000;
@@ -60,7 +60,7 @@ fn of_group(group: GroupStats) -> Vec<Finding> {
 }
 
 #[test]
-fn long_transaction_reports_blocked_topics_and_abort_command() {
+fn long_transaction_reports_blocked_topics() {
     let open = TransactionStats {
         transactional_id: "billing-1".to_owned(),
         producer_id: 4_000,
@@ -80,7 +80,7 @@ fn long_transaction_reports_blocked_topics_and_abort_command() {
         "Consumers of orders and bills that read only committed records wait for it. If producer \
          4000 does not end it, it is aborted in 11 min."
     );
-    assert_eq!(undecided[0].steps[1].command, "vltava txn abort billing-1");
+    assert_eq!(undecided[0].steps[0].command, "vltava txn describe billing-1");
     let ending = found(&TransactionStats { is_ending: true, ..open });
     assert_eq!(titles(&ending), ["C The transaction of billing-1 cannot end"]);
 }
@@ -144,6 +144,15 @@ fn group_is_reported_only_if_an_operator_can_act() {
             &["C mailer has missed 1 record"],
         ),
         (
+            "has missed records earlier, and falls behind",
+            GroupStats {
+                missed: Some(loss(7, 0)),
+                missed_ago_ms: HOUR,
+                ..reading(HOUR, 28.0, 50.0)
+            },
+            &["C mailer has missed 7 records", "W mailer is falling behind"],
+        ),
+        (
             "stopped, and has missed records",
             GroupStats { missed: Some(loss(1_234, 0)), ..stopped(HOUR) },
             &["W mailer has missed 1,234 records"],
@@ -180,10 +189,7 @@ fn lagging_group_reports_cause_and_command() {
          orders that it has not read."
     );
     let commands: Vec<_> = found[0].steps.iter().map(|step| step.command.as_str()).collect();
-    assert_eq!(
-        commands,
-        ["vltava topic alter --config retention.ms=86400000 orders", "vltava group delete mailer",]
-    );
+    assert_eq!(commands, ["vltava topic alter --config retention.ms=86400000 orders"]);
 }
 
 #[test]
@@ -282,6 +288,9 @@ fn full_disks_health_problems_and_uneven_topics_are_reported() {
         path: "/data".to_owned(),
         free_bytes: 5_000_000_000,
         total_bytes: 100_000_000_000,
+        topic_bytes: 69_000_000_000,
+        used_per_s: 150_000.0,
+        topics_per_s: 150_000.0,
         full_in_ms,
         savings: vec![
             SpaceSaving { topic: "clicks".into(), bytes: 60_000_000_000, shorter_retention: None },
@@ -306,25 +315,34 @@ fn full_disks_health_problems_and_uneven_topics_are_reported() {
         steps.collect::<Vec<_>>(),
         [
             (
-                "Keep only the last 6 h of orders, to free 7.0 GB:",
-                "vltava topic alter --config retention.ms=21600000 orders"
+                "Enlarge the file system, or move other files off it. To see what takes its space:",
+                r#"du -xh -d 3 "$(stat -c %m /data)" | sort -h | tail"#
             ),
             (
-                "If clicks is no longer needed, delete it to free 60 GB:",
-                "vltava topic delete clicks"
+                "clicks takes 60 GB. To see what it keeps, and who has not read that:",
+                "vltava topic explain clicks"
+            ),
+            (
+                "orders takes 9.0 GB, of which 7.0 GB are older than 6 h. To see what it keeps, and who has \
+                 not read that:",
+                "vltava topic explain orders"
             ),
         ]
     );
     let unhealthy = NodeStats {
         problems: vec![
             problem(ProblemKind::DiskFull, "the disk is full: records are refused"),
+            problem(ProblemKind::DiskFailed, "1 partition accepts no records"),
             problem(ProblemKind::Other, "something new"),
         ],
         ..node(|_| {})
     };
     let found = of_node(unhealthy);
     assert_eq!(titles(&found), ["C The disk of node 1 is full", "C Node 1 has a problem"]);
-    assert_eq!(found[0].cause, "The disk is full: records are refused.");
+    assert_eq!(
+        found[0].cause,
+        "No records are accepted until space is freed. Topics take 69 GB of its 100 GB."
+    );
 
     let key = Some(("CZ".to_owned(), 0.95));
     let uneven =
@@ -332,6 +350,30 @@ fn full_disks_health_problems_and_uneven_topics_are_reported() {
     let found = of_node(NodeStats { uneven: vec![uneven], ..node(|_| {}) });
     assert_eq!(titles(&found), ["I The partitions of clicks are uneven"]);
     assert!(found[0].cause.starts_with("Partition 2 of 8 has 71 % of the records."), "{found:?}");
+}
+
+#[test]
+fn disk_that_other_programs_fill_blames_no_topic() {
+    let disk = DiskStats {
+        free_bytes: 73_000_000_000,
+        total_bytes: 250_000_000_000,
+        used_per_s: 5_000_000.0,
+        topics_per_s: 3_000.0,
+        full_in_ms: Some(4 * HOUR),
+        savings: vec![SpaceSaving {
+            topic: "orders".into(),
+            bytes: 1_300_000,
+            shorter_retention: None,
+        }],
+        ..DiskStats::default()
+    };
+    let found = of_node(NodeStats { disk, ..NodeStats::default() });
+    assert_eq!(
+        found[0].cause,
+        "73 GB of 250 GB are free. Something else fills it: its use grows by 5.0 MB/s, but topics only by \
+         3.0 kB/s."
+    );
+    assert_eq!(found[0].steps.len(), 1, "{found:?}");
 }
 
 #[test]
@@ -382,19 +424,18 @@ fn hung_member_is_reported_instead_of_its_group() {
 }
 
 #[test]
-fn failing_record_comes_with_commands_to_show_and_skip_it() {
+fn failing_consumer_gets_its_next_records_shown_and_none_skipped() {
     let fails_at = Some(RecordPosition { topic: "payments".to_owned(), partition: 0, offset: 85 });
     let client_id = "ledger-1".to_owned();
     let rebalance_cause =
         Some(RebalanceCause { client_id, rebalances: 3, fails_at, ..RebalanceCause::default() });
     let found = of_group(GroupStats { rebalance_cause, ..reading(SECOND, 0.0, 50.0) });
-    assert_eq!(titles(&found), ["W mailer keeps failing at the same record"]);
+    assert_eq!(titles(&found), ["W mailer keeps failing at or after offset 85"]);
     let commands: Vec<_> = found[0].steps.iter().map(|step| &*step.command).collect();
     assert_eq!(
         commands,
         [
-            "vltava consume --partition 0 --offset 85 --max-messages 1 payments",
-            "vltava group reset-offsets --topic payments:0 --to-offset 86 --execute mailer"
+            "vltava consume --partition 0 --offset 85 --max-messages 100 --format '%o %k %v' payments"
         ]
     );
 }

@@ -2,6 +2,8 @@
 //!
 //! This listener only describes brokers. A request for controllers is `MISMATCHED_ENDPOINT_TYPE`, as in
 //! Kafka, and an unknown type is `UNSUPPORTED_ENDPOINT_TYPE`.
+//!
+//! Version 2 can include fenced brokers (KIP-1073). Here, these are the nodes that this one does not reach.
 
 use vltava_metadata::security::Resource;
 use vltava_node::access::Endpoint;
@@ -32,14 +34,15 @@ pub async fn handle(
             .with_error_code(code.code())
             .with_error_message(Some(StrBytes::from_static_str(message)));
     }
-    let metadata = cx.live_metadata();
+    let metadata = if request.include_fenced_brokers { cx.metadata() } else { cx.live_metadata() };
     let broker = |&id: &NodeId| {
         let Endpoint { host, port, rack } = cx.endpoint(id)?;
         let broker = DescribeClusterBroker::default()
             .with_broker_id(id.0.into())
             .with_host(StrBytes::from_string(host))
             .with_port(port.into())
-            .with_rack(rack.map(StrBytes::from_string));
+            .with_rack(rack.map(StrBytes::from_string))
+            .with_is_fenced(request.include_fenced_brokers && !cx.is_alive(id));
         Some(broker)
     };
     let mut response = DescribeClusterResponse::default()

@@ -11,7 +11,6 @@ use vltava_coordinator::group::ids::Text;
 use vltava_coordinator::group::request::{ByTopic, OffsetToCommit};
 use vltava_coordinator::group::{GroupRequest, GroupResponse, request};
 use vltava_metadata::security::{Operation, TopicKey};
-use vltava_node::access::Metadata;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
@@ -51,7 +50,7 @@ pub async fn start(cx: RequestContext, request: AnyOffsetCommit) -> Stage {
     let asked: Vec<RequestedTopic> = request.topics.iter().map(RequestedTopic::new).collect();
     let group = cx.group(Operation::Read, &request.group_id);
     let (outcomes, topics) = match &group {
-        Ok(_) => sort(&cx.metadata(), &request, cx.api_version),
+        Ok(_) => sort(&cx, &request, cx.api_version),
         Err(code) => (Outcomes::refused(asked.iter().map(|it| it.partitions.len()), *code), vec![]),
     };
     if topics.is_empty() {
@@ -83,11 +82,11 @@ pub async fn start(cx: RequestContext, request: AnyOffsetCommit) -> Stage {
 
 /// Separates the partitions that the shard must decide from those that already have an error.
 pub(super) fn sort(
-    metadata: &Metadata<'_>,
+    cx: &RequestContext,
     request: &OffsetCommitRequest,
     version: i16,
 ) -> (Outcomes, Vec<ByTopic<OffsetToCommit>>) {
-    let mut outcomes = Outcomes::new();
+    let (metadata, mut outcomes) = (cx.metadata(), Outcomes::new());
     let mut topics = Vec::new();
     for topic in &request.topics {
         let key = if version >= TOPIC_IDS_FROM {
@@ -111,6 +110,7 @@ pub(super) fn sort(
                         offset: Offset(partition.committed_offset),
                         leader_epoch: LeaderEpoch(partition.committed_leader_epoch),
                         metadata: Text::from(metadata),
+                        log_start_offset: cx.log_start_offset(known, index),
                     };
                     partitions.push((index, offset));
                 }

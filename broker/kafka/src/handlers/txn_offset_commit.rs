@@ -49,7 +49,7 @@ pub async fn handle(
         Ok(()) => {
             let topics = request.topics.iter().map(as_offset_commit).collect();
             let commit = OffsetCommitRequest::default().with_topics(topics);
-            sort(&cx.metadata(), &commit, OFFSET_COMMIT_VERSION)
+            sort(cx, &commit, OFFSET_COMMIT_VERSION)
         }
         Err(code) => (Outcomes::refused(count, code), Vec::new()),
     };

@@ -120,6 +120,10 @@ config_table! {
     /// A file with client settings (`vltava --command-config`), whose user and password a new cluster gets as
     /// its first user. Ignored once there is a user. Not a key of Kafka's.
     cluster_first_user_file: Option<String> = unset("cluster.first.user.file");
+    /// How long another node may be silent before it counts as failed, and others take over its partitions.
+    /// Raise it if nodes or their network pause for longer. A node whose process ends is noticed at once. Not
+    /// a key of Kafka's.
+    cluster_node_timeout_ms: i32 = key("cluster.node.timeout.ms", "1000").between(1000, 10_000);
     /// A file with the secret of the cluster, at least 32 bytes and the same on all nodes. With it, nodes
     /// prove themselves to each other and encrypt what they send. Not a key of Kafka's.
     cluster_secret_file: Option<String> = unset("cluster.secret.file");

@@ -150,6 +150,9 @@ pub enum ControlError {
     /// Another node has a longer metadata log and should be used for the recovery.
     #[error("node {0} has a longer metadata log: run the command on that node")]
     MetadataBehind(NodeId),
+    /// A recovery would abandon a node that other nodes still reach.
+    #[error("node {0} is running, and only the link to it is down: repair the network instead")]
+    LinkDown(NodeId),
     /// All producer ids are used up.
     #[error("there are no producer ids left")]
     NoProducerIds,
@@ -219,6 +222,7 @@ impl ControlError {
             | Self::BrokerConfig(_)
             | Self::HasReplicas { .. }
             | Self::MetadataBehind(_)
+            | Self::LinkDown(_)
             | Self::Request(_) => ErrorCode::InvalidRequest,
             Self::Partitions(_) | Self::HasPartitions(_) | Self::Fewer { .. } => {
                 ErrorCode::InvalidPartitions

@@ -14,7 +14,8 @@ use vltava_replication::replica::vote_suspension::LogEnd;
 use vltava_storage::ids::{LogIndex, ReplicaId};
 
 use super::Controller;
-use crate::peers::messages::{DiscardMetadata, LogEnds, RecoverUnclean};
+use crate::peers::messages::{DescribeNode, DiscardMetadata, LogEnds, RecoverUnclean};
+use crate::peers::request::THIS_NODE;
 
 /// How long the new leaders may take to apply the metadata that makes them the only replicas.
 const FOLLOW_MAX: Duration = Duration::from_secs(10);
@@ -38,6 +39,7 @@ impl Controller {
     /// Elects the replica with the longest log for each of these partitions, which have no leader. A
     /// partition starts empty if all its replicas can be reached, but none has any records.
     pub async fn elect_unclean(&self, partitions: &[PartitionKey]) -> Result<(), ControlError> {
+        self.check_links().await?;
         let (leaders, lost) = self.choose_leaders(partitions).await;
         if !lost.is_empty() {
             tracing::error!(
@@ -82,6 +84,7 @@ impl Controller {
 
     /// Recovers the cluster's metadata from this node's copy. Fails if another live node has a longer one.
     pub async fn recover_metadata(&self) -> Result<(), ControlError> {
+        self.check_links().await?;
         let own = self.peers.own_id();
         let members = &self.image().controllers.members;
         let others = members.iter().map(|member| NodeId(member.node));
@@ -105,6 +108,20 @@ impl Controller {
         for node in others {
             if let Err(error) = self.peers.ask(node, &DiscardMetadata).await {
                 tracing::warn!(%node, %error, "cannot discard the node's metadata; restart that node");
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a node that seems to be down is running. Its partitions may have a leader that this node does
+    /// not know, and a recovery would discard records that were acknowledged.
+    async fn check_links(&self) -> Result<(), ControlError> {
+        let image = self.image();
+        for node in image.controllers.members.iter().map(|member| NodeId(member.node)) {
+            if !self.peers.is_alive(node)
+                && self.peers.ask_indirectly(THIS_NODE, node, &DescribeNode).await.is_ok()
+            {
+                return Err(ControlError::LinkDown(node));
             }
         }
         Ok(())

@@ -14,6 +14,7 @@ use vltava_replication::replica::vote_suspension::LogEnd;
 use vltava_storage::ids::{LogIndex, ReplicaId};
 
 use super::{AckFuture, Partition, wait};
+use crate::peers::Peers;
 
 /// How many bytes of a log are read ahead for a follower that is far behind.
 const COLD_READ_BYTES: u64 = 1 << 20;
@@ -90,6 +91,14 @@ impl Partition {
         if self.topic_id() != TopicId::ZERO {
             let (partition, own) = (self.identity.tp.partition, self.peers.own_id());
             self.peers.announce(&in_sync.announcement(self.topic_id(), partition, own));
+        }
+    }
+
+    /// Announces a new log start offset, if this node leads.
+    pub(super) fn announce_log_start(&self, offset: Offset) {
+        if let Some(in_sync) = &mut *self.in_sync.lock() {
+            in_sync.set_log_start(offset);
+            self.announce(in_sync);
         }
     }
 
@@ -229,4 +238,10 @@ impl Partition {
             own.drive(|replica, output| replica.on_read(reads, output));
         });
     }
+}
+
+/// Raft's election timeout, in ticks of 100 ms. It is the node timeout: a shorter one would replace leaders
+/// on nodes that do not count as failed yet.
+pub(crate) fn election_ticks(peers: &Peers) -> u16 {
+    u16::try_from(peers.timeout().as_millis() / 100).unwrap_or(u16::MAX)
 }

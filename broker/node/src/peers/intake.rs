@@ -21,8 +21,9 @@ pub(super) const READ_BYTES: usize = 256 << 10;
 /// What a connection must send between two checks while others wait for memory.
 const CONTENDED_BYTES_MIN: usize = 64 << 10;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// After this much silence, a link reconnects, and a listener closes a connection in the middle of a frame.
-pub(super) const SILENT_MAX: Duration = super::SILENT_MAX.saturating_mul(2);
+/// After this many node timeouts of silence, a link reconnects, and a listener closes a connection in the
+/// middle of a frame.
+pub(super) const SILENT_TIMEOUTS: u32 = 2;
 const LENGTH_BYTES: usize = size_of::<u32>();
 
 /// Reads length-prefixed frames from another node, within a shared memory limit.
@@ -35,6 +36,8 @@ pub(super) struct Intake {
     growing: Option<Pin<Box<dyn Future<Output = Held> + Send>>>,
     /// When bytes last arrived.
     came: Instant,
+    /// How long the connection may be silent in the middle of a frame.
+    silent_max: Duration,
     /// When progress was last checked, and how many bytes the buffer had then.
     last_check: (Instant, usize),
 }
@@ -42,7 +45,13 @@ pub(super) struct Intake {
 impl Intake {
     pub(super) fn new(memory: RequestMemory) -> Self {
         let (buffer, held, now) = (BytesMut::new(), Held::default(), Instant::now());
-        Self { buffer, memory, held, growing: None, came: now, last_check: (now, 0) }
+        let silent_max = SILENT_TIMEOUTS * Duration::from_millis(super::TIMEOUT_MS_DEFAULT.into());
+        Self { buffer, memory, held, growing: None, came: now, silent_max, last_check: (now, 0) }
+    }
+
+    /// Uses this node timeout instead of the default one.
+    pub(super) fn with_timeout(self, timeout: Duration) -> Self {
+        Self { silent_max: SILENT_TIMEOUTS * timeout, ..self }
     }
 
     /// The size of the frame that has begun to arrive, including the length field. 0 if that is incomplete.
@@ -79,7 +88,7 @@ impl Intake {
             self.last_check = (self.came, 0);
             return read;
         }
-        let read = tokio::time::timeout_at(self.came + SILENT_MAX, reading).await;
+        let read = tokio::time::timeout_at(self.came + self.silent_max, reading).await;
         let read = read.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
         self.came = Instant::now();
         let (last_check, seen) = self.last_check;

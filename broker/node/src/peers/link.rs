@@ -16,7 +16,7 @@ use vltava_protocol::ids::NodeId;
 use vltava_replication::codec::{PeerFrame, encode};
 
 use super::hello::{self, Hello, Purpose, Refusal};
-use super::intake::SILENT_MAX;
+use super::intake::SILENT_TIMEOUTS;
 use super::outbox::{Lane, Outbox};
 use super::{Expected, Peers};
 
@@ -105,9 +105,10 @@ async fn silence(peers: &Weak<Peers>, node: NodeId) {
     let begun = Instant::now();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let heard = peers.upgrade().and_then(|peers| peers.last_heard(node)).map(|heard| heard.at);
-        let is_silent = match heard.filter(|at| *at > begun) {
-            Some(at) => at.elapsed() > SILENT_MAX,
+        let Some(peers) = peers.upgrade() else { return };
+        let is_silent = match peers.last_heard(node).map(|heard| heard.at).filter(|at| *at > begun)
+        {
+            Some(at) => at.elapsed() > SILENT_TIMEOUTS * peers.timeout() && !peers.was_paused(),
             None => begun.elapsed() > STALL_MAX,
         };
         if is_silent {

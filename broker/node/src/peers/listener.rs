@@ -212,7 +212,7 @@ async fn serve(
     from: IpAddr,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let mut intake = Intake::new(shared.memory.clone());
+    let mut intake = Intake::new(shared.memory.clone()).with_timeout(shared.peers.timeout());
     let guard = shared.admit(Caller::Unauthenticated(from))?;
     let handshake = async {
         let mut stream = tls::accept(stream, shared.peers.tls.as_ref()).await?;

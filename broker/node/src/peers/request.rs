@@ -27,6 +27,8 @@ use vltava_protocol::ids::NodeId;
 use super::hello::{self, Purpose};
 use super::{Expected, Peers};
 
+pub mod relay;
+
 /// The caller of the requests that a node sends on its own behalf.
 pub const THIS_NODE: Caller = Caller::system("node");
 
@@ -63,7 +65,7 @@ pub enum PeerApi {
     ReportCompaction = 26,
     ShareRecords = 27,
     ConsoleHistory = 28,
-    SetOffset = 29,
+    Relay = 29,
 }
 
 /// A request to another node. Defined by the module that needs the response.

@@ -93,8 +93,7 @@ async fn the_clock_of_a_node_that_is_gone_for_an_hour_does_not_count() {
     peers.record_clock(NodeId(2), Timestamp(0));
     assert_eq!(peers.wrong_clocks(), [1, 2].map(NodeId));
     let at = Instant::now().checked_sub(Duration::from_hours(1)).unwrap();
-    *peers.nodes.read()[&NodeId(2)].heard.lock() =
-        Some(Heard { at, broker_epoch: 1, is_gone: true });
+    *peers.nodes.read()[&NodeId(2)].heard.lock() = Some(Heard::new(at, 1, Duration::ZERO));
     assert!(peers.wrong_clocks().is_empty());
 }
 
@@ -231,7 +230,7 @@ async fn unknown_member_is_answered_while_connected() {
     let (speaking, _) = hello::dial(&address, &hello, None).await.unwrap();
     tokio::time::timeout(TIMEOUT, welcome(&listener)).await.expect("it is dialed");
     let is_known = || peers.nodes.read().contains_key(&NodeId(2));
-    let heard = Heard { at: Instant::now() + TIMEOUT, broker_epoch: 1, is_gone: false };
+    let heard = Heard::new(Instant::now() + TIMEOUT, 1, TIMEOUT);
     *peers.nodes.read()[&NodeId(2)].heard.lock() = Some(heard);
     peers.set_addresses(&[(NodeId(3), String::new())].into());
     assert!(is_known(), "older metadata does not name it");

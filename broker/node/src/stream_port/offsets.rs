@@ -86,7 +86,9 @@ pub async fn commit_here(
 ) -> Result<(), ErrorCode> {
     let topics = positions.iter().map(|(partition, Position { offset, leader_epoch })| {
         let (offset, leader_epoch, metadata) = (*offset, *leader_epoch, Text::from(OF_PIPELINE));
-        by_topic(partition, OffsetToCommit { offset, leader_epoch, metadata })
+        // A pipeline counts the records that it misses itself.
+        let log_start_offset = Offset::ZERO;
+        by_topic(partition, OffsetToCommit { offset, leader_epoch, metadata, log_start_offset })
     });
     // Like a client that commits without being a member of the group.
     let request = OffsetCommitRequest {

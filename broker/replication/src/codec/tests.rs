@@ -100,6 +100,7 @@ fn all() -> PeerFrame {
         version: 4,
         node: NodeId(3),
         in_sync: [NodeId(3), NodeId(5)].into(),
+        log_start_offset: Offset(6),
     };
     let messages = bodies().into_iter().map(message).collect();
     PeerFrame { broker_epoch: 9, sent_at: Timestamp(7), messages, leaders: vec![leader] }

@@ -1,4 +1,4 @@
-//! Predicts when a disk will be full, and recommends how to free space. The growth and the final size of
+//! Predicts when a disk will be full, and finds what takes its space. The growth and the final size of
 //! each log follow from its segments and its retention, so no earlier measurement is needed; if there is
 //! one, sudden load counts as well.
 
@@ -25,7 +25,7 @@ const MEASURED_MS_MIN: i64 = 10_000;
 const SAVINGS_MAX: usize = 3;
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
-/// Values of `retention.ms` that are recommended.
+/// Ages by which the size of a topic is broken down.
 const RETENTIONS_MS: [i64; 11] = [
     30 * DAY_MS,
     14 * DAY_MS,
@@ -83,15 +83,28 @@ pub(super) fn stats(
         return DiskStats { path, ..DiskStats::default() };
     };
     let taken = window.before.space.map_or(0, |(free, _)| free.saturating_sub(free_bytes));
-    let measured = (window.ms() >= MEASURED_MS_MIN).then(|| taken as f64 / window.ms() as f64);
-    let full_in_ms = full_in_ms(free_bytes, growth, measured.unwrap_or(0.0));
-    DiskStats { path, free_bytes, total_bytes, full_in_ms, savings: savings(node, sizes) }
+    let grown = window.now.log_bytes.saturating_sub(window.before.log_bytes);
+    let per_s = |bytes| if window.ms() >= MEASURED_MS_MIN { window.per_s(bytes) } else { 0.0 };
+    let (used_per_s, topics_per_s) = (per_s(taken), per_s(grown));
+    DiskStats {
+        path,
+        free_bytes,
+        total_bytes,
+        topic_bytes: window.now.log_bytes,
+        used_per_s,
+        topics_per_s,
+        full_in_ms: full_in_ms(free_bytes, growth, used_per_s / 1e3),
+        savings: savings(node, sizes),
+    }
 }
 
 /// How the largest topics could shrink, the largest first.
 fn savings(node: &Node, sizes: &HashMap<TopicName, u64>) -> Vec<SpaceSaving> {
-    let of_users =
-        |(topic, size): &(&TopicName, &u64)| TopicKind::of(topic) == TopicKind::Data && **size > 0;
+    let image = node.follower.image();
+    // The log of the metadata is no topic.
+    let of_users = |(topic, size): &(&TopicName, &u64)| {
+        image.topic(topic).is_some_and(|topic| topic.kind() == TopicKind::Data) && **size > 0
+    };
     let mut largest: Vec<_> = sizes.iter().filter(of_users).collect();
     largest.sort_unstable_by_key(|(topic, size)| (std::cmp::Reverse(**size), *topic));
     largest.truncate(SAVINGS_MAX);
@@ -102,7 +115,10 @@ fn savings(node: &Node, sizes: &HashMap<TopicName, u64>) -> Vec<SpaceSaving> {
         let partitions = node.partitions.all();
         for partition in partitions.iter().filter(|it| it.tp().topic == *topic) {
             let config = partition.config();
-            if config.cleanup_policy.delete && config.retention_ms >= 0 {
+            if !config.cleanup_policy.delete {
+                continue;
+            }
+            if config.retention_ms >= 0 {
                 retention_ms = config.retention_ms;
             }
             let pieces = partition.view();

@@ -58,6 +58,7 @@ pub(super) fn report(node: &Node, group: &str) -> Result<GroupReport, ErrorCode>
         CoordinatorReport { node: node.node_id.0, partition: context.partition().tp().partition.0 };
     report.lag_records = progress.lag_records();
     report.undecided_records = progress.undecided_records();
+    report.missed_records = progress.missed_records(now);
     report.lag_ms = progress.lag_ms().unwrap_or(0);
     let owners = owners(&report.members);
     if report.shared.is_empty() {

@@ -36,11 +36,13 @@ const HUNG_PAUSES: i64 = 3;
 /// A client fails at a record if it joined or left so many times since the last commit: two per attempt.
 const FAILING_REBALANCES_MIN: usize = 4;
 
-/// The groups with the greatest lag, which is measured in records.
+/// The groups that have missed records, and those with the greatest lag in records.
 pub(super) fn most_behind(node: &Node) -> Vec<GroupProgress> {
     let mut groups = progress::groups(node, |_| true);
     measure(node, groups.iter_mut().flat_map(|group| &mut group.partitions), false);
-    let mut groups: Vec<_> = groups.into_iter().map(|group| (group.lag_records(), group)).collect();
+    let now = node.clock.steady();
+    let rank = |group: &GroupProgress| (group.missed_records(now) > 0, group.lag_records());
+    let mut groups: Vec<_> = groups.into_iter().map(|group| (rank(&group), group)).collect();
     groups.sort_unstable_by(|(a_lag, a), (b_lag, b)| (b_lag, &a.id).cmp(&(a_lag, &b.id)));
     groups.into_iter().take(GROUPS_MAX).map(|(_, group)| group).collect()
 }
@@ -112,7 +114,7 @@ pub(super) fn stats(
             stats.topics.push(topic.to_owned());
         }
     }
-    add_losses(group, &mut stats);
+    add_losses(group, now, &mut stats);
     let before = window.before.groups.get(&group.id);
     // A changed number of partitions would look like traffic.
     if let Some(before) = before.filter(|before| before.partitions == counts.partitions) {
@@ -190,17 +192,17 @@ fn service_of(client_id: &str) -> Option<&str> {
     (word.chars().count() >= LETTERS_MIN && !is_number).then_some(word)
 }
 
-/// What retention has deleted before the group had read it, and what it deletes next.
-fn add_losses(group: &GroupProgress, stats: &mut GroupStats) {
+/// What was deleted before the group had read it, and what retention deletes next.
+fn add_losses(group: &GroupProgress, now: Timestamp, stats: &mut GroupStats) {
     for partition in &group.partitions {
-        let Some(lag) = partition.lag.filter(|lag| lag.records > 0) else { continue };
         let topic = partition.tp.topic.as_str();
+        let retention_ms = partition.lag.map(|lag| lag.retention_ms);
         let add = |sum: &mut Option<RecordLoss>, records, in_ms| {
             let sum = sum.get_or_insert_with(|| RecordLoss {
                 topic: topic.to_owned(),
                 records: 0,
                 in_ms,
-                retention_ms: lag.retention_ms,
+                retention_ms: retention_ms.unwrap_or(-1),
             });
             // Only of one topic, because the finding names one.
             if sum.topic == topic {
@@ -208,10 +210,13 @@ fn add_losses(group: &GroupProgress, stats: &mut GroupStats) {
                 sum.in_ms = sum.in_ms.min(in_ms);
             }
         };
-        if lag.lost > 0 {
-            add(&mut stats.missed, lag.lost, 0);
+        if let Some((records, ago_ms)) = partition.missed(now) {
+            let is_first = stats.missed.is_none();
+            stats.missed_ago_ms = if is_first { ago_ms } else { stats.missed_ago_ms.min(ago_ms) };
+            add(&mut stats.missed, records, 0);
         }
-        if let Some((records, in_ms)) = lag.expiring {
+        let lag = partition.lag.filter(|lag| lag.records > 0);
+        if let Some((records, in_ms)) = lag.and_then(|lag| lag.expiring) {
             add(&mut stats.at_risk, records, in_ms);
         }
     }
@@ -346,6 +351,7 @@ mod tests {
                 commit_timestamp: Timestamp(1_000),
                 expire_timestamp: Timestamp::NONE,
                 topic_id: TopicId::ZERO,
+                missed: None,
             };
             let lag = Lag {
                 end_offset: Offset(8),

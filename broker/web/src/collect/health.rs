@@ -5,7 +5,7 @@ use vltava_findings::text::plural;
 use vltava_node::Node;
 use vltava_node::partition::{Leadership, Partition, PartitionStatus};
 use vltava_node::partitions::Unopened;
-use vltava_protocol::ids::NodeId;
+use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
 
 /// All problems of the node.
 pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
@@ -38,7 +38,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         let more = and_more(damaged.len() - 1);
         let line = format!(
             "{} is damaged from offset {from} on{more}: earlier records can be read, but nothing can be \
-             written; `vltava log repair` truncates it",
+             written; `vltava log repair` shows what is intact",
             first.tp()
         );
         add(ProblemKind::Damage, line);
@@ -112,7 +112,10 @@ fn missing_leaders(node: &Node) -> Vec<String> {
     // While all nodes are up, an election is a problem only if it does not end.
     let is_leaderless = |partition: &Partition| {
         let Leadership { leader, is_offline, .. } = partition.leadership();
-        partition.is_leaderless() || !down.is_empty() && leader.is_none() && !is_offline
+        // A replica that cannot write, as on a full disk, does not follow the leader that the others have.
+        let elsewhere = other_leader(node, partition.topic_id(), partition.tp().partition);
+        !elsewhere.is_some_and(|leader| node.peers.is_alive(leader))
+            && (partition.is_leaderless() || !down.is_empty() && leader.is_none() && !is_offline)
     };
     let mut problems = Vec::new();
     if is_leaderless(node.controller.group_zero()) {
@@ -121,7 +124,7 @@ fn missing_leaders(node: &Node) -> Vec<String> {
                 .to_owned()
         } else {
             format!(
-                "the metadata has no leader while {nodes} down: nothing can be created or configured"
+                "the metadata has no leader while {nodes} unreachable: nothing can be created or configured"
             )
         });
     }
@@ -131,10 +134,17 @@ fn missing_leaders(node: &Node) -> Vec<String> {
         problems.push(if down.is_empty() {
             format!("{partitions} no leader, although all nodes are up")
         } else {
-            format!("{partitions} no leader while {nodes} down")
+            format!("{partitions} no leader while {nodes} unreachable")
         });
     }
     problems
+}
+
+/// The node that has announced that it leads a partition, unless that is this one.
+pub(super) fn other_leader(node: &Node, topic: TopicId, index: PartitionIndex) -> Option<NodeId> {
+    let leader = node.peers.leaders.get(topic, index)?.node;
+    // An announcement without a leader has a negative id.
+    (leader.0 >= 0 && leader != node.node_id).then_some(leader)
 }
 
 /// `1 partition is`, `2 partitions are`.

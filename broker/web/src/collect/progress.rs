@@ -10,7 +10,7 @@ use vltava_findings::mirror::is_of_mirror;
 use vltava_metadata::MetadataImage;
 use vltava_node::Node;
 use vltava_node::access::lag::{Lag, lags};
-use vltava_protocol::ids::{LeaderEpoch, Timestamp, TopicPartition};
+use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
 
 /// A group and its progress.
 #[derive(Clone, Debug)]
@@ -86,6 +86,11 @@ impl GroupProgress {
         self.partitions.iter().filter_map(|it| it.lag).map(|lag| lag.records - lag.readable).sum()
     }
 
+    /// The records that were deleted before the group had committed them.
+    pub(crate) fn missed_records(&self, now: Timestamp) -> i64 {
+        self.partitions.iter().filter_map(|it| it.missed(now)).map(|(records, _)| records).sum()
+    }
+
     /// The greatest lag in time that is known.
     pub(crate) fn lag_ms(&self) -> Option<i64> {
         self.partitions.iter().filter_map(|partition| partition.lag?.ms).max()
@@ -93,6 +98,17 @@ impl GroupProgress {
 }
 
 impl PartitionProgress {
+    /// The records that were deleted before the group had committed them, and how many milliseconds ago
+    /// the last of them were counted: 0 if no commit has counted them yet.
+    pub(crate) fn missed(&self, now: Timestamp) -> Option<(i64, i64)> {
+        let lost = self.lag.map_or(0, |lag| lag.lost);
+        let Some(missed) = self.committed.missed else { return (lost > 0).then_some((lost, 0)) };
+        let position = self.committed.offset.max(Offset::ZERO);
+        let uncounted = missed.uncounted(position, position + lost);
+        let ago_ms = if uncounted > 0 { 0 } else { (now.0 - missed.counted_at.0).max(0) };
+        Some((missed.recent(now) + uncounted, ago_ms)).filter(|(records, _)| *records > 0)
+    }
+
     fn shared(
         ((topic, partition), shared): (&TopicIdPartition, &SharePartition),
         metadata: &MetadataImage,
@@ -107,6 +123,7 @@ impl PartitionProgress {
                 commit_timestamp: Timestamp::NONE,
                 expire_timestamp: Timestamp::NONE,
                 topic_id: topic.id,
+                missed: None,
             },
             done_ahead: shared.done_ahead(),
             lag: None,

@@ -36,8 +36,6 @@ pub struct TopicsNamed {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Topic {
     pub(crate) name: String,
-    /// Lists what this retention time would delete, instead of the configured one.
-    pub(crate) retention_ms: Option<i64>,
 }
 
 /// The report on a group by its coordinator. Other nodes respond with an error code.
@@ -64,7 +62,8 @@ peer_request!(History -> HistoryPart, QUERY_TIMEOUT, ConsoleHistory);
 
 impl ClusterQuery for Stats {
     fn run(&self, collector: &Collector, _: &Cancellation) -> NodeStats {
-        NodeStats::clone(&collector.shared.sampler.stats())
+        let stats = NodeStats::clone(&collector.shared.sampler.stats());
+        NodeStats { unreachable: collector.unreachable_nodes(), ..stats }
     }
 }
 
@@ -95,7 +94,7 @@ impl ClusterQuery for Topic {
         if collector.access.topic(Operation::Describe, self.name.as_str()).is_err() {
             return TopicPart::default();
         }
-        let part = topics::part(&collector.shared.node, &self.name, self.retention_ms);
+        let part = topics::part(&collector.shared.node, &self.name);
         TopicPart { readers: collector.readers(&self.name), ..part }
     }
 }

@@ -12,14 +12,14 @@ use vltava_findings::stats::{GroupKind, GroupStats, NodeStats, UnevenTopic, roun
 use vltava_metadata::image::{PartitionImage, TopicImage, TopicKind};
 use vltava_node::Node;
 use vltava_node::partition::Partition;
-use vltava_protocol::ids::{PartitionIndex, TopicId, TopicName};
+use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId, TopicName};
 
 use super::cleanup::most_frequent_key;
 use super::disk::{self, Growth};
 use super::first_commits::FirstCommits;
 use super::formats::Formats;
 use super::groups::CommitIntervals;
-use super::health::health_problems;
+use super::health::{health_problems, other_leader};
 use super::progress::GroupProgress;
 use super::samples::{GroupCounts, PipelineCounts, Sample, Samples, TrafficCounts, Window};
 use super::time_lags::TimeLags;
@@ -86,6 +86,7 @@ impl Sampler {
         state.samples.push(Sample {
             at_ms: now,
             space: disk::space(node),
+            log_bytes: survey.sizes.values().sum(),
             total: survey.total,
             topics: std::mem::take(&mut survey.topics),
             groups: groups.iter().map(|it| (it.id.clone(), GroupCounts::of(it))).collect(),
@@ -125,6 +126,8 @@ impl Sampler {
             connections: node.metrics.connections.open.get(),
             disk: disk::stats(node, &window, &survey.growth, &survey.sizes),
             leaderless: survey.leaderless(),
+            // Links change faster than samples are taken, so each query adds them.
+            unreachable: Vec::new(),
             leads: survey.leads,
             replicas: survey.replicas,
             moving: survey.moving,
@@ -215,7 +218,10 @@ impl<'a> Survey<'a> {
             return 0;
         }
         let image = self.node.follower.image();
-        image.topics().map(|topic| leaderless(self.node, topic)).sum()
+        image
+            .topics()
+            .map(|topic| leaderless(self.node, topic, |it| self.node.peers.is_alive(it)))
+            .sum()
     }
 
     /// Topics in use in which one partition has far more than its share.
@@ -254,16 +260,12 @@ impl<'a> Survey<'a> {
     }
 }
 
-/// Partitions of a topic that no live node leads.
-pub(super) fn leaderless(node: &Node, topic: &TopicImage) -> u64 {
-    let peers = &node.peers;
+/// Partitions of a topic that are led neither here, nor by another node that `is_up`.
+pub(super) fn leaderless(node: &Node, topic: &TopicImage, is_up: impl Fn(NodeId) -> bool) -> u64 {
     let is_led = |index| {
         let local = node.partitions.get_by_id(topic.id, index);
         local.is_some_and(|local| local.leadership().is_leader)
-            || peers
-                .leaders
-                .get(topic.id, index)
-                .is_some_and(|leader| leader.node != node.node_id && peers.is_alive(leader.node))
+            || other_leader(node, topic.id, index).is_some_and(&is_up)
     };
     let partitions = (0..topic.partitions.len() as i32).map(PartitionIndex);
     partitions.filter(|index| !is_led(*index)).count() as u64

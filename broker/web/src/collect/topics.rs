@@ -201,20 +201,17 @@ fn partitions(
         .collect()
 }
 
-/// The partitions of a topic that this node leads, without its readers. With another `retention_ms`, lists
-/// everything that it would ever delete.
-pub(super) fn part(node: &Node, name: &str, retention_ms: Option<i64>) -> TopicPart {
+/// The partitions of a topic that this node leads, without its readers.
+pub(super) fn part(node: &Node, name: &str) -> TopicPart {
     let image = node.follower.image();
     let Some(topic) = image.topic(name) else { return TopicPart::default() };
     let config = node.partitions.effective(&image, topic);
-    let limit = retention_ms.map_or(DELETIONS_MAX, |_| usize::MAX);
-    let retention_ms = retention_ms.unwrap_or(config.retention_ms);
     let limits = if config.cleanup_policy.delete {
-        (retention_ms, config.retention_bytes)
+        (config.retention_ms, config.retention_bytes)
     } else {
         (-1, -1)
     };
-    let mut parts = partitions(node, topic, limits, limit);
+    let mut parts = partitions(node, topic, limits, DELETIONS_MAX);
     parts.truncate(PARTITIONS_MAX);
     for part in &mut parts {
         let partition = node.partitions.get_by_id(topic.id, PartitionIndex(part.partition));
@@ -257,18 +254,6 @@ pub(crate) fn deletions(parts: &[PartitionRow], readers: &[Reader]) -> Vec<Delet
     }
     merged.truncate(DELETIONS_MAX);
     merged
-}
-
-/// What retention deletes as soon as it runs.
-pub(crate) fn deleted_immediately(parts: &[TopicPart], now_ms: i64) -> Deletion {
-    let readers: Vec<_> = parts.iter().flat_map(|part| &part.readers).cloned().collect();
-    let mut deleted = Deletion { at_ms: now_ms, ..Deletion::default() };
-    for row in parts.iter().flat_map(|part| &part.parts) {
-        for (_, base, end, bytes) in row.expiring.iter().filter(|(at_ms, ..)| *at_ms <= now_ms) {
-            deleted.add(row.partition, (*base, *end, *bytes), &readers);
-        }
-    }
-    deleted
 }
 
 impl Deletion {

@@ -21,6 +21,7 @@ use vltava_findings::group_report::ErrorReport;
 use vltava_findings::overview::group_steps;
 use vltava_findings::rules::{About, Step};
 use vltava_findings::stats::{PipelineState, PipelineStats};
+use vltava_findings::text::plural;
 use vltava_metadata::image::{TopicImage, TopicKind};
 use vltava_metadata::security::Operation;
 use vltava_protocol::error_code::ErrorCode;
@@ -34,8 +35,8 @@ use super::history::{History, day_around};
 use super::record::{RecordQuery, trace};
 use super::search::{BUDGET_MS_MAX, MATCHES_MAX, Pattern, Search, SearchResult};
 use crate::collect::history::{HISTORY_MS, HistoryPart};
+use crate::collect::queries;
 use crate::collect::topics::{self, TOPICS_MAX, TopicRow};
-use crate::collect::{Responses, queries};
 
 /// Rows of a list in one response.
 const ROWS_MAX: usize = 200;
@@ -193,7 +194,7 @@ async fn topic(cx: RequestContext, Path(name): Path<String>) -> Result<Response,
     let config = config.map_err(|_| ApiError::missing("topic", &name))?;
     let rows = cx.collector.query_all(queries::TopicsNamed { names: vec![name.clone()] });
     let row = topics::merge(rows.await.parts).into_iter().next();
-    let query = queries::Topic { name: name.clone(), retention_ms: None };
+    let query = queries::Topic { name: name.clone() };
     let parts = cx.collector.query_all(query).await.parts;
     let (mut partitions, mut readers, mut mirror) = (Vec::new(), Vec::new(), Vec::new());
     for part in parts {
@@ -204,7 +205,12 @@ async fn topic(cx: RequestContext, Path(name): Path<String>) -> Result<Response,
     partitions.sort_unstable_by_key(|part| part.partition);
     let deletions = topics::deletions(&partitions, &readers);
     let now = cx.access().clock().now();
-    let cleanup = cleanup::explain(&config, &partitions, &deletions, now.0);
+    let mut cleanup = cleanup::explain(&config, &partitions, &deletions, now.0);
+    let unknown =
+        row.as_ref().map_or(0, |row| row.partitions).saturating_sub(partitions.len() as u64);
+    if unknown > 0 {
+        cleanup.insert(0, format!("Not included: {}.", plural(unknown, "partition")));
+    }
     for part in &mut partitions {
         part.expiring.clear();
     }
@@ -297,7 +303,6 @@ async fn flow(cx: RequestContext) -> Response {
 
 async fn cluster(cx: RequestContext) -> Response {
     let (cluster, unresponsive) = cx.cluster().await;
-    let down = cx.collector.down_nodes();
     let metadata = cx.access().metadata();
     let controllers = cx.access().cluster(Operation::Describe).map(|it| it.controllers());
     let members = controllers.iter().flat_map(|it| &it.members).map(|member| {
@@ -309,7 +314,7 @@ async fn cluster(cx: RequestContext) -> Response {
             "node": member.node,
             "address": address.map(|(_, info)| format!("{}:{}", info.host, info.port)),
             "rack": address.and_then(|(_, info)| info.rack.clone()),
-            "is_up": !down.contains(&member.node),
+            "is_up": !cluster.down.contains(&member.node),
             "leads": stats.map(|it| it.leads),
             "replicas": stats.map(|it| it.replicas),
             "behind": behind,
@@ -350,9 +355,9 @@ async fn history(
     };
     let late = day_around(at_ms, now_ms);
     let query = queries::History { events: at_ms - HISTORY_MS..=at_ms, late: late.clone() };
-    let Responses { parts, mut unresponsive } = cx.collector.query_all(query).await;
-    unresponsive.extend(cx.collector.down_nodes());
-    Ok(Json(History::new(HistoryPart::merge(parts), &late, unresponsive)).into_response())
+    let responses = cx.collector.query_all(query).await;
+    let missing = responses.missing();
+    Ok(Json(History::new(HistoryPart::merge(responses.parts), &late, missing)).into_response())
 }
 
 async fn search(
@@ -388,12 +393,13 @@ async fn search(
         budget_ms: query.budget.unwrap_or(BUDGET_MS_DEFAULT).min(BUDGET_MS_MAX),
         value_bytes: query.bytes.unwrap_or(VALUE_BYTES_DEFAULT).min(VALUE_BYTES_MAX),
     };
-    let parts = cx.collector.query_all(search).await.parts;
+    let responses = cx.collector.query_all(search).await;
+    let (missing, parts) = (responses.missing(), responses.parts);
     let metadata = cx.access().metadata();
     let searched = metadata
         .topics(Operation::Read)
         .filter(|it| topic.as_ref().is_none_or(|name| it.name == **name));
-    let leaderless = searched.map(|topic| cx.collector.leaderless(topic)).sum();
+    let leaderless = searched.map(|topic| cx.collector.leaderless(topic, &missing)).sum();
     Ok(Json(SearchResult { leaderless, ..SearchResult::merge(parts, limit) }).into_response())
 }
 

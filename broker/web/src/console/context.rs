@@ -120,10 +120,11 @@ impl RequestContext {
 
     /// The statistics and findings that the user may see, and the ids of the nodes that did not respond.
     pub(super) async fn cluster(&self) -> (Cluster, Vec<i32>) {
-        let Responses { parts, unresponsive } = self.collector.query_all(queries::Stats).await;
+        let Responses { parts, unresponsive, down } =
+            self.collector.query_all(queries::Stats).await;
         let (metadata, sees_records) = (self.access().metadata(), self.check_records().is_ok());
         let parts = parts.into_iter().map(|part| visible(part, &metadata, sees_records)).collect();
-        let mut cluster = Cluster::new(parts, &self.collector.down_nodes(), &self.commands());
+        let mut cluster = Cluster::new(parts, down, &self.commands());
         for finding in &mut cluster.findings {
             self.remove_forbidden_actions(&mut finding.steps);
         }
@@ -154,11 +155,7 @@ impl RequestContext {
 fn is_allowed(action: &Action, metadata: &Metadata<'_>) -> bool {
     let may_alter = |resource| metadata.may(Operation::AlterConfigs, resource);
     match action {
-        Action::SetOffset { group, topic, .. } => {
-            metadata.may(Operation::Read, Resource::Group(group))
-                && metadata.may(Operation::Read, Resource::Topic(TopicKey::Name(topic)))
-        }
-        Action::SetRetention { topic, .. } => may_alter(Resource::Topic(TopicKey::Name(topic))),
+        Action::ExtendRetention { topic, .. } => may_alter(Resource::Topic(TopicKey::Name(topic))),
         Action::PausePipeline { pipeline } | Action::ResumePipeline { pipeline } => {
             may_alter(Resource::Group(pipeline))
         }

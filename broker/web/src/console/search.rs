@@ -82,7 +82,7 @@ pub struct SearchResult {
     /// Everything newer than this was searched. To continue, use it as `to`.
     pub(super) reached_ms: Option<i64>,
     pub(super) ended: Ended,
-    /// Partitions that were not searched, because they have no leader.
+    /// Partitions that were not searched, because they have no leader that responds.
     pub(super) leaderless: u64,
 }
 

@@ -140,7 +140,15 @@ impl Commits {
 pub(super) fn request(offsets: &Offsets, id: &MemberId, generation: i32) -> OffsetCommitRequest {
     let topic = by_topic(offsets.iter().map(|(partition, offset)| {
         let (offset, leader_epoch) = (Offset(*offset), LeaderEpoch::NONE);
-        (*partition, OffsetToCommit { offset, leader_epoch, metadata: Text::default() })
+        (
+            *partition,
+            OffsetToCommit {
+                offset,
+                leader_epoch,
+                metadata: Text::default(),
+                log_start_offset: Offset::ZERO,
+            },
+        )
     }));
     OffsetCommitRequest {
         member_id: id.clone(),

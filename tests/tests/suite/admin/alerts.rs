@@ -100,7 +100,8 @@ pub(super) fn finding() -> Tested {
         Ok(titles()?.contains(&format!("{later} was created with 3 partitions")))
     })?;
 
-    commit(&broker, "mailer", &topic, 10)?;
+    // A commit would not resolve it: the records are still missed.
+    requests::delete_topic(client, &topic)?;
     let over = message()?;
     assert_eq!(over["event_action"], "resolve", "{over}");
     Ok(())

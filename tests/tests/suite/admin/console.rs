@@ -133,6 +133,8 @@ fn missed_records_are_reported_with_cause_and_command(broker: &Broker) -> Tested
         .with_timeout_ms(requests::TIMEOUT_MS)
         .with_topics(vec![records]);
     client.call(2, &deletion)?;
+    // As a consumer does that continues at the log start.
+    commit(broker, &group, &topic, 8)?;
     let mut finding = Value::Null;
     eventually("the finding", || {
         let overview = get_json(broker, "overview")?;
@@ -145,11 +147,11 @@ fn missed_records_are_reported_with_cause_and_command(broker: &Broker) -> Tested
     assert!(title.ends_with("has missed 5 records"), "{finding:#}");
     let why = finding["cause"].as_str().ok_or("no cause")?;
     assert!(
-        why.contains(&format!("5 records of {topic} were deleted before it read them")),
+        why.contains(&format!("5 records of {topic} were deleted before it committed them")),
         "{why}"
     );
     let command = finding["steps"][1]["command"].as_str().ok_or("no command")?;
-    assert!(command.starts_with("vltava group delete --bootstrap "), "{command}");
+    assert!(command.starts_with("vltava group explain --bootstrap "), "{command}");
     // A shell treats the quoted name as one word.
     let quoted = format!(" '{}'", group.replace('\'', r"'\''"));
     assert!(command.ends_with(&quoted), "{command}");
@@ -261,50 +263,30 @@ fn topic_page_lists_consumers_and_producers(broker: &Broker) -> Tested {
 
 /// What the page's button does.
 fn action_is_previewed_before_it_runs(broker: &Broker) -> Tested {
-    let group = requests::unique("skipping");
-    let topic = read_up_to(broker, &group, 2)?;
+    const WEEK_MS: i64 = 7 * 86_400_000;
+    let topic = read_up_to(broker, &requests::unique("reader"), 2)?;
     let act = |action: Value, confirmed: Value| -> Tested<(u16, Value)> {
         let body = json!({ "action": action, "confirmed": confirmed }).to_string();
         let headers = [("content-type", "application/json")];
         let answer = http::request(broker.admin(), "POST /console/api/act", &headers, &body)?;
         Ok((answer.status, answer.json()?))
     };
-    let committed = || -> Tested<Value> {
-        Ok(get_json(broker, &format!("groups/{group}"))?["report"]["offsets"][0]["offset"].clone())
+    let keep = |topic: &str, retention_ms: i64| json!({ "do": "extend-retention", "topic": topic, "retention_ms": retention_ms });
+    let retention = || -> Tested<Value> {
+        Ok(get_json(broker, &format!("topics/{topic}"))?["row"]["retention_ms"].clone())
     };
-    let skip =
-        json!({ "do": "set-offset", "group": group, "topic": topic, "partition": 0, "offset": 3 });
-    let expected = json!([
-        format!("{group} continues at offset 3 of partition 0 of {topic} instead of 2."),
-        "It skips 1 record."
-    ]);
-    for (confirmed, after) in [(Value::Null, 2), (expected.clone(), 3)] {
-        let (status, answer) = act(skip.clone(), confirmed)?;
+    let expected =
+        json!([format!("{topic} keeps records for 14 days. Now, it keeps them for 7 days.")]);
+    for (confirmed, after) in [(Value::Null, WEEK_MS), (expected.clone(), 2 * WEEK_MS)] {
+        let (status, answer) = act(keep(&topic, 2 * WEEK_MS), confirmed)?;
         assert_eq!((status, &answer["changes"]), (200, &expected), "{answer}");
-        assert_eq!(committed()?, after);
+        assert_eq!(retention()?, after);
     }
-    assert_eq!(act(skip, expected)?.0, 409, "it is no longer what was seen");
-    for (partition, offset) in [(1, 3), (-1, 3), (0, 11), (0, -1), (0, i64::MIN)] {
-        let action = json!({
-            "do": "set-offset", "group": group, "topic": topic, "partition": partition, "offset": offset
-        });
-        assert_eq!(act(action, json!([]))?.0, 404, "{partition} {offset}");
+    for shorter in [WEEK_MS, 0, i64::MIN] {
+        assert_eq!(act(keep(&topic, shorter), json!([]))?.0, 409, "{shorter} would delete records");
     }
-
-    let shorten = json!({ "do": "set-retention", "topic": topic, "retention_ms": 3_600_000 });
-    let (_, answer) = act(shorten, json!([]))?;
-    let printed = answer["changes"][0].as_str().ok_or("no change")?;
-    assert_eq!(printed, format!("{topic} keeps records for 1 h. Now, it keeps them for 7 days."));
-    assert_eq!(get_json(broker, &format!("topics/{topic}"))?["row"]["retention_ms"], 3_600_000);
-
-    let unknown = json!({ "do": "set-retention", "topic": "no-such", "retention_ms": 1 });
-    assert_eq!(act(unknown, json!([]))?.0, 404);
-    // All records are older than that, in the newest segment, too.
-    let delete = json!({ "do": "set-retention", "topic": topic, "retention_ms": 0 });
-    let (_, answer) = act(delete, Value::Null)?;
-    let printed = answer["changes"].to_string();
-    assert!(printed.contains("Retention deletes 10 records"), "{printed}");
-    assert!(printed.contains(&format!("{group} has not read 7 of them.")), "{printed}");
+    assert_eq!(retention()?, 2 * WEEK_MS);
+    assert_eq!(act(keep("no-such", 1), json!([]))?.0, 404);
     let drain = json!({ "do": "drain-node", "node": 1 });
     assert_eq!(act(drain, json!([]))?.0, 404, "it is the only one");
     Ok(())

@@ -14,7 +14,7 @@ mod alerts;
 mod calls;
 mod client_findings;
 mod configs;
-mod console;
+pub(super) mod console;
 mod create;
 mod describe;
 mod effects;

@@ -116,6 +116,7 @@ impl Running {
         kill_process(Pid::from_child(&self.child), Signal::INT)?;
         eventually("the end of an interrupted consumer", || Ok(self.child.try_wait()?.is_some()))?;
         let stderr = std::fs::read_to_string(self.scratch.path().join("stderr"))?;
+        let stderr = super::without_waits(&stderr);
         assert_eq!((self.child.wait()?.code(), stderr.as_str()), (Some(0), ""));
         self.lines()
     }

@@ -68,7 +68,13 @@ pub(super) fn add(suite: &mut Suite) {
 pub(crate) fn run(arguments: &[&str], input: &str) -> Tested<process::Output> {
     let mut command = vltava();
     command.args(arguments);
-    process::run(&mut command, input.as_bytes(), COMMAND_DEADLINE)
+    let output = process::run(&mut command, input.as_bytes(), COMMAND_DEADLINE)?;
+    Ok(process::Output { stderr: without_waits(&output.stderr), ..output })
+}
+
+/// Standard error without the reports of long waits, which depend on the load of the machine.
+fn without_waits(stderr: &str) -> String {
+    stderr.split_inclusive('\n').filter(|it| !it.starts_with("vltava: still waiting: ")).collect()
 }
 
 /// `serve` must reject these arguments: with a nonzero exit code, one line that names the cause, no ready

@@ -27,6 +27,7 @@ mod links;
 mod moves;
 mod racks;
 mod recovery;
+mod reports;
 
 const NODES: usize = 3;
 const FIVE: usize = 5;
@@ -67,6 +68,9 @@ const WITHOUT_LOAD: &[PlainTest] = &[
     ("members_get_the_partitions_of_their_own_rack", racks::assigning),
     ("min_insync_replicas_above_the_majority_is_enforced", all_copies),
     ("every_node_reports_the_lag_of_a_group", lags::all_partitions),
+    ("reports_name_a_cut_link_on_every_node", reports::cut_link),
+    ("reports_name_killed_nodes_and_what_commands_wait_for", reports::killed_nodes),
+    ("reports_of_a_suspended_node_blame_no_other", reports::suspended_node),
 ];
 
 pub(super) fn add(suite: &mut Suite) {

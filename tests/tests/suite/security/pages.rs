@@ -110,7 +110,7 @@ pub(crate) fn action(broker: &Broker) -> Tested {
     let topic = requests::create_topic(&mut super_user, "acting", 1, &[])?;
     let mut rules = Rules::of(broker, &user)?;
     rules.allow(CLUSTER, DESCRIBE)?;
-    let action = json!({ "do": "set-retention", "topic": topic, "retention_ms": 3_600_000 });
+    let action = json!({ "do": "extend-retention", "topic": topic, "retention_ms": i32::MAX });
     let body = json!({ "action": action, "confirmed": [] }).to_string();
     let credentials = basic(&user, PASSWORD);
     let status = |credentials: &str| -> Tested<u16> {

@@ -80,6 +80,7 @@ impl Findings {
     /// The findings as text, one per line.
     pub(super) fn sentences(&self, report: &GroupReport) -> Vec<String> {
         let mut sentences = Vec::new();
+        let unknown = report.offsets.iter().filter(|offset| offset.lag_records.is_none()).count();
         if report.lag_records > 0 {
             let time = if report.lag_ms > 0 {
                 format!(", and the oldest unread one is {} old", duration(report.lag_ms))
@@ -92,8 +93,16 @@ impl Findings {
             ));
         } else if report.offsets.is_empty() && report.shared.is_empty() {
             sentences.push("the group has not committed any offsets yet".to_owned());
-        } else {
+        } else if unknown == 0 && report.missed_records == 0 {
             sentences.push("the group has read all records".to_owned());
+        }
+        if unknown > 0 {
+            sentences.push(format!("the lag of {} is unknown", plural(unknown, "partition")));
+        }
+        if report.missed_records > 0 {
+            let records = plural(report.missed_records, "record");
+            sentences
+                .push(format!("the group has missed {records}: deleted before it committed them"));
         }
         if report.undecided_records > 0 {
             sentences.push(format!(
@@ -275,5 +284,12 @@ mod tests {
         let findings = Findings::of(&report, true);
         assert_eq!((findings.slowest.as_ref(), findings.rebalance_cause.as_ref()), (None, None));
         assert_eq!(findings.sentences(&report), ["the group has read all records"]);
+
+        let missed = GroupReport { missed_records: 5, ..report.clone() };
+        let expected = "the group has missed 5 records: deleted before it committed them";
+        assert_eq!(findings.sentences(&missed), [expected]);
+        let offsets = vec![OffsetReport { lag_records: None, ..offset(Some("a"), 0, None) }];
+        let unknown = GroupReport { offsets, ..report };
+        assert_eq!(findings.sentences(&unknown), ["the lag of 1 partition is unknown"]);
     }
 }

@@ -25,6 +25,7 @@ struct WithoutHistory<'a> {
     rebalances: (),
     leader: (),
     undecided_records: (),
+    missed_records: (),
     generation: Option<i32>,
     coordinator: Coordinator,
     members: Vec<Member<'a>>,
@@ -60,6 +61,7 @@ impl<'a> Explanation<'a> {
             rebalances: (),
             leader: (),
             undecided_records: (),
+            missed_records: (),
             // Only groups of the newer protocol report their epoch, which is never 0.
             generation: Some(report.generation).filter(|generation| *generation != 0),
             coordinator: Coordinator { node: report.coordinator.node, partition: () },

@@ -8,6 +8,7 @@ fn offset(metadata: &str) -> CommittedOffset {
         commit_timestamp: Timestamp(1000),
         expire_timestamp: Timestamp::NONE,
         topic_id: TopicId::ZERO,
+        missed: None,
     }
 }
 
@@ -50,7 +51,9 @@ fn read_back(record: &GroupRecord) {
 
 #[test]
 fn records_round_trip() {
+    let missed = MissedRecords { records: 3, counted_at: Timestamp(900), counted_to: Offset(5) };
     for value in [
+        Some(CommittedOffset { missed: Some(missed), ..offset("m") }),
         Some(offset("")),
         Some(offset("metadata ř")),
         Some(CommittedOffset { topic_id: TopicId(uuid::Uuid::from_u128(77)), ..offset("m") }),

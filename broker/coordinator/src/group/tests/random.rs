@@ -215,6 +215,7 @@ impl History {
                     offset: Offset(self.rng.random_range(0..1000)),
                     leader_epoch: LeaderEpoch::NONE,
                     metadata: "".into(),
+                    log_start_offset: Offset(500),
                 };
                 let partition = PartitionIndex(self.rng.random_range(0..3));
                 GroupRequest::OffsetCommit(OffsetCommitRequest {

@@ -67,8 +67,12 @@ fn fetch_omits_offset_of_earlier_topic_with_same_name() {
         topic_id,
         partitions: vec![(PartitionIndex(0), ())],
     };
-    let offset =
-        OffsetToCommit { offset: Offset(5), leader_epoch: LeaderEpoch::NONE, metadata: "".into() };
+    let offset = OffsetToCommit {
+        offset: Offset(5),
+        leader_epoch: LeaderEpoch::NONE,
+        metadata: "".into(),
+        log_start_offset: Offset::ZERO,
+    };
     let commit = OffsetCommitRequest {
         member_id: "".into(),
         instance_id: None,

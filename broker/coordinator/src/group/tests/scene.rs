@@ -467,6 +467,7 @@ fn offsets<'a>(words: &Words<'a>) -> Vec<ByTopic<OffsetToCommit>> {
             offset: Offset(offset.parse().unwrap()),
             leader_epoch: LeaderEpoch(1),
             metadata: metadata.into(),
+            log_start_offset: Offset::ZERO,
         };
         Some((topic, PartitionIndex(partition.parse().unwrap()), offset))
     };

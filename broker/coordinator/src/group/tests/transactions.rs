@@ -107,8 +107,13 @@ fn topic<T>() -> ByTopic<T> {
 }
 
 fn commit(offset: i64) -> OffsetCommitRequest {
+    commit_with_log_start(offset, Offset::ZERO)
+}
+
+fn commit_with_log_start(offset: i64, log_start_offset: Offset) -> OffsetCommitRequest {
     let (leader_epoch, metadata) = (LeaderEpoch::NONE, "".into());
-    let offset = OffsetToCommit { offset: Offset(offset), leader_epoch, metadata };
+    let offset =
+        OffsetToCommit { offset: Offset(offset), leader_epoch, metadata, log_start_offset };
     OffsetCommitRequest {
         member_id: "".into(),
         instance_id: None,
@@ -224,4 +229,26 @@ fn late_decision_does_not_affect_next_transaction() {
     assert_eq!(scene.offsets(), (100, Err(ErrorCode::UnstableOffsetCommit)));
     scene.end(7, 20, ABORT);
     assert_eq!(scene.offsets(), (100, Ok(100)));
+}
+
+#[test]
+fn missed_records_count_once_with_the_transaction_and_survive_a_failover() {
+    let missed = |scene: &Scene| {
+        let group = "g".into();
+        let (_, committed) = scene.shard.committed_offsets_of(&group).next().unwrap();
+        committed.missed.map_or(0, |missed| missed.records)
+    };
+    let mut scene = Scene::new();
+    scene.commit(10);
+    for (started, result, expected) in [(1, ABORT, 0), (2, COMMIT, 15)] {
+        let commit = commit_with_log_start(30, Offset(25));
+        let request =
+            TransactionalCommit { producer: ProducerId(7), started: Timestamp(started), commit };
+        scene.ask("g", GroupRequest::CommitInTransaction(request));
+        scene.end(7, started, result);
+        assert_eq!(missed(&scene), expected);
+    }
+    scene.fail_over();
+    scene.ask("g", GroupRequest::OffsetCommit(commit_with_log_start(50, Offset(32))));
+    assert_eq!(missed(&scene), 17);
 }

@@ -40,7 +40,7 @@ function facts(o) {
     ],
     fact(o.nodes > 1 ? `Disk of node ${o.fullest_node}` : "Disk", bytes(o.free_bytes), small(" free", h("br"), lasts)),
     fact("Connections", count(o.connections)),
-    fact("Nodes", h("a", { href: "#/cluster" }, count(o.nodes))),
+    fact("Nodes", h("a", { href: "#/cluster" }, o.nodes < o.nodes_total ? `${o.nodes} of ${o.nodes_total}` : count(o.nodes))),
   );
 }
 

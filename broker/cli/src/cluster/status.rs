@@ -1,0 +1,362 @@
+//! `vltava cluster status`: the state of the cluster, from the answers of all nodes. So it is the same
+//! whichever node the command connects to.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+use vltava_client::cluster::{Move, Quorum};
+use vltava_client::connectivity::Connectivity;
+use vltava_client::{Client, ClientError, ClusterPartition, ClusterTopic, ClusterView};
+use vltava_protocol::ids::NodeId;
+
+use crate::{ClientArgs, CommandError, output};
+
+/// What `status` and `explain` know about the cluster.
+pub(super) struct Status {
+    pub(super) connectivity: Connectivity,
+    /// From the best connected node. Its nodes are those that are up.
+    view: ClusterView,
+    /// An error if there is no controller.
+    quorum: Result<Quorum, ClientError>,
+    pub(super) moves: Vec<Move>,
+    /// Nodes whose disks are full.
+    full: Vec<NodeId>,
+}
+
+/// The partitions of one node.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub(super) struct Load {
+    leads: usize,
+    pub(super) replicas: usize,
+    /// Replicas that are not in sync.
+    behind: usize,
+}
+
+pub(super) fn loads(topics: &[ClusterTopic]) -> BTreeMap<NodeId, Load> {
+    let mut loads: BTreeMap<NodeId, Load> = BTreeMap::new();
+    for partition in topics.iter().flat_map(|topic| &topic.partitions) {
+        if let Some(leader) = partition.leader {
+            loads.entry(leader).or_default().leads += 1;
+        }
+        for node in &partition.replicas {
+            let load = loads.entry(*node).or_default();
+            load.replicas += 1;
+            load.behind += usize::from(!partition.isr.contains(node));
+        }
+    }
+    loads
+}
+
+/// The JSON of `vltava cluster status`.
+#[derive(Serialize)]
+struct StatusJson {
+    cluster: Option<String>,
+    controller: Option<i32>,
+    nodes: Vec<NodeJson>,
+    moving: usize,
+    findings: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct NodeJson {
+    node: i32,
+    alive: bool,
+    #[serde(flatten)]
+    load: Load,
+    /// Whether it is a voter of the metadata log.
+    votes: bool,
+    disk_full: bool,
+}
+
+pub(super) async fn run(args: &ClientArgs) -> Result<(), CommandError> {
+    let status = Status::of(&mut args.connect_directly().await?).await?;
+    let (view, loads, voters) = (&status.view, loads(&status.view.topics), status.voters());
+    let members = status.quorum.iter().flat_map(|it| it.voters.iter().chain(&it.observers));
+    let nodes: BTreeSet<_> = status.nodes().into_iter().chain(members.copied()).collect();
+    let load = |node: &NodeId| loads.get(node).copied().unwrap_or_default();
+    if args.json {
+        let node = |node: &NodeId| NodeJson {
+            node: node.0,
+            alive: status.is_up(*node),
+            load: load(node),
+            votes: voters.contains(node),
+            disk_full: status.full.contains(node),
+        };
+        output::json(&StatusJson {
+            nodes: nodes.iter().map(node).collect(),
+            controller: view.controller.map(|node| node.0),
+            cluster: view.cluster_id.clone(),
+            moving: status.moves.len(),
+            findings: status.findings(),
+        })?;
+        return status.finish();
+    }
+    let row = |node: &NodeId| {
+        let Load { leads, replicas, behind } = load(node);
+        let known = view.nodes.iter().find(|it| it.id == *node);
+        let address = known.map_or("-".to_owned(), |it| format!("{}:{}", it.host, it.port));
+        let role = match () {
+            () if status.quorum.is_err() => "-",
+            () if view.controller == Some(*node) => "leader",
+            () if voters.contains(node) => "voter",
+            () => "observer",
+        };
+        let state = if known.is_some() { "up" } else { "down" };
+        vec![
+            node.to_string(),
+            state.to_owned(),
+            address,
+            leads.to_string(),
+            replicas.to_string(),
+            behind.to_string(),
+            role.to_owned(),
+        ]
+    };
+    let header = ["NODE", "STATE", "ADDRESS", "LEADS", "REPLICAS", "BEHIND", "METADATA"];
+    output::table(&header, nodes.iter().map(row).collect())?;
+    status.findings().iter().try_for_each(|finding| output::line(finding))?;
+    status.finish()
+}
+
+impl Status {
+    /// Asks all nodes. Afterwards, the client uses the best connected one.
+    pub(super) async fn of(client: &mut Client) -> Result<Self, CommandError> {
+        let mut connectivity = client.connectivity().await?;
+        client.ask_other_nodes(&mut connectivity, |_| true).await;
+        let (quorum, moves) = match client.quorum().await {
+            Ok(quorum) => (Ok(quorum), client.moves().await?),
+            Err(error @ ClientError::Missing(_)) => (Err(error), Vec::new()),
+            Err(error) => return Err(error.into()),
+        };
+        let mut view = client.cluster(None, false).await?;
+        view.nodes =
+            connectivity.nodes.iter().filter(|it| connectivity.is_up(it.id)).cloned().collect();
+        let mut full = Vec::new();
+        for node in connectivity.answers.keys() {
+            // A node that stops answering now shows up in the next status.
+            if client.is_full(*node).await.unwrap_or_default() {
+                full.push(*node);
+            }
+        }
+        Ok(Self { connectivity, view, quorum, moves, full })
+    }
+
+    /// Fails if the status is incomplete, because there is no controller.
+    pub(super) fn finish(self) -> Result<(), CommandError> {
+        Ok(self.quorum.map(drop)?)
+    }
+
+    fn is_up(&self, node: NodeId) -> bool {
+        self.connectivity.is_up(node)
+    }
+
+    fn voters(&self) -> &[NodeId] {
+        self.quorum.as_ref().map_or(&[], |quorum| &quorum.voters)
+    }
+
+    fn partitions(&self) -> impl Iterator<Item = &ClusterPartition> {
+        self.view.topics.iter().flat_map(|topic| &topic.partitions)
+    }
+
+    /// The nodes that are registered, or have replicas.
+    fn nodes(&self) -> BTreeSet<NodeId> {
+        let registered = self.connectivity.nodes.iter().map(|node| node.id);
+        registered.chain(self.partitions().flat_map(|it| it.replicas.iter().copied())).collect()
+    }
+
+    /// What an operator should know, one line each.
+    pub(super) fn findings(&self) -> Vec<String> {
+        let mut findings = self.about_nodes();
+        findings.extend(self.quorum.iter().flat_map(|quorum| quorum.remarks.clone()));
+        findings.extend(self.about_partitions());
+        let votes = self.voters().iter().filter(|voter| self.is_up(**voter)).count();
+        if self.quorum.is_err() {
+            findings.push(
+                "The metadata has no leader, so topics and configuration cannot be changed."
+                    .to_owned(),
+            );
+        } else if votes == self.voters().len() / 2 + 1 && self.voters().len() > 1 {
+            findings.push(
+                "If one more voter fails, topics and configuration cannot be changed.".to_owned(),
+            );
+        }
+        findings.extend(pairs(&self.view));
+        if findings.is_empty() {
+            let healthy = match self.view.nodes.len() {
+                0..=2 => {
+                    "No problems. With three nodes, the cluster would survive the loss of one."
+                }
+                _ => "No problems: any single node can be stopped.",
+            };
+            findings.push(healthy.to_owned());
+        }
+        let loads = loads(&self.view.topics);
+        for node in self.view.nodes.iter().map(|it| it.id).filter(|it| !loads.contains_key(it)) {
+            findings.push(format!(
+                "Node {node} has no partitions. Unless it is drained, it gets partitions of new topics, and \
+                 existing ones once another node has eight more."
+            ));
+        }
+        findings
+    }
+
+    fn about_nodes(&self) -> Vec<String> {
+        let (up, down): (Vec<_>, Vec<_>) = self.nodes().into_iter().partition(|it| self.is_up(*it));
+        let mut findings = Vec::new();
+        for node in &down {
+            let held = || self.partitions().filter(|it| it.replicas.contains(node));
+            findings.push(match held().filter(|it| it.leader.is_none()).count() {
+                _ if up.len() <= down.len() => format!(
+                    "Node {node} is down, or cut off from this client and from {}. Check its machine; if it \
+                     is down, restart it with its disk.",
+                    output::nodes(&up)
+                ),
+                0 => format!(
+                    "Node {node} is down. Under-replicated partitions: {}. Restart it; if its disk is lost, \
+                     start it with an empty one, and the other nodes restore its data.",
+                    held().count()
+                ),
+                needed => format!(
+                    "Node {node} is down. Partitions that may need it to elect a leader: {needed}. Restart it \
+                     with its disk."
+                ),
+            });
+        }
+        for (first, second) in self.connectivity.cut_links() {
+            findings.push(format!(
+                "Nodes {first} and {second} are running, but cannot reach each other. Check the network \
+                 between them."
+            ));
+        }
+        for node in up.iter().filter(|node| !self.connectivity.answers.contains_key(node)) {
+            findings.push(format!(
+                "Node {node} does not answer this client, so its links and its disk were not checked."
+            ));
+        }
+        for node in &self.full {
+            findings.push(format!(
+                "The disk of node {node} is full. Until space is freed, it accepts no records and leads only \
+                 partitions that no other node can lead."
+            ));
+        }
+        findings
+    }
+
+    fn about_partitions(&self) -> Vec<String> {
+        let mut findings = Vec::new();
+        let single = self.partitions().filter(|it| it.replicas.len() == 1).count();
+        if single > 0 && self.view.nodes.len() > 1 {
+            findings.push(format!(
+                "Partitions with a single replica: {single}. They are unavailable while its node is down, and \
+                 lost if its disk is. Add replicas with kafka-reassign-partitions.sh."
+            ));
+        }
+        let leaderless: Vec<_> = self.partitions().filter(|it| it.leader.is_none()).collect();
+        if !leaderless.is_empty() {
+            findings.push(format!(
+                "Partitions without a leader: {}. They need a majority of their replicas, with their disks.",
+                leaderless.len()
+            ));
+        }
+        let loads = loads(&self.view.topics);
+        let behind: usize =
+            loads.iter().filter(|(node, _)| self.is_up(**node)).map(|(_, load)| load.behind).sum();
+        if behind > 0 {
+            let is_cut = !self.connectivity.cut_links().is_empty();
+            let state = if is_cut { "out of sync" } else { "catching up" };
+            findings.push(format!(
+                "Replicas {state}: {behind}. Do not stop another node until they are in sync."
+            ));
+        }
+        if !self.moves.is_empty() {
+            findings.push(format!("Partitions moving to other nodes: {}.", self.moves.len()));
+        }
+        findings
+    }
+}
+
+/// Partitions that are unavailable while one of their nodes is down. With two nodes, that cannot be avoided.
+fn pairs(view: &ClusterView) -> Option<String> {
+    let partitions = view.topics.iter().flat_map(|topic| &topic.partitions);
+    let pairs: Vec<_> = partitions.filter(|it| it.replicas.len() == 2).collect();
+    let nodes: BTreeSet<_> = pairs.iter().flat_map(|it| &it.replicas).collect();
+    let nodes: Vec<_> = nodes.into_iter().map(ToString::to_string).collect();
+    (!pairs.is_empty() && view.nodes.len() > 2).then(|| {
+        format!(
+            "Partitions with two replicas: {}. They accept no records while one of their nodes is down. \
+             Their nodes: {}.",
+            pairs.len(),
+            nodes.join(", ")
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_client::ClusterNode;
+    use vltava_protocol::ids::{PartitionIndex, TopicId};
+
+    use super::*;
+
+    fn ids<T: FromIterator<NodeId>>(ids: &[i32]) -> T {
+        ids.iter().copied().map(NodeId).collect()
+    }
+
+    /// The findings about three nodes with one partition, from the nodes that each answering one does not
+    /// reach.
+    fn findings(answers: &[(i32, &[i32])], leader: Option<i32>, isr: &[i32]) -> Vec<String> {
+        let node = |id| ClusterNode { id: NodeId(id), host: String::new(), port: 0, rack: None };
+        let connectivity = Connectivity {
+            cluster_id: String::new(),
+            nodes: [1, 2, 3].map(node).into(),
+            unreachable: ids(answers[0].1),
+            answers: answers.iter().map(|(node, others)| (NodeId(*node), ids(others))).collect(),
+        };
+        let partitions = vec![ClusterPartition {
+            index: PartitionIndex(0),
+            leader: leader.map(NodeId),
+            leader_epoch: 1,
+            replicas: ids(&[1, 2, 3]),
+            isr: ids(isr),
+            offline: Vec::new(),
+        }];
+        let topic = ClusterTopic {
+            name: "t".into(),
+            id: TopicId::ZERO,
+            internal: false,
+            error: 0,
+            partitions,
+        };
+        let nodes =
+            connectivity.nodes.iter().filter(|it| connectivity.is_up(it.id)).cloned().collect();
+        let view = ClusterView { cluster_id: None, controller: None, nodes, topics: vec![topic] };
+        let quorum = Ok(Quorum { voters: ids(&[1, 2, 3]), ..Quorum::default() });
+        Status { connectivity, view, quorum, moves: Vec::new(), full: Vec::new() }.findings()
+    }
+
+    #[test]
+    fn cut_link_is_not_reported_as_a_node_that_is_down() {
+        assert_eq!(
+            findings(&[(3, &[]), (1, &[2]), (2, &[1])], Some(1), &[1, 3]),
+            [
+                "Nodes 1 and 2 are running, but cannot reach each other. Check the network between them.",
+                "Replicas out of sync: 1. Do not stop another node until they are in sync."
+            ]
+        );
+    }
+
+    #[test]
+    fn node_is_down_only_if_a_majority_does_not_reach_it() {
+        let killed = findings(&[(1, &[3]), (2, &[3])], Some(1), &[1, 2]);
+        assert!(
+            killed[0].starts_with("Node 3 is down. Under-replicated partitions: 1."),
+            "{killed:?}"
+        );
+        let alone = findings(&[(2, &[1, 3])], None, &[2]);
+        assert!(alone[0].starts_with("Node 1 is down, or cut off from this client"), "{alone:?}");
+        assert!(
+            !alone.concat().contains("empty") && !alone.concat().contains("recover"),
+            "{alone:?}"
+        );
+    }
+}

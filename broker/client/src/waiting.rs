@@ -1,0 +1,77 @@
+//! Reports what the client waits for, once a wait has lasted some seconds.
+//!
+//! **Invariant:** the client waits only through this module: for a broker in `for_step`, and between two
+//! attempts in [`Wait::retry`]. So no command hangs without a reason.
+
+use std::fmt::Display;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Longer than an election, and than the initial delay of a rebalance.
+const REPORTED_AFTER: Duration = Duration::from_secs(4);
+/// The pause between two attempts.
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
+
+static REPORTER: OnceLock<fn(&str)> = OnceLock::new();
+
+/// Reports the long waits of all clients of this process to `reporter`, each once, with its reason. Only the
+/// first call counts. Without it, nothing is reported.
+pub fn report_to(reporter: fn(&str)) {
+    REPORTER.get_or_init(|| reporter);
+}
+
+fn report(reason: &str) {
+    if let Some(reporter) = REPORTER.get() {
+        reporter(reason);
+    }
+}
+
+/// A wait that consists of several attempts. It begins when it is created.
+#[derive(Debug)]
+pub struct Wait {
+    since: Instant,
+    is_reported: bool,
+}
+
+impl Wait {
+    pub fn begin() -> Self {
+        Self { since: Instant::now(), is_reported: false }
+    }
+
+    /// Notes that the wait continues, and why.
+    pub fn note(&mut self, reason: &dyn Display) {
+        if !self.is_reported && self.since.elapsed() >= REPORTED_AFTER {
+            self.is_reported = true;
+            report(&reason.to_string());
+        }
+    }
+
+    /// Pauses before the next attempt. Returns false at once if the wait has lasted for `limit`.
+    pub async fn retry(&mut self, limit: Duration, reason: &(dyn Display + Sync)) -> bool {
+        if self.since.elapsed() >= limit {
+            return false;
+        }
+        self.note(reason);
+        tokio::time::sleep(RETRY_BACKOFF).await;
+        true
+    }
+}
+
+/// Runs one step of an exchange with `address`; `None` if it takes longer than `limit`. `what` names the
+/// request.
+pub(crate) async fn for_step<F: Future>(
+    address: &str,
+    what: &str,
+    limit: Duration,
+    step: F,
+) -> Option<F::Output> {
+    let mut step = std::pin::pin!(step);
+    if let Ok(done) = tokio::time::timeout(limit.min(REPORTED_AFTER), &mut step).await {
+        return Some(done);
+    }
+    let rest = limit.checked_sub(REPORTED_AFTER).filter(|rest| !rest.is_zero())?;
+    report(&format!("{address} has not answered {what}"));
+    tokio::time::timeout(rest, step).await.ok()
+}

@@ -1,0 +1,186 @@
+//! Findings about nodes, the links between them, and leaders.
+//!
+//! One node cannot tell a failed node from a cut link, so these rules compare what all nodes report.
+
+use std::collections::BTreeSet;
+
+use super::{About, Commands, Finding, Level, Rule, sentence, step};
+use crate::health::ProblemKind;
+use crate::stats::NodeStats;
+use crate::text::{count, list};
+
+pub(super) fn cluster(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<Finding> {
+    let cut = cut_links(nodes);
+    let mut found = replication(nodes, down, &cut, commands);
+    found.extend(links(&cut, commands));
+    found.extend(no_election(nodes, down, commands));
+    found.extend(leaderless(nodes, commands));
+    found
+}
+
+/// The pairs of nodes that both respond, but do not reach each other. The lower id comes first.
+fn cut_links(nodes: &[NodeStats]) -> BTreeSet<(i32, i32)> {
+    let responds = |id: &&i32| nodes.iter().any(|node| node.node == **id);
+    let pairs = nodes.iter().flat_map(|node| {
+        let others = node.unreachable.iter().filter(responds);
+        others.map(|other| (node.node.min(*other), node.node.max(*other)))
+    });
+    pairs.collect()
+}
+
+fn links(cut: &BTreeSet<(i32, i32)>, commands: &Commands) -> Option<Finding> {
+    let (first, second) = cut.first()?;
+    let title = if cut.len() == 1 {
+        format!("Nodes {first} and {second} cannot reach each other")
+    } else {
+        let links: Vec<_> = cut.iter().map(|(a, b)| format!("{a}-{b}")).collect();
+        format!("The links between the nodes {} are down", list(&links))
+    };
+    Some(Finding {
+        level: Level::Warning,
+        rule: Rule::LinkDown,
+        title,
+        cause: "The nodes are running. A replica falls behind while it cannot reach its leader."
+            .to_owned(),
+        steps: vec![step(
+            "Check the network and the firewalls between them. To see what is affected:",
+            commands.plain("cluster explain"),
+        )],
+        about: About::Cluster,
+    })
+}
+
+/// Elections that fail according to every node. If only some say so, they do not reach the leader.
+fn no_election(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Option<Finding> {
+    let problems = nodes.iter().map(|node| {
+        let problem = node.problems.iter().find(|it| it.kind == ProblemKind::NodesMissing)?;
+        Some((node.node, &problem.line))
+    });
+    let (_, line) = problems.collect::<Option<Vec<_>>>()?.into_iter().min()?;
+    let title =
+        if down.is_empty() { "No leader can be elected" } else { "Too many nodes are unreachable" };
+    Some(Finding {
+        level: Level::Critical,
+        rule: Rule::NodesMissing,
+        title: title.to_owned(),
+        cause: sentence(line),
+        steps: vec![step("To see what is affected:", commands.plain("cluster explain"))],
+        about: About::Cluster,
+    })
+}
+
+/// Partitions without a leader, as reported by the node that knows the most leaders.
+fn leaderless(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
+    let partitions = nodes.iter().map(|node| node.leaderless).min().filter(|it| *it > 0)?;
+    let (title, them, their) = match partitions {
+        1 => ("1 partition has no leader".to_owned(), "it", "its"),
+        more => (format!("{} partitions have no leader", count(more as i64)), "them", "their"),
+    };
+    Some(Finding {
+        level: Level::Critical,
+        rule: Rule::PartitionsLeaderless,
+        title,
+        cause: format!("Clients cannot use {them} until a majority of {their} replicas is up."),
+        steps: vec![step("To see which nodes are down:", commands.plain("cluster explain"))],
+        about: About::Cluster,
+    })
+}
+
+/// Nodes that are down, and replicas that are not in sync for another reason than a cut link.
+fn replication(
+    nodes: &[NodeStats],
+    down: &[i32],
+    cut: &BTreeSet<(i32, i32)>,
+    commands: &Commands,
+) -> Vec<Finding> {
+    let behind = || {
+        nodes.iter().flat_map(|leader| {
+            let link = |node: i32| (node.min(leader.node), node.max(leader.node));
+            leader.behind.iter().filter(move |(node, _)| !cut.contains(&link(*node)))
+        })
+    };
+    let affected: BTreeSet<i32> = behind().map(|(node, _)| node).chain(down).copied().collect();
+    let finding = |node: i32| {
+        let replicas = behind().filter(|(it, _)| *it == node).map(|(_, count)| *count as i64).sum();
+        let partitions = match replicas {
+            0 => "No partition with a leader is under-replicated".to_owned(),
+            1 => "1 partition is under-replicated".to_owned(),
+            more => format!("{} partitions are under-replicated", count(more)),
+        };
+        let is_down = down.contains(&node);
+        let (title, cause, advice) = if !is_down {
+            let cause = format!("{partitions}. The other nodes are sending the missing records.");
+            (format!("Node {node} is catching up"), cause, "To see how long it takes:")
+        } else if nodes.len() > down.len() {
+            let advice = "Restart it. To see what is affected:";
+            (format!("Node {node} is down"), format!("{partitions}."), advice)
+        } else {
+            let cause = "It is down, or the nodes that report this are cut off. They are no majority, so \
+                         the other nodes may be serving all clients.";
+            (format!("Node {node} is unreachable"), cause.to_owned(), "To ask all nodes:")
+        };
+        let steps = vec![step(advice, commands.plain("cluster explain"))];
+        let (level, rule) = if is_down {
+            (Level::Warning, Rule::NodeDown)
+        } else {
+            (Level::Info, Rule::NodeCatchingUp)
+        };
+        Finding { level, rule, title, cause, steps, about: About::Node(node) }
+    };
+    affected.into_iter().map(finding).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::findings;
+    use super::*;
+    use crate::health::HealthProblem;
+
+    /// A node that does not reach these others, and so misses leaders.
+    fn node(node: i32, unreachable: &[i32]) -> NodeStats {
+        let problem = |other| HealthProblem {
+            kind: ProblemKind::NodesMissing,
+            line: format!("19 partitions have no leader while node {other} is unreachable"),
+        };
+        NodeStats {
+            node,
+            unreachable: unreachable.to_vec(),
+            leaderless: 19 * unreachable.len() as u64,
+            behind: unreachable.iter().map(|other| (*other, 19)).collect(),
+            problems: unreachable.iter().map(problem).collect(),
+            ..NodeStats::default()
+        }
+    }
+
+    fn titles(nodes: &[NodeStats], down: &[i32]) -> Vec<String> {
+        findings(nodes, down, &Commands::default()).into_iter().map(|it| it.title).collect()
+    }
+
+    #[test]
+    fn cut_link_is_the_only_finding_whichever_node_is_asked() {
+        let mut nodes = [node(1, &[2]), node(2, &[1]), node(3, &[])];
+        for _ in 0..nodes.len() {
+            assert_eq!(titles(&nodes, &[]), ["Nodes 1 and 2 cannot reach each other"]);
+            nodes.rotate_left(1);
+        }
+    }
+
+    #[test]
+    fn isolated_node_does_not_claim_that_the_others_are_down() {
+        assert_eq!(
+            titles(&[node(2, &[1, 3])], &[1, 3]),
+            [
+                "Too many nodes are unreachable",
+                "38 partitions have no leader",
+                "Node 1 is unreachable",
+                "Node 3 is unreachable"
+            ]
+        );
+    }
+
+    #[test]
+    fn replica_that_misses_its_leader_is_no_failed_election() {
+        let follower = NodeStats { problems: node(3, &[1]).problems, ..node(3, &[]) };
+        assert_eq!(titles(&[node(1, &[]), node(2, &[]), follower], &[]), [""; 0]);
+    }
+}
