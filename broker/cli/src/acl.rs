@@ -219,7 +219,8 @@ fn invalid_principal(principal: &str) -> CommandError {
     CommandError::Usage(format!("invalid principal {principal:?}: write User:NAME"))
 }
 
-async fn rules(client: &mut Client) -> Result<Vec<AclBinding>, ClientError> {
+/// All rules of the cluster.
+pub(crate) async fn rules(client: &mut Client) -> Result<Vec<AclBinding>, ClientError> {
     let request = DescribeAclsRequest::default()
         .with_resource_type_filter(ANY)
         .with_resource_name_filter(None)

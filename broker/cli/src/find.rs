@@ -133,7 +133,11 @@ pub async fn run(args: FindArgs) -> Result<(), CommandError> {
                     plural(searched, "record"),
                     time::show(Timestamp(reached_ms))
                 );
-                to = format!("&to={reached_ms}");
+                let further = format!("&to={reached_ms}");
+                if std::mem::replace(&mut to, further) == to {
+                    let reason = "cannot search further back: the search makes no progress";
+                    return Err(CommandError::failed(reason));
+                }
             }
             _ if found.leaderless > 0 => {
                 eprintln!(

@@ -24,7 +24,7 @@ use vltava_storage::paths::parse_wal_file_name;
 use vltava_storage::segment_header::{HeaderError, SegmentHeader};
 
 use super::CommandError;
-use super::output::to_json;
+use super::output::json_text;
 use super::progress::Progress;
 
 /// `vltava log`.
@@ -99,7 +99,7 @@ impl Printer<'_> {
             return self.text(&line.text);
         }
         let entry = FileEntry { file: self.file.display().to_string(), entry: &line.json };
-        writeln!(self.out, "{}", to_json(&entry)).map_err(CommandError::output)
+        writeln!(self.out, "{}", json_text(&entry)).map_err(CommandError::output)
     }
 
     fn text(&mut self, text: &str) -> Result<(), CommandError> {

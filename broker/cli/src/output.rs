@@ -1,14 +1,17 @@
 //! Prints text, tables and JSON.
 //!
 //! Clients choose many of the names that are printed. So text and tables pass through [`printable`], which
-//! replaces what could control a terminal. JSON is for programs, and keeps its values.
+//! replaces what could control a terminal. JSON is for programs: it keeps its values, and escapes such
+//! characters.
 
+use std::fmt::Write as _;
 use std::io::Write;
 
 use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
 use serde_json::Value;
 use vltava_findings::text::printable;
+use vltava_metadata::shell::is_hidden;
 
 use super::CommandError;
 
@@ -48,12 +51,35 @@ pub fn warn(text: &str) {
 
 /// Prints indented JSON.
 pub fn json(value: &impl Serialize) -> Result<(), CommandError> {
-    verbatim(&format!("{:#}", to_json(value)))
+    verbatim(&escape_hidden(format!("{:#}", to_json(value))))
 }
 
 /// Prints JSON on one line.
 pub fn json_line(value: &impl Serialize) -> Result<(), CommandError> {
-    verbatim(&to_json(value).to_string())
+    verbatim(&json_text(value))
+}
+
+/// JSON on one line, which is safe to print.
+pub fn json_text(value: &impl Serialize) -> String {
+    escape_hidden(to_json(value).to_string())
+}
+
+/// Escapes the hidden characters that JSON allows in strings, such as U+009B, which controls a terminal.
+fn escape_hidden(json: String) -> String {
+    // Those below the space are escaped already, except for the newlines between values.
+    let is_unescaped = |c: char| c > ' ' && is_hidden(c);
+    if !json.contains(is_unescaped) {
+        return json;
+    }
+    let mut escaped = String::with_capacity(json.len());
+    for c in json.chars() {
+        if is_unescaped(c) {
+            write!(escaped, "\\u{:04x}", u32::from(c)).expect("writing to a string cannot fail");
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
 }
 
 /// Converts to JSON. The keys of objects are sorted, and of two fields with the same name the later one wins.
@@ -124,6 +150,13 @@ mod tests {
         assert_eq!(to_json(&Data::of("řeka".as_bytes())).to_string(), r#""řeka""#);
         assert_eq!(to_json(&Data::of(&[0xff, 0x01])).to_string(), r#"{"base16":"ff01"}"#);
         assert_eq!(to_json(&None::<Data<'_>>), Value::Null);
+    }
+
+    #[test]
+    fn json_escapes_hidden_characters_and_keeps_its_values() {
+        let text = "ř\u{1b}\u{7f}\u{9b}\u{202e}";
+        assert_eq!(json_text(&text), r#""ř\u001b\u007f\u009b\u202e""#);
+        assert_eq!(serde_json::from_str::<String>(&json_text(&text)).unwrap(), text);
     }
 
     #[test]

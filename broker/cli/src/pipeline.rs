@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
 use vltava_findings::text::{duration, plural};
+use vltava_metadata::shell;
 use vltava_streams::{Missing, PipelineStatus};
 
 use super::{CommandError, output};
@@ -235,8 +236,9 @@ fn describe(
     output::line(&format!("{} is {}", status.name, status.state))?;
     if status.group_taken {
         output::line(&format!(
-            "it cannot commit offsets, because the group {0} has consumers: see `vltava group describe {0}`",
-            status.name
+            "it cannot commit offsets, because the group {} has consumers: see `vltava group describe {}`",
+            status.name,
+            shell::argument(&status.name)
         ))?;
     }
     for task in status.tasks.iter().filter(|task| task.is_stuck()) {

@@ -8,7 +8,9 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde::Serialize;
 use vltava_client::security::random;
 use vltava_client::{ClientError, Versions, text};
+use vltava_findings::text::plural;
 use vltava_metadata::security::credentials::{ITERATIONS, SALT_BYTES};
+use vltava_metadata::shell;
 use vltava_protocol::messages::alter_user_scram_credentials_request::{
     ScramCredentialDeletion, ScramCredentialUpsertion,
 };
@@ -17,7 +19,7 @@ use vltava_protocol::messages::{
 };
 use vltava_protocol::scram::ScramMechanism;
 
-use super::{ClientArgs, CommandError, output, split_results};
+use super::{ClientArgs, CommandError, acl, output, split_results};
 
 /// The environment variable with a password.
 const PASSWORD_VARIABLE: &str = "VLTAVA_PASSWORD";
@@ -189,6 +191,8 @@ async fn delete(args: DeleteArgs) -> Result<(), CommandError> {
     let request = DescribeUserScramCredentialsRequest::default().with_users(None);
     let known = client.ask(Versions::of(0, 0), |_| request).await?;
     ClientError::check(|| "users".to_owned(), known.error_code, known.error_message.as_ref())?;
+    // Before the deletion, which may close this connection. Without an authorizer, this fails.
+    let rules = acl::rules(&mut client).await.unwrap_or_default();
     let mut results = Vec::new();
     for name in args.names {
         let user = known.results.iter().find(|user| *user.user == *name);
@@ -212,6 +216,17 @@ async fn delete(args: DeleteArgs) -> Result<(), CommandError> {
         results.push(refused.map(|()| name));
     }
     let (deleted, failed) = split_results(results);
+    for principal in deleted.iter().map(|name| format!("User:{name}")) {
+        let count = rules.iter().filter(|rule| rule.principal == principal).count();
+        if count > 0 {
+            output::warn(&format!(
+                "{principal} still has {}, which a new user of this name would inherit: see \
+                 vltava acl list --principal {}",
+                plural(count, "ACL"),
+                shell::word(&principal)
+            ));
+        }
+    }
     if args.client.json {
         output::json(
             &deleted

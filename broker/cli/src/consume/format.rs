@@ -1,12 +1,14 @@
 //! The output formats of `vltava consume`.
 
-use std::io::Write;
+use std::borrow::Cow;
+use std::io::{IsTerminal, Write};
 use std::str::FromStr;
 
 use serde::Serialize;
 use vltava_client::ConsumedRecord;
+use vltava_metadata::shell::is_hidden;
 
-use crate::output::{Data, to_json};
+use crate::output::{Data, json_text};
 
 /// How records are printed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -79,15 +81,16 @@ fn literal(escape: char, c: char) -> Result<char, String> {
     }
 }
 
-/// Prints records and flushes, so that they appear at once.
+/// Prints records and flushes, so that they appear at once. A pipe or a file gets their exact bytes.
 pub(super) fn print(records: &[ConsumedRecord], format: &Format) -> std::io::Result<()> {
+    let is_terminal = std::io::stdout().is_terminal();
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     for record in records {
         match format {
-            Format::Json => writeln!(out, "{}", to_json(&RecordJson::of(record)))?,
+            Format::Json => writeln!(out, "{}", json_text(&RecordJson::of(record)))?,
             Format::Parts(parts) => {
                 for part in parts {
-                    write_part(&mut out, part, record)?;
+                    write_part(&mut out, part, record, is_terminal)?;
                 }
             }
         }
@@ -95,11 +98,17 @@ pub(super) fn print(records: &[ConsumedRecord], format: &Format) -> std::io::Res
     out.flush()
 }
 
-fn write_part(out: &mut impl Write, part: &Part, record: &ConsumedRecord) -> std::io::Result<()> {
+fn write_part(
+    out: &mut impl Write,
+    part: &Part,
+    record: &ConsumedRecord,
+    is_terminal: bool,
+) -> std::io::Result<()> {
+    let shown = |bytes| if is_terminal { for_terminal(bytes) } else { Cow::Borrowed(bytes) };
     match part {
         Part::Text(text) => out.write_all(text.as_bytes()),
-        Part::Key => out.write_all(record.key.as_deref().unwrap_or_default()),
-        Part::Value => out.write_all(record.value.as_deref().unwrap_or_default()),
+        Part::Key => out.write_all(&shown(record.key.as_deref().unwrap_or_default())),
+        Part::Value => out.write_all(&shown(record.value.as_deref().unwrap_or_default())),
         Part::Offset => write!(out, "{}", record.offset),
         Part::Partition => write!(out, "{}", record.partition),
         Part::Timestamp => write!(out, "{}", record.timestamp),
@@ -108,13 +117,19 @@ fn write_part(out: &mut impl Write, part: &Part, record: &ConsumedRecord) -> std
                 if place > 0 {
                     out.write_all(b",")?;
                 }
-                out.write_all(key)?;
+                out.write_all(&shown(key))?;
                 out.write_all(b"=")?;
-                out.write_all(value.as_deref().unwrap_or_default())?;
+                out.write_all(&shown(value.as_deref().unwrap_or_default()))?;
             }
             Ok(())
         }
     }
+}
+
+/// Replaces what could control a terminal. Newlines and tabs stay, because values are often documents.
+fn for_terminal(bytes: &[u8]) -> Cow<'_, [u8]> {
+    let is_replaced = |c: char| is_hidden(c) && !matches!(c, '\n' | '\t');
+    String::from_utf8_lossy(bytes).replace(is_replaced, "\u{fffd}").into_bytes().into()
 }
 
 /// A record in `--format json`.
@@ -149,6 +164,7 @@ mod tests {
     use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
 
     use super::*;
+    use crate::output::to_json;
 
     fn record() -> ConsumedRecord {
         ConsumedRecord {
@@ -168,7 +184,7 @@ mod tests {
                 let Format::Parts(parts) = format else { panic!("{format:?}") };
                 let mut out = Vec::new();
                 for part in &parts {
-                    write_part(&mut out, part, &record()).unwrap();
+                    write_part(&mut out, part, &record(), false).unwrap();
                 }
                 String::from_utf8(out).unwrap()
             });
@@ -181,6 +197,21 @@ mod tests {
         check("%", Err("incomplete % at the end"));
         check("\\q", Err("unknown \\q"));
         assert_eq!("json".parse(), Ok(Format::Json));
+    }
+
+    #[test]
+    fn control_characters_are_replaced_only_for_a_terminal() {
+        let bytes = b"\x1b[2J\r\x9b\n\t".to_vec();
+        let (key, value) = (Some(bytes.clone()), Some(bytes.clone()));
+        let record =
+            ConsumedRecord { key, value, headers: vec![(bytes.clone(), None)], ..record() };
+        for part in [Part::Key, Part::Value, Part::Headers] {
+            let (mut piped, mut shown) = (Vec::new(), Vec::new());
+            write_part(&mut piped, &part, &record, false).unwrap();
+            write_part(&mut shown, &part, &record, true).unwrap();
+            assert!(piped.starts_with(&bytes), "{part:?}");
+            assert!(shown.starts_with("\u{fffd}[2J\u{fffd}\u{fffd}\n\t".as_bytes()), "{part:?}");
+        }
     }
 
     #[test]

@@ -17,7 +17,7 @@ use vltava_findings::group_report::{
     GroupReport, MemberReport, RebalanceReport, SharedReport, TopicReport,
 };
 use vltava_findings::text::duration;
-use vltava_metadata::time;
+use vltava_metadata::{shell, time};
 use vltava_protocol::ids::Timestamp;
 
 use super::position::or_dash;
@@ -155,7 +155,8 @@ fn print_shared(report: &GroupReport) -> Result<(), CommandError> {
         return Ok(());
     }
     output::table(&["SET ASIDE", "OFFSET", "REASON", "DELIVERIES"], aside)?;
-    output::line(&format!("to deliver them again: vltava group redrive {}", report.group))
+    let group = shell::argument(&report.group);
+    output::line(&format!("to deliver them again: vltava group redrive {group}"))
 }
 
 fn print_rebalances(rebalances: &[RebalanceReport]) -> Result<(), CommandError> {
