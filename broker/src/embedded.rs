@@ -325,16 +325,15 @@ impl Config {
             http,
             cluster: ClusterFlags { listen_peers, ..self.cluster.clone() },
         };
-        let mut sets = Vec::new();
+        let mut settings = Settings::collect(None, [], &self.sets)?.settings;
         if self.is_secure {
             let advertised = self.advertise.iter().map(|(host, _)| host.clone());
             let hosts = advertised.chain([flags.listen.ip().to_string()]).collect::<Vec<_>>();
             let setup = Setup::prepare(&data_dir.join(setup::DIR), &hosts);
-            sets =
-                setup.map_err(BrokerError::SetUp)?.sets(flags.listen, &[flags.admin, flags.http]);
+            let setup = setup.map_err(BrokerError::SetUp)?;
+            let defaults = setup.defaults(flags.listen, &[flags.admin, flags.http]);
+            settings.set_defaults(&defaults, "Config::secure")?;
         }
-        sets.extend_from_slice(&self.sets);
-        let settings = Settings::collect(None, [], &sets)?.settings;
         Ok(BrokerConfig::new(flags, settings)?)
     }
 }

@@ -210,6 +210,16 @@ pub struct RunningNode {
     lock: DirLock,
 }
 
+/// What a test makes a node believe about its machine. Only the programs of the tests create anything but
+/// the default: no option, key or environment variable of a broker leads here.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Faults {
+    /// How far the wall clock is ahead.
+    pub clock_ahead_ms: i64,
+    /// Replaces the kernel's boot id, as after a power failure.
+    pub boot_id: Option<String>,
+}
+
 /// Starts a node. When this returns, clients can connect.
 ///
 /// The future is boxed so that it is compiled here, with this crate's optimizations, and not again in each
@@ -218,10 +228,23 @@ pub fn start(
     config: BrokerConfig,
     sealed: SealedTopics,
 ) -> Pin<Box<dyn Future<Output = Result<RunningNode, StartError>>>> {
-    Box::pin(start_node(config, sealed))
+    start_with_faults(config, sealed, Faults::default())
 }
 
-async fn start_node(config: BrokerConfig, sealed: SealedTopics) -> Result<RunningNode, StartError> {
+/// Like [`start`], on a machine with simulated faults.
+pub fn start_with_faults(
+    config: BrokerConfig,
+    sealed: SealedTopics,
+    faults: Faults,
+) -> Pin<Box<dyn Future<Output = Result<RunningNode, StartError>>>> {
+    Box::pin(start_node(config, sealed, faults))
+}
+
+async fn start_node(
+    config: BrokerConfig,
+    sealed: SealedTopics,
+    faults: Faults,
+) -> Result<RunningNode, StartError> {
     let config = Arc::new(config);
     let flags = &config.flags;
     let policy = Policy::of(&config);
@@ -232,9 +255,9 @@ async fn start_node(config: BrokerConfig, sealed: SealedTopics) -> Result<Runnin
         flags.http.map(listeners::listen).transpose()?,
     );
     let (peer_listener, own_address) = cluster::bind(&config, &policy)?;
-    let (OpenedLogDir { log_dir, flusher }, lock) = open_directory(flags)?;
+    let (OpenedLogDir { log_dir, flusher }, lock) = open_directory(flags, faults.boot_id)?;
 
-    let clock = Arc::new(Clock::default());
+    let clock = Arc::new(Clock::ahead_by(faults.clock_ahead_ms));
     let metrics = Arc::new(Metrics::new(handlers::name_of));
     let peers = cluster::peers(&log_dir, &config, &clock)?;
     let partitions = Arc::new(Partitions::new(
@@ -409,7 +432,10 @@ fn transactions(
 }
 
 /// Locks and recovers the data directory.
-fn open_directory(flags: &Flags) -> Result<(OpenedLogDir, DirLock), StartError> {
+fn open_directory(
+    flags: &Flags,
+    boot_id: Option<String>,
+) -> Result<(OpenedLogDir, DirLock), StartError> {
     obstacles::check_directory(&flags.data_dir)?;
     let disk = MappedDisk::open(&flags.data_dir)
         .map_err(|source| StartError::Disk { dir: flags.data_dir.clone(), source })?;
@@ -422,7 +448,9 @@ fn open_directory(flags: &Flags) -> Result<(OpenedLogDir, DirLock), StartError> 
     if let Err(error) = disk.keep_reserve() {
         tracing::warn!(%error, "cannot reserve space for when the disk is full");
     }
-    Ok((LogDir::open(disk, LogDirConfig::new(flags.node_id))?, lock))
+    let mut config = LogDirConfig::new(flags.node_id);
+    config.boot_id = boot_id.unwrap_or(config.boot_id);
+    Ok((LogDir::open(disk, config)?, lock))
 }
 
 /// Whether this build supports all records of the metadata so far. If not, a newer build is needed. Until

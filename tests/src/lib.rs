@@ -4,6 +4,7 @@
 pub mod fragile;
 pub mod harness;
 pub mod numbers;
+pub mod under_test;
 
 /// Compiles the code in `README.md`.
 #[cfg(doctest)]

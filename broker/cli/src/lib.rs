@@ -217,6 +217,11 @@ pub fn split_results<T>(
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
+    main_with(serve::TestSetup::default())
+}
+
+/// Like [`main`], for the programs of the tests.
+pub fn main_with(test: serve::TestSetup) -> ExitCode {
     let cli = Cli::parse();
     if let Some(path) = &cli.command_config {
         match read_security(path) {
@@ -225,7 +230,7 @@ pub fn main() -> ExitCode {
         }
     }
     let done = match cli.command {
-        Command::Serve(args) => serve::run(&args),
+        Command::Serve(args) => serve::run(&args, test),
         Command::DevCluster(args) => run(dev_cluster::run(args)),
         Command::Cluster(command) => run(cluster::run(command)),
         Command::Doctor(args) => run(doctor::run(args)),

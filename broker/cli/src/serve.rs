@@ -13,14 +13,11 @@ use std::time::Instant;
 use clap::Args;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use vltava::process::{self, StopSignals};
-use vltava::start::{self, SealedTopics, StartError};
+use vltava::start::{self, Faults, SealedTopics, StartError};
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::broker::{ClusterFlags, Flags, HostPort, address};
 use vltava_metadata::config::settings::Settings;
 use vltava_metadata::config::sources::{Collected, SettingsFile};
-use vltava_metadata::version::NEWEST_VARIABLE;
-use vltava_node::clock::CLOCK_AHEAD_VARIABLE;
-use vltava_node::log_dir::BOOT_ID_VARIABLE;
 use vltava_node::security::setup;
 use vltava_node::security::setup::Setup;
 use vltava_node::telemetry::logging;
@@ -125,16 +122,36 @@ pub struct ServeArgs {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Admin(Option<SocketAddr>);
 
+/// What the programs of the tests add to the command. The binary `vltava` always uses the default.
+#[derive(Debug, Default)]
+pub struct TestSetup {
+    pub faults: Faults,
+    /// The environment variables that the program has read itself.
+    pub variables: &'static [&'static str],
+}
+
+/// The configuration, and what its sources contain that the log should mention.
+struct Configured {
+    config: BrokerConfig,
+    /// Environment variables that look like keys but are none.
+    ignored: Vec<String>,
+    /// Keys whose value is not the default of `--secure`.
+    overridden: Vec<&'static str>,
+}
+
 /// Runs the command on a runtime with as many workers as there are cores.
-pub fn run(args: &ServeArgs) -> Result<(), CommandError> {
+pub fn run(args: &ServeArgs, test: TestSetup) -> Result<(), CommandError> {
     let begun = Instant::now();
     let setup = secure(args)?;
-    let (config, ignored) = configuration(args, setup.as_ref())?;
+    let Configured { config, ignored, overridden } = configuration(args, setup.as_ref())?;
     let sealed = sealed_topics(args)?;
     let format = if args.log_json { LogFormat::Json } else { LogFormat::Text };
     let _lines = logging::init(&args.log_level, format).map_err(CommandError::failed)?;
-    for variable in ignored {
+    for variable in ignored.iter().filter(|it| !test.variables.contains(&it.as_str())) {
         tracing::warn!(variable, "ignored an environment variable that is not a configuration key");
+    }
+    for key in overridden {
+        tracing::info!(key, "a configured value replaces the default of --secure");
     }
     raise_open_files_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -142,7 +159,7 @@ pub fn run(args: &ServeArgs) -> Result<(), CommandError> {
         .build()
         .map_err(|error| CommandError::Io { what: "runtime".to_owned(), error })?;
     let serve: Pin<Box<dyn Future<Output = _>>> =
-        Box::pin(serve(config, sealed, begun, args.until_stdin_ends, setup));
+        Box::pin(serve(config, sealed, test.faults, begun, args.until_stdin_ends, setup));
     let done = runtime.block_on(serve);
     // A thread may still read standard input.
     runtime.shutdown_background();
@@ -163,6 +180,7 @@ fn raise_open_files_limit() {
 async fn serve(
     config: BrokerConfig,
     sealed: SealedTopics,
+    faults: Faults,
     begun: Instant,
     until_stdin_ends: bool,
     setup: Option<Setup>,
@@ -174,7 +192,7 @@ async fn serve(
     let data_dir = config.flags.data_dir.display().to_string();
     let node_id = config.flags.node_id;
     let running = tokio::select! {
-        started = start::start(config, sealed) => started.map_err(refused)?,
+        started = start::start_with_faults(config, sealed, faults) => started.map_err(refused)?,
         // The start may wait for other nodes.
         _ = signals.next() => return Ok(()),
     };
@@ -251,11 +269,8 @@ async fn stdin_ended(is_awaited: bool) -> &'static str {
     "standard input closed"
 }
 
-/// The configuration, and environment variables that look like keys but are none.
-fn configuration(
-    args: &ServeArgs,
-    setup: Option<&Setup>,
-) -> Result<(BrokerConfig, Vec<String>), CommandError> {
+/// Reads the file, the environment and the options.
+fn configuration(args: &ServeArgs, setup: Option<&Setup>) -> Result<Configured, CommandError> {
     let refuse = |error: &dyn std::fmt::Display| CommandError::Failed(error.to_string());
     let file = match &args.config {
         None => None,
@@ -273,17 +288,15 @@ fn configuration(
     };
     let environment = std::env::vars_os().filter_map(|(name, value)| {
         let name = name.into_string().ok()?;
-        let for_tests = [BOOT_ID_VARIABLE, CLOCK_AHEAD_VARIABLE, NEWEST_VARIABLE];
-        let others = for_tests.iter().chain(&OF_OTHER_COMMANDS);
-        let is_key = !others.copied().any(|other| other == name) && !is_flag(&name);
+        let is_key = !OF_OTHER_COMMANDS.contains(&name.as_str()) && !is_flag(&name);
         is_key.then(|| (name, value.to_string_lossy().into_owned()))
     });
-    let secured =
-        setup.iter().flat_map(|setup| setup.sets(args.listen, &[args.admin.0, args.http.0]));
-    // Later entries win, so --set overrides what --secure sets.
-    let sets: Vec<String> = secured.chain(args.sets.iter().cloned()).collect();
-    let Collected { settings, ignored } =
-        Settings::collect(file, environment, &sets).map_err(|error| refuse(&error))?;
+    let Collected { mut settings, ignored } =
+        Settings::collect(file, environment, &args.sets).map_err(|error| refuse(&error))?;
+    let pages = [args.admin.0, args.http.0];
+    let defaults = setup.map(|setup| setup.defaults(args.listen, &pages)).unwrap_or_default();
+    let overridden =
+        settings.set_defaults(&defaults, "--secure").map_err(|error| refuse(&error))?;
     let flags = Flags {
         node_id: NodeId(args.node_id),
         data_dir: args.data_dir.clone(),
@@ -299,7 +312,7 @@ fn configuration(
         },
     };
     let config = BrokerConfig::new(flags, settings).map_err(|error| refuse(&error))?;
-    Ok((config, ignored))
+    Ok(Configured { config, ignored, overridden })
 }
 
 /// Parses `N=HOST:PORT`.

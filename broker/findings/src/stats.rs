@@ -260,6 +260,8 @@ pub struct ClientStats {
     pub writes: Vec<String>,
     /// Records that were refused in the last minutes.
     pub refused: Option<RefusedWrites>,
+    /// The same for records whose user may not write them.
+    pub denied: Option<RefusedWrites>,
     /// Records that are not JSON, in a topic where the others are.
     pub non_json: Option<NonJsonRecords>,
     pub wrong_timestamps: Option<WrongTimestamps>,
@@ -292,6 +294,8 @@ pub struct WrongTimestamps {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RefusedWrites {
+    /// The user who sent them. Unlike the client id, a client cannot choose it.
+    pub user: String,
     pub topic: String,
     /// Kafka's code of the error.
     pub code: i16,
@@ -348,6 +352,7 @@ pub fn all_clients(nodes: &[NodeStats]) -> Vec<ClientStats> {
         whole.writes.sort_unstable();
         whole.writes.dedup();
         whole.refused = whole.refused.take().or_else(|| part.refused.clone());
+        whole.denied = whole.denied.take().or_else(|| part.denied.clone());
         whole.non_json = whole.non_json.take().or_else(|| part.non_json.clone());
         whole.wrong_timestamps =
             whole.wrong_timestamps.take().or_else(|| part.wrong_timestamps.clone());

@@ -29,8 +29,6 @@ const ACCEPT_PAUSE_MS: u64 = 100;
 /// Extra time before connections are aborted at shutdown. Each one limits its own drain, but one
 /// that hangs cannot.
 const DRAIN_GRACE: Duration = Duration::from_millis(100);
-/// How long a client may take for the TLS handshake and the login.
-const LOGIN_MAX: Duration = Duration::from_secs(10);
 /// The maximum number of clients that are logging in at the same time.
 const UNAUTHENTICATED_MAX: usize = 10_000;
 /// The maximum length of a client id in log lines, in characters.
@@ -82,6 +80,8 @@ pub struct ListenerSecurity {
     /// The certificate, if the listener uses TLS.
     pub tls: Option<Arc<TlsFiles>>,
     pub needs_login: bool,
+    /// How long a client may take for the TLS handshake and the login.
+    pub login_timeout: Duration,
 }
 
 /// A running listener. Dropping it aborts its connections; [`Self::shutdown_within`] lets them finish.
@@ -317,13 +317,13 @@ impl Acceptor {
         if self.connections.len() + 1 == connections_max {
             warn!(connections = connections_max, "max.connections reached; new connections wait");
         }
-        let metrics = self.metrics.clone();
+        let (metrics, login_timeout) = (self.metrics.clone(), self.security.login_timeout);
         let task = self.connections.spawn(async move {
             let serving = async {
                 let Some(tls) = tls else {
                     return Connection::new(socket, service, &config, signal).serve().await;
                 };
-                match tokio::time::timeout(LOGIN_MAX, tls.accept(socket)).await {
+                match tokio::time::timeout(login_timeout, tls.accept(socket)).await {
                     // Boxed, so that connections without TLS need no memory for it.
                     Ok(Ok(stream)) => {
                         Box::pin(Connection::new(stream, service, &config, signal).serve()).await
@@ -336,7 +336,7 @@ impl Acceptor {
             };
             let ended = tokio::select! {
                 ended = serving => ended,
-                cause = login_expired(&peer, unauthenticated) => {
+                cause = login_expired(&peer, unauthenticated, login_timeout) => {
                     Ended::Closed(CloseCause::Login(cause.to_owned()))
                 }
             };
@@ -382,12 +382,15 @@ struct TooManyUnauthenticated;
 async fn login_expired(
     peer: &ClientConnection,
     unauthenticated: Option<SlotGuard<IpAddr>>,
+    timeout: Duration,
 ) -> &'static str {
     if let Some(unauthenticated) = unauthenticated {
         tokio::select! {
             () = peer.logged_in() => {}
             () = unauthenticated.slot().evicted() => return "too many unauthenticated connections",
-            () = tokio::time::sleep(LOGIN_MAX) => return "authentication timed out",
+            () = tokio::time::sleep(timeout) => {
+                return "authentication timed out (connection.authentication.timeout.ms)";
+            }
         }
     }
     peer.revoked().await;

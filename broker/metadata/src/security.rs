@@ -76,6 +76,24 @@ impl Caller {
     pub fn is_system(&self) -> bool {
         matches!(self.principal, Principal::System(_))
     }
+
+    /// The caller as the value of a setting. The address is last, because values are trimmed, and a name may
+    /// end with a space.
+    pub fn to_setting(&self) -> String {
+        format!("{} {}", self.principal, self.host)
+    }
+
+    /// The inverse of [`Caller::to_setting`]. All parts of a node have the same rights, so they become one.
+    pub fn from_setting(text: &str) -> Option<Self> {
+        let (principal, host) = text.rsplit_once(' ')?;
+        let principal = match principal.split_once(':')? {
+            ("User", name) if name == Principal::Anonymous.name() => Principal::Anonymous,
+            ("User", name) => Principal::User(name.into()),
+            ("System", _) => Principal::System("node"),
+            _ => return None,
+        };
+        Some(Self { principal, host: host.parse().ok()? })
+    }
 }
 
 /// An operation (`AclOperation`), with Kafka's codes.
@@ -225,6 +243,17 @@ impl Policy {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn caller_round_trips_through_a_setting() {
+        let host = "fe80::1".parse().unwrap();
+        let user = |name: &str| Caller { principal: Principal::User(name.into()), host };
+        let callers = [user("admin "), user("System:node"), user("a 10.0.0.1")];
+        for caller in callers.into_iter().chain([Caller::anonymous(host), Caller::system("node")]) {
+            assert_eq!(Caller::from_setting(caller.to_setting().trim()), Some(caller));
+        }
+        assert_eq!(Caller::from_setting(""), None);
+    }
 
     #[test]
     fn operations_use_kafka_codes() {

@@ -1,11 +1,10 @@
 //! The version of a cluster, which all its nodes support.
 
-use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use serde::{Deserialize, Serialize};
 
-/// Overrides the newest version that this build supports, to test upgrades.
-pub const NEWEST_VARIABLE: &str = "VLTAVA_NEWEST_VERSION";
+static NEWEST: AtomicU16 = AtomicU16::new(ClusterVersion::FIRST.0);
 
 /// The version of a cluster determines which kinds of metadata records may occur, and which of their fields.
 ///
@@ -21,11 +20,12 @@ impl ClusterVersion {
 
     /// The newest version that this build supports.
     pub fn newest() -> Self {
-        static NEWEST: LazyLock<ClusterVersion> = LazyLock::new(|| {
-            let given = std::env::var(NEWEST_VARIABLE).ok().and_then(|text| text.parse().ok());
-            given.map_or(ClusterVersion::FIRST, ClusterVersion)
-        });
-        *NEWEST
+        Self(NEWEST.load(Ordering::Relaxed))
+    }
+
+    /// Makes this process act as a build with another newest version, for tests of upgrades.
+    pub fn simulate_newest(version: Self) {
+        NEWEST.store(version.0, Ordering::Relaxed);
     }
 }
 

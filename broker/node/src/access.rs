@@ -32,9 +32,11 @@ use crate::coordinator::context::Response;
 use crate::partition::{Leadership, Partition};
 use crate::peers::messages::TransferLeadership;
 use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::clients::{ClientTraffic, RefusedRecords};
 
 mod admin;
 pub mod append;
+pub mod dead_letters;
 pub mod lag;
 mod metadata;
 mod pipelines;
@@ -329,6 +331,35 @@ impl Access {
         self.node.follower.image()
     }
 
+    /// Waits while the first user of a new cluster is being created. Before that, a login would refuse the
+    /// right password, and clients do not retry after that error. The caller limits the time.
+    pub async fn await_first_user(&self) {
+        if self.node.config.cluster_first_user_file.is_some() {
+            self.until(|| !self.login_metadata().users.is_empty()).await;
+        }
+    }
+
+    /// Notes for the findings that records of the caller were refused. Only for a topic that exists: any
+    /// other name is a text of the client's choice, which must not reach an alert.
+    pub fn note_refusal(
+        &self,
+        traffic: &ClientTraffic,
+        topic: TopicKey<'_>,
+        code: ErrorCode,
+        ahead_ms: i64,
+    ) {
+        let topic = Topic { node: &self.node, caller: &self.caller, key: topic };
+        let Ok(topic) = topic.image() else { return };
+        traffic.refused(RefusedRecords {
+            user: self.caller.principal.name().to_owned(),
+            topic: topic.name.to_string(),
+            code,
+            batches: 1,
+            last: self.node.clock.steady(),
+            ahead_ms,
+        });
+    }
+
     /// Checks the right to a producer id: `WRITE` on any topic, or `IDEMPOTENT_WRITE` on the
     /// cluster, which older clients need.
     pub fn check_idempotent_write(&self) -> Result<(), ErrorCode> {
@@ -468,6 +499,18 @@ impl<'a> Cluster<'a> {
     /// The log of group 0, which holds the cluster's metadata.
     pub fn group_zero(&self) -> &'a Arc<Partition> {
         self.node.controller.group_zero()
+    }
+
+    /// The partitions of all topics that have a replica on this node.
+    pub fn partitions(&self) -> Vec<Arc<Partition>> {
+        let mut local = self.node.partitions.all();
+        local.retain(|partition| partition.topic_id() != TopicId::ZERO);
+        local
+    }
+
+    /// One of these.
+    pub fn partition(&self, topic: &str, index: PartitionIndex) -> Option<Arc<Partition>> {
+        self.node.partitions.get(topic, index).filter(|it| it.topic_id() != TopicId::ZERO)
     }
 
     /// The replicas of group 0.

@@ -8,9 +8,6 @@ use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 use vltava_protocol::ids::Timestamp;
 
-/// How far ahead the wall clock is, in milliseconds, for tests of machines whose clock was set.
-pub const CLOCK_AHEAD_VARIABLE: &str = "VLTAVA_CLOCK_AHEAD_MS";
-
 /// The smallest change that counts as a jump. A synchronized clock drifts less between two checks.
 const JUMP_MS_MIN: u64 = 60_000;
 /// How long the clock is distrusted after a jump: time for an operator to notice and correct it.
@@ -30,8 +27,13 @@ pub struct Clock {
 
 impl Default for Clock {
     fn default() -> Self {
-        let ahead = std::env::var(CLOCK_AHEAD_VARIABLE).ok().and_then(|ms| ms.parse().ok());
-        let jumped_ms = ahead.unwrap_or(0);
+        Self::ahead_by(0)
+    }
+}
+
+impl Clock {
+    /// A clock that is ahead of the system's from its start, for tests of machines whose clock is wrong.
+    pub fn ahead_by(jumped_ms: i64) -> Self {
         let started_at = Timestamp(system_time().0.saturating_add(jumped_ms));
         Self {
             started: Instant::now(),
@@ -41,9 +43,7 @@ impl Default for Clock {
             is_steady_doubted: AtomicBool::new(false),
         }
     }
-}
 
-impl Clock {
     /// The wall clock time, for timestamps that users see. It may jump at any time.
     pub fn now(&self) -> Timestamp {
         Timestamp(system_time().0.saturating_add(self.jumped_ms.load(Ordering::Relaxed)))

@@ -25,9 +25,6 @@ use vltava_metadata::image::{PartitionImage, keeps_metadata};
 
 use self::append_quota::AppendQuota;
 
-/// Replaces the kernel's boot id in tests of power failures.
-pub const BOOT_ID_VARIABLE: &str = "VLTAVA_BOOT_ID";
-
 /// The minimum interval at which the epoch of a directory rises, by restarts and while a broker runs.
 const EPOCH_MS_MIN: u64 = 250;
 
@@ -426,9 +423,8 @@ impl LogDir {
 
 /// The kernel's boot id. It changes at each reboot, which also empties the page cache.
 fn boot_id() -> String {
-    let known = std::env::var(BOOT_ID_VARIABLE).ok().or_else(disk::boot_id);
     // A system without a boot id may have rebooted, so the id is assumed to be new.
-    known.unwrap_or_else(|| uuid::Uuid::new_v4().to_string()).trim().to_owned()
+    disk::boot_id().unwrap_or_else(|| uuid::Uuid::new_v4().to_string()).trim().to_owned()
 }
 
 #[cfg(test)]

@@ -32,6 +32,7 @@ pub mod admission;
 mod arrivals;
 pub mod committed;
 pub mod compaction;
+pub mod inflater;
 mod peers;
 mod transactions;
 mod waiting;

@@ -28,6 +28,9 @@ pub(super) async fn create(node: &Arc<Node>) -> Result<(), StartError> {
     let text = std::fs::read_to_string(path).map_err(|error| refuse(&error))?;
     let security = ClientSecurity::from_properties(&text).map_err(|error| refuse(&error))?;
     let (name, password) = security.user().ok_or_else(|| refuse(&"it has no login"))?;
+    if node.policy.is_enforced && !node.policy.super_users.contains(name) {
+        tracing::warn!(user = name, "the first user has no rights: it is not in super.users");
+    }
     let credential = |mechanism: ScramMechanism| {
         let salt = random::<SALT_BYTES>().to_vec();
         let salted = mechanism.salted_password(password, &salt, ITERATIONS);

@@ -151,9 +151,11 @@ pub(super) fn serve(
         });
     });
     let access = Access::new(Arc::clone(node), anonymous_caller());
+    let login_ms = settings.connection_authentication_timeout_ms.unsigned_abs();
+    let login_timeout = Duration::from_millis(login_ms.into());
     let start = |(socket, listener): Bound| {
         let tls = tls.cloned().filter(|_| listener.is_encrypted);
-        let security = ListenerSecurity { tls, needs_login: listener.needs_login };
+        let security = ListenerSecurity { tls, needs_login: listener.needs_login, login_timeout };
         let service = router(access.clone(), shared.clone(), listener.clone());
         let server = Server::start(socket, limited.clone(), connection.clone(), security, service)?;
         Ok((listener, server))

@@ -91,7 +91,7 @@ struct Machine {
 
 fn main() -> ExitCode {
     if broker::is_asked_for() {
-        return vltava_cli::main();
+        return vltava_tests::under_test::main();
     }
     let arguments = Arguments::parse();
     let seed = arguments.seed.unwrap_or_else(|| uuid::Uuid::new_v4().as_u64_pair().0 >> 16);

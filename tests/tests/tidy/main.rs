@@ -193,6 +193,23 @@ fn only_the_raft_adapter_names_the_raft_crate() {
     });
 }
 
+/// A variable for tests must not work in a shipped program, where it could delete records. Those belong in
+/// `tests/src/under_test.rs`.
+#[test]
+fn only_listed_files_of_the_product_read_the_environment() {
+    let readers = [
+        "broker/cli/src/serve.rs",
+        "broker/cli/src/user.rs",
+        "broker/node/src/telemetry/otlp.rs",
+        "broker/src/process.rs",
+    ];
+    let test_modules = ["broker/cli/src/docs.rs", "streams/src/simulation.rs"];
+    check_words(&["env::var"], |path| {
+        let is_tool = path.starts_with("tests/") || path.starts_with("benches/");
+        is_tool || readers.contains(&path) || test_modules.contains(&path)
+    });
+}
+
 /// A tooltip shows only the documentation of the type.
 #[test]
 fn no_item_is_documented_only_by_its_module() {

@@ -1,6 +1,7 @@
 //! Findings about producers.
 
-use vltava_metadata::shell::{argument, word};
+use vltava_metadata::security::Principal;
+use vltava_metadata::shell::word;
 use vltava_protocol::error_code::ErrorCode;
 
 use super::{About, Commands, Finding, Level, Rule, step};
@@ -15,6 +16,7 @@ const CONNECTS_MIN: i64 = 20;
 pub(super) fn client(client: &ClientStats, commands: &Commands) -> Vec<Finding> {
     let found = [
         refused(client, commands),
+        denied(client, commands),
         non_json(client, commands),
         wrong_timestamps(client, commands),
         reconnects(client, commands),
@@ -50,7 +52,7 @@ fn reconnects(client: &ClientStats, commands: &Commands) -> Option<Finding> {
 
 /// A client whose records are refused, and would be again.
 pub(super) fn refused(client: &ClientStats, commands: &Commands) -> Option<Finding> {
-    let RefusedWrites { topic, code, batches, ahead_ms } = client.refused.as_ref()?;
+    let RefusedWrites { user, topic, code, batches, ahead_ms } = client.refused.as_ref()?;
     let code = ErrorCode::from_code(*code)?;
     let (shown, named) = (name(&client.client_id), name(topic));
     let describe = || commands.about("topic describe", topic);
@@ -83,17 +85,6 @@ pub(super) fn refused(client: &ClientStats, commands: &Commands) -> Option<Findi
                 ),
             ),
         ),
-        ErrorCode::TopicAuthorizationFailed => (
-            format!("The user {} may not write to the topic", name(&client.user)),
-            step(
-                "If it should be allowed:",
-                commands.plain(&format!(
-                    "acl allow {} write --topic {}",
-                    word(&format!("User:{}", client.user)),
-                    argument(topic)
-                )),
-            ),
-        ),
         ErrorCode::InvalidRecord => (
             "They have no key, or break another rule of the topic".to_owned(),
             step("To see whether the topic is compacted:", describe()),
@@ -104,13 +95,31 @@ pub(super) fn refused(client: &ClientStats, commands: &Commands) -> Option<Findi
         ),
     };
     let writes = if *batches == 1 { "write".to_owned() } else { plural(*batches as i64, "write") };
+    let is_anonymous = user == Principal::Anonymous.name();
+    let by = if is_anonymous { String::new() } else { format!(" as the user {}", name(user)) };
     Some(Finding {
         level: Level::Critical,
         rule: Rule::RecordsRefused,
         title: format!("Records of {shown} are refused"),
-        cause: format!("{cause}. Its last {writes} to {named} failed."),
+        cause: format!("{cause}. Its last {writes} to {named}{by} failed."),
         steps: vec![step],
         about: About::Client(client.client_id.clone()),
+    })
+}
+
+/// A user who writes without the right. Every user can cause this finding, so it is not urgent, it does not
+/// repeat the client id, and its command grants nothing.
+fn denied(client: &ClientStats, commands: &Commands) -> Option<Finding> {
+    let RefusedWrites { user, topic, .. } = client.denied.as_ref()?;
+    let explain =
+        format!("acl explain {} write --topic {}", word(&format!("User:{user}")), word(topic));
+    Some(Finding {
+        level: Level::Info,
+        rule: Rule::WritesDenied,
+        title: format!("The user {} may not write to {}", name(user), name(topic)),
+        cause: "A client of this user sends records to the topic, and they are refused.".to_owned(),
+        steps: vec![step("To see which rule decides:", commands.plain(&explain))],
+        about: About::Topic(topic.clone()),
     })
 }
 

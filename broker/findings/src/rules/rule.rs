@@ -55,6 +55,8 @@ rules! {
         "Retention is about to delete records that a group has not read.",
     RecordsRefused [Critical]:
         "The broker refuses the records of a producer, for a reason that a retry does not fix.",
+    WritesDenied [Info]:
+        "A user writes to a topic without the right to do so.",
     RecordsNotJson [Info]:
         "A producer writes records that are not JSON to a topic whose other records are.",
     DataDamaged [Critical]:

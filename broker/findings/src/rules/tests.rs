@@ -402,12 +402,11 @@ fn failing_record_comes_with_commands_to_show_and_skip_it() {
 #[test]
 fn refused_producer_is_reported_with_the_reason() {
     let refused = |code: ErrorCode, ahead_ms| {
-        let refused =
-            RefusedWrites { topic: "metering".into(), code: code.code(), batches: 239, ahead_ms };
+        let (user, topic) = ("meters".into(), "metering".into());
+        let refused = RefusedWrites { user, topic, code: code.code(), batches: 239, ahead_ms };
         let client = ClientStats {
             client_id: "gateway-8".into(),
             address: "10.0.0.8".into(),
-            user: "meters".into(),
             refused: Some(refused),
             ..ClientStats::default()
         };
@@ -417,11 +416,26 @@ fn refused_producer_is_reported_with_the_reason() {
     };
     let (cause, command) = refused(ErrorCode::InvalidTimestamp, 2 * 86_400_000);
     assert!(cause.starts_with("Their timestamps are 2 days ahead. "), "{cause}");
-    assert!(cause.ends_with(" Its last 239 writes to metering failed."), "{cause}");
+    assert!(
+        cause.ends_with(" Its last 239 writes to metering as the user meters failed."),
+        "{cause}"
+    );
     assert_eq!(command, "timedatectl");
-    let (cause, command) = refused(ErrorCode::TopicAuthorizationFailed, 0);
-    assert!(cause.starts_with("The user meters may not write to the topic."), "{cause}");
-    assert_eq!(command, "vltava acl allow User:meters write --topic metering");
+}
+
+#[test]
+fn denied_write_is_not_urgent_and_names_the_user_instead_of_the_client() {
+    let (user, topic) = ("nobody".into(), "orders".into());
+    let client = ClientStats {
+        client_id: "billing".into(),
+        user: "billing".into(),
+        denied: Some(RefusedWrites { user, topic, ..RefusedWrites::default() }),
+        ..ClientStats::default()
+    };
+    let found = clients::client(&client, &Commands::default());
+    assert_eq!(titles(&found), ["I The user nobody may not write to orders"]);
+    assert_eq!(found[0].steps[0].command, "vltava acl explain User:nobody write --topic orders");
+    assert!(!format!("{found:?}").contains("billing"), "{found:?}");
 }
 
 #[test]

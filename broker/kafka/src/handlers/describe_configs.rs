@@ -270,7 +270,7 @@ fn resource_entries(
         ResourceKind::ClientMetrics => ConfigSource::ClientMetrics,
     };
     let described = |key| Described::Key(entry(key, layers.of_resource(key, own, source)));
-    kind.keys().iter().map(described).collect()
+    kind.keys().iter().filter(|key| !key.internal).map(described).collect()
 }
 
 fn on_the_wire(

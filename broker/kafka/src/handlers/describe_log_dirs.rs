@@ -6,12 +6,15 @@
 //! of the file system. The usable space is 0 while the disk is so full that only the broker's own writes are
 //! allowed.
 //!
+//! As in Kafka, the right to describe the cluster is enough for all topics.
+//!
 //! Unlike in Kafka 4.3, version 5 is not supported. It reports directories that accept no new replicas.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use vltava_metadata::security::Operation;
+use vltava_node::access::Cluster;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::ids::{PartitionIndex, TopicName};
@@ -48,7 +51,7 @@ pub async fn handle(
         let failed = result.with_error_code(ErrorCode::KafkaStorageError.code());
         return DescribeLogDirsResponse::default().with_results(vec![failed]);
     }
-    let mut result = result.with_topics(topics(cx, &request));
+    let mut result = result.with_topics(topics(cluster, &request));
     if cx.api_version >= 4 {
         let (total, free) = blocking(move || space(&dir)).await;
         let usable = if cluster.is_disk_full() { 0 } else { free };
@@ -57,7 +60,7 @@ pub async fn handle(
     DescribeLogDirsResponse::default().with_results(vec![result])
 }
 
-fn topics(cx: &RequestContext, request: &DescribeLogDirsRequest) -> Vec<DescribeLogDirsTopic> {
+fn topics(cluster: Cluster<'_>, request: &DescribeLogDirsRequest) -> Vec<DescribeLogDirsTopic> {
     let mut sizes: BTreeMap<TopicName, BTreeMap<PartitionIndex, u64>> = BTreeMap::new();
     let mut add = |partition: &vltava_node::partition::Partition| {
         let tp = partition.tp();
@@ -66,12 +69,11 @@ fn topics(cx: &RequestContext, request: &DescribeLogDirsRequest) -> Vec<Describe
     };
     if let Some(asked) = &request.topics {
         for topic in asked {
-            let Ok(found) = cx.topic(Operation::Describe, &**topic.topic) else { continue };
-            let local = |&index: &i32| found.partition(PartitionIndex(index)).ok();
+            let local = |&index: &i32| cluster.partition(&topic.topic, PartitionIndex(index));
             topic.partitions.iter().filter_map(local).for_each(|partition| add(&partition));
         }
     } else {
-        cx.local(Operation::Describe).iter().for_each(|partition| add(partition));
+        cluster.partitions().iter().for_each(|partition| add(partition));
     }
     let partition = |(index, size): (PartitionIndex, u64)| {
         DescribeLogDirsPartition::default()

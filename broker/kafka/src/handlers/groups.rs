@@ -9,6 +9,7 @@ use vltava_coordinator::group::ids::Text;
 use vltava_coordinator::group::request::ByTopic;
 use vltava_coordinator::group::response::Rejection;
 use vltava_coordinator::group::{GroupResponse, GroupShard};
+use vltava_metadata::security::Operation;
 use vltava_node::coordinator::context::Response;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::messages::{Encodable, HeaderVersion, StrBytes};
@@ -46,6 +47,19 @@ pub(super) fn park<R: Encodable + HeaderVersion>(
         };
         reply(&cx, response)
     }))
+}
+
+/// The response to a request that has waited for other members, unless the client has lost its right to the
+/// group meanwhile.
+pub(super) fn if_still_authorized(
+    cx: &RequestContext,
+    group_id: &str,
+    response: GroupResponse,
+) -> GroupResponse {
+    if matches!(response, GroupResponse::Failed(_)) {
+        return response;
+    }
+    cx.group(Operation::Read, group_id).map_or_else(GroupResponse::Failed, |_| response)
 }
 
 /// Waits for the response to a request that does not depend on other members. An error of the coordinator

@@ -17,7 +17,7 @@ use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::messages::join_group_response::JoinGroupResponseMember;
 use vltava_protocol::messages::{JoinGroupRequest, JoinGroupResponse, StrBytes};
 
-use super::groups::{NO_TIMEOUT, client, copied, failure, park, text};
+use super::groups::{NO_TIMEOUT, client, copied, failure, if_still_authorized, park, text};
 use crate::connection::Stage;
 use crate::context::RequestContext;
 
@@ -44,7 +44,10 @@ pub async fn start(cx: RequestContext, request: JoinGroupRequest) -> Stage {
         let join = join(&cx, &request, group.metadata());
         group.submit(GroupRequest::Join(join))
     });
-    park(cx, response, NO_TIMEOUT, move |cx, response| respond(cx, &member_id, response))
+    let group_id = request.group_id.to_string();
+    park(cx, response, NO_TIMEOUT, move |cx, response| {
+        respond(cx, &member_id, if_still_authorized(cx, &group_id, response))
+    })
 }
 
 fn join(

@@ -55,8 +55,6 @@ pub const API: Api = Api::new(ApiKey::Produce, 3..=13).advertised_from(0);
 /// on a worker thread.
 const ENTRIES_MAX: usize = 100_000;
 const INLINE_ENTRIES_MAX: usize = 1000;
-/// The client id that may write to internal topics (`AdminUtils.ADMIN_CLIENT_ID`).
-const ADMIN_CLIENT_ID: &str = "__admin_client";
 /// First version that names topics by id.
 const TOPIC_IDS_FROM: i16 = 13;
 
@@ -170,27 +168,32 @@ async fn append_to_partition(
     (acks, verification): (Result<Acks, ErrorCode>, &Verification),
     deadline: Instant,
 ) -> (Option<Arc<Partition>>, Result<Appended, Refusal>) {
-    let (index, name) = (PartitionIndex(data.index), topic.name.clone());
-    let topic = cx.topic(Operation::Write, topic_key(topic, cx.api_version));
+    let (index, key) = (PartitionIndex(data.index), topic_key(topic, cx.api_version));
+    let topic = cx.topic(Operation::Write, key);
     let found = topic.and_then(|topic| acks.and_then(|acks| Ok((topic.partition(index)?, acks))));
     match found {
         Ok((partition, acks)) => {
             let records = data.records.clone().unwrap_or_default();
             let outcome = append(cx, &partition, records, (acks, verification), deadline).await;
             if let Err(refusal) = &outcome {
-                note_refusal(cx, &partition.tp().topic, data, refusal.code);
+                note_refusal(cx, key, data, refusal.code);
             }
             (Some(partition), outcome)
         }
         Err(code) => {
-            note_refusal(cx, &name, data, code);
+            note_refusal(cx, key, data, code);
             (None, Err(code.into()))
         }
     }
 }
 
 /// Records a permanent rejection, for the console.
-fn note_refusal(cx: &RequestContext, topic: &str, data: &PartitionProduceData, code: ErrorCode) {
+fn note_refusal(
+    cx: &RequestContext,
+    topic: TopicKey<'_>,
+    data: &PartitionProduceData,
+    code: ErrorCode,
+) {
     let is_permanent = matches!(
         code,
         ErrorCode::InvalidTimestamp
@@ -203,7 +206,7 @@ fn note_refusal(cx: &RequestContext, topic: &str, data: &PartitionProduceData, c
         let header = data.records.as_ref().and_then(|records| BatchHeader::parse(records).ok());
         let now = cx.clock().now().0;
         let ahead_ms = header.map_or(0, |header| header.max_timestamp.0.saturating_sub(now));
-        cx.traffic.refused(topic, code, ahead_ms, cx.clock().steady());
+        cx.note_refusal(&cx.traffic, topic, code, ahead_ms);
     }
 }
 
@@ -226,8 +229,7 @@ async fn append(
         (*allowed)?;
         return append_mirrored(cx, partition, records, deadline).await;
     }
-    let is_admin = cx.client_id.as_deref() == Some(ADMIN_CLIENT_ID);
-    let writer = Writer::Client { produce_version: cx.api_version, acks, is_admin };
+    let writer = Writer::Client { produce_version: cx.api_version, acks };
     let mut admission = partition.admit(writer)?;
     let now = cx.clock().now();
     let validated = match admission.validate_inline(&records, now) {

@@ -61,6 +61,8 @@ pub async fn raw(cx: RequestContext, token: Bytes) -> Stage {
 
 async fn authenticate(cx: &RequestContext, token: &[u8]) -> Result<Vec<u8>, LoginError> {
     let login = cx.login.as_ref().ok_or(LoginError::State)?;
+    // The listener closes a connection that takes too long to log in.
+    cx.await_first_user().await;
     let step = login.take(token, &cx.login_metadata());
     let done = match step {
         Ok(Step::Answer(answer)) => Ok(answer),

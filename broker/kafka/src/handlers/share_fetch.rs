@@ -199,6 +199,9 @@ impl Fetch<'_> {
                 session.empty_responses += 1;
                 return Ok(response.lock_ms);
             }
+            if !member.is_still_authorized(targets)? {
+                return Ok(response.lock_ms);
+            }
         }
     }
 }

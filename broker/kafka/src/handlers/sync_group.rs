@@ -11,7 +11,7 @@ use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::messages::{SyncGroupRequest, SyncGroupResponse};
 
-use super::groups::{NO_TIMEOUT, copied, failure, park, text};
+use super::groups::{NO_TIMEOUT, copied, failure, if_still_authorized, park, text};
 use crate::connection::Stage;
 use crate::context::RequestContext;
 
@@ -35,7 +35,10 @@ pub async fn start(cx: RequestContext, request: SyncGroupRequest) -> Stage {
     }
     let group = cx.group(Operation::Read, &request.group_id);
     let response = group.and_then(|group| group.submit(GroupRequest::Sync(sync(&request))));
-    park(cx, response, NO_TIMEOUT, respond)
+    let group_id = request.group_id.to_string();
+    park(cx, response, NO_TIMEOUT, move |cx, response| {
+        respond(cx, if_still_authorized(cx, &group_id, response))
+    })
 }
 
 fn sync(request: &SyncGroupRequest) -> SyncRequest {

@@ -135,6 +135,9 @@ config_table! {
         key("compression.type", "producer").bound(Bound::OneOf(CODECS)).cluster_wide();
     /// The level of zstd when compression.type is zstd.
     _: i32 = key("compression.zstd.level", "3").between(-131_072, 22).cluster_wide();
+    /// How long a Kafka client may take for the TLS handshake and the login. Not a key of Kafka's.
+    connection_authentication_timeout_ms: i32 =
+        key("connection.authentication.timeout.ms", "10000").at_least(1);
     /// A connection that sends nothing for this long is closed.
     connections_max_idle_ms: i64 = key("connections.max.idle.ms", "600000");
     /// Whether the console shows records even if other machines can reach the admin listener and nobody has

@@ -27,6 +27,11 @@ const fn row(row: ConfigKey, doc: &'static str) -> ConfigKey {
 /// Whether the pipeline with the group's name is paused. Not a key of Kafka's.
 pub const PAUSED: &str = "pipeline.paused";
 
+/// The dead letter topic of a share group. Not a key of Kafka's.
+pub const DEAD_LETTER_TOPIC: &str = "share.dead.letter.topic";
+/// The [`Caller`](crate::security::Caller) who has set that topic. Clients can neither see nor set this key.
+pub const DEAD_LETTER_OWNER: &str = "internal.dead.letter.owner";
+
 /// The keys of a group.
 pub static GROUP_KEYS: &[ConfigKey] = &[
     row(
@@ -54,7 +59,7 @@ pub static GROUP_KEYS: &[ConfigKey] = &[
         ConfigType::String,
         "Where a share group begins to read a partition.",
     ),
-    key("share.dead.letter.topic", "").bound(Bound::TopicName).typed(
+    key(DEAD_LETTER_TOPIC, "").bound(Bound::TopicName).typed(
         ConfigType::String,
         "A topic for copies of records that were rejected or delivered too often. Not a key of Kafka's.",
     ),
@@ -109,6 +114,10 @@ pub static GROUP_KEYS: &[ConfigKey] = &[
     key(PAUSED, "false").typed(
         ConfigType::Boolean,
         "Whether the pipeline with the group's name is paused, on all nodes.",
+    ),
+    key(DEAD_LETTER_OWNER, "").internal().typed(
+        ConfigType::String,
+        "The user with whose rights records are copied to the dead letter topic.",
     ),
 ];
 

@@ -86,6 +86,24 @@ impl Settings {
         Ok(collected)
     }
 
+    /// Sets the keys that no source has set. `origin` names the defaults in an error. Returns the keys that
+    /// keep another value.
+    pub fn set_defaults(
+        &mut self,
+        defaults: &[(&'static str, String)],
+        origin: &str,
+    ) -> Result<Vec<&'static str>, SettingsError> {
+        let mut overridden = Vec::new();
+        for (name, default) in defaults {
+            match self.get(name) {
+                None => self.set(name, default, origin)?,
+                Some(value) if value != default => overridden.push(*name),
+                Some(_) => {}
+            }
+        }
+        Ok(overridden)
+    }
+
     fn set(&mut self, name: &str, value: &str, origin: &str) -> Result<(), SettingsError> {
         let refuse = |error| SettingsError::Key { origin: origin.to_owned(), error };
         let key: &'static ConfigKey = broker_key(name).ok_or_else(|| {

@@ -11,11 +11,12 @@ use super::{ControlError, Decision};
 use crate::config::key::{ConfigError, ConfigKey, Update};
 use crate::config::layers::Overrides;
 use crate::config::no_effect_log::NoEffectLog;
-use crate::config::resource::ResourceKind;
+use crate::config::resource::{DEAD_LETTER_OWNER, DEAD_LETTER_TOPIC, ResourceKind};
 use crate::config::value::ConfigType;
 use crate::config::{BrokerConfig, TopicConfig, broker, topic, unsupported};
 use crate::image::{MetadataImage, TopicKind};
 use crate::records::MetadataRecord;
+use crate::security::Caller;
 
 /// The maximum size of a resource's configuration, names and values together, in bytes. Kafka has no such
 /// limit, but here each change writes the whole configuration.
@@ -57,11 +58,25 @@ impl ConfigChange {
     /// The topic that this change makes the dead letter topic of a share group.
     pub fn dead_letter_topic(&self) -> Option<&str> {
         self.operations.iter().find_map(|(key, operation)| match operation {
-            ConfigOperation::Set(topic) if key == "share.dead.letter.topic" => {
+            ConfigOperation::Set(topic) if key == DEAD_LETTER_TOPIC => {
                 Some(topic.trim()).filter(|topic| !topic.is_empty())
             }
             _ => None,
         })
+    }
+
+    /// Makes `caller` the owner of a group's dead letter topic, if this change sets that topic. Nothing
+    /// else changes the owner.
+    pub fn set_dead_letter_owner(&mut self, caller: &Caller) {
+        if !matches!(self.target, ConfigTarget::Resource(ResourceKind::Group, _)) {
+            return;
+        }
+        self.operations.retain(|(key, _)| key != DEAD_LETTER_OWNER);
+        if self.operations.iter().any(|(key, _)| key == DEAD_LETTER_TOPIC) {
+            let owner = self.dead_letter_topic().map(|_| caller.to_setting());
+            let operation = owner.map_or(ConfigOperation::Delete, ConfigOperation::Set);
+            self.operations.push((DEAD_LETTER_OWNER.to_owned(), operation));
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use vltava_metadata::decide::security::{AclFilter, CredentialChanges};
 use vltava_metadata::decide::{
     ControlError, CreatedTopic, MorePartitions, NewTopic, Reassignment, TopicRef,
 };
+use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::acl::AclBinding;
 use vltava_metadata::security::credentials::Secret;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
@@ -43,10 +44,30 @@ impl Access {
 
     /// Checks the right to create this topic, or any topic of the cluster.
     fn check_creation(&self, topic: &str) -> Result<(), ErrorCode> {
-        if self.metadata().may(Operation::Create, Resource::Cluster) {
-            return Ok(());
+        let key = TopicKey::Name(topic);
+        if !self.metadata().may(Operation::Create, Resource::Cluster) {
+            self.check(Operation::Create, Resource::Topic(key))?;
         }
-        self.check(Operation::Create, Resource::Topic(TopicKey::Name(topic)))
+        self.check_if_internal(key)
+    }
+
+    /// Checks the right to change a topic in this way.
+    fn check_change(&self, operation: Operation, topic: TopicKey<'_>) -> Result<(), ErrorCode> {
+        self.check(operation, Resource::Topic(topic))?;
+        self.check_if_internal(topic)
+    }
+
+    /// An internal topic holds the state of groups, transactions or pipelines, to which a rule for all
+    /// topics gives no right. So a change to one also needs `ALTER` on the cluster.
+    fn check_if_internal(&self, topic: TopicKey<'_>) -> Result<(), ErrorCode> {
+        let kind = match topic {
+            TopicKey::Name(name) => Some(TopicKind::of(name)),
+            TopicKey::Id(id) => self.node.follower.image().topic_by_id(id).map(|it| it.kind()),
+        };
+        if kind.is_some_and(TopicKind::is_internal) {
+            self.check(Operation::Alter, Resource::Cluster)?;
+        }
+        Ok(())
     }
 
     /// Creates `__consumer_offsets` or `__transaction_state`, if it does not exist.
@@ -67,7 +88,9 @@ impl Access {
                 TopicRef::Name(name) => TopicKey::Name(name),
                 TopicRef::Id(id) => TopicKey::Id(*id),
             };
-            self.check(Operation::Delete, Resource::Topic(key))
+            self.check_change(Operation::Delete, key)?;
+            // `DELETE` implies it, unless a rule denies it (`ControllerApis.deleteTopics`).
+            self.check(Operation::Describe, Resource::Topic(key))
         };
         change_each(topics, may, |topics| self.controller().delete_topics(topics)).await
     }
@@ -79,7 +102,7 @@ impl Access {
         validate_only: bool,
     ) -> Vec<Result<(), ControlError>> {
         let may = |topic: &MorePartitions| {
-            self.check(Operation::Alter, Resource::Topic(TopicKey::Name(&topic.topic)))
+            self.check_change(Operation::Alter, TopicKey::Name(&topic.topic))
         };
         let create = |topics| self.controller().create_partitions(topics, validate_only);
         change_each(topics, may, create).await
@@ -103,23 +126,35 @@ impl Access {
         changes: Vec<ConfigChange>,
         validate_only: bool,
     ) -> Vec<Result<(), ControlError>> {
-        let may = |change: &ConfigChange| {
-            let resource = match &change.target {
-                ConfigTarget::Topic(name) => Resource::Topic(TopicKey::Name(name)),
-                ConfigTarget::Resource(ResourceKind::Group, name) => Resource::Group(name),
-                ConfigTarget::Broker(_)
-                | ConfigTarget::Resource(ResourceKind::ClientMetrics, _) => Resource::Cluster,
-            };
-            self.check(Operation::AlterConfigs, resource)?;
-            // The node writes dead letters with its own rights, on behalf of whoever names their topic.
-            let Some(topic) = change.dead_letter_topic() else { return Ok(()) };
-            if self.controller().image().topic(topic).is_none() {
-                self.check(Operation::Create, Resource::Topic(TopicKey::Name(topic)))?;
+        let may = |change: &ConfigChange| match &change.target {
+            ConfigTarget::Topic(name) => {
+                self.check_change(Operation::AlterConfigs, TopicKey::Name(name))
             }
-            self.check(Operation::Write, Resource::Topic(TopicKey::Name(topic)))
+            ConfigTarget::Resource(ResourceKind::Group, name) => {
+                self.check(Operation::AlterConfigs, Resource::Group(name))?;
+                self.check_dead_letter_topic(change)
+            }
+            ConfigTarget::Broker(_) | ConfigTarget::Resource(ResourceKind::ClientMetrics, _) => {
+                self.check(Operation::AlterConfigs, Resource::Cluster)
+            }
         };
-        let alter = |changes| self.controller().alter_configs(changes, validate_only);
+        let alter = |mut changes: Vec<ConfigChange>| {
+            for change in &mut changes {
+                change.set_dead_letter_owner(&self.caller);
+            }
+            self.controller().alter_configs(changes, validate_only)
+        };
         change_each(changes, may, alter).await
+    }
+
+    /// Checks that the caller may write to the dead letter topic that a change names. Each copy is checked
+    /// again, together with its source, which is not known yet.
+    fn check_dead_letter_topic(&self, change: &ConfigChange) -> Result<(), ErrorCode> {
+        let Some(topic) = change.dead_letter_topic() else { return Ok(()) };
+        if self.controller().image().topic(topic).is_none() {
+            self.check_creation(topic)?;
+        }
+        self.check(Operation::Write, Resource::Topic(TopicKey::Name(topic)))
     }
 
     /// Checks the right to change users and ACL rules. A dry run, which allows everything else, does not

@@ -16,6 +16,7 @@ use vltava_storage::read_view::ReadView;
 
 use super::Access;
 use crate::Node;
+use crate::partition::inflater::Inflater;
 pub use crate::peers::messages::Lag;
 use crate::peers::messages::Lags;
 
@@ -141,10 +142,11 @@ fn timestamp_at(view: &ReadView, offset: Offset) -> Result<Option<Timestamp>, Re
     if header.attributes.timestamp_type() == TimestampType::LogAppendTime {
         return Ok(Some(header.max_timestamp));
     }
-    let mut inflated = Vec::new();
-    let records = header
-        .records(&batch, &mut inflated)
-        .map_err(|error| ReplayError::Inflate(header.base_offset, error))?;
+    let mut inflater = Inflater::default();
+    let Some(records) = inflater.records(&header, &batch) else {
+        // The batch is too large to decompress for a statistic.
+        return Ok(Some(header.max_timestamp));
+    };
     let mut records = records.map_while(Result::ok);
     let record = records.find(|record| header.offset_of(record.offset_delta) >= from);
     Ok(record.map(|record| header.timestamp_of(record.timestamp_delta)))

@@ -40,8 +40,8 @@ const EPOCH_PER_TRANSACTION_FROM: i16 = 12;
 /// The origin of a batch. It determines which topics accept the batch, and under which rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Writer {
-    /// A Produce request. An admin client may write to internal topics, as in Kafka.
-    Client { produce_version: i16, acks: Acks, is_admin: bool },
+    /// A Produce request. Unlike in Kafka, no client id allows it to write to internal topics.
+    Client { produce_version: i16, acks: Acks },
     /// A request over HTTP.
     Http,
     /// A mirror of another cluster. Its batches keep their offsets.
@@ -180,7 +180,6 @@ impl Writer {
             (Self::Coordinator(_), _)
             | (_, TopicKind::Data)
             | (Self::Task(_), TopicKind::Repartition) => true,
-            (Self::Client { is_admin, .. }, _) => is_admin,
             // Only the task that owns the changelog has an epoch.
             (Self::Task(epoch), TopicKind::Changelog) => epoch.is_some(),
             _ => false,
@@ -233,8 +232,7 @@ impl Admission {
             Writer::Task(_) => self.kind == TopicKind::Repartition && !producer.is_task(),
             Writer::Http | Writer::Mirror | Writer::Coordinator(_) => false,
         };
-        let may_be_transactional =
-            matches!(self.writer, Writer::Client { .. }) && self.kind == TopicKind::Data;
+        let may_be_transactional = matches!(self.writer, Writer::Client { .. });
         let (code, message) = if batch.header.attributes.is_transactional() && !may_be_transactional
         {
             (ErrorCode::InvalidTxnState, "this topic does not accept transactional records")

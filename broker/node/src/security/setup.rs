@@ -77,12 +77,16 @@ impl Setup {
         self.path("admin.properties")
     }
 
-    /// Settings of a broker that listens at `address` for Kafka clients and at `pages` for HTTP, as
-    /// `KEY=VALUE`.
-    pub fn sets(&self, address: SocketAddr, pages: &[Option<SocketAddr>]) -> Vec<String> {
+    /// The defaults of a broker that listens at `address` for Kafka clients and at `pages` for HTTP. They
+    /// are for [`Settings::set_defaults`](vltava_metadata::config::settings::Settings::set_defaults).
+    pub fn defaults(
+        &self,
+        address: SocketAddr,
+        pages: &[Option<SocketAddr>],
+    ) -> Vec<(&'static str, String)> {
         let is_remote = |page: &SocketAddr| !page.ip().is_loopback();
         let path = |name: &str| self.path(name).display().to_string();
-        let settings = [
+        vec![
             ("listeners", format!("SASL_SSL://{address}")),
             ("authorizer.class.name", vltava_metadata::security::AUTHORIZER.to_owned()),
             ("super.users", format!("User:{ADMIN}")),
@@ -90,8 +94,7 @@ impl Setup {
             ("http.ssl.enable", pages.iter().flatten().any(is_remote).to_string()),
             ("cluster.secret.file", path(SECRET)),
             ("cluster.first.user.file", self.client_settings().display().to_string()),
-        ];
-        settings.map(|(key, value)| format!("{key}={value}")).into()
+        ]
     }
 }
 
@@ -152,6 +155,8 @@ fn write_certificate(
     let make = || {
         let mut params = params(names, "Vltava broker")?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        // RFC 5280 requires it, and so do Python 3.13 and `openssl verify -x509_strict`.
+        params.use_authority_key_identifier_extension = true;
         let key = KeyPair::generate()?;
         Ok::<_, rcgen::Error>(params.signed_by(&key, issuer)?.pem() + &key.serialize_pem())
     };
@@ -200,6 +205,18 @@ mod tests {
     use vltava_client::security::ClientSecurity;
 
     use super::*;
+
+    #[test]
+    fn certificate_identifies_the_key_of_its_authority() {
+        /// The object identifier 2.5.29.35 in DER.
+        const AUTHORITY_KEY_IDENTIFIER: [u8; 5] = [0x06, 0x03, 0x55, 0x1d, 0x23];
+        let dir = tempfile::tempdir().unwrap();
+        let setup = Setup::prepare(dir.path(), &[]).unwrap();
+        let pem = std::fs::read_to_string(setup.path(BROKER)).unwrap();
+        let base64 = pem.split("-----").nth(2).unwrap().replace('\n', "");
+        let der = base64::engine::general_purpose::STANDARD.decode(base64).unwrap();
+        assert!(der.windows(5).any(|bytes| bytes == AUTHORITY_KEY_IDENTIFIER));
+    }
 
     #[test]
     fn setup_keeps_existing_files() {

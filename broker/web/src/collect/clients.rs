@@ -49,10 +49,8 @@ pub(super) fn stats(node: &Node, window: &Window, formats: &mut Formats) -> Vec<
             writes: recent.map(|it| it.topic.to_string()).collect(),
             non_json: formats.non_json(&client_id, &profile, now),
             wrong_timestamps: wrong_timestamps(&profile, now),
-            refused: profile.refused.filter(|it| now.0 - it.last.0 < REFUSED_MS).map(|it| {
-                let RefusedRecords { topic, code, batches, ahead_ms, .. } = it;
-                RefusedWrites { topic, code: code.code(), batches, ahead_ms }
-            }),
+            refused: profile.refused.and_then(|it| recent_refusal(it, now)),
+            denied: profile.denied.and_then(|it| recent_refusal(it, now)),
             software: profile.software,
             address: profile.address,
             user: profile.user,
@@ -66,6 +64,12 @@ pub(super) fn stats(node: &Node, window: &Window, formats: &mut Formats) -> Vec<
     });
     clients.truncate(CLIENTS_MAX);
     clients
+}
+
+fn recent_refusal(refused: RefusedRecords, now: Timestamp) -> Option<RefusedWrites> {
+    let RefusedRecords { user, topic, code, batches, last, ahead_ms } = refused;
+    let writes = RefusedWrites { user, topic, code: code.code(), batches, ahead_ms };
+    (now.0 - last.0 < REFUSED_MS).then_some(writes)
 }
 
 fn wrong_timestamps(profile: &ClientProfile, now: Timestamp) -> Option<WrongTimestamps> {

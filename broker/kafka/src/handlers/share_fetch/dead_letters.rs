@@ -4,6 +4,9 @@
 //! was set aside. So a repeated copy is a duplicate, which the log drops. If a copy fails, the coordinator
 //! requests it again in its next response. A record that the topic will never accept is skipped, so that it
 //! does not block others.
+//!
+//! Each copy is made with the rights of the user who has set the topic
+//! ([`vltava_node::access::dead_letters`]). Without them, the records wait.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +18,7 @@ use vltava_coordinator::group::share::request::{SetAside, ShareRequest};
 use vltava_coordinator::replay::ReplayError;
 use vltava_metadata::security::{Caller, Operation};
 use vltava_node::access::Access;
+use vltava_node::access::dead_letters::CopyDenied;
 use vltava_node::partition::Partition;
 use vltava_node::partition::committed::read_committed;
 use vltava_node::tasks;
@@ -32,10 +36,26 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Copies the set-aside records of one partition for one group.
 struct Copier {
+    /// Has the rights of the node. Only for the coordinator: it does not authorize a copy.
     access: Access,
     group: String,
     to: String,
     from: Arc<Partition>,
+}
+
+/// Why copying has stopped.
+#[derive(Debug, thiserror::Error)]
+enum CopyError {
+    #[error(transparent)]
+    Denied(#[from] CopyDenied),
+    #[error("{0}")]
+    Failed(ErrorCode),
+}
+
+impl From<ErrorCode> for CopyError {
+    fn from(code: ErrorCode) -> Self {
+        Self::Failed(code)
+    }
 }
 
 /// Starts to copy records in the background, unless a copy for this group and partition is in progress.
@@ -62,9 +82,9 @@ pub(super) fn start_copy(
     };
     let copier = Arc::new(copier);
     tasks::spawn(async move {
-        if let Err(code) = copier.copy_all(to_copy).await {
+        if let Err(error) = copier.copy_all(to_copy).await {
             let Copier { group, to, from, .. } = &*copier;
-            tracing::warn!(%group, from = %from.tp(), %to, %code, "cannot copy records to the dead letter topic; will retry");
+            tracing::warn!(%group, from = %from.tp(), %to, %error, "cannot copy records to the dead letter topic; will retry");
         }
         shared.share_sessions.end_copy(&key);
     });
@@ -83,36 +103,44 @@ fn is_permanent(code: ErrorCode) -> bool {
 }
 
 impl Copier {
-    async fn copy_all(self: &Arc<Self>, mut to_copy: Vec<SetAside>) -> Result<(), ErrorCode> {
-        self.access.auto_create_topics(vec![self.to.clone()]).await;
-        let topic = self.access.topic(Operation::Write, self.to.as_str())?;
-        let count = topic.image()?.partitions.len() as i32;
-        // The records of a partition stay together, in order.
-        let index = PartitionIndex(self.from.tp().partition.0 % count.max(1));
+    async fn copy_all(self: &Arc<Self>, mut to_copy: Vec<SetAside>) -> Result<(), CopyError> {
         while !to_copy.is_empty() {
             let view = self.from.view();
             for aside in &to_copy {
-                let (copier, view, record) = (Arc::clone(self), view.clone(), *aside);
-                let read = blocking(move || copier.batch(&view, &record)).await.map_err(|error| {
-                    tracing::warn!(%error, offset = %aside.offset, "cannot read record for the dead letter topic");
-                    ErrorCode::KafkaStorageError
-                })?;
-                if let Some(batch) = read {
-                    let deadline = Instant::now() + APPEND_TIMEOUT;
-                    match topic.append(index, &batch, deadline).await.map_err(|it| it.code) {
-                        Ok(_) => {}
-                        Err(code) if is_permanent(code) => tracing::warn!(
-                            group = %self.group, from = %self.from.tp(), offset = %aside.offset,
-                            to = %self.to, %code, "cannot copy record to the dead letter topic; skipping it"
-                        ),
-                        Err(code) => return Err(code),
-                    }
-                }
+                self.copy(&view, *aside).await?;
             }
             let partition = (self.from.topic_id(), self.from.tp().partition);
             let request = ShareRequest::Copied { partition, records: to_copy };
             let response = self.access.group(Operation::Read, &self.group)?.share(request).await?;
             to_copy = response.partitions.into_iter().flat_map(|it| it.to_copy).collect();
+        }
+        Ok(())
+    }
+
+    async fn copy(self: &Arc<Self>, view: &ReadView, aside: SetAside) -> Result<(), CopyError> {
+        let group = self.access.group(Operation::Read, &self.group)?;
+        let owner = group.dead_letter_access(self.from.topic_id(), &self.to)?;
+        if owner.metadata().is_missing(&self.to) {
+            owner.auto_create_topics(vec![self.to.clone()]).await;
+        }
+        let topic = owner.topic(Operation::Write, self.to.as_str())?;
+        let count = topic.image()?.partitions.len() as i32;
+        // The records of a partition stay together, in order.
+        let index = PartitionIndex(self.from.tp().partition.0 % count.max(1));
+        let (copier, view) = (Arc::clone(self), view.clone());
+        let read = blocking(move || copier.batch(&view, &aside)).await.map_err(|error| {
+            tracing::warn!(%error, offset = %aside.offset, "cannot read record for the dead letter topic");
+            ErrorCode::KafkaStorageError
+        })?;
+        let Some(batch) = read else { return Ok(()) };
+        let deadline = Instant::now() + APPEND_TIMEOUT;
+        match topic.append(index, &batch, deadline).await.map_err(|it| it.code) {
+            Ok(_) => {}
+            Err(code) if is_permanent(code) => tracing::warn!(
+                group = %self.group, from = %self.from.tp(), offset = %aside.offset,
+                to = %self.to, %code, "cannot copy record to the dead letter topic; skipping it"
+            ),
+            Err(code) => return Err(code.into()),
         }
         Ok(())
     }

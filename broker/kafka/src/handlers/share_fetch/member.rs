@@ -139,6 +139,19 @@ impl<'a> ShareMember<'a> {
         ids.into_iter().map(target).collect()
     }
 
+    /// Checks the rights again after a wait. Fails without the right to the group, and gives an error to
+    /// each target whose topic may no longer be read.
+    pub(super) fn is_still_authorized(&self, targets: &mut [Target]) -> Result<bool, ErrorCode> {
+        self.cx.group(Operation::Read, &self.key.0)?;
+        let mut is_authorized = true;
+        for target in targets {
+            if let Err(code) = self.cx.topic(Operation::Read, target.id.0) {
+                (target.partition, is_authorized) = (Err(code), false);
+            }
+        }
+        Ok(is_authorized)
+    }
+
     fn led_partition(&self, (topic, index): TopicIdPartition) -> Result<Arc<Partition>, ErrorCode> {
         let partition = self.cx.topic(Operation::Read, topic)?.partition(index)?;
         let is_leader = partition.leadership().is_leader;

@@ -69,14 +69,19 @@ pub struct ClientProfile {
     /// The number of records that are counted in `writes`.
     records: u64,
     pub refused: Option<RefusedRecords>,
+    /// Records of a user who may not write them. Anybody can use this id, so these are kept apart from
+    /// `refused`, which they would otherwise displace.
+    pub denied: Option<RefusedRecords>,
 }
 
 /// Records of a client that were refused, for a reason that a retry does not change.
 #[derive(Clone, Debug)]
 pub struct RefusedRecords {
+    /// The user who sent them.
+    pub user: String,
     pub topic: String,
     pub code: ErrorCode,
-    /// The number of batches in a row with this topic and error.
+    /// The number of batches in a row with this user, topic and error.
     pub batches: u64,
     /// When the last one arrived, by the steady clock.
     pub last: Timestamp,
@@ -134,12 +139,15 @@ impl ClientTraffic {
     }
 
     /// Records that the client's records were refused.
-    pub fn refused(&self, topic: &str, code: ErrorCode, ahead_ms: i64, now: Timestamp) {
-        let refused = &mut self.profile.lock().refused;
-        let before = refused.take().filter(|it| it.topic == topic && it.code == code);
-        let batches = before.map_or(0, |it| it.batches) + 1;
-        let topic = topic.to_owned();
-        *refused = Some(RefusedRecords { topic, code, batches, last: now, ahead_ms });
+    pub fn refused(&self, mut new: RefusedRecords) {
+        let mut profile = self.profile.lock();
+        let is_denied = new.code == ErrorCode::TopicAuthorizationFailed;
+        let last = if is_denied { &mut profile.denied } else { &mut profile.refused };
+        let is_same = |it: &RefusedRecords| {
+            it.user == new.user && it.topic == new.topic && it.code == new.code
+        };
+        new.batches += last.take().filter(is_same).map_or(0, |it| it.batches);
+        *last = Some(new);
     }
 
     /// Counts a new connection with this id, and records its user.
