@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
@@ -39,6 +40,9 @@ mod pipelines;
 const CONNECTIONS_MAX: usize = 16;
 /// How long a request may take to send its headers, and how long a connection may be idle.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a request may take to send its body, and the maximum size of that body.
+const BODY_TIMEOUT: Duration = Duration::from_secs(5);
+const BODY_BYTES_MAX: usize = 128 << 10;
 /// How long a client may read nothing of its response.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -58,7 +62,7 @@ pub fn start(
     pipeline_metrics::register(node);
     let (access, login) = (collector.access().clone(), HttpLogin::default());
     let console = console::routes(collector.clone(), login.clone());
-    let pipelines = pipelines::routes(node, access.clone());
+    let pipelines = pipelines::routes(node);
     let metrics = Arc::clone(&node.metrics);
     let node = Arc::clone(node);
     let problems: HealthProblems = Arc::new(move || health_problems(&node));
@@ -83,19 +87,28 @@ fn serve(
         responses: ResponseMemory::default(),
         shutdown: HttpShutdown::default(),
     };
-    HttpServer::start(listener, pages.layer(from_fn(json_only)), config)
+    HttpServer::start(listener, pages.layer(from_fn(receive_json)), config)
 }
 
 fn refuse(status: StatusCode, reason: &'static str) -> Response {
     (status, format!("{reason}\n")).into_response()
 }
 
-/// Refuses changes that are not posted as JSON, which no form of a foreign web page can send.
-async fn json_only(request: Request, next: Next) -> Response {
-    if *request.method() == Method::POST && !is_json(request.headers()) {
+/// Receives the body of a change before its login is checked, so that a slow sender can be evicted. Refuses
+/// changes that are not posted as JSON, which no form of a foreign web page can send.
+async fn receive_json(request: Request, next: Next) -> Response {
+    if *request.method() != Method::POST {
+        return next.run(request).await;
+    }
+    if !is_json(request.headers()) {
         return refuse(StatusCode::FORBIDDEN, "changes need content-type: application/json");
     }
-    next.run(request).await
+    let (head, body) = request.into_parts();
+    match tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, BODY_BYTES_MAX)).await {
+        Ok(Ok(body)) => next.run(Request::from_parts(head, Body::from(body))).await,
+        Ok(Err(_)) => refuse(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large or incomplete"),
+        Err(_) => refuse(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"),
+    }
 }
 
 fn is_json(headers: &HeaderMap) -> bool {
@@ -193,6 +206,49 @@ mod tests {
             socket.read_to_string(&mut response).await.unwrap();
             assert_eq!(response.ends_with("done"), is_served, "{response}");
         }
+        server.shutdown_within(Duration::ZERO).await;
+    }
+
+    async fn start_with_login_page() -> HttpServer {
+        let login = Router::new().route("/login", post(async |body: String| body));
+        let pages = pages(Arc::default(), Arc::new(Vec::new)).merge(login);
+        serve(TcpListener::bind("127.0.0.1:0").await.unwrap(), pages, None).unwrap()
+    }
+
+    /// Sends the head of a request, and returns when the server waits for the body.
+    async fn withhold_body(addr: SocketAddr) -> TcpStream {
+        let head = "POST /login HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n\
+                    content-length: 99\r\nexpect: 100-continue\r\n\r\n";
+        let mut socket = TcpStream::connect(addr).await.unwrap();
+        socket.write_all(head.as_bytes()).await.unwrap();
+        let mut response = [0; 25];
+        socket.read_exact(&mut response).await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&response), "HTTP/1.1 100 Continue\r\n\r\n");
+        socket
+    }
+
+    #[tokio::test]
+    async fn requests_that_withhold_their_bodies_do_not_block_others() {
+        let server = start_with_login_page().await;
+        let mut waiting = Vec::new();
+        for _ in 0..=CONNECTIONS_MAX {
+            waiting.push(withhold_body(server.addr()).await);
+        }
+        let metrics = get_page(server.addr(), "/metrics").await;
+        assert!(metrics.starts_with("HTTP/1.1 200"), "{metrics}");
+        server.shutdown_within(Duration::ZERO).await;
+    }
+
+    #[tokio::test]
+    async fn request_is_refused_if_its_body_arrives_too_late() {
+        let server = start_with_login_page().await;
+        let mut socket = withhold_body(server.addr()).await;
+        tokio::time::pause();
+        tokio::time::advance(BODY_TIMEOUT).await;
+        tokio::time::resume();
+        let mut status = [0; 12];
+        socket.read_exact(&mut status).await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 408");
         server.shutdown_within(Duration::ZERO).await;
     }
 

@@ -24,6 +24,7 @@ use self::late_groups::CurrentMinute;
 use self::open_findings::{FindingMetrics, OpenFindings};
 use self::webhook::Webhook;
 use crate::collect::history::{self, Event, EventKind, HISTORY_MS, HistoryPart};
+use crate::collect::visible::hide_records;
 use crate::collect::{Collector, queries};
 
 mod changes;
@@ -109,8 +110,10 @@ impl Checker {
     async fn check(&mut self) {
         let access = self.collector.access();
         let mut nodes = self.collector.query_all(queries::Stats).await.parts;
-        // Keys of records must not reach logs or webhooks.
-        nodes.iter_mut().flat_map(|node| &mut node.uneven).for_each(|uneven| uneven.key = None);
+        // Parts of records must not reach webhooks or the history.
+        for node in &mut nodes {
+            hide_records(node, |_| false);
+        }
         let now_ms = access.clock().now().0;
         let found = findings(&nodes, &self.collector.down_nodes(), &Commands::default());
         let mut events = Vec::new();

@@ -50,6 +50,7 @@ mod samples;
 mod time_lags;
 pub(crate) mod topics;
 mod transactions;
+pub(crate) mod visible;
 
 /// How long other nodes may take to respond, so that one that hangs does not block a page.
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -94,7 +95,7 @@ pub struct Collector {
 struct Shared {
     node: Arc<Node>,
     sampler: Arc<Sampler>,
-    searches: Semaphore,
+    searches: Arc<Semaphore>,
     events: Journal<Event>,
     late_groups: Journal<LateGroups>,
 }
@@ -109,7 +110,7 @@ impl Collector {
         let shared = Shared {
             node: node.clone(),
             sampler,
-            searches: Semaphore::new(SEARCHES_MAX),
+            searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
             events: Journal::new(data_dir),
             late_groups: Journal::new(data_dir),
         };
@@ -133,11 +134,16 @@ impl Collector {
     /// Runs a query on this node only. Dropping the future cancels it. Errors: `UNKNOWN_SERVER_ERROR` if the
     /// query panics.
     pub async fn query_local<Q: ClusterQuery>(&self, query: Q) -> Result<Q::Response, ErrorCode> {
-        let _permit = if Q::IS_SEARCH { Some(self.shared.searches.acquire().await) } else { None };
+        let searches = self.shared.searches.clone();
+        let permit = if Q::IS_SEARCH { Some(searches.acquire_owned().await) } else { None };
         let (collector, waiting) = (self.clone(), Arc::new(()));
         let cancellation = Cancellation(Arc::downgrade(&waiting));
-        let response = spawn_blocking(move || query.run(&collector, &cancellation)).await;
-        response.map_err(|error| {
+        let response = spawn_blocking(move || {
+            // The work holds the permit, because it may outlast this future.
+            let _permit = permit;
+            query.run(&collector, &cancellation)
+        });
+        response.await.map_err(|error| {
             tracing::error!(%error, api = ?Q::API, "cannot run a query of the console");
             ErrorCode::UnknownServerError
         })

@@ -4,6 +4,7 @@
 //! * Idle connections cannot block new ones: at the limit, the longest idle one is evicted
 //!   ([`vltava_node::limits::connections`]). One address gets half of the connections at most, and a reserve
 //!   connection serves what is urgent, such as `/health`.
+//! * A request counts as idle until it is authenticated, and ends with its login (`requester`).
 //! * A request must send its headers in time, and a client must read its response (`socket`).
 //! * Requests from foreign web pages are refused (`origin_guard`).
 
@@ -28,16 +29,19 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use vltava_client::stream::Stream;
-use vltava_node::limits::connections::{ActiveRequest, ConnectionLimit, Limit, Slot, SlotGuard};
+use vltava_node::limits::connections::{ConnectionLimit, Limit, Slot, SlotGuard};
 use vltava_node::security::tls::TlsFiles;
 use vltava_node::tasks;
 
+use self::requester::CurrentLogin;
+pub(crate) use self::requester::Requester;
 pub(crate) use self::response_memory::{Reservation, ResponseMemory};
 use self::socket::Socket;
 
 mod linger;
 pub(crate) mod login;
 mod origin_guard;
+mod requester;
 mod response_memory;
 mod socket;
 
@@ -73,10 +77,6 @@ pub(crate) struct HttpConfig {
     /// Signals the shutdown of the listener to pages that wait.
     pub(crate) shutdown: HttpShutdown,
 }
-
-/// The address of the client, as an extension of each request.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ClientIp(pub(crate) IpAddr);
 
 /// The client of a connection, by which connections are limited.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -202,6 +202,10 @@ impl Shared {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
             return Some(response);
         }
+        // A proxy may have checked another one than the pages would use (RFC 9112, section 3.2).
+        if request.headers().get_all(header::HOST).iter().count() > 1 {
+            return Some(refuse(StatusCode::BAD_REQUEST, "the request has several Host headers"));
+        }
         let reason = origin_guard::refusal(self.is_local, request.headers())?;
         Some(refuse(StatusCode::FORBIDDEN, reason))
     }
@@ -231,9 +235,10 @@ async fn serve(stream: TcpStream, guard: SlotGuard<Client>, shared: Arc<Shared>)
     let slot = guard.slot();
     let io = TokioIo::new(Socket::new(stream, slot.clone(), config));
     let pages = TowerToHyperService::new(shared.pages.clone());
+    let login = CurrentLogin::default();
     let service = service_fn(|mut request: Request<Incoming>| {
-        request.extensions_mut().insert(ClientIp(slot.key.ip));
-        let active = ActiveRequest::begin(slot);
+        let requester = Requester::new(slot.clone(), login.clone());
+        request.extensions_mut().insert(requester.clone());
         let response = match shared.refusal(slot.key, &request) {
             Some(refusal) => Err(refusal),
             None => Ok(pages.call(request)),
@@ -243,27 +248,37 @@ async fn serve(stream: TcpStream, guard: SlotGuard<Client>, shared: Arc<Shared>)
                 Ok(response) => response.await?,
                 Err(refusal) => refusal,
             };
-            Ok::<_, Infallible>(response.map(|body| ActiveBody { body, _active: active }))
+            Ok::<_, Infallible>(response.map(|body| ActiveBody { body, _requester: requester }))
         }
     });
     let mut connection = pin!(http.serve_connection(io, service));
-    let served = tokio::select! {
-        served = connection.as_mut() => served,
-        () = slot.evicted() => return,
-        () = config.shutdown.requested() => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
+    let serving = async {
+        tokio::select! {
+            served = connection.as_mut() => return served,
+            () = config.shutdown.requested() => {}
         }
+        connection.as_mut().graceful_shutdown();
+        connection.await
+    };
+    let served = tokio::select! {
+        // In this order, so that a request makes no progress after its login has ended.
+        biased;
+        () = login.ended() => {
+            tracing::info!(peer = %slot.key.ip, "HTTP connection closed: its login has ended");
+            return;
+        }
+        () = slot.evicted() => return,
+        served = serving => served,
     };
     if let Err(error) = served {
         tracing::debug!(%error, "cannot serve an HTTP connection");
     }
 }
 
-/// The body of a response. Its request counts as active until the whole body was passed on.
+/// The body of a response. Its request lasts until the whole body was passed on.
 struct ActiveBody {
     body: Body,
-    _active: ActiveRequest<Client>,
+    _requester: Requester,
 }
 
 impl HttpBody for ActiveBody {

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
+use std::thread::available_parallelism;
 use std::time::Duration;
 
 use axum::Router;
@@ -23,6 +24,7 @@ use axum::response::IntoResponse;
 use axum::routing::{MethodRouter, get, post};
 use rustix::process::{Resource as Limit, getrlimit};
 use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::{Operation, Principal, Resource};
 use vltava_node::access::Access;
@@ -33,7 +35,7 @@ use self::body::{BODY_BYTES_MAX, BodyMemory, announced};
 use self::error::RestError;
 use crate::http::login::HttpLogin;
 use crate::http::{
-    ClientIp, HttpConfig, HttpServer, HttpShutdown, LINGER_TIMEOUT, Reservation, ResponseMemory,
+    HttpConfig, HttpServer, HttpShutdown, LINGER_TIMEOUT, Requester, Reservation, ResponseMemory,
 };
 
 mod body;
@@ -43,6 +45,7 @@ mod idempotency;
 mod json;
 mod objects;
 mod produce;
+mod strict;
 mod v2;
 mod v3;
 
@@ -64,6 +67,8 @@ struct Api {
     cluster_id: Arc<str>,
     memory: BodyMemory,
     responses: ResponseMemory,
+    /// One permit per core, held while batches are decompressed for a response.
+    decoders: Arc<Semaphore>,
     /// Topics whose values are encrypted.
     sealed: Arc<SealedTopics>,
     /// Counts requests: their records without a key go to the partitions in turn.
@@ -77,7 +82,7 @@ impl FromRequestParts<Self> for Api {
     type Rejection = RestError;
 
     async fn from_request_parts(parts: &mut Parts, api: &Self) -> Result<Self, RestError> {
-        let from = parts.extensions.get::<ClientIp>();
+        let from = Requester::of(&parts.extensions);
         let caller = api.login.caller(&api.access, &parts.headers, from).await;
         let caller =
             caller.map_err(|error| RestError::new(StatusCode::UNAUTHORIZED, error.to_string()))?;
@@ -119,6 +124,7 @@ pub fn start(
         cluster_id: access.metadata().cluster_id().into(),
         memory: BodyMemory::default(),
         responses: config.responses.clone(),
+        decoders: Arc::new(Semaphore::new(available_parallelism().map_or(1, usize::from))),
         sealed: Arc::new(sealed),
         round_robin: Arc::default(),
         shutdown: config.shutdown.clone(),

@@ -5,7 +5,7 @@
 //! | `/health` | none; the reasons need that of `/metrics` |
 //! | `/metrics`, `/pipelines` | describe the cluster |
 //! | `/pipelines/{name}` | describe the group of this name |
-//! | its stores | read all topics, because they hold records |
+//! | its stores | read all topics, because they hold records; see also [`shows_records`] |
 //! | changes | alter the configuration of that group; delete it for `reset` and `forget` |
 
 use axum::extract::rejection::RawPathParamsRejection;
@@ -17,7 +17,8 @@ use vltava_metadata::security::acl::WILDCARD;
 use vltava_metadata::security::{Operation, Principal, Resource, TopicKey};
 use vltava_node::access::Access;
 
-use crate::http::ClientIp;
+use crate::collect::visible::{RECORDS_HIDDEN, shows_records};
+use crate::http::Requester;
 use crate::http::login::HttpLogin;
 
 /// The parts that are needed to check requests.
@@ -27,23 +28,28 @@ pub(super) struct Guard {
     pub(super) login: HttpLogin,
 }
 
-/// Processes a request only if its sender has the necessary right.
+/// Processes a request only if its sender has the necessary right. Adds the sender's [`Access`] to it.
 pub(super) async fn authorize(
     State(guard): State<Guard>,
     route: Option<MatchedPath>,
     names: Result<RawPathParams, RawPathParamsRejection>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Response {
-    if !guard.access.has_authorizer() {
-        return next.run(request).await;
-    }
     let refuse = |status: StatusCode, reason: String| (status, reason + "\n").into_response();
-    let from = request.extensions().get::<ClientIp>();
+    let from = Requester::of(request.extensions());
     let route = route.as_ref().map_or("", MatchedPath::as_str);
     let name = names.ok().and_then(|names| Some(names.iter().next()?.1.to_owned()));
     let name = name.unwrap_or_default();
     let (operation, resource) = needed(request.method(), route, &name);
+    if resource == ALL_TOPICS && !shows_records(&guard.access) {
+        return refuse(StatusCode::FORBIDDEN, RECORDS_HIDDEN.to_owned());
+    }
+    if !guard.access.has_authorizer() {
+        from.activate();
+        request.extensions_mut().insert(guard.access);
+        return next.run(request).await;
+    }
     if route == "/health" {
         let caller =
             guard.login.caller_without_waiting(&guard.access, request.headers(), from).await;
@@ -63,8 +69,12 @@ pub(super) async fn authorize(
     let is_anonymous = caller.principal == Principal::Anonymous;
     let access = guard.access.acting_as(caller);
     let reads_all = resource != ALL_TOPICS || access.metadata().may_all_topics(operation);
-    match access.metadata().check(operation, resource) {
-        Ok(()) if reads_all => next.run(request).await,
+    let checked = access.metadata().check(operation, resource);
+    match checked {
+        Ok(()) if reads_all => {
+            request.extensions_mut().insert(access);
+            next.run(request).await
+        }
         _ if is_anonymous => refuse(StatusCode::UNAUTHORIZED, "this page needs a login".to_owned()),
         Ok(()) => {
             refuse(StatusCode::FORBIDDEN, "this page needs the right to read all topics".to_owned())

@@ -3,16 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::task::JoinError;
 use tokio::time::timeout;
 use vltava_metadata::decide::{ControlError, TopicRef};
+use vltava_metadata::image::TopicKind;
+use vltava_metadata::security::{Operation, Resource};
 use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::peers::messages::DescribePipeline;
@@ -24,6 +27,7 @@ use vltava_protocol::ids::{
 use vltava_streams::{Kept, Pipeline, PipelineStatus, QueryError, RunError};
 
 use super::blocking;
+use crate::collect::visible::hide_stop_reason;
 
 /// How long a request waits for a pipeline to pause, resume or restart.
 const CHANGE_WAIT: Duration = Duration::from_secs(8);
@@ -48,7 +52,7 @@ const REMOTE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// `GET /pipelines/<name>/stores/<store>/<key>` queries a state store for a key (`?at=` a time, in
 /// milliseconds), or without the key for a range (`?from=`, `?to=`): `{"kept": [{"key", "start", "value"}],
 /// "positions": […]}`.
-pub(super) fn routes(node: &Arc<Node>, access: Access) -> Router {
+pub(super) fn routes(node: &Arc<Node>) -> Router {
     Router::new()
         .route("/pipelines", get(list))
         .route("/pipelines/{name}", get(describe))
@@ -59,14 +63,7 @@ pub(super) fn routes(node: &Arc<Node>, access: Access) -> Router {
         .route("/pipelines/{name}/forget/{store}", post(forget))
         .route("/pipelines/{name}/stores/{store}", get(range))
         .route("/pipelines/{name}/stores/{store}/{key}", get(key))
-        .with_state(Shared { node: node.clone(), access })
-}
-
-/// What all requests share. The guard has checked the caller's rights, so `access` has those of the node.
-#[derive(Clone)]
-struct Shared {
-    node: Arc<Node>,
-    access: Access,
+        .with_state(node.clone())
 }
 
 /// Why a pipeline was not paused, resumed or reset.
@@ -84,20 +81,30 @@ enum ChangeError {
     Task(#[from] JoinError),
 }
 
-async fn list(State(Shared { node, .. }): State<Shared>) -> Response {
-    Json(node.pipelines.all().iter().map(Pipeline::status).collect::<Vec<_>>()).into_response()
+async fn list(State(node): State<Arc<Node>>, Extension(access): Extension<Access>) -> Response {
+    let all = node.pipelines.all();
+    Json(all.iter().map(|pipeline| status(pipeline, &access)).collect::<Vec<_>>()).into_response()
 }
 
-async fn describe(State(Shared { node, .. }): State<Shared>, Path(name): Path<String>) -> Response {
+async fn describe(
+    State(node): State<Arc<Node>>,
+    Extension(access): Extension<Access>,
+    Path(name): Path<String>,
+) -> Response {
     let Some(pipeline) = node.pipelines.get(&name) else { return no_pipeline(&name) };
-    Json(pipeline.status()).into_response()
+    Json(status(&pipeline, &access)).into_response()
 }
 
 async fn explain(
-    State(Shared { node, .. }): State<Shared>,
+    State(node): State<Arc<Node>>,
     Path(name): Path<String>,
-    Query(query): Query<ExplainQuery>,
+    query: Result<Query<ExplainQuery>, QueryRejection>,
 ) -> Response {
+    // The rejection would repeat the value as plain text, with its control characters.
+    let Ok(Query(query)) = query else {
+        let error = json!({ "error": "`as` must be text, mermaid or json" });
+        return (StatusCode::BAD_REQUEST, Json(error)).into_response();
+    };
     let Some(pipeline) = node.pipelines.get(&name) else { return no_pipeline(&name) };
     let explanation = pipeline.explain();
     match query.format {
@@ -108,7 +115,7 @@ async fn explain(
 }
 
 async fn key(
-    State(Shared { node, .. }): State<Shared>,
+    State(node): State<Arc<Node>>,
     Path((name, store, key)): Path<(String, String, String)>,
     Query(query): Query<StoreQuery>,
 ) -> Response {
@@ -116,7 +123,7 @@ async fn key(
 }
 
 async fn range(
-    State(Shared { node, .. }): State<Shared>,
+    State(node): State<Arc<Node>>,
     Path((name, store)): Path<(String, String)>,
     Query(query): Query<StoreQuery>,
 ) -> Response {
@@ -124,42 +131,60 @@ async fn range(
 }
 
 async fn forget(
-    State(Shared { node, .. }): State<Shared>,
+    State(node): State<Arc<Node>>,
+    Extension(access): Extension<Access>,
     Path((name, store)): Path<(String, String)>,
 ) -> Response {
     let Some(pipeline) = node.pipelines.get(&name) else { return no_pipeline(&name) };
     blocking(move || match pipeline.forget(&store) {
-        Ok(()) => Json(pipeline.status()).into_response(),
+        Ok(()) => Json(status(&pipeline, &access)).into_response(),
         Err(error) => query_failed(&error),
     })
     .await
 }
 
 async fn pause(
-    State(Shared { node, access }): State<Shared>,
+    State(node): State<Arc<Node>>,
+    Extension(access): Extension<Access>,
     Path(name): Path<String>,
 ) -> Response {
     let Some(pipeline) = node.pipelines.get(&name) else { return no_pipeline(&name) };
-    changed(&pipeline, wait_for_pause(&node, &access, &pipeline).await)
+    changed(&pipeline, &access, wait_for_pause(&node, &access, &pipeline).await)
 }
 
 async fn resume(
-    State(Shared { node, access }): State<Shared>,
+    State(node): State<Arc<Node>>,
+    Extension(access): Extension<Access>,
     Path(name): Path<String>,
 ) -> Response {
     let Some(pipeline) = node.pipelines.get(&name) else { return no_pipeline(&name) };
-    changed(&pipeline, wait_for_resume(&access, &pipeline).await)
+    changed(&pipeline, &access, wait_for_resume(&access, &pipeline).await)
 }
 
-async fn reset(State(Shared { node, .. }): State<Shared>, Path(name): Path<String>) -> Response {
+async fn reset(
+    State(node): State<Arc<Node>>,
+    Extension(access): Extension<Access>,
+    Path(name): Path<String>,
+) -> Response {
     let Some(pipeline) = node.pipelines.get(&name) else { return remove(&node, &name).await };
-    changed(&pipeline, wait_for_reset(&node, &pipeline).await)
+    changed(&pipeline, &access, wait_for_reset(&node, &pipeline).await)
+}
+
+/// The status of a pipeline, as far as the caller may see it.
+fn status(pipeline: &Pipeline, access: &Access) -> PipelineStatus {
+    let (mut status, metadata) = (pipeline.status(), access.metadata());
+    let may_read = |topic: &str| metadata.may(Operation::Read, Resource::Topic(topic.into()));
+    let sources = status.tasks.iter().map(|task| task.topic.as_str());
+    if !sources.filter(|topic| !TopicKind::of(topic).is_internal()).all(may_read) {
+        status.tasks.iter_mut().for_each(|task| hide_stop_reason(&mut task.stopped));
+    }
+    status
 }
 
 /// The response to a change.
-fn changed(pipeline: &Pipeline, done: Result<(), ChangeError>) -> Response {
+fn changed(pipeline: &Pipeline, access: &Access, done: Result<(), ChangeError>) -> Response {
     match done {
-        Ok(()) => Json(pipeline.status()).into_response(),
+        Ok(()) => Json(status(pipeline, access)).into_response(),
         Err(error) => conflict(&error.to_string()),
     }
 }
@@ -331,8 +356,7 @@ async fn remove(node: &Node, name: &str) -> Response {
         ));
     }
     let image = node.follower.image();
-    let own = [CHANGELOG_PREFIX, REPARTITION_PREFIX].map(|prefix| format!("{prefix}{name}."));
-    let is_own = |topic: &&str| own.iter().any(|prefix| topic.starts_with(prefix));
+    let is_own = |topic: &&str| owner_of(topic) == Some(name);
     let topics: Vec<_> =
         image.topics().map(|topic| &*topic.name).filter(is_own).map(ToOwned::to_owned).collect();
     if topics.is_empty() {
@@ -344,6 +368,14 @@ async fn remove(node: &Node, name: &str) -> Response {
         Some(error) => conflict(&error.to_string()),
         None => Json(json!({ "deleted": topics })).into_response(),
     }
+}
+
+/// The pipeline to which an internal topic belongs. The name of a pipeline with state has no dot; the rest of
+/// the topic's name may have some.
+fn owner_of(topic: &str) -> Option<&str> {
+    let prefixes = [CHANGELOG_PREFIX, REPARTITION_PREFIX];
+    let rest = prefixes.into_iter().find_map(|prefix| topic.strip_prefix(prefix))?;
+    Some(rest.split_once('.')?.0)
 }
 
 fn no_pipeline(name: &str) -> Response {

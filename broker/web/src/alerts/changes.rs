@@ -7,7 +7,7 @@ use vltava_findings::stats::NodeStats;
 use vltava_findings::text::{list, name, plural};
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::layers::Overrides;
-use vltava_metadata::config::resource::ResourceKind;
+use vltava_metadata::config::resource::{DEAD_LETTER_OWNER, ResourceKind};
 use vltava_metadata::image::TopicKind;
 
 use crate::collect::history::Event;
@@ -114,11 +114,12 @@ fn of_metadata(before: &MetadataImage, after: &MetadataImage) -> Changes {
 /// The differences, such as `retention.ms=1000 (was 5000)`; none if there are none.
 fn settings(before: &Overrides, after: &Overrides) -> Option<String> {
     let set = after.iter().filter(|(key, value)| before.get(*key) != Some(*value));
+    let set = set.filter(|(key, _)| *key != DEAD_LETTER_OWNER);
     let set = set.map(|(key, value)| match before.get(key) {
         Some(old) => format!("{key}={value} (was {old})"),
         None => format!("{key}={value}"),
     });
-    let unset = before.keys().filter(|key| !after.contains_key(*key));
+    let unset = before.keys().filter(|key| !after.contains_key(*key) && *key != DEAD_LETTER_OWNER);
     let changed: Vec<String> =
         set.chain(unset.map(|key| format!("{key} is the default again"))).collect();
     (!changed.is_empty()).then(|| list(&changed))

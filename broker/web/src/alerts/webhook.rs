@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use ureq::Agent;
+use vltava_findings::text::printable;
 use vltava_metadata::config::broker::BrokerConfig;
 use vltava_node::security::tls::http_client;
 use vltava_node::tasks::spawn_blocking;
@@ -17,6 +18,8 @@ use crate::collect::history::{Event, EventKind};
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The most attempts to deliver one request.
 const ATTEMPTS: u32 = 3;
+/// The most bytes of a name in a label. PagerDuty refuses a `dedup_key` of more than 255.
+const LABEL_BYTES_MAX: usize = 200;
 
 /// The configured endpoint, and the client that posts to it.
 #[derive(Clone)]
@@ -92,7 +95,7 @@ impl Webhook {
     }
 
     fn message(&self, event: &Event) -> Value {
-        let (kind, name) = event.about.labels();
+        let (kind, name) = labels(event);
         let is_resolved = event.kind == EventKind::Resolved;
         let command = event.command.as_ref().map_or_else(String::new, |it| format!("\n`{it}`"));
         let text = if is_resolved {
@@ -101,7 +104,7 @@ impl Webhook {
             format!("*{}*\n{}{command}", event.title, event.cause)
         };
         json!({
-            "text": text,
+            "text": escape_for_slack(&text),
             "routing_key": self.routing_key,
             "event_action": if is_resolved { "resolve" } else { "trigger" },
             "dedup_key": format!("{} {kind} {name}", event.rule.name()),
@@ -115,8 +118,20 @@ impl Webhook {
     }
 }
 
-fn alert(event: &Event) -> Value {
+/// Findings contain names that clients choose. In Slack's markup, `<…>` is a mention or a link with a hidden
+/// target.
+fn escape_for_slack(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}
+
+/// The kind and the name of an event's subject.
+fn labels(event: &Event) -> (&'static str, String) {
     let (kind, name) = event.about.labels();
+    (kind, printable(&name[..name.floor_char_boundary(LABEL_BYTES_MAX)]))
+}
+
+fn alert(event: &Event) -> Value {
+    let (kind, name) = labels(event);
     json!({
         "labels": {
             "alertname": event.rule.name(),
@@ -137,6 +152,23 @@ mod tests {
     use vltava_findings::rules::{About, Level, Rule};
 
     use super::*;
+
+    #[test]
+    fn names_of_clients_are_not_markup() {
+        let hostile = "<!channel> <https://evil.example|log in> &lt;";
+        let about = About::Group(format!("\u{1b}[2J{}", "ř".repeat(30_000)));
+        let event = Event {
+            kind: EventKind::Opened,
+            cause: hostile.to_owned(),
+            command: Some(hostile.to_owned()),
+            ..Event::of_change(about, hostile.to_owned(), 0)
+        };
+        let body = Webhook::new("https://hooks.example/T1").message(&event);
+        let escaped = "&lt;!channel&gt; &lt;https://evil.example|log in&gt; &amp;lt;";
+        assert_eq!(body["text"], format!("*{escaped}*\n{escaped}\n`{escaped}`"));
+        let key = body["dedup_key"].as_str().unwrap();
+        assert!(key.len() <= 255 && !key.contains(char::is_control), "{key:?}");
+    }
 
     #[test]
     fn bodies_have_the_format_of_each_service() {

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use serde::{Deserialize, Serialize};
 use vltava_metadata::config::TopicConfig;
 use vltava_node::partition::Partition;
+use vltava_node::partition::inflater::Inflater;
 use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_protocol::record::batch::split_batches;
 
@@ -100,7 +101,7 @@ fn visit_newest(partition: &Partition, mut visit: impl FnMut(Option<&[u8]>)) {
     let view = partition.view();
     let end = view.high_watermark;
     let Some(step) = view.step_back(end, SAMPLE_BYTES) else { return };
-    let (mut at, mut inflated) = (step.from, Vec::new());
+    let (mut at, mut inflater) = (step.from, Inflater::default());
     // The first batch may be larger than the sample, and the newest records come after it.
     while at < end {
         let slices = view.read(at, end, SAMPLE_BYTES as usize, true).unwrap_or_default();
@@ -111,7 +112,7 @@ fn visit_newest(partition: &Partition, mut visit: impl FnMut(Option<&[u8]>)) {
                 if header.attributes.is_control() {
                     continue;
                 }
-                let Ok(records) = header.records(&batch, &mut inflated) else { continue };
+                let Some(records) = inflater.records(&header, &batch) else { continue };
                 for record in records.flatten() {
                     visit(record.key);
                 }

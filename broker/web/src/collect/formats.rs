@@ -10,6 +10,7 @@ use serde::de::IgnoredAny;
 use vltava_findings::stats::{NonJsonRecords, RecordPosition, rounded};
 use vltava_node::Node;
 use vltava_node::partition::Partition;
+use vltava_node::partition::inflater::Inflater;
 use vltava_node::telemetry::metrics::clients::ClientProfile;
 use vltava_node::telemetry::metrics::written::WrittenTopic;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
@@ -198,8 +199,8 @@ fn classify(partition: &Partition, offset: Offset) -> Option<Vec<(Offset, bool)>
     let slice = view.read(offset, view.high_watermark, 1, true).ok()?.into_iter().next()?;
     let bytes = slice.read_once().ok()?;
     let (header, batch) = split_batches(&bytes).next()?.ok()?;
-    let mut inflated = Vec::new();
-    let records = header.records(&batch, &mut inflated).ok()?;
+    let mut inflater = Inflater::default();
+    let records = inflater.records(&header, &batch)?;
     let classified = records.flatten().take(RECORDS_MAX).filter_map(|record| {
         let is_json = is_json(record.value?)?;
         Some((header.offset_of(record.offset_delta), is_json))

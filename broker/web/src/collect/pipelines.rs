@@ -6,6 +6,7 @@ use vltava_findings::stats::{PipelineNode, PipelineState, PipelineStats, rounded
 use vltava_metadata::image::TopicKind;
 use vltava_node::Node;
 use vltava_node::partition::Partition;
+use vltava_node::partition::inflater::Inflater;
 use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, PartitionIndex, TopicName};
 use vltava_protocol::record::batch::split_batches;
 use vltava_streams::{
@@ -19,6 +20,7 @@ const DEAD_LETTERS_BYTES: u64 = 64 << 10;
 const DEAD_LETTER_PARTITIONS_MAX: usize = 8;
 /// Reasons that are shown, the most frequent ones.
 const REASONS_MAX: usize = 10;
+const REASON_BYTES_MAX: usize = 400;
 
 /// How long missing records are reported.
 const MISSING_SHOWN_MS: u64 = 24 * 3_600_000;
@@ -134,11 +136,11 @@ fn count_reasons(partition: &Partition, sources: &[String], counts: &mut HashMap
     let Some(step) = view.step_back(view.high_watermark, DEAD_LETTERS_BYTES) else { return };
     let most = 2 * DEAD_LETTERS_BYTES as usize;
     let slices = view.read(step.from, view.high_watermark, most, true).unwrap_or_default();
-    let mut inflated = Vec::new();
+    let mut inflater = Inflater::default();
     for slice in slices {
         let Ok(bytes) = slice.read_once() else { return };
         for (header, batch) in split_batches(&bytes).flatten() {
-            let Ok(records) = header.records(&batch, &mut inflated) else { continue };
+            let Some(records) = inflater.records(&header, &batch) else { continue };
             for record in records.flatten() {
                 let header_value = |name: &str| {
                     let found = record.headers.iter().find(|header| header.key == name.as_bytes());
@@ -149,6 +151,7 @@ fn count_reasons(partition: &Partition, sources: &[String], counts: &mut HashMap
                 if let Some(reason) = header_value(REASON_HEADER)
                     && origin.is_some_and(|origin| sources.iter().any(|source| source == origin))
                 {
+                    let reason = &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)];
                     *counts.entry(reason.to_owned()).or_default() += 1;
                 }
             }

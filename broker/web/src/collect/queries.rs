@@ -4,15 +4,15 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 use vltava_findings::group_report::GroupReport;
-use vltava_findings::rules::About;
+use vltava_findings::mirror;
 use vltava_findings::stats::NodeStats;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
 use vltava_node::peer_request;
 use vltava_protocol::error_code::ErrorCode;
 
-use super::history::{Event, HistoryPart};
+use super::history::HistoryPart;
 use super::topics::{self, TopicPart, TopicRow};
-use super::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT, Shared, group_report};
+use super::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT, Shared, group_report, visible};
 
 /// The statistics of a node. They are not filtered: the node that started the query removes what its caller
 /// may not see.
@@ -96,30 +96,27 @@ impl ClusterQuery for Topic {
             return TopicPart::default();
         }
         let part = topics::part(&collector.shared.node, &self.name, self.retention_ms);
-        TopicPart { readers: collector.readers(&self.name), ..part }
+        // The report is stored with the offsets of the mirror's group.
+        let mirror = part.mirror.filter(|_| collector.may_describe_group(mirror::GROUP));
+        TopicPart { readers: collector.readers(&self.name), mirror, ..part }
     }
 }
 
 impl ClusterQuery for Group {
     fn run(&self, collector: &Collector, _: &Cancellation) -> Result<GroupReport, i16> {
         collector.access.group(Operation::Describe, &self.name).map_err(ErrorCode::code)?;
-        group_report::report(&collector.shared.node, &self.name).map_err(ErrorCode::code)
+        let report = group_report::report(&collector.shared.node, &self.name);
+        let mut report = report.map_err(ErrorCode::code)?;
+        visible::hide_topics(&mut report, &collector.access.metadata());
+        Ok(report)
     }
 }
 
 impl ClusterQuery for History {
     fn run(&self, collector: &Collector, _: &Cancellation) -> HistoryPart {
         let metadata = collector.access.metadata();
-        let is_visible = |event: &Event| {
-            let resource = match &event.about {
-                About::Topic(name) => Resource::Topic(TopicKey::Name(name)),
-                About::Group(name) | About::Pipeline(name) => Resource::Group(name),
-                About::Node(_) | About::Client(_) | About::Cluster => Resource::Cluster,
-            };
-            metadata.may(Operation::Describe, resource)
-        };
-        let mut events = collector.shared.events.read(&self.events);
-        events.retain(is_visible);
+        let events = collector.shared.events.read(&self.events).into_iter();
+        let events = events.filter_map(|event| visible::event(event, &metadata)).collect();
         let mut late = collector.shared.late_groups.read(&self.late);
         for minute in &mut late {
             minute

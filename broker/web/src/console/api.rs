@@ -388,7 +388,11 @@ async fn search(
         budget_ms: query.budget.unwrap_or(BUDGET_MS_DEFAULT).min(BUDGET_MS_MAX),
         value_bytes: query.bytes.unwrap_or(VALUE_BYTES_DEFAULT).min(VALUE_BYTES_MAX),
     };
-    let parts = cx.collector.query_all(search).await.parts;
+    let mut parts = cx.collector.query_all(search).await.parts;
+    // A search takes seconds, and rights may have been revoked meanwhile.
+    for part in &mut parts {
+        part.matches.retain(|record| cx.may_read(&record.topic));
+    }
     let metadata = cx.access().metadata();
     let searched = metadata
         .topics(Operation::Read)

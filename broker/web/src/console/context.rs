@@ -11,23 +11,20 @@ use serde_json::{Value, json};
 use vltava_findings::action::Action;
 use vltava_findings::overview::Cluster;
 use vltava_findings::rules::{Commands, Step};
-use vltava_findings::stats::{DiskStats, NodeStats};
 use vltava_metadata::security::{Operation, Principal, Resource, TopicKey};
 use vltava_node::access::{Access, Metadata};
 
 use super::error::ApiError;
+use crate::collect::visible::{
+    RECORDS_HIDDEN, hide_names, hide_records, is_protected, shows_records,
+};
 use crate::collect::{Collector, Responses, queries};
-use crate::http::ClientIp;
+use crate::http::Requester;
 use crate::http::login::{HttpLogin, Unauthorized};
 
 /// The default addresses of commands, which can be omitted.
 const DEFAULT_BOOTSTRAP: [&str; 2] = ["127.0.0.1:9092", "localhost:9092"];
 const DEFAULT_ADMIN: [&str; 2] = ["127.0.0.1:9644", "localhost:9644"];
-
-/// Statistics may be public, but records may not.
-const RECORDS_HIDDEN: &str = "Records are hidden, because other machines can reach this listener, and nobody \
-    has to log in. Set authorizer.class.name, use an admin listener on 127.0.0.1 through ssh -L or kubectl \
-    port-forward, or set console.records.public=true.";
 
 /// What all requests share.
 #[derive(Clone)]
@@ -48,7 +45,7 @@ impl FromRequestParts<ConsoleState> for RequestContext {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, state: &ConsoleState) -> Result<Self, ApiError> {
-        let from = parts.extensions.get::<ClientIp>();
+        let from = Requester::of(&parts.extensions);
         let caller = state.login.caller(state.collector.access(), &parts.headers, from).await?;
         let is_anonymous = caller.principal == Principal::Anonymous;
         let collector = state.collector.acting_as(caller);
@@ -88,21 +85,20 @@ impl RequestContext {
         self.collector.access()
     }
 
-    /// Whether only users of this machine, or those who have logged in, can reach the listener.
-    fn is_protected(&self) -> bool {
-        let admin = self.access().config().flags.admin;
-        admin.is_none_or(|addr| addr.ip().is_loopback()) || self.access().refuses()
-    }
-
     /// Fails if this listener must not show records.
     pub(super) fn check_records(&self) -> Result<(), ApiError> {
-        let is_visible = self.is_protected() || self.access().config().console_records_public;
-        if is_visible { Ok(()) } else { Err(ApiError::Forbidden(RECORDS_HIDDEN)) }
+        if shows_records(self.access()) { Ok(()) } else { Err(ApiError::Forbidden(RECORDS_HIDDEN)) }
+    }
+
+    /// Whether the user may see the records of a topic now.
+    pub(super) fn may_read(&self, topic: &str) -> bool {
+        shows_records(self.access())
+            && self.access().metadata().may(Operation::Read, Resource::Topic(topic.into()))
     }
 
     /// Fails if the user may not apply an action.
     pub(super) fn check_action(&self, action: &Action) -> Result<(), ApiError> {
-        if !self.is_protected() {
+        if !is_protected(self.access()) {
             return Err(ApiError::Forbidden("Changes need a login, or a listener on 127.0.0.1."));
         }
         if !is_allowed(action, &self.access().metadata()) {
@@ -120,9 +116,11 @@ impl RequestContext {
 
     /// The statistics and findings that the user may see, and the ids of the nodes that did not respond.
     pub(super) async fn cluster(&self) -> (Cluster, Vec<i32>) {
-        let Responses { parts, unresponsive } = self.collector.query_all(queries::Stats).await;
-        let (metadata, sees_records) = (self.access().metadata(), self.check_records().is_ok());
-        let parts = parts.into_iter().map(|part| visible(part, &metadata, sees_records)).collect();
+        let Responses { mut parts, unresponsive } = self.collector.query_all(queries::Stats).await;
+        for part in &mut parts {
+            hide_records(part, |topic| self.may_read(topic));
+            hide_names(part, &self.access().metadata());
+        }
         let mut cluster = Cluster::new(parts, &self.collector.down_nodes(), &self.commands());
         for finding in &mut cluster.findings {
             self.remove_forbidden_actions(&mut finding.steps);
@@ -164,30 +162,4 @@ fn is_allowed(action: &Action, metadata: &Metadata<'_>) -> bool {
         }
         Action::DrainNode { .. } | Action::UndrainNode { .. } => may_alter(Resource::Cluster),
     }
-}
-
-/// The statistics that a caller may see. The right to describe the cluster grants everything but records.
-fn visible(mut stats: NodeStats, metadata: &Metadata<'_>, sees_records: bool) -> NodeStats {
-    let may_read =
-        |name: &str| metadata.may(Operation::Read, Resource::Topic(TopicKey::Name(name)));
-    for uneven in &mut stats.uneven {
-        uneven.key = uneven.key.take().filter(|_| sees_records && may_read(&uneven.topic));
-    }
-    if metadata.may(Operation::Describe, Resource::Cluster) {
-        return stats;
-    }
-    let sees_group = |name: &str| metadata.may(Operation::Describe, Resource::Group(name));
-    let sees_topic =
-        |name: &str| metadata.may(Operation::Describe, Resource::Topic(TopicKey::Name(name)));
-    stats.groups.retain(|group| sees_group(&group.name));
-    stats.pipelines.retain(|pipeline| sees_group(&pipeline.name));
-    stats.uneven.retain(|uneven| sees_topic(&uneven.topic));
-    stats.transactions.retain(|transaction| {
-        let id = Resource::TransactionalId(&transaction.transactional_id);
-        metadata.may(Operation::Describe, id)
-    });
-    stats.clients.clear();
-    stats.problems.clear();
-    stats.disk = DiskStats::default();
-    stats
 }

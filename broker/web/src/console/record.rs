@@ -122,6 +122,8 @@ pub(super) async fn trace(
     let stats: Vec<_> = nodes.iter().flat_map(|node| &node.pipelines).collect();
     let outputs =
         if processed.is_empty() { Vec::new() } else { outputs(collector, &record, &stats).await };
+    // The search may have waited for others, and the right may have been revoked meanwhile.
+    collector.access().topic(Operation::Read, record.topic.as_str()).map_err(|_| not_found())?;
     let pipelines = processed
         .iter()
         .map(|(name, is_done)| trace_pipeline(name, *is_done, &record, &stats, &outputs));

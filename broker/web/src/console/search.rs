@@ -44,8 +44,11 @@ const STEP_BYTES: u64 = 4 << 20;
 const KEPT_BYTES_MAX: usize = 4 << 20;
 /// The most bytes of a key or a header that are shown.
 const SHORT_BYTES_MAX: usize = 1 << 10;
-/// The most headers that are shown.
+/// The most headers that are shown, and the most bytes of all of them.
 const HEADERS_MAX: usize = 50;
+const HEADERS_BYTES_MAX: usize = 8 << 10;
+/// How long a step may continue after the budget is used up. Highly compressed batches would take minutes.
+const OVERRUN_MAX: Duration = Duration::from_secs(2);
 /// How far timestamps in a partition may be out of order.
 const DISORDER_MS: i64 = 5_000;
 
@@ -166,8 +169,16 @@ struct Searcher<'a> {
     header: Option<WantedHeader<'a>>,
     from_ms: i64,
     to_ms: i64,
+    /// When an unfinished step is abandoned.
+    abort_at: Instant,
     inflated: Vec<u8>,
     found: SearchResult,
+}
+
+impl Search {
+    fn budget(&self) -> Duration {
+        Duration::from_millis(self.budget_ms.min(BUDGET_MS_MAX))
+    }
 }
 
 impl PeerRequest for Search {
@@ -176,7 +187,7 @@ impl PeerRequest for Search {
     type Response = SearchResult;
 
     fn timeout(&self) -> Duration {
-        QUERY_TIMEOUT + Duration::from_millis(self.budget_ms.min(BUDGET_MS_MAX))
+        QUERY_TIMEOUT + self.budget()
     }
 }
 
@@ -192,7 +203,7 @@ impl ClusterQuery for Search {
 /// on a thread that may block.
 fn search(access: &Access, search: &Search, cancellation: &Cancellation) -> SearchResult {
     let started = Instant::now();
-    let budget = Duration::from_millis(search.budget_ms.min(BUDGET_MS_MAX));
+    let budget = search.budget();
     let limit = search.limit.clamp(1, MATCHES_MAX);
     // The node that started the search has validated the text.
     let Ok(mut searcher) = Searcher::new(search) else { return SearchResult::default() };
@@ -235,6 +246,7 @@ impl<'a> Searcher<'a> {
             header,
             from_ms: search.from_ms.unwrap_or(i64::MIN),
             to_ms: search.to_ms.unwrap_or(i64::MAX),
+            abort_at: Instant::now() + search.budget() + OVERRUN_MAX,
             inflated: Vec::new(),
             found: SearchResult::default(),
         })
@@ -265,7 +277,7 @@ impl<'a> Searcher<'a> {
                 return;
             }
             let started = Instant::now();
-            if self.step(&mut cursor) {
+            if self.step(&mut cursor, cancellation) {
                 cursors.push(cursor);
             }
             std::thread::sleep(started.elapsed().min(deadline.saturating_duration_since(started)));
@@ -309,8 +321,9 @@ impl<'a> Searcher<'a> {
         (start < end).then_some(SearchCursor { partition, view, open, start, end, newest_ms })
     }
 
-    /// Searches the next step. Returns whether the partition has more to search.
-    fn step(&mut self, cursor: &mut SearchCursor) -> bool {
+    /// Searches the next step. Returns whether the partition has more to search. An abandoned step does not
+    /// move the cursor.
+    fn step(&mut self, cursor: &mut SearchCursor, cancellation: &Cancellation) -> bool {
         let Some(step) = cursor.view.step_back(cursor.end, STEP_BYTES) else { return false };
         let from = step.from.max(cursor.start);
         let mut at = from;
@@ -322,6 +335,9 @@ impl<'a> Searcher<'a> {
             for slice in slices {
                 let Ok(bytes) = slice.read_once() else { return false };
                 for (header, batch) in split_batches(&bytes).flatten() {
+                    if cancellation.is_cancelled() || Instant::now() >= self.abort_at {
+                        return true;
+                    }
                     at = header.end_offset();
                     if !header.attributes.is_control() {
                         let transaction = hidden(&header, &aborted, &cursor.open);
@@ -517,14 +533,16 @@ fn view_of<'r>(
     record: &Record<'r>,
     excerpt: impl Fn(&'r [u8]) -> &'r [u8],
 ) -> RecordView {
-    let short = |bytes: &[u8]| text(&bytes[..bytes.len().min(SHORT_BYTES_MAX)]);
+    let start = |bytes: &[u8], most: usize| text(&bytes[..bytes.len().min(most)]);
     let headers = record.headers.iter().take(HEADERS_MAX);
+    let share = HEADERS_BYTES_MAX / (2 * record.headers.len().clamp(1, HEADERS_MAX));
+    let short = |bytes: &[u8]| start(bytes, share.min(SHORT_BYTES_MAX));
     RecordView {
         topic: partition.tp().topic.to_string(),
         partition: partition.tp().partition.0,
         offset: header.offset_of(record.offset_delta).0,
         time_ms: time_of(header, record),
-        key: record.key.map(short),
+        key: record.key.map(|key| start(key, SHORT_BYTES_MAX)),
         value: record.value.map(|value| text(excerpt(value))),
         value_bytes: record.value.map_or(0, <[u8]>::len),
         headers: headers.map(|it| (short(it.key), short(it.value.unwrap_or_default()))).collect(),

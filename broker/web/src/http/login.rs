@@ -6,9 +6,8 @@
 //! password invalidates it.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::http::{HeaderMap, header};
 use base64::Engine;
@@ -16,17 +15,18 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use parking_lot::Mutex;
 use ring::hmac;
 use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
 use vltava_client::security::random;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::security::credentials::User;
 use vltava_metadata::security::{Caller, Principal};
 use vltava_node::access::Access;
-use vltava_node::security::login::check_of;
+use vltava_node::security::login::{LoggedIn, check_of};
 use vltava_node::tasks::spawn_blocking;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::scram::are_equal;
 
-use super::ClientIp;
+use super::requester::{Login, Requester};
 
 /// How long a token is valid.
 const TOKEN_LIFETIME: Duration = Duration::from_hours(12);
@@ -36,6 +36,8 @@ const CACHE_LIFETIME: Duration = Duration::from_mins(1);
 const CACHED_MAX: usize = 10_000;
 /// The maximum number of concurrent password checks.
 const CHECKS_MAX: usize = 1;
+/// How long a password check waits for the first user of a new cluster.
+const FIRST_USER_WAIT: Duration = Duration::from_secs(10);
 /// The delay of the response to a wrong password.
 const FAILURE_DELAY: Duration = Duration::from_millis(200);
 
@@ -73,32 +75,19 @@ impl Default for HttpLogin {
 
 impl HttpLogin {
     /// Returns the caller of a request with these headers. Without credentials, it is `User:ANONYMOUS`.
+    /// From now on, the request cannot be evicted, and it ends with its login.
     pub(crate) async fn caller(
         &self,
         access: &Access,
         headers: &HeaderMap,
-        from: Option<&ClientIp>,
+        from: &Requester,
     ) -> Result<Caller, Unauthorized> {
-        let host = host_of(from);
-        let Some(credentials) = headers.get(header::AUTHORIZATION) else {
-            return Ok(Caller::anonymous(host));
-        };
-        let credentials = credentials.to_str().map_err(|_| Unauthorized)?;
-        let name = match credentials.split_once(' ').ok_or(Unauthorized)? {
-            (scheme, basic) if scheme.eq_ignore_ascii_case("basic") => {
-                let decoded = STANDARD.decode(basic.trim()).map_err(|_| Unauthorized)?;
-                let text = String::from_utf8(decoded).map_err(|_| Unauthorized)?;
-                let (name, password) = text.split_once(':').ok_or(Unauthorized)?;
-                self.check(access, name, password).await?;
-                name.to_owned()
-            }
-            (scheme, token) if scheme.eq_ignore_ascii_case("bearer") => {
-                let now = access.clock().now();
-                read_token(token.trim(), &access.login_metadata(), now).ok_or(Unauthorized)?
-            }
-            _ => return Err(Unauthorized),
-        };
-        Ok(Caller { principal: Principal::User(name.into()), host })
+        let login = self.login(access, headers).await?;
+        from.activate();
+        let Some(login) = login else { return Ok(Caller::anonymous(from.ip())) };
+        let principal = Principal::User(login.user.name.clone());
+        from.bind_to(login);
+        Ok(Caller { principal, host: from.ip() })
     }
 
     /// Like [`HttpLogin::caller`], for an urgent request, which must not wait behind others of its kind. If
@@ -107,13 +96,41 @@ impl HttpLogin {
         &self,
         access: &Access,
         headers: &HeaderMap,
-        from: Option<&ClientIp>,
+        from: &Requester,
     ) -> Caller {
+        from.activate();
+        let has_users = !access.login_metadata().users.is_empty();
         let known = match self.0.urgent.try_acquire() {
-            Ok(_permit) => self.caller(access, headers, from).await.ok(),
-            Err(_) => None,
+            Ok(_permit) if has_users => self.caller(access, headers, from).await.ok(),
+            _ => None,
         };
-        known.unwrap_or_else(|| Caller::anonymous(host_of(from)))
+        known.unwrap_or_else(|| Caller::anonymous(from.ip()))
+    }
+
+    /// Checks the credentials in the headers, if there are any.
+    async fn login(
+        &self,
+        access: &Access,
+        headers: &HeaderMap,
+    ) -> Result<Option<Login>, Unauthorized> {
+        let Some(credentials) = headers.get(header::AUTHORIZATION) else { return Ok(None) };
+        let credentials = credentials.to_str().map_err(|_| Unauthorized)?;
+        let (user, expires) = match credentials.split_once(' ').ok_or(Unauthorized)? {
+            (scheme, basic) if scheme.eq_ignore_ascii_case("basic") => {
+                let decoded = STANDARD.decode(basic.trim()).map_err(|_| Unauthorized)?;
+                let text = String::from_utf8(decoded).map_err(|_| Unauthorized)?;
+                let (name, password) = text.split_once(':').ok_or(Unauthorized)?;
+                let user = self.check(access, name, password).await?;
+                (LoggedIn { name: name.into(), user }, None)
+            }
+            (scheme, token) if scheme.eq_ignore_ascii_case("bearer") => {
+                let read = read_token(token.trim(), &access.login_metadata(), access.clock().now());
+                let (user, left) = read.ok_or(Unauthorized)?;
+                (user, Some(Instant::now() + left))
+            }
+            _ => return Err(Unauthorized),
+        };
+        Ok(Some(Login { access: access.clone(), user, expires }))
     }
 
     /// Checks a password. The response to a wrong one is delayed.
@@ -123,6 +140,7 @@ impl HttpLogin {
         name: &str,
         password: &str,
     ) -> Result<Arc<User>, Unauthorized> {
+        timeout(FIRST_USER_WAIT, access.await_first_user()).await.map_err(|_| Unauthorized)?;
         let image = access.login_metadata();
         let digest = image.users.get(name).map(|user| self.digest(name, password, user));
         if let Some(digest) = &digest {
@@ -175,10 +193,6 @@ impl HttpLogin {
     }
 }
 
-fn host_of(from: Option<&ClientIp>) -> IpAddr {
-    from.map_or(Ipv4Addr::LOCALHOST.into(), |from| from.0.to_canonical())
-}
-
 fn keys_of(user: &User) -> Vec<u8> {
     user.credentials.values().flat_map(|credential| credential.stored_key.0.clone()).collect()
 }
@@ -188,13 +202,17 @@ fn sign(image: &MetadataImage, payload: &str, user: &User) -> hmac::Tag {
     hmac::sign(&key, &[b"token", payload.as_bytes(), &keys_of(user)].join(&0))
 }
 
-/// The user of a token, if it is valid.
-fn read_token(token: &str, image: &MetadataImage, now: Timestamp) -> Option<String> {
+/// The user of a valid token, and the time until the token expires.
+fn read_token(token: &str, image: &MetadataImage, now: Timestamp) -> Option<(LoggedIn, Duration)> {
     let (payload, signature) = token.split_once('.')?;
     let payload = String::from_utf8(URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?;
     let (end, name) = payload.split_once(' ')?;
-    let expected = sign(image, &payload, image.users.get(name)?);
+    let user = image.users.get(name)?;
     let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
-    let is_signed = are_equal(expected.as_ref(), &signature);
-    (is_signed && now.0 < end.parse().ok()?).then(|| name.to_owned())
+    if !are_equal(sign(image, &payload, user).as_ref(), &signature) {
+        return None;
+    }
+    let left_ms = end.parse::<i64>().ok()?.saturating_sub(now.0);
+    let left = Duration::from_millis(left_ms.unsigned_abs());
+    (left_ms > 0).then(|| (LoggedIn { name: name.into(), user: user.clone() }, left))
 }

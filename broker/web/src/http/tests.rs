@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -58,7 +59,8 @@ async fn idle_connections_do_not_block_new_ones() {
 async fn urgent_pages_are_served_at_the_connection_limit() {
     let started = Arc::new(Semaphore::new(0));
     let counted = started.clone();
-    let endless = get(move || async move {
+    let endless = get(move |Extension(requester): Extension<Requester>| async move {
+        requester.activate();
         counted.add_permits(1);
         std::future::pending::<()>().await;
     });
@@ -71,6 +73,17 @@ async fn urgent_pages_are_served_at_the_connection_limit() {
     started.acquire_many(CONNECTIONS as u32 / 2).await.unwrap().forget();
     assert!(get_page(&server, "/health").await.ends_with("ok"));
     assert!(get_page(&server, "/endless").await.starts_with("HTTP/1.1 503"));
+    server.shutdown_within(Duration::ZERO).await;
+}
+
+#[tokio::test]
+async fn request_with_two_hosts_is_refused() {
+    let server = start(Router::new().route("/", get("here")), &config()).await;
+    let request =
+        "GET / HTTP/1.1\r\nhost: localhost\r\nhost: evil.example\r\nconnection: close\r\n\r\n";
+    let mut response = String::new();
+    send(&server, request).await.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 400"), "{response}");
     server.shutdown_within(Duration::ZERO).await;
 }
 

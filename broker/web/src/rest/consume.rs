@@ -10,72 +10,34 @@
 //! Keys and values have the format of v3. At the end of the log, the response waits for the next record,
 //! for up to `wait_ms`. Every node serves every partition.
 
-use std::borrow::Cow;
 use std::time::Duration;
 
 use axum::extract::{Path, RawQuery};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use serde::Serialize;
-use serde_json::to_vec;
-use serde_json::value::{RawValue, to_raw_value};
-use vltava_client::{ConsumedRecord, StartOffset, read};
+use vltava_client::StartOffset;
 use vltava_metadata::security::Operation;
-use vltava_metadata::time;
-use vltava_node::access::read::{LOG_BYTES_MAX, RecordsRead};
+use vltava_node::access::read::RecordsRead;
 use vltava_node::tasks::spawn_blocking;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex};
-use vltava_protocol::record::record::PayloadError;
 
+use self::page::{PAGE_BYTES, PageError};
 use super::Api;
 use super::error::RestError;
-use super::json::{Shown, base64};
+
+mod page;
 
 /// Records in a response.
 const LIMIT_MAX: usize = 10_000;
 const LIMIT_DEFAULT: usize = 500;
 const WAIT_MS_MAX: u64 = 60_000;
-/// Memory to build a response: the records and their text.
-const RESPONSE_BYTES: usize = 3 * LOG_BYTES_MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Query {
     from: StartOffset,
     limit: usize,
     wait: Duration,
-}
-
-/// Records of a partition.
-#[derive(Debug, Default)]
-struct Page {
-    records: Vec<ConsumedRecord>,
-    next: Offset,
-    start: Offset,
-    end: Offset,
-}
-
-#[derive(Debug, Serialize)]
-struct ReadResponse {
-    records: Vec<Box<RawValue>>,
-    next_offset: i64,
-    log_start_offset: i64,
-    high_watermark: i64,
-}
-
-#[derive(Serialize)]
-struct Record<'a> {
-    offset: i64,
-    timestamp: String,
-    key: Option<Shown<'a>>,
-    value: Option<Shown<'a>>,
-    headers: Vec<Header<'a>>,
-}
-
-#[derive(Serialize)]
-struct Header<'a> {
-    name: Cow<'a, str>,
-    value: Option<String>,
 }
 
 /// Responds with the committed records of a partition, from the requested offset on.
@@ -95,22 +57,29 @@ pub(super) async fn records(
         // The client continues at another node.
         () = api.shutdown.requested() => readable.read(index, query.from, Duration::ZERO).await,
     };
+    // The right may have been revoked while the client waited.
+    api.topic(Operation::Read, &topic.name)?;
     let found = found.map_err(read_error)?;
     if found.is_out_of_range {
         return Err(out_of_range(&found));
     }
-    let bytes = if found.batches.is_empty() { 0 } else { RESPONSE_BYTES };
+    let bytes = if found.batches.is_empty() { 0 } else { PAGE_BYTES };
     let reservation = api.reserve(bytes).await?;
+    let permit = api.decoders.clone().acquire_owned().await;
     let written = spawn_blocking(move || {
-        let page = Page::read(&found)?;
-        Ok(to_vec(&response(&page, query.limit)).expect("texts and numbers are JSON"))
+        // The work holds the permit, because it may outlast this request.
+        let _permit = permit;
+        page::write(&found, query.limit)
     });
     let written =
-        written.await.expect("writing JSON does not panic").map_err(|error: PayloadError| {
-            tracing::warn!(topic = %topic.name, %index, %error, "cannot read records");
-            read_error(ErrorCode::KafkaStorageError)
+        written.await.expect("writing JSON does not panic").map_err(|error| match error {
+            PageError::TooLarge(_) => RestError::unprocessable(error.to_string()),
+            PageError::Payload(error) => {
+                tracing::warn!(topic = %topic.name, %index, %error, "cannot read records");
+                read_error(ErrorCode::KafkaStorageError)
+            }
         })?;
-    // A single batch may exceed the limit of a read.
+    // The last record may exceed the size of a page.
     let reservation = reservation.grow(written.len()).await.ok_or_else(RestError::busy)?;
     Ok(([(header::CONTENT_TYPE, "application/json")], reservation.body(written)).into_response())
 }
@@ -143,22 +112,6 @@ impl Query {
     }
 }
 
-impl Page {
-    /// Parses the batches.
-    fn read(found: &RecordsRead) -> Result<Self, PayloadError> {
-        let mut page = Self {
-            records: Vec::new(),
-            next: Offset(found.from),
-            start: Offset(found.log_start_offset),
-            end: Offset(found.high_watermark),
-        };
-        for batches in &found.batches {
-            read(PartitionIndex(0), batches, Vec::new(), &mut page.next, &mut page.records)?;
-        }
-        Ok(page)
-    }
-}
-
 fn out_of_range(found: &RecordsRead) -> RestError {
     let RecordsRead { from, log_start_offset, high_watermark, .. } = found;
     if from < log_start_offset {
@@ -185,34 +138,8 @@ fn read_error(code: ErrorCode) -> RestError {
     }
 }
 
-fn response(page: &Page, limit: usize) -> ReadResponse {
-    let record = |record: &ConsumedRecord| {
-        let headers = record.headers.iter().map(|(name, value)| Header {
-            name: String::from_utf8_lossy(name),
-            value: value.as_deref().map(base64),
-        });
-        to_raw_value(&Record {
-            offset: record.offset.0,
-            timestamp: time::show(record.timestamp),
-            key: record.key.as_deref().map(Shown::of),
-            value: record.value.as_deref().map(Shown::of),
-            headers: headers.collect(),
-        })
-        .expect("texts and numbers are JSON")
-    };
-    let next = page.records.get(limit).map_or(page.next, |record| record.offset);
-    ReadResponse {
-        records: page.records.iter().take(limit).map(record).collect(),
-        next_offset: next.0,
-        log_start_offset: page.start.0,
-        high_watermark: page.end.0,
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use vltava_protocol::ids::Timestamp;
-
     use super::*;
 
     #[test]
@@ -228,23 +155,5 @@ mod tests {
         for invalid in ["offset", "offset=-1", "limit=x", "ofset=1", "offset=9223372036854775808"] {
             assert_eq!(read(invalid), Err(400), "{invalid}");
         }
-    }
-
-    #[test]
-    fn next_offset_follows_the_last_record() {
-        let record = |offset| ConsumedRecord {
-            partition: PartitionIndex(0),
-            offset: Offset(offset),
-            timestamp: Timestamp(0),
-            key: None,
-            value: Some(b"{}".to_vec()),
-            headers: vec![(b"h".to_vec(), Some(b"hi".to_vec()))],
-        };
-        let page = Page { records: vec![record(3), record(5)], next: Offset(9), ..Page::default() };
-        assert_eq!(response(&page, 2).next_offset, 9);
-        let one = response(&page, 1);
-        assert_eq!((one.next_offset, one.records.len()), (5, 1));
-        let expected = r#"{"offset":3,"timestamp":"1970-01-01T00:00:00.000Z","key":null,"value":{"type":"JSON","data":{}},"headers":[{"name":"h","value":"aGk="}]}"#;
-        assert_eq!(one.records[0].get(), expected);
     }
 }

@@ -13,6 +13,8 @@ use vltava_protocol::error_code::ErrorCode;
 
 /// How long a refused producer should wait before it retries.
 const RETRY_AFTER_SECONDS: &str = "1";
+/// The most bytes of a message. The errors of a parser quote its input.
+const MESSAGE_BYTES_MAX: usize = 400;
 /// A retry would fail, too (`KAFKA_ERROR_ERROR_CODE`).
 const KAFKA_ERROR: u32 = 50_002;
 /// A retry may succeed (`KAFKA_RETRIABLE_ERROR_ERROR_CODE`).
@@ -28,7 +30,12 @@ pub(super) struct RestError {
 
 impl RestError {
     pub(super) fn new(status: StatusCode, message: impl Into<Cow<'static, str>>) -> Self {
-        Self { status, code: status.as_u16().into(), message: message.into() }
+        let mut message = message.into();
+        if message.len() > MESSAGE_BYTES_MAX {
+            let start = &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)];
+            message = format!("{start}…").into();
+        }
+        Self { status, code: status.as_u16().into(), message }
     }
 
     pub(super) fn topic_not_found() -> Self {

@@ -32,6 +32,7 @@ use super::error::RestError;
 use super::idempotency::IdempotencyKey;
 use super::json::Format;
 use super::produce::{Draft, Outcome, produce};
+use super::strict::{AtMost, Object};
 use super::{Api, content_type};
 use crate::http::Reservation;
 
@@ -47,7 +48,7 @@ const OFFSET_BYTES: usize = 256;
 #[serde(deny_unknown_fields)]
 struct ProduceRequest<'a> {
     #[serde(borrow)]
-    records: Vec<ProduceRecord<'a>>,
+    records: AtMost<Object<ProduceRecord<'a>>, RECORDS_MAX>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -227,15 +228,15 @@ fn drafts(
     format: Format,
     partition: Option<i32>,
 ) -> Result<Vec<Result<Draft, RestError>>, RestError> {
-    let request: ProduceRequest<'_> =
-        serde_json::from_slice(body).map_err(|error| match error.classify() {
+    let Object(ProduceRequest { records: AtMost(records) }) = serde_json::from_slice(body)
+        .map_err(|error| match error.classify() {
             serde_json::error::Category::Data => RestError::unprocessable(error.to_string()),
             _ => RestError::malformed(error),
         })?;
-    if request.records.is_empty() || request.records.len() > RECORDS_MAX {
+    if records.is_empty() {
         return Err(RestError::unprocessable(format!("records must be 1 to {RECORDS_MAX}")));
     }
-    let draft = |record: ProduceRecord<'_>| {
+    let draft = |Object(record): Object<ProduceRecord<'_>>| {
         Ok(Draft {
             partition: record.partition.or(partition),
             key: format.read(record.key)?,
@@ -243,7 +244,7 @@ fn drafts(
             ..Draft::default()
         })
     };
-    Ok(request.records.into_iter().map(draft).collect())
+    Ok(records.into_iter().map(draft).collect())
 }
 
 fn to_json(value: &impl Serialize) -> Vec<u8> {
@@ -313,6 +314,10 @@ mod tests {
             ("", 400),
             ("{", 400),
             ("[1,2]", 422),
+            (r#"[[["k","v"]]]"#, 422),
+            (r#"{"records":[["k","v"]]}"#, 422),
+            // Refused before the malformed end is reached.
+            (&format!(r#"{{"records":[{}"#, "{},".repeat(RECORDS_MAX + 2)), 422),
             ("{}", 422),
             (r#"{"records":[]}"#, 422),
             (r#"{"records":[{"vaule":1}]}"#, 422),

@@ -42,10 +42,13 @@ use super::idempotency::IdempotencyKey;
 use super::json::Format;
 use super::objects::{Objects, StreamItem};
 use super::produce::{Draft, Outcome, produce};
+use super::strict::{AtMost, Object};
 use super::{Api, content_type};
 
 /// The most objects that are written together.
 const GROUP_MAX: usize = 1000;
+/// The most headers of a record.
+const HEADERS_MAX: usize = 10_000;
 /// A stream ends after this time without data.
 const IDLE_MAX: Duration = Duration::from_mins(10);
 /// More than the response needs for each object.
@@ -312,11 +315,11 @@ struct ProduceRequest<'a> {
     #[serde(default)]
     partition_id: Option<i32>,
     #[serde(default)]
-    headers: Option<Vec<ProduceHeader>>,
+    headers: Option<AtMost<Object<ProduceHeader>, HEADERS_MAX>>,
     #[serde(borrow, default)]
-    key: Option<ProduceData<'a>>,
+    key: Option<Object<ProduceData<'a>>>,
     #[serde(borrow, default)]
-    value: Option<ProduceData<'a>>,
+    value: Option<Object<ProduceData<'a>>>,
     #[serde(default)]
     timestamp: Option<String>,
 }
@@ -352,11 +355,12 @@ fn draft(object: &[u8]) -> Result<(Draft, Shape), RestError> {
     let timestamp = request.timestamp.as_deref().map(time::datetime).transpose();
     let timestamp =
         timestamp.map_err(|reason| RestError::conversion(format!("timestamp: {reason}")))?;
-    let header =
-        |header: ProduceHeader| Ok((header.name, Format::Binary.read(header.value.as_deref())?));
+    let header = |Object(header): Object<ProduceHeader>| {
+        Ok((header.name, Format::Binary.read(header.value.as_deref())?))
+    };
     let headers: Result<Vec<_>, RestError> =
-        request.headers.unwrap_or_default().into_iter().map(header).collect();
-    let data = |data: Option<ProduceData<'_>>| data.map(|data| data.read()).transpose();
+        request.headers.into_iter().flat_map(|AtMost(all)| all).map(header).collect();
+    let data = |data: Option<Object<ProduceData<'_>>>| data.map(|data| data.0.read()).transpose();
     let (key, value) = (data(request.key)?, data(request.value)?);
     let sized = |data: &Option<(Format, Option<Vec<u8>>)>| {
         data.as_ref().map(|(format, bytes)| (*format, bytes.as_ref().map_or(0, Vec::len)))
@@ -388,6 +392,8 @@ mod tests {
             (r#"{"value":{"type":"JSON","data":1},}"#, 400),
             (r#"{"value":{"type":"AVRO","data":1}}"#, 400),
             (r#"{"value":{"schema_id":1,"data":1}}"#, 400),
+            (r#"{"value":["JSON",1]}"#, 400),
+            (r#"{"headers":[["h","aGk="]]}"#, 400),
             (r#"{"value":{"data":"?"}}"#, 42_203),
             (r#"{"headers":[{"name":"h","value":"?"}]}"#, 42_203),
             (r#"{"timestamp":"yesterday"}"#, 42_203),

@@ -1,0 +1,228 @@
+//! Removes from statistics, reports and the history what a caller may not see.
+//!
+//! | to see | a caller needs |
+//! | --- | --- |
+//! | the name of a group, pipeline, topic or transactional id | to describe it, or the cluster |
+//! | nodes, disks and clients | to describe the cluster |
+//! | whatever may quote a record | to read its topic |
+
+use vltava_findings::group_report::GroupReport;
+use vltava_findings::rules::{About, Rule};
+use vltava_findings::stats::{DiskStats, GroupStats, NodeStats, PipelineStats};
+use vltava_metadata::security::{Operation, Resource};
+use vltava_node::access::{Access, Metadata};
+
+use super::history::{Event, EventKind};
+
+/// Statistics may be public, but records may not.
+pub(crate) const RECORDS_HIDDEN: &str = "Records are hidden, because other machines can reach this listener, \
+    and nobody has to log in. Set authorizer.class.name, use an admin listener on 127.0.0.1 through ssh -L \
+    or kubectl port-forward, or set console.records.public=true.";
+const STOP_REASON_HIDDEN: &str = "its reason may quote a record: see the log of the node";
+
+/// Whether only users of this machine, or those who have logged in, can reach the admin listener.
+pub(crate) fn is_protected(access: &Access) -> bool {
+    access.config().flags.admin.is_none_or(|addr| addr.ip().is_loopback()) || access.refuses()
+}
+
+/// Whether the admin listener shows records to those who may read them.
+pub(crate) fn shows_records(access: &Access) -> bool {
+    is_protected(access) || access.config().console_records_public
+}
+
+/// Removes what may quote a record, except for the topics for which `may_read` is true.
+pub(crate) fn hide_records(stats: &mut NodeStats, may_read: impl Fn(&str) -> bool) {
+    for uneven in &mut stats.uneven {
+        uneven.key = uneven.key.take().filter(|_| may_read(&uneven.topic));
+    }
+    for pipeline in &mut stats.pipelines {
+        // The reasons are headers of the dead letters.
+        if !pipeline.dead_letter_topic.as_deref().is_some_and(&may_read) {
+            pipeline.reasons.clear();
+        }
+        if !pipeline.reads.iter().all(|topic| may_read(topic)) {
+            hide_stop_reason(&mut pipeline.stopped);
+        }
+    }
+}
+
+/// Replaces the reason why a task has stopped: its code or its sink may have quoted a record in it.
+pub(crate) fn hide_stop_reason(stopped: &mut Option<String>) {
+    if let Some(reason) = stopped {
+        STOP_REASON_HIDDEN.clone_into(reason);
+    }
+}
+
+/// Removes the names that the caller may not see.
+pub(crate) fn hide_names(stats: &mut NodeStats, metadata: &Metadata<'_>) {
+    let sees = |resource: Resource<'_>| metadata.may(Operation::Describe, resource);
+    if sees(Resource::Cluster) {
+        return;
+    }
+    let sees_topic = |name: &str| sees(Resource::Topic(name.into()));
+    stats.groups.retain(|group| sees(Resource::Group(&group.name)));
+    stats.groups.iter_mut().for_each(|group| hide_in_group(group, &sees_topic));
+    stats.pipelines.retain(|pipeline| sees(Resource::Group(&pipeline.name)));
+    stats.pipelines.iter_mut().for_each(|pipeline| hide_in_pipeline(pipeline, &sees_topic));
+    stats.uneven.retain(|uneven| sees_topic(&uneven.topic));
+    stats.transactions.retain(|it| sees(Resource::TransactionalId(&it.transactional_id)));
+    for transaction in &mut stats.transactions {
+        transaction.topics.retain(|topic| sees_topic(topic));
+    }
+    stats.clients.clear();
+    stats.problems.clear();
+    stats.disk = DiskStats::default();
+}
+
+fn hide_in_group(group: &mut GroupStats, sees_topic: &dyn Fn(&str) -> bool) {
+    group.topics.retain(|topic| sees_topic(topic));
+    group.missed.take_if(|loss| !sees_topic(&loss.topic));
+    group.at_risk.take_if(|loss| !sees_topic(&loss.topic));
+    if let Some(cause) = &mut group.rebalance_cause {
+        cause.fails_at.take_if(|record| !sees_topic(&record.topic));
+    }
+}
+
+fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> bool) {
+    pipeline.reads.retain(|topic| sees_topic(topic));
+    pipeline.writes.retain(|topic| sees_topic(topic));
+    pipeline.dead_letter_topic.take_if(|topic| !sees_topic(topic));
+    for node in &mut pipeline.nodes {
+        node.topic.take_if(|topic| !sees_topic(topic));
+    }
+}
+
+/// Removes the topics that the caller may not see from the report on a group, as OffsetFetch does.
+pub(super) fn hide_topics(report: &mut GroupReport, metadata: &Metadata<'_>) {
+    if metadata.may(Operation::Describe, Resource::Cluster) {
+        return;
+    }
+    let sees_topic = |name: &str| metadata.may(Operation::Describe, Resource::Topic(name.into()));
+    report.offsets.retain(|offset| sees_topic(&offset.topic));
+    report.shared.retain(|partition| sees_topic(&partition.topic));
+    for member in &mut report.members {
+        member.assignment.retain(|assigned| sees_topic(&assigned.topic));
+    }
+}
+
+/// An event of the history, as far as the caller may see it. Its sentences were written for the operator,
+/// and cannot be filtered name by name: without the right to describe the cluster, only a title is left.
+pub(super) fn event(event: Event, metadata: &Metadata<'_>) -> Option<Event> {
+    let subject = match &event.about {
+        About::Topic(name) => Resource::Topic(name.as_str().into()),
+        About::Group(name) | About::Pipeline(name) => Resource::Group(name),
+        About::Node(_) | About::Client(_) | About::Cluster => Resource::Cluster,
+    };
+    if !metadata.may(Operation::Describe, subject) {
+        return None;
+    }
+    if metadata.may(Operation::Describe, Resource::Cluster) {
+        return Some(event);
+    }
+    let is_title_visible = match (event.kind, &event.about) {
+        // The title has the values of settings.
+        (EventKind::Changed, _) => metadata.may(Operation::DescribeConfigs, subject),
+        // Other titles name users or transactional ids.
+        (_, About::Topic(_)) => event.rule == Rule::PartitionsUneven,
+        _ => true,
+    };
+    is_title_visible.then(|| Event { cause: String::new(), command: None, ..event })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+    use std::sync::Arc;
+
+    use vltava_findings::rules::{Commands, findings};
+    use vltava_findings::stats::{
+        PipelineNode, RebalanceCause, RecordLoss, RecordPosition, TransactionStats, UnevenTopic,
+    };
+    use vltava_metadata::MetadataImage;
+    use vltava_metadata::records::MetadataRecord;
+    use vltava_metadata::security::acl::{AclBinding, PatternType, Permission, ResourceType};
+    use vltava_metadata::security::{Caller, Policy};
+    use vltava_protocol::ids::Offset;
+
+    use super::*;
+
+    /// Calls `test` for a caller who may describe all groups and transactional ids, and nothing else.
+    fn as_tenant(test: impl FnOnce(&Metadata<'_>)) {
+        let mut image = MetadataImage::default();
+        let rule = |resource| AclBinding {
+            resource,
+            pattern: PatternType::Literal,
+            name: "*".to_owned(),
+            principal: "User:*".to_owned(),
+            host: "*".to_owned(),
+            operation: Operation::Describe,
+            permission: Permission::Allow,
+        };
+        let added = [ResourceType::Group, ResourceType::TransactionalId].map(rule).into();
+        image.apply(Offset(1), MetadataRecord::Acls { removed: Vec::new(), added }).unwrap();
+        let (caller, image) = (Caller::anonymous(Ipv4Addr::LOCALHOST.into()), Arc::new(image));
+        let policy = Policy { is_enforced: true, ..Policy::open() };
+        test(&Metadata::new(image, &caller, &policy));
+    }
+
+    fn stats() -> NodeStats {
+        let topic = || "hidden".to_owned();
+        let loss = || Some(RecordLoss { topic: topic(), ..RecordLoss::default() });
+        let fails_at = Some(RecordPosition { topic: topic(), ..RecordPosition::default() });
+        let group = GroupStats {
+            topics: vec![topic()],
+            missed: loss(),
+            at_risk: loss(),
+            rebalance_cause: Some(RebalanceCause { fails_at, ..RebalanceCause::default() }),
+            ..GroupStats::default()
+        };
+        let pipeline = PipelineStats {
+            stopped: Some("card 4111 is invalid".to_owned()),
+            reasons: vec![("card 4111 has expired".to_owned(), 1)],
+            dead_letter_topic: Some(topic()),
+            nodes: vec![PipelineNode { topic: Some(topic()), ..PipelineNode::default() }],
+            reads: vec![topic()],
+            writes: vec![topic()],
+            ..PipelineStats::default()
+        };
+        let key = Some(("card 4111".to_owned(), 0.9));
+        NodeStats {
+            groups: vec![group],
+            pipelines: vec![pipeline],
+            uneven: vec![UnevenTopic { topic: topic(), key, ..UnevenTopic::default() }],
+            transactions: vec![TransactionStats { topics: vec![topic()], ..Default::default() }],
+            ..NodeStats::default()
+        }
+    }
+
+    #[test]
+    fn parts_of_records_need_the_right_to_read_their_topic() {
+        for (may_read, quotes) in [(true, 3), (false, 0)] {
+            let mut stats = stats();
+            hide_records(&mut stats, |_| may_read);
+            assert_eq!(format!("{stats:?}").matches("4111").count(), quotes, "{stats:?}");
+        }
+    }
+
+    #[test]
+    fn visible_group_does_not_reveal_its_topics() {
+        as_tenant(|metadata| {
+            let mut stats = stats();
+            hide_names(&mut stats, metadata);
+            let counts = (stats.groups.len(), stats.pipelines.len(), stats.transactions.len());
+            assert_eq!(counts, (1, 1, 1));
+            assert!(!format!("{stats:?}").contains("hidden"), "{stats:?}");
+        });
+    }
+
+    #[test]
+    fn history_of_a_visible_group_does_not_reveal_its_topics() {
+        as_tenant(|metadata| {
+            let found = findings(&[stats()], &[], &Commands::default());
+            let events = found.iter().map(|it| Event::of_finding(EventKind::Opened, it, 0, 0));
+            let events: Vec<_> = events.filter_map(|it| event(it, metadata)).collect();
+            assert!(events.iter().any(|event| event.rule == Rule::RecordsMissed), "{events:?}");
+            assert!(!format!("{events:?}").contains("hidden"), "{events:?}");
+        });
+    }
+}

@@ -1,0 +1,104 @@
+//! Connects the login of a request with its connection.
+//!
+//! ```text
+//! head ──> body, password check ──> authenticated ──────────────────────> response passed on
+//!          the connection can be evicted         it cannot, and it closes if the login ends
+//! ```
+//!
+//! So clients without a login cannot occupy a listener, and no request outlasts its login.
+
+use std::future::pending;
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+
+use axum::http::Extensions;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+use vltava_node::access::Access;
+use vltava_node::limits::connections::{ActiveRequest, Slot};
+use vltava_node::security::login::LoggedIn;
+
+use super::Client;
+
+/// The sender of a request, as an extension of that request. The request ends with the last clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Requester(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    slot: Arc<Slot<Client>>,
+    active: OnceLock<ActiveRequest<Client>>,
+    current: CurrentLogin,
+}
+
+/// The login of the request that a connection is processing. The next request may be of another user, as
+/// behind a proxy.
+#[derive(Clone, Debug, Default)]
+pub(super) struct CurrentLogin(watch::Sender<Option<Login>>);
+
+/// A login, which ends when its user is deleted or gets another password, or when its token expires.
+#[derive(Clone, Debug)]
+pub(super) struct Login {
+    pub(super) access: Access,
+    pub(super) user: LoggedIn,
+    pub(super) expires: Option<Instant>,
+}
+
+impl Requester {
+    pub(super) fn new(slot: Arc<Slot<Client>>, current: CurrentLogin) -> Self {
+        Self(Arc::new(Inner { slot, active: OnceLock::new(), current }))
+    }
+
+    /// The sender of the request with these extensions.
+    pub(crate) fn of(extensions: &Extensions) -> &Self {
+        extensions.get().expect("the listener adds it to every request")
+    }
+
+    pub(super) fn ip(&self) -> IpAddr {
+        self.0.slot.key.ip
+    }
+
+    /// Protects the connection from eviction until the request ends.
+    pub(crate) fn activate(&self) {
+        self.0.active.get_or_init(|| ActiveRequest::begin(&self.0.slot));
+    }
+
+    /// Closes the connection if `login` ends before the request does.
+    pub(super) fn bind_to(&self, login: Login) {
+        self.0.current.0.send_replace(Some(login));
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.current.0.send_if_modified(|login| login.take().is_some());
+    }
+}
+
+impl CurrentLogin {
+    /// Completes when a login ends during its request. Cancel-safe.
+    pub(super) async fn ended(&self) {
+        let mut current = self.0.subscribe();
+        loop {
+            let login = current.borrow_and_update().clone();
+            tokio::select! {
+                biased;
+                // Cannot fail, because `self` owns the sender.
+                _ = current.changed() => {}
+                () = Login::ended(login) => return,
+            }
+        }
+    }
+}
+
+impl Login {
+    async fn ended(login: Option<Self>) {
+        let Some(Self { access, user, expires }) = login else { return pending().await };
+        let revoked = access.until(|| !user.is_valid(&access.login_metadata()));
+        let Some(expires) = expires else { return revoked.await };
+        tokio::select! {
+            () = revoked => {}
+            () = sleep_until(expires) => {}
+        }
+    }
+}
