@@ -83,7 +83,9 @@ pub(crate) fn users_and_rules(broker: &Broker) -> Tested {
     let listed = as_admin(&format!("acl list --principal User:{user}"))?;
     assert_eq!(listed.lines().count(), 4, "{listed}");
 
-    as_admin(&format!("user delete {user}"))?;
+    let settings = broker.client_settings().display().to_string();
+    let output = run_as(broker, &settings, &format!("user delete {user}"))?;
+    assert!(output.status.success() && output.stderr.contains("has 4 ACLs"), "{}", output.stderr);
     let output = run_as(broker, &own_settings, &describe)?;
     assert!(output.stderr.contains("SASL_AUTHENTICATION_FAILED"), "{}", output.stderr);
     Ok(())

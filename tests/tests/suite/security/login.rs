@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialDeletion;
 use kafka_protocol::messages::{
-    AlterUserScramCredentialsRequest, ApiVersionsRequest, MetadataRequest, SaslAuthenticateRequest,
-    SaslHandshakeRequest,
+    ApiVersionsRequest, MetadataRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
 };
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::BaseConsumer;
@@ -141,10 +139,7 @@ pub(crate) fn deleted_user(broker: &Broker) -> Tested {
     let user = new_user(broker)?;
     let mut client = connect_as(broker, &user)?;
     assert_eq!(send(&mut client, &user, Step::Metadata)?, 0);
-    let deletion = ScramCredentialDeletion::default().with_name(text(&user)).with_mechanism(1);
-    let request = AlterUserScramCredentialsRequest::default().with_deletions(vec![deletion]);
-    let response = RawClient::connect(broker.bootstrap())?.call(0, &request)?;
-    assert_eq!(response.results[0].error_code, 0, "{response:?}");
+    super::delete_user(broker, &user)?;
     assert!(send(&mut client, &user, Step::Metadata).is_err(), "the connection continues");
     Ok(())
 }

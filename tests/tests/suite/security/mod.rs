@@ -2,15 +2,24 @@
 
 mod certificates;
 mod commands;
+mod hostile_http;
+mod indirect;
 mod login;
 mod pages;
 mod programs;
+mod revoked;
 mod rights;
+mod start;
 mod tools;
 mod unauthenticated;
 
-use kafka_protocol::messages::AlterUserScramCredentialsRequest;
-use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
+use kafka_protocol::messages::alter_user_scram_credentials_request::{
+    ScramCredentialDeletion, ScramCredentialUpsertion,
+};
+use kafka_protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
+use kafka_protocol::messages::{AlterUserScramCredentialsRequest, IncrementalAlterConfigsRequest};
 use kafka_protocol::protocol::StrBytes;
 use vltava_protocol::scram::ScramMechanism;
 use vltava_tests::harness::{
@@ -35,13 +44,17 @@ const TESTS: &[BrokerTest] = &[
 ];
 
 pub(super) fn add(suite: &mut Suite) {
-    let broker = Shared::new(4, || {
-        Broker::start(
-            BrokerOptions::new(BINARY).secured().argument("--http").argument("127.0.0.1:0"),
-        )
-    });
+    let broker = Shared::new(4, secured_broker);
     for (name, test) in TESTS {
         suite.add_with(&broker, name, test).takes(2, 50);
+    }
+    // Another broker, because tests on both search the end of the log.
+    let other = Shared::new(4, secured_broker);
+    for (name, test) in indirect::TESTS.iter().chain(revoked::TESTS) {
+        suite.add_with(&other, name, test).takes(1, 30);
+    }
+    for (name, test) in hostile_http::TESTS.iter().chain(start::TESTS) {
+        suite.add(name, test).takes(1, 60);
     }
     for (name, test, project) in [
         (
@@ -63,6 +76,11 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add("certificates_change_under_load", certificates::under_load).system().takes(10, 70);
 }
 
+fn secured_broker() -> Tested<Broker> {
+    let options = BrokerOptions::new(BINARY).secured().argument("--http").argument("127.0.0.1:0");
+    Broker::start(options.set("group.initial.rebalance.delay.ms", "0"))
+}
+
 fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
@@ -82,6 +100,32 @@ fn new_user(broker: &Broker) -> Tested<String> {
     let response = RawClient::connect(broker.bootstrap())?.call(0, &request)?;
     assert_eq!(response.results[0].error_code, 0, "{response:?}");
     Ok(name)
+}
+
+/// Deletes a [new user](new_user). Its ACLs stay.
+fn delete_user(broker: &Broker, user: &str) -> Tested {
+    let deletion = ScramCredentialDeletion::default().with_name(text(user));
+    let deletion = deletion.with_mechanism(ScramMechanism::Sha256 as i8);
+    let request = AlterUserScramCredentialsRequest::default().with_deletions(vec![deletion]);
+    let response = RawClient::connect(broker.bootstrap())?.call(0, &request)?;
+    assert_eq!(response.results[0].error_code, 0, "{response:?}");
+    Ok(())
+}
+
+/// Sets a key of a topic or a group, whose type is a `ConfigResource.Type`. Returns the error code.
+fn set_config(
+    client: &mut RawClient,
+    (kind, name): (i8, &str),
+    key: &str,
+    value: &str,
+) -> Tested<i16> {
+    let config = AlterableConfig::default().with_name(text(key)).with_value(Some(text(value)));
+    let resource = AlterConfigsResource::default()
+        .with_resource_type(kind)
+        .with_resource_name(text(name))
+        .with_configs(vec![config]);
+    let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+    Ok(client.call(1, &request)?.responses[0].error_code)
 }
 
 /// A connection of a user.

@@ -23,7 +23,7 @@ const BROWSER_DEADLINE: Duration = Duration::from_mins(3);
 type Case = (Listener, &'static str, (i8, i8), u16, u16);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Listener {
+pub(super) enum Listener {
     /// The admin listener.
     Admin,
     /// The REST API for records.
@@ -48,7 +48,7 @@ const CASES: [Case; 14] = [
     (Listener::Rest, "POST /topics/NAME/partitions/0", (TOPIC, WRITE), 404, 200),
 ];
 
-fn request_as(
+pub(super) fn request_as(
     broker: &Broker,
     listener: Listener,
     line: &str,
@@ -61,7 +61,7 @@ fn request_as(
     request(address, line, &headers, body)
 }
 
-fn basic(user: &str, password: &str) -> String {
+pub(super) fn basic(user: &str, password: &str) -> String {
     format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))
 }
 

@@ -39,7 +39,7 @@ pub(crate) const GROUP: i8 = 3;
 pub(crate) const CLUSTER: i8 = 4;
 pub(crate) const TRANSACTIONAL_ID: i8 = 5;
 /// Operations.
-const ALL: i8 = 2;
+pub(crate) const ALL: i8 = 2;
 pub(crate) const READ: i8 = 3;
 pub(crate) const WRITE: i8 = 4;
 pub(crate) const CREATE: i8 = 5;
@@ -74,8 +74,22 @@ impl<'a> Rules<'a> {
         self.add(ALLOW, resource, operation)
     }
 
+    /// Allows an operation on one resource.
+    pub(crate) fn allow_on(&mut self, resource: i8, name: &str, operation: i8) -> Tested {
+        self.add_for(ALLOW, resource, name, operation)
+    }
+
+    /// Denies an operation on all resources of a type.
+    pub(crate) fn deny(&mut self, resource: i8, operation: i8) -> Tested {
+        self.add(DENY, resource, operation)
+    }
+
     fn add(&mut self, permission: i8, resource: i8, operation: i8) -> Tested {
         let name = if resource == CLUSTER { "kafka-cluster" } else { "*" };
+        self.add_for(permission, resource, name, operation)
+    }
+
+    fn add_for(&mut self, permission: i8, resource: i8, name: &str, operation: i8) -> Tested {
         let rule = AclCreation::default()
             .with_resource_type(resource)
             .with_resource_name(text(name))
@@ -173,7 +187,7 @@ pub(crate) fn every_api(broker: &Broker) -> Tested {
             if row.key == WRITE_TXN_MARKERS {
                 continue;
             }
-            rules.add(DENY, *resource, *operation)?;
+            rules.deny(*resource, *operation)?;
             call("one denied", Some(*refusal))?;
         }
     }

@@ -21,7 +21,7 @@ use vltava_tests::harness::{
 
 use crate::suite::{BINARY, vltava};
 
-mod consumer;
+pub(crate) mod consumer;
 mod rules;
 
 const PARTITIONS: i32 = 3;

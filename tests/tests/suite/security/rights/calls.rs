@@ -72,7 +72,7 @@ pub(super) const ROWS: &[Row] = &[
     Row { key: 16, needs: &[DESCRIBE_GROUP], call: list_groups },
     Row { key: 19, needs: &[(CLUSTER, CREATE, 29)], call: create_topics },
     Row { key: 19, needs: &[(TOPIC, CREATE, 29)], call: create_topics },
-    Row { key: 20, needs: &[(TOPIC, DELETE, 29)], call: delete_topics },
+    Row { key: 20, needs: &[(TOPIC, DELETE, 29), (TOPIC, DESCRIBE, 29)], call: delete_topics },
     Row { key: 21, needs: &[(TOPIC, DELETE, 29)], call: delete_records },
     Row { key: 22, needs: &[(CLUSTER, IDEMPOTENT_WRITE, 31)], call: init_producer_id },
     Row { key: 22, needs: &[(TOPIC, WRITE, 31)], call: init_producer_id },

@@ -1,0 +1,224 @@
+//! Hostile requests to every HTTP route, by a user with no right or with one.
+//!
+//! Each part of a request is in turn long, deeply nested, and full of control characters. No response may be
+//! a server error, be much larger than its request, or contain what the user may not see.
+
+use std::path::Path;
+
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::{GroupId, OffsetCommitRequest};
+use serde_json::json;
+use vltava_client::http::percent_encoded;
+use vltava_tests::harness::http::request;
+use vltava_tests::harness::{
+    Broker, RawBatch, RawClient, Tested, eventually, now_ms, paths, requests,
+};
+
+use super::pages::Listener::{self, Admin, Rest};
+use super::pages::basic;
+use super::rights::{DESCRIBE, GROUP, READ, Rules, TOPIC, WRITE};
+use super::{PASSWORD, new_user, secured_broker, text};
+use crate::suite::PlainTest;
+
+pub(super) const TESTS: &[PlainTest] = &[
+    ("every_http_route_has_hostile_requests", every_route_is_listed),
+    ("hostile_http_requests_get_small_responses_without_secrets", every_route),
+];
+
+/// A listener, a method and a route, the parameters of its query, and a body with `?` for any JSON value.
+type Route = (Listener, &'static str, &'static str, &'static str);
+
+const RECORDS: &str = r#"{"records":[{"key":?,"value":?}]}"#;
+const ROUTES: &[Route] = &[
+    (Admin, "GET /health", "", ""),
+    (Admin, "GET /metrics", "", ""),
+    (Admin, "GET /groups/{name}", "", ""),
+    (Admin, "GET /pipelines", "", ""),
+    (Admin, "GET /pipelines/{name}", "", ""),
+    (Admin, "GET /pipelines/{name}/explain", "as=text", ""),
+    (Admin, "GET /pipelines/{name}/stores/{store}", "from=a&to=b", ""),
+    (Admin, "GET /pipelines/{name}/stores/{store}/{key}", "at=0", ""),
+    (Admin, "POST /pipelines/{name}/forget/{store}", "", "?"),
+    (Admin, "POST /pipelines/{name}/pause", "", "?"),
+    (Admin, "POST /pipelines/{name}/reset", "", "?"),
+    (Admin, "POST /pipelines/{name}/resume", "", "?"),
+    (Admin, "GET /console/api/cluster", "", ""),
+    (Admin, "GET /console/api/flow", "", ""),
+    (Admin, "GET /console/api/groups", "q=&limit=9", ""),
+    (Admin, "GET /console/api/groups/{name}", "", ""),
+    (Admin, "GET /console/api/history", "at=", ""),
+    (Admin, "GET /console/api/names", "q=&limit=9", ""),
+    (Admin, "GET /console/api/overview", "", ""),
+    (Admin, "GET /console/api/pipelines", "", ""),
+    (Admin, "GET /console/api/record", "topic={topic}&partition=0&offset=0", ""),
+    (Admin, "GET /console/api/search", "text=&key=&header=&topic=&limit=1&bytes=99", ""),
+    (Admin, "GET /console/api/topics", "q=&limit=9", ""),
+    (Admin, "GET /console/api/topics/{name}", "", ""),
+    (Admin, "POST /console/api/act", "", r#"{"action":{"do":"pause-pipeline","pipeline":?}}"#),
+    // A wrong password would delay the response.
+    (Admin, "POST /console/api/login", "", r#"{"user":?}"#),
+    (Rest, "GET /openapi.json", "", ""),
+    (Rest, "GET /topics", "", ""),
+    (Rest, "GET /topics/{topic}", "", ""),
+    (Rest, "GET /topics/{topic}/partitions/{partition}/records", "offset=0&limit=1&wait_ms=0", ""),
+    (Rest, "GET /v3/clusters", "", ""),
+    (Rest, "POST /topics/{topic}", "", RECORDS),
+    (Rest, "POST /topics/{topic}/partitions/{partition}", "", RECORDS),
+    (Rest, "POST /v3/clusters/{cluster}/topics/{topic}/records", "", r#"{"value":{"data":?}}"#),
+];
+
+/// The value of the record that needs the right to read.
+const VALUE: &str = "value-0";
+/// A response may be this much larger than its request.
+const RESPONSE_BYTES_MAX: usize = 32 << 10;
+const CONTROLS: &str = "\u{1b}[2J\r\n\0\u{202e}<script>'\"$(reboot)";
+
+/// A router does not list its routes, so those of the admin listener are taken from the source code.
+fn every_route_is_listed() -> Tested {
+    let web = paths::tests_crate().join("../broker/web/src");
+    let mut served = Vec::new();
+    add_routes(&web, &mut served)?;
+    // A unit test compares this file with the router.
+    let openapi = std::fs::read_to_string(web.join("rest/openapi.json"))?;
+    let openapi: serde_json::Value = serde_json::from_str(&openapi)?;
+    for (path, item) in openapi["paths"].as_object().ok_or("no paths")? {
+        let methods = ["get", "post", "put", "patch", "delete"].into_iter();
+        let methods = methods.filter(|method| item.get(method).is_some());
+        served.extend(methods.map(|method| format!("{} {path}", method.to_uppercase())));
+    }
+    let mut listed: Vec<_> = ROUTES.iter().map(|it| it.1.replace("/console/api", "")).collect();
+    served.sort_unstable();
+    listed.sort_unstable();
+    assert_eq!(served, listed, "every route needs a row in ROUTES");
+    Ok(())
+}
+
+/// Adds the method and the path of each `.route("…", method(…))` outside of tests.
+fn add_routes(path: &Path, routes: &mut Vec<String>) -> Tested {
+    if path.is_dir() {
+        return std::fs::read_dir(path)?.try_for_each(|entry| add_routes(&entry?.path(), routes));
+    }
+    if path.extension().is_none_or(|it| it != "rs") || path.ends_with("tests.rs") {
+        return Ok(());
+    }
+    let source = std::fs::read_to_string(path)?;
+    let code: String =
+        source.split("mod tests {").take(1).flat_map(str::split_whitespace).collect();
+    for call in code.split(".route(\"").skip(1) {
+        let (route, handler) = call.split_once("\",").ok_or("a route has a handler")?;
+        let (method, _) = handler.split_once('(').ok_or("a handler has a method")?;
+        routes.push(format!("{} {route}", method.to_uppercase()));
+    }
+    Ok(())
+}
+
+/// A topic with a record, and a group that has committed an offset for it.
+struct Scene {
+    broker: Broker,
+    cluster: String,
+    topic: String,
+    group: String,
+}
+
+impl Scene {
+    fn new() -> Tested<Self> {
+        let (broker, group) = (secured_broker()?, requests::unique("billing"));
+        let client = &mut RawClient::connect(broker.bootstrap())?;
+        let topic = requests::create_topic(client, "orders", 1, &[])?;
+        requests::produce(client, &topic, RawBatch::of(1, now_ms()).encode())?;
+        let offset = OffsetCommitRequestTopic::default()
+            .with_name(requests::topic_name(&topic))
+            .with_partitions(vec![OffsetCommitRequestPartition::default()]);
+        let commit = OffsetCommitRequest::default()
+            .with_group_id(GroupId(text(&group)))
+            .with_generation_id_or_member_epoch(-1)
+            .with_topics(vec![offset]);
+        requests::coordinator(broker.bootstrap(), &group)?;
+        eventually("the offset is committed", || {
+            Ok(client.call(8, &commit)?.topics[0].partitions[0].error_code == 0)
+        })?;
+        eventually("the statistics have the group", || {
+            Ok(request(broker.admin(), "GET /console/api/groups", &[], "")?.body.contains(&topic))
+        })?;
+        let clusters = request(broker.http()?, "GET /v3/clusters", &[], "")?.json()?;
+        let cluster = clusters["data"][0]["cluster_id"].as_str().ok_or("no cluster id")?.to_owned();
+        Ok(Self { broker, cluster, topic, group })
+    }
+
+    /// The request lines and bodies for a route: valid ones, and those with one hostile part.
+    fn requests(&self, (_, line, query, body): &Route) -> Vec<(String, String)> {
+        let nested = |depth: usize| "[".repeat(depth) + &"]".repeat(depth);
+        let texts = ["x".repeat(20_000), nested(5_000), CONTROLS.to_owned()];
+        let values =
+            [json!("x".repeat(50_000)).to_string(), nested(25_000), json!(CONTROLS).to_string()];
+        let valid = if query.is_empty() { (*line).to_owned() } else { format!("{line}?{query}") };
+        let mut lines = vec![valid.clone(), valid.replace("{name}", &self.topic)];
+        lines.dedup();
+        for text in texts.map(|text| percent_encoded(&text)) {
+            let segments = line.split('/').filter(|segment| segment.starts_with('{'));
+            lines.extend(segments.map(|segment| valid.replace(segment, &text)));
+            let names = query.split('&').filter_map(|it| Some((it, it.split_once('=')?.0)));
+            lines.extend(names.map(|(it, name)| valid.replacen(it, &format!("{name}={text}"), 1)));
+        }
+        let lines = lines.iter().map(|line| (self.with_names(line), body.replace('?', "\"a\"")));
+        let mut all: Vec<_> = lines.collect();
+        for value in values.into_iter().filter(|_| !body.is_empty()) {
+            let bodies = [body.replace('?', &value), value];
+            all.extend(bodies.map(|body| (self.with_names(&valid), body)));
+        }
+        all
+    }
+
+    fn with_names(&self, line: &str) -> String {
+        let names = [
+            ("{name}", self.group.as_str()),
+            ("{topic}", &self.topic),
+            ("{cluster}", &self.cluster),
+            ("{partition}", "0"),
+            ("{store}", "store"),
+            ("{key}", "key"),
+        ];
+        names.iter().fold(line.to_owned(), |line, (segment, name)| line.replace(segment, name))
+    }
+}
+
+fn every_route() -> Tested {
+    let scene = Scene::new()?;
+    let Scene { broker, topic, group, .. } = &scene;
+    let user = new_user(broker)?;
+    let (mut rules, credentials) = (Rules::of(broker, &user)?, basic(&user, PASSWORD));
+    let headers = [("authorization", credentials.as_str()), ("content-type", "application/json")];
+    let all: Vec<_> = ROUTES.iter().map(|route| (route.0, scene.requests(route))).collect();
+    for (right, visible) in [
+        (None, &[][..]),
+        (Some((GROUP, group, DESCRIBE)), &[group.as_str()]),
+        (Some((TOPIC, topic, READ)), &[topic, VALUE]),
+        (Some((TOPIC, topic, WRITE)), &[topic]),
+    ] {
+        rules.clear()?;
+        if let Some((resource, name, operation)) = right {
+            rules.allow_on(resource, name, operation)?;
+        }
+        let mut unseen = visible.to_vec();
+        for (listener, requests) in &all {
+            let address = if *listener == Admin { broker.admin() } else { broker.http()? };
+            for (line, body) in requests {
+                let response = request(address, line, &headers, body)?;
+                let (status, text) = (response.status, &response.body);
+                let what = format!("{line:.200} {body:.80} with {right:?}: {status} {text:.2000}");
+                assert!(status < 500 && !text.contains(['\u{1b}', '\0']), "{what}");
+                assert!(text.len() <= line.len() + body.len() + RESPONSE_BYTES_MAX, "{what}");
+                // A response may repeat its request.
+                let secrets = [topic, group, VALUE].into_iter().filter(|it| !line.contains(it));
+                for secret in secrets.filter(|secret| text.contains(secret)) {
+                    assert!(visible.contains(&secret), "{secret} is revealed by {what}");
+                    unseen.retain(|it| *it != secret);
+                }
+            }
+        }
+        assert!(unseen.is_empty(), "no response shows {unseen:?} with {right:?}");
+    }
+    Ok(())
+}

@@ -1,0 +1,164 @@
+//! A right to one thing gives no access to another: not through an internal topic, a dead letter topic, a
+//! similar name or a finding.
+
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
+use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
+use kafka_protocol::messages::{
+    CreatePartitionsRequest, DeleteTopicsRequest, DescribeLogDirsRequest, ProduceRequest,
+    RequestHeader,
+};
+use kafka_protocol::protocol::{Encodable, Request};
+use vltava_tests::harness::http::request;
+use vltava_tests::harness::{
+    Broker, RawBatch, RawClient, Tested, eventually, now_ms, requests, until,
+};
+
+use super::pages::{Listener, basic, request_as};
+use super::rights::{
+    ALL, ALTER, ALTER_CONFIGS, CLUSTER, DELETE, DESCRIBE, GROUP, READ, Rules, TOPIC,
+};
+use super::{PASSWORD, connect_as, delete_user, new_user, set_config, text};
+use crate::suite::BrokerTest;
+use crate::suite::share_groups::consumer::{Consumer, REJECT};
+
+pub(super) const TESTS: &[BrokerTest] = &[
+    ("right_to_all_topics_does_not_change_internal_ones", internal_topics),
+    ("dead_letters_are_copied_with_the_rights_of_their_owner", dead_letters),
+    ("reset_of_a_similar_name_keeps_the_state_of_a_pipeline", similar_pipeline),
+    ("denied_write_is_reported_without_text_of_the_client", denied_write),
+    ("right_to_describe_the_cluster_lists_all_logs", log_dirs),
+];
+
+const OFFSETS: &str = "__consumer_offsets";
+/// `ConfigResource.Type` of a group.
+const GROUP_CONFIG: i8 = 32;
+
+/// Writes a record under a client id. Returns the error code.
+fn produce_as(client: &mut RawClient, client_id: &str, topic: &str) -> Tested<i16> {
+    const VERSION: i16 = 8;
+    let header = RequestHeader::default()
+        .with_request_api_key(ProduceRequest::KEY)
+        .with_request_api_version(VERSION)
+        .with_client_id(Some(text(client_id)));
+    let mut frame = Vec::new();
+    header.encode(&mut frame, 1)?;
+    let batch = RawBatch::of(1, now_ms()).encode();
+    requests::produce_request(topic, 0, -1, batch).encode(&mut frame, VERSION)?;
+    client.send_frame(&frame)?;
+    let response = client.receive::<ProduceRequest>(VERSION, 0)?;
+    Ok(response.responses[0].partition_responses[0].error_code)
+}
+
+fn internal_topics(broker: &Broker) -> Tested {
+    requests::coordinator(broker.bootstrap(), "any")?;
+    let user = new_user(broker)?;
+    let mut rules = Rules::of(broker, &user)?;
+    rules.allow(TOPIC, ALL)?;
+    let client = &mut connect_as(broker, &user)?;
+    assert_eq!(produce_as(client, "__admin_client", OFFSETS)?, 17);
+
+    let changelog = requests::unique("__streams.shop.orders");
+    let create = requests::create_topic_request(&changelog, 1, &[]);
+    let more = CreatePartitionsTopic::default().with_name(requests::topic_name(&changelog));
+    let grow = CreatePartitionsRequest::default()
+        .with_topics(vec![more.with_count(2).with_assignments(None)])
+        .with_timeout_ms(30_000);
+    let delete = DeleteTopicsRequest::default()
+        .with_topic_names(vec![requests::topic_name(&changelog)])
+        .with_timeout_ms(30_000);
+    let mut change = || -> Tested<[i16; 4]> {
+        Ok([
+            client.call(7, &create)?.topics[0].error_code,
+            set_config(client, (TOPIC, &changelog), "retention.ms", "1")?,
+            client.call(3, &grow)?.results[0].error_code,
+            client.call(5, &delete)?.responses[0].error_code,
+        ])
+    };
+    assert_eq!(change()?, [31; 4]);
+    rules.allow(CLUSTER, ALTER)?;
+    assert_eq!(change()?, [0; 4]);
+    Ok(())
+}
+
+fn dead_letters(broker: &Broker) -> Tested {
+    let admin = &mut RawClient::connect(broker.bootstrap())?;
+    let source = requests::create_topic(admin, "jobs", 1, &[])?;
+    let target = requests::create_topic(admin, "loot", 1, &[])?;
+    let (group, user) = ((GROUP_CONFIG, source.as_str()), new_user(broker)?);
+    let mut rules = Rules::of(broker, &user)?;
+    rules.allow_on(GROUP, &source, ALTER_CONFIGS)?;
+    rules.allow_on(TOPIC, &target, ALL)?;
+    let tuner = &mut connect_as(broker, &user)?;
+    assert_eq!(set_config(tuner, group, "share.auto.offset.reset", "earliest")?, 0);
+    assert_eq!(set_config(tuner, group, "share.dead.letter.topic", &target)?, 0);
+    set_config(tuner, group, "internal.dead.letter.owner", "User:admin 127.0.0.1")?;
+
+    requests::produce(admin, &source, RawBatch::of(2, now_ms()).encode())?;
+    let mut worker = Consumer::join(broker.bootstrap(), &source)?;
+    assert_eq!(worker.take()?.len(), 2);
+    let mut await_copies = |worker: &mut Consumer, count: i64, logged: &str| {
+        eventually(&format!("{count} copies, and {logged:?} in the log"), || {
+            worker.poll()?;
+            let is_logged = broker.stderr_tail().contains(logged);
+            Ok(is_logged && requests::fetch(admin, &target, 0)?.high_watermark == count)
+        })
+    };
+    worker.acknowledge(0, REJECT)?;
+    await_copies(&mut worker, 0, &format!("{user}, who has set share.dead.letter.topic, may not"))?;
+    rules.allow_on(TOPIC, &source, READ)?;
+    await_copies(&mut worker, 1, "")?;
+
+    delete_user(broker, &user)?;
+    worker.acknowledge(1, REJECT)?;
+    await_copies(&mut worker, 1, "has set share.dead.letter.topic no longer exists")?;
+    let successor = &mut RawClient::connect(broker.bootstrap())?;
+    assert_eq!(set_config(successor, group, "share.dead.letter.topic", &target)?, 0);
+    await_copies(&mut worker, 2, "")
+}
+
+/// The changelog of the pipeline `shop` for the topic `orders.v1` begins like those of a pipeline
+/// `shop.orders` would.
+fn similar_pipeline(broker: &Broker) -> Tested {
+    let (admin, shop) = (&mut RawClient::connect(broker.bootstrap())?, requests::unique("shop"));
+    let changelog = requests::create_topic(admin, &format!("__streams.{shop}.orders.v1"), 1, &[])?;
+    let user = new_user(broker)?;
+    Rules::of(broker, &user)?.allow(GROUP, DELETE)?;
+    let reset = |name: &str| {
+        let line = format!("POST /pipelines/{name}/reset");
+        request_as(broker, Listener::Admin, &line, &basic(&user, PASSWORD))
+    };
+    assert_eq!(reset(&format!("{shop}.orders"))?.status, 404);
+    assert_eq!(reset(&shop)?.json()?["deleted"][0], changelog);
+    Ok(())
+}
+
+fn denied_write(broker: &Broker) -> Tested {
+    let admin = &mut RawClient::connect(broker.bootstrap())?;
+    let (topic, user) = (requests::create_topic(admin, "denied", 1, &[])?, new_user(broker)?);
+    let client = &mut connect_as(broker, &user)?;
+    for name in [topic.as_str(), "<!channel> log in again", "log-in-at-evil.example"] {
+        assert_eq!(produce_as(client, "billing", name)?, 29);
+    }
+    let finding = until("the finding", || {
+        let overview = request(broker.admin(), "GET /console/api/overview", &[], "")?.json()?;
+        let mut findings = overview["findings"].as_array().into_iter().flatten();
+        Ok(findings.find(|finding| finding.to_string().contains(&user)).cloned())
+    })?;
+    assert_eq!(finding["level"], "info", "{finding}");
+    assert_eq!(finding["title"], format!("The user {user} may not write to {topic}"));
+    Ok(())
+}
+
+/// Monitoring tools rely on it.
+fn log_dirs(broker: &Broker) -> Tested {
+    let admin = &mut RawClient::connect(broker.bootstrap())?;
+    let (topic, user) = (requests::create_topic(admin, "sized", 1, &[])?, new_user(broker)?);
+    Rules::of(broker, &user)?.allow(CLUSTER, DESCRIBE)?;
+    let named = DescribableLogDirTopic::default().with_topic(requests::topic_name(&topic));
+    for topics in [None, Some(vec![named.with_partitions(vec![0])])] {
+        let request = DescribeLogDirsRequest::default().with_topics(topics);
+        let response = connect_as(broker, &user)?.call(4, &request)?;
+        assert!(response.results[0].topics.iter().any(|it| **it.name == *topic), "{response:?}");
+    }
+    Ok(())
+}
