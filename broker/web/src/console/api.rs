@@ -394,7 +394,11 @@ async fn search(
         value_bytes: query.bytes.unwrap_or(VALUE_BYTES_DEFAULT).min(VALUE_BYTES_MAX),
     };
     let responses = cx.collector.query_all(search).await;
-    let (missing, parts) = (responses.missing(), responses.parts);
+    let (missing, mut parts) = (responses.missing(), responses.parts);
+    // A search takes seconds, and rights may have been revoked meanwhile.
+    for part in &mut parts {
+        part.matches.retain(|record| cx.may_read(&record.topic));
+    }
     let metadata = cx.access().metadata();
     let searched = metadata
         .topics(Operation::Read)
