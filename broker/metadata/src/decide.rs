@@ -21,6 +21,7 @@ mod balance;
 pub mod check;
 pub mod configs;
 mod error;
+mod internal;
 mod partitions;
 pub mod placement;
 mod reassign;
@@ -141,7 +142,7 @@ fn create_topic(
     }
     let layers = image.layers(config.flags.node_id, &config.settings);
     let entries = topic.configs.iter().map(|(key, value)| (key.as_str(), value.as_deref()));
-    let overrides = TopicConfig::normalize(entries, &layers)?;
+    let overrides = internal::with_fixed_config(name, TopicConfig::normalize(entries, &layers)?)?;
     let mut placed = if topic.assignments.is_empty() {
         place(image, topic, config)?
     } else {
@@ -305,12 +306,7 @@ pub fn automatic(image: &MetadataImage, name: &str, config: &BrokerConfig) -> Ne
             replication_factor: i32::from(factor).min(nodes),
             assignments: Vec::new(),
             beside: None,
-            configs: vec![
-                set("cleanup.policy", "compact".to_owned()),
-                set("compression.type", "producer".to_owned()),
-                set("durability", "fsync".to_owned()),
-                segment,
-            ],
+            configs: vec![set("compression.type", "producer".to_owned()), segment],
         }
     };
     match name {

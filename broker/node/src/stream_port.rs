@@ -33,16 +33,12 @@ mod queries;
 /// The caller on whose behalf pipelines read and write.
 const PIPELINES: Caller = Caller::system("pipelines");
 
-/// The configuration of changelogs. Only the tasks themselves delete records. An entry contains everything
-/// that a step has produced, and must fit into a segment.
-const CHANGELOG_CONFIG: [(&str, &str); 8] = [
-    ("cleanup.policy", "delete"),
+/// The configuration of changelogs, besides what the controller fixes for internal topics. An entry contains
+/// everything that a step has produced, and must fit into a segment.
+const CHANGELOG_CONFIG: [(&str, &str); 4] = [
     ("compression.type", "producer"),
-    ("durability", "fsync"),
     ("max.message.bytes", "67108864"),
     ("message.timestamp.after.max.ms", "9223372036854775807"),
-    ("retention.bytes", "-1"),
-    ("retention.ms", "-1"),
     ("segment.bytes", "67108864"),
 ];
 

@@ -7,14 +7,14 @@
 
 use vltava_protocol::ids::{NodeId, TopicName};
 
-use super::{ControlError, Decision};
+use super::{ControlError, Decision, internal};
 use crate::config::key::{ConfigError, ConfigKey, Update};
 use crate::config::layers::Overrides;
 use crate::config::no_effect_log::NoEffectLog;
 use crate::config::resource::ResourceKind;
 use crate::config::value::ConfigType;
 use crate::config::{BrokerConfig, TopicConfig, broker, topic, unsupported};
-use crate::image::{MetadataImage, TopicKind};
+use crate::image::MetadataImage;
 use crate::records::MetadataRecord;
 
 /// The maximum size of a resource's configuration, names and values together, in bytes. Kafka has no such
@@ -133,6 +133,9 @@ fn apply(had: &Overrides, change: &ConfigChange) -> Result<Overrides, ControlErr
     for (name, operation) in &change.operations {
         let value = match operation {
             ConfigOperation::Delete => {
+                if let ConfigTarget::Topic(topic) = &change.target {
+                    internal::check_reset(topic, name)?;
+                }
                 set.remove(name);
                 continue;
             }
@@ -209,15 +212,7 @@ fn check_topic(
     TopicName::validate(name).map_err(|error| ControlError::name(name, error))?;
     let layers = image.layers(config.flags.node_id, &config.settings);
     let entries = wanted.iter().map(|(name, value)| (name.as_str(), Some(value.as_str())));
-    let config = TopicConfig::normalize(entries, &layers)?;
-    match config.get("durability") {
-        Some(value) if TopicKind::of(name).is_internal() && value != "fsync" => {
-            let rule = "Internal topics always use durability=fsync".to_owned();
-            let (name, value) = ("durability", value.clone());
-            Err(ConfigError::Value { name, value, rule }.into())
-        }
-        _ => Ok(config),
-    }
+    internal::with_fixed_config(name, TopicConfig::normalize(entries, &layers)?)
 }
 
 /// Validates the new configuration of one or all brokers. Unknown keys are kept as they are, as Kafka does

@@ -61,6 +61,12 @@ pub enum ControlError {
         /// The requested number of partitions.
         wanted: i32,
     },
+    /// The number of partitions of an internal topic is not for clients to change.
+    #[error(
+        "Partitions cannot be added to the internal topic {0}: its keys would move to other \
+         partitions, and their state would be lost."
+    )]
+    InternalPartitions(String),
     /// The number of manual assignments differs from the number of new partitions.
     #[error(
         "Attempted to add {additional} additional partition(s), but only {given} assignment(s) \
@@ -209,7 +215,9 @@ impl ControlError {
     /// The Kafka error code.
     pub fn code(&self) -> ErrorCode {
         match self {
-            Self::Name(..) | Self::Collides { .. } => ErrorCode::InvalidTopicException,
+            Self::Name(..) | Self::Collides { .. } | Self::InternalPartitions(_) => {
+                ErrorCode::InvalidTopicException
+            }
             Self::Exists(_) => ErrorCode::TopicAlreadyExists,
             Self::Reserved
             | Self::Duplicate(_)

@@ -6,7 +6,7 @@ use vltava_protocol::ids::{NodeId, TopicId};
 
 use super::{
     AssignmentError, ControlError, Decision, PARTITIONS_PER_REQUEST_MAX, check_assignment,
-    colocate_with, next_turn, placement, with_ids,
+    colocate_with, internal, next_turn, placement, with_ids,
 };
 use crate::image::{MetadataImage, TopicImage};
 use crate::records::MetadataRecord;
@@ -40,6 +40,7 @@ pub fn create_partitions(
         }
         let topic = image.topic(&wanted.topic).cloned();
         let topic = topic.ok_or_else(|| ControlError::UnknownName(wanted.topic.clone()))?;
+        internal::check_growth(wanted)?;
         let mut placed = grow(&image, &topic, wanted, remaining)?;
         if let Some(other) = &wanted.beside {
             colocate_with(&image, other, topic.partitions.len(), &mut placed);

@@ -421,3 +421,60 @@ fn a_node_registers_once_and_when_it_moves() {
     assert_eq!(admit(2, "e", false), (true, 4, vec![1, 3, 4]), "its disk was replaced");
     assert_eq!(admit(3, "c", true), (true, 4, vec![1, 4, 5]), "its replica was damaged");
 }
+
+const INTERNAL: [&str; 4] =
+    [OFFSETS_TOPIC, TRANSACTIONS_TOPIC, "__streams.a.t", "__repartition.a.t"];
+
+#[test]
+fn internal_topics_get_partitions_only_from_their_pipeline() {
+    for (name, is_of_pipeline) in INTERNAL.into_iter().zip([false, false, true, true]) {
+        let mut image = image(1);
+        create(&mut image, &[counts(name, 2, 1), counts("t", 3, 1)], &[]);
+        let refused = [Err(ErrorCode::InvalidTopicException)];
+        assert_eq!(grow(&mut image, &[more(name, 3, None)]), refused, "{name}");
+        let beside = MorePartitions { beside: Some("t".to_owned()), ..more(name, 3, None) };
+        assert_eq!(grow(&mut image, &[beside])[0].is_ok(), is_of_pipeline, "{name}");
+    }
+}
+
+#[test]
+fn no_request_exposes_an_internal_topic_to_retention() {
+    use configs::ConfigOperation::{Append, Delete, Set};
+    let defaults = ["log.retention.ms=1", "log.retention.bytes=1", "log.durability=page-cache"];
+    let broker = config(&defaults);
+    let set = |key: &str, value: &str| (key.to_owned(), Set(value.to_owned()));
+    for name in INTERNAL {
+        let is_safe = |image: &MetadataImage| {
+            let layers = image.layers(NodeId(1), &broker.settings);
+            let config = TopicConfig::effective(&image.topic(name).unwrap().config, &layers);
+            let has_no_limit = config.retention_ms < 0 && config.retention_bytes < 0;
+            (!config.cleanup_policy.delete || has_no_limit)
+                && config.durability == vltava_storage::log::Durability::Fsync
+        };
+        let mut image = image(1);
+        let losing = [("cleanup.policy", "delete"), ("retention.ms", "1")];
+        let configs = losing.map(|(key, value)| (key.to_owned(), Some(value.to_owned()))).into();
+        let created = create(&mut image, &[NewTopic { configs, ..counts(name, 1, 1) }], &defaults);
+        assert_eq!(created[0].as_ref().err(), Some(&ErrorCode::InvalidConfig), "{name}");
+        create(&mut image, &[counts(name, 1, 1)], &defaults);
+        assert!(is_safe(&image), "{name} as a client has created it");
+        let policy = || "cleanup.policy".to_owned();
+        for (replaces, operations, is_accepted) in [
+            (false, losing.map(|(key, value)| set(key, value)).to_vec(), false),
+            (false, vec![set("durability", "page-cache")], false),
+            (false, vec![(policy(), Append("compact,delete".to_owned()))], false),
+            (false, vec![(policy(), Delete)], false),
+            (false, vec![set("min.insync.replicas", "2")], true),
+            (true, vec![set("segment.bytes", "2000000")], true),
+        ] {
+            let target = configs::ConfigTarget::Topic(name.to_owned());
+            let change = configs::ConfigChange { target, replaces, operations };
+            let decision = configs::alter(&image, &change, &broker);
+            assert_eq!(decision.is_ok(), is_accepted, "{change:?}");
+            if let Ok((Some(record), ())) = decision {
+                image.apply(image.applied, record).unwrap();
+            }
+            assert!(is_safe(&image), "{change:?}");
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! What nobody may change in an internal topic, because its owner would lose state.
+//!
+//! The owners shorten their logs themselves, so retention must never apply. And they find a key's partition
+//! by the number of partitions.
+
+use super::{ControlError, MorePartitions};
+use crate::config::key::ConfigError;
+use crate::config::layers::Overrides;
+use crate::image::TopicKind;
+
+/// The settings that a topic of this kind always has.
+fn fixed_config(kind: TopicKind) -> &'static [(&'static str, &'static str)] {
+    match kind {
+        TopicKind::Data => &[],
+        TopicKind::Offsets | TopicKind::Transactions => {
+            &[("cleanup.policy", "compact"), ("durability", "fsync")]
+        }
+        TopicKind::Changelog | TopicKind::Repartition => &[
+            ("cleanup.policy", "delete"),
+            ("durability", "fsync"),
+            ("retention.bytes", "-1"),
+            ("retention.ms", "-1"),
+        ],
+    }
+}
+
+/// Adds the fixed settings to a topic's own, so that no default of a broker applies in their place. Refuses
+/// other values for them.
+pub(super) fn with_fixed_config(
+    topic: &str,
+    mut config: Overrides,
+) -> Result<Overrides, ControlError> {
+    for &(name, fixed) in fixed_config(TopicKind::of(topic)) {
+        let value = config.insert(name.to_owned(), fixed.to_owned());
+        if let Some(value) = value.filter(|value| value != fixed) {
+            return Err(ConfigError::Value { name, value, rule: rule(topic, name, fixed) }.into());
+        }
+    }
+    Ok(config)
+}
+
+/// Refuses to reset a fixed setting.
+pub(super) fn check_reset(topic: &str, key: &str) -> Result<(), ControlError> {
+    match fixed_config(TopicKind::of(topic)).iter().find(|(name, _)| *name == key) {
+        Some((name, fixed)) => Err(ControlError::ConfigOperation(rule(topic, name, fixed))),
+        None => Ok(()),
+    }
+}
+
+fn rule(topic: &str, name: &str, fixed: &str) -> String {
+    format!("The internal topic {topic} always has {name}={fixed}")
+}
+
+/// Refuses more partitions, except those that a pipeline adds beside the new partitions of its source.
+pub(super) fn check_growth(wanted: &MorePartitions) -> Result<(), ControlError> {
+    match TopicKind::of(&wanted.topic) {
+        TopicKind::Data => Ok(()),
+        TopicKind::Changelog | TopicKind::Repartition if wanted.beside.is_some() => Ok(()),
+        _ => Err(ControlError::InternalPartitions(wanted.topic.clone())),
+    }
+}
