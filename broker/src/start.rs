@@ -22,7 +22,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use vltava_coordinator::group::{GroupConfig, GroupShard};
-use vltava_coordinator::transaction::TransactionShard;
+use vltava_coordinator::transaction::{IdExpiry, TransactionShard};
 use vltava_kafka::connection::DRAIN_MS_MAX;
 use vltava_kafka::handlers;
 use vltava_kafka::server::Server;
@@ -402,8 +402,11 @@ fn transactions(
     config: &BrokerConfig,
     markers: &Arc<MarkerWriter>,
 ) -> Arc<CoordinatorRuntime<TransactionShard>> {
-    let expiration_ms = config.transactional_id_expiration_ms.into();
-    let make = move |_| TransactionShard::new(expiration_ms);
+    let expiry = IdExpiry {
+        after_ms: config.transactional_id_expiration_ms.into(),
+        interval_ms: config.transaction_remove_expired_transaction_cleanup_interval_ms.into(),
+    };
+    let make = move |_| TransactionShard::new(expiry);
     let (partitions, clock) = (markers.partitions.clone(), markers.clock.clone());
     CoordinatorRuntime::new(TRANSACTIONS_TOPIC, partitions, clock, make, markers.worker())
 }

@@ -45,8 +45,15 @@ pub type Effect = EffectOf<TransactionShard>;
 const RETRY_MS: i64 = 1_000;
 /// After a failover, a producer has at least this long to find the new coordinator and end its transaction.
 const FAILOVER_GRACE_MS: i64 = 2_000;
-/// How often to check for expired ids (`transaction.remove.expired.transaction.cleanup.interval.ms`).
-const EXPIRY_INTERVAL_MS: i64 = 3_600_000;
+
+/// When unused transactional ids are removed.
+#[derive(Clone, Copy, Debug)]
+pub struct IdExpiry {
+    /// How long an unused id is kept (`transactional.id.expiration.ms`).
+    pub after_ms: i64,
+    /// How often to check (`transaction.remove.expired.transaction.cleanup.interval.ms`).
+    pub interval_ms: i64,
+}
 
 /// The purpose of a timer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,8 +74,7 @@ enum AfterCommit {
 /// The coordinator of the transactional ids of one partition.
 #[derive(Debug)]
 pub struct TransactionShard {
-    /// How long an unused id is kept, in milliseconds (`transactional.id.expiration.ms`).
-    expiration_ms: i64,
+    expiry: IdExpiry,
     leading: bool,
     ids: TimelineMap<TransactionalId, Arc<TransactionMetadata>>,
     last: Seq,
@@ -84,9 +90,9 @@ pub struct TransactionShard {
 
 impl TransactionShard {
     /// An empty shard on a follower.
-    pub fn new(expiration_ms: i64) -> Self {
+    pub fn new(expiry: IdExpiry) -> Self {
         Self {
-            expiration_ms,
+            expiry,
             leading: false,
             ids: TimelineMap::default(),
             last: Seq::default(),
@@ -254,7 +260,7 @@ impl TransactionShard {
         let is_expired = |metadata: &TransactionMetadata| {
             let is_idle =
                 metadata.state != TransactionState::Ongoing && !metadata.state.is_prepared();
-            is_idle && now.0.saturating_sub(metadata.updated.0) >= self.expiration_ms
+            is_idle && now.0.saturating_sub(metadata.updated.0) >= self.expiry.after_ms
         };
         let ids = self.ids.range(&TransactionalId::default());
         let expired = ids.filter(|(_, metadata)| is_expired(metadata));
@@ -264,7 +270,7 @@ impl TransactionShard {
     }
 
     fn schedule_expiry(&mut self, now: Timestamp) {
-        self.timers.set(Timer::Expiry, Timestamp(now.0.saturating_add(EXPIRY_INTERVAL_MS)));
+        self.timers.set(Timer::Expiry, Timestamp(now.0.saturating_add(self.expiry.interval_ms)));
     }
 }
 

@@ -22,7 +22,6 @@ use vltava_replication::replica::Replica;
 use vltava_replication::replica::raft_node::GroupConfig;
 use vltava_storage::disk::LogsMax;
 use vltava_storage::ids::{Place, ReplicaId};
-use vltava_storage::log::Durability;
 use vltava_storage::recovery::RecoverError;
 
 use crate::clock::JumpWatch;
@@ -556,15 +555,9 @@ impl Partitions {
         }
     }
 
-    /// The effective configuration of a topic. Internal topics always use fsync, whatever is configured, so
-    /// that no acknowledged commit of a group is lost.
+    /// The effective configuration of a topic.
     pub fn effective(&self, image: &MetadataImage, topic: &TopicImage) -> TopicConfig {
-        let layers = image.layers(self.node, &self.config.settings);
-        let mut config = TopicConfig::effective(&topic.config, &layers);
-        if topic.kind().is_internal() {
-            config.durability = Durability::Fsync;
-        }
-        config
+        TopicConfig::effective(&topic.config, &image.layers(self.node, &self.config.settings))
     }
 
     fn producer_expiration_ms(&self) -> i64 {
@@ -580,8 +573,12 @@ impl Partitions {
         }
     }
 
-    /// Applies retention, based on the wall clock `now`, and removes expired producers, based on the `steady`
-    /// clock, on all local partitions.
+    /// Removes expired producers from all local partitions.
+    pub fn expire_producers(&self, steady: Timestamp) {
+        self.all().iter().for_each(|partition| partition.expire_producers(steady));
+    }
+
+    /// Applies retention, based on the wall clock `now`, on all local partitions.
     pub fn housekeep(&self, now: Timestamp, steady: Timestamp) {
         self.peers.check_clock();
         let is_clock_settled = self.jumps.lock().is_settled(now, steady);
@@ -589,7 +586,6 @@ impl Partitions {
         let is_right = is_clock_settled && !self.peers.is_clock_doubted();
         let now = if is_right { now } else { Timestamp(0) };
         for partition in self.all() {
-            partition.expire_producers(steady);
             partition.save_applied();
             if let Some(offset) = partition.apply_retention(now) {
                 tracing::info!(partition = %partition.tp(), %offset, "retention advances the log start offset");

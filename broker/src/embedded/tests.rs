@@ -182,7 +182,7 @@ async fn retry_is_deduplicated_after_the_clock_jumps_forward() {
         assert_eq!((answer.error_code, answer.base_offset), (0, 1));
         let node = broker.node();
         node.clock.jump(DAYS_MS);
-        node.partitions.housekeep(node.clock.now(), node.clock.steady());
+        node.partitions.expire_producers(node.clock.steady());
     }
 }
 
@@ -196,6 +196,22 @@ async fn wildcard_listener_advertises_the_dialed_address() {
         let nodes = client.cluster(Some(&[]), false).await.unwrap().nodes;
         assert_eq!((&*nodes[0].host, nodes[0].port), (host, port));
     }
+}
+
+#[tokio::test]
+async fn second_listener_is_advertised_with_its_own_port() {
+    let config = Config::new()
+        .advertise("localhost", 19_092)
+        .set("listeners", "FIRST://127.0.0.1:0,SECOND://127.0.0.1:0")
+        .set("listener.security.protocol.map", "FIRST:PLAINTEXT,SECOND:PLAINTEXT");
+    let broker = Broker::start_async(config).await.unwrap();
+    let image = broker.node().follower.image();
+    let listeners = &image.brokers.values().next().unwrap().listeners;
+    assert_eq!(listeners["FIRST"], ("localhost".to_owned(), 19_092));
+    let (host, port) = &listeners["SECOND"];
+    assert_eq!(host, "localhost");
+    let mut client = Client::connect(&format!("127.0.0.1:{port}"), LIMIT).await.unwrap();
+    assert_eq!(client.cluster(Some(&[]), false).await.unwrap().nodes[0].port, *port);
 }
 
 #[test]

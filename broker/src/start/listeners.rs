@@ -34,8 +34,17 @@ pub(super) type Bound = (TcpListener, Arc<Listener>);
 /// Binds all listeners.
 pub(super) fn bind(config: &BrokerConfig, policy: &Policy) -> Result<Vec<Bound>, StartError> {
     let listeners = config.listeners().expect("they were checked with the other keys");
-    let bound = |of: Listener| Ok((listen(of.listen)?, Arc::new(of)));
-    let listeners = listeners.into_iter().map(bound).collect::<Result<Vec<_>, StartError>>()?;
+    let bound = |(index, mut of): (usize, Listener)| {
+        let socket = listen(of.listen)?;
+        // The port of `--advertise` leads to the first listener. The others share only its host.
+        if let Some((host, _)) = config.flags.advertise.as_ref().filter(|_| index > 0) {
+            let port = socket.local_addr().unwrap_or(of.listen).port();
+            of.advertise.get_or_insert_with(|| (host.clone(), port));
+        }
+        Ok((socket, Arc::new(of)))
+    };
+    let listeners =
+        listeners.into_iter().enumerate().map(bound).collect::<Result<Vec<_>, StartError>>()?;
     check_anonymous(config, policy, &listeners)?;
     Ok(listeners)
 }

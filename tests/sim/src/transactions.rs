@@ -10,7 +10,8 @@
 //!
 //! Checks: a reader of committed records sees each record of a committed transaction once, and none of an
 //! aborted or undecided one, on any replica and at any time; a transaction is decided once, as a whole, and
-//! committed only at its producer's request; after all faults, every transaction ends, and no reader waits.
+//! committed only at its producer's request; a coordinator gives no producer a fatal error without a cause;
+//! after all faults, every transaction ends, and no reader waits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,11 +20,11 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_coordinator::replay::Replayed;
 use vltava_coordinator::shard::{CoordinatorShard, Token};
-use vltava_coordinator::transaction::TransactionShard;
 use vltava_coordinator::transaction::records::{
     TransactionMetadata, TransactionRecord, TransactionState,
 };
 use vltava_coordinator::transaction::request::{TransactionRequest, TransactionResponse};
+use vltava_coordinator::transaction::{IdExpiry, TransactionShard};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, ProducerEpoch, ProducerId, Timestamp};
 use vltava_replication::replica::AppendInfo;
@@ -182,6 +183,9 @@ impl Transactions {
         for (id, name, request) in self.late_requests.take_due(self.world.now()) {
             if self.coordinators.leading().contains(&id) {
                 self.coverage.hit("request came late");
+                if matches!(request, TransactionRequest::Init(_)) {
+                    self.history.replaced.insert(name.clone());
+                }
                 let token = self.next_token();
                 self.ask(id, token, (name.into(), request))?;
             }
@@ -320,7 +324,7 @@ impl Transactions {
 
 /// A coordinator before its log is replayed. It knows every second producer from earlier times.
 fn shard() -> TransactionShard {
-    let mut shard = TransactionShard::new(i64::MAX);
+    let mut shard = TransactionShard::new(IdExpiry { after_ms: i64::MAX, interval_ms: i64::MAX });
     for number in (0..PRODUCERS_MAX).step_by(2) {
         let metadata = TransactionMetadata {
             producer_id: ProducerId(1_000 + number as i64),

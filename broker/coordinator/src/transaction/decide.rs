@@ -11,6 +11,9 @@
 //! The errors are Kafka's (`TransactionCoordinator`, `TransactionMetadata`). It differs in one point: where
 //! Kafka responds `CONCURRENT_TRANSACTIONS`, because the markers of the previous transaction are still being
 //! written, the request waits for them. Clients would wait longer before they retry.
+//!
+//! A producer whose epochs are exhausted gets its next id in the response to EndTxn, but the state has that
+//! id only once the markers are written. Until then, every request with that id waits, too.
 
 use std::collections::BTreeSet;
 
@@ -68,6 +71,9 @@ pub(super) fn init(
         };
         return initialized(metadata);
     };
+    if request.expected.is_some_and(|expected| current.continues_as(expected.id)) {
+        return Decision::Wait;
+    }
     if request.expected.is_some_and(|expected| !current.was(expected.id, expected.epoch)) {
         return fail(ErrorCode::ProducerFenced);
     }
@@ -174,6 +180,7 @@ fn member(
     producer: Producer,
 ) -> Result<&TransactionMetadata, Decision> {
     match current {
+        Some(current) if current.continues_as(producer.id) => Err(Decision::Wait),
         Some(current) if current.producer_id == producer.id => {
             if current.producer_epoch != producer.epoch {
                 Err(fail(ErrorCode::ProducerFenced))
@@ -195,6 +202,9 @@ pub(super) fn end(
 ) -> Decision {
     let Some(current) = current else { return fail(ErrorCode::InvalidProducerIdMapping) };
     let Producer { id, epoch } = request.producer;
+    if current.continues_as(id) {
+        return Decision::Wait;
+    }
     // The first response was lost, and the producer already has its next epoch, or its next id.
     let is_retry = request.starts_epoch
         && (current.producer_id == id && current.producer_epoch == next_epoch(epoch)
@@ -219,7 +229,11 @@ pub(super) fn end(
     let is_open = current.state == TransactionState::Ongoing;
     // Without an epoch for each transaction, a retry looks like the end of an empty transaction.
     if (is_retry || !request.starts_epoch) && !is_open {
-        return if ended != Some(request.result) {
+        let is_commit = request.result == TransactionResult::Commit;
+        return if is_retry && is_commit && ended == Some(TransactionResult::Abort) {
+            // Not a retry: the coordinator has raised the epoch when it aborted (KAFKA-20785).
+            fail(ErrorCode::ProducerFenced)
+        } else if ended != Some(request.result) {
             fail(ErrorCode::InvalidTxnState)
         } else if is_retry && current.producer_epoch > EPOCH_MAX {
             // The coordinator has aborted the transaction with the last epoch.
@@ -295,6 +309,11 @@ impl TransactionMetadata {
     /// Whether this producer id is, or was, the id's.
     fn was(&self, id: ProducerId, epoch: ProducerEpoch) -> bool {
         id == self.producer_id || id == self.previous_producer_id && epoch >= EPOCH_MAX
+    }
+
+    /// Whether the producer gets this id once the markers are written.
+    fn continues_as(&self, id: ProducerId) -> bool {
+        id == self.next_producer_id && id != ProducerId::NONE
     }
 
     fn has(&self, partitions: &BTreeSet<TransactionPartition>) -> bool {

@@ -6,7 +6,9 @@ use super::request::{EndRequest, InitRequest, Producer};
 use super::*;
 
 const TIMEOUT_MS: i32 = 60_000;
-const EXPIRATION_MS: i64 = 1 << 40;
+/// The last epoch of a producer id.
+const LAST: i16 = i16::MAX - 1;
+const EXPIRY: IdExpiry = IdExpiry { after_ms: 600_000, interval_ms: 500 };
 
 /// A shard whose appends are committed when a test requests it, and the log of all replicas.
 struct Scene {
@@ -22,7 +24,7 @@ struct Scene {
 impl Scene {
     fn new() -> Self {
         let mut scene = Self {
-            shard: TransactionShard::new(EXPIRATION_MS),
+            shard: TransactionShard::new(EXPIRY),
             log: Vec::new(),
             appended: Vec::new(),
             replies: BTreeMap::new(),
@@ -78,7 +80,7 @@ impl Scene {
     fn fail_over(&mut self) {
         self.appended.clear();
         self.act(|shard, _, out| shard.on_lost(out));
-        let mut next = TransactionShard::new(EXPIRATION_MS);
+        let mut next = TransactionShard::new(EXPIRY);
         for record in &self.log {
             let (key, value) = record.encode();
             let producer = ProducerId::NONE;
@@ -88,6 +90,18 @@ impl Scene {
         self.shard = next;
         self.work.clear();
         self.act(TransactionShard::on_elected);
+    }
+
+    /// A scene in which producer 7 has an open transaction in its last epoch.
+    fn in_last_epoch() -> Self {
+        let mut scene = Self::new();
+        scene.ask(init(None, 7));
+        let current = scene.shard.get("t").unwrap().clone();
+        let value = TransactionMetadata { producer_epoch: ProducerEpoch(LAST), ..current };
+        scene.log.push(TransactionRecord { id: "t".into(), value: Some(Arc::new(value)) });
+        scene.fail_over();
+        scene.ask(verify(producer(7, LAST), true));
+        scene
     }
 
     /// Writes all markers, as the marker writer does.
@@ -289,14 +303,7 @@ fn a_refused_append_changes_nothing() {
 
 #[test]
 fn exhausted_epochs_move_producer_to_new_id() {
-    const LAST: i16 = i16::MAX - 1;
-    let mut scene = Scene::new();
-    scene.ask(init(None, 7));
-    let current = scene.shard.get("t").unwrap().clone();
-    let value = TransactionMetadata { producer_epoch: ProducerEpoch(LAST), ..current };
-    scene.log.push(TransactionRecord { id: "t".into(), value: Some(Arc::new(value)) });
-    scene.fail_over();
-    scene.ask(verify(producer(7, LAST), true));
+    let mut scene = Scene::in_last_epoch();
     assert_eq!(scene.ask(end(producer(7, LAST), COMMIT, true)), is(90, 0));
     assert_eq!(scene.work[0].producer, producer(7, i16::MAX), "the markers are the old producer's");
     scene.write_markers();
@@ -305,6 +312,60 @@ fn exhausted_epochs_move_producer_to_new_id() {
         scene.ask(verify(producer(90, 0), true)),
         TransactionResponse::Verified { .. }
     ));
+}
+
+#[test]
+fn requests_with_the_next_producer_id_wait_for_the_markers() {
+    let next = producer(90, 0);
+    for request in [verify(next, true), add(next, 1), end(next, ABORT, true), init(Some(next), 91)]
+    {
+        for fails_over in [false, true] {
+            let mut scene = Scene::in_last_epoch();
+            assert_eq!(scene.ask(end(producer(7, LAST), COMMIT, true)), is(90, 0));
+            if fails_over {
+                scene.fail_over();
+            }
+            let token = scene.send(request.clone());
+            scene.commit();
+            assert_eq!(scene.replies.get(&token), None, "{request:?}");
+            scene.write_markers();
+            let response = &scene.replies[&token];
+            assert!(
+                !matches!(response, TransactionResponse::Failed(_)),
+                "{request:?}: {response:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn commit_after_the_timeout_is_fenced_and_abort_succeeds() {
+    let mut first = Scene::new();
+    first.ask(init(None, 7));
+    first.ask(verify(producer(7, 0), true));
+    let last = Scene::in_last_epoch();
+    for (mut scene, late, next) in
+        [(first, producer(7, 0), is(7, 1)), (last, producer(7, LAST), is(90, 0))]
+    {
+        scene.advance(TIMEOUT_MS);
+        scene.write_markers();
+        assert_eq!(scene.ask(end(late, COMMIT, true)), failed(ErrorCode::ProducerFenced));
+        assert_eq!(scene.ask(end(late, ABORT, true)), next);
+        assert_eq!(scene.ask(end(late, COMMIT, true)), failed(ErrorCode::ProducerFenced));
+    }
+}
+
+#[test]
+fn unused_id_expires_at_the_next_check() {
+    let mut scene = Scene::new();
+    scene.ask(init(None, 7));
+    scene.advance(EXPIRY.after_ms as i32 - 1);
+    scene.advance(EXPIRY.interval_ms as i32 - 1);
+    assert!(scene.shard.get("t").is_some());
+    scene.advance(1);
+    assert!(scene.shard.get("t").is_none());
+    assert_eq!(scene.ask(add(producer(7, 0), 1)), failed(ErrorCode::InvalidProducerIdMapping));
+    assert_eq!(scene.ask(init(Some(producer(7, 0)), 8)), is(8, 0));
 }
 
 #[test]

@@ -16,7 +16,7 @@ use vltava_storage::log::Durability;
 use super::key::{Bound, ConfigError, ConfigKey, Synonym, Unit, key, unset};
 use super::no_effect::{
     ALL_AT_ONCE, ALL_PROTOCOLS, BUFFERS, CLEANS, CORES, FIXED, GROWS, MAJORITY, NO_JITTER,
-    NO_TIERS, ON_CHANGE, ON_TIME, PEM_ONLY, SENT, SYNCED, VERIFIED, VOTES,
+    NO_TIERS, ON_CHANGE, PEERS, PEM_ONLY, SENT, SYNCED, VERIFIED, VOTES, WITH_OFFSETS,
 };
 use super::settings::Settings;
 use super::value::{CleanupPolicy, CompressionType, ConnectionsPerIp};
@@ -140,6 +140,12 @@ config_table! {
     /// Whether the console shows records even if other machines can reach the admin listener and nobody has
     /// to log in. Not a key of Kafka's.
     console_records_public: bool = key("console.records.public", "false");
+    /// The listeners of Kafka's controllers. They are not opened, because nodes have their own port.
+    controller_listener_names: Option<Vec<String>> = unset("controller.listener.names");
+    /// The addresses at which Kafka's controllers are found.
+    _: Vec<String> = key("controller.quorum.bootstrap.servers", "").no_effect(PEERS);
+    /// The ids and the addresses of Kafka's controllers.
+    _: Vec<String> = key("controller.quorum.voters", "").no_effect(PEERS);
     /// Replicas per partition of new topics, unless their creation says otherwise. If this is not set, a
     /// cluster makes one per node, up to 3.
     default_replication_factor: i32 = key("default.replication.factor", "1").at_least(1);
@@ -209,6 +215,8 @@ config_table! {
     /// Whether the admin listener and the REST API use TLS, with the certificate of `ssl.keystore.location`.
     /// Not a key of Kafka's.
     http_ssl_enable: bool = key("http.ssl.enable", "false");
+    /// The listener that Kafka's brokers use among themselves.
+    _: Option<String> = unset("inter.broker.listener.name").no_effect(PEERS);
     /// The most bytes per second that are sent to each node with new replicas. Kafka has no limit by default.
     leader_replication_throttled_rate: i64 =
         key("leader.replication.throttled.rate", "104857600").at_least(1).cluster_wide();
@@ -236,7 +244,7 @@ config_table! {
     /// The most bytes that the cleaner reads and writes in a second.
     log_cleaner_io_max_bytes_per_second: f64 =
         key("log.cleaner.io.max.bytes.per.second", "1.7976931348623157E308");
-    /// A record is compacted at the latest after this time.
+    /// A record is compacted at the latest this long after its timestamp, even if nothing more is written.
     _: i64 = key("log.cleaner.max.compaction.lag.ms", "9223372036854775807")
         .at_least(1)
         .cluster_wide();
@@ -373,6 +381,11 @@ config_table! {
     /// The segment size of `__consumer_offsets`. Small, because only whole segments are deleted.
     offsets_topic_segment_bytes: i32 =
         key("offsets.topic.segment.bytes", "4194304").at_least(1);
+    /// Whether a node is a broker, a controller, or both.
+    _: Vec<String> = key("process.roles", "broker,controller").no_effect(PEERS);
+    /// How often to look for expired idempotent producers.
+    producer_id_expiration_check_interval_ms: i32 =
+        key("producer.id.expiration.check.interval.ms", "600000").at_least(1);
     /// After this time without writes, an idempotent producer is forgotten.
     producer_id_expiration_ms: i32 =
         key("producer.id.expiration.ms", "86400000").at_least(1).cluster_wide();
@@ -394,6 +407,10 @@ config_table! {
     sasl_enabled_mechanisms: Vec<String> =
         key("sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512,PLAIN")
             .bound(Bound::Each(MECHANISMS));
+    /// The replicas that must be in sync to change the state of a share group.
+    _: i16 = key("share.coordinator.state.topic.min.isr", "2").at_least(1).no_effect(WITH_OFFSETS);
+    /// Replicas of the topic with the state of share groups.
+    _: i16 = key("share.coordinator.state.topic.replication.factor", "3").no_effect(WITH_OFFSETS);
     /// The most connections that wait to be accepted.
     _: i32 = key("socket.listen.backlog.size", "50").at_least(1).no_effect(FIXED);
     /// The receive buffer of connections.
@@ -438,7 +455,8 @@ config_table! {
     /// Whether records of a transaction are only taken if their partition belongs to it.
     _: bool = key("transaction.partition.verification.enable", "true").cluster_wide().no_effect(VERIFIED);
     /// How often to look for expired transactional ids.
-    _: i32 = key("transaction.remove.expired.transaction.cleanup.interval.ms", "3600000").no_effect(ON_TIME);
+    transaction_remove_expired_transaction_cleanup_interval_ms: i32 =
+        key("transaction.remove.expired.transaction.cleanup.interval.ms", "3600000").at_least(1);
     /// How much of the transactions is read at once.
     _: i32 = key("transaction.state.log.load.buffer.size", "5242880").no_effect(BUFFERS);
     /// The replicas that must be in sync to change the state of a transaction.

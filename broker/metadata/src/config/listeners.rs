@@ -1,7 +1,7 @@
 //! The listeners for Kafka clients: `listeners` and related keys.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use super::broker::{BrokerConfig, HostPort, address};
 use super::key::ConfigError;
@@ -37,12 +37,32 @@ impl BrokerConfig {
         for one in self.advertised_listeners.iter().flatten() {
             let (name, host, port) =
                 split(one).map_err(|rule| refuse("advertised.listeners", one, rule))?;
+            if host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
+                let rule = "clients cannot connect to this address; name a host".to_owned();
+                return Err(refuse("advertised.listeners", one, rule));
+            }
             advertised.insert(name, (host.to_owned(), port));
         }
+        // In Kafka, no client can use such a listener. Here, it would be open to all of them.
+        let is_for_controllers =
+            |name: &str| self.controller_listener_names.iter().flatten().any(|it| it == name);
+        advertised.retain(|name, _| !is_for_controllers(name));
         let mut listeners: Vec<Listener> = Vec::new();
         for one in &self.listeners {
+            let (name, host, port) = split(one).map_err(|rule| refuse("listeners", one, rule))?;
+            if is_for_controllers(name) {
+                continue;
+            }
+            let advertise = match advertised.remove(name) {
+                // Without a host, clients get the address that they already use.
+                Some((host, advertised)) if host.is_empty() && advertised == port => None,
+                Some((host, _)) if host.is_empty() => {
+                    let rule = "another port than the listener's needs a host".to_owned();
+                    return Err(refuse("advertised.listeners", name, rule));
+                }
+                advertise => advertise,
+            };
             let refuse = |rule: String| refuse("listeners", one, rule);
-            let (name, host, port) = split(one).map_err(refuse)?;
             if listeners.iter().any(|known| known.name == name) {
                 return Err(refuse("each listener needs a unique name".to_owned()));
             }
@@ -61,7 +81,7 @@ impl BrokerConfig {
             let bracketed = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
             listeners.push(Listener {
                 listen: address(&format!("{bracketed}:{port}")).map_err(refuse)?,
-                advertise: advertised.remove(name),
+                advertise,
                 name: name.to_owned(),
                 is_encrypted,
                 needs_login,
@@ -122,12 +142,32 @@ mod tests {
     }
 
     #[test]
+    fn kraft_settings_open_only_the_listeners_of_clients() {
+        let all = listeners(&[
+            "process.roles=broker,controller",
+            "controller.quorum.bootstrap.servers=localhost:9093",
+            "controller.listener.names=CONTROLLER",
+            "inter.broker.listener.name=PLAINTEXT",
+            "listeners=PLAINTEXT://:9092,CONTROLLER://:9093",
+            "advertised.listeners=PLAINTEXT://:9092,CONTROLLER://localhost:9093",
+            "listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT",
+            "share.coordinator.state.topic.replication.factor=1",
+            "share.coordinator.state.topic.min.isr=1",
+        ]);
+        let [only] = &all.unwrap()[..] else { panic!() };
+        assert_eq!((&*only.name, only.listen.port(), &only.advertise), ("PLAINTEXT", 9092, &None));
+    }
+
+    #[test]
     fn errors_name_their_key() {
         for (set, key) in [
             ("listeners=IN://127.0.0.1:9092", "listeners"),
             ("listeners=PLAINTEXT", "listeners"),
             ("listeners=PLAINTEXT://127.0.0.1:1,PLAINTEXT://127.0.0.1:2", "listeners"),
             ("advertised.listeners=SSL://h:1", "advertised.listeners"),
+            ("advertised.listeners=PLAINTEXT://0.0.0.0:1", "advertised.listeners"),
+            ("advertised.listeners=PLAINTEXT://[::]:1", "advertised.listeners"),
+            ("advertised.listeners=PLAINTEXT://:1", "advertised.listeners"),
             ("listener.security.protocol.map=PLAINTEXT", "listener.security.protocol.map"),
         ] {
             let error = listeners(&[set]).unwrap_err();

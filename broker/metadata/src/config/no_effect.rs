@@ -22,12 +22,13 @@ pub(super) const NO_JITTER: &str = "segments are closed without jitter yet";
 pub(super) const NO_THROTTLE: &str = "all partitions that move are throttled alike";
 pub(super) const NO_TIERS: &str = "there is no tiered storage";
 pub(super) const ON_CHANGE: &str = "topics are matched again as soon as any are created or deleted";
-pub(super) const ON_TIME: &str = "transactions are aborted as soon as they time out";
+pub(super) const PEERS: &str = "nodes find each other through --peers or --join";
 pub(super) const PEM_ONLY: &str = "only PEM files are read";
 pub(super) const SENT: &str = "leaders send new records to the replicas at once";
 pub(super) const SYNCED: &str = "the durability of a topic decides when its log is synced";
 pub(super) const VERIFIED: &str = "records of transactions are always verified";
 pub(super) const VOTES: &str = "only a majority of the replicas elects a leader";
+pub(super) const WITH_OFFSETS: &str = "share groups keep their state with the committed offsets";
 
 /// The reason for a broker key that is in no table. Kafka accepts such keys at run time, for plug-ins.
 pub const UNKNOWN: &str = "this key is unknown";

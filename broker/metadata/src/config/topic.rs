@@ -103,7 +103,7 @@ config_table! {
         .at_least(-2)
         .synonyms(&[same("log.local.retention.ms")])
         .no_effect(NO_TIERS);
-    /// A record is compacted at the latest after this time.
+    /// A record is compacted at the latest this long after its timestamp, even if nothing more is written.
     max_compaction_lag_ms: i64 = key("max.compaction.lag.ms", "9223372036854775807")
         .at_least(1)
         .synonyms(&[same("log.cleaner.max.compaction.lag.ms")]);

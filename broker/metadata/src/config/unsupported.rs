@@ -18,10 +18,8 @@ pub static READ_ONLY_KEYS: &[&str] = &[
     "connection.failed.authentication.delay.ms",
     "connections.max.reauth.ms",
     "controlled.shutdown.enable",
-    "controller.listener.names",
     "controller.quorum.append.linger.ms",
     "controller.quorum.auto.join.enable",
-    "controller.quorum.bootstrap.servers",
     "controller.quorum.election.backoff.max.ms",
     "controller.quorum.election.timeout.ms",
     "controller.quorum.fetch.max.bytes",
@@ -29,7 +27,6 @@ pub static READ_ONLY_KEYS: &[&str] = &[
     "controller.quorum.fetch.timeout.ms",
     "controller.quorum.request.timeout.ms",
     "controller.quorum.retry.backoff.ms",
-    "controller.quorum.voters",
     "controller.quota.window.num",
     "controller.quota.window.size.seconds",
     "controller.socket.timeout.ms",
@@ -76,7 +73,6 @@ pub static READ_ONLY_KEYS: &[&str] = &[
     "group.streams.num.standby.replicas",
     "group.streams.session.timeout.ms",
     "initial.broker.registration.timeout.ms",
-    "inter.broker.listener.name",
     "kafka.metrics.polling.interval.secs",
     "kafka.metrics.reporters",
     "leader.imbalance.check.interval.seconds",
@@ -97,7 +93,6 @@ pub static READ_ONLY_KEYS: &[&str] = &[
     "metrics.sample.window.ms",
     "num.replica.alter.log.dirs.threads",
     "offsets.topic.compression.codec",
-    "process.roles",
     "producer.purgatory.purge.interval.requests",
     "quota.window.num",
     "quota.window.size.seconds",
@@ -168,9 +163,7 @@ pub static READ_ONLY_KEYS: &[&str] = &[
     "share.coordinator.load.buffer.size",
     "share.coordinator.snapshot.update.records.per.snapshot",
     "share.coordinator.state.topic.compression.codec",
-    "share.coordinator.state.topic.min.isr",
     "share.coordinator.state.topic.num.partitions",
-    "share.coordinator.state.topic.replication.factor",
     "share.coordinator.state.topic.segment.bytes",
     "share.coordinator.threads",
     "share.coordinator.write.timeout.ms",
@@ -200,6 +193,6 @@ mod tests {
         for name in READ_ONLY_KEYS {
             assert!(broker_key(name).is_none(), "{name} has a row of its own");
         }
-        assert!(is_read_only("process.roles") && !is_read_only("num.io.threads"));
+        assert!(is_read_only("metadata.log.dir") && !is_read_only("num.io.threads"));
     }
 }

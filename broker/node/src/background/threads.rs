@@ -264,11 +264,11 @@ impl<F: Fn()> WriteBack<F> {
     }
 }
 
-/// The tasks for retention, for the cluster, and for transactions. Dropping this stops them. Retention has
-/// its own task, because it must not wait for other nodes: two full disks would otherwise wait for each
-/// other.
+/// The tasks for retention, for producers, for the cluster, and for transactions. Dropping this stops them.
+/// Retention has its own task, because it must not wait for other nodes: two full disks would otherwise wait
+/// for each other.
 #[derive(Debug)]
-pub struct Housekeeper([tokio::task::JoinHandle<()>; 3]);
+pub struct Housekeeper([tokio::task::JoinHandle<()>; 4]);
 
 impl Housekeeper {
     pub fn start(node: &Arc<Node>) -> Self {
@@ -277,6 +277,7 @@ impl Housekeeper {
             node.config.transaction_abort_timed_out_transaction_cleanup_interval_ms.unsigned_abs();
         Self([
             tasks::spawn(run_housekeeping(node.clone())),
+            tasks::spawn(expire_producers(node.clone())),
             tasks::spawn(reconcile_cluster(node.clone())),
             tasks::spawn(hanging.run(Duration::from_millis(every_ms.into()))),
         ])
@@ -316,6 +317,22 @@ async fn run_housekeeping(node: Arc<Node>) {
         });
         if let Err(failure) = work.await {
             tracing::error!(%failure, "housekeeping failed");
+        }
+    }
+}
+
+/// Removes expired producers every `producer.id.expiration.check.interval.ms`.
+async fn expire_producers(node: Arc<Node>) {
+    let every = node.config.producer_id_expiration_check_interval_ms.unsigned_abs();
+    let mut checks = tokio::time::interval(Duration::from_millis(every.into()));
+    checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        checks.tick().await;
+        let node = Arc::clone(&node);
+        let work =
+            tasks::spawn_blocking(move || node.partitions.expire_producers(node.clock.steady()));
+        if let Err(failure) = work.await {
+            tracing::error!(%failure, "cannot remove expired producers");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vltava_coordinator::transaction::request::MarkersToWrite;
+use vltava_coordinator::transaction::request::{MarkersToWrite, Producer};
 use vltava_protocol::ids::{ProducerId, Timestamp};
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches};
 use vltava_protocol::record::record::Records;
@@ -30,6 +30,11 @@ pub(super) struct History {
     /// The transactions whose producer has asked for a commit.
     complete: BTreeSet<TransactionKey>,
     decided: BTreeMap<TransactionName, TransactionResult>,
+    /// The producer id and the epoch in the markers of each abort.
+    aborts: BTreeSet<(ProducerId, i16)>,
+    /// The transactional ids for which an old InitProducerId has arrived after the current one. That acts
+    /// like another producer.
+    pub(super) replaced: BTreeSet<String>,
     /// The partitions in which a transaction's marker is committed.
     marked: BTreeSet<(GroupId, TransactionName)>,
     /// What a producer was told.
@@ -97,7 +102,15 @@ impl History {
         if first != work.result {
             violated!("a transaction is decided twice: {first:?}, then {work:?}");
         }
+        if work.result == TransactionResult::Abort {
+            self.aborts.insert((work.producer.id, work.producer.epoch.0));
+        }
         Ok(())
+    }
+
+    /// Whether an abort has ended the epoch of this producer.
+    pub(super) fn is_epoch_aborted(&self, producer: Producer) -> bool {
+        self.aborts.contains(&(producer.id, producer.epoch.0 + 1))
     }
 
     fn result(&self, key: TransactionKey) -> Option<TransactionResult> {

@@ -177,11 +177,14 @@ impl Producer {
         }
         match &mut self.step {
             Step::Finished => None,
-            Step::Start => Some(TransactionRequest::Init(InitRequest {
-                timeout_ms: self.timeout_ms,
-                expected: None,
-                fresh: Some(self.fresh()),
-            })),
+            Step::Start => {
+                history.replaced.remove(&self.name());
+                Some(TransactionRequest::Init(InitRequest {
+                    timeout_ms: self.timeout_ms,
+                    expected: None,
+                    fresh: Some(self.fresh()),
+                }))
+            }
             Step::End => Some(TransactionRequest::End(EndRequest {
                 producer: self.identity?,
                 result: self.result,
@@ -312,6 +315,20 @@ impl Producer {
         self.step = if self.is_closing { Step::Finished } else { Step::Write(None) };
     }
 
+    /// Whether a fatal error has a cause: another producer has the transactional id, or the transaction has
+    /// timed out. After a timeout, a producer of the new protocol can still abort.
+    fn deserves(&self, code: ErrorCode, history: &History) -> bool {
+        let Some(identity) = self.identity else { return false };
+        let aborts = matches!(self.step, Step::End) && self.result == TransactionResult::Abort;
+        let is_late = history.is_epoch_aborted(identity) && !(aborts && self.has_epochs);
+        let is_replaced = history.replaced.contains(&self.name());
+        match code {
+            ErrorCode::ProducerFenced => is_replaced || is_late,
+            ErrorCode::InvalidProducerIdMapping => is_replaced,
+            _ => false,
+        }
+    }
+
     /// Handles the response of a coordinator.
     pub(super) fn hear(
         &mut self,
@@ -350,9 +367,7 @@ impl Producer {
                 TransactionResponse::Verified { started, are_members },
             ) => {
                 if are_members != [true] {
-                    coverage.hit("transaction ended before its record");
-                    self.start_again();
-                    return Ok(());
+                    violated!("{} writes outside of its transaction", name(self.number));
                 }
                 writing.verified = Some(started);
                 history.verified(key, &(self.name(), started))?;
@@ -364,7 +379,10 @@ impl Producer {
                 }
             }
             (_, TransactionResponse::Failed(code)) if is_transient(code) => {}
-            (_, TransactionResponse::Failed(_)) => {
+            (_, TransactionResponse::Failed(code)) => {
+                if !self.deserves(code, history) {
+                    violated!("a producer gets {code:?} without a cause: {self:?}");
+                }
                 coverage.hit("transactional producer fenced");
                 self.start_again();
             }
