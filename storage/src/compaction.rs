@@ -12,7 +12,13 @@
 //!
 //! **The compacted part contains only decided data**, in the plainest form: no markers, no aborted records,
 //! no producers and no internal batches. Batches span all offsets without a gap, so that every reader
-//! reaches the end. Small neighbours are merged.
+//! reaches the end. Small neighbors are merged.
+//!
+//! **No batch spans the start of a leader epoch.** A consumer's position is the end of a batch together with
+//! its epoch. If that epoch had ended earlier, the consumer would conclude that the log was truncated.
+//!
+//! **As an exception, the last offset of the log keeps its record or marker.** The position of a client of
+//! librdkafka reaches the end of the log only by reading something there.
 //!
 //! **An offset never has two values**, but a replica may lack a record that another one still has. A
 //! tombstone may only be removed once all replicas have removed the records before it: see
@@ -33,7 +39,7 @@ pub use self::set::CompactedSet;
 pub(crate) use self::set::{LoadedSet, open_segment};
 use crate::bugs::{Bug, planted};
 use crate::config::LogConfig;
-use crate::disk::Disk;
+use crate::disk::{Disk, NoSpace, check_space};
 use crate::error::{ReadError, damaged};
 use crate::ids::{Generation, ReplicaId};
 use crate::read_view::ReadView;
@@ -97,6 +103,9 @@ pub enum CompactionError {
     /// The log is damaged, or the disk has failed or is full.
     #[error(transparent)]
     Read(#[from] ReadError),
+    /// The new compacted part does not fit next to the old one. Nothing was written.
+    #[error(transparent)]
+    NoSpace(#[from] NoSpace),
     #[error("the compaction was canceled")]
     Ended,
 }
@@ -120,6 +129,11 @@ impl Compaction {
         let aborted = self.aborted();
         let mut read_bytes = 0;
         let dirty = self.read_keys(keys_max, &aborted, &mut read_bytes, pace)?;
+        if check_space(&*self.disk, self.view.size_bytes()).is_err() {
+            let mut counter = Rewriter::counting(self, dirty.end);
+            self.rewrite(&dirty, &aborted, &mut counter, &mut read_bytes, pace)?;
+            check_space(&*self.disk, counter.count()?)?;
+        }
         let mut rewriter = Rewriter::new(self, dirty.end);
         let done = self.rewrite(&dirty, &aborted, &mut rewriter, &mut read_bytes, pace);
         let finished = done.and_then(|()| Ok(rewriter.finish()?));
@@ -194,13 +208,14 @@ impl Compaction {
         read_bytes: &mut u64,
         pace: &mut dyn Pace,
     ) -> Result<(), CompactionError> {
-        let start = self.view.log_start_offset;
+        let (start, log_end) = (self.view.log_start_offset, self.view.high_watermark);
         let dropped = if planted(Bug::TombstoneRemovedAlone) { dirty.end } else { self.dropped };
         let mut inflated = Vec::new();
         let has_last = |header: &BatchHeader| {
             let replaced = dirty.keys.replaced_in(header.base_offset, header.end_offset());
             let is_data = !aborted.has(header) && !header.attributes.is_control();
             header.base_offset >= dirty.end
+                || header.end_offset() == log_end
                 || is_data && replaced < header.record_count.unsigned_abs()
         };
         self.visit(start, has_last, |header, batch| {
@@ -211,10 +226,15 @@ impl Compaction {
             if !pace.spend(2 * batch.len() as u64) {
                 return Err(CompactionError::Ended);
             }
+            if header.attributes.is_control() {
+                rewriter.add_marker(header, batch)?;
+                return Ok(true);
+            }
             let is_kept = |offset: Offset, record: &Record<'_>| {
-                offset >= start
-                    && record.key.is_some_and(|key| dirty.keys.is_last(key, offset))
-                    && (record.value.is_some() || offset >= dropped)
+                offset.next() == log_end
+                    || offset >= start
+                        && record.key.is_some_and(|key| dirty.keys.is_last(key, offset))
+                        && (record.value.is_some() || offset >= dropped)
             };
             let mut kept = 0;
             for_each(header, batch, &mut inflated, |offset, record| {

@@ -73,6 +73,11 @@ pub trait Disk: Send + Sync + fmt::Debug {
         false
     }
 
+    /// How many more bytes fit on the disk.
+    fn free_bytes(&self) -> u64 {
+        u64::MAX
+    }
+
     /// Allocates the reserve, if there is space for it. Call this regularly.
     fn keep_reserve(&self) -> io::Result<()> {
         Ok(())
@@ -110,6 +115,24 @@ fn untried(error: io::Error) -> io::Error {
 /// Whether the failed operation was not even started.
 pub(crate) fn is_untried(error: &io::Error) -> bool {
     matches!(error.get_ref(), Some(inner) if inner.is::<Untried>())
+}
+
+/// New files would not fit on the disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{needed_bytes} bytes of disk space are needed, but only {free_bytes} are free")]
+pub struct NoSpace {
+    pub needed_bytes: u64,
+    pub free_bytes: u64,
+}
+
+/// Checks that segments with `bytes` of batches fit on a disk. An attempt to write them would otherwise fill
+/// it, and make it refuse the records of all other logs.
+pub(crate) fn check_space(disk: &dyn Disk, bytes: u64) -> Result<(), NoSpace> {
+    /// Indexes and headers take less than one part in this many.
+    const OVERHEAD_SHARE: u64 = 64;
+    let (needed_bytes, free_bytes) =
+        (bytes.saturating_add(bytes / OVERHEAD_SHARE), disk.free_bytes());
+    if needed_bytes <= free_bytes { Ok(()) } else { Err(NoSpace { needed_bytes, free_bytes }) }
 }
 
 /// The most logs that a process can have on a disk.

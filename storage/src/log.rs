@@ -25,7 +25,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use vltava_protocol::ids::{Offset, Timestamp};
+use vltava_protocol::ids::{Offset, Sequence, Timestamp};
 use vltava_protocol::record::batch::BatchHeader;
 
 use crate::bugs::{Bug, planted};
@@ -48,6 +48,7 @@ use crate::state::{LostTail, Membership, ReplicaState, VoteState};
 mod append;
 mod compacted;
 mod failed_segments;
+mod holds;
 mod log_start;
 mod queries;
 mod replace;
@@ -74,6 +75,7 @@ pub(crate) use side_files::{
 use append::{FailedWrite, Written};
 use compacted::CompactedPart;
 use failed_segments::FailedSegments;
+use holds::Hold;
 use ring::{Ring, RingEntry};
 pub(crate) use transactions::EndingTransactions;
 use write_back::WriteBack;
@@ -123,8 +125,8 @@ pub struct PartitionLog {
     spare: Option<SpareFile>,
     /// The start of the last segment's age: the timestamp of its first record, or the clock.
     active_since: Option<Timestamp>,
-    /// Whether a snapshot transfer keeps the old segments.
-    is_held: bool,
+    /// The snapshot transfers that keep old segments.
+    holds: Vec<Hold>,
     /// The last applied log start entry. The first index may not move past the batch after it.
     floor_limit: LogIndex,
     flush_items: Vec<FlushItem>,
@@ -295,7 +297,7 @@ impl PartitionLog {
             failed_segments: FailedSegments::default(),
             spare: None,
             active_since: Some(first_timestamp).filter(|first| first.0 >= 0),
-            is_held: false,
+            holds: Vec::new(),
             flush_items: parts.flush_items,
             write_back: WriteBack::default(),
             view: Arc::new(ViewCell::new(view)),
@@ -471,7 +473,16 @@ impl PartitionLog {
         now: Timestamp,
     ) -> Result<Admission, ProducerError> {
         let ahead = self.unpublished.iter().map(|written| &written.header);
-        self.producers.check(header, ahead, now, self.config.producer_expiration_ms)
+        let admission =
+            self.producers.check(header, ahead, now, self.config.producer_expiration_ms)?;
+        // A log that never had a record cannot have lost a client's earlier batches: they are still on their
+        // way, and would be refused after this one (KAFKA-15591).
+        let (producer, got) = (header.producer_id, header.base_sequence);
+        let is_of_client = header.has_producer() && !producer.is_task() && !producer.is_request();
+        if self.tail.offset == Offset::ZERO && is_of_client && got != Sequence(0) {
+            return Err(ProducerError::OutOfOrderSequence { producer, got, last: Sequence::NONE });
+        }
+        Ok(admission)
     }
 
     /// Removes idle producers. Call this every few minutes.

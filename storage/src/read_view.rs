@@ -195,7 +195,11 @@ impl ReadView {
             (!self.segments.is_empty()).then(|| epochs_of(&self.segments, self.first_index));
         match epochs {
             Some(epochs) if !self.is_damaged || epoch < epochs.last() => {
-                epochs.end_offset_for(epoch, self.log_start_offset, self.log_end_offset)
+                let (found, end) =
+                    epochs.end_offset_for(epoch, self.log_start_offset, self.log_end_offset);
+                // The epochs of the compacted part are not known here. None of them ends later than this.
+                let replicated_from = self.segments[0].header.base_offset;
+                (found, if end == Offset::NONE { end } else { end.max(replicated_from) })
             }
             _ => (epoch, Offset(i64::MAX)),
         }

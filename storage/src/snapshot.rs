@@ -1,7 +1,7 @@
 //! A replica's log as a snapshot: the segment files themselves, and a manifest.
 //!
 //! The leader describes its log up to the applied index ([`PartitionLog::manifest`]) and serves the bytes
-//! ([`PartitionLog::read_segment`]). Meanwhile it keeps its first index. The follower writes them to segments
+//! ([`PartitionLog::read_segment`]). Meanwhile it keeps their files. The follower writes them to segments
 //! of a new generation, next to its existing log, verifies every checksum, and syncs everything
 //! ([`SnapshotInstall`]). Only then does [`PartitionLog::install`] make them its log, with a single row that
 //! contains the new generation.
@@ -30,8 +30,8 @@ mod tests;
 
 impl PartitionLog {
     /// Describes the log up to `index`, which must have been applied: the log start and the membership in the
-    /// row correspond to it, although more may be committed. Hold the first index before you send the
-    /// manifest. Reads the disk if much more is committed.
+    /// row correspond to it, although more may be committed. Call [`PartitionLog::hold_for`] before you
+    /// send the manifest. Reads the disk if much more is committed.
     pub fn manifest(&self, index: LogIndex) -> Result<SnapshotManifest, ReadError> {
         let epoch = self.epoch_at(index).expect("what was applied lies in the log");
         let (next, end_offset) = self.end_of(index)?;

@@ -20,6 +20,7 @@ use crate::text::{bytes, count, duration, list, name, plural};
 mod clients;
 mod groups;
 mod rule;
+mod space;
 
 /// Findings that are shown, the most urgent ones.
 pub const FINDINGS_MAX: usize = 20;
@@ -150,6 +151,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
     for node in nodes {
         found.extend(node.problems.iter().map(|problem| health(node, problem, commands)));
         found.extend(disk(node.node, &node.disk, commands));
+        found.extend(space::blocked(node));
         found.extend(node.uneven.iter().map(|topic| uneven(topic, commands)));
         found.extend(node.transactions.iter().map(|it| transaction(it, commands)));
         let groups = node.groups.iter().filter(|group| group.kind != GroupKind::Pipeline);

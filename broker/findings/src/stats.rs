@@ -27,6 +27,10 @@ pub struct NodeStats {
     pub history_in: Vec<f64>,
     pub connections: i64,
     pub disk: DiskStats,
+    /// Compactions here that wait for disk space.
+    pub blocked_compactions: Option<SpaceNeeded>,
+    /// Replicas here that have no space for the records that they lack.
+    pub blocked_replicas: Option<SpaceNeeded>,
     /// Node ids in ascending order, each with the number of its replicas that are not in sync, for partitions
     /// led here.
     pub behind: Vec<(i32, u64)>,
@@ -71,6 +75,17 @@ pub struct SpaceSaving {
     pub bytes: u64,
     /// A shorter `retention.ms`, and how much it would free here; none if that is little.
     pub shorter_retention: Option<(i64, u64)>,
+}
+
+/// Partitions for which a disk has too little space.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SpaceNeeded {
+    pub partitions: u64,
+    /// The one that needs the most, as `topic-index`.
+    pub largest: String,
+    /// The free space with which all of them could continue.
+    pub bytes: u64,
 }
 
 /// One consumer group, or the offsets of a pipeline.

@@ -4,7 +4,7 @@
 //! Appends, ticks and completions take the partition's single lock, which is held only briefly and never
 //! across an await. Readers use the published view.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
@@ -32,60 +32,19 @@ pub mod admission;
 mod arrivals;
 pub mod committed;
 pub mod compaction;
+mod leadership;
 mod peers;
 mod transactions;
 mod waiting;
 
 pub use arrivals::Residence;
+pub use leadership::Leadership;
 pub use waiting::{AckFuture, Waiter};
 
 use self::arrivals::Arrivals;
 
 /// The waiter for a commit.
 pub(crate) type Sender = oneshot::Sender<Answer>;
-
-/// The leader of a partition, as known to this node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Leadership {
-    /// The node that leads.
-    pub leader: Option<NodeId>,
-    /// The epoch of the last known leader. A candidate's term is no epoch yet.
-    pub epoch: LeaderEpoch,
-    /// This node leads.
-    pub is_leader: bool,
-    /// An entry of this epoch is committed, so the leader knows the true high watermark.
-    pub confirmed: bool,
-    /// The local replica is out of service: fenced, or its disk failed. If it is the only one, this node
-    /// still leads, so that what is intact can be read.
-    pub is_offline: bool,
-}
-
-impl Leadership {
-    /// No leader is known.
-    pub const UNKNOWN: Self = Self {
-        leader: None,
-        epoch: LeaderEpoch(0),
-        is_leader: false,
-        confirmed: false,
-        is_offline: false,
-    };
-
-    /// Checks that this node leads, and that the client has the current epoch. The epoch is checked first, as
-    /// in Kafka (`Partition.checkCurrentLeaderEpoch`).
-    pub fn check(&self, believed: LeaderEpoch) -> Result<(), ErrorCode> {
-        if self.is_offline && !self.is_leader {
-            Err(ErrorCode::KafkaStorageError)
-        } else if believed != LeaderEpoch::NONE && believed < self.epoch {
-            Err(ErrorCode::FencedLeaderEpoch)
-        } else if believed != LeaderEpoch::NONE && believed > self.epoch {
-            Err(ErrorCode::UnknownLeaderEpoch)
-        } else if self.is_leader {
-            Ok(())
-        } else {
-            Err(ErrorCode::NotLeaderOrFollower)
-        }
-    }
-}
 
 /// The names of a partition and of its local replica.
 #[derive(Clone, Debug)]
@@ -134,6 +93,8 @@ pub struct Partition {
     /// When this node was last elected.
     leads_since: Mutex<Instant>,
     compacted_replicas: Mutex<CompactedReplicas>,
+    /// The bytes that a compaction needs and does not find on the disk, or 0.
+    compaction_needs: AtomicU64,
 }
 
 impl Partition {
@@ -172,6 +133,7 @@ impl Partition {
             in_sync: Mutex::default(),
             leads_since: Mutex::new(Instant::now()),
             compacted_replicas: Mutex::default(),
+            compaction_needs: AtomicU64::new(0),
         })
     }
 
@@ -643,30 +605,4 @@ fn wait(
         sender
     });
     ack
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn epoch_is_checked_before_the_role() {
-        let at = |is_leader| Leadership {
-            epoch: LeaderEpoch(5),
-            is_leader,
-            confirmed: true,
-            ..Leadership::UNKNOWN
-        };
-        for (believed, is_leader, expected) in [
-            (-1, true, Ok(())),
-            (5, true, Ok(())),
-            (-1, false, Err(ErrorCode::NotLeaderOrFollower)),
-            (5, false, Err(ErrorCode::NotLeaderOrFollower)),
-            (4, true, Err(ErrorCode::FencedLeaderEpoch)),
-            (4, false, Err(ErrorCode::FencedLeaderEpoch)),
-            (6, true, Err(ErrorCode::UnknownLeaderEpoch)),
-        ] {
-            assert_eq!(at(is_leader).check(LeaderEpoch(believed)), expected, "{believed}");
-        }
-    }
 }

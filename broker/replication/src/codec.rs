@@ -201,7 +201,9 @@ pub fn decode(buffer: &mut BytesMut) -> Result<Option<PeerFrame>, CodecError> {
         let (kind, others) = reader.begin_head()?;
         match kind {
             kind::LEADER => leaders.push(reader.leader()?),
-            kind::REQUEST_VOTE..=kind::TAIL_REFILL => messages.push(reader.message(kind)?),
+            kind::REQUEST_VOTE..=kind::TAIL_REFILL | kind::SNAPSHOT_DECLINED => {
+                messages.push(reader.message(kind)?);
+            }
             _ => {}
         }
         reader.heads = others;
@@ -259,6 +261,7 @@ mod kind {
     pub(super) const LOG_END_REPORT: u8 = 13;
     pub(super) const TAIL_REFILL: u8 = 14;
     pub(super) const LEADER: u8 = 15;
+    pub(super) const SNAPSHOT_DECLINED: u8 = 16;
 
     pub(super) const BATCH: u8 = 0;
     pub(super) const NOOP: u8 = 1;
@@ -276,6 +279,7 @@ fn kind_of(body: &PeerBody) -> u8 {
         PeerBody::HeartbeatResponse { .. } => kind::HEARTBEAT_RESPONSE,
         PeerBody::TimeoutNow => kind::TIMEOUT_NOW,
         PeerBody::Snapshot { .. } => kind::SNAPSHOT,
+        PeerBody::SnapshotDeclined { .. } => kind::SNAPSHOT_DECLINED,
         PeerBody::ChunkRequest { .. } => kind::CHUNK_REQUEST,
         PeerBody::Chunk { .. } => kind::CHUNK,
         PeerBody::TailLost { .. } => kind::TAIL_LOST,
@@ -338,6 +342,7 @@ fn put_message(
             put_u64s(heads, &[index.0, *last_term]);
             put_bulk(manifest, heads, bulk);
         }
+        PeerBody::SnapshotDeclined { index } => heads.put_u64(index.0),
         PeerBody::ChunkRequest { index, base_index, position } => {
             put_u64s(heads, &[index.0, base_index.0, *position]);
         }
@@ -494,6 +499,7 @@ impl Reader {
                 let (index, last_term) = (self.index()?, self.u64()?);
                 PeerBody::Snapshot { index, last_term, manifest: self.bulk()? }
             }
+            kind::SNAPSHOT_DECLINED => PeerBody::SnapshotDeclined { index: self.index()? },
             kind::CHUNK_REQUEST => {
                 let (index, base_index) = (self.index()?, self.index()?);
                 PeerBody::ChunkRequest { index, base_index, position: self.u64()? }

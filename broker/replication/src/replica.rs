@@ -176,6 +176,8 @@ pub struct Replica<W> {
     unpersisted: Unpersisted,
     pending: Pending<W>,
     sent: SnapshotsSent,
+    /// The last offered snapshot, if it did not fit on the disk: its index, and the bytes that it needs.
+    declined: Option<(LogIndex, u64)>,
     /// Boxed, because it is rare and large, and there are thousands of replicas.
     received: Option<Box<SnapshotReceived>>,
     /// Boxed for the same reason.

@@ -47,6 +47,7 @@ pub(crate) mod progress;
 pub mod queries;
 mod sampler;
 mod samples;
+mod space;
 mod time_lags;
 pub(crate) mod topics;
 mod transactions;

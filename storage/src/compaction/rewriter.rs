@@ -30,7 +30,7 @@ const WHOLE_BYTES_MIN: usize = 16 << 10;
 /// How much is written at a time.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// The batch that is being collected. It ends where the next one begins.
+/// The batch that is being collected. It ends where the next one begins, or its leader epoch ends.
 enum Open {
     /// Records of several batches, which are in the builder.
     Merged(BatchFields),
@@ -59,6 +59,8 @@ pub(super) struct Rewriter<'a> {
     at: Offset,
     epoch: LeaderEpoch,
     written_bytes: u64,
+    /// Whether it only counts the bytes that it would write.
+    is_counting: bool,
 }
 
 impl<'a> Rewriter<'a> {
@@ -80,7 +82,25 @@ impl<'a> Rewriter<'a> {
             at,
             epoch,
             written_bytes: 0,
+            is_counting: false,
         }
+    }
+
+    /// A writer that touches no file. It ends with [`Rewriter::count`].
+    pub(super) fn counting(run: &'a Compaction, end: Offset) -> Self {
+        Self { is_counting: true, ..Self::new(run, end) }
+    }
+
+    /// The size of all batches.
+    pub(super) fn count(mut self) -> io::Result<u64> {
+        self.close(self.set.end)?;
+        Ok(self.written_bytes)
+    }
+
+    /// Adds the marker with which the log ends, as it is.
+    pub(super) fn add_marker(&mut self, header: &BatchHeader, batch: &Bytes) -> io::Result<()> {
+        self.close(header.base_offset)?;
+        self.write(batch)
     }
 
     /// Whether a batch is copied if all its records remain.
@@ -155,25 +175,51 @@ impl<'a> Rewriter<'a> {
             && self.builder.bytes() < MERGED_BYTES_MAX
     }
 
-    /// Ends the open batch at `until`, and fills the gap if it cannot span so many offsets.
+    /// Ends the open batch at `until`. Empty batches fill the rest if its epoch ends earlier, or if it cannot
+    /// span so many offsets.
     fn close(&mut self, until: Offset) -> io::Result<()> {
         match self.open.take() {
             None => {}
             Some(Open::Merged(fields)) => {
-                let span = span(fields.base_offset, until);
+                let span = span(fields.base_offset, self.end_of(fields.leader_epoch).min(until));
                 let built = self.builder.build_spanning(&fields, span);
                 self.write(&built.map_err(io::Error::other)?)?;
             }
-            Some(Open::Whole(header, batch)) => self.write(&plain(&header, &batch, until))?,
+            Some(Open::Whole(header, batch)) => {
+                self.write(&plain(&header, &batch, self.end_of(header.leader_epoch).min(until)))?;
+            }
         }
         while self.at < until && !planted(Bug::EndCompactedAway) {
-            self.write(&empty(self.at, self.epoch, until))?;
+            let epoch = self.epoch_at(self.at);
+            self.write(&empty(self.at, epoch, self.end_of(epoch).min(until)))?;
         }
         Ok(())
     }
 
+    /// The leader epoch that has written an offset.
+    fn epoch_at(&self, offset: Offset) -> LeaderEpoch {
+        let begun = self.set.epochs.partition_point(|(_, first_offset)| *first_offset <= offset);
+        self.set.epochs[..begun].last().map_or(self.epoch, |(epoch, _)| self.epoch.max(*epoch))
+    }
+
+    /// The first offset of the epochs after this one, or the end of the compacted part.
+    fn end_of(&self, epoch: LeaderEpoch) -> Offset {
+        let later = self.set.epochs.partition_point(|(known, _)| *known <= epoch);
+        self.set.epochs.get(later).map_or(self.set.end, |(_, first_offset)| *first_offset)
+    }
+
     fn write(&mut self, batch: &Bytes) -> io::Result<()> {
         let header = BatchHeader::parse(batch).map_err(io::Error::other)?;
+        if !self.is_counting {
+            self.append(&header, batch)?;
+        }
+        (self.at, self.epoch) = (header.end_offset(), header.leader_epoch);
+        self.written_bytes += batch.len() as u64;
+        Ok(())
+    }
+
+    /// Adds a batch to the open file, or to a new one.
+    fn append(&mut self, header: &BatchHeader, batch: &Bytes) -> io::Result<()> {
         let limit = self.run.config.segment_bytes.min(SEGMENT_BYTES_MAX);
         let has_room = |file: &OpenFile| {
             file.index.end().position + batch.len() as u64 <= limit
@@ -186,13 +232,11 @@ impl<'a> Rewriter<'a> {
             self.file = Some(self.create(limit.max(SEGMENT_HEADER_BYTES + batch.len() as u64))?);
         }
         let file = self.file.as_mut().expect("created above");
-        file.index.push(&header, None);
+        file.index.push(header, None);
         file.buffer.extend_from_slice(batch);
         if file.buffer.len() >= WRITE_BYTES {
             file.write()?;
         }
-        (self.at, self.epoch) = (header.end_offset(), header.leader_epoch);
-        self.written_bytes += batch.len() as u64;
         Ok(())
     }
 

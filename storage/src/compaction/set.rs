@@ -232,7 +232,7 @@ fn scan_compacted(
         };
         let is_next = header.base_offset == at.offset
             && header.leader_epoch >= at.epoch_before
-            && !header.attributes.is_control()
+            && !header.is_internal()
             && epochs.iter().any(|(epoch, _)| *epoch == header.leader_epoch);
         if !is_next || !verify_crc(&walker.whole(at.position, header.size())?) {
             return Err(bad(&"a compacted batch is damaged"));

@@ -16,6 +16,7 @@ use vltava_protocol::record::{BatchBuilder, BatchFields, Records, TimestampType}
 
 use super::{Compacted, CompactionError};
 use crate::disk::sim::{Fault, FaultPlan};
+use crate::ids::ReplicaId;
 use crate::log::Followed;
 use crate::log::model::{Harness, Rng, small};
 use crate::manifest::SnapshotManifest;
@@ -27,6 +28,7 @@ const SEEDS: u64 = 300;
 const STEPS: u64 = 80;
 /// Longer than anything is kept for readers or followers.
 const LATER: i64 = 1_000_000;
+const FOLLOWER: ReplicaId = ReplicaId(8);
 
 type Value = Option<Vec<u8>>;
 
@@ -127,7 +129,7 @@ impl History {
     }
 
     fn step(&mut self) {
-        match self.rng.below(20) {
+        match self.rng.below(21) {
             0..8 => self.produce(),
             8..10 => self.end_transaction(),
             10..13 => self.commit(),
@@ -145,8 +147,10 @@ impl History {
                 let disk = self.log.disk.crash();
                 self.restart(disk);
             }
+            17 => self.log.log.roll_if_overdue(Timestamp(self.now), 30),
             _ => {
                 self.compact().unwrap();
+                self.check_batches();
             }
         }
     }
@@ -201,6 +205,61 @@ impl History {
         let sizes: u64 = view.pieces().map(|piece| piece.bytes).sum();
         assert!(sizes <= view.size_bytes());
     }
+
+    /// No consumer finds its position truncated, and each one reads something at the last offset.
+    fn check_batches(&self) {
+        let view = self.log.log.view().read();
+        let end = view.high_watermark;
+        for slice in view.read(view.log_start_offset, end, usize::MAX, true).unwrap() {
+            for (header, batch) in split_batches(&slice.bytes().unwrap()).flatten() {
+                let epoch = header.leader_epoch;
+                let (known, epoch_end) = self.log.log.end_offset_for_epoch(epoch);
+                assert!(known == epoch && epoch_end >= header.end_offset(), "{header:?}");
+                let (_, epoch_end) = view.end_offset_for_epoch(epoch);
+                assert!(epoch_end >= header.end_offset(), "{header:?}");
+                if header.end_offset() == end && !header.attributes.is_control() {
+                    let mut found = Vec::new();
+                    records(&header, &batch, &mut found);
+                    assert_eq!(found.last().map(|(offset, _)| offset.next()), Some(end));
+                }
+            }
+        }
+    }
+
+    /// The size of all segment files, including those that are only kept for others.
+    fn disk_bytes(&self) -> u64 {
+        let is_segment = |path: &std::path::Path| {
+            path.starts_with(self.log.log.dir())
+                && path.extension().is_some_and(|it| it == "log" || it == "compacted")
+        };
+        let files = self.log.disk.tree().into_iter().filter(|(path, _)| is_segment(path));
+        files.map(|(_, bytes)| bytes.len() as u64).sum()
+    }
+
+    /// Writes some more, compacts, and deletes what may be deleted.
+    fn round(&mut self) {
+        for _ in 0..20 {
+            self.produce();
+            self.end_transaction();
+        }
+        self.commit();
+        self.compact_all().unwrap();
+    }
+
+    fn compact_all(&mut self) -> Result<(), CompactionError> {
+        let (log, now) = (&mut self.log.log, Timestamp(self.now));
+        let compacted = log.begin_compaction(now, 0).unwrap().run(1000, &mut ())?;
+        assert!(log.finish_compaction(compacted, now));
+        log.release_compacted(now, Followed::WHOLLY);
+        self.log.flush();
+        Ok(())
+    }
+
+    /// Limits the disk to what it contains, and `bytes` more.
+    fn leave_space(&self, bytes: u64) {
+        let used: u64 = self.log.disk.tree().values().map(|file| file.len() as u64).sum();
+        self.log.disk.set_space(Some(used + bytes));
+    }
 }
 
 fn compact(replica: &mut Harness, rng: &mut Rng, now: i64) -> Result<bool, CompactionError> {
@@ -209,16 +268,17 @@ fn compact(replica: &mut Harness, rng: &mut Rng, now: i64) -> Result<bool, Compa
     let Some(run) = begun else { return Ok(false) };
     let keys_max = rng.below(3) as usize * 10;
     let compacted: Compacted = run.run(keys_max.max(1), &mut ())?;
-    let is_done = replica.log.finish_compaction(compacted, Timestamp(now));
-    let view = replica.log.view().read();
-    assert!(!is_done || view.compacted_end < view.high_watermark, "the newest records stay");
-    Ok(is_done)
+    Ok(replica.log.finish_compaction(compacted, Timestamp(now)))
 }
 
 /// Another replica, from a snapshot of this one.
 fn follower_of(history: &mut History, seed: u64) -> (Harness, SnapshotManifest) {
     let manifest = history.log.log.manifest(history.log.log.committed()).unwrap();
-    assert_eq!(SnapshotManifest::decode(&manifest.encode()).as_ref(), Ok(&manifest));
+    (fetch(history, &manifest, seed), manifest)
+}
+
+fn fetch(history: &History, manifest: &SnapshotManifest, seed: u64) -> Harness {
+    assert_eq!(SnapshotManifest::decode(&manifest.encode()).as_ref(), Ok(manifest));
     let mut follower = Harness::with_wal(seed + 1000, small());
     let mut install = SnapshotInstall::begin(&follower.log, manifest.clone()).unwrap();
     while let Some((base_index, position)) = install.missing() {
@@ -228,7 +288,7 @@ fn follower_of(history: &mut History, seed: u64) -> (Harness, SnapshotManifest) 
     install.finish().unwrap();
     follower.log.install(install).unwrap();
     follower.flush();
-    (follower, manifest)
+    follower
 }
 
 /// What a `read_committed` consumer gets.
@@ -449,6 +509,112 @@ fn a_table_read_from_two_replicas_is_the_true_one() {
             assert_eq!(table, history.table(end), "seed {seed}, changed at {middle}");
         }
     }
+}
+
+#[test]
+fn idle_log_is_compacted_to_its_end_after_the_lag() {
+    for seed in 0..40 {
+        let mut history = History::new(seed);
+        history.round();
+        history.produce();
+        history.end_transaction();
+        history.commit();
+        let later = Timestamp(history.now + LATER);
+        history.log.log.roll_if_overdue(later, 2 * LATER);
+        assert!(history.log.log.compaction_state(later, 0).waiting_bytes > 0);
+        history.log.log.roll_if_overdue(later, LATER - 1);
+        history.compact_all().unwrap();
+        history.log.log.drop_tombstones(history.log.log.end_offset());
+        history.compact_all().unwrap();
+        for _ in 0..2 {
+            history.check();
+            history.check_batches();
+            let (view, end) = (history.log.log.view().read(), history.end());
+            let mut found = read(&view, Offset::ZERO, end);
+            found.pop_if(|(offset, last)| offset.next() == end && last.value.is_none());
+            assert_eq!(found.len(), history.table(end).len(), "seed {seed}");
+            let state = history.log.log.compaction_state(later, 0);
+            assert_eq!(view.size_bytes(), state.clean_bytes, "the old segments are deleted");
+            assert!(state.dirty_bytes == 0 && state.removable <= 0.0, "nothing is due: {state:?}");
+            let disk = history.log.disk.power_cut(seed);
+            history.restart(disk);
+        }
+        let (follower, manifest) = follower_of(&mut history, seed);
+        assert_eq!(follower.log.view().read().compacted_end, manifest.end_offset);
+        history.round();
+        history.check();
+    }
+}
+
+#[test]
+fn compaction_continues_while_a_follower_fetches_an_earlier_part() {
+    let mut history = History::new(8);
+    history.round();
+    let manifest = history.log.log.manifest(history.log.log.committed()).unwrap();
+    let offered = read(&history.log.log.view().read(), Offset::ZERO, manifest.end_offset);
+    history.log.log.hold_for(FOLLOWER);
+    for _ in 0..10 {
+        history.round();
+    }
+    let files = history.log.disk.tree().into_keys();
+    let parts = files.filter(|path| path.extension().is_some_and(|it| it == "compacted")).count();
+    assert_eq!(parts, 2, "the offered part and the newest one");
+    let follower = fetch(&history, &manifest, 8);
+    assert_eq!(read(&follower.log.view().read(), Offset::ZERO, manifest.end_offset), offered);
+    assert_eq!(history.log.log.first_index(), manifest.log_start.first_index);
+    history.log.log.release_for(FOLLOWER);
+    history.round();
+    assert!(history.disk_bytes() < 5_000, "{} bytes are left", history.disk_bytes());
+    history.check();
+}
+
+#[test]
+fn nothing_is_kept_for_followers_on_a_disk_that_is_nearly_full() {
+    for is_held in [true, false] {
+        let mut history = History::new(9);
+        history.round();
+        if is_held {
+            history.log.log.hold_for(FOLLOWER);
+        }
+        for _ in 0..40 {
+            history.produce();
+            history.end_transaction();
+        }
+        history.commit();
+        let (log, now) = (&mut history.log.log, Timestamp(history.now));
+        let first = log.first_index();
+        let by_all = if is_held { log.last_index() } else { first };
+        let followed = Followed { by_all, by_living: by_all };
+        let compacted = log.begin_compaction(now, 0).unwrap().run(1000, &mut ()).unwrap();
+        log.finish_compaction(compacted, now);
+        log.release_compacted(now, followed);
+        assert_eq!(log.first_index(), first);
+        history.leave_space(1_000);
+        history.log.log.release_compacted(now, followed);
+        assert!(history.log.log.first_index() > first, "held: {is_held}");
+    }
+}
+
+#[test]
+fn compaction_without_space_writes_nothing_and_reports_what_it_needs() {
+    let mut history = History::new(10);
+    for _ in 0..100 {
+        history.produce();
+        history.end_transaction();
+    }
+    history.commit();
+    history.leave_space(100);
+    let files = history.log.disk.tree();
+    let Err(CompactionError::NoSpace(space)) = history.compact_all() else { panic!("it fits") };
+    assert!(history.log.disk.tree() == files);
+    assert_eq!(space.free_bytes, 100);
+    history.log.disk.set_space(None);
+    history.compact_all().unwrap();
+    let written = history.log.log.compaction_state(Timestamp(0), 0).clean_bytes;
+    assert!(
+        (written..written + written / 50).contains(&space.needed_bytes),
+        "{space} for {written}"
+    );
 }
 
 /// Run it alone, because a planted bug is active in the whole process:

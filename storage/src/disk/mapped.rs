@@ -211,6 +211,10 @@ impl Disk for MappedDisk {
         self.reserve.is_tight()
     }
 
+    fn free_bytes(&self) -> u64 {
+        self.reserve.free_bytes()
+    }
+
     fn keep_reserve(&self) -> io::Result<()> {
         self.reserve.keep()
     }

@@ -48,6 +48,11 @@ impl Reserve {
         self.is_short() || disk.is_ok_and(|disk| disk.f_bavail < disk.f_blocks / 10)
     }
 
+    /// The free space beside the reserve. If it is unknown, nothing is prevented from trying to use it.
+    pub(super) fn free_bytes(&self) -> u64 {
+        space(self.path.parent().unwrap_or(Path::new("/"))).map_or(u64::MAX, |(_, free)| free)
+    }
+
     /// Runs an operation that needs space. If the disk is full, frees the reserve and runs it again.
     pub(super) fn spend_on<T>(&self, work: impl Fn() -> io::Result<T>) -> io::Result<T> {
         match work() {

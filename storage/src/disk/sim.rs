@@ -313,6 +313,15 @@ impl SimDisk {
 }
 
 impl Disk for SimDisk {
+    fn is_tight(&self) -> bool {
+        let space = self.state.lock().space;
+        space.is_some_and(|space| self.room() < space / 10)
+    }
+
+    fn free_bytes(&self) -> u64 {
+        self.room()
+    }
+
     fn create(&self, path: &Path, capacity: u64) -> io::Result<Arc<dyn DiskFile>> {
         self.take_descriptor()?;
         self.change("create", path)?;

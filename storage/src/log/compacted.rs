@@ -8,7 +8,7 @@ use super::PartitionLog;
 use crate::bugs::{Bug, planted};
 use crate::compaction::{Compacted, CompactedSet, Compaction, LoadedSet};
 use crate::flush::FlushItem;
-use crate::ids::{FileId, LogIndex, SegmentId};
+use crate::ids::{FileId, Generation, LogIndex, SegmentId};
 use crate::paths::{index_file_name, list_file_name};
 use crate::segment::Segment;
 
@@ -35,8 +35,9 @@ struct FinishedRun {
     at: Timestamp,
     /// The end of its compacted part.
     end: Offset,
-    /// The segments that it has replaced.
+    /// The segments that it has replaced, and their list.
     replaced: Vec<Arc<Segment>>,
+    replaced_list: Option<Generation>,
     /// Alive while a reader has a view from before the run.
     readers: Weak<Vec<Arc<Segment>>>,
 }
@@ -59,6 +60,10 @@ impl CompactedPart {
     pub(super) fn new(loaded: LoadedSet) -> Self {
         let (segments, released) = (Arc::new(loaded.segments.clone()), loaded.set.end);
         Self { loaded, segments, released, finished: Vec::new() }
+    }
+
+    fn replaced(&self) -> impl Iterator<Item = &Arc<Segment>> {
+        self.finished.iter().flat_map(|run| &run.replaced)
     }
 }
 
@@ -108,26 +113,33 @@ impl PartitionLog {
                 state.waiting_bytes += segment.bytes();
             }
         }
-        let is_removable = set.first_tombstone.is_some_and(|it| it < self.state.tombstones_dropped);
+        // The last record of the log stays, even if it is a tombstone.
+        let removable_end = self.state.tombstones_dropped.min(Offset(self.high_watermark().0 - 1));
+        let is_removable = set.first_tombstone.is_some_and(|it| it < removable_end);
         if is_removable && set.records > 0 {
             state.removable = set.tombstones as f64 / set.records as f64;
         }
         state
     }
 
-    /// Everything before this offset may be compacted. As in Kafka, the newest records stay as they are:
-    /// a client of librdkafka is at the end of the log only after it has read a record there, or a
-    /// marker.
+    /// Starts a new segment if the first record of the last one is more than `lag_ms` older than `now`. Only
+    /// complete segments are compacted, and without this only the next write would complete it.
+    pub fn roll_if_overdue(&mut self, now: Timestamp, lag_ms: i64) {
+        if self.active_since.is_some_and(|since| now.0.saturating_sub(since.0) > lag_ms) {
+            self.roll("roll a segment that is due for compaction");
+        }
+    }
+
+    /// Everything before this offset may be compacted.
     fn compaction_limit(&self, now: Timestamp, lag_ms: i64) -> Offset {
-        let view = self.view.read();
-        let (stable, newest) = (view.last_stable_offset, view.high_watermark);
+        let stable = self.view.read().last_stable_offset;
         let mut limit = self.compacted.loaded.set.end;
         for segment in &self.segments[..self.segments.len() - 1] {
             let index = segment.index.read();
             let end = index.end();
             let is_old = lag_ms == 0 || now.0.saturating_sub(index.max_timestamp().0) >= lag_ms;
             let is_decided = end.offset <= stable && end.index <= self.state.vote.commit.next();
-            if !is_decided || !is_old || end.offset == newest {
+            if !is_decided || !is_old {
                 break;
             }
             limit = limit.max(end.offset);
@@ -135,11 +147,11 @@ impl PartitionLog {
         limit
     }
 
-    /// Starts a run. `None` while the segments are kept for a snapshot transfer.
+    /// Starts a run. `None` if there is nothing to compact.
     pub fn begin_compaction(&self, now: Timestamp, lag_ms: i64) -> Option<Compaction> {
         let limit = self.compaction_limit(now, lag_ms);
         let view = self.view.read();
-        if self.is_held || limit <= view.log_start_offset {
+        if limit <= view.log_start_offset {
             return None;
         }
         Some(Compaction {
@@ -157,10 +169,10 @@ impl PartitionLog {
     }
 
     /// Makes the result of a run part of the log. Returns whether it did: not if the log has been replaced
-    /// meanwhile, or is being sent to another replica.
+    /// meanwhile.
     pub fn finish_compaction(&mut self, compacted: Compacted, now: Timestamp) -> bool {
         let Compacted { basis, loaded, .. } = compacted;
-        if self.is_held || basis != (self.state.generation, self.state.compacted) {
+        if basis != (self.state.generation, self.state.compacted) {
             for segment in &loaded.segments {
                 self.disk.remove(segment.path()).ok();
                 self.disk.remove(&self.dir.join(index_file_name(segment.header.id.segment))).ok();
@@ -179,8 +191,15 @@ impl PartitionLog {
         self.compacted.released = old.released;
         self.compacted.finished = old.finished;
         let (replaced, readers) = (old.segments.to_vec(), Arc::downgrade(&old.segments));
-        self.compacted.finished.push(FinishedRun { at: now, end, replaced, readers });
-        if let Some(list) = basis.1 {
+        let replaced_list = basis.1;
+        self.compacted.finished.push(FinishedRun {
+            at: now,
+            end,
+            replaced,
+            replaced_list,
+            readers,
+        });
+        if let Some(list) = replaced_list {
             self.delete_list(list);
         }
         let segments = self.compacted.segments.clone();
@@ -191,12 +210,11 @@ impl PartitionLog {
         true
     }
 
-    /// Deletes what earlier runs have replaced, once no reader can be about to open it. The replicated log is
-    /// kept for a while where a follower lacks it.
+    /// Deletes what earlier runs have replaced, once no reader can be about to open it and no follower
+    /// fetches it. The replicated log is kept for a while where a follower lacks it, if there is space.
     pub fn release_compacted(&mut self, now: Timestamp, followed: Followed) {
-        if self.is_held && !self.disk.is_tight() {
-            return;
-        }
+        self.limit_holds();
+        let is_crowded = self.is_crowded();
         // A reader that comes too late tries again.
         let kept_ms_max = if self.disk.is_tight() { 0 } else { KEPT_MS };
         let (mut replaced, mut released) = (Vec::new(), self.compacted.released);
@@ -206,8 +224,10 @@ impl PartitionLog {
             if is_recent && run.readers.strong_count() > 0 {
                 break;
             }
-            replaced.append(&mut run.replaced);
-            if kept_ms >= KEPT_FOR_FOLLOWERS_MS {
+            if self.holds.iter().all(|hold| hold.list != run.replaced_list) {
+                replaced.append(&mut run.replaced);
+            }
+            if is_crowded || kept_ms >= KEPT_FOR_FOLLOWERS_MS {
                 released = released.max(run.end);
                 continue;
             }
@@ -220,10 +240,8 @@ impl PartitionLog {
         for segment in replaced {
             self.delete_segment(&segment);
         }
-        if released > self.compacted.released {
-            self.compacted.released = released;
-            self.advance_floor();
-        }
+        self.compacted.released = released;
+        self.advance_floor();
     }
 
     /// Applies a committed `DropTombstones`: from the next run on, tombstones before `offset` are removed.
@@ -276,8 +294,21 @@ impl PartitionLog {
         self.state.compacted.map(|_| self.compacted.loaded.set.clone())
     }
 
+    /// The segments of the compacted part, and those of earlier ones that are not deleted yet.
     pub(crate) fn compacted_segments(&self) -> impl Iterator<Item = &Arc<Segment>> {
-        self.compacted.segments.iter()
+        self.compacted.segments.iter().chain(self.compacted.replaced())
+    }
+
+    /// The size of the segments that this replica itself no longer needs.
+    pub(super) fn obsolete_bytes(&self) -> u64 {
+        let ends_by = |offset: Offset| {
+            move |segment: &&Arc<Segment>| segment.index.read().end().offset <= offset
+        };
+        let log_start = self.state.log_start.offset;
+        let replicated = ends_by(log_start.max(self.compacted.loaded.set.end));
+        let replicated = self.segments.iter().take_while(replicated);
+        let compacted = self.compacted.segments.iter().take_while(ends_by(log_start));
+        replicated.chain(compacted).chain(self.compacted.replaced()).map(|it| it.bytes()).sum()
     }
 
     /// Replaces the compacted part with that of a snapshot.
@@ -287,8 +318,7 @@ impl PartitionLog {
         self.state.tombstones_dropped = dropped.max(self.state.tombstones_dropped);
         let part = CompactedPart::new(loaded.unwrap_or_default());
         let old = std::mem::replace(&mut self.compacted, part);
-        let replaced = old.finished.iter().flat_map(|run| &run.replaced);
-        for segment in replaced.chain(old.segments.iter()) {
+        for segment in old.replaced().chain(old.segments.iter()) {
             self.delete_segment(segment);
         }
         if let Some(list) = former {
@@ -302,7 +332,7 @@ impl PartitionLog {
     }
 
     /// Deletes a list after the row that no longer names it.
-    fn delete_list(&mut self, list: crate::ids::Generation) {
+    fn delete_list(&mut self, list: Generation) {
         // The id only has to be unique.
         let id = FileId { replica: self.replica, segment: SegmentId(u64::MAX - u64::from(list.0)) };
         self.flush_items.push(FlushItem::Delete { id, path: self.dir.join(list_file_name(list)) });

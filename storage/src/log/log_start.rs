@@ -30,27 +30,17 @@ impl PartitionLog {
         self.advance_floor();
     }
 
-    /// Keeps all current segments for followers that get a snapshot, until
-    /// [`PartitionLog::release_first_index`], or until the disk runs out of space. The caller limits the
-    /// time.
-    pub fn hold_first_index(&mut self) {
-        self.is_held = true;
-    }
-
-    /// Ends the hold, and deletes the segments that were kept only for it.
-    pub fn release_first_index(&mut self) {
-        self.is_held = false;
-        self.advance_floor();
-    }
-
     /// Deletes whole segments before the log start, up to the last applied one, and those that the
-    /// compacted part replaces. Segments that must be kept for now (see [`PartitionLog::hold_first_index`],
+    /// compacted part replaces. Segments that must be kept for now (see [`PartitionLog::hold_for`],
     /// or because a producer snapshot could not be written) are deleted by a later call.
     pub fn advance_floor(&mut self) {
-        if self.is_held && !self.disk.is_tight() {
+        self.limit_holds();
+        if !self.holds.is_empty() {
             return;
         }
-        self.leave_deleted_tail();
+        if self.end_offset() <= self.state.log_start.offset {
+            self.roll("roll a segment whose records are all deleted");
+        }
         self.delete_compacted();
         let (offset, released) = (self.state.log_start.offset, self.compacted.released);
         let (is_compacted, applied) = (released > offset, self.state.vote.commit);
@@ -101,14 +91,12 @@ impl PartitionLog {
         });
     }
 
-    /// Starts a new segment if all records of the last one are deleted, so that its space can be freed.
-    fn leave_deleted_tail(&mut self) {
-        let last = self.last_segment();
-        let has_records = self.end_offset() > last.header.base_offset;
-        let deleted = self.end_offset() <= self.state.log_start.offset;
-        if has_records && deleted && self.unpublished.is_empty() && self.failed_write.is_none() {
+    /// Starts a new segment if the last one has records, so that they can be deleted or compacted.
+    pub(super) fn roll(&mut self, what: &str) {
+        let has_records = self.end_offset() > self.last_segment().header.base_offset;
+        if has_records && self.unpublished.is_empty() && self.failed_write.is_none() {
             let started = self.start_segment(self.tail, 0);
-            best_effort(started, "roll a segment whose records are all deleted", &self.dir);
+            best_effort(started, what, &self.dir);
             self.publish_view();
         }
     }

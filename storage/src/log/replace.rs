@@ -93,7 +93,7 @@ impl PartitionLog {
         self.ending = EndingTransactions::default();
         self.committed = index;
         self.failed_write = None;
-        self.is_held = false;
+        self.holds.clear();
         self.floor_limit = index;
         self.recent = place;
         self.save_state();

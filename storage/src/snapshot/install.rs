@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::compaction::{LoadedSet, open_segment};
 use crate::config::LogConfig;
-use crate::disk::Disk;
+use crate::disk::{Disk, NoSpace, check_space};
 use crate::error::{AppendError, ReadError};
 use crate::ids::{FileId, Generation, LogIndex, ReplicaId, SegmentId};
 use crate::index::{BatchStart, SegmentIndex};
@@ -29,6 +29,9 @@ pub enum InstallError {
     /// The disk has failed or is full. The received data is kept; the chunk can be sent again.
     #[error("disk: {0}")]
     Io(#[from] io::Error),
+    /// The snapshot does not fit next to the log. Nothing was written.
+    #[error(transparent)]
+    NoSpace(#[from] NoSpace),
     /// The log already has everything in the snapshot.
     #[error("the snapshot ends at {index}, the log is committed up to {committed}")]
     Stale {
@@ -84,6 +87,7 @@ impl SnapshotInstall {
         if index <= committed {
             return Err(InstallError::Stale { index, committed });
         }
+        check_space(&**log.disk(), manifest.bytes())?;
         let ids = log.ids();
         let generation = ids.next_generation();
         let described: Vec<_> = manifest.all_segments().copied().collect();

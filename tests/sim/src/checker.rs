@@ -462,7 +462,9 @@ impl Model {
             match self.find(header.base_offset) {
                 Some(entry) if entry.bytes.is_empty() || entry.bytes == bytes => {}
                 _ if self.lost.values().flatten().any(|lost| *lost == bytes) => {}
-                _ if self.is_compacted && self.has_records(&bytes) => {}
+                _ if self.is_compacted && self.has_records(&bytes) => {
+                    self.check_epoch(what, &header)?;
+                }
                 Some(entry) => violated!(
                     "{what} was handed {}, committed is {}",
                     describe(&bytes),

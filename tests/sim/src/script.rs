@@ -13,6 +13,7 @@
 //! - `produce N records=K [size=BYTES] [batches=B] [acks=1] [nowait]`: writes to node N
 //! - `read N from=K`: reads from node N
 //! - `retain offset=K [nowait]`: moves the log start to K
+//! - `compact N [age=MS]`: compacts the log of node N, and deletes what may be deleted MS later
 //!
 //! Leadership and membership:
 //! - `elect N`, `transfer N [nowait]`: makes N the leader, by an election or a transfer

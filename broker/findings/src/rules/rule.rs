@@ -65,6 +65,10 @@ rules! {
         "The disk of a node is full, so the node accepts no records.",
     DiskFilling [Warning]:
         "At the current growth, the disk of a node will be full within two days.",
+    CompactionBlocked [Warning]:
+        "A node has too little disk space to compact a partition, so the partition keeps growing.",
+    ReplicaBlocked [Warning]:
+        "A node has too little disk space to copy a partition, so its replica stays out of sync.",
     NodesMissing [Critical]:
         "The metadata or some partitions cannot elect a leader, usually because too many nodes \
          are down.",

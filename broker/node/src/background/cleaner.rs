@@ -60,8 +60,9 @@ impl Cleaning {
     }
 
     async fn pass(&mut self) {
-        let partitions = self.node.partitions.all().into_iter();
-        let partitions: Vec<_> = partitions.filter(|partition| partition.is_compacted()).collect();
+        let all = self.node.partitions.all();
+        let partitions: Vec<_> = all.iter().filter(|it| it.is_compacted()).cloned().collect();
+        self.roll_overdue(&partitions).await;
         let mut done = BTreeSet::new();
         while let Some(partition) = self.dirtiest(&partitions, &done) {
             done.insert(partition.replica_id());
@@ -69,6 +70,8 @@ impl Cleaning {
             // Immediately, so that the disk holds two copies of at most one partition.
             partition.release_compacted(self.node.clock.steady());
         }
+        let not_due = all.iter().filter(|partition| !done.contains(&partition.replica_id()));
+        not_due.for_each(|partition| partition.set_compaction_needs(None));
         let steady = self.node.clock.steady();
         let mut reports: BTreeMap<NodeId, Vec<(Arc<Partition>, Offset)>> = BTreeMap::new();
         for partition in &partitions {
@@ -90,6 +93,19 @@ impl Cleaning {
             self.report(leader, reports).await;
         }
         self.reported.retain(|replica, _| self.node.partitions.by_replica(*replica).is_some());
+    }
+
+    /// Completes the segments that `max.compaction.lag.ms` makes due, even if nothing more is written.
+    async fn roll_overdue(&self, partitions: &[Arc<Partition>]) {
+        let limited = partitions.iter().filter(|it| it.config().max_compaction_lag_ms < i64::MAX);
+        let (limited, now): (Vec<_>, _) = (limited.cloned().collect(), self.node.clock.now());
+        if limited.is_empty() {
+            return;
+        }
+        let roll = move || limited.iter().for_each(|partition| partition.roll_if_overdue(now));
+        if let Err(failure) = tasks::spawn_blocking(roll).await {
+            tracing::error!(%failure, "cannot roll the segments that are due for compaction");
+        }
     }
 
     /// The partition whose log has the largest share of new records, of those that are due.
@@ -116,7 +132,12 @@ impl Cleaning {
             let bytes_per_second = node.config.log_cleaner_io_max_bytes_per_second;
             let mut pace = Throttle { bytes_per_second, is_ended, begun: Instant::now(), bytes: 0 };
             let began = Instant::now();
-            match partition.compact(now, steady, keys_max, &mut pace) {
+            let result = partition.compact(now, steady, keys_max, &mut pace);
+            partition.set_compaction_needs(match &result {
+                Err(CompactionError::NoSpace(space)) => Some(space.needed_bytes),
+                _ => None,
+            });
+            match result {
                 Ok(Some(done)) => tracing::info!(
                     partition = %partition.tp(), read = done.read_bytes, written = done.written_bytes,
                     took = ?began.elapsed(), "compacted the log"

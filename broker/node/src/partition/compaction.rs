@@ -1,5 +1,7 @@
 //! Compaction of a partition's log on this node, and when tombstones may be removed.
 
+use std::sync::atomic::Ordering;
+
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_storage::compaction::{CompactionError, Pace};
@@ -26,6 +28,27 @@ impl Partition {
         let lag_ms = self.config.read().min_compaction_lag_ms;
         let replica = self.replica.lock();
         replica.log().map(|log| log.compaction_state(now, lag_ms))
+    }
+
+    /// Completes the newest segment if `max.compaction.lag.ms` has passed since its first record.
+    pub fn roll_if_overdue(&self, now: Timestamp) {
+        let lag_ms = self.config.read().max_compaction_lag_ms;
+        self.replica.lock().with_log(|log| log.roll_if_overdue(now, lag_ms));
+    }
+
+    /// The disk space in bytes that a compaction waits for, if one does.
+    pub fn compaction_needs(&self) -> Option<u64> {
+        Some(self.compaction_needs.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
+    }
+
+    /// Sets [`Partition::compaction_needs`].
+    pub(crate) fn set_compaction_needs(&self, bytes: Option<u64>) {
+        self.compaction_needs.store(bytes.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// The disk space in bytes that the local replica needs to catch up, if it does not have it.
+    pub fn snapshot_needs(&self) -> Option<u64> {
+        self.replica.lock().snapshot_needs()
     }
 
     /// Compacts the log, by the wall clock `now`. Blocks for long, but takes the partition's lock only at the

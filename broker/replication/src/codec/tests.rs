@@ -58,6 +58,7 @@ fn bodies() -> Vec<PeerBody> {
         PeerBody::HeartbeatResponse { commit: index(0) },
         PeerBody::TimeoutNow,
         PeerBody::Snapshot { index: index(1), last_term: 2, manifest: Bytes::from_static(b"man") },
+        PeerBody::SnapshotDeclined { index: index(1) },
         PeerBody::ChunkRequest { index: index(1), base_index: index(2), position: 3 },
         PeerBody::Chunk {
             index: index(1),
@@ -120,7 +121,7 @@ fn every_kind_reads_back() {
         assert_eq!(decode(&mut bytes), Ok(Some(frame)));
         assert!(bytes.is_empty());
     }
-    assert_eq!(kinds.into_iter().collect::<Vec<_>>(), (1..=14).collect::<Vec<_>>());
+    assert_eq!(kinds.into_iter().collect::<Vec<_>>(), (1..=14).chain([16]).collect::<Vec<_>>());
 }
 
 #[test]

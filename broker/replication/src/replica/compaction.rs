@@ -11,10 +11,15 @@ use super::{AppendInfo, AppendRefused, Output, Replica};
 
 impl<W> Replica<W> {
     /// Deletes what earlier compactions have replaced, if readers and living followers no longer need it. A
-    /// follower that is behind the replicated log would need the whole partition.
+    /// follower that is behind the replicated log would need the whole partition. One that gets it anyway
+    /// does not count: its transfer keeps what it needs.
     pub fn release_compacted(&mut self, now: Timestamp, is_away: impl Fn(ReplicaId) -> bool) {
         let progress = match self.group().filter(|_| self.leading().is_some()) {
-            Some(group) => group.matched(),
+            Some(group) => {
+                let mut matched = group.matched();
+                matched.retain(|(replica, _)| !group.awaits_snapshot(*replica));
+                matched
+            }
             None => Vec::new(),
         };
         let mut followed = Followed::WHOLLY;

@@ -4,12 +4,19 @@ use bytes::Bytes;
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::AppendError;
+use vltava_storage::snapshot::{InstallError, SnapshotManifest};
 
 use super::{Output, Replica, State};
 use crate::replica::message::PeerBody;
 use crate::replica::snapshot::{ChunkOutcome, SnapshotReceived, Stalled};
 
 impl<W> Replica<W> {
+    /// The disk space in bytes that this replica needs to catch up, if it had to decline a snapshot.
+    pub fn snapshot_needs(&self) -> Option<u64> {
+        let (index, needed_bytes) = self.declined?;
+        (self.log()?.committed() < index).then_some(needed_bytes)
+    }
+
     pub(super) fn tick_snapshots(&mut self, output: &mut Output<W>) {
         let Self { state: State::Active(group), sent, .. } = self else { return };
         let peers = sent.peers();
@@ -68,10 +75,28 @@ impl<W> Replica<W> {
         }
         self.abandon_snapshot();
         let Some(log) = self.log() else { return };
-        let Some(mut received) = SnapshotReceived::begin(from, term, last_term, manifest, log)
-        else {
-            return;
+        let decoded = match SnapshotManifest::decode(&manifest) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                tracing::warn!(%from, %error, "cannot read the manifest of a snapshot");
+                return;
+            }
         };
+        let mut received =
+            match SnapshotReceived::begin(from, term, last_term, manifest, decoded, log) {
+                Ok(received) => received,
+                Err(InstallError::NoSpace(error)) => {
+                    if self.declined.replace((index, error.needed_bytes)).is_none() {
+                        tracing::warn!(replica = %self.id, %error, "cannot receive a snapshot");
+                    }
+                    return self.say(from, PeerBody::SnapshotDeclined { index }, output);
+                }
+                Err(error) => {
+                    tracing::warn!(%from, %error, "cannot begin to receive a snapshot");
+                    return;
+                }
+            };
+        self.declined = None;
         if let Some(body) = received.request() {
             self.received = Some(Box::new(received));
             self.say(from, body, output);

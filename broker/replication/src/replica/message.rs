@@ -96,6 +96,11 @@ pub enum PeerBody {
         /// An encoded [`vltava_storage::snapshot::SnapshotManifest`].
         manifest: Bytes,
     },
+    /// The follower has no space for the snapshot at `index`, so nothing need be kept for it.
+    SnapshotDeclined {
+        /// Which snapshot.
+        index: LogIndex,
+    },
     /// The follower asks for a part of a segment of the snapshot at `index`.
     ChunkRequest {
         /// Which snapshot.

@@ -25,6 +25,10 @@ impl<W> Replica<W> {
             PeerBody::Snapshot { index, last_term, manifest } => {
                 self.on_snapshot_offer(from, message.term, index, last_term, manifest, output);
             }
+            PeerBody::SnapshotDeclined { index } => {
+                let Self { state: State::Active(group), sent, .. } = self else { return Ok(()) };
+                sent.declined(from, index, group.log_mut());
+            }
             PeerBody::ChunkRequest { index, base_index, position } => {
                 let Self { state: State::Active(group), sent, .. } = self else { return Ok(()) };
                 let chunk = sent.chunk(from, index, base_index, position, group.log());

@@ -70,6 +70,7 @@ impl<W> Replica<W> {
             unpersisted: Unpersisted::new(&ReplicaState::default()),
             pending: Pending::default(),
             sent: SnapshotsSent::default(),
+            declined: None,
             received: None,
             suspension: None,
             ticks_since_save: 0,

@@ -6,6 +6,9 @@
 //! follower that makes no progress, nor on a disk that is nearly full. If a transfer stalls, the
 //! follower drops what it has received, and the leader starts again. A crash on either side leaves the
 //! follower's old log intact.
+//!
+//! A follower without space for the snapshot declines it. The leader then keeps nothing for it, and offers
+//! another one when the transfer would count as stalled.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +16,7 @@ use bytes::Bytes;
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::PartitionLog;
-use vltava_storage::snapshot::{SnapshotInstall, SnapshotManifest};
+use vltava_storage::snapshot::{InstallError, SnapshotInstall, SnapshotManifest};
 use vltava_storage::state::Membership;
 
 use super::message::PeerBody;
@@ -46,7 +49,14 @@ impl SnapshotsSent {
     /// Keeps the segments of the snapshot at `index`, which was offered to `peer`.
     pub(super) fn offered(&mut self, peer: ReplicaId, index: LogIndex, log: &mut PartitionLog) {
         self.peers.insert(peer, Sent { index, idle_ticks: 0, matched: None });
-        log.hold_first_index();
+        log.hold_for(peer);
+    }
+
+    /// Stops keeping the segments of the snapshot at `index`, which `peer` will not fetch.
+    pub(super) fn declined(&self, peer: ReplicaId, index: LogIndex, log: &mut PartitionLog) {
+        if self.peers.get(&peer).is_some_and(|sent| sent.index == index && sent.matched.is_none()) {
+            log.release_for(peer);
+        }
     }
 
     /// Returns a chunk of the snapshot at `index`, as requested by `peer`.
@@ -94,16 +104,15 @@ impl SnapshotsSent {
 
     /// Stops keeping segments for `peer`.
     pub(super) fn ended(&mut self, peer: ReplicaId, log: &mut PartitionLog) {
-        if self.peers.remove(&peer).is_some() && self.peers.is_empty() {
-            log.release_first_index();
+        if self.peers.remove(&peer).is_some() {
+            log.release_for(peer);
         }
     }
 
     /// Stops keeping segments, because this replica no longer leads.
     pub(super) fn end_all(&mut self, log: &mut PartitionLog) {
-        if !self.peers.is_empty() {
-            self.peers.clear();
-            log.release_first_index();
+        while let Some((peer, _)) = self.peers.pop_first() {
+            log.release_for(peer);
         }
     }
 
@@ -138,29 +147,17 @@ pub(super) enum ChunkOutcome {
 }
 
 impl SnapshotReceived {
-    /// Starts to receive the snapshot of `manifest`. Returns `None` if the manifest cannot be decoded or
-    /// the files cannot be created.
+    /// Starts to receive the snapshot of `manifest`, which is `decoded`.
     pub(super) fn begin(
         from: ReplicaId,
         term: u64,
         last_term: u64,
         manifest: Bytes,
+        decoded: SnapshotManifest,
         log: &PartitionLog,
-    ) -> Option<Self> {
-        let decoded = match SnapshotManifest::decode(&manifest) {
-            Ok(decoded) => decoded,
-            Err(error) => {
-                tracing::warn!(%from, %error, "cannot read the manifest of a snapshot");
-                return None;
-            }
-        };
-        match SnapshotInstall::begin(log, decoded) {
-            Ok(install) => Some(Self { from, term, last_term, manifest, install, idle_ticks: 0 }),
-            Err(error) => {
-                tracing::warn!(%from, %error, "cannot begin to receive a snapshot");
-                None
-            }
-        }
+    ) -> Result<Self, InstallError> {
+        let install = SnapshotInstall::begin(log, decoded)?;
+        Ok(Self { from, term, last_term, manifest, install, idle_ticks: 0 })
     }
 
     /// Whether this is the transfer of the snapshot at `index` by `from`.

@@ -23,6 +23,8 @@ pub(crate) struct CleanupState {
     pub(crate) dirty_since_ms: Option<i64>,
     /// Records that are too young, or in a segment that is not complete.
     pub(crate) waiting_bytes: u64,
+    /// The disk space that a compaction waits for.
+    pub(crate) needed_bytes: Option<u64>,
     /// Whether an open transaction began in a segment that is complete.
     pub(crate) has_open_transaction: bool,
     /// The number of records that retention would delete at once, if the policy had `delete`.
@@ -42,6 +44,7 @@ pub(super) fn inspect(partition: &Partition, config: &TopicConfig, now: Timestam
         state.dirty_since_ms =
             Some(compaction.dirty_since.0).filter(|ms| compaction.dirty_bytes > 0 && *ms >= 0);
         state.waiting_bytes = compaction.waiting_bytes;
+        state.needed_bytes = partition.compaction_needs();
         let view = partition.view();
         let newest = view.pieces().last().map_or(Offset::ZERO, |newest| newest.base_offset);
         state.has_open_transaction = view.last_stable_offset < newest;

@@ -78,7 +78,10 @@ impl Sampler {
     fn sample(&self, state: &mut State, now: i64) {
         let node = &*self.node;
         let mut survey = Survey::new(node);
-        node.partitions.all().iter().for_each(|partition| survey.visit(partition));
+        let partitions = node.partitions.all();
+        for partition in &partitions {
+            survey.visit(partition);
+        }
         let running = node.pipelines.all();
         let statuses: Vec<_> = running.iter().map(vltava_streams::Pipeline::status).collect();
         let mut groups = groups::most_behind(node);
@@ -124,6 +127,8 @@ impl Sampler {
             history_in: state.samples.history(),
             connections: node.metrics.connections.open.get(),
             disk: disk::stats(node, &window, &survey.growth, &survey.sizes),
+            blocked_compactions: super::space::blocked_compactions(&partitions),
+            blocked_replicas: super::space::blocked_replicas(&partitions),
             leaderless: survey.leaderless(),
             leads: survey.leads,
             replicas: survey.replicas,

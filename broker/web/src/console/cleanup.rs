@@ -65,8 +65,14 @@ fn retention(
     let unread = unread.map(|(group, records)| {
         format!(" The group {} has not read {} of them.", name(group), count(*records))
     });
+    // Compacted segments lack some offsets, and expire with the newest record that was merged into them.
+    let (at_most, unless) = if config.cleanup_policy.compact {
+        ("up to ", ", unless a compaction first merges them with newer records")
+    } else {
+        ("", "")
+    };
     sentences.push(format!(
-        "{when}, retention deletes {} ({}).{}",
+        "{when}, retention deletes {at_most}{} ({}){unless}.{}",
         plural(next.records, "record"),
         bytes(next.bytes),
         unread.unwrap_or_default()
@@ -76,11 +82,12 @@ fn retention(
 /// When the newest segment is complete.
 fn when_segment_completes(config: &TopicConfig) -> String {
     let log = config.log_config(0);
-    format!(
-        "The newest one ends with the first write after {}, or at {}.",
-        duration(log.segment_ms),
-        bytes(log.segment_bytes)
-    )
+    let when = if config.max_compaction_lag_ms < i64::MAX {
+        format!("after {} at the latest", duration(config.max_compaction_lag_ms))
+    } else {
+        format!("with the first write after {}", duration(log.segment_ms))
+    };
+    format!("The newest one ends {when}, or at {}.", bytes(log.segment_bytes))
 }
 
 fn compaction(
@@ -104,7 +111,13 @@ fn compaction(
         |it: &CleanupState| it.dirty_bytes as f64 / (it.clean_bytes + it.dirty_bytes) as f64;
     let dirtiest = known().filter(|(_, it)| it.dirty_bytes > 0);
     let dirtiest = dirtiest.max_by(|(_, a), (_, b)| dirty_ratio(a).total_cmp(&dirty_ratio(b)));
-    if let Some((partition, it)) = dirtiest {
+    let blocked = partitions.iter().filter_map(|it| Some((it.cleanup.as_ref()?.needed_bytes?, it)));
+    if let Some((needed, PartitionRow { partition, leader, .. })) = blocked.max_by_key(|it| it.0) {
+        sentences.push(format!(
+            "Compaction of partition {partition} waits until {} of the disk of node {leader} are free.",
+            bytes(needed)
+        ));
+    } else if let Some((partition, it)) = dirtiest {
         let percent = |ratio: f64| (100.0 * ratio).floor();
         sentences.push(format!(
             "Compaction starts when more than {} % of a partition are new. In partition {partition}, {} % are.",
@@ -221,6 +234,33 @@ mod tests {
                 "Records without a key would be removed. Of the newest 800, 3 have none.",
             ]
         );
+    }
+
+    #[test]
+    fn compacted_topic_gets_no_promise_that_compaction_can_break() {
+        let config = TopicConfig {
+            cleanup_policy: CleanupPolicy { compact: true, delete: true },
+            retention_ms: 4_000,
+            max_compaction_lag_ms: 60_000,
+            ..TopicConfig::of_metadata()
+        };
+        let cleanup = CleanupState {
+            dirty_bytes: 113_000_000,
+            dirty_since_ms: Some(0),
+            waiting_bytes: 1,
+            needed_bytes: Some(15_000_000),
+            ..CleanupState::default()
+        };
+        let next = Deletion { at_ms: 3_000, records: 71, bytes: 500, ..Deletion::default() };
+        let text = explain(&config, &[part(99, cleanup)], &[next], 0).join("\n");
+        for expected in [
+            "deletes up to 71 records (500 B), unless a compaction first merges them with newer",
+            "Compaction of partition 0 waits until 15 MB of the disk of node 0 are free.",
+            "The newest one ends after 1 min at the latest",
+        ] {
+            assert!(text.contains(expected), "{text}");
+        }
+        assert!(!text.contains("starts"), "{text}");
     }
 
     #[test]

@@ -186,6 +186,7 @@ fn visible(mut stats: NodeStats, metadata: &Metadata<'_>, sees_records: bool) ->
         let id = Resource::TransactionalId(&transaction.transactional_id);
         metadata.may(Operation::Describe, id)
     });
+    (stats.blocked_compactions, stats.blocked_replicas) = (None, None);
     stats.clients.clear();
     stats.problems.clear();
     stats.disk = DiskStats::default();

@@ -55,6 +55,20 @@ impl Model {
         })
     }
 
+    /// Checks that all offsets of a compacted batch were written in its epoch. A consumer at its end would
+    /// otherwise find that the log was truncated.
+    pub(super) fn check_epoch(&self, what: &str, header: &BatchHeader) -> Result<(), Violation> {
+        for offset in [header.base_offset, header.last_offset()] {
+            let after = self.entries.partition_point(|entry| entry.end_offset <= offset);
+            let entry = self.entries.get(after).filter(|_| self.has_table());
+            if let Some(Entry { epoch, .. }) = entry.filter(|it| it.epoch != header.leader_epoch) {
+                let handed = header.leader_epoch;
+                violated!("{what} was handed offset {offset} of epoch {epoch} in epoch {handed}");
+            }
+        }
+        Ok(())
+    }
+
     /// Checks the table of a consumer that has read the whole log, each part from another replica.
     pub fn on_table(&self, table: &Table) -> Result<(), Violation> {
         let mut last = BTreeMap::new();

@@ -145,6 +145,7 @@ impl Interpreter {
             }
             "read" => read(world, node(0)?, command),
             "retain" => retain(world, command),
+            "compact" => compact(world, node(0)?, command),
             "elect" => elect(world, node(0)?),
             "campaign" => campaign(world, node(0)?),
             "transfer" => transfer(world, node(0)?, command),
@@ -313,6 +314,15 @@ fn retain(world: &mut World, command: &Command) -> Answers {
     let leader = world.leader(GROUP).and_then(|(node, ..)| view::log_of(world, node));
     let start = leader.map_or(Offset::ZERO, |log| log.state().log_start.offset);
     Ok(vec![format!("log_start={start}")])
+}
+
+fn compact(world: &mut World, node: NodeId, command: &Command) -> Answers {
+    let result = held(world.compact_on(node, command.option("age", 0)?))?;
+    wait(world)?;
+    Ok(vec![match result {
+        Ok(end) => format!("compacted_end={end}"),
+        Err(reason) => format!("failed: {reason}"),
+    }])
 }
 
 /// A node starts elections until `is_enough` is true. Meanwhile, the clocks of the others run only until the
@@ -552,6 +562,13 @@ fn expect(world: &mut World, command: &Command) -> Answers {
             "end_offset" => log.map_or("none".into(), |log| log.end_offset().to_string()),
             "log_start" => {
                 log.map_or("none".into(), |log| log.state().log_start.offset.to_string())
+            }
+            "compacted_end" => {
+                log.map_or("none".into(), |log| log.view().read().compacted_end.to_string())
+            }
+            "has_declined" => {
+                let replica = node.and_then(|node| world.replica_on(node));
+                replica.is_some_and(|(_, it)| it.replica.snapshot_needs().is_some()).to_string()
             }
             "acked_lost" => world.acked_lost().to_string(),
             "snapshots" => world.coverage.count(SNAPSHOT_SENT).to_string(),

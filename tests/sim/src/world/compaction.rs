@@ -9,13 +9,19 @@ use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::ReadError;
 use vltava_storage::slice::LogSlice;
 
+use super::controls::GROUP;
 use super::{Event, Live, Slot, TICK, World};
+use crate::checker::Violation;
 use crate::checker::tables::{Table, records_of};
 use crate::cluster::GroupId;
 use crate::network::{NodeId, Time};
 
 /// The time that consumers have to read a tombstone.
 const DELETE_RETENTION_MS: i64 = 100;
+/// The age at which the newest segment is compacted, too.
+const COMPACTION_LAG_MS: i64 = 200;
+/// More keys than a scenario has.
+const KEYS_MAX: usize = 1_000;
 /// The consumers of each compacted group.
 const READERS: usize = 2;
 /// The probability that a consumer reads at a tick.
@@ -63,9 +69,13 @@ impl World {
         if lives.is_empty() {
             return;
         }
-        let (node, replica, live) = lives[pick % lives.len()];
+        let (node, replica, _) = lives[pick % lives.len()];
         let now = self.wall_clock();
-        let begun = live.replica.log().and_then(|log| log.begin_compaction(now, 0));
+        self.drive(node, replica, |replica, _| {
+            replica.with_log(|log| log.roll_if_overdue(now, COMPACTION_LAG_MS))
+        });
+        let log = self.live(replica).and_then(|live| live.replica.log());
+        let begun = log.and_then(|log| log.begin_compaction(now, 0));
         if let (Some(run), Some(broker)) = (begun, &self.machines[node].broker) {
             let (boot, run) = (broker.boot, Box::new(run));
             let at = self.now + self.rng.random_range(0..10 * TICK);
@@ -73,6 +83,29 @@ impl World {
         }
         let later = Timestamp(now.0 + age_ms);
         self.drive(node, replica, |replica, _| replica.release_compacted(later, |_| false));
+    }
+
+    /// A pass of the cleaner of a node in a scenario. What it has replaced counts as `age_ms` old. Returns
+    /// the end of the compacted part.
+    pub(crate) fn compact_on(
+        &mut self,
+        node: NodeId,
+        age_ms: i64,
+    ) -> Result<Result<Offset, String>, Violation> {
+        self.models[GROUP].allow_compaction();
+        let now = self.wall_clock();
+        let Some((id, live)) = self.replica_on(node) else { return Ok(Err("not serving".into())) };
+        let begun = live.replica.log().and_then(|log| log.begin_compaction(now, 0));
+        let result = begun.map(|run| run.run(KEYS_MAX, &mut ())).transpose();
+        let end = self.drive(node, id, |replica, _| {
+            let finished = result.map(|compacted| {
+                replica.with_log(|log| compacted.map(|it| log.finish_compaction(it, now)))
+            });
+            replica.release_compacted(Timestamp(now.0 + age_ms), |_| false);
+            finished.map(|_| replica.view().read().compacted_end).map_err(|error| error.to_string())
+        });
+        self.end_event()?;
+        Ok(end.unwrap_or_else(|| Err("not serving".into())))
     }
 
     /// A run reads the log as it was when it began, and writes its result.

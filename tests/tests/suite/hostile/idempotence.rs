@@ -1,8 +1,12 @@
 //! Idempotent producers: what is appended once, what is rejected, and with which error code.
 
-use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, now_ms, requests};
+use kafka_protocol::messages::DescribeProducersRequest;
+use kafka_protocol::messages::describe_producers_request::TopicRequest;
+use vltava_tests::harness::{
+    Broker, BrokerOptions, RawBatch, RawClient, Tested, eventually, now_ms, requests,
+};
 
-use crate::suite::BrokerTest;
+use crate::suite::{BINARY, BrokerTest};
 
 pub(crate) const TESTS: &[BrokerTest] = &[
     ("producer_ids_are_unique", producer_ids_are_unique),
@@ -14,7 +18,7 @@ pub(crate) const TESTS: &[BrokerTest] = &[
     ("new_epoch_starts_at_zero", new_epoch_starts_at_zero),
     ("sequence_wraps", sequence_wraps),
     ("negative_sequence_is_87", negative_sequence_is_87),
-    ("any_first_sequence_is_taken", any_first_sequence_is_taken),
+    ("first_sequence_must_be_zero_only_in_an_empty_log", first_sequence),
 ];
 
 /// An idempotent producer with its connection and its topic.
@@ -124,10 +128,11 @@ fn new_epoch_starts_at_zero(broker: &Broker) -> Tested {
 
 fn sequence_wraps(broker: &Broker) -> Tested {
     let mut producer = Producer::new(broker, "wrap")?;
-    assert_eq!(producer.send(i32::MAX - 1, 4)?, (0, 0), "MAX − 1, MAX, 0, 1");
+    requests::produce(&mut producer.client, &producer.topic, RawBatch::of(1, now_ms()).encode())?;
+    assert_eq!(producer.send(i32::MAX - 1, 4)?, (0, 1), "MAX − 1, MAX, 0, 1");
     assert_eq!(producer.send(3, 1)?, (45, -1));
-    assert_eq!(producer.send(2, 1)?, (0, 4));
-    assert_eq!(producer.send(i32::MAX - 1, 4)?, (0, 0), "the wrapped batch is a duplicate");
+    assert_eq!(producer.send(2, 1)?, (0, 5));
+    assert_eq!(producer.send(i32::MAX - 1, 4)?, (0, 1), "the wrapped batch is a duplicate");
     Ok(())
 }
 
@@ -139,9 +144,32 @@ fn negative_sequence_is_87(broker: &Broker) -> Tested {
     Ok(())
 }
 
-fn any_first_sequence_is_taken(broker: &Broker) -> Tested {
+fn first_sequence(broker: &Broker) -> Tested {
     let mut producer = Producer::new(broker, "first")?;
-    assert_eq!(producer.send(1_000, 2)?, (0, 0));
-    assert_eq!(producer.send(1_002, 2)?, (0, 2));
+    assert_eq!(producer.send(17, 5)?, (45, -1), "it has overtaken the first batch");
+    assert_eq!(producer.send(0, 17)?, (0, 0));
+    assert_eq!(producer.send(17, 5)?, (0, 17));
+    // The earlier records of an unknown producer may have been deleted.
+    (producer.id, producer.epoch) = requests::init_producer(&mut producer.client)?;
+    assert_eq!(producer.send(1_000, 2)?, (0, 22));
+    assert_eq!(producer.send(1_002, 2)?, (0, 24));
     Ok(())
+}
+
+pub(crate) fn idle_producer_expires() -> Tested {
+    let options = BrokerOptions::new(BINARY)
+        .set("producer.id.expiration.ms", "100")
+        .set("producer.id.expiration.check.interval.ms", "50");
+    let broker = Broker::start(options)?;
+    let mut producer = Producer::new(&broker, "idle")?;
+    assert_eq!(producer.send(0, 1)?, (0, 0));
+    let topic = TopicRequest::default()
+        .with_name(requests::topic_name(&producer.topic))
+        .with_partition_indexes(vec![0]);
+    let request = DescribeProducersRequest::default().with_topics(vec![topic]);
+    eventually("the producer expires", || {
+        let response = producer.client.call(0, &request)?;
+        let partition = &response.topics[0].partitions[0];
+        Ok(partition.error_code == 0 && partition.active_producers.is_empty())
+    })
 }

@@ -61,6 +61,7 @@ pub(super) fn add(suite: &mut Suite) {
             }
         }
     }
+    suite.add("idempotence::idle_producer_expires", idempotence::idle_producer_expires);
     suite.add_area("load", |suite| {
         for (name, test) in load::WITH_LIMITS {
             suite.add(name, test);

@@ -131,6 +131,7 @@ pub(super) fn into_raft(message: PeerMessage, commit_max: LogIndex) -> Message {
         }
         PeerBody::TimeoutNow => raft.msg_type = MessageType::MsgTimeoutNow,
         PeerBody::Snapshot { .. }
+        | PeerBody::SnapshotDeclined { .. }
         | PeerBody::ChunkRequest { .. }
         | PeerBody::Chunk { .. }
         | PeerBody::TailLost { .. }
