@@ -82,7 +82,6 @@ pub struct Cluster<'a> {
 /// The leader of a partition, for a client that asked another node (KIP-951).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderHint {
-    /// The leader, or −1 if it is unknown.
     pub leader: NodeId,
     pub epoch: LeaderEpoch,
     /// Where clients reach the leader, if known.
@@ -204,7 +203,11 @@ impl Access {
             Some(Leader { node, epoch, .. }) if self.is_alive(node) => {
                 Leadership { leader: Some(node), epoch, ..Leadership::UNKNOWN }
             }
-            _ => Leadership { epoch: LeaderEpoch::NONE, ..Leadership::UNKNOWN },
+            // As in Kafka, a partition without a leader keeps the epoch of its last one.
+            last => {
+                let epoch = last.map(|last| last.epoch).max(local.map(|local| local.epoch));
+                Leadership { epoch: epoch.unwrap_or(LeaderEpoch::NONE), ..Leadership::UNKNOWN }
+            }
         }
     }
 
@@ -276,11 +279,12 @@ impl Access {
         partition.in_sync_nodes().into_iter().find(is_near)
     }
 
-    /// The leader of a partition, for a client that asked the wrong node (KIP-951).
-    pub fn leader_hint(&self, partition: &Partition) -> LeaderHint {
-        let Leadership { leader, epoch, .. } = partition.leadership();
-        let endpoint = leader.and_then(|leader| self.endpoint(leader));
-        LeaderHint { leader: leader.unwrap_or(NodeId(-1)), epoch, endpoint }
+    /// The leader of a partition, for a client that has got the error `code` (KIP-951). `None` if that does
+    /// not help it: see [`Leadership::redirect`].
+    pub fn leader_hint(&self, partition: &Partition, code: ErrorCode) -> Option<LeaderHint> {
+        let leadership = partition.leadership();
+        let leader = leadership.redirect(code)?;
+        Some(LeaderHint { leader, epoch: leadership.epoch, endpoint: self.endpoint(leader) })
     }
 
     /// The address at which the caller reaches a node of the cluster.

@@ -3,8 +3,8 @@
 //! An unsupported version gets a version 0 response with `UNSUPPORTED_VERSION` and the supported range
 //! (KIP-511). From version 3, the client sends the name and version of its software (`INVALID_REQUEST` if
 //! they are malformed), and the response includes features (KIP-584): the `metadata.version` of Kafka whose
-//! behavior is implemented, the version of this cluster, and that of transactions. Unlike in Kafka 4.3,
-//! version 5 (KIP-1242) is not supported.
+//! behavior is implemented, the version of this cluster, and those of groups and transactions.
+//! Version 5 (KIP-1242) is not supported.
 //!
 //! The client metrics APIs are listed only if a subscription exists, as in Kafka without a metrics receiver.
 //! Otherwise each client would ask for subscriptions, and librdkafka would log that.
@@ -33,10 +33,17 @@ const NAMED_FROM: i16 = 3;
 const SOFTWARE_CHARS_MAX: usize = 80;
 /// The epoch of the finalized features if there are none yet.
 const FEATURES_EPOCH_UNKNOWN: i64 = -1;
-/// The feature by which tools recognize a cluster's version, and its level in Kafka 4.3.
-const METADATA_VERSION: (&str, i16) = ("metadata.version", 30);
-/// The feature by which clients start a new epoch with each transaction (KIP-890), and its level.
-const TRANSACTION_VERSION: (&str, i16) = ("transaction.version", 2);
+/// Kafka's features, each with the only level that is supported.
+const FEATURES: [(&str, i16); 4] = [
+    // The consumer protocol is on (KIP-848).
+    ("group.version", 1),
+    // Tools recognize a cluster's version by it: Kafka 4.3.
+    ("metadata.version", 30),
+    // Share groups are on (KIP-932).
+    ("share.version", 1),
+    // Clients start a new epoch with each transaction (KIP-890).
+    ("transaction.version", 2),
+];
 /// The feature for the [`ClusterVersion`].
 const CLUSTER_VERSION: &str = "vltava.version";
 
@@ -75,22 +82,15 @@ fn with_features(
         let feature = FinalizedFeatureKey::default().with_name(StrBytes::from_static_str(name));
         feature.with_min_version_level(level).with_max_version_level(level)
     };
-    let (metadata_version, level) = METADATA_VERSION;
-    let (transaction_version, transactions) = TRANSACTION_VERSION;
     let (oldest, newest) = (ClusterVersion::FIRST.0 as i16, ClusterVersion::newest().0 as i16);
-    let response = response.with_supported_features(vec![
-        supported(metadata_version, level, level),
-        supported(transaction_version, transactions, transactions),
-        supported(CLUSTER_VERSION, oldest, newest),
-    ]);
+    let mut features = FEATURES.map(|(name, level)| supported(name, level, level)).to_vec();
+    features.push(supported(CLUSTER_VERSION, oldest, newest));
+    let response = response.with_supported_features(features);
     let Some((version, applied)) = version else {
         return response.with_finalized_features_epoch(FEATURES_EPOCH_UNKNOWN);
     };
-    let features = vec![
-        finalized(metadata_version, level),
-        finalized(CLUSTER_VERSION, version.0 as i16),
-        finalized(transaction_version, transactions),
-    ];
+    let mut features = FEATURES.map(|(name, level)| finalized(name, level)).to_vec();
+    features.push(finalized(CLUSTER_VERSION, version.0 as i16));
     response.with_finalized_features_epoch(applied.0).with_finalized_features(features)
 }
 
@@ -141,6 +141,17 @@ mod tests {
             ("ä", false),
         ] {
             assert_eq!(is_software_name(name), good, "{name:?}");
+        }
+    }
+
+    #[test]
+    fn both_new_kinds_of_group_are_finalized_features() {
+        let version = Some((ClusterVersion::FIRST, Offset(1)));
+        let response = with_features(ApiVersionsResponse::default(), version);
+        for name in ["group.version", "share.version"] {
+            let finalized = response.finalized_features.iter().find(|it| &*it.name == name);
+            assert_eq!(finalized.map(|it| it.max_version_level), Some(1), "{name}");
+            assert!(response.supported_features.iter().any(|it| &*it.name == name), "{name}");
         }
     }
 

@@ -130,12 +130,12 @@ impl Described {
     }
 }
 
-/// All keys of a topic with these overrides.
+/// All keys of a topic with these overrides. Internal keys are listed only if they are set, as in Kafka.
 pub(super) fn topic_entries<'a>(
     topic: &'a Overrides,
     layers: &'a Layers<'a>,
 ) -> impl Iterator<Item = Entry> + 'a {
-    let keys = TOPIC_KEYS.iter().filter(|key| !key.internal);
+    let keys = TOPIC_KEYS.iter().filter(|key| !key.internal || topic.contains_key(key.name));
     keys.map(|key| entry(key, layers.of_topic(key, topic)))
 }
 
@@ -409,6 +409,16 @@ mod tests {
         assert_eq!(value(&entries, "segment.ms"), (some("604800000"), ConfigSource::Default));
         assert_eq!(value(&entries, "durability"), (some("fsync"), ConfigSource::Default));
         assert!(entries.iter().all(|entry| entry.name() != "internal.segment.bytes"));
+    }
+
+    #[test]
+    fn internal_topic_key_is_described_once_it_is_set() {
+        let (config, image) = (config(&[]), image());
+        let layers = image.layers(config.flags.node_id, &config.settings);
+        let set = [("internal.segment.bytes".to_owned(), "500".to_owned())].into();
+        let entries: Vec<_> = topic_entries(&set, &layers).map(Described::Key).collect();
+        let described = value(&entries, "internal.segment.bytes");
+        assert_eq!(described, (Some("500".to_owned()), ConfigSource::Topic));
     }
 
     #[test]

@@ -10,6 +10,8 @@
 //! briefly for that commit, which takes one disk write after a topic is created. Then the error is
 //! `OFFSET_NOT_AVAILABLE`, or `LEADER_NOT_AVAILABLE` before version 5.
 //!
+//! With the replica id −2, which is for debugging, every replica responds, and up to the end of its own log.
+//!
 //! Searches by timestamp may read cold segments and decompress a batch, so they run on the blocking pool.
 
 use std::collections::HashMap;
@@ -19,7 +21,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tracing::warn;
 use vltava_metadata::security::Operation;
-use vltava_node::partition::{Leadership, Partition, Waiter};
+use vltava_node::partition::{Partition, Waiter};
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
@@ -39,6 +41,8 @@ use crate::context::RequestContext;
 pub const API: Api = Api::new(ApiKey::ListOffsets, 1..=11);
 
 const READ_COMMITTED: i8 = 1;
+/// The replica id of a tool that inspects a replica (`ListOffsetsRequest.DEBUGGING_REPLICA_ID`).
+const DEBUGGING_REPLICA_ID: i32 = -2;
 /// How long a new leader waits for the first commit of its epoch before it returns an error. Clients retry
 /// after about the same time.
 const CONFIRM_MS_MAX: u64 = 500;
@@ -52,6 +56,17 @@ enum Wanted {
     /// An offset in tiered storage.
     Tiered,
     At(Timestamp),
+}
+
+/// How much of the log a request sees.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scope {
+    /// Up to the leader's last stable offset.
+    Stable,
+    /// Up to the leader's high watermark.
+    Committed,
+    /// All that this replica has, whether it leads or not.
+    Local,
 }
 
 /// An offset with its timestamp (or −1) and its leader epoch.
@@ -72,7 +87,9 @@ struct Search {
     wanted: Wanted,
     /// Results at or after this offset are hidden.
     limit: Offset,
-    leadership: Leadership,
+    /// Whether `limit` is up to date. A new leader does not know it yet.
+    is_limit_known: bool,
+    epoch: LeaderEpoch,
 }
 
 pub async fn handle(cx: &RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse {
@@ -82,7 +99,11 @@ pub async fn handle(cx: &RequestContext, request: ListOffsetsRequest) -> ListOff
             *times_named.entry((&topic.name, asked.partition_index)).or_default() += 1;
         }
     }
-    let read_committed = request.isolation_level == READ_COMMITTED;
+    let scope = match (request.replica_id.0, request.isolation_level) {
+        (DEBUGGING_REPLICA_ID, _) => Scope::Local,
+        (_, READ_COMMITTED) => Scope::Stable,
+        _ => Scope::Committed,
+    };
     let mut questions = Vec::new();
     for topic in &request.topics {
         for asked in &topic.partitions {
@@ -95,9 +116,8 @@ pub async fn handle(cx: &RequestContext, request: ListOffsetsRequest) -> ListOff
         }
     }
     wait_for_confirmation(&questions).await;
-    let searches = questions
-        .into_iter()
-        .map(|question| question.and_then(|question| question.prepare(read_committed)));
+    let searches =
+        questions.into_iter().map(|question| question.and_then(|question| question.prepare(scope)));
     let answers = run(cx, searches.collect()).await;
     let mut answers = answers.into_iter();
     let topics = request.topics.iter().map(|topic| {
@@ -183,12 +203,20 @@ async fn wait_for_confirmation(questions: &[Result<Question, ErrorCode>]) {
 }
 
 impl Question {
-    fn prepare(&self, read_committed: bool) -> Result<Search, ErrorCode> {
+    fn prepare(&self, scope: Scope) -> Result<Search, ErrorCode> {
         let leadership = self.partition.leadership();
-        leadership.check(self.believed)?;
+        match leadership.check(self.believed) {
+            Err(ErrorCode::NotLeaderOrFollower) if scope == Scope::Local => {}
+            checked => checked?,
+        }
         let view = self.partition.view();
-        let limit = if read_committed { view.last_stable_offset } else { view.high_watermark };
-        Ok(Search { view, wanted: self.wanted, limit, leadership })
+        let limit = match scope {
+            Scope::Stable => view.last_stable_offset,
+            Scope::Committed => view.high_watermark,
+            Scope::Local => view.log_end_offset,
+        };
+        let is_limit_known = leadership.confirmed || scope == Scope::Local;
+        Ok(Search { view, wanted: self.wanted, limit, is_limit_known, epoch: leadership.epoch })
     }
 }
 
@@ -224,8 +252,8 @@ impl Search {
 
     fn answer(&self) -> Result<ListedOffset, ErrorCode> {
         match self.wanted {
-            Wanted::Latest if !self.leadership.confirmed => Err(ErrorCode::OffsetNotAvailable),
-            Wanted::Latest => Ok((self.limit, Timestamp::NONE, self.leadership.epoch)),
+            Wanted::Latest if !self.is_limit_known => Err(ErrorCode::OffsetNotAvailable),
+            Wanted::Latest => Ok((self.limit, Timestamp::NONE, self.epoch)),
             Wanted::Tiered => Ok(NO_OFFSET),
             Wanted::Earliest => self.earliest().map_err(|error| failed(&error)),
             Wanted::MaxTimestamp => self.visible(self.view.max_timestamp()),
@@ -240,7 +268,7 @@ impl Search {
         let epoch = match first.first() {
             Some(slice) => BatchHeader::parse(&slice.bytes()?)
                 .map_or(LeaderEpoch::NONE, |header| header.leader_epoch),
-            None => self.leadership.epoch,
+            None => self.epoch,
         };
         Ok((start, Timestamp::NONE, epoch))
     }
@@ -253,7 +281,7 @@ impl Search {
     ) -> Result<ListedOffset, ErrorCode> {
         match found {
             Ok(Some(found)) if found.0 < self.limit => Ok(found),
-            Ok(_) if !self.leadership.confirmed => Err(ErrorCode::OffsetNotAvailable),
+            Ok(_) if !self.is_limit_known => Err(ErrorCode::OffsetNotAvailable),
             Ok(_) => Ok(NO_OFFSET),
             Err(error) => Err(failed(&error)),
         }

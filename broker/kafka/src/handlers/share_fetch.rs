@@ -336,7 +336,7 @@ fn leader(
     let topic = cx.topic(Operation::Read, topic_id).and_then(|topic| topic.image());
     let Ok(topic) = topic else { return none };
     let leadership = cx.leadership(&topic, index);
-    let Some(leader) = leadership.leader else { return none };
+    let Some(leader) = leadership.redirect(code) else { return none };
     if let Some(Endpoint { host, port, rack }) = cx.endpoint(leader)
         && endpoints.iter().all(|known| known.node_id.0 != leader.0)
     {

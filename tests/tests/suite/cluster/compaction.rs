@@ -13,9 +13,11 @@ use rdkafka::error::KafkaError;
 use rdkafka::message::Message;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 use rdkafka::{Offset, TopicPartitionList};
-use vltava_tests::harness::{self, Cluster, RawClient, Tested, requests};
+use vltava_tests::harness::{
+    self, Broker, BrokerOptions, Cluster, RawClient, Tested, Volume, eventually, process, requests,
+};
 
-use crate::suite::BINARY;
+use crate::suite::{BINARY, vltava};
 
 const NODES: usize = 3;
 const PARTITIONS: i32 = 2;
@@ -40,7 +42,7 @@ struct Found {
 
 pub(super) fn a_table_survives() -> Tested {
     let mut random = ChaCha8Rng::seed_from_u64(harness::seed());
-    let often = |options: harness::BrokerOptions, _| options.set("log.cleaner.backoff.ms", "200");
+    let often = |options: BrokerOptions, _| options.set("log.cleaner.backoff.ms", "200");
     let mut cluster = Cluster::start_with(BINARY, NODES, often)?;
     let mut client = RawClient::connect(&cluster.bootstrap())?;
     let topic = requests::create_topic(&mut client, "table", PARTITIONS, &CONFIGS)?;
@@ -88,6 +90,74 @@ pub(super) fn a_table_survives() -> Tested {
             cluster.stderr_tails()
         );
     }
+}
+
+/// Writes lines of the form `key,value`.
+fn produce(bootstrap: &str, topic: &str, lines: &str) -> Tested {
+    let mut command = vltava();
+    command.args(["produce", topic, "--key-separator", ",", "--bootstrap", bootstrap]);
+    process::succeed(&mut command, lines.as_bytes(), DEADLINE).map(drop)
+}
+
+pub(super) fn idle_topic() -> Tested {
+    let broker = Broker::start(BrokerOptions::new(BINARY).set("log.cleaner.backoff.ms", "50"))?;
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let configs = [("cleanup.policy", "compact"), ("max.compaction.lag.ms", "100")];
+    let topic = requests::create_topic(&mut client, "idle", PARTITIONS, &configs)?;
+    produce(broker.bootstrap(), &topic, "ada,secret\nada,erased\n")?;
+    eventually("the compaction", || Ok(read(broker.bootstrap(), &topic)?.records == 1))?;
+    assert_eq!(read(broker.bootstrap(), &topic)?.table["ada"], "erased");
+    Ok(())
+}
+
+/// The disk of a node has space for a topic, but first not for its compaction, and then not for a snapshot.
+#[allow(clippy::disallowed_methods, reason = "a file of another program fills the disk")]
+pub(super) fn small_disk() -> Tested {
+    const LIVE_BYTES: usize = 20 << 20;
+    const VALUE_BYTES: usize = 256 << 10;
+    let volume = Volume::tmpfs(128 << 20)?;
+    let data = volume.path().join("data");
+    let mut cluster = Cluster::start_with(BINARY, NODES, |options: BrokerOptions, node| {
+        let options = options.set("log.cleaner.backoff.ms", "200");
+        if node == NODES { options.data_dir(&data) } else { options }
+    })?;
+    let bootstrap = cluster.node(1).bootstrap().to_owned();
+    let mut client = RawClient::connect(&bootstrap)?;
+    let topic = requests::create_topic(&mut client, "large", 1, &[("cleanup.policy", "compact")])?;
+    let line = |key| format!("{key},{}\n", "x".repeat(VALUE_BYTES));
+    produce(
+        &bootstrap,
+        &topic,
+        &(0..LIVE_BYTES / VALUE_BYTES).map(line).collect::<Vec<_>>().concat(),
+    )?;
+    cluster.await_in_sync(&topic, NODES)?;
+    let filler = volume.path().join("filler");
+    let leave_half = || {
+        let disk = rustix::fs::statvfs(volume.path())?;
+        let bytes = (disk.f_bavail * disk.f_frsize) as usize - LIVE_BYTES / 2;
+        std::fs::write(&filler, vec![1; bytes])
+    };
+    let await_finding = |cluster: &Cluster, title: &str, is_expected: bool| {
+        cluster.await_that(|cluster| {
+            let overview = cluster.get_admin(1, "/console/api/overview")?;
+            Ok((overview.contains(title) == is_expected).then_some(()))
+        })
+    };
+
+    leave_half()?;
+    let mut alter = vltava();
+    alter.args(["topic", "alter", &topic, "--config", "max.compaction.lag.ms=1"]);
+    process::succeed(alter.args(["--bootstrap", &bootstrap]), b"", DEADLINE)?;
+    await_finding(&cluster, "Node 3 has too little disk space for compaction", true)?;
+    std::fs::remove_file(&filler)?;
+    await_finding(&cluster, "too little disk space", false)?;
+
+    cluster.node(NODES).wipe()?;
+    leave_half()?;
+    cluster.node(NODES).restart()?;
+    await_finding(&cluster, "Node 3 has too little disk space to catch up", true)?;
+    std::fs::remove_file(&filler)?;
+    cluster.await_in_sync(&topic, NODES)
 }
 
 /// Reads a whole topic.

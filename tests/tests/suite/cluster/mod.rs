@@ -21,6 +21,7 @@ use vltava_tests::harness::{
 use crate::suite::{BINARY, PlainTest, vltava};
 
 mod compaction;
+mod followers;
 mod identity;
 mod lags;
 mod links;
@@ -71,6 +72,7 @@ const WITHOUT_LOAD: &[PlainTest] = &[
 
 pub(super) fn add(suite: &mut Suite) {
     suite.add("sigkill_of_each_node_loses_nothing", killed_nodes).takes(15, 80);
+    suite.add("follower_lists_offsets_and_keeps_the_last_epoch", followers::responses);
     for (name, test) in UNDER_LOAD {
         suite.add(name, test).system().takes(15, 80);
     }
@@ -95,6 +97,11 @@ pub(super) fn add(suite: &mut Suite) {
         .add("compacted_topic_survives_sigkill_and_stays_small", compaction::a_table_survives)
         .system()
         .takes(20, 60);
+    suite.add("idle_topic_is_compacted_after_its_maximum_lag", compaction::idle_topic).takes(1, 30);
+    suite
+        .add("work_that_lacks_disk_space_is_a_finding", compaction::small_disk)
+        .needs(&[Need::Mounts])
+        .takes(30, 20);
 }
 
 fn killed_nodes() -> Tested {

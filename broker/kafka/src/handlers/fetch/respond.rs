@@ -142,7 +142,7 @@ fn point_to_leader(
     if !moved || cx.api_version < LEADER_FROM {
         return;
     }
-    let hint = cx.leader_hint(target);
+    let Some(hint) = cx.leader_hint(target, partition.error_code) else { return };
     partition.current_leader = Some((hint.leader, hint.epoch));
     if let Some(endpoint) = hint.endpoint
         && endpoints.iter().all(|known| known.node_id != hint.leader)

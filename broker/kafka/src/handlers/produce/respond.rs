@@ -87,7 +87,7 @@ fn leader_of(cx: &RequestContext, entry: &Entry) -> Option<LeaderHint> {
     if !moved || cx.api_version < LEADER_FROM {
         return None;
     }
-    entry.partition.as_ref().map(|partition| cx.leader_hint(partition))
+    cx.leader_hint(entry.partition.as_ref()?, ErrorCode::NotLeaderOrFollower)
 }
 
 fn point_to(
