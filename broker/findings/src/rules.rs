@@ -24,6 +24,7 @@ mod disks;
 mod groups;
 mod nodes;
 mod rule;
+mod space;
 
 /// Findings that are shown, the most urgent ones.
 pub const FINDINGS_MAX: usize = 20;
@@ -152,6 +153,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
     for node in nodes {
         found.extend(node.problems.iter().filter_map(|problem| health(node, problem, commands)));
         found.extend(disks::filling(node.node, &node.disk, commands));
+        found.extend(space::blocked(node));
         found.extend(node.uneven.iter().map(|topic| uneven(topic, commands)));
         found.extend(node.transactions.iter().map(|it| transaction(it, commands)));
         let groups = node.groups.iter().filter(|group| group.kind != GroupKind::Pipeline);

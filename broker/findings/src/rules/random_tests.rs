@@ -26,7 +26,6 @@ const HARMLESS: &[&str] = &[
     "journalctl ",
     "ss ",
     "timedatectl",
-    "vltava acl allow ",
     "vltava acl explain ",
     "vltava cluster explain",
     "vltava cluster status",

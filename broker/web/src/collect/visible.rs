@@ -69,6 +69,7 @@ pub(crate) fn hide_names(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     for transaction in &mut stats.transactions {
         transaction.topics.retain(|topic| sees_topic(topic));
     }
+    (stats.blocked_compactions, stats.blocked_replicas) = (None, None);
     stats.clients.clear();
     stats.problems.clear();
     stats.disk = DiskStats::default();
