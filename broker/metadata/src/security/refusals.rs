@@ -1,25 +1,46 @@
 //! Limits how often refused requests are logged. A client without the necessary right tries again and
-//! again, but causes only one log line per minute.
+//! again, but causes only one log line per minute. Each user has a limit of its own, so that one cannot hide
+//! the refusals of others.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 const WINDOW: Duration = Duration::from_mins(1);
-/// The maximum number of different lines per minute, because a client may name any number of topics.
+/// The maximum number of different lines per user and minute, because a client may name any number of topics.
 const LINES_MAX: usize = 100;
+/// The longest name in a line.
+const NAME_BYTES_MAX: usize = 255;
 
 /// Limits the log lines about denied requests to one per minute for each distinct denial.
 #[derive(Debug, Default)]
 pub struct Refusals(Mutex<Counts>);
 
+/// What to log about a refusal.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Report {
+    Nothing,
+    /// The refusal, and how often it happened since its last line.
+    Refusal(String, u64),
+    /// That the user's other refusals are not logged in this minute.
+    LimitReached,
+}
+
 #[derive(Debug, Default)]
 struct Counts {
     began: Option<Instant>,
-    /// How often each line was repeated after it was logged, in this minute and in the last one.
-    now: BTreeMap<String, u64>,
-    before: BTreeMap<String, u64>,
+    /// By user, in this minute and in the last one. Only users that exist can log in, so they are bounded.
+    now: BTreeMap<String, UserCounts>,
+    before: BTreeMap<String, UserCounts>,
+}
+
+#[derive(Debug, Default)]
+struct UserCounts {
+    /// How often each line was repeated after it was logged.
+    repeats: BTreeMap<String, u64>,
+    is_over_limit: bool,
 }
 
 impl Refusals {
@@ -27,30 +48,38 @@ impl Refusals {
         Self(Mutex::new(Counts { began: None, now: BTreeMap::new(), before: BTreeMap::new() }))
     }
 
-    /// Whether the limit is reached, so that no other refusal is logged in this minute.
-    pub fn are_many(&self) -> bool {
-        let counts = self.0.lock();
-        let is_now = counts.began.is_some_and(|began| began.elapsed() < WINDOW);
-        is_now && counts.now.len() >= LINES_MAX
-    }
-
-    /// Counts a refusal. If it should be logged, returns how often it happened since the last line.
-    pub fn count(&self, what: &str) -> Option<u64> {
-        let mut counts = self.0.lock();
+    /// Counts a refusal of a user. `describe` is not called once the user is over the limit.
+    pub fn count(&self, user: &str, describe: impl FnOnce() -> String) -> Report {
+        let counts = &mut *self.0.lock();
         if counts.began.is_none_or(|began| began.elapsed() >= WINDOW) {
             counts.began = Some(Instant::now());
             counts.before = std::mem::take(&mut counts.now);
         }
-        if let Some(more) = counts.now.get_mut(what) {
-            *more += 1;
-            return None;
+        let own = counts.now.entry(user.to_owned()).or_default();
+        if own.is_over_limit {
+            return Report::Nothing;
         }
-        if counts.now.len() >= LINES_MAX {
-            return None;
+        let what = describe();
+        if let Some(repeats) = own.repeats.get_mut(&what) {
+            *repeats += 1;
+            return Report::Nothing;
         }
-        counts.now.insert(what.to_owned(), 0);
-        Some(1 + counts.before.remove(what).unwrap_or(0))
+        if own.repeats.len() >= LINES_MAX {
+            own.is_over_limit = true;
+            return Report::LimitReached;
+        }
+        let before = counts.before.get_mut(user).and_then(|own| own.repeats.remove(&what));
+        own.repeats.insert(what.clone(), 0);
+        Report::Refusal(what, 1 + before.unwrap_or(0))
     }
+}
+
+/// The name of a resource, shortened for a line about a refusal.
+pub fn shortened(name: &str) -> Cow<'_, str> {
+    if name.len() <= NAME_BYTES_MAX {
+        return name.into();
+    }
+    format!("{}…", &name[..name.floor_char_boundary(NAME_BYTES_MAX)]).into()
 }
 
 #[cfg(test)]
@@ -60,13 +89,32 @@ mod tests {
     #[test]
     fn same_refusal_is_logged_once_a_minute() {
         let refusals = Refusals::new();
-        let mut reported = ["a", "a", "b", "a"].map(|what| refusals.count(what));
-        assert_eq!(reported, [Some(1), None, Some(1), None]);
+        let times = |what: &str| match refusals.count("bob", || what.to_owned()) {
+            Report::Refusal(_, times) => times,
+            _ => 0,
+        };
+        assert_eq!(["a", "a", "b", "a"].map(times), [1, 0, 1, 0]);
         refusals.0.lock().began = None;
-        reported = ["a", "a", "b", "c"].map(|what| refusals.count(what));
-        assert_eq!(reported, [Some(3), None, Some(1), Some(1)]);
-        assert!(!refusals.are_many());
-        assert_eq!((0..LINES_MAX).filter_map(|it| refusals.count(&it.to_string())).count(), 97);
-        assert!(refusals.are_many());
+        assert_eq!(["a", "a", "b", "c"].map(times), [3, 0, 1, 1]);
+    }
+
+    #[test]
+    fn user_over_the_limit_does_not_hide_others() {
+        let refusals = Refusals::new();
+        for at in 0..LINES_MAX {
+            assert_eq!(
+                refusals.count("eve", || at.to_string()),
+                Report::Refusal(at.to_string(), 1)
+            );
+        }
+        assert_eq!(refusals.count("eve", || "more".into()), Report::LimitReached);
+        assert_eq!(refusals.count("eve", || unreachable!()), Report::Nothing);
+        assert_eq!(refusals.count("bob", || "0".into()), Report::Refusal("0".into(), 1));
+    }
+
+    #[test]
+    fn long_name_is_shortened() {
+        assert_eq!(shortened("orders"), "orders");
+        assert_eq!(shortened(&"ř".repeat(15_000)), "ř".repeat(127) + "…");
     }
 }

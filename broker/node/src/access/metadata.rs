@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use vltava_metadata::image::{BrokerInfo, TopicImage};
 use vltava_metadata::security::acl::{CLUSTER_NAME, ResourceType, Verdict, command};
+use vltava_metadata::security::refusals::{self, Report};
 use vltava_metadata::security::{Caller, Operation, Policy, Principal, Resource, TopicKey};
 use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_protocol::error_code::ErrorCode;
@@ -42,21 +43,30 @@ impl<'a> Metadata<'a> {
         let Some((kind, name)) = self.name_of(resource) else {
             return Err(ErrorCode::UnknownTopicId);
         };
-        if self.policy.refusals.are_many() {
-            return Err(resource.denied());
-        }
-        let Caller { principal, host } = self.caller;
-        let grant = command::grant(&principal.to_string(), operation, kind, name);
-        let Some(times) = self.policy.refusals.count(&grant) else { return Err(resource.denied()) };
-        let verdict = if self.policy.is_dry_run { "would be denied" } else { "denied" };
-        if *principal == Principal::Anonymous {
-            let wants = command::right(operation, kind, name);
-            tracing::info!(%host, times, %wants, "{verdict}: the client has not logged in");
-        } else {
-            // With `Display`: `Debug` would quote the shell command a second time.
-            tracing::info!(%principal, %host, times, %grant, "{verdict}");
-        }
+        self.log_refusal(operation, kind, &refusals::shortened(name));
         Err(resource.denied())
+    }
+
+    fn log_refusal(&self, operation: Operation, kind: ResourceType, name: &str) {
+        let Caller { principal, host } = self.caller;
+        let grant = || command::grant(&principal.to_string(), operation, kind, name);
+        let verdict = if self.policy.is_dry_run { "would be denied" } else { "denied" };
+        match self.policy.refusals.count(principal.name(), grant) {
+            Report::Nothing => {}
+            Report::Refusal(_, times) if *principal == Principal::Anonymous => {
+                let wants = command::right(operation, kind, name);
+                tracing::info!(%host, times, %wants, "{verdict}: the client has not logged in");
+            }
+            // With `Display`: `Debug` would quote the shell command a second time.
+            Report::Refusal(grant, times) => {
+                tracing::info!(%principal, %host, times, %grant, "{verdict}");
+            }
+            Report::LimitReached => {
+                let text =
+                    "too many different requests; not logging more of this user for up to a minute";
+                tracing::info!(%principal, %host, "{verdict}: {text}");
+            }
+        }
     }
 
     /// Like [`Metadata::check`], but logs nothing. For entries that are omitted from a list.

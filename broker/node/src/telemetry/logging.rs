@@ -15,8 +15,10 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::reload;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 
+use self::escape::{EscapedFields, EscapedJson};
 use self::repeats::Repeats;
 
+mod escape;
 pub mod loggers;
 mod repeats;
 
@@ -68,13 +70,13 @@ pub fn init(level: &str, format: LogFormat) -> Result<WorkerGuard, LoggingError>
     match format {
         LogFormat::Text => {
             let color = std::io::stderr().is_terminal();
-            let lines = lines.with_ansi(color).with_target(false);
+            let lines = lines.with_ansi(color).with_target(false).fmt_fields(EscapedFields);
             let lines = lines.map_event_format(|format| Repeats::new(format, false));
             registry.with(lines).try_init()?;
         }
         LogFormat::Json => {
             let lines = lines.json().flatten_event(true);
-            let lines = lines.map_event_format(|format| Repeats::new(format, true));
+            let lines = lines.map_event_format(|format| Repeats::new(EscapedJson(format), true));
             registry.with(lines).try_init()?;
         }
     }
