@@ -2,11 +2,15 @@
 //! topics by id and otherwise equal version 9 (KAFKA-14690).
 
 use bytes::{Buf, Bytes};
+use kafka_protocol::protocol::buf::ByteBuf;
 use uuid::Uuid;
 
+use super::metered::Metered;
 use super::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use super::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
-use super::{DecodeError, OffsetCommitRequest, OffsetFetchRequest, RequestBody, StrBytes};
+use super::{
+    DecodeError, OffsetCommitRequest, OffsetFetchRequest, RequestBody, StrBytes, read_metered,
+};
 
 /// The first version of both that names topics by id.
 pub const TOPIC_IDS_FROM: i16 = 10;
@@ -20,24 +24,26 @@ pub struct AnyOffsetCommit(pub OffsetCommitRequest);
 pub struct AnyOffsetFetch(pub OffsetFetchRequest);
 
 impl RequestBody for AnyOffsetCommit {
-    fn read(mut frame: Bytes, version: i16) -> Result<Self, DecodeError> {
+    fn read(frame: Bytes, version: i16) -> Result<Self, DecodeError> {
         if version != TOPIC_IDS_FROM {
             return OffsetCommitRequest::read(frame, version).map(Self);
         }
-        offset_commit(&mut frame).map(Self).map_err(|error| error.at(version))
+        read_metered(frame, version, offset_commit).map(Self)
     }
 }
 
 impl RequestBody for AnyOffsetFetch {
-    fn read(mut frame: Bytes, version: i16) -> Result<Self, DecodeError> {
+    fn read(frame: Bytes, version: i16) -> Result<Self, DecodeError> {
         if version != TOPIC_IDS_FROM {
             return OffsetFetchRequest::read(frame, version).map(Self);
         }
-        offset_fetch(&mut frame).map(Self).map_err(|error| error.at(version))
+        read_metered(frame, version, offset_fetch).map(Self)
     }
 }
 
 /// Why a body cannot be decoded.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub(super) struct Malformed(&'static str);
 
 pub(super) type Read<T> = Result<T, Malformed>;
@@ -48,7 +54,7 @@ impl Malformed {
     }
 }
 
-fn offset_commit(body: &mut Bytes) -> Read<OffsetCommitRequest> {
+fn offset_commit(body: &mut Metered) -> Read<OffsetCommitRequest> {
     let request = OffsetCommitRequest::default()
         .with_group_id(text(body)?.into())
         .with_generation_id_or_member_epoch(int(body)?)
@@ -73,7 +79,7 @@ fn offset_commit(body: &mut Bytes) -> Read<OffsetCommitRequest> {
     Ok(request)
 }
 
-fn offset_fetch(body: &mut Bytes) -> Read<OffsetFetchRequest> {
+fn offset_fetch(body: &mut Metered) -> Read<OffsetFetchRequest> {
     let groups = array(body, |body| {
         let group = OffsetFetchRequestGroup::default()
             .with_group_id(text(body)?.into())
@@ -96,20 +102,20 @@ fn offset_fetch(body: &mut Bytes) -> Read<OffsetFetchRequest> {
 
 pub(super) const SHORT: Malformed = Malformed("the body ends too early");
 
-fn int(body: &mut Bytes) -> Read<i32> {
+fn int(body: &mut Metered) -> Read<i32> {
     body.try_get_i32().map_err(|_| SHORT)
 }
 
-fn long(body: &mut Bytes) -> Read<i64> {
+fn long(body: &mut Metered) -> Read<i64> {
     body.try_get_i64().map_err(|_| SHORT)
 }
 
-fn uuid(body: &mut Bytes) -> Read<Uuid> {
+fn uuid(body: &mut Metered) -> Read<Uuid> {
     body.try_get_u128().map(Uuid::from_u128).map_err(|_| SHORT)
 }
 
 /// Reads an unsigned 32-bit varint.
-fn varint(body: &mut Bytes) -> Read<u32> {
+fn varint(body: &mut impl ByteBuf) -> Read<u32> {
     let mut value = 0;
     for shift in (0..32).step_by(7) {
         let byte = body.try_get_u8().map_err(|_| SHORT)?;
@@ -122,30 +128,30 @@ fn varint(body: &mut Bytes) -> Read<u32> {
 }
 
 /// Reads a compact length, which is one greater on the wire; `None` is null.
-fn length(body: &mut Bytes) -> Read<Option<usize>> {
+fn length(body: &mut impl ByteBuf) -> Read<Option<usize>> {
     Ok(varint(body)?.checked_sub(1).map(|length| length as usize))
 }
 
-pub(super) fn nullable_text(body: &mut Bytes) -> Read<Option<StrBytes>> {
+pub(super) fn nullable_text(body: &mut impl ByteBuf) -> Read<Option<StrBytes>> {
     let Some(length) = length(body)? else { return Ok(None) };
     if length > i16::MAX as usize {
         return Err(Malformed("a string is too long"));
     }
-    if length > body.len() {
+    if length > body.remaining() {
         return Err(SHORT);
     }
-    let text = StrBytes::try_from(body.split_to(length));
+    let text = StrBytes::try_from(body.get_bytes(length));
     text.map(Some).map_err(|_| Malformed("a string is not UTF-8"))
 }
 
-fn text(body: &mut Bytes) -> Read<StrBytes> {
+fn text(body: &mut Metered) -> Read<StrBytes> {
     nullable_text(body)?.ok_or(Malformed("a non-nullable string is null"))
 }
 
 /// Reserves no memory in advance, because the count may be hostile.
 fn nullable_array<T>(
-    body: &mut Bytes,
-    mut element: impl FnMut(&mut Bytes) -> Read<T>,
+    body: &mut Metered,
+    mut element: impl FnMut(&mut Metered) -> Read<T>,
 ) -> Read<Option<Vec<T>>> {
     let Some(count) = length(body)? else { return Ok(None) };
     let mut elements = Vec::new();
@@ -155,16 +161,16 @@ fn nullable_array<T>(
     Ok(Some(elements))
 }
 
-fn array<T>(body: &mut Bytes, element: impl FnMut(&mut Bytes) -> Read<T>) -> Read<Vec<T>> {
+fn array<T>(body: &mut Metered, element: impl FnMut(&mut Metered) -> Read<T>) -> Read<Vec<T>> {
     nullable_array(body, element)?.ok_or(Malformed("a non-nullable array is null"))
 }
 
 /// Skips tagged fields: neither request defines any.
-fn tags(body: &mut Bytes) -> Read<()> {
+fn tags(body: &mut Metered) -> Read<()> {
     for _ in 0..varint(body)? {
         varint(body)?;
         let length = varint(body)? as usize;
-        if length > body.len() {
+        if length > body.remaining() {
             return Err(SHORT);
         }
         body.advance(length);

@@ -11,11 +11,15 @@
 pub mod by_topic_id;
 pub mod extensions;
 pub mod fetch;
+mod metered;
 pub mod produce;
 pub mod share;
 
+use std::fmt::Display;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
+use self::metered::{Metered, VALUES_MAX};
 use crate::frame::FRAME_LENGTH_BYTES;
 use crate::ids;
 
@@ -54,10 +58,26 @@ pub trait RequestBody: Sized {
 }
 
 impl<R: Decodable> RequestBody for R {
-    fn read(mut frame: Bytes, version: i16) -> Result<Self, DecodeError> {
-        Self::decode(&mut frame, version)
-            .map_err(|error| DecodeError { version, reason: error.to_string() })
+    fn read(frame: Bytes, version: i16) -> Result<Self, DecodeError> {
+        read_metered(frame, version, |body| Self::decode(body, version))
     }
+}
+
+/// Decodes a body with `read`, unless it has too many values.
+fn read_metered<R, E: Display>(
+    frame: Bytes,
+    version: i16,
+    read: impl FnOnce(&mut Metered) -> Result<R, E>,
+) -> Result<R, DecodeError> {
+    let mut body = Metered::new(frame);
+    read(&mut body).map_err(|error| {
+        let reason = if body.is_exhausted() {
+            format!("it has more than {VALUES_MAX} values")
+        } else {
+            error.to_string()
+        };
+        DecodeError { version, reason }
+    })
 }
 
 /// Decodes the body of a request, after [`parse_head`](crate::frame::parse_head) has
