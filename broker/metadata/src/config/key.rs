@@ -1,5 +1,7 @@
 //! One row of a configuration table, and the check of a value against it.
 
+use std::collections::HashSet;
+
 use vltava_protocol::ids::TopicName;
 use vltava_protocol::no_effect;
 
@@ -292,13 +294,8 @@ impl ConfigKey {
             ConfigType::String => text.to_owned(),
             ConfigType::List => {
                 // Repeated words are dropped.
-                let mut seen = Vec::new();
-                for word in words(text) {
-                    if !seen.contains(&word) {
-                        seen.push(word);
-                    }
-                }
-                seen.join(",")
+                let mut seen = HashSet::new();
+                words(text).filter(|word| seen.insert(*word)).collect::<Vec<_>>().join(",")
             }
         };
         match self.broken_rule(&normal) {

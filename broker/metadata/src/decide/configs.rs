@@ -5,6 +5,8 @@
 //! `ControllerConfigurationValidator` for the rest), KIP-339 and KIP-226. A change of one resource is a
 //! single record, so it is atomic.
 
+use std::collections::HashSet;
+
 use vltava_protocol::ids::{NodeId, TopicName};
 
 use super::{ControlError, Decision};
@@ -140,17 +142,15 @@ fn apply(had: &Overrides, change: &ConfigChange) -> Result<Overrides, ControlErr
             ConfigOperation::Append(words) => {
                 let key = list_key(&change.target, name, "APPEND")?;
                 let mut list = parts(had.get(name), key);
-                for word in words.split(',') {
-                    if !list.contains(&word) {
-                        list.push(word);
-                    }
-                }
+                let mut seen: HashSet<&str> = list.iter().copied().collect();
+                list.extend(words.split(',').filter(|word| seen.insert(word)));
                 list.join(",")
             }
             ConfigOperation::Subtract(words) => {
                 let key = list_key(&change.target, name, "SUBTRACT")?;
                 let mut list = parts(had.get(name), key);
-                list.retain(|word| !words.split(',').any(|gone| gone == *word));
+                let gone: HashSet<&str> = words.split(',').collect();
+                list.retain(|word| !gone.contains(word));
                 list.join(",")
             }
         };

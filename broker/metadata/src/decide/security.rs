@@ -14,6 +14,8 @@ use crate::security::credentials::{ScramCredential, Secret, check_name};
 
 /// The maximum number of ACL rules. Kafka has no limit, but here every node keeps all of them in memory.
 const RULES_MAX: usize = 100_000;
+/// The most comparisons of filters with rules in one request: enough for 100 filters on all rules.
+const COMPARISONS_MAX: usize = 100 * RULES_MAX;
 
 /// Selects ACL rules (`AclBindingFilter`). `None` matches everything.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -61,7 +63,8 @@ impl AclFilter {
 
 /// Adds rules. Existing ones are ignored.
 pub fn create_acls(image: &MetadataImage, rules: &[AclBinding]) -> Decision<()> {
-    let is_new = |rule: &&AclBinding| !image.acls.contains(rule);
+    let mut seen = BTreeSet::new();
+    let is_new = |rule: &&AclBinding| !image.acls.contains(rule) && seen.insert((*rule).clone());
     let added: Vec<_> = rules.iter().filter(is_new).cloned().collect();
     if image.acls.len() + added.len() > RULES_MAX {
         return Err(ControlError::Request(format!("a cluster can have at most {RULES_MAX} ACLs")));
@@ -73,6 +76,13 @@ pub fn create_acls(image: &MetadataImage, rules: &[AclBinding]) -> Decision<()> 
 /// Removes the rules that match any of the filters. Returns the removed rules of each filter; a rule that
 /// matches several is only listed for the first.
 pub fn delete_acls(image: &MetadataImage, filters: &[AclFilter]) -> Decision<Vec<Vec<AclBinding>>> {
+    let filters_max = COMPARISONS_MAX / image.acls.len().max(1);
+    if filters.len() > filters_max {
+        let rules = image.acls.len();
+        let refused =
+            format!("with {rules} ACLs, a request can have at most {filters_max} filters");
+        return Err(ControlError::Request(refused));
+    }
     let mut matching = vec![Vec::new(); filters.len()];
     for rule in image.acls.iter() {
         if let Some(at) = filters.iter().position(|filter| filter.matches(rule)) {
