@@ -40,6 +40,11 @@ pub trait Log {
         batch: &Validated,
         now: Timestamp,
     ) -> Result<Offset, ErrorCode>;
+
+    /// The size above which a batch is refused with `MESSAGE_TOO_LARGE`.
+    fn batch_bytes_max(&self) -> usize {
+        usize::MAX
+    }
 }
 
 /// Responses to send, each with the token of its request.
@@ -311,10 +316,14 @@ impl<S: CoordinatorShard> CoordinatorState<S> {
     ) -> Result<(), ErrorCode> {
         assert!(!records.is_empty(), "an append has a record");
         self.builder.clear();
-        let mut keys = Vec::with_capacity(records.len());
+        let (mut keys, bytes_max) = (Vec::with_capacity(records.len()), log.batch_bytes_max());
         for record in records {
             let (key, value) = S::encode(record);
             self.builder.append(now, Some(&key), value.as_deref(), &[]);
+            // Each key repeats the group id, so the whole batch may be a thousand times its request.
+            if self.builder.bytes() > bytes_max {
+                return Err(ErrorCode::MessageTooLarge);
+            }
             keys.push(key);
         }
         self.append_built(Some(seq), now, log)?;

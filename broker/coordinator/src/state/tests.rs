@@ -8,6 +8,7 @@ use crate::shard::toy::{Ask, Toy};
 struct ListLog {
     batches: Vec<Validated>,
     refuses: Option<ErrorCode>,
+    bytes_max: Option<usize>,
 }
 
 impl Log for ListLog {
@@ -22,6 +23,10 @@ impl Log for ListLog {
         }
         self.batches.push(batch.clone());
         Ok(Offset(self.batches.len() as i64))
+    }
+
+    fn batch_bytes_max(&self) -> usize {
+        self.bytes_max.unwrap_or(usize::MAX)
     }
 }
 
@@ -68,6 +73,15 @@ fn a_refused_append_is_answered_at_once() {
     let mut replies = Vec::new();
     state.on_committed(NOW, &mut log, &mut replies);
     assert_eq!(replies.len(), 1, "the one before it is not touched");
+}
+
+#[test]
+fn too_large_batch_is_refused_before_it_is_built() {
+    let mut log = ListLog { bytes_max: Some(1_000), ..ListLog::default() };
+    let mut state = leading(&mut log);
+    let replies = put(&mut state, 1, &"x".repeat(1_000), &mut log);
+    assert_eq!(replies, [(Token(1), Err(ErrorCode::MessageTooLarge))]);
+    assert!(log.batches.is_empty());
 }
 
 #[test]

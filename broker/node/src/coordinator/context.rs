@@ -546,4 +546,8 @@ impl Log for ContextLog<'_> {
         self.acks.push_back(appended.ack);
         Ok(appended.base_offset + i64::from(batch.header.record_count))
     }
+
+    fn batch_bytes_max(&self) -> usize {
+        usize::try_from(self.partition.config().max_message_bytes).unwrap_or(0)
+    }
 }
