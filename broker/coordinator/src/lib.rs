@@ -12,6 +12,7 @@
 //! and what this leader has appended since.
 
 pub mod group;
+pub mod patterns;
 pub mod per_replica;
 pub mod replay;
 pub mod shard;

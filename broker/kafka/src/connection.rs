@@ -123,6 +123,9 @@ pub enum CloseCause {
     /// The request body cannot be read.
     #[error("malformed request: {0}")]
     Malformed(String),
+    /// The request, or its response, exceeds a limit.
+    #[error("{0}")]
+    Limit(String),
     /// A response could not be encoded, which is a bug.
     #[error("{0}")]
     Encode(String),

@@ -33,6 +33,7 @@ use vltava_protocol::messages::{
 #[cfg(feature = "otlp")]
 use vltava_protocol::record::validate::Validated;
 
+use self::response_budget::ResponseBudget;
 use self::response_cache::ResponseCache;
 use crate::connection::{Alarm, CloseCause, Part, Reply};
 use crate::server::{ClientConnection, Shutdown};
@@ -40,6 +41,7 @@ use crate::sessions::fetch::FetchSessions;
 use crate::sessions::logins::Sessions;
 use crate::sessions::share::ShareSessions;
 
+pub mod response_budget;
 pub mod response_cache;
 pub mod shared_metrics;
 
@@ -61,6 +63,8 @@ pub struct Shared {
     pub long_requests: Arc<Semaphore>,
     /// Held while a password is checked, so that clients without a login cannot slow down the others.
     pub password_checks: Arc<Semaphore>,
+    /// Held while a client's regular expression is compiled or matched.
+    pub patterns: Arc<Semaphore>,
     pub sessions: Sessions,
     /// The latest Metadata response with all topics. It depends on the version and on the address at which
     /// the client reaches this node.
@@ -81,6 +85,7 @@ impl Shared {
             cores: Arc::new(Semaphore::new(cores)),
             long_requests: Arc::new(Semaphore::new(LONG_REQUESTS_PER_CORE * cores)),
             password_checks: Arc::new(Semaphore::new(cores.div_ceil(2))),
+            patterns: Arc::new(Semaphore::new(cores.div_ceil(2))),
             sessions: Sessions::default(),
             all_topics: ResponseCache::default(),
             #[cfg(feature = "otlp")]
@@ -103,6 +108,18 @@ impl<R: Encodable + HeaderVersion> Answer for R {
 impl Answer for Reply {
     fn into_reply(self, _: &RequestContext) -> Reply {
         self
+    }
+}
+
+/// The result of a handler that may close the connection instead. Coherence does not allow [`Answer`] for
+/// `Result`.
+pub trait FallibleAnswer {
+    fn into_reply(self, cx: &RequestContext) -> Reply;
+}
+
+impl<A: Answer> FallibleAnswer for Result<A, CloseCause> {
+    fn into_reply(self, cx: &RequestContext) -> Reply {
+        self.map_or_else(Reply::Close, |answer| answer.into_reply(cx))
     }
 }
 
@@ -142,6 +159,9 @@ pub struct RequestContext {
     pub traffic: Arc<ClientTraffic>,
     /// When processing of the request began.
     pub begun: Instant,
+    /// Whether the handler holds one of the few permits in [`Shared::long_requests`]. Then it must not wait
+    /// for as long as its client likes.
+    pub is_long: bool,
     /// The trace that the request belongs to.
     #[cfg(feature = "otlp")]
     pub trace_parent: OnceLock<TraceParent>,
@@ -156,11 +176,11 @@ impl Deref for RequestContext {
 }
 
 impl RequestContext {
-    /// Replaces the alarm, for a request that does not run in the connection's task: an
-    /// alarm wakes only one task.
+    /// Marks a request that runs on the blocking pool. It gets its own alarm, because an alarm wakes only
+    /// one task.
     #[must_use]
-    pub fn with_own_alarm(self) -> Self {
-        Self { alarm: Arc::default(), ..self }
+    pub fn into_long(self) -> Self {
+        Self { alarm: Arc::default(), is_long: true, ..self }
     }
 
     /// The counters of this API.
@@ -185,14 +205,23 @@ impl RequestContext {
         }
     }
 
-    /// Encodes a response in this request's version.
+    /// The whole budget for the response to this request.
+    pub fn response_budget(&self) -> ResponseBudget {
+        let bytes_max = self.config().socket_response_max_bytes.unsigned_abs() as usize;
+        ResponseBudget::new(self.api, self.body_version(), bytes_max)
+    }
+
+    /// Encodes a response in this request's version, unless it is too large.
     pub fn reply<R: Encodable + HeaderVersion>(&self, response: &R) -> Reply {
+        if let Err(cause) = self.response_budget().count(response) {
+            return Reply::Close(cause);
+        }
         let version = self.body_version();
         let frame = encode_response(self.correlation_id, self.api, version, response);
         self.reply_encoded(frame.map(ResponseFrame::into_frame_of))
     }
 
-    /// Returns the reply for a response that is already encoded.
+    /// Returns the reply for a response that is already encoded. The caller must have limited its size.
     pub fn reply_encoded(&self, frame: Result<ResponseFrame<Part>, EncodeError>) -> Reply {
         self.note_answer();
         match frame {

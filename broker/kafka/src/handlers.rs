@@ -16,8 +16,9 @@ use vltava_node::tasks;
 use vltava_protocol::api::Api;
 use vltava_protocol::messages::{RequestBody, StrBytes, decode_request};
 
+use self::limits::{ListsPartitions, check_partitions};
 use crate::connection::{Boxed, CloseCause, Reply, Stage};
-use crate::context::{Answer, RequestContext, Shared};
+use crate::context::{Answer, FallibleAnswer, RequestContext, Shared};
 
 mod acls;
 pub mod add_offsets_to_txn;
@@ -63,6 +64,7 @@ pub mod incremental_alter_configs;
 pub mod init_producer_id;
 pub mod join_group;
 pub mod leave_group;
+mod limits;
 pub mod list_config_resources;
 pub mod list_groups;
 pub mod list_offsets;
@@ -73,6 +75,7 @@ pub mod offset_commit;
 pub mod offset_delete;
 pub mod offset_fetch;
 pub mod offset_for_leader_epoch;
+mod patterns;
 pub mod produce;
 pub mod push_telemetry;
 pub mod sasl_authenticate;
@@ -122,9 +125,12 @@ impl Handler {
     }
 }
 
-/// A handler that runs alone on its connection.
+/// A handler that runs alone on its connection. The second argument replaces [`decode`].
 macro_rules! exclusive {
     ($api:ident) => {
+        exclusive!($api, decode)
+    };
+    ($api:ident, $decode:ident) => {
         Handler {
             api: $api::API,
             overlaps: false,
@@ -132,8 +138,9 @@ macro_rules! exclusive {
             request_bytes_max: REQUEST_BYTES_MAX,
             begin: |cx, body| {
                 let (shared, is_long) = (Arc::clone(&cx.shared), body.len() > INLINE_BYTES_MAX);
+                let cx = if is_long { cx.into_long() } else { cx };
                 let work = async move {
-                    let request = match decode(&cx, body) {
+                    let request = match $decode(&cx, body) {
                         Ok(request) => request,
                         Err(close) => return Stage::Done(close),
                     };
@@ -159,7 +166,7 @@ macro_rules! overlapping {
             request_bytes_max: REQUEST_BYTES_MAX,
             begin: |cx, body| {
                 let (shared, is_long) = (Arc::clone(&cx.shared), body.len() > INLINE_BYTES_MAX);
-                let cx = if is_long { cx.with_own_alarm() } else { cx };
+                let cx = if is_long { cx.into_long() } else { cx };
                 let work = async move {
                     match decode(&cx, body) {
                         Ok(request) => $api::start(cx, request).await,
@@ -194,10 +201,10 @@ pub static HANDLERS: &[Handler] = &[
     // Limited only by `socket.request.max.bytes`.
     decoding!(produce).up_to(usize::MAX),
     decoding!(fetch).up_to(LIST_BYTES_MAX),
-    exclusive!(list_offsets).up_to(LIST_BYTES_MAX),
+    exclusive!(list_offsets, decode_partitions).up_to(LIST_BYTES_MAX),
     exclusive!(metadata).up_to(NAMES_BYTES_MAX),
     overlapping!(offset_commit).up_to(LIST_BYTES_MAX),
-    exclusive!(offset_fetch).up_to(LIST_BYTES_MAX),
+    exclusive!(offset_fetch, decode_partitions).up_to(LIST_BYTES_MAX),
     exclusive!(find_coordinator).up_to(NAMES_BYTES_MAX),
     overlapping!(join_group).up_to(LIST_BYTES_MAX),
     exclusive!(heartbeat),
@@ -211,7 +218,7 @@ pub static HANDLERS: &[Handler] = &[
     exclusive!(share_group_describe).up_to(NAMES_BYTES_MAX),
     exclusive!(share_fetch).up_to(LIST_BYTES_MAX).watching_client(),
     exclusive!(share_acknowledge).up_to(LIST_BYTES_MAX),
-    exclusive!(describe_share_group_offsets).up_to(LIST_BYTES_MAX),
+    exclusive!(describe_share_group_offsets, decode_partitions).up_to(LIST_BYTES_MAX),
     exclusive!(alter_share_group_offsets).up_to(LIST_BYTES_MAX),
     exclusive!(delete_share_group_offsets).up_to(NAMES_BYTES_MAX),
     exclusive!(delete_groups).up_to(NAMES_BYTES_MAX),
@@ -220,16 +227,16 @@ pub static HANDLERS: &[Handler] = &[
     exclusive!(create_topics).up_to(LIST_BYTES_MAX),
     exclusive!(delete_topics).up_to(NAMES_BYTES_MAX),
     exclusive!(create_partitions).up_to(LIST_BYTES_MAX),
-    exclusive!(delete_records).up_to(LIST_BYTES_MAX),
+    exclusive!(delete_records, decode_partitions).up_to(LIST_BYTES_MAX),
     exclusive!(init_producer_id),
-    exclusive!(add_partitions_to_txn).up_to(LIST_BYTES_MAX),
+    exclusive!(add_partitions_to_txn, decode_partitions).up_to(LIST_BYTES_MAX),
     exclusive!(add_offsets_to_txn),
     exclusive!(end_txn),
     exclusive!(txn_offset_commit).up_to(LIST_BYTES_MAX),
-    exclusive!(write_txn_markers).up_to(LIST_BYTES_MAX),
+    exclusive!(write_txn_markers, decode_partitions).up_to(LIST_BYTES_MAX),
     exclusive!(describe_transactions).up_to(NAMES_BYTES_MAX),
     exclusive!(list_transactions),
-    exclusive!(offset_for_leader_epoch).up_to(LIST_BYTES_MAX),
+    exclusive!(offset_for_leader_epoch, decode_partitions).up_to(LIST_BYTES_MAX),
     exclusive!(describe_configs).up_to(LIST_BYTES_MAX),
     exclusive!(alter_configs).up_to(LIST_BYTES_MAX),
     exclusive!(incremental_alter_configs).up_to(LIST_BYTES_MAX),
@@ -239,11 +246,11 @@ pub static HANDLERS: &[Handler] = &[
     exclusive!(describe_client_quotas),
     exclusive!(describe_cluster),
     exclusive!(describe_topic_partitions).up_to(LIST_BYTES_MAX),
-    exclusive!(describe_log_dirs).up_to(LIST_BYTES_MAX),
-    exclusive!(describe_producers).up_to(LIST_BYTES_MAX),
-    exclusive!(describe_quorum).up_to(LIST_BYTES_MAX),
-    exclusive!(elect_leaders).up_to(LIST_BYTES_MAX),
-    exclusive!(alter_partition_reassignments).up_to(LIST_BYTES_MAX),
+    exclusive!(describe_log_dirs, decode_partitions).up_to(LIST_BYTES_MAX),
+    exclusive!(describe_producers, decode_partitions).up_to(LIST_BYTES_MAX),
+    exclusive!(describe_quorum, decode_partitions).up_to(LIST_BYTES_MAX),
+    exclusive!(elect_leaders, decode_partitions).up_to(LIST_BYTES_MAX),
+    exclusive!(alter_partition_reassignments, decode_partitions).up_to(LIST_BYTES_MAX),
     exclusive!(list_partition_reassignments).up_to(LIST_BYTES_MAX),
     exclusive!(unregister_broker),
     exclusive!(sasl_handshake),
@@ -276,6 +283,16 @@ pub fn name_of(api_key: i16) -> Option<&'static str> {
 fn decode<R: RequestBody>(cx: &RequestContext, body: Bytes) -> Result<R, Reply> {
     decode_request(body, cx.body_version())
         .map_err(|error| Reply::Close(CloseCause::Malformed(format!("{:?}: {error}", cx.api))))
+}
+
+/// Like [`decode`], for a request that lists partitions by the names of their topics.
+fn decode_partitions<R: RequestBody + ListsPartitions>(
+    cx: &RequestContext,
+    body: Bytes,
+) -> Result<R, Reply> {
+    let request = decode(cx, body)?;
+    check_partitions(&request).map_err(Reply::Close)?;
+    Ok(request)
 }
 
 /// Runs `work` on the blocking pool and propagates its panics.

@@ -236,6 +236,7 @@ impl Router {
             alarm: Arc::clone(&self.alarm),
             traffic,
             begun: Instant::now(),
+            is_long: false,
             #[cfg(feature = "otlp")]
             trace_parent: std::sync::OnceLock::new(),
         }

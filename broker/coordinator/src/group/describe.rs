@@ -83,9 +83,6 @@ impl GroupShard {
 
     /// ListGroups: the groups of this leader, by id.
     pub fn list(&self, filter: &ListFilter) -> Vec<ListedGroup> {
-        let wanted = |names: &[String], name: &str| {
-            names.is_empty() || names.iter().any(|wanted| wanted.trim().eq_ignore_ascii_case(name))
-        };
         // A group with an uncommitted deletion is only in the committed part.
         let mut ids: Vec<&GroupId> = self.groups.keys().collect();
         ids.extend(self.store.metadata.pending_keys());
@@ -101,7 +98,7 @@ impl GroupShard {
             group_type: group.type_name(),
         };
         let is_wanted = |group: &ListedGroup| {
-            wanted(&filter.types, group.group_type) && wanted(&filter.states, group.state)
+            filter.types.allows(group.group_type) && filter.states.allows(group.state)
         };
         groups.map(list).filter(is_wanted).collect()
     }

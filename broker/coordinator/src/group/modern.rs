@@ -19,7 +19,7 @@ mod classic_members;
 mod conversion;
 mod heartbeat;
 mod offsets;
-pub mod pattern;
+mod pattern;
 mod sessions;
 mod share;
 
@@ -274,7 +274,10 @@ impl ModernGroup {
 
     /// Whether a member reads a topic.
     pub fn reads(&self, topic: &TopicName) -> bool {
-        let reads = |member: &Arc<Subscription>| self.topics_of(member).any(|read| read == topic);
+        let reads = |member: &Arc<Subscription>| {
+            let pattern = member.pattern.as_ref().and_then(|pattern| self.patterns.get(pattern));
+            member.topics.contains(topic) || pattern.is_some_and(|it| it.topics.contains(topic))
+        };
         self.members.values().any(reads)
     }
 

@@ -1,5 +1,7 @@
 //! Offsets: OffsetCommit, OffsetFetch, OffsetDelete.
 
+use std::collections::BTreeMap;
+
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId, TopicPartition};
 
@@ -210,8 +212,10 @@ impl GroupShard {
         }
         let mut keys = Vec::new();
         let mut results = Vec::with_capacity(topics.len());
+        // A request may name a topic any number of times, and each answer depends on all members.
+        let mut is_read = BTreeMap::new();
         for topic in topics {
-            let code = if group.reads(&topic.name) {
+            let code = if *is_read.entry(&topic.name).or_insert_with(|| group.reads(&topic.name)) {
                 ErrorCode::GroupSubscribedToTopic
             } else {
                 ErrorCode::None

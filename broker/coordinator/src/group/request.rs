@@ -2,6 +2,7 @@
 //! version, only the flags remain that change the meaning of a request.
 
 use std::collections::BTreeSet;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -227,10 +228,24 @@ pub struct OffsetFetchRequest {
 /// The filter of a ListGroups request.
 #[derive(Clone, Debug, Default)]
 pub struct ListFilter {
-    /// Only groups in these states, case-insensitive; empty for all (version 4).
-    pub states: Vec<String>,
-    /// Only groups of these types, case-insensitive; empty for all (version 5).
-    pub types: Vec<String>,
+    /// Only groups in these states (version 4).
+    pub states: NameFilter,
+    /// Only groups of these types (version 5).
+    pub types: NameFilter,
+}
+
+/// A set of names in which case does not matter. An empty one allows all names.
+#[derive(Clone, Debug, Default)]
+pub struct NameFilter(BTreeSet<String>);
+
+impl NameFilter {
+    pub fn new(names: &[impl Deref<Target = str>]) -> Self {
+        Self(names.iter().map(|name| name.trim().to_ascii_lowercase()).collect())
+    }
+
+    pub(crate) fn allows(&self, name: &str) -> bool {
+        self.0.is_empty() || self.0.contains(&name.to_ascii_lowercase())
+    }
 }
 
 impl GroupRequest {

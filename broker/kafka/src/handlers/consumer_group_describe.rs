@@ -1,7 +1,8 @@
 //! `ConsumerGroupDescribe` (key 69), versions 0-1: the members of consumer groups, with their current and
 //! target assignments (KIP-848). From version 1, each member has the type of its protocol.
 //!
-//! The client must be authorized to describe all topics of the group.
+//! The client must be authorized to describe all topics of the group. Unlike in Kafka 4.3, a group that is
+//! requested twice is returned once.
 
 use vltava_coordinator::group::assignment;
 use vltava_coordinator::group::kind::Kind;
@@ -15,6 +16,8 @@ use vltava_protocol::messages::{ConsumerGroupDescribeRequest, ConsumerGroupDescr
 
 use super::describe_modern_group::{assigned_topics, describe};
 use super::groups::text;
+use super::limits::once_each;
+use crate::connection::CloseCause;
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -26,9 +29,9 @@ const MEMBER_TYPE_FROM: i16 = 1;
 pub async fn handle(
     cx: &RequestContext,
     request: ConsumerGroupDescribeRequest,
-) -> ConsumerGroupDescribeResponse {
-    let mut groups = Vec::with_capacity(request.group_ids.len());
-    for group_id in &request.group_ids {
+) -> Result<ConsumerGroupDescribeResponse, CloseCause> {
+    let (mut budget, mut groups) = (cx.response_budget(), Vec::new());
+    for group_id in &once_each(request.group_ids) {
         let with_operations = request.include_authorized_operations;
         let group = match describe(cx, group_id, Kind::Consumer, with_operations).await {
             Ok((group, operations)) => {
@@ -47,9 +50,9 @@ pub async fn handle(
                 .with_error_code(error.code())
                 .with_error_message(Some(text(&message))),
         };
-        groups.push(group.with_group_id(text(group_id).into()));
+        groups.push(budget.take(group.with_group_id(text(group_id).into()))?);
     }
-    ConsumerGroupDescribeResponse::default().with_groups(groups)
+    Ok(ConsumerGroupDescribeResponse::default().with_groups(groups))
 }
 
 fn encode_member(member: &ModernMember, metadata: &Metadata<'_>, version: i16) -> Member {

@@ -6,12 +6,11 @@
 
 use std::collections::BTreeSet;
 
-use vltava_coordinator::group::ids::Text;
 use vltava_coordinator::group::kind::Kind;
-use vltava_coordinator::group::modern::pattern;
 use vltava_coordinator::group::request::ModernHeartbeat;
 use vltava_coordinator::group::response::{HeartbeatResponse, Rejection};
 use vltava_coordinator::group::{GroupRequest, GroupResponse, assignment};
+use vltava_coordinator::patterns::PatternError;
 use vltava_metadata::security::Operation;
 use vltava_node::access::Group;
 use vltava_protocol::api::{Api, ApiKey};
@@ -21,6 +20,7 @@ use vltava_protocol::messages::consumer_group_heartbeat_response::{Assignment, T
 use vltava_protocol::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 
 use super::groups::{await_response, client, copied, rejection, text};
+use super::patterns;
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -59,8 +59,9 @@ async fn heartbeat(
     for topic in request.subscribed_topic_names.iter().flatten() {
         cx.topic(Operation::Describe, topic.as_str()).map_err(failed)?;
     }
-    if let Some(regex) = request.subscribed_topic_regex.as_deref() {
-        pattern::compile(regex).map_err(|error| {
+    if let Some(regex) = request.subscribed_topic_regex.as_deref().filter(|it| !it.is_empty()) {
+        patterns::compile(cx, regex).await.map_err(|error| {
+            let regex = if matches!(error, PatternError::TooLong(_)) { "…" } else { regex };
             let message = format!(
                 "SubscribedTopicRegex `{regex}` is not a valid regular expression: {error}."
             );
@@ -72,11 +73,13 @@ async fn heartbeat(
         let request = GroupRequest::ModernHeartbeat(Box::new(heartbeat.clone()));
         match await_response(group.submit(request)).await {
             GroupResponse::ModernHeartbeat(response) => return Ok(response),
-            GroupResponse::ResolvePatterns(patterns) => {
+            GroupResponse::ResolvePatterns(unresolved) => {
                 heartbeat.metadata = group.metadata();
-                let resolve = |pattern: Text| (matching(cx, &pattern), pattern);
-                let resolved = patterns.into_iter().map(resolve);
-                heartbeat.resolved = resolved.map(|(topics, pattern)| (pattern, topics)).collect();
+                heartbeat.resolved.clear();
+                for pattern in unresolved {
+                    let topics = matching(cx, &pattern).await;
+                    heartbeat.resolved.push((pattern, topics));
+                }
             }
             other => return Err(rejection(other)),
         }
@@ -85,13 +88,13 @@ async fn heartbeat(
 }
 
 /// The topics that a pattern matches and the client may describe.
-fn matching(cx: &RequestContext, pattern: &str) -> BTreeSet<TopicName> {
+async fn matching(cx: &RequestContext, pattern: &str) -> BTreeSet<TopicName> {
     // One that another version of the broker has accepted may be invalid here.
-    let Ok(pattern) = pattern::compile(pattern) else { return BTreeSet::new() };
+    let Ok(pattern) = patterns::compile(cx, pattern).await else { return BTreeSet::new() };
     let metadata = cx.metadata();
     let topics = metadata.topics(Operation::Describe).filter(|topic| !topic.kind().is_internal());
-    let matching = topics.filter(|topic| pattern.is_match(&topic.name));
-    matching.map(|topic| topic.name.clone()).collect()
+    let names = topics.map(|topic| (topic.name.clone(), ())).collect();
+    patterns::matching(cx, &pattern, names).await.into_iter().map(|(name, ())| name).collect()
 }
 
 fn decode(

@@ -25,12 +25,16 @@ use vltava_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse, StrBy
 
 use super::control::{message, within};
 use super::describe_configs::topic_entries;
+use crate::connection::CloseCause;
 use crate::context::RequestContext;
 
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::CreateTopics, 2..=7);
 
-pub async fn handle(cx: &RequestContext, request: CreateTopicsRequest) -> CreateTopicsResponse {
+pub async fn handle(
+    cx: &RequestContext,
+    request: CreateTopicsRequest,
+) -> Result<CreateTopicsResponse, CloseCause> {
     let topics: Vec<NewTopic> = request.topics.iter().map(new_topic).collect();
     let creation = cx.access.clone().create_topics(topics, request.validate_only);
     let late = || vec![Err(ControlError::TimedOut); request.topics.len()];
@@ -43,7 +47,7 @@ pub async fn handle(cx: &RequestContext, request: CreateTopicsRequest) -> Create
     };
     let mut answers = Vec::with_capacity(results.len());
     let mut behind = Vec::new();
-    let mut seen = HashSet::new();
+    let (mut budget, mut seen) = (cx.response_budget(), HashSet::new());
     for (topic, result) in request.topics.iter().zip(results) {
         if let Err(error) = &result {
             cx.count(error.code());
@@ -53,11 +57,12 @@ pub async fn handle(cx: &RequestContext, request: CreateTopicsRequest) -> Create
             continue;
         }
         let answer = CreatableTopicResult::default().with_name(topic.name.clone());
-        let answer = answer_topic(answer, result, layers(&topic.name), cx.api_version);
+        let answer =
+            budget.take(answer_topic(answer, result, layers(&topic.name), cx.api_version))?;
         if is_behind { behind.push(answer) } else { answers.push(answer) }
     }
     answers.append(&mut behind);
-    CreateTopicsResponse::default().with_topics(answers)
+    Ok(CreateTopicsResponse::default().with_topics(answers))
 }
 
 /// Converts a topic of the request for the controller. Everything is copied out of the frame.

@@ -10,6 +10,7 @@ use vltava_protocol::messages::delete_share_group_offsets_response::DeleteShareG
 use vltava_protocol::messages::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
 
 use super::groups::{await_response, failure, text};
+use super::limits::once_each;
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -51,9 +52,8 @@ async fn delete(
         // Nothing is left to delete.
         return Ok(DeleteShareGroupOffsetsResponse::default().with_responses(topics));
     }
-    match await_response(group.submit(GroupRequest::AlterShareGroup(ShareChange::Delete(ids))))
-        .await
-    {
+    let change = ShareChange::Delete(once_each(ids));
+    match await_response(group.submit(GroupRequest::AlterShareGroup(change))).await {
         GroupResponse::ShareGroupAltered(_) => {
             Ok(DeleteShareGroupOffsetsResponse::default().with_responses(topics))
         }

@@ -35,6 +35,7 @@ use vltava_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse,
 use vltava_protocol::{ErrorCode, no_effect};
 
 use super::config_changes::{BROKER, CLIENT_METRICS, GROUP, LOGGERS, TOPIC};
+use crate::connection::CloseCause;
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -49,7 +50,7 @@ const UNKNOWN_KIND: &str = "This most likely occurs because of a request being m
 pub async fn handle(
     cx: &RequestContext,
     request: DescribeConfigsRequest,
-) -> DescribeConfigsResponse {
+) -> Result<DescribeConfigsResponse, CloseCause> {
     let metadata = cx.metadata();
     let answer = |resource: &DescribeConfigsResource| {
         let answer = DescribeConfigsResult::default()
@@ -75,8 +76,9 @@ pub async fn handle(
             }
         }
     };
-    let results = once_each(&request.resources).map(answer).collect();
-    DescribeConfigsResponse::default().with_results(results)
+    let mut budget = cx.response_budget();
+    let results = once_each(&request.resources).map(|resource| budget.take(answer(resource)));
+    Ok(DescribeConfigsResponse::default().with_results(results.collect::<Result<_, _>>()?))
 }
 
 /// Removes duplicate resources. A name takes a few bytes in a request, but a table in the response, so
@@ -214,12 +216,9 @@ fn entries(
         BROKER => {
             own_id(name, node, "Unexpected broker id, expected {} or empty string, but received")?;
             let mut entries = foreign(layers.broker, ConfigSource::Broker);
+            let is_own = |name: &str| layers.broker.is_some_and(|own| own.contains_key(name));
             let for_all = foreign(layers.cluster, ConfigSource::Cluster);
-            for one in for_all {
-                if !entries.iter().any(|entry| entry.name() == one.name()) {
-                    entries.push(one);
-                }
-            }
+            entries.extend(for_all.into_iter().filter(|entry| !is_own(entry.name())));
             entries.extend(broker_entries(&layers).into_iter().map(Described::Key));
             entries
         }
@@ -241,7 +240,8 @@ fn entries(
     if let Some(names) = &resource.configuration_keys
         && !names.is_empty()
     {
-        entries.retain(|entry| names.iter().any(|name| **name == *entry.name()));
+        let names: HashSet<&str> = names.iter().map(StrBytes::as_str).collect();
+        entries.retain(|entry| names.contains(entry.name()));
     }
     Ok(entries)
 }

@@ -1,7 +1,8 @@
 //! `DescribeGroups` (key 15), versions 0-6: the state and members of groups.
 //!
 //! A group that does not exist is in state `Dead`, or `GROUP_ID_NOT_FOUND` from version 6 (KIP-1043). From
-//! version 3, authorized operations are returned on request (KIP-430).
+//! version 3, authorized operations are returned on request (KIP-430). Unlike in Kafka 4.3, a group that is
+//! requested twice is returned once.
 
 use vltava_coordinator::group::{GroupRequest, GroupResponse, response};
 use vltava_metadata::security::{Operation, Resource};
@@ -10,6 +11,8 @@ use vltava_protocol::messages::describe_groups_response::{DescribedGroup, Descri
 use vltava_protocol::messages::{DescribeGroupsRequest, DescribeGroupsResponse, GroupId};
 
 use super::groups::{await_response, failure, text};
+use super::limits::once_each;
+use crate::connection::CloseCause;
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -20,16 +23,19 @@ const INSTANCE_ID_FROM: i16 = 4;
 /// First version with an error for a group that does not exist.
 const GROUP_ID_NOT_FOUND_FROM: i16 = 6;
 
-pub async fn handle(cx: &RequestContext, request: DescribeGroupsRequest) -> DescribeGroupsResponse {
-    let mut groups = Vec::with_capacity(request.groups.len());
-    for group_id in &request.groups {
+pub async fn handle(
+    cx: &RequestContext,
+    request: DescribeGroupsRequest,
+) -> Result<DescribeGroupsResponse, CloseCause> {
+    let (mut budget, mut groups) = (cx.response_budget(), Vec::new());
+    for group_id in &once_each(request.groups) {
         let mut group = describe(cx, group_id).await;
         if request.include_authorized_operations && group.error_code == 0 {
             group.authorized_operations = cx.metadata().operations(Resource::Group(group_id));
         }
-        groups.push(group);
+        groups.push(budget.take(group)?);
     }
-    DescribeGroupsResponse::default().with_groups(groups)
+    Ok(DescribeGroupsResponse::default().with_groups(groups))
 }
 
 async fn describe(cx: &RequestContext, group_id: &GroupId) -> DescribedGroup {

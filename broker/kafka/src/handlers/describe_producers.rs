@@ -23,7 +23,9 @@ use vltava_protocol::messages::describe_producers_response::{
 use vltava_protocol::messages::{DescribeProducersRequest, DescribeProducersResponse, StrBytes};
 use vltava_storage::producers;
 
+use crate::connection::CloseCause;
 use crate::context::RequestContext;
+use crate::context::response_budget::ResponseBudget;
 
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::DescribeProducers, 0..=0);
@@ -34,18 +36,23 @@ const NO_COORDINATOR: i32 = -1;
 pub async fn handle(
     cx: &RequestContext,
     request: DescribeProducersRequest,
-) -> DescribeProducersResponse {
-    let mut seen = HashSet::new();
+) -> Result<DescribeProducersResponse, CloseCause> {
+    let (mut budget, mut seen) = (cx.response_budget(), HashSet::new());
     let topics = request.topics.iter().map(|topic| {
         let fresh = |index: &&i32| seen.insert((&*topic.name, **index));
         let partitions = topic.partition_indexes.iter().filter(fresh).copied().collect();
-        answer_topic(cx, topic, partitions)
+        answer_topic(cx, topic, partitions, &mut budget)
     });
-    let topics = topics.collect();
-    DescribeProducersResponse::default().with_topics(topics)
+    let topics = topics.collect::<Result<_, _>>()?;
+    Ok(DescribeProducersResponse::default().with_topics(topics))
 }
 
-fn answer_topic(cx: &RequestContext, asked: &TopicRequest, partitions: Vec<i32>) -> TopicResponse {
+fn answer_topic(
+    cx: &RequestContext,
+    asked: &TopicRequest,
+    partitions: Vec<i32>,
+    budget: &mut ResponseBudget,
+) -> Result<TopicResponse, CloseCause> {
     let name = asked.name.as_str();
     let refusal = match (cx.metadata().topic(Operation::Read, name), TopicName::validate(name)) {
         (Ok(_), _) => None,
@@ -76,9 +83,9 @@ fn answer_topic(cx: &RequestContext, asked: &TopicRequest, partitions: Vec<i32>)
             }
         }
     };
-    TopicResponse::default()
-        .with_name(asked.name.clone())
-        .with_partitions(partitions.into_iter().map(answer).collect())
+    let partitions = partitions.into_iter().map(|index| budget.take(answer(index)));
+    let partitions = partitions.collect::<Result<_, _>>()?;
+    Ok(TopicResponse::default().with_name(asked.name.clone()).with_partitions(partitions))
 }
 
 fn producers(

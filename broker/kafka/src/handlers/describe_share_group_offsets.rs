@@ -1,6 +1,8 @@
 //! `DescribeShareGroupOffsets` (key 90), versions 0-1: the progress of share groups. The start offset of a
 //! partition is the first that is not done, or -1 if the group has not read the partition yet. Its lag is the
 //! number of offsets from there on that are not done (KIP-1226).
+//!
+//! Unlike in Kafka 4.3, a group that is requested twice is returned once.
 
 use std::collections::BTreeMap;
 
@@ -23,26 +25,35 @@ use vltava_protocol::messages::{
 
 use super::blocking;
 use super::groups::{await_response, failure, text};
-use crate::connection::Reply;
+use super::limits::{add_topics, merged};
+use crate::connection::{CloseCause, Reply};
 use crate::context::RequestContext;
 
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::DescribeShareGroupOffsets, 0..=1);
 
-pub async fn handle(cx: &RequestContext, request: DescribeShareGroupOffsetsRequest) -> Reply {
-    let mut groups = Vec::with_capacity(request.groups.len());
-    for group in &request.groups {
+pub async fn handle(
+    cx: &RequestContext,
+    request: DescribeShareGroupOffsetsRequest,
+) -> Result<Reply, CloseCause> {
+    let asked = merged(
+        request.groups,
+        |group| group.group_id.clone(),
+        |first, next| add_topics(&mut first.topics, next.topics),
+    );
+    let (mut budget, mut groups) = (cx.response_budget(), Vec::new());
+    for group in &asked {
         let described = describe(cx, group).await.unwrap_or_else(|code| {
             cx.count(code);
             DescribeShareGroupOffsetsResponseGroup::default()
                 .with_error_code(code.code())
                 .with_error_message(Some(text(&code.to_string())))
         });
-        groups.push(described.with_group_id(text(&group.group_id).into()));
+        groups.push(budget.take(described.with_group_id(text(&group.group_id).into()))?);
     }
     let response = DescribeShareGroupOffsetsResponse::default().with_groups(groups);
     let frame = encode_share_offsets(cx.correlation_id, cx.api_version, &response);
-    cx.reply_encoded(frame.map(ResponseFrame::into_frame_of))
+    Ok(cx.reply_encoded(frame.map(ResponseFrame::into_frame_of)))
 }
 
 async fn describe(

@@ -1,6 +1,7 @@
 //! `DescribeTransactions` (key 65), version 0: the state of transactional ids (KIP-664).
 //!
 //! Only the coordinator of an id answers. Partitions of topics that the client may not describe are left out.
+//! Unlike in Kafka 4.3, an id that is requested twice is returned once.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +16,8 @@ use vltava_protocol::messages::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, StrBytes, TransactionalId,
 };
 
+use super::limits::once_each;
+use crate::connection::CloseCause;
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -23,7 +26,7 @@ pub const API: Api = Api::new(ApiKey::DescribeTransactions, 0..=0);
 pub async fn handle(
     cx: &RequestContext,
     request: DescribeTransactionsRequest,
-) -> DescribeTransactionsResponse {
+) -> Result<DescribeTransactionsResponse, CloseCause> {
     let describe = |id: &TransactionalId| {
         let state = TransactionState::default().with_transactional_id(id.clone());
         match find(cx, id) {
@@ -34,8 +37,9 @@ pub async fn handle(
             }
         }
     };
-    let states = request.transactional_ids.iter().map(describe).collect();
-    DescribeTransactionsResponse::default().with_transaction_states(states)
+    let (mut budget, ids) = (cx.response_budget(), once_each(request.transactional_ids));
+    let states = ids.iter().map(|id| budget.take(describe(id))).collect::<Result<_, _>>()?;
+    Ok(DescribeTransactionsResponse::default().with_transaction_states(states))
 }
 
 fn find(cx: &RequestContext, id: &str) -> Result<TransactionMetadata, ErrorCode> {

@@ -11,7 +11,7 @@
 //! continues with the metadata of this node, if the metadata has no leader. For `__cluster_metadata@N`, all
 //! nodes skip the metadata record at offset N, if that record has stopped them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -104,11 +104,12 @@ async fn elect_unclean(
 ) -> Result<BTreeSet<PartitionKey>, Verdict> {
     let metadata = cx.metadata();
     let image = metadata.image(Operation::Alter, Resource::Cluster).map_err(|code| (code, None))?;
+    let mut asked = HashSet::new();
+    for topic in request.topic_partitions.iter().flatten() {
+        asked.extend(topic.partitions.iter().map(|index| (topic.topic.as_str(), *index)));
+    }
     let is_asked = |topic: &TopicImage, index: i32| {
-        request.topic_partitions.as_ref().is_none_or(|asked| {
-            let mut asked = asked.iter().filter(|asked| *asked.topic == *topic.name);
-            asked.any(|asked| asked.partitions.contains(&index))
-        })
+        request.topic_partitions.is_none() || asked.contains(&(topic.name.as_str(), index))
     };
     let partitions = image.topics().flat_map(|topic| {
         let indexes = (0..topic.partitions.len() as i32).filter(|index| is_asked(topic, *index));

@@ -37,7 +37,7 @@ use vltava_protocol::messages::FetchRequest;
 use vltava_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
 
 use self::read::{Budget, Isolation, PartitionRead, Reader};
-use super::{INLINE_BYTES_MAX, blocking, decode, run_cpu_bound};
+use super::{INLINE_BYTES_MAX, blocking, decode_partitions, run_cpu_bound};
 use crate::connection::{Reply, Stage};
 use crate::context::RequestContext;
 use crate::sessions::fetch::{
@@ -82,12 +82,12 @@ struct Begun {
 /// once.
 async fn begin(cx: RequestContext, body: Bytes) -> Result<Begun, Reply> {
     if body.len() <= INLINE_BYTES_MAX {
-        let request = decode(&cx, body)?;
+        let request = decode_partitions(&cx, body)?;
         let turn = turn_of(&cx, &request).await;
         return read_once(cx, &request, turn);
     }
     let shared = Arc::clone(&cx.shared);
-    let decoding = move || decode(&cx, body).map(|request: FetchRequest| (cx, request));
+    let decoding = move || decode_partitions(&cx, body).map(|request: FetchRequest| (cx, request));
     let (cx, request) = run_cpu_bound(&shared.cores, decoding).await?;
     let turn = turn_of(&cx, &request).await;
     run_cpu_bound(&shared.cores, move || read_once(cx, &request, turn)).await

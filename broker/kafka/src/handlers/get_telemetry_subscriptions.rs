@@ -26,7 +26,7 @@ pub async fn handle(
 ) -> GetTelemetrySubscriptionsResponse {
     let known = request.client_instance_id;
     let instance = if known.is_nil() { Uuid::new_v4() } else { known };
-    let subscription = Subscription::of(cx, instance);
+    let subscription = Subscription::of(cx, instance).await;
     GetTelemetrySubscriptionsResponse::default()
         .with_client_instance_id(instance)
         .with_subscription_id(subscription.id)

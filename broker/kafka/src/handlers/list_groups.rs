@@ -4,11 +4,11 @@
 //! From version 5, the same holds for types (KIP-848). A node that is still loading some of its groups
 //! returns an error instead of an incomplete list (`GroupCoordinatorService.listGroups`).
 
-use vltava_coordinator::group::request::ListFilter;
+use vltava_coordinator::group::request::{ListFilter, NameFilter};
 use vltava_coordinator::group::response;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::messages::list_groups_response::ListedGroup;
-use vltava_protocol::messages::{ListGroupsRequest, ListGroupsResponse, StrBytes};
+use vltava_protocol::messages::{ListGroupsRequest, ListGroupsResponse};
 
 use super::groups::text;
 use crate::context::RequestContext;
@@ -17,9 +17,10 @@ use crate::context::RequestContext;
 pub const API: Api = Api::new(ApiKey::ListGroups, 0..=5);
 
 pub async fn handle(cx: &RequestContext, request: ListGroupsRequest) -> ListGroupsResponse {
-    let texts = |texts: &[StrBytes]| texts.iter().map(StrBytes::to_string).collect();
-    let filter =
-        ListFilter { states: texts(&request.states_filter), types: texts(&request.types_filter) };
+    let filter = ListFilter {
+        states: NameFilter::new(&request.states_filter),
+        types: NameFilter::new(&request.types_filter),
+    };
     match cx.list_groups(&filter) {
         Ok(groups) => {
             ListGroupsResponse::default().with_groups(groups.iter().map(encode).collect())

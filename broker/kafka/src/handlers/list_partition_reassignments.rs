@@ -1,6 +1,8 @@
 //! `ListPartitionReassignments` (key 46), version 0: the partitions that are moving to other nodes (KIP-455).
 //! Topics that do not exist are omitted, as in Kafka (`ReplicationControlManager`).
 
+use std::collections::{HashMap, HashSet};
+
 use vltava_metadata::image::{PartitionImage, TopicImage};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::api::{Api, ApiKey};
@@ -30,11 +32,13 @@ pub async fn handle(
             return ListPartitionReassignmentsResponse::default().with_error_code(code.code());
         }
     };
+    let mut asked: HashMap<&str, HashSet<i32>> = HashMap::new();
+    for topic in request.topics.iter().flatten() {
+        asked.entry(topic.name.as_str()).or_default().extend(&topic.partition_indexes);
+    }
     let is_asked = |topic: &TopicImage, index: i32| {
-        request.topics.as_ref().is_none_or(|asked| {
-            let of_topic = asked.iter().filter(|it| *it.name.0 == *topic.name);
-            of_topic.into_iter().any(|it| it.partition_indexes.contains(&index))
-        })
+        let indexes = asked.get(topic.name.as_str());
+        request.topics.is_none() || indexes.is_some_and(|indexes| indexes.contains(&index))
     };
     let topics = image.topics().filter_map(|topic| {
         let partitions = (0..).zip(&topic.partitions);

@@ -3,7 +3,8 @@
 //! Version 1 can leave out transactions that are younger than a duration (KIP-994), and version 2 has a
 //! pattern for the ids (KIP-1152).
 
-use vltava_coordinator::group::modern::pattern;
+use std::collections::HashSet;
+
 use vltava_coordinator::transaction::records;
 use vltava_coordinator::transaction::records::TransactionMetadata;
 use vltava_protocol::api::{Api, ApiKey};
@@ -13,6 +14,7 @@ use vltava_protocol::messages::list_transactions_response::TransactionState;
 use vltava_protocol::messages::{ListTransactionsRequest, ListTransactionsResponse, StrBytes};
 
 use super::groups::text;
+use super::patterns;
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -22,43 +24,52 @@ pub async fn handle(
     cx: &RequestContext,
     request: ListTransactionsRequest,
 ) -> ListTransactionsResponse {
-    let (now, duration) = (cx.clock().steady(), request.duration_filter);
-    let pattern = request.transactional_id_pattern.as_ref().filter(|it| !it.is_empty());
-    let Ok(pattern) = pattern.map(|pattern| pattern::compile(pattern)).transpose() else {
-        let code = ErrorCode::InvalidRegularExpression;
+    list(cx, &request).await.unwrap_or_else(|code| {
         cx.count(code);
-        return ListTransactionsResponse::default().with_error_code(code.code());
+        ListTransactionsResponse::default().with_error_code(code.code())
+    })
+}
+
+async fn list(
+    cx: &RequestContext,
+    request: &ListTransactionsRequest,
+) -> Result<ListTransactionsResponse, ErrorCode> {
+    let pattern = match request.transactional_id_pattern.as_deref() {
+        None | Some("") => None,
+        Some(pattern) => {
+            let compiled = patterns::compile(cx, pattern).await;
+            Some(compiled.map_err(|_| ErrorCode::InvalidRegularExpression)?)
+        }
     };
-    let is_known = |name: &&StrBytes| records::TransactionState::named(name).is_some();
-    let (known, unknown): (Vec<_>, Vec<_>) = request.state_filters.iter().partition(is_known);
+    let (now, duration) = (cx.clock().steady(), request.duration_filter);
+    let states: HashSet<&str> = request.state_filters.iter().map(StrBytes::as_str).collect();
+    let producers: HashSet<ProducerId> =
+        request.producer_id_filters.iter().map(|id| (*id).into()).collect();
     let is_wanted = |metadata: &TransactionMetadata| {
-        let producers = &request.producer_id_filters;
         let is_old = now.0.saturating_sub(metadata.started.0) > duration;
-        (request.state_filters.is_empty()
-            || known.iter().any(|name| name.as_str() == metadata.state.name()))
-            && (producers.is_empty()
-                || producers.iter().any(|id| ProducerId::from(*id) == metadata.producer_id))
+        (states.is_empty() || states.contains(metadata.state.name()))
+            && (producers.is_empty() || producers.contains(&metadata.producer_id))
             && (duration < 0 || is_old && metadata.started.0 >= 0)
     };
-    let mut states = Vec::new();
-    let visited = cx.visit_transactions(|id, metadata| {
-        if is_wanted(metadata) && pattern.as_ref().is_none_or(|pattern| pattern.is_match(id)) {
-            states.push(
-                TransactionState::default()
-                    .with_transactional_id(text(id).into())
-                    .with_producer_id(metadata.producer_id.into())
-                    .with_transaction_state(StrBytes::from_static_str(metadata.state.name())),
-            );
+    let mut listed = Vec::new();
+    cx.visit_transactions(|id, metadata| {
+        if is_wanted(metadata) {
+            listed.push((text(id), (metadata.producer_id, metadata.state)));
         }
-    });
-    let response = ListTransactionsResponse::default();
-    match visited {
-        Ok(()) => response
-            .with_transaction_states(states)
-            .with_unknown_state_filters(unknown.into_iter().cloned().collect()),
-        Err(code) => {
-            cx.count(code);
-            response.with_error_code(code.code())
-        }
+    })?;
+    // Not while visiting, which holds the coordinator's lock.
+    if let Some(pattern) = &pattern {
+        listed = patterns::matching(cx, pattern, listed).await;
     }
+    let listed = listed.into_iter().map(|(id, (producer_id, state))| {
+        TransactionState::default()
+            .with_transactional_id(id.into())
+            .with_producer_id(producer_id.into())
+            .with_transaction_state(StrBytes::from_static_str(state.name()))
+    });
+    let is_unknown = |name: &&StrBytes| records::TransactionState::named(name).is_none();
+    let unknown = request.state_filters.iter().filter(is_unknown).cloned();
+    Ok(ListTransactionsResponse::default()
+        .with_transaction_states(listed.collect())
+        .with_unknown_state_filters(unknown.collect()))
 }

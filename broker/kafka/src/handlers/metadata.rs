@@ -27,7 +27,9 @@ use vltava_protocol::messages::metadata_request::MetadataRequestTopic;
 use vltava_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
-use vltava_protocol::messages::{MetadataRequest, MetadataResponse, StrBytes, encode_response};
+use vltava_protocol::messages::{
+    MetadataRequest, MetadataResponse, ResponseFrame, StrBytes, encode_response,
+};
 
 use crate::connection::Reply;
 use crate::context::RequestContext;
@@ -62,6 +64,11 @@ pub async fn handle(cx: &RequestContext, request: MetadataRequest) -> Reply {
         let compute =
             || encode_response(0, ApiKey::Metadata, cx.api_version, &respond(cx, &request));
         let shared = cx.shared.all_topics.get(question, cx.begun, compute).await;
+        if let Err(cause) =
+            cx.response_budget().spend(shared.as_ref().map_or(0, ResponseFrame::bytes))
+        {
+            return Reply::Close(cause);
+        }
         let own = shared.map(|frame| frame.answering(cx.correlation_id).into_frame_of());
         return cx.reply_encoded(own);
     }
@@ -139,7 +146,8 @@ fn had_leaders(cx: &RequestContext, request: &MetadataRequest) -> bool {
         all.extend(metadata.topics(Operation::Describe));
     }
     let names = request.topics.iter().flatten().filter_map(|topic| topic.name.as_ref());
-    let topics = names.filter_map(|name| metadata.visible_topic(name));
+    let names: HashSet<_> = names.collect();
+    let topics = names.into_iter().filter_map(|name| metadata.visible_topic(name));
     topics.chain(all).all(|topic| {
         let mut partitions = (0..topic.partitions.len() as i32).map(PartitionIndex);
         partitions.all(|index| {

@@ -4,6 +4,10 @@
 //! offsets of a group, and the response has an error code for the group; version 1 repeats that code for
 //! every partition. Topic ids replace names from version 10. A partition without an offset, or of a topic
 //! that does not exist, has offset -1 and no error (`KafkaApis.fetchOffsetsForGroup`).
+//!
+//! Unlike in Kafka 4.3, a group, a topic or a partition that is requested twice is returned once.
+
+use std::mem::take;
 
 use vltava_coordinator::group::request::{ByTopic, OffsetFetchRequest};
 use vltava_coordinator::group::response::FetchedOffset;
@@ -23,7 +27,10 @@ use vltava_protocol::messages::offset_fetch_response::{
 };
 
 use super::groups::{await_response, failure, text};
+use super::limits::{add_topics, merged, once_each};
+use crate::connection::CloseCause;
 use crate::context::RequestContext;
+use crate::context::response_budget::ResponseBudget;
 
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::OffsetFetch, 1..=10);
@@ -33,9 +40,13 @@ const GROUP_ERROR_FROM: i16 = 2;
 /// First version with several groups in a request.
 const BATCHED_FROM: i16 = 8;
 
-pub async fn handle(cx: &RequestContext, request: AnyOffsetFetch) -> OffsetFetchResponse {
+pub async fn handle(
+    cx: &RequestContext,
+    request: AnyOffsetFetch,
+) -> Result<OffsetFetchResponse, CloseCause> {
     let AnyOffsetFetch(request) = request;
     let stable = request.require_stable;
+    let mut budget = cx.response_budget().in_version(cx.api_version.max(BATCHED_FROM));
     if cx.api_version < BATCHED_FROM {
         let topic = |topic: OffsetFetchRequestTopic| {
             OffsetFetchRequestTopics::default()
@@ -45,13 +56,34 @@ pub async fn handle(cx: &RequestContext, request: AnyOffsetFetch) -> OffsetFetch
         let topics = request.topics.map(|topics| topics.into_iter().map(topic).collect());
         let group =
             OffsetFetchRequestGroup::default().with_group_id(request.group_id).with_topics(topics);
-        return single(fetch(cx, &group, stable).await, cx.api_version);
+        let group = fetch(cx, &distinct(group), stable, &mut budget).await?;
+        return Ok(single(group, cx.api_version));
     }
-    let mut groups = Vec::with_capacity(request.groups.len());
-    for group in &request.groups {
-        groups.push(fetch(cx, group, stable).await);
+    let asked = merged(
+        request.groups,
+        |group| group.group_id.clone(),
+        |first, next| add_topics(&mut first.topics, next.topics),
+    );
+    let mut groups = Vec::with_capacity(asked.len());
+    for group in asked {
+        groups.push(fetch(cx, &distinct(group), stable, &mut budget).await?);
     }
-    OffsetFetchResponse::default().with_groups(groups)
+    Ok(OffsetFetchResponse::default().with_groups(groups))
+}
+
+/// Removes repeated topics and partitions.
+fn distinct(mut group: OffsetFetchRequestGroup) -> OffsetFetchRequestGroup {
+    if let Some(topics) = &mut group.topics {
+        *topics = merged(
+            take(topics),
+            |topic| (topic.name.clone(), topic.topic_id),
+            |first, next| first.partition_indexes.extend(next.partition_indexes),
+        );
+        for topic in topics {
+            topic.partition_indexes = once_each(take(&mut topic.partition_indexes));
+        }
+    }
+    group
 }
 
 /// One group's offsets, in the format of the newest versions.
@@ -59,7 +91,8 @@ async fn fetch(
     cx: &RequestContext,
     group: &OffsetFetchRequestGroup,
     require_stable: bool,
-) -> OffsetFetchResponseGroup {
+    budget: &mut ResponseBudget,
+) -> Result<OffsetFetchResponseGroup, CloseCause> {
     let by_id = cx.api_version >= TOPIC_IDS_FROM;
     let metadata = cx.metadata();
     // The offsets of a deleted topic can still be found by its name, but not by its id.
@@ -89,7 +122,7 @@ async fn fetch(
     let response = response.and_then(|group| group.submit(GroupRequest::OffsetFetch(fetch)));
     let fetched = match await_response(response).await {
         GroupResponse::OffsetFetch(fetched) => fetched,
-        other => return refuse(cx, group, failure(&other)),
+        other => return Ok(refuse(cx, group, failure(&other))),
     };
     let mut topics = Vec::with_capacity(fetched.len());
     match &group.topics {
@@ -98,26 +131,26 @@ async fn fetch(
             for topic in asked {
                 let found = name_of(topic)
                     .and_then(|_| fetched.next().ok_or(ErrorCode::UnknownServerError));
-                topics.push(match found {
+                topics.push(budget.take(match found {
                     Ok(found) => encode(&found, topic.topic_id),
                     Err(code) => unknown(cx, topic, code),
-                });
+                })?);
             }
         }
-        None => topics.extend(fetched.iter().filter_map(|found| {
-            match metadata.topic(Operation::Describe, found.name.as_str()) {
-                Ok(topic) if by_id => Some(encode(found, topic.id.0)),
-                Ok(_) => Some(encode(found, uuid::Uuid::nil())),
-                Err(ErrorCode::UnknownTopicOrPartition) if !by_id => {
-                    Some(encode(found, uuid::Uuid::nil()))
-                }
-                Err(_) => None,
+        None => {
+            for found in &fetched {
+                let id = match metadata.topic(Operation::Describe, found.name.as_str()) {
+                    Ok(topic) if by_id => topic.id.0,
+                    Ok(_) | Err(ErrorCode::UnknownTopicOrPartition) if !by_id => uuid::Uuid::nil(),
+                    _ => continue,
+                };
+                topics.push(budget.take(encode(found, id))?);
             }
-        })),
+        }
     }
-    OffsetFetchResponseGroup::default()
+    Ok(OffsetFetchResponseGroup::default()
         .with_group_id(text(&group.group_id).into())
-        .with_topics(topics)
+        .with_topics(topics))
 }
 
 /// An error for a group. It includes the partitions only in version 1, which has no error code for the group.

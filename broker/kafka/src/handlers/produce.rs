@@ -39,7 +39,7 @@ use vltava_protocol::messages::produce_request::{PartitionProduceData, TopicProd
 use vltava_protocol::record::BatchHeader;
 use vltava_protocol::record::validate::Rejected;
 
-use super::{decode, run_cpu_bound, run_on_blocking_pool, unshared};
+use super::{decode_partitions, run_cpu_bound, run_on_blocking_pool, unshared};
 use crate::connection::{Alarm, CloseCause, Reply, Stage};
 use crate::context::RequestContext;
 
@@ -55,6 +55,8 @@ pub const API: Api = Api::new(ApiKey::Produce, 3..=13).advertised_from(0);
 /// on a worker thread.
 const ENTRIES_MAX: usize = 100_000;
 const INLINE_ENTRIES_MAX: usize = 1000;
+/// The most errors of single records in a response. Each is far larger than a compressed record.
+const RECORD_ERRORS_MAX: usize = 10_000;
 /// The client id that may write to internal topics (`AdminUtils.ADMIN_CLIENT_ID`).
 const ADMIN_CLIENT_ID: &str = "__admin_client";
 /// First version that names topics by id.
@@ -97,9 +99,9 @@ pub async fn start(cx: RequestContext, body: Bytes) -> Stage {
         return Stage::Done(Reply::Close(CloseCause::Malformed(cause)));
     }
     let (shared, is_long) = (Arc::clone(&cx.shared), entries > INLINE_ENTRIES_MAX);
-    let cx = if is_long { cx.with_own_alarm() } else { cx };
+    let cx = if is_long { cx.into_long() } else { cx };
     let work = async move {
-        match decode(&cx, body) {
+        match decode_partitions(&cx, body) {
             Ok(request) => append_all(cx, request).await,
             Err(close) => Stage::Done(close),
         }
@@ -113,12 +115,20 @@ async fn append_all(cx: RequestContext, request: ProduceRequest) -> Stage {
     let acks = Acks::try_from(request.acks).map_err(|_| ErrorCode::InvalidRequiredAcks);
     let verification = Verification::of(&cx, &request).await;
     let mut topics = Vec::with_capacity(request.topic_data.len());
+    let mut record_errors_left = RECORD_ERRORS_MAX;
     for topic in request.topic_data {
         let mut entries = Vec::with_capacity(topic.partition_data.len());
         for data in &topic.partition_data {
             let index = data.index;
-            let (partition, outcome) =
+            let (partition, mut outcome) =
                 append_to_partition(&cx, &topic, data, (acks, &verification), deadline).await;
+            if let Err(Refusal { record_errors, .. }) = &mut outcome {
+                // Without them, clients fail all records of the batch with the error of the partition.
+                if record_errors.len() > record_errors_left {
+                    *record_errors = Vec::new();
+                }
+                record_errors_left -= record_errors.len();
+            }
             entries.push(Entry { index, partition, outcome });
         }
         topics.push((topic.name, topic.topic_id, entries));

@@ -33,7 +33,7 @@ async fn push(cx: &RequestContext, request: PushTelemetryRequest) -> Result<(), 
     if instance.is_nil() {
         return Err(ErrorCode::InvalidRequest);
     }
-    let subscription = Subscription::of(cx, instance);
+    let subscription = Subscription::of(cx, instance).await;
     if request.subscription_id != subscription.id || subscription.metrics.is_empty() {
         return Err(ErrorCode::UnknownSubscriptionId);
     }

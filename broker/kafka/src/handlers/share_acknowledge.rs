@@ -1,5 +1,7 @@
 //! `ShareAcknowledge` (key 79), versions 1-2: a member of a share group acknowledges records (KIP-932).
 
+use std::collections::HashMap;
+
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, TopicId};
@@ -63,12 +65,13 @@ async fn acknowledge(
     if epoch != EPOCH_FINAL {
         member.keep_session(session);
     }
-    let error_of =
-        |id| match targets.iter().zip(&response.partitions).find(|(target, _)| target.id == id) {
-            Some((Target { acknowledge_error: Some(code), .. }, _)) => *code,
-            Some((_, result)) if result.is_acknowledged => ErrorCode::None,
-            _ => ErrorCode::InvalidRecordState,
-        };
+    let results = targets.iter().zip(&response.partitions);
+    let results: HashMap<_, _> = results.map(|result| (result.0.id, result)).collect();
+    let error_of = |id| match results.get(&id) {
+        Some((Target { acknowledge_error: Some(code), .. }, _)) => *code,
+        Some((_, result)) if result.is_acknowledged => ErrorCode::None,
+        _ => ErrorCode::InvalidRecordState,
+    };
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|partition| {
             let index = partition.partition_index;

@@ -10,6 +10,7 @@
 //! The coordinator may be on another node. During a failover the request waits, so that clients do not
 //! notice.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -88,9 +89,12 @@ async fn serve(
     };
     if epoch != EPOCH_FINAL {
         update_partitions(&mut session, request);
+        session.partitions.check_count()?;
     }
     let mut targets = member.targets(&session, acknowledgements);
-    let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
+    // A long request does not wait. The next one of its session is short, and does.
+    let max_wait_ms = if cx.is_long { 0 } else { request.max_wait_ms };
+    let max_wait = Duration::from_millis(u64::try_from(max_wait_ms).unwrap_or(0));
     let fetch = Fetch { cx, member: &member, intent, max_wait, had_acks };
     let lock_ms = fetch.acquire(&mut session, &mut targets).await?;
     if has_records(&targets) {
@@ -103,8 +107,7 @@ async fn serve(
     }
     if epoch != EPOCH_FINAL {
         // For fairness, the next request begins with another partition.
-        let step = usize::from(session.partitions.len() > 1);
-        session.partitions.rotate_left(step);
+        session.partitions.rotate();
         member.keep_session(session);
     }
     Ok((targets, lock_ms))
@@ -113,10 +116,9 @@ async fn serve(
 /// Applies the partitions that a request adds to the session and removes from it.
 fn update_partitions(session: &mut ShareSession, request: &ShareFetchRequest) {
     for topic in &request.forgotten_topics_data {
-        let is_forgotten = |(id, index): TopicIdPartition| {
-            id.0 == topic.topic_id && topic.partitions.contains(&index.0)
-        };
-        session.partitions.retain(|partition| !is_forgotten(partition.id));
+        for index in &topic.partitions {
+            session.partitions.remove((TopicId(topic.topic_id), PartitionIndex(*index)));
+        }
     }
     for topic in &request.topics {
         for partition in &topic.partitions {
@@ -232,7 +234,7 @@ fn apply(response: &mut ShareResponse, session: &mut ShareSession, targets: &mut
             target.acknowledge_error = Some(ErrorCode::InvalidRecordState);
         }
         target.acquired = result.acquired;
-        if let Some(partition) = session.partitions.iter_mut().find(|it| it.id == target.id) {
+        if let Some(partition) = session.partitions.get_mut(target.id) {
             has_new_ends |= partition.end != result.end;
             partition.end = result.end;
         }
@@ -286,6 +288,7 @@ fn mark_unsent(target: &mut Target, from: Offset) {
 
 fn encode(cx: &RequestContext, targets: Vec<Target>, lock_ms: i32) -> ShareFetchResponse {
     let mut topics: Vec<ShareFetchableTopicResponse> = Vec::new();
+    let mut places = HashMap::new();
     let mut endpoints: Vec<NodeEndpoint> = Vec::new();
     for target in targets {
         let (topic_id, index) = target.id;
@@ -307,14 +310,11 @@ fn encode(cx: &RequestContext, targets: Vec<Target>, lock_ms: i32) -> ShareFetch
             .with_current_leader(leader)
             .with_acquired_records(acquired.collect())
             .with_records(Some(target.records));
-        match topics.iter_mut().find(|topic| topic.topic_id == topic_id.0) {
-            Some(topic) => topic.partitions.push(data),
-            None => topics.push(
-                ShareFetchableTopicResponse::default()
-                    .with_topic_id(topic_id.0)
-                    .with_partitions(vec![data]),
-            ),
-        }
+        let place = *places.entry(topic_id).or_insert_with(|| {
+            topics.push(ShareFetchableTopicResponse::default().with_topic_id(topic_id.0));
+            topics.len() - 1
+        });
+        topics[place].partitions.push(data);
     }
     ShareFetchResponse::default()
         .with_acquisition_lock_timeout_ms(lock_ms)

@@ -1,6 +1,7 @@
 //! `ShareGroupDescribe` (key 77), version 1: the members of share groups and their partitions (KIP-932).
 //!
-//! The client must be authorized to describe all topics of the group.
+//! The client must be authorized to describe all topics of the group. Unlike in Kafka 4.3, a group that is
+//! requested twice is returned once.
 
 use vltava_coordinator::group::assignment;
 use vltava_coordinator::group::kind::Kind;
@@ -14,6 +15,8 @@ use vltava_protocol::messages::{ShareGroupDescribeRequest, ShareGroupDescribeRes
 
 use super::describe_modern_group::{assigned_topics, describe};
 use super::groups::text;
+use super::limits::once_each;
+use crate::connection::CloseCause;
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -22,9 +25,9 @@ pub const API: Api = Api::new(ApiKey::ShareGroupDescribe, 1..=1);
 pub async fn handle(
     cx: &RequestContext,
     request: ShareGroupDescribeRequest,
-) -> ShareGroupDescribeResponse {
-    let mut groups = Vec::with_capacity(request.group_ids.len());
-    for group_id in &request.group_ids {
+) -> Result<ShareGroupDescribeResponse, CloseCause> {
+    let (mut budget, mut groups) = (cx.response_budget(), Vec::new());
+    for group_id in &once_each(request.group_ids) {
         let with_operations = request.include_authorized_operations;
         let group = match describe(cx, group_id, Kind::Share, with_operations).await {
             Ok((group, operations)) => {
@@ -42,9 +45,9 @@ pub async fn handle(
                 .with_error_code(error.code())
                 .with_error_message(Some(text(&message))),
         };
-        groups.push(group.with_group_id(text(group_id).into()));
+        groups.push(budget.take(group.with_group_id(text(group_id).into()))?);
     }
-    ShareGroupDescribeResponse::default().with_groups(groups)
+    Ok(ShareGroupDescribeResponse::default().with_groups(groups))
 }
 
 fn encode_member(member: &ModernMember, metadata: &Metadata<'_>) -> Member {

@@ -3,11 +3,11 @@
 //! A subscription is a resource of the type `client-metrics` with the keys `metrics`, `interval.ms` and
 //! `match`, as `kafka-client-metrics.sh` or `kafka-configs.sh` sets them (`ClientMetricsManager`).
 
-use regex::Regex;
 use uuid::Uuid;
 use vltava_metadata::config::resource::ResourceKind;
 use vltava_protocol::record::batch::crc32c;
 
+use super::patterns;
 use crate::context::RequestContext;
 
 /// How often clients without a subscription ask for one again.
@@ -30,15 +30,18 @@ impl Subscription {
     }
 
     /// The sum of all subscriptions that match the client.
-    pub(super) fn of(cx: &RequestContext, instance: Uuid) -> Self {
+    pub(super) async fn of(cx: &RequestContext, instance: Uuid) -> Self {
         let image = cx.access.login_metadata();
         let (mut metrics, mut interval_ms) = (Vec::new(), INTERVAL_MS);
-        for ((kind, _), config) in image.resource_configs.iter() {
+        'subscriptions: for ((kind, _), config) in image.resource_configs.iter() {
             let list = |key: &str| config.get(key).map_or("", String::as_str).split(',');
-            let mut patterns = list("match").map(str::trim).filter(|it| !it.is_empty());
-            if *kind != ResourceKind::ClientMetrics || !patterns.all(|it| matches(cx, instance, it))
-            {
+            if *kind != ResourceKind::ClientMetrics {
                 continue;
+            }
+            for condition in list("match").map(str::trim) {
+                if !condition.is_empty() && !matches(cx, instance, condition).await {
+                    continue 'subscriptions;
+                }
             }
             let named = list("metrics").map(str::trim).filter(|it| !it.is_empty());
             metrics.extend(named.map(str::to_owned));
@@ -58,7 +61,7 @@ impl Subscription {
 }
 
 /// Whether a client has an attribute that matches: `client_software_name=apache-kafka-.*`.
-fn matches(cx: &RequestContext, instance: Uuid, condition: &str) -> bool {
+async fn matches(cx: &RequestContext, instance: Uuid, condition: &str) -> bool {
     let Some((attribute, pattern)) = condition.split_once('=') else { return false };
     let profile = cx.traffic.profile();
     let (software, version) = profile.software.split_once(' ').unwrap_or((&profile.software, ""));
@@ -71,5 +74,6 @@ fn matches(cx: &RequestContext, instance: Uuid, condition: &str) -> bool {
         "client_source_port" => cx.peer.port().to_string(),
         _ => return false,
     };
-    Regex::new(&format!("^(?:{})$", pattern.trim())).is_ok_and(|pattern| pattern.is_match(&value))
+    let Ok(pattern) = patterns::compile(cx, pattern.trim()).await else { return false };
+    !patterns::matching(cx, &pattern, vec![(value, ())]).await.is_empty()
 }

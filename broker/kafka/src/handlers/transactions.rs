@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tokio::time::timeout;
+use vltava_coordinator::group::ids::TEXT_BYTES_MAX;
 use vltava_coordinator::transaction::records::TransactionPartition;
 use vltava_coordinator::transaction::request::{TransactionRequest, TransactionResponse};
 use vltava_metadata::image::TopicImage;
@@ -25,7 +26,7 @@ pub(super) async fn submit(
     request: impl Fn(Option<ProducerId>) -> TransactionRequest,
 ) -> Result<TransactionResponse, ErrorCode> {
     let transaction = cx.transaction(Operation::Write, id)?;
-    if id.is_empty() {
+    if id.is_empty() || id.len() > TEXT_BYTES_MAX {
         return Err(ErrorCode::InvalidRequest);
     }
     let mut fresh = None;

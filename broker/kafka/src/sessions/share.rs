@@ -4,7 +4,7 @@
 //! and -1 ends it, as does the end of its connection. While a request is in progress, its session is taken
 //! out, so a request that fails ends it, too.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 
 use parking_lot::Mutex;
@@ -18,6 +18,8 @@ pub const EPOCH_INITIAL: i32 = 0;
 pub const EPOCH_FINAL: i32 = -1;
 /// The maximum number of sessions of a node, as in Kafka: `group.share.max.share.sessions`.
 const SESSIONS_MAX: usize = 2_000;
+/// The maximum number of partitions of a session. Each request does some work for all of them.
+const PARTITIONS_MAX: usize = 10_000;
 /// A session that has been idle for longer can be replaced by a new one.
 const EVICTION_MS: i64 = 120_000;
 
@@ -51,8 +53,44 @@ pub struct ShareSession {
     pub generation: Option<u32>,
     /// The connection with which it ends, if there is one.
     pub connection: Option<ConnectionKey>,
-    /// The partitions that the member reads here, starting with the one to read next.
-    pub partitions: Vec<SessionPartition>,
+    pub partitions: SessionPartitions,
+}
+
+/// The partitions that a member reads here.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SessionPartitions {
+    by_id: BTreeMap<TopicIdPartition, SessionPartition>,
+    /// The position of the one to read next.
+    next: usize,
+}
+
+impl SessionPartitions {
+    pub fn push(&mut self, partition: SessionPartition) {
+        self.by_id.insert(partition.id, partition);
+    }
+
+    pub fn remove(&mut self, id: TopicIdPartition) {
+        self.by_id.remove(&id);
+    }
+
+    pub fn get_mut(&mut self, id: TopicIdPartition) -> Option<&mut SessionPartition> {
+        self.by_id.get_mut(&id)
+    }
+
+    /// All partitions, starting with the one to read next.
+    pub fn iter(&self) -> impl Iterator<Item = &SessionPartition> {
+        self.by_id.values().skip(self.next).chain(self.by_id.values().take(self.next))
+    }
+
+    /// Moves the first partition to the end.
+    pub fn rotate(&mut self) {
+        self.next = (self.next + 1) % self.by_id.len().max(1);
+    }
+
+    /// Errors: `INVALID_REQUEST` if there are too many.
+    pub fn check_count(&self) -> Result<(), ErrorCode> {
+        if self.by_id.len() > PARTITIONS_MAX { Err(ErrorCode::InvalidRequest) } else { Ok(()) }
+    }
 }
 
 /// A partition that a member reads in a session.
@@ -65,7 +103,7 @@ pub struct SessionPartition {
 
 impl ShareSession {
     pub fn partition(&self, id: TopicIdPartition) -> Option<&SessionPartition> {
-        self.partitions.iter().find(|partition| partition.id == id)
+        self.partitions.by_id.get(&id)
     }
 
     /// The number for the next request to the coordinator.

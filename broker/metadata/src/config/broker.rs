@@ -404,6 +404,9 @@ config_table! {
     /// does not read does not count. -1 is no limit. Not a key of Kafka's.
     socket_request_receive_timeout_ms: i64 =
         key("socket.request.receive.timeout.ms", "60000").at_least(-1);
+    /// The most bytes of a response, except to requests that fetch records. A request that needs more closes
+    /// its connection. Not a key of Kafka's.
+    socket_response_max_bytes: i32 = key("socket.response.max.bytes", "67108864").at_least(1 << 20);
     /// The send buffer of connections.
     _: i32 = key("socket.send.buffer.bytes", "102400").no_effect(BUFFERS);
     /// PEM files with the certificate chain of this broker and its private key, in one file or several. They

@@ -368,7 +368,9 @@ async fn search(
         return Err(ApiError::missing("topic", topic));
     }
     let text = given(query.text);
-    if let Some(Err(error)) = text.as_deref().map(Pattern::new) {
+    if let Some(text) = &text
+        && let Err(error) = Pattern::check(text.clone()).await
+    {
         return Err(ApiError::BadRequest(format!(
             "This regular expression is not valid: {error}."
         )));

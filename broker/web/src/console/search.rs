@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
+use vltava_coordinator::patterns::PatternError;
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::Operation;
 use vltava_node::access::Access;
@@ -30,7 +31,6 @@ use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::{Codec, Record, Records};
 use vltava_storage::read_view::ReadView;
 
-use self::pattern::InvalidPattern;
 pub(super) use self::pattern::Pattern;
 use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 
@@ -221,7 +221,7 @@ fn is_partition_of_key(access: &Access, cursor: &SearchCursor, key: &str) -> boo
 }
 
 impl<'a> Searcher<'a> {
-    fn new(search: &'a Search) -> Result<Self, InvalidPattern> {
+    fn new(search: &'a Search) -> Result<Self, PatternError> {
         let text = search.text.as_deref().filter(|text| !text.is_empty());
         let header = search.header.as_deref().map(|header| {
             let (name, value) =

@@ -5,7 +5,7 @@
 //! takes the step, and SyncGroup returns the partitions. Its generation is its member epoch. No member leads,
 //! since the coordinator computes the assignment.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -95,11 +95,12 @@ impl ModernGroup {
     /// Whether a member with these protocols can join: it must have one in common with all others that use
     /// the classic protocol.
     fn supports(&self, protocol_type: &str, protocols: &[Protocol]) -> bool {
-        let is_common = |protocol: &Protocol| {
-            let mut others = self.members.values().filter_map(|member| member.classic.as_ref());
-            others.all(|other| other.protocols.iter().any(|known| known.name == protocol.name))
-        };
-        protocol_type == CONSUMER && protocols.iter().any(is_common)
+        let mut common: BTreeSet<_> = protocols.iter().map(|protocol| &protocol.name).collect();
+        for other in self.members.values().filter_map(|member| member.classic.as_ref()) {
+            let names = other.protocols.iter().map(|protocol| &protocol.name);
+            common = names.filter(|name| common.contains(name)).collect();
+        }
+        protocol_type == CONSUMER && !common.is_empty()
     }
 
     fn join_classic(

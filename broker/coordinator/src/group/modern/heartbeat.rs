@@ -55,7 +55,9 @@ impl ModernHeartbeat {
         let invalid = |message: &str| Err(reject(ErrorCode::InvalidRequest, message));
         let texts = [Some(&*self.member_id), self.instance_id.as_deref(), self.rack.as_deref()];
         let more = [Some(&*self.client.id), self.pattern.as_deref(), self.assignor.as_deref()];
-        if texts.into_iter().chain(more).flatten().any(|text| text.len() > TEXT_BYTES_MAX) {
+        let topics = self.topics.iter().flatten().map(TopicName::as_str);
+        let mut texts = texts.into_iter().chain(more).flatten().chain(topics);
+        if texts.any(|text| text.len() > TEXT_BYTES_MAX) {
             return invalid("A string is too long.");
         }
         if group_id.is_empty() {

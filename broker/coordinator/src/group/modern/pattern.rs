@@ -1,36 +1,17 @@
 //! Subscriptions by regular expression (`SubscribedTopicRegex`).
 //!
-//! An expression is compiled and matched by the handler, outside the coordinator's lock, against the topics
-//! that the client may describe. The coordinator asks for that when topics or ACLs have changed, and stores
-//! the result.
+//! The handler [compiles](crate::patterns) an expression and matches it, outside the coordinator's lock,
+//! against the topics that the client may describe. The coordinator asks for that when topics or ACLs have
+//! changed, and stores the result.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use regex::{Regex, RegexBuilder};
 use vltava_metadata::MetadataImage;
 
 use crate::group::ids::{GroupId, Text};
 use crate::group::request::ModernHeartbeat;
 use crate::group::{Group, GroupShard};
-
-/// The largest compiled expression, in bytes.
-const COMPILED_BYTES_MAX: usize = 1 << 20;
-
-/// Compiles an expression that must match a whole name. Clients write expressions for Java or RE2. Both
-/// support quotes (`\Q…\E`), which Java's `Pattern.quote` writes.
-pub fn compile(pattern: &str) -> Result<Regex, regex::Error> {
-    let pattern = format!("^(?:{})$", unquoted(pattern));
-    RegexBuilder::new(&pattern).size_limit(COMPILED_BYTES_MAX).build()
-}
-
-/// Escapes the text between `\Q` and `\E`.
-fn unquoted(pattern: &str) -> Cow<'_, str> {
-    let Some((before, rest)) = pattern.split_once(r"\Q") else { return pattern.into() };
-    let (quoted, after) = rest.split_once(r"\E").unwrap_or((rest, ""));
-    format!("{before}{}{}", regex::escape(quoted), unquoted(after)).into()
-}
 
 /// Whether an expression may match other topics now.
 fn may_match_others(before: &Arc<MetadataImage>, now: &Arc<MetadataImage>) -> bool {
@@ -64,21 +45,5 @@ impl GroupShard {
         let missing = patterns.into_iter().filter(|pattern| !is_there(pattern));
         let missing: Vec<Text> = missing.cloned().collect();
         (!missing.is_empty()).then_some(missing)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pattern_matches_whole_names_and_supports_quotes() {
-        let matches = |pattern: &str, name: &str| compile(pattern).unwrap().is_match(name);
-        assert!(matches("a|b", "a") && !matches("a|b", "ab"));
-        assert!(matches(r"\Qa.b\E.*", "a.bc") && !matches(r"\Qa.b\E.*", "axbc"));
-        assert!(matches(r"\Qa.b", "a.b") && matches(r"x\Q*\E|\Q+\E", "+"));
-        assert!(matches(r"\p{L}+-\d", "řeky-1") && !matches(r"\p{L}+-\d", "_-1"));
-        assert!(compile("(").is_err());
-        assert!(compile("a{1000000}").is_err());
     }
 }

@@ -20,7 +20,6 @@ use crate::group::classic::assignment;
 use crate::group::client::Protocol;
 use crate::group::ids::{MemberId, Text, TopicIdPartition};
 use crate::group::kind::Kind;
-use crate::group::modern::pattern;
 use crate::group::request::{LEAVE, ModernHeartbeat, *};
 use crate::group::response::*;
 use crate::group::{CoordinatorShard, Effect, Group, GroupConfig, GroupRecord, GroupShard, Token};
@@ -372,7 +371,7 @@ impl History {
     }
 
     fn matching(&self, pattern: &str) -> BTreeSet<TopicName> {
-        let pattern = pattern::compile(pattern).unwrap();
+        let pattern = crate::patterns::for_names(pattern).unwrap();
         let topics = self.metadata.topics().filter(|topic| pattern.is_match(&topic.name));
         topics.map(|topic| topic.name.clone()).collect()
     }

@@ -357,7 +357,7 @@ impl Scene {
     }
 
     fn list(&self, words: &Words<'_>) -> String {
-        let names = |name| words.get(name).map_or(Vec::new(), |text| vec![text.to_owned()]);
+        let names = |name| NameFilter::new(words.get(name).as_slice());
         let filter = ListFilter { states: names("states"), types: names("types") };
         let groups = self.shard.list(&filter).into_iter();
         let each = |g: ListedGroup| format!(" {}:{}:{}", g.group_id, g.state, g.protocol_type);

@@ -4,6 +4,8 @@
 //! Otherwise records that arrive after the end of their transaction would open another one, which nobody
 //! ends. One verification covers all partitions of a request.
 
+use std::collections::HashSet;
+
 use vltava_coordinator::transaction::records::TransactionPartition;
 use vltava_coordinator::transaction::request::Producer;
 use vltava_metadata::security::{Operation, Resource};
@@ -40,7 +42,7 @@ pub(super) enum Verification {
         /// The start of the transaction.
         started: Result<Timestamp, ErrorCode>,
         /// The partitions that do not belong to it.
-        outside: Vec<(TopicId, PartitionIndex)>,
+        outside: HashSet<(TopicId, PartitionIndex)>,
         /// The error for them.
         code: ErrorCode,
     },
@@ -82,7 +84,7 @@ impl Verification {
                 let outside = keys.into_iter().zip(are_members).filter(|(_, is_member)| !is_member);
                 (Ok(started), outside.map(|(key, _)| key).collect())
             }
-            Err(code) => (Err(for_produce(code)), Vec::new()),
+            Err(code) => (Err(for_produce(code)), HashSet::new()),
         };
         Self::Requested { producer, started, outside, code }
     }

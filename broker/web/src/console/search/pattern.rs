@@ -2,15 +2,13 @@
 
 use std::fmt::Write as _;
 
-use regex::bytes::{Regex, RegexBuilder};
+use regex::bytes::Regex;
+use tokio::sync::Semaphore;
+use vltava_coordinator::patterns::{self, PatternError};
+use vltava_node::tasks::spawn_blocking;
 
-/// The largest compiled expression, in bytes.
-const COMPILED_BYTES_MAX: usize = 1 << 20;
-
-/// A regular expression is not valid, for this reason.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{0}")]
-pub(in crate::console) struct InvalidPattern(String);
+/// Held while the text of a new search is checked. Any user can ask for that, so it gets one core at most.
+static CHECKING: Semaphore = Semaphore::const_new(1);
 
 /// A text that matches in any case, or a regular expression.
 pub(in crate::console) struct Pattern {
@@ -19,17 +17,25 @@ pub(in crate::console) struct Pattern {
 }
 
 impl Pattern {
-    /// A text between slashes is a regular expression, and case matters in it.
-    pub(in crate::console) fn new(text: &str) -> Result<Self, InvalidPattern> {
+    /// A text between slashes is a regular expression, and case matters in it. Must run on a thread that may
+    /// block.
+    pub(super) fn new(text: &str) -> Result<Self, PatternError> {
+        patterns::check_length(text)?;
         let inner = text.strip_prefix('/').and_then(|rest| rest.strip_suffix('/'));
         let expression = inner.filter(|inner| !inner.is_empty());
-        let pattern = expression.map_or_else(|| literal(text), str::to_owned);
-        let regex = RegexBuilder::new(&pattern)
-            .case_insensitive(expression.is_none())
-            .size_limit(COMPILED_BYTES_MAX)
-            .build()
-            .map_err(|error| InvalidPattern(reason(&error)))?;
+        let regex = patterns::for_search(&expression.map_or_else(|| literal(text), str::to_owned))?;
         Ok(Self { regex, is_expression: expression.is_some() })
+    }
+
+    /// Checks that a text is a valid pattern, on the blocking pool.
+    pub(in crate::console) async fn check(text: String) -> Result<(), PatternError> {
+        let permit = CHECKING.acquire().await.expect("it is never closed");
+        let checked = spawn_blocking(move || {
+            // The work holds the permit, because it continues if the client disconnects.
+            let _permit = permit;
+            Self::new(&text).map(drop)
+        });
+        checked.await.unwrap_or_else(|failed| Err(PatternError::Invalid(failed.to_string())))
     }
 
     /// Where the first match begins.
@@ -43,15 +49,8 @@ impl Pattern {
     }
 }
 
-/// The last line of the error has the reason; the lines before it show the position.
-fn reason(error: &regex::Error) -> String {
-    let text = error.to_string();
-    let last = text.lines().last().unwrap_or_default();
-    last.strip_prefix("error: ").unwrap_or(last).to_owned()
-}
-
 fn literal(text: &str) -> String {
-    let mut pattern = regex::escape(text);
+    let mut pattern = format!("(?i){}", regex::escape(text));
     if !text.is_ascii() {
         for text in [text.to_lowercase(), text.to_uppercase()] {
             pattern = format!("{pattern}|{}", regex::escape(&in_ascii_json(&text)));
@@ -97,7 +96,15 @@ mod tests {
         assert_eq!(pattern.find(b"order-3007"), Some(0));
         assert_eq!(pattern.find(b"ORDER-3007"), None);
         assert!(pattern.may_match(b"\x14order-3007\x02"), "it begins within the payload");
-        assert_eq!(Pattern::new("/(/").err(), Some(InvalidPattern("unclosed group".to_owned())));
+        assert_eq!(Pattern::new("/(/").err().unwrap().to_string(), "unclosed group");
         assert!(Pattern::new("/a{9999}{9999}/").is_err(), "too large");
+    }
+
+    #[tokio::test]
+    async fn costly_text_is_refused_before_it_is_compiled() {
+        let folded = format!("/(?i){}/", r"[\s\S]".repeat(100));
+        assert_eq!(Pattern::check(folded).await, Err(PatternError::TooManyClasses));
+        assert_eq!(Pattern::check("x".repeat(5_000)).await, Err(PatternError::TooLong(5_000)));
+        assert_eq!(Pattern::check("[ř]".repeat(100)).await, Ok(()), "a text has no classes");
     }
 }
