@@ -252,6 +252,18 @@ impl Broker {
         Ok(peak)
     }
 
+    /// The processor time that its process has used. Unlike elapsed time, it does not grow with the load of
+    /// the machine.
+    pub fn processor_time(&self) -> Tested<Duration> {
+        /// `USER_HZ` is 100 on every architecture.
+        const TICK: Duration = Duration::from_millis(10);
+        let pid = self.pid().ok_or("no broker process")?;
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+        let after_name = stat.rsplit_once(") ").ok_or("no fields after the name")?.1;
+        let user_and_system = after_name.split(' ').skip(11).take(2).map(str::parse::<u32>);
+        Ok(TICK * user_and_system.sum::<Result<u32, _>>()?)
+    }
+
     fn status_bytes(&self, name: &str) -> Tested<Option<u64>> {
         let Some(pid) = self.pid() else { return Ok(None) };
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
@@ -318,6 +330,11 @@ impl Broker {
     pub fn restart(&mut self) -> Tested {
         self.kill9()?;
         self.spawn()
+    }
+
+    /// Everything that the broker wrote to standard error since its first start.
+    pub fn stderr(&self) -> Tested<String> {
+        Ok(std::fs::read_to_string(self.stderr_path())?)
     }
 
     /// The end of what the broker wrote to standard error since its first start.

@@ -24,6 +24,8 @@ const RESPONSE_BYTES_MAX: usize = 128 << 20;
 pub struct RawClient {
     stream: TcpStream,
     next_correlation_id: i32,
+    /// The requests since the start of a recording.
+    recorded: Option<Vec<Vec<u8>>>,
 }
 
 impl RawClient {
@@ -45,7 +47,7 @@ impl RawClient {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(RESPONSE_DEADLINE))?;
         stream.set_write_timeout(Some(RESPONSE_DEADLINE))?;
-        Ok(RawClient { stream, next_correlation_id: 1 })
+        Ok(RawClient { stream, next_correlation_id: 1, recorded: None })
     }
 
     /// Logs in with PLAIN.
@@ -84,7 +86,20 @@ impl RawClient {
         self.next_correlation_id += 1;
         let frame = encode(version, correlation_id, request)?;
         self.send_bytes(&frame)?;
+        if let Some(recorded) = &mut self.recorded {
+            recorded.push(frame);
+        }
         Ok(correlation_id)
+    }
+
+    /// Returns the requests that `calls` sends, each with its length prefix.
+    pub fn record<T>(
+        &mut self,
+        calls: impl FnOnce(&mut Self) -> Tested<T>,
+    ) -> Tested<Vec<Vec<u8>>> {
+        self.recorded = Some(Vec::new());
+        calls(self)?;
+        Ok(self.recorded.take().unwrap_or_default())
     }
 
     /// Sends a request and waits for its response.

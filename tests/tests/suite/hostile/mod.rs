@@ -4,8 +4,10 @@
 //! [`RESIDENT_BYTES_MAX`]. The expected error codes are Apache Kafka's: the same tests pass against it
 //! (`VLTAVA_TEST_BOOTSTRAP=host:port`), except for limits that only this broker has.
 
+mod costs;
 mod fetch;
 mod frames;
+mod generated;
 mod group_limits;
 mod groups;
 mod idempotence;
@@ -61,6 +63,20 @@ pub(super) fn add(suite: &mut Suite) {
             }
         }
     }
+    let limited = Shared::new(2, costs::start_broker);
+    for (name, test) in costs::TESTS {
+        suite.add_with(&limited, &format!("costs::{name}"), test);
+    }
+    suite.add_area("generated", |suite| {
+        suite
+            .add("requests_without_rights_are_bounded", generated::without_rights)
+            .system()
+            .takes(80, 50);
+        suite
+            .add("requests_with_rights_are_bounded", generated::with_rights)
+            .system()
+            .takes(80, 50);
+    });
     suite.add_area("load", |suite| {
         for (name, test) in load::WITH_LIMITS {
             suite.add(name, test);

@@ -5,7 +5,7 @@ mod commands;
 mod login;
 mod pages;
 mod programs;
-mod rights;
+pub(super) mod rights;
 mod tools;
 mod unauthenticated;
 

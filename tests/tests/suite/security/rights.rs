@@ -138,6 +138,17 @@ pub(crate) fn broker_settings(client: &mut RawClient) -> Tested<String> {
     Ok(format!("{:?}", client.call(4, &request)?))
 }
 
+/// The valid calls of an API, for a topic and a group of this name. Each is a list of requests with their
+/// length prefixes, since a call may need other requests first.
+pub(crate) fn record_calls(
+    client: &mut RawClient,
+    key: i16,
+    name: &str,
+) -> Tested<Vec<Vec<Vec<u8>>>> {
+    let rows = calls::ROWS.iter().filter(|row| row.key == key);
+    rows.map(|row| client.record(|client| (row.call)(client, name))).collect()
+}
+
 /// Needs one of two rights, so no single denied one refuses it.
 const WRITE_TXN_MARKERS: i16 = 27;
 
