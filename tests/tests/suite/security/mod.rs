@@ -8,7 +8,7 @@ mod login;
 mod pages;
 mod programs;
 mod revoked;
-mod rights;
+pub(super) mod rights;
 mod start;
 mod tools;
 mod unauthenticated;
