@@ -21,6 +21,7 @@ use crate::group::client::Protocol;
 use crate::group::context::GroupContext;
 use crate::group::history::Cause;
 use crate::group::ids::{GroupId, InstanceId, MemberId};
+use crate::group::kind::Kind;
 use crate::group::records::modern::{ClassicProtocol, Subscription};
 use crate::group::request::{HeartbeatRequest, JoinRequest, LeavingMember, SyncRequest};
 use crate::group::response::{GroupResponse, JoinResponse, LeftMember, Outcome, SyncResponse};
@@ -62,7 +63,7 @@ impl GroupShard {
         for leaving in members {
             let LeavingMember { member_id, instance_id, reason } = leaving;
             let found = match self.groups.get(group_id) {
-                Some(Group::Modern(group)) => group.find_classic(member_id, instance_id.as_ref()),
+                Some(Group::Modern(group)) => group.find_leaving(member_id, instance_id.as_ref()),
                 // The previous member was the last one with the consumer protocol.
                 _ => Err(ErrorCode::UnknownMemberId),
             };
@@ -78,16 +79,27 @@ impl GroupShard {
 }
 
 impl ModernGroup {
-    /// A member that uses the classic protocol. An administrator names a static member by its instance alone.
+    /// A member that LeaveGroup removes. An administrator can remove members of either protocol, and names a
+    /// static one by its instance alone.
+    fn find_leaving(
+        &self,
+        member_id: &MemberId,
+        instance_id: Option<&InstanceId>,
+    ) -> Result<MemberId, ErrorCode> {
+        match instance_id.and_then(|instance_id| self.statics.get(instance_id)) {
+            _ if self.kind != Kind::Consumer => Err(ErrorCode::UnknownMemberId),
+            Some(present) if member_id.is_empty() => Ok(present.clone()),
+            _ => self.find(member_id, instance_id).map_err(|rejection| rejection.error),
+        }
+    }
+
+    /// A member that uses the classic protocol.
     fn find_classic(
         &self,
         member_id: &MemberId,
         instance_id: Option<&InstanceId>,
     ) -> Result<MemberId, ErrorCode> {
-        let found = match instance_id.and_then(|instance_id| self.statics.get(instance_id)) {
-            Some(present) if member_id.is_empty() => present.clone(),
-            _ => self.find(member_id, instance_id).map_err(|rejection| rejection.error)?,
-        };
+        let found = self.find(member_id, instance_id).map_err(|rejection| rejection.error)?;
         let is_classic = self.members.get(&found).is_some_and(|it| it.classic.is_some());
         if is_classic { Ok(found) } else { Err(ErrorCode::UnknownMemberId) }
     }
