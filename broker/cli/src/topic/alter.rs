@@ -57,6 +57,10 @@ pub(super) async fn run(args: AlterArgs) -> Result<(), CommandError> {
     }
     if let Some(partitions) = changes.partitions {
         client.create_partitions(name, partitions, args.validate_only).await?;
+        output::warn(
+            "with more partitions, keys move to other partitions: new records can overtake unprocessed \
+             ones with the same key, also with share.order=key",
+        );
     }
     if args.client.json {
         return output::json(&AlteredJson {
