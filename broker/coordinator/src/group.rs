@@ -353,7 +353,8 @@ impl CoordinatorShard for GroupShard {
         if !self.leading {
             return;
         }
-        let (rolled_back, waiting) = self.store.refuse(seq);
+        let (rolled_back, modern_keys, waiting) = self.store.refuse(seq);
+        self.roll_back_deliveries(&modern_keys);
         for group_id in rolled_back {
             self.restore(&group_id, now, out);
         }

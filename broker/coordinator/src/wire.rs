@@ -22,6 +22,10 @@ impl<'a> Reader<'a> {
         Self { rest: bytes, flexible: false }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.rest.is_empty()
+    }
+
     fn take(&mut self, bytes: usize) -> Result<&'a [u8], DecodeError> {
         let (taken, rest) = self.rest.split_at_checked(bytes).ok_or(DecodeError)?;
         self.rest = rest;

@@ -108,6 +108,10 @@ pub struct SharedReport {
     pub set_aside: u64,
     /// The newest of them.
     pub newest_set_aside: Vec<SetAsideReport>,
+    /// Records that were recently deleted before a consumer accepted them.
+    pub deleted: u64,
+    /// Set-aside records that were recently dropped, so that they cannot be redriven.
+    pub dropped: u64,
 }
 
 /// A record that a consumer has acquired.

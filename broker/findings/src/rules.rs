@@ -19,6 +19,7 @@ use crate::text::{bytes, count, duration, list, name, plural};
 
 mod clients;
 mod groups;
+mod queues;
 mod rule;
 
 /// Findings that are shown, the most urgent ones.

@@ -109,6 +109,20 @@ pub struct GroupStats {
     pub services: Vec<String>,
     /// Records that a share group has set aside within the last day.
     pub set_aside: i64,
+    /// What a share group has lost, or cannot deliver.
+    pub queue: QueueStats,
+}
+
+/// The problems of a share group. Losses are counted until there has been none for a day.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct QueueStats {
+    /// Records that were deleted before a consumer accepted them.
+    pub deleted: u64,
+    /// Set-aside records that can no longer be redriven, and have no dead letter.
+    pub dropped: u64,
+    /// Some partitions in which so many records wait that no new ones are delivered.
+    pub full_partitions: Vec<String>,
 }
 
 /// Who commits the offsets of a group.

@@ -45,6 +45,7 @@ mod mirror;
 mod pipelines;
 pub(crate) mod progress;
 pub mod queries;
+mod queues;
 mod sampler;
 mod samples;
 mod time_lags;

@@ -15,6 +15,8 @@
 //! - an offset of a transaction counts if and when the transaction is committed;
 //! - no partition has two owners in one generation;
 //! - no two workers have records with the same key, and what was accepted does not come again;
+//! - no record of the queue is skipped, delivered early, or set aside because its batch failed;
+//! - no worker loses a partition of which it has records;
 //! - no request gets two responses;
 //! - after all faults, every member works again, and every record of the queue is accepted or set aside;
 //! - and at the end, all replicas have the same groups.
@@ -38,6 +40,7 @@ use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::Durability;
 
 use self::classic::ClassicConsumer;
+use self::jobs::Queue;
 use self::member::{Client, Member, Promises, Said, Turn};
 use self::modern::ModernConsumer;
 use self::queue::Worker;
@@ -50,12 +53,13 @@ use crate::world::{TICK, World};
 
 mod classic;
 mod commits;
+mod jobs;
 mod member;
 mod modern;
 mod queue;
 mod transactional;
 
-/// What all groups read.
+/// What all groups but the share group read.
 const TOPIC: (&str, TopicId) = ("t", TopicId(uuid::Uuid::from_u128(1)));
 const PARTITIONS: i32 = 7;
 /// The group with consumers of both protocols.
@@ -116,8 +120,8 @@ impl Groups {
         for number in 0..rng.random_range(2..5) {
             members.push(Box::new(ModernConsumer::new("modern", number, metadata())));
         }
-        for number in 0..rng.random_range(2..4) {
-            members.push(Box::new(Worker::new(number, metadata())));
+        for number in 0..rng.random_range(2..6) {
+            members.push(Box::new(Worker::new(number, &image)));
         }
         for number in 0..2 {
             members.push(Box::new(ClassicConsumer::new(MIXED, number, metadata())));
@@ -131,7 +135,7 @@ impl Groups {
             members: members.into_iter().map(Member::new).collect(),
             waiting: BTreeMap::new(),
             next_token: 0,
-            promises: Promises::default(),
+            promises: Promises { commits: BTreeMap::new(), queue: Queue::new(metadata()) },
             coverage: Coverage::default(),
             is_steady: false,
         }
@@ -324,23 +328,24 @@ fn config() -> GroupConfig {
     }
 }
 
-/// The topic, and the settings of the share group.
+/// The topics, and the settings of the share group.
 fn metadata() -> Arc<MetadataImage> {
     let mut image = MetadataImage::default();
-    let topic = MetadataRecord::Topic {
-        name: TOPIC.0.to_owned(),
-        id: TOPIC.1,
-        partitions: vec![vec![(1, 1)]; PARTITIONS as usize],
+    let topic = |(name, id): (&str, TopicId), partitions| MetadataRecord::Topic {
+        name: name.to_owned(),
+        id,
+        partitions: vec![vec![(1, 1)]; partitions],
         config: BTreeMap::new(),
     };
     let config =
         [("share.order", "key".to_owned()), ("share.record.lock.duration.ms", LOCK_MS.to_string())];
     let config = MetadataRecord::ResourceConfig {
         kind: ResourceKind::Group,
-        name: queue::GROUP.to_owned(),
+        name: jobs::GROUP.to_owned(),
         config: config.map(|(name, value)| (name.to_owned(), value)).into(),
     };
-    for (record, offset) in [topic, config].into_iter().zip(1..) {
+    let records = [topic(TOPIC, PARTITIONS as usize), topic(jobs::TOPIC, 1), config];
+    for (record, offset) in records.into_iter().zip(1..) {
         image.apply(Offset(offset), record).expect("nothing else is there");
     }
     Arc::new(image)

@@ -44,6 +44,11 @@ const WITH_GROUPS: &[&str] = &[
     "records accepted",
     "record delivered again",
     "share session ended",
+    "late acknowledgement refused",
+    "batch released",
+    "compacted record acquired",
+    "partition added to the queue",
+    "partition of a worker revoked",
     "offset committed in a transaction",
     "offset aborted",
 ];

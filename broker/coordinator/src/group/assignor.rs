@@ -1,4 +1,4 @@
-//! The assignors: which member should have which partitions.
+//! The assignors of consumer groups: which member should have which partitions.
 //!
 //! They are pure functions of the group's members, their subscriptions and the last target assignment, so
 //! that every coordinator comes to the same result.
@@ -174,32 +174,6 @@ fn exchange_by_rack(members: &[Candidate<'_>], parts: &mut [Assignment]) {
     }
 }
 
-/// The assignor of share groups. Several members may get the same partition, so that a slow one does not
-/// delay its records: each partition has at least [`MEMBERS_PER_PARTITION_MIN`] members, if there are that
-/// many.
-pub(crate) fn share(members: &[Candidate<'_>], topics: &PartitionCounts) -> Vec<Assignment> {
-    let mut parts = vec![Assignment::new(); members.len()];
-    let mut next = 0;
-    for (&topic, &count) in topics {
-        let readers: Vec<usize> =
-            (0..members.len()).filter(|&at| members[at].topics.contains(&topic)).collect();
-        if readers.is_empty() {
-            continue;
-        }
-        let sharers = readers.len().div_ceil(count.max(1) as usize).max(MEMBERS_PER_PARTITION_MIN);
-        for partition in partitions_of(topic, count) {
-            for place in next..next + sharers.min(readers.len()) {
-                parts[readers[place % readers.len()]].insert(partition);
-            }
-            next += sharers;
-        }
-    }
-    parts
-}
-
-/// The minimum number of members that share a partition.
-const MEMBERS_PER_PARTITION_MIN: usize = 3;
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -303,18 +277,5 @@ mod tests {
             };
             assert_eq!(of(1), of(2));
         }
-    }
-
-    #[test]
-    fn share_assignor_gives_each_partition_to_several_members() {
-        let one: &[u128] = &[1];
-        let group = members(&[one; 5]);
-        let candidates = candidates(&group);
-        let counts = [(topic(1), 5)].into();
-        let parts = share(&candidates, &counts);
-        assert!(parts.iter().all(|part| part.len() == MEMBERS_PER_PARTITION_MIN), "{parts:?}");
-        let counts = [(topic(1), 1)].into();
-        assert!(share(&candidates, &counts).iter().all(|part| part.len() == 1));
-        assert_eq!(share(&candidates[..1], &[(topic(1), 9)].into())[0].len(), 9);
     }
 }

@@ -131,7 +131,7 @@ impl From<&BrokerConfig> for GroupConfig {
             share: ModernSettings {
                 session_timeout_ms: config.group_share_session_timeout_ms,
                 heartbeat_interval_ms: config.group_share_heartbeat_interval_ms,
-                assignment_interval_ms: 0,
+                assignment_interval_ms: config.group_share_assignment_interval_ms,
             },
         }
     }
@@ -160,7 +160,7 @@ impl Default for GroupConfig {
             share: ModernSettings {
                 session_timeout_ms: 45_000,
                 heartbeat_interval_ms: 5_000,
-                assignment_interval_ms: 0,
+                assignment_interval_ms: 1_000,
             },
         }
     }

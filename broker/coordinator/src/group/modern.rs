@@ -30,13 +30,14 @@ use vltava_metadata::MetadataImage;
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId, TopicName};
 
 use super::assignment::{Assignment, MemberAssignment, MemberState};
-use super::assignor::{self, Assignor, Candidate, PartitionCounts};
+use super::assignor::{Assignor, Candidate, PartitionCounts};
 use super::history::{History, Participant};
 use super::ids::{GroupId, InstanceId, MemberId, Text, TopicIdPartition};
 use super::kind::Kind;
 use super::records::GroupRecord;
 use super::records::modern::{ModernKey, ModernValue, Part, ResolvedPattern, Subscription};
 use super::share::ShareState;
+use super::share::assignor as share_assignor;
 
 /// The state of a group (`ConsumerGroupState`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -122,7 +123,8 @@ impl ModernGroup {
         }
     }
 
-    /// Restores a group from its records.
+    /// Restores a group from its records, but not the partitions of a share group: they can be large, and
+    /// only `load_deliveries` needs them.
     pub fn load<'a>(
         id: GroupId,
         kind: Kind,
@@ -130,7 +132,7 @@ impl ModernGroup {
         now: Timestamp,
     ) -> Self {
         let mut group = Self::new(id, kind, now);
-        for (key, value) in records {
+        for (key, value) in records.filter(|(key, _)| !matches!(key.part, Part::Share(_))) {
             group.set(&key.part, Some(value));
         }
         group
@@ -167,6 +169,9 @@ impl ModernGroup {
             (Part::ShareSettings, Some(ModernValue::ShareSettings(settings))) => {
                 self.share.iter_mut().for_each(|share| share.settings = Arc::clone(settings));
             }
+            (Part::ShareTopic(name), Some(ModernValue::ShareTopic(topic))) => {
+                self.share.iter_mut().for_each(|share| share.set_topic(name, Some(*topic)));
+            }
             (part, _) => self.unset(part),
         }
     }
@@ -187,6 +192,9 @@ impl ModernGroup {
             Part::Target(member_id) => _ = self.targets.remove(member_id),
             Part::Current(member_id) => self.release(member_id),
             Part::Share(key) => self.share.iter_mut().for_each(|share| share.apply(key, None)),
+            Part::ShareTopic(name) => {
+                self.share.iter_mut().for_each(|share| share.set_topic(name, None));
+            }
             Part::ShareSettings => {
                 self.share.iter_mut().for_each(|share| share.settings = Arc::default());
             }
@@ -215,6 +223,8 @@ impl ModernGroup {
         let patterns = self.patterns.keys().map(|pattern| Part::Pattern(pattern.clone()));
         let parts = ids.into_iter().flat_map(of_member).chain(patterns);
         let share = self.share.iter().flat_map(|share| share.keys()).map(Part::Share);
+        let topics = self.share.iter().flat_map(|share| share.topics());
+        let share = share.chain(topics.map(|(name, _)| Part::ShareTopic(name.clone())));
         let settings = (self.kind == Kind::Share).then_some(Part::ShareSettings);
         let parts = parts.chain(share).chain(settings).chain([Part::TargetEpoch, Part::Epoch]);
         parts.map(|part| GroupRecord::Modern(self.key(part), None)).collect()
@@ -334,7 +344,7 @@ impl ModernGroup {
         let candidates: Vec<_> = self.members.iter().map(candidate).collect();
         let parts = match self.kind {
             Kind::Consumer => self.assignor(default).assign(&candidates, &counts),
-            Kind::Share => assignor::share(&candidates, &counts),
+            Kind::Share => share_assignor::assign(&candidates, &counts),
         };
         self.members.keys().cloned().zip(parts).collect()
     }

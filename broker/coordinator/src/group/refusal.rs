@@ -48,13 +48,19 @@ impl GroupShard {
 
     /// Loads a group again, after its records were rolled back. A classic group that has members keeps them.
     pub(crate) fn restore(&mut self, group_id: &GroupId, now: Timestamp, out: &mut Vec<Effect>) {
-        let is_modern = matches!(self.groups.get(group_id), Some(Group::Modern(_)));
+        let (is_modern, deliveries) = match self.groups.get_mut(group_id) {
+            Some(Group::Modern(group)) => (true, group.take_deliveries()),
+            _ => (false, None),
+        };
         if is_modern || self.store.modern_of(group_id).next().is_some() {
             self.forget_group(group_id);
         }
         let recorded = self.store.recorded_group(group_id, now);
         match (self.groups.get(group_id), recorded) {
-            (None, Some(group)) => {
+            (None, Some(mut group)) => {
+                if let Group::Modern(group) = &mut group {
+                    group.load_deliveries(deliveries, self.store.modern_of(group_id));
+                }
                 self.groups.insert(group_id.clone(), group);
                 self.with_classic(group_id, now, out, ClassicGroup::resume);
                 self.with_modern(group_id, now, out, ModernGroup::resume);

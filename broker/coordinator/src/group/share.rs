@@ -20,45 +20,58 @@
 //!
 //! | file | contains |
 //! | --- | --- |
-//! | `partition` | the open records of one partition |
+//! | `run`, `open`, `partition` | the state of open records; their indexes; the progress in one partition |
+//! | `topics` | where the group starts in a partition |
 //! | `deliver` | the steps of a member's request, and which records it acquires |
 //! | `acknowledge` | accepting, releasing, rejecting and renewing records |
 //! | `locks` | expiry and renewal of locks |
-//! | `sessions` | rejection of requests whose session has expired |
-//! | `suspects` | isolation of records that crash their consumers |
+//! | `sessions` | the end of sessions in which a lock has expired |
+//! | `suspects` | isolation of records that make their whole batch fail |
+//! | `losses` | counts of the records that can no longer be delivered |
 //! | `administer` | reset, deletion and redrive |
+//! | `assignor` | which members read which partitions |
 
 mod acknowledge;
 pub mod administer;
-mod deliver;
+pub(super) mod assignor;
+pub(super) mod deliver;
 mod locks;
+pub mod losses;
+pub mod open;
 pub mod partition;
 pub mod records;
 pub mod request;
+pub mod run;
 mod sessions;
 pub mod settings;
 pub mod summary;
 mod suspects;
+pub mod topics;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use vltava_protocol::ids::Timestamp;
+use bytes::BytesMut;
+use vltava_protocol::ids::{Timestamp, TopicName};
 
 use self::administer::Voided;
-use self::partition::{Holder, Run, SharePartition};
+use self::partition::{Block, SharePartition};
 use self::records::{ShareKey, ShareValue};
+use self::run::{Holder, Run};
 use self::sessions::Generations;
 use self::settings::ShareSettings;
 use self::suspects::Draining;
+use self::topics::SubscribedTopic;
 use super::ids::{MemberId, TopicIdPartition};
 
 /// The delivery state of all partitions of one share group.
 ///
-/// `partitions` and `settings` are stored in the log. The other fields are lost with the leadership.
+/// `partitions`, `topics` and `settings` are stored in the log. The other fields are lost with the
+/// leadership.
 #[derive(Clone, Debug, Default)]
 pub struct ShareState {
     partitions: BTreeMap<TopicIdPartition, SharePartition>,
+    topics: BTreeMap<TopicName, SubscribedTopic>,
     /// The settings of the last request. A new coordinator needs them before its first request.
     pub(super) settings: Arc<ShareSettings>,
     generations: BTreeMap<MemberId, Generations>,
@@ -69,7 +82,9 @@ pub struct ShareState {
 /// The sender of a request, and the settings and time under which the request is handled.
 #[derive(Clone, Copy)]
 struct Requester<'a> {
-    holder: &'a Holder,
+    holder: &'a Arc<Holder>,
+    /// Whether a lock of its session has expired.
+    has_session_ended: bool,
     settings: &'a ShareSettings,
     now: Timestamp,
 }
@@ -80,17 +95,48 @@ impl ShareState {
         &self.partitions
     }
 
+    /// The partitions in which so many records are open that no new ones are delivered.
+    pub fn full_partitions(&self) -> impl Iterator<Item = TopicIdPartition> {
+        let group_runs = self.run_count();
+        let partitions = self.partitions.iter();
+        let full =
+            partitions.filter(move |(_, it)| self.settings.is_full(it.open.len(), group_runs));
+        full.map(|(id, _)| *id)
+    }
+
+    /// Whether a member holds records of a partition.
+    pub(super) fn holds_records(&self, member_id: &MemberId, id: &TopicIdPartition) -> bool {
+        self.partitions.get(id).is_some_and(|it| it.open.held_by(member_id).next().is_some())
+    }
+
     /// Applies a record. `None` is a tombstone.
     pub(super) fn apply(&mut self, key: &ShareKey, value: Option<&ShareValue>) {
-        self.partitions.entry(key.partition).or_default().apply(key.block, value);
+        if value.is_some() {
+            self.partitions.entry(key.partition).or_default().apply(key.block, value);
+        } else if key.block == Block::Progress {
+            self.partitions.remove(&key.partition);
+        } else if let Some(partition) = self.partitions.get_mut(&key.partition) {
+            partition.apply(key.block, None);
+        }
+    }
+
+    /// Takes the partitions and sessions from the state before the group was loaded again.
+    pub(super) fn keep_deliveries_of(&mut self, before: Self) {
+        let (topics, settings) = (std::mem::take(&mut self.topics), Arc::clone(&self.settings));
+        *self = Self { topics, settings, ..before };
+    }
+
+    /// Completes the loading, in case the log has only the first batches of the last request.
+    pub(super) fn drop_incomplete_changes(&mut self) {
+        self.partitions.values_mut().for_each(SharePartition::drop_after_end);
     }
 
     /// Returns the records for everything that has changed since the last call, ordered by key.
     pub(super) fn take_changes(&mut self) -> Vec<(ShareKey, Option<ShareValue>)> {
-        let mut changes = Vec::new();
+        let (mut changes, mut buffer) = (Vec::new(), BytesMut::new());
         for (&partition, state) in &mut self.partitions {
             for block in state.take_changed() {
-                changes.push((ShareKey { partition, block }, state.value_of(block)));
+                changes.push((ShareKey { partition, block }, state.value_of(block, &mut buffer)));
             }
         }
         changes
@@ -99,7 +145,7 @@ impl ShareState {
     /// The keys of all records that describe the partitions, in order.
     pub(super) fn keys(&self) -> impl Iterator<Item = ShareKey> {
         self.partitions.iter().flat_map(|(&partition, state)| {
-            state.blocks().into_iter().map(move |block| ShareKey { partition, block })
+            state.blocks().map(move |block| ShareKey { partition, block })
         })
     }
 
@@ -109,8 +155,8 @@ impl ShareState {
         self.draining.remove(member_id);
     }
 
-    fn runs(&self) -> impl Iterator<Item = &Run> {
-        self.partitions.values().flat_map(|partition| partition.open.values())
+    fn run_count(&self) -> usize {
+        self.partitions.values().map(|partition| partition.open.len()).sum()
     }
 }
 
@@ -118,5 +164,14 @@ impl Requester<'_> {
     /// The expiry of a lock that is taken or renewed now.
     fn lock_deadline(self) -> Timestamp {
         Timestamp(self.now.0.saturating_add(self.settings.lock_ms.into()))
+    }
+
+    /// Whether the sender may acknowledge a run. An ended session must not acknowledge a later delivery to
+    /// the same member.
+    fn holds(self, run: &Run) -> bool {
+        run.holder().is_some_and(|by| {
+            by.member_id == self.holder.member_id
+                && (!self.has_session_ended || by.has_same_session(self.holder))
+        })
     }
 }

@@ -254,15 +254,16 @@ impl GroupStore {
     }
 
     /// Rolls back the appends from `seq` on, which the log refused. Returns the groups that they belonged to,
-    /// and the actions that would have followed.
-    pub(crate) fn refuse(&mut self, seq: Seq) -> (Vec<GroupId>, Vec<AfterCommit>) {
+    /// the keys of modern groups among them, and the actions that would have followed.
+    pub(crate) fn refuse(&mut self, seq: Seq) -> (Vec<GroupId>, Vec<ModernKey>, Vec<AfterCommit>) {
         let mut groups: Vec<GroupId> = self.metadata.refuse(seq);
         groups.extend(self.offsets.refuse(seq).into_iter().map(|key| key.group_id));
         groups.extend(self.pending.refuse(seq).into_iter().map(|key| key.group_id));
-        groups.extend(self.modern.refuse(seq).into_iter().map(|key| key.group_id));
+        let modern = self.modern.refuse(seq);
+        groups.extend(modern.iter().map(|key| key.group_id.clone()));
         let kept = self.awaiting.partition_point(|(awaited, _)| *awaited < seq);
         let waiting = self.awaiting.split_off(kept).into_iter().map(|(_, after)| after);
-        (sorted_unique(groups), waiting.collect())
+        (sorted_unique(groups), modern, waiting.collect())
     }
 
     pub(crate) fn park(&mut self, token: Token, place: ParkedRequest) {

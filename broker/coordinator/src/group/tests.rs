@@ -4,6 +4,7 @@ mod failover;
 mod members;
 mod modern;
 mod offsets;
+mod queues;
 mod random;
 mod rebalances;
 mod requests;

@@ -39,6 +39,7 @@ pub(super) fn group(group: &GroupStats, commands: &Commands) -> Vec<Finding> {
     found.extend(fails_at_record(group, commands).or_else(|| rebalancing(group, commands)));
     found.extend(shared(group, commands));
     found.extend(set_aside(group, commands));
+    found.extend(super::queues::queue(group, commands));
     found
 }
 

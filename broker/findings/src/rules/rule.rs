@@ -51,6 +51,10 @@ rules! {
     RecordsMissed [Critical, Warning, Info]:
         "Records were deleted before a group or a pipeline read them, or were lost after a \
          pipeline had read them.",
+    QueuedRecordsDeleted [Critical]:
+        "Records were deleted while they waited in a share group.",
+    SetAsideRecordsDropped [Warning]:
+        "A share group can no longer redrive records that it had set aside.",
     RecordsAtRisk [Warning]:
         "Retention is about to delete records that a group has not read.",
     RecordsRefused [Critical]:
@@ -98,6 +102,8 @@ rules! {
         "A member of a group sends heartbeats and has unread records, but commits no progress.",
     NothingCommitted [Warning]:
         "A group has members and new records, but has never committed an offset.",
+    QueueFull [Warning]:
+        "So many records wait in a share group that it delivers no new ones.",
     GroupStuck [Warning]:
         "A group has members and unread records, but commits no progress.",
     GroupBehind [Warning]:

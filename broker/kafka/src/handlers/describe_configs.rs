@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::broker::{BROKER_KEYS, BrokerConfig, broker_key};
-use vltava_metadata::config::key::{ConfigKey, Update};
+use vltava_metadata::config::key::{ConfigKey, Unit, Update};
 use vltava_metadata::config::layers::{ConfigSource, Given, Layers, Overrides};
 use vltava_metadata::config::no_effect::UNKNOWN;
 use vltava_metadata::config::resource::ResourceKind;
@@ -269,7 +269,19 @@ fn resource_entries(
         ResourceKind::Group => ConfigSource::Group,
         ResourceKind::ClientMetrics => ConfigSource::ClientMetrics,
     };
-    let described = |key| Described::Key(entry(key, layers.of_resource(key, own, source)));
+    let described = |key: &'static ConfigKey| {
+        let mut given = layers.of_resource(key, own, source);
+        // As in Kafka, a group's key that inherits nothing has its own default as a synonym.
+        if kind == ResourceKind::Group && key.synonyms.is_empty() {
+            given.extend(key.default.map(|value| Given {
+                name: key.name,
+                value: value.to_owned(),
+                source: ConfigSource::Default,
+                unit: Unit::Same,
+            }));
+        }
+        Described::Key(entry(key, given))
+    };
     kind.keys().iter().map(described).collect()
 }
 

@@ -115,7 +115,9 @@ async fn measure(
     let behind = blocking(move || access.records_after(&positions)).await;
     let progress = offsets.into_iter().zip(behind).map(|(offset, behind)| {
         let lag = behind.map_or(-1, |records| (records - offset.done_ahead).max(0));
-        (offset.partition, (offset.start.0, lag))
+        // As in Kafka, polling an empty partition gives the group no offset.
+        let has_offset = offset.has_moved || (offset.start.0, lag) != (0, 0);
+        (offset.partition, if has_offset { (offset.start.0, lag) } else { (-1, -1) })
     });
     progress.collect()
 }

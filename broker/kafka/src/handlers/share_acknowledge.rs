@@ -46,15 +46,11 @@ async fn acknowledge(
     let mut acknowledgements = Acknowledgements::new();
     for topic in &request.topics {
         for partition in &topic.partitions {
-            let acks = partition.acknowledgement_batches.iter().map(|batch| {
-                member.parse_acknowledgement(
-                    batch.first_offset,
-                    batch.last_offset,
-                    &batch.acknowledge_types,
-                )
-            });
+            let batches = partition.acknowledgement_batches.iter();
+            let batches =
+                batches.map(|it| (it.first_offset, it.last_offset, &it.acknowledge_types[..]));
             let id = (TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
-            acknowledgements.insert(id, acks.collect());
+            acknowledgements.insert(id, member.parse_acknowledgements(batches));
         }
     }
     let mut targets = member.targets(&session, acknowledgements);

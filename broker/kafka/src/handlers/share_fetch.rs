@@ -9,18 +9,23 @@
 //!
 //! The coordinator may be on another node. During a failover the request waits, so that clients do not
 //! notice.
+//!
+//! Unlike in Kafka, `max_records` is exact in both acquire modes (KIP-1206), so that a slow consumer does not
+//! hold the rest of a batch.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 use vltava_coordinator::group::ids::TopicIdPartition;
-use vltava_coordinator::group::share::request::{AcknowledgeType, Acknowledgement, ShareResponse};
+use vltava_coordinator::group::share::request::{
+    AcknowledgeType, Acknowledgement, PartitionResponse, ShareResponse,
+};
 use vltava_metadata::security::Operation;
 use vltava_node::access::Endpoint;
 use vltava_node::partition::Waiter;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
+use vltava_protocol::ids::{PartitionIndex, TopicId};
 use vltava_protocol::messages::share::AnyShareFetch;
 use vltava_protocol::messages::share_fetch_response::{
     AcquiredRecords, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchableTopicResponse,
@@ -29,6 +34,7 @@ use vltava_protocol::messages::{
     ResponseFrame, ShareFetchRequest, ShareFetchResponse, encode_response,
 };
 
+use self::batches::Batches;
 use self::member::{Acknowledgements, Intent, ShareMember, Target};
 use super::blocking;
 use super::groups::text;
@@ -36,6 +42,7 @@ use crate::connection::Reply;
 use crate::context::RequestContext;
 use crate::sessions::share::{EPOCH_FINAL, EPOCH_INITIAL, SessionPartition, ShareSession};
 
+mod batches;
 mod dead_letters;
 pub(crate) mod member;
 mod read;
@@ -52,6 +59,9 @@ const BUSY_WAIT_MAX: Duration = Duration::from_millis(64);
 const DRAINING_WAIT: Duration = Duration::from_millis(5);
 /// How often a waiting request polls the coordinator, because other members may have released records.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a request whose time is up may still send new candidates: a few times to catch up with other
+/// members, but not until it has passed a long backlog of waiting records.
+const LATE_READS_MAX: u32 = 4;
 
 pub async fn handle(cx: &RequestContext, request: AnyShareFetch) -> Reply {
     let response = match serve(cx, &request).await {
@@ -123,7 +133,11 @@ fn update_partitions(session: &mut ShareSession, request: &ShareFetchRequest) {
             let id = (TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
             // A forgotten partition is still listed as long as it has acknowledgements.
             if session.partition(id).is_none() && partition.acknowledgement_batches.is_empty() {
-                session.partitions.push(SessionPartition { id, end: None });
+                session.partitions.push(SessionPartition {
+                    id,
+                    end: None,
+                    wants_candidates: false,
+                });
             }
         }
     }
@@ -134,15 +148,11 @@ fn acknowledgements(member: &ShareMember<'_>, request: &ShareFetchRequest) -> Ac
     for topic in &request.topics {
         for partition in topic.partitions.iter().filter(|it| !it.acknowledgement_batches.is_empty())
         {
-            let acks = partition.acknowledgement_batches.iter().map(|batch| {
-                member.parse_acknowledgement(
-                    batch.first_offset,
-                    batch.last_offset,
-                    &batch.acknowledge_types,
-                )
-            });
+            let batches = partition.acknowledgement_batches.iter();
+            let batches =
+                batches.map(|it| (it.first_offset, it.last_offset, &it.acknowledge_types[..]));
             let id = (TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
-            all.insert(id, acks.collect());
+            all.insert(id, member.parse_acknowledgements(batches));
         }
     }
     all
@@ -174,19 +184,19 @@ impl Fetch<'_> {
         }
         let may_wait =
             matches!(intent, Intent::Acquire(_)) && targets.iter().all(|it| it.partition.is_ok());
-        let mut deadline = cx.begun + max_wait;
+        let (mut deadline, mut late_reads) = (cx.begun + max_wait, 0);
         loop {
             let mut response = member.send(session, targets, intent).await?;
-            let has_new_ends = apply(&mut response, session, targets);
-            if has_records(targets) || !may_wait {
+            let needs_read = apply(&mut response, session, targets);
+            if has_records(targets) || !may_wait || response.has_session_ended {
                 return Ok(response.lock_ms);
-            }
-            if has_new_ends {
-                // The candidates were read from another offset, or not at all.
-                continue;
             }
             let limit = wait_max(max_wait, &response, had_acks, session.empty_responses);
             deadline = deadline.min(cx.begun + limit);
+            late_reads += u32::from(Instant::now() >= deadline);
+            if needs_read && late_reads <= LATE_READS_MAX {
+                continue;
+            }
             tokio::select! {
                 biased;
                 // Records for a client that has disconnected would count as delivered.
@@ -223,21 +233,22 @@ fn wait_max(
     [busy, draining].into_iter().flatten().fold(max_wait, Duration::min)
 }
 
-/// Moves the coordinator's results to the targets and the session. Returns whether the offset at which new
-/// records begin has changed in any partition of the session.
+/// Moves the coordinator's results to the targets and the session. Returns whether it wants candidates that
+/// the last request did not have.
 fn apply(response: &mut ShareResponse, session: &mut ShareSession, targets: &mut [Target]) -> bool {
-    let mut has_new_ends = false;
+    let mut needs_read = false;
     for (target, result) in targets.iter_mut().zip(response.partitions.drain(..)) {
         if !result.is_acknowledged {
             target.acknowledge_error = Some(ErrorCode::InvalidRecordState);
         }
         target.acquired = result.acquired;
         if let Some(partition) = session.partitions.iter_mut().find(|it| it.id == target.id) {
-            has_new_ends |= partition.end != result.end;
-            partition.end = result.end;
+            let PartitionResponse { end, wants_candidates, .. } = result;
+            needs_read |= wants_candidates && !(partition.wants_candidates && partition.end == end);
+            (partition.end, partition.wants_candidates) = (end, wants_candidates);
         }
     }
-    has_new_ends
+    needs_read
 }
 
 fn has_records(targets: &[Target]) -> bool {
@@ -245,42 +256,30 @@ fn has_records(targets: &[Target]) -> bool {
 }
 
 /// Reads the batches with the acquired records. Marks records as unsent if they do not fit in the response,
-/// cannot be read, or the client has disconnected.
+/// cannot be read, are no longer in the log, or the client has disconnected.
 async fn read_records(cx: &RequestContext, targets: &mut [Target]) {
+    let unsent = |first, last| Acknowledgement::uniform(first, last, AcknowledgeType::Unsent);
     let mut bytes_left = RECORD_BYTES_MAX;
     for target in targets.iter_mut().filter(|target| !target.acquired.is_empty()) {
         let Ok(partition) = target.partition.clone() else { continue };
-        let (acquired, first) = (target.acquired.clone(), target.acquired[0].first);
-        let batches =
-            blocking(move || read::batches(&partition.view(), &acquired, bytes_left)).await;
-        let unsent_from = match batches {
-            Ok(_) if cx.client.has_ended() => Some(first),
-            Ok((records, unread_from)) => {
-                bytes_left = bytes_left.saturating_sub(records.len());
-                target.records = records;
-                unread_from
+        let acquired = target.acquired.clone();
+        match blocking(move || Batches::read(&partition.view(), acquired, bytes_left)).await {
+            Ok(_) if cx.client.has_ended() => {}
+            Ok(batches) => {
+                bytes_left = bytes_left.saturating_sub(batches.records.len());
+                target.acknowledgements =
+                    batches.unsent.iter().map(|it| unsent(it.0, it.1)).collect();
+                (target.acquired, target.gaps) = (batches.sent, batches.gaps);
+                target.records = batches.records.freeze();
+                continue;
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot read records for share group");
                 target.partition = Err(ErrorCode::KafkaStorageError);
-                Some(first)
             }
-        };
-        if let Some(from) = unsent_from {
-            mark_unsent(target, from);
         }
-    }
-}
-
-/// Removes the acquired records from this offset on, and acknowledges them as unsent.
-fn mark_unsent(target: &mut Target, from: Offset) {
-    let unsent = target.acquired.iter().filter(|acquired| acquired.last >= from);
-    let unsent = unsent
-        .map(|it| Acknowledgement::uniform(it.first.max(from), it.last, AcknowledgeType::Unsent));
-    target.acknowledgements = unsent.collect();
-    target.acquired.retain(|acquired| acquired.first < from);
-    for acquired in &mut target.acquired {
-        acquired.last = acquired.last.min(from.previous());
+        target.acknowledgements =
+            target.acquired.drain(..).map(|it| unsent(it.first, it.last)).collect();
     }
 }
 

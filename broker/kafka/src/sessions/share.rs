@@ -61,6 +61,8 @@ pub struct SessionPartition {
     pub id: TopicIdPartition,
     /// Where new records begin, according to the coordinator's last response.
     pub end: Option<Offset>,
+    /// Whether that response has asked for the records from there on.
+    pub wants_candidates: bool,
 }
 
 impl ShareSession {

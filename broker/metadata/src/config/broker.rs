@@ -198,11 +198,28 @@ config_table! {
     group_metrics_max: i32 = key("group.metrics.max", "100").at_least(0);
     /// The shortest session timeout that a member of a classic group may ask for.
     group_min_session_timeout_ms: i32 = key("group.min.session.timeout.ms", "6000");
+    /// The shortest time between two assignments of a share group.
+    group_share_assignment_interval_ms: i32 =
+        key("group.share.assignment.interval.ms", "1000").at_least(0).cluster_wide();
+    /// How many attempts a record of a share group has before it is set aside.
+    group_share_delivery_count_limit: i32 =
+        key("group.share.delivery.count.limit", "5").between(1, 1000);
     /// The heartbeat interval of members of a share group.
     group_share_heartbeat_interval_ms: i32 =
         key("group.share.heartbeat.interval.ms", "5000").at_least(1);
     /// The most members of a share group.
     group_share_max_size: i32 = key("group.share.max.size", "200").between(1, 1000);
+    /// The most records that wait in a share group for their time or their key. Each takes about 200 bytes
+    /// of memory. At the limit, partitions with at least 1 % of them deliver no new records. Not a key of
+    /// Kafka's.
+    group_share_max_waiting_records: i32 =
+        key("group.share.max.waiting.records", "2000000").at_least(100);
+    /// The most records of a partition that the consumers of a share group hold at a time.
+    group_share_partition_max_record_locks: i32 =
+        key("group.share.partition.max.record.locks", "2000").between(1, 100_000);
+    /// How long a consumer of a share group may hold a record.
+    group_share_record_lock_duration_ms: i32 =
+        key("group.share.record.lock.duration.ms", "30000").between(1000, 3_600_000);
     /// The session timeout of members of a share group.
     group_share_session_timeout_ms: i32 =
         key("group.share.session.timeout.ms", "45000").at_least(1);

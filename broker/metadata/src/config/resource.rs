@@ -50,9 +50,15 @@ pub static GROUP_KEYS: &[ConfigKey] = &[
             .synonyms(&[Synonym { name: "group.consumer.session.timeout.ms", unit: Unit::Same }]),
         "The session timeout of the group's members.",
     ),
+    row(
+        key("share.assignment.interval.ms", "1000")
+            .at_least(0)
+            .synonyms(&[Synonym { name: "group.share.assignment.interval.ms", unit: Unit::Same }]),
+        "The shortest time between two assignments of a share group.",
+    ),
     key("share.auto.offset.reset", "latest").bound(Bound::OffsetReset).typed(
         ConfigType::String,
-        "Where a share group begins to read a partition.",
+        "Where a share group begins in the partitions that a topic had when the group subscribed to it.",
     ),
     key("share.dead.letter.topic", "").bound(Bound::TopicName).typed(
         ConfigType::String,
@@ -63,7 +69,9 @@ pub static GROUP_KEYS: &[ConfigKey] = &[
         "Whether the header deliver-at (a date, or ms since 1970) delays a record. Not a key of Kafka's.",
     ),
     row(
-        key("share.delivery.count.limit", "5").between(1, 1000),
+        key("share.delivery.count.limit", "5")
+            .between(1, 1000)
+            .synonyms(&[Synonym { name: "group.share.delivery.count.limit", unit: Unit::Same }]),
         "How many attempts a record has before it is set aside.",
     ),
     row(
@@ -81,11 +89,18 @@ pub static GROUP_KEYS: &[ConfigKey] = &[
         "Whether records with the same key are delivered one after the other. Not a key of Kafka's.",
     ),
     row(
-        key("share.partition.max.record.locks", "2000").between(1, 100_000),
+        key("share.partition.max.record.locks", "2000")
+            .between(1, 100_000)
+            .synonyms(&[Synonym {
+                name: "group.share.partition.max.record.locks",
+                unit: Unit::Same,
+            }]),
         "The most records of a partition that consumers hold at a time.",
     ),
     row(
-        key("share.record.lock.duration.ms", "30000").between(1000, 3_600_000),
+        key("share.record.lock.duration.ms", "30000")
+            .between(1000, 3_600_000)
+            .synonyms(&[Synonym { name: "group.share.record.lock.duration.ms", unit: Unit::Same }]),
         "How long a consumer may hold a record.",
     ),
     key("share.renew.acknowledge.enable", "true").typed(

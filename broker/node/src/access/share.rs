@@ -23,7 +23,7 @@ peer_request!(ShareRecords -> ShareResponse, Duration::from_secs(5));
 impl Group<'_> {
     /// The settings of a share group.
     pub fn share_settings(&self) -> ShareSettings {
-        ShareSettings::of(&self.metadata(), self.id)
+        ShareSettings::of(&self.metadata(), self.id, self.access.config().into())
     }
 
     /// Sends a request to the coordinator of a share group, on any node.

@@ -90,11 +90,12 @@ const SET_ASIDE_MAX: usize = 20;
 
 fn shared_of(
     ((topic, partition), shared): (&TopicIdPartition, &SharePartition),
+    is_full: bool,
     metadata: &MetadataImage,
     now: Timestamp,
 ) -> Option<SharedReport> {
     let summary = shared.summary(now);
-    let newest = shared.set_aside().rev().take(SET_ASIDE_MAX).map(|(aside, _)| SetAsideReport {
+    let newest = shared.set_aside().rev().take(SET_ASIDE_MAX).map(|aside| SetAsideReport {
         offset: aside.offset.0,
         reason: aside.reason.name().to_owned(),
         deliveries: aside.deliveries,
@@ -108,7 +109,7 @@ fn shared_of(
         topic: metadata.topic_by_id(*topic)?.name.to_string(),
         partition: partition.0,
         start: shared.start().0,
-        end: shared.end.0,
+        end: shared.end().0,
         held: summary.held,
         first_held: shared.first_held().map(|(offset, member_id, until)| HeldReport {
             offset: offset.0,
@@ -120,9 +121,11 @@ fn shared_of(
         next_due_in_ms: summary.next_due.map(|due| due.0.saturating_sub(now.0)),
         behind_key: summary.behind_key,
         longest_backlog: backlog,
-        is_full: summary.is_full,
+        is_full,
         set_aside: summary.set_aside,
         newest_set_aside: newest,
+        deleted: shared.losses().deleted.recent_records(now),
+        dropped: shared.losses().dropped.recent_records(now),
     })
 }
 
@@ -145,6 +148,7 @@ fn describe_modern(group: &ModernGroup, metadata: &MetadataImage, now: Timestamp
             assignment: assigned.into_iter().filter_map(topic).collect(),
         }
     };
+    let full: Vec<_> = group.share().into_iter().flat_map(ShareState::full_partitions).collect();
     GroupReport {
         generation: group.epoch,
         members: group.members().iter().map(member).collect(),
@@ -152,7 +156,7 @@ fn describe_modern(group: &ModernGroup, metadata: &MetadataImage, now: Timestamp
             .share()
             .into_iter()
             .flat_map(ShareState::partitions)
-            .filter_map(|it| shared_of(it, metadata, now))
+            .filter_map(|it| shared_of(it, full.contains(it.0), metadata, now))
             .collect(),
         ..GroupReport::default()
     }

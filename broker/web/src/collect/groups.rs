@@ -104,6 +104,7 @@ pub(super) fn stats(
         hung: hung(node, group, intervals.hang_timeout_ms(&group.id), now),
         services: services(node, group),
         set_aside: set_aside(node, group, now),
+        queue: super::queues::stats(node, &group.id, now),
         ..GroupStats::default()
     };
     for partition in &group.partitions {

@@ -10,7 +10,7 @@ use vltava_protocol::ids::Timestamp;
 use vltava_storage::ids::ReplicaId;
 
 use super::commits::Commits;
-use super::queue::Queue;
+use super::jobs::Queue;
 use super::{MIXED, SESSION_MS};
 use crate::checker::Violation;
 use crate::coverage::Coverage;
@@ -80,7 +80,7 @@ impl Turn<'_> {
 }
 
 /// The combined knowledge of all members.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Promises {
     /// By group.
     pub(super) commits: BTreeMap<&'static str, Commits>,

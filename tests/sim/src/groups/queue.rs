@@ -1,7 +1,8 @@
-//! A share group (KIP-932) that keeps the records of each key in order, and the records that it works on.
+//! The workers of a share group (KIP-932) that keeps the records of each key in order.
 //!
-//! A worker also plays the leader of the partition, so it asks the coordinator for records directly, and
-//! repeats a request whose fate is unknown.
+//! A worker also plays the leader of its partitions, so it asks the coordinator for records directly, and
+//! repeats a request whose fate is unknown. Every other worker treats what it has as one unit of work, and
+//! releases all of it if one record fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,85 +11,20 @@ use rand::RngExt;
 use vltava_coordinator::group::client::Client as Sender;
 use vltava_coordinator::group::kind::Kind;
 use vltava_coordinator::group::request::{LEAVE, ModernHeartbeat};
-use vltava_coordinator::group::response::Rejection;
-use vltava_coordinator::group::share::partition::{RunState, SharePartition};
-use vltava_coordinator::group::share::request::AcknowledgeType::{Accept, Reject, Release};
+use vltava_coordinator::group::response::{HeartbeatResponse, Rejection};
+use vltava_coordinator::group::share::request::AcknowledgeType::{Accept, Reject, Release, Unsent};
 use vltava_coordinator::group::share::request::{
-    Acknowledgement, Candidates, MemberRequest, NewRecords, PartitionRequest, ShareRequest,
-    ShareResponse,
+    Acknowledgement, MemberRequest, PartitionRequest, ShareRequest, ShareResponse,
 };
 use vltava_coordinator::group::share::settings::ShareSettings;
-use vltava_coordinator::group::{GroupRequest, GroupResponse, GroupShard};
+use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::MetadataImage;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
 
-use super::TOPIC;
+use super::jobs::{GROUP, Queue, TOPIC};
 use super::member::{Client, Turn};
 use crate::checker::{Violation, violated};
-
-pub(super) const GROUP: &str = "queue";
-/// Every so many offsets, there is no record.
-const GAP: i64 = 7;
-
-/// The records of the partition, and what the workers know about them.
-#[derive(Debug, Default)]
-pub(super) struct Queue {
-    /// The key of each record.
-    keys: Vec<u64>,
-    accepted: BTreeSet<i64>,
-    /// Who works on what, and how long it may.
-    at_work: BTreeMap<i64, (usize, Timestamp)>,
-}
-
-impl Queue {
-    fn candidates(&self, from: i64) -> Candidates {
-        let until = (self.keys.len() as i64).min(from + 30);
-        let records = (from..until).filter(|offset| offset % GAP != GAP - 1).map(|offset| {
-            let key = Some(self.keys[offset as usize]);
-            NewRecords { first: Offset(offset), last: Offset(offset), key, ..NewRecords::default() }
-        });
-        Candidates { from: Offset(from), until: Offset(until), records: records.collect() }
-    }
-
-    fn take(&mut self, worker: usize, offset: i64, until: Timestamp) -> Result<(), Violation> {
-        if self.accepted.contains(&offset) {
-            violated!("record {offset} was accepted, and is delivered again");
-        }
-        let key = self.keys[offset as usize];
-        for (earlier, (other, _)) in self.at_work.range(..=offset) {
-            if self.keys[*earlier as usize] == key {
-                violated!("worker {worker} gets {offset} while worker {other} has {earlier}");
-            }
-        }
-        self.at_work.insert(offset, (worker, until));
-        Ok(())
-    }
-
-    fn partition(shard: &GroupShard) -> Option<&SharePartition> {
-        shard.group(GROUP)?.share()?.partitions().get(&(TOPIC.1, PartitionIndex(0)))
-    }
-
-    /// Whether every record was accepted or set aside.
-    pub(super) fn is_done(&self, shard: &GroupShard) -> bool {
-        let is_aside = |state: &_| matches!(state, RunState::SetAside { .. });
-        Self::partition(shard).is_some_and(|partition| {
-            let mut open = partition.open.values();
-            partition.end.0 == self.keys.len() as i64 && open.all(|run| is_aside(&run.state))
-        })
-    }
-
-    /// Checks that a shard has all that was accepted.
-    pub(super) fn check(&self, shard: &GroupShard) -> Result<(), Violation> {
-        let Some(partition) = Self::partition(shard) else { violated!("the queue is gone") };
-        for (first, run) in &partition.open {
-            if let Some(offset) = self.accepted.range(first.0..=run.last.0).next() {
-                violated!("record {offset} was accepted, and is open at the end");
-            }
-        }
-        Ok(())
-    }
-}
 
 #[derive(Debug)]
 enum Question {
@@ -101,14 +37,20 @@ enum Question {
 #[derive(Debug)]
 pub(super) struct Worker {
     number: usize,
-    metadata: Arc<MetadataImage>,
     settings: ShareSettings,
     /// 0 before it joins.
     epoch: i32,
+    assigned: BTreeSet<i32>,
     generation: Option<u32>,
-    /// Where new records begin.
-    end: Option<i64>,
+    /// Where new records begin, in the partitions whose candidates the coordinator wants.
+    ends: BTreeMap<i32, i64>,
+    /// The partitions and offsets that it has acquired, but which compaction has removed.
+    missing: BTreeSet<(i32, i64)>,
+    /// The records that it has received in this session, and not acknowledged.
+    received: BTreeSet<(i32, i64)>,
     next_heartbeat: Timestamp,
+    /// Until then it works on a slow record, and only sends heartbeats.
+    busy_until: Timestamp,
     asked: Question,
     /// The number of its last request.
     requests: u32,
@@ -117,22 +59,25 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    pub(super) fn new(number: usize, metadata: Arc<MetadataImage>) -> Self {
+    pub(super) fn new(number: usize, metadata: &MetadataImage) -> Self {
         Self {
             number,
-            settings: ShareSettings::of(&metadata, GROUP),
-            metadata,
+            settings: ShareSettings::of(metadata, GROUP, ShareSettings::default()),
             epoch: 0,
+            assigned: BTreeSet::new(),
             generation: None,
-            end: None,
+            ends: BTreeMap::new(),
+            missing: BTreeSet::new(),
+            received: BTreeSet::new(),
             next_heartbeat: Timestamp(0),
+            busy_until: Timestamp(0),
             asked: Question::Heartbeat,
             requests: 0,
             unanswered: None,
         }
     }
 
-    fn heartbeat(&self, epoch: i32) -> GroupRequest {
+    fn heartbeat(&self, epoch: i32, queue: &Queue) -> GroupRequest {
         GroupRequest::ModernHeartbeat(Box::new(ModernHeartbeat {
             kind: Kind::Share,
             member_id: format!("w{}", self.number).into(),
@@ -141,37 +86,77 @@ impl Worker {
             rack: None,
             client: Sender::default(),
             rebalance_timeout_ms: None,
-            topics: (epoch == 0).then(|| [TopicName::new(TOPIC.0)].into()),
+            topics: Some([TopicName::new(TOPIC.0)].into()),
             pattern: None,
             assignor: None,
             owned: None,
             resolved: Vec::new(),
-            metadata: Arc::clone(&self.metadata),
+            metadata: Arc::clone(&queue.metadata),
         }))
     }
 
-    /// Says what became of the first few records that it has, and asks for others.
+    /// Takes a new assignment. A client could not acknowledge the records of a partition that it loses.
+    fn reassign(
+        &mut self,
+        response: &HeartbeatResponse,
+        turn: &mut Turn<'_>,
+    ) -> Result<(), Violation> {
+        let (queue, now) = (&mut turn.promises.queue, turn.now);
+        queue.has_subscriber = true;
+        queue.stop_work(|_, until| until <= now);
+        self.epoch = response.epoch;
+        self.next_heartbeat = Timestamp(now.0 + i64::from(response.interval_ms));
+        let assigned = response.assignment.iter().flatten().map(|(_, index)| index.0).collect();
+        let before = std::mem::replace(&mut self.assigned, assigned);
+        for index in before.difference(&self.assigned).filter(|_| turn.is_newest) {
+            turn.coverage.hit("partition of a worker revoked");
+            if let Some((_, offset)) = queue.work_of(self.number).iter().find(|it| it.0 == *index) {
+                violated!("worker {} loses partition {index} while it has {offset}", self.number);
+            }
+        }
+        Ok(())
+    }
+
+    /// Says what became of the records that it has, or of the first few, and of those whose locks have
+    /// expired. Asks for others.
     fn share(&mut self, turn: &mut Turn<'_>) -> MemberRequest {
-        let done = turn.rng.random_range(0..6);
         let queue = &mut turn.promises.queue;
-        let mine = queue.at_work.iter().filter(|(_, (worker, _))| *worker == self.number);
-        let mine: Vec<i64> = mine.map(|(offset, _)| *offset).collect();
-        let acknowledgements = mine.iter().take(done).map(|offset| {
-            // From now on, it does not work on the record, whether this arrives or not.
-            queue.at_work.remove(offset);
+        let mine = queue.work_of(self.number);
+        let is_unit = self.number % 2 == 1;
+        let done = if is_unit { mine.len() } else { turn.rng.random_range(0..6) };
+        let is_unit_failed = is_unit && mine.iter().any(|record| queue.always_fails(*record));
+        if is_unit_failed && mine.len() > 1 {
+            turn.coverage.hit("batch released");
+        }
+        let mut outcomes: BTreeMap<_, _> =
+            std::mem::take(&mut self.missing).into_iter().map(|record| (record, Unsent)).collect();
+        let late: Vec<_> = self.received.iter().filter(|it| !mine.contains(it)).copied().collect();
+        for &record in mine.iter().take(done).chain(&late) {
             let kind = match turn.rng.random_range(0..20) {
+                _ if is_unit_failed || queue.always_fails(record) => Release,
                 0..2 => Release,
                 2 => Reject,
                 _ => Accept,
             };
-            Acknowledgement::uniform(Offset(*offset), Offset(*offset), kind)
-        });
-        let partition = PartitionRequest {
-            id: (TOPIC.1, PartitionIndex(0)),
-            acknowledgements: acknowledgements.collect(),
-            candidates: self.end.map(|end| queue.candidates(end)),
-            log_start: Some(Offset::ZERO),
-            initial_offset: Some(Offset::ZERO),
+            queue.finish_work(record, self.number, kind);
+            self.received.remove(&record);
+            outcomes.insert(record, kind);
+        }
+        let mut indexes = self.assigned.clone();
+        indexes.extend(outcomes.keys().map(|(index, _)| index));
+        let partition = |index: i32| {
+            let outcomes = || outcomes.range((index, 0)..(index + 1, 0));
+            let acks = outcomes()
+                .map(|(&(_, at), kind)| Acknowledgement::uniform(Offset(at), Offset(at), *kind));
+            let missing = outcomes().filter(|(_, kind)| **kind == Unsent);
+            PartitionRequest {
+                id: (TOPIC.1, PartitionIndex(index)),
+                acknowledgements: acks.collect(),
+                gaps: missing.map(|(record, _)| queue.gap_from(*record)).collect(),
+                candidates: self.ends.get(&index).map(|end| queue.candidates(index, *end)),
+                log_start: Some(Offset::ZERO),
+                initial_offset: Some(queue.latest(index)),
+            }
         };
         self.requests += 1;
         MemberRequest {
@@ -179,7 +164,7 @@ impl Worker {
             member_id: format!("w{}", self.number).into(),
             session_generation: self.generation,
             records_max: if mine.len() > 10 { 0 } else { 8 },
-            partitions: vec![partition],
+            partitions: indexes.into_iter().map(partition).collect(),
             ..MemberRequest::default()
         }
     }
@@ -191,23 +176,39 @@ impl Worker {
         response: &ShareResponse,
         turn: &mut Turn<'_>,
     ) -> Result<(), Violation> {
-        let partition = &response.partitions[0];
         let queue = &mut turn.promises.queue;
-        if partition.is_acknowledged {
-            let acks = request.partitions[0].acknowledgements.iter();
-            let accepted = acks.filter(|ack| ack.types == [Accept]).map(|ack| ack.first.0);
-            queue.accepted.extend(accepted);
-            turn.coverage.hit("records accepted");
+        self.generation = Some(response.session_generation);
+        self.ends.clear();
+        let mut deliveries = Vec::new();
+        for (request, partition) in request.partitions.iter().zip(&response.partitions) {
+            let index = request.id.1.0;
+            if partition.is_acknowledged {
+                let accepted = request.acknowledgements.iter().filter(|ack| ack.types == [Accept]);
+                accepted.for_each(|ack| queue.confirm((index, ack.first.0)));
+                turn.coverage.hit("records accepted");
+            } else if response.has_session_ended {
+                turn.coverage.hit("late acknowledgement refused");
+            }
+            self.ends.extend(
+                partition.end.filter(|_| partition.wants_candidates).map(|end| (index, end.0)),
+            );
+            for acquired in &partition.acquired {
+                let offsets = acquired.first.0..=acquired.last.0;
+                deliveries.extend(offsets.map(|offset| ((index, offset), acquired.deliveries)));
+            }
         }
-        (self.generation, self.end) =
-            (Some(response.session_generation), partition.end.map(i64::from));
         let until = Timestamp(sent.0 + i64::from(response.lock_ms));
-        for acquired in &partition.acquired {
-            if acquired.deliveries > 1 {
+        for &(record, count) in &deliveries {
+            if count > 1 {
                 turn.coverage.hit("record delivered again");
             }
-            for offset in acquired.first.0..=acquired.last.0 {
-                queue.take(self.number, offset, until)?;
+            if queue.exists(record) {
+                queue.check_delivery(record, count, deliveries.len(), turn.now)?;
+                queue.start_work(record, self.number, until)?;
+                self.received.insert(record);
+            } else {
+                turn.coverage.hit("compacted record acquired");
+                self.missing.insert(record);
             }
         }
         Ok(())
@@ -215,8 +216,10 @@ impl Worker {
 
     /// Its next request begins a new session. It stops working on what it has.
     fn end_session(&mut self, queue: &mut Queue) {
-        (self.generation, self.end, self.unanswered) = (None, None, None);
-        queue.at_work.retain(|_, (worker, _)| *worker != self.number);
+        (self.generation, self.unanswered) = (None, None);
+        self.missing.clear();
+        self.received.clear();
+        queue.stop_work(|worker, _| worker == self.number);
     }
 }
 
@@ -228,19 +231,25 @@ impl Client for Worker {
     fn speak(&mut self, turn: &mut Turn<'_>) -> Option<GroupRequest> {
         let now = turn.now;
         if !turn.is_steady {
-            let new = turn.rng.random_range(0..2);
-            turn.promises.queue.keys.extend((0..new).map(|_| turn.rng.random_range(0..5)));
+            turn.promises.queue.change(now, turn.rng, turn.coverage);
         }
-        turn.promises.queue.at_work.retain(|_, (_, until)| *until > now);
+        turn.promises.queue.stop_work(|_, until| until <= now);
         if self.epoch > 0 && turn.leaves() {
             self.end_session(&mut turn.promises.queue);
             self.epoch = 0;
             self.asked = Question::Leave;
-            return Some(self.heartbeat(LEAVE));
+            return Some(self.heartbeat(LEAVE, &turn.promises.queue));
         }
         if self.epoch == 0 || now >= self.next_heartbeat {
             self.asked = Question::Heartbeat;
-            return Some(self.heartbeat(self.epoch));
+            return Some(self.heartbeat(self.epoch, &turn.promises.queue));
+        }
+        if !turn.is_steady && now >= self.busy_until && turn.rng.random_ratio(1, 100) {
+            let busy_ms = turn.rng.random_range(0..2 * i64::from(self.settings.lock_ms));
+            self.busy_until = Timestamp(now.0 + busy_ms);
+        }
+        if now < self.busy_until {
+            return None;
         }
         let request = self.unanswered.take().unwrap_or_else(|| self.share(turn));
         self.asked = Question::Share { request: request.clone(), sent: now };
@@ -257,8 +266,7 @@ impl Client for Worker {
         let asked = std::mem::replace(&mut self.asked, Question::Heartbeat);
         match (asked, response) {
             (Question::Heartbeat, GroupResponse::ModernHeartbeat(response)) => {
-                self.epoch = response.epoch;
-                self.next_heartbeat = Timestamp(turn.now.0 + i64::from(response.interval_ms));
+                self.reassign(&response, turn)?;
             }
             (Question::Leave, _) => turn.coverage.hit("worker left"),
             (Question::Share { request, sent }, GroupResponse::Share(response)) => {

@@ -22,6 +22,7 @@ use vltava_tests::harness::{
 use crate::suite::{BINARY, vltava};
 
 mod consumer;
+mod logs;
 mod rules;
 
 const PARTITIONS: i32 = 3;
@@ -41,7 +42,7 @@ pub(super) fn add(suite: &mut Suite) {
     ] {
         suite.add(name, test).needs(&[Need::JAVA]).takes(seconds, 50);
     }
-    for (name, test) in rules::TESTS {
+    for (name, test) in rules::TESTS.iter().chain(logs::TESTS) {
         suite.add(name, test).takes(2, 30);
     }
 }

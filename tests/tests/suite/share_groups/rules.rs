@@ -11,7 +11,7 @@ use super::consumer::{ACCEPT, Consumer, REJECT, RELEASE};
 use super::{DEADLINE, producer, run};
 use crate::suite::{BINARY, PlainTest};
 
-const NAME: &str = "jobs";
+pub(super) const NAME: &str = "jobs";
 /// Longer than any test, so that no lock runs out.
 const LONG_LOCK: &str = "share.record.lock.duration.ms=3600000";
 
@@ -33,47 +33,55 @@ pub(super) const TESTS: &[PlainTest] = &[
 ];
 
 /// A broker with a topic and a share group of the same name.
-struct Queue {
-    cluster: Cluster,
+pub(super) struct Queue {
+    pub(super) cluster: Cluster,
     admin: String,
 }
 
 impl Queue {
-    fn start(settings: &[&str]) -> Tested<Self> {
-        let mut cluster = Cluster::start(BINARY, 1)?;
+    /// With a group that has no settings of its own.
+    pub(super) fn on_broker(settings: &[(&str, &str)]) -> Tested<Self> {
+        let mut cluster = Cluster::start_with(BINARY, 1, |options, _| {
+            settings.iter().fold(options, |options, (key, value)| options.set(key, value))
+        })?;
         cluster.await_coordinators()?;
         let queue = Self { admin: cluster.node(1).admin().to_owned(), cluster };
         queue.run(&format!("topic create {NAME} --partitions 1"))?;
+        Ok(queue)
+    }
+
+    pub(super) fn start(settings: &[&str]) -> Tested<Self> {
+        let queue = Self::on_broker(&[])?;
         for setting in ["share.auto.offset.reset=earliest", LONG_LOCK].iter().chain(settings) {
             queue.run(&format!("config alter group {NAME} --set {setting}"))?;
         }
         Ok(queue)
     }
 
-    fn run(&self, command: &str) -> Tested<String> {
+    pub(super) fn run(&self, command: &str) -> Tested<String> {
         run(&self.cluster.bootstrap(), &command.split_whitespace().collect::<Vec<_>>())
     }
 
-    fn explain(&self) -> Tested<String> {
+    pub(super) fn explain(&self) -> Tested<String> {
         self.run(&format!("group explain {NAME} --admin {}", self.admin))
     }
 
     /// Waits for a partition with these START, NEW FROM, HELD, READY, WAITING and SET ASIDE.
-    fn await_row(&self, row: &str) -> Tested {
+    pub(super) fn await_row(&self, row: &str) -> Tested {
         let is_row = |line: &str| line.split_whitespace().eq(row.split(' '));
         self.cluster.await_that(|_| Ok(self.explain()?.lines().any(is_row).then_some(())))
     }
 
-    fn join(&self) -> Tested<Consumer> {
+    pub(super) fn join(&self) -> Tested<Consumer> {
         Consumer::join(&self.cluster.bootstrap(), NAME)
     }
 
     /// Appends records with the same key, and with these values of `deliver-at`.
-    fn append(&self, times: &[Option<&str>]) -> Tested {
+    pub(super) fn append(&self, times: &[Option<&str>]) -> Tested {
         self.append_to(0, times)
     }
 
-    fn append_to(&self, partition: i32, times: &[Option<&str>]) -> Tested {
+    pub(super) fn append_to(&self, partition: i32, times: &[Option<&str>]) -> Tested {
         let producer = producer(&self.cluster.bootstrap())?;
         for time in times {
             let headers = OwnedHeaders::new().insert(Header { key: "deliver-at", value: *time });

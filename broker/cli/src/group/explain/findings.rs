@@ -92,7 +92,7 @@ impl Findings {
             ));
         } else if report.offsets.is_empty() && report.shared.is_empty() {
             sentences.push("the group has not committed any offsets yet".to_owned());
-        } else {
+        } else if report.shared.iter().all(|shared| shared.deleted == 0) {
             sentences.push("the group has read all records".to_owned());
         }
         if report.undecided_records > 0 {
@@ -131,7 +131,7 @@ impl Findings {
     }
 }
 
-/// Why records of a share group are not delivered yet.
+/// Why records of a share group are not delivered yet, or never will be.
 fn why_waiting(shared: &SharedReport) -> impl Iterator<Item = String> {
     let SharedReport { topic, partition, delayed, .. } = shared;
     let full = "too many records are open, so no new ones are delivered";
@@ -151,8 +151,12 @@ fn why_waiting(shared: &SharedReport) -> impl Iterator<Item = String> {
             duration(*locked_ms)
         )
     });
-    let reasons =
-        [shared.is_full.then(|| full.to_owned()), behind, held, delayed].into_iter().flatten();
+    let lost =
+        |records, what| (records > 0).then(|| format!("{} {what}", plural(records, "record")));
+    let deleted = lost(shared.deleted, "lost: deleted by retention or DeleteRecords while waiting");
+    let dropped = lost(shared.dropped, "dropped after being set aside; a redrive is not possible");
+    let full = shared.is_full.then(|| full.to_owned());
+    let reasons = [deleted, dropped, full, behind, held, delayed].into_iter().flatten();
     reasons.map(move |reason| format!("{topic}-{partition}: {reason}"))
 }
 

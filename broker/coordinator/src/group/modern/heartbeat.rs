@@ -169,6 +169,7 @@ impl GroupShard {
         if let Some(patterns) = self.unresolved(group_id, &request) {
             return Ok(Some(GroupResponse::ResolvePatterns(patterns)));
         }
+        let is_new = !matches!(self.groups.get(group_id), Some(Group::Modern(_)));
         let mut records = self.make_modern(group_id, &request, now, out)?;
         let mut result = Ok(());
         self.with_modern(group_id, now, out, |group, cx| {
@@ -176,8 +177,8 @@ impl GroupShard {
                 cx.reply_after(records, token, GroupResponse::ModernHeartbeat(response));
             });
         });
-        if result.is_err() {
-            // The group may be new.
+        // A rejection changes nothing else. Loading a group again would renew its locks and sessions.
+        if result.is_err() && is_new {
             self.restore(group_id, now, out);
         }
         result.map(|()| None)
@@ -447,6 +448,9 @@ impl ModernGroup {
         if let Some(cause) = cause {
             self.next_epoch(cause, Some(&member_id), records, cx);
         }
+        if self.epoch > self.target_epoch {
+            self.record_subscriptions(metadata, records);
+        }
         let settings = cx.config.of_group(metadata, &self.id, self.kind);
         let next =
             self.session.assigned_at.0.saturating_add(settings.assignment_interval_ms.into());
@@ -587,14 +591,7 @@ impl ModernGroup {
             Kind::Consumer if is_rejoining => nothing.step(&target, owned, is_free),
             Kind::Consumer => before.step(&target, owned, is_free),
             Kind::Share if before.is_reconciled(target.epoch) && !is_rejoining => (*before).clone(),
-            Kind::Share => MemberAssignment {
-                epoch: target.epoch,
-                previous_epoch: before.epoch,
-                state: MemberState::Stable,
-                // The epoch in which a shared partition was assigned is never needed, so it is not stored.
-                assigned: partitions.iter().map(|partition| (*partition, 0)).collect(),
-                revoking: Assigned::new(),
-            },
+            Kind::Share => self.share_step(member_id, &before, &target),
         };
         if now == *before && self.current.contains_key(member_id) {
             return before;

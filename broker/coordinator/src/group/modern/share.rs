@@ -1,21 +1,24 @@
 //! Connects the [`ShareState`] of a share group to its members, its timer and the log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use vltava_metadata::MetadataImage;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Timestamp, TopicId, TopicName};
 use vltava_storage::bugs::{Bug, planted};
 
 use super::ModernGroup;
+use crate::group::assignment::{Assigned, MemberAssignment, MemberState, Target};
 use crate::group::context::GroupContext;
 use crate::group::ids::{GroupId, MemberId};
 use crate::group::kind::Kind;
 use crate::group::records::GroupRecord;
-use crate::group::records::modern::{ModernValue, Part};
+use crate::group::records::modern::{ModernKey, ModernValue, Part};
 use crate::group::response::{GroupResponse, Outcome};
 use crate::group::share::ShareState;
 use crate::group::share::administer::ShareChange;
+use crate::group::share::deliver::Standing;
 use crate::group::share::request::{MemberRequest, ShareRequest, ShareResponse};
 use crate::group::share::settings::ShareSettings;
 use crate::group::timers::Timer;
@@ -58,7 +61,7 @@ impl GroupShard {
             let ModernGroup { share: Some(share), members, .. } = group else { return };
             let is_member = |member_id: &MemberId| members.contains_key(member_id);
             for holder in share.expire_locks(members.len(), &is_member, now) {
-                let (member_id, session_generation) = (holder.member_id, holder.session_generation);
+                let (member_id, session_generation) = (&holder.member_id, holder.session_generation);
                 tracing::debug!(group = %group_id, %member_id, session_generation, "record locks expired");
             }
             if let Some(next) = share.next_expiry() {
@@ -97,7 +100,10 @@ impl GroupShard {
             ShareChange::Reset(offsets) | ShareChange::Restart(offsets) => {
                 group.share_mut().reset(offsets);
             }
-            ShareChange::Delete(topics) => group.delete_share_topics(topics, &mut records),
+            ShareChange::Delete(topics) => {
+                group.delete_share_topics(topics, &mut records);
+                group.forget_subscriptions(topics, &mut records);
+            }
             ShareChange::Redrive(selection) => redriven = group.share_mut().redrive(selection),
         }
         group.write_share_changes(&mut records);
@@ -121,6 +127,15 @@ impl GroupShard {
         self.store.append_in_batches(records, out);
     }
 
+    /// Undoes the changes of these records to the partitions of share groups, after the log refused them.
+    pub(crate) fn roll_back_deliveries(&mut self, keys: &[ModernKey]) {
+        for key in keys.iter().filter(|key| matches!(key.part, Part::Share(_))) {
+            if let Some(Group::Modern(group)) = self.groups.get_mut(&key.group_id) {
+                group.set(&key.part, self.store.modern.get(key));
+            }
+        }
+    }
+
     /// DescribeShareGroupOffsets.
     pub(crate) fn describe_share_offsets(&self, group_id: &GroupId) -> Outcome {
         let share = self.groups.get(group_id).and_then(Group::share);
@@ -133,6 +148,70 @@ impl ModernGroup {
     /// The delivery state of a share group; `None` for a consumer group.
     pub fn share(&self) -> Option<&ShareState> {
         self.share.as_deref()
+    }
+
+    /// Takes the delivery state out of a group that is about to be loaded again.
+    pub(crate) fn take_deliveries(&mut self) -> Option<Box<ShareState>> {
+        self.share.take()
+    }
+
+    /// Completes the loading of a share group. `kept` is its state before, already rolled back. It saves
+    /// decoding all open records for each append that the log refuses.
+    pub(crate) fn load_deliveries<'a>(
+        &mut self,
+        kept: Option<Box<ShareState>>,
+        records: impl Iterator<Item = (&'a ModernKey, &'a ModernValue)>,
+    ) {
+        let Some(share) = &mut self.share else { return };
+        if let Some(kept) = kept {
+            share.keep_deliveries_of(*kept);
+        } else {
+            for (key, value) in records.filter(|(key, _)| matches!(key.part, Part::Share(_))) {
+                self.set(&key.part, Some(value));
+            }
+        }
+        self.share_mut().drop_incomplete_changes();
+    }
+
+    /// Stores which partitions the topics of a share group had when it subscribed to them.
+    pub(super) fn record_subscriptions(
+        &mut self,
+        metadata: &MetadataImage,
+        records: &mut Vec<GroupRecord>,
+    ) {
+        let Some(share) = &self.share else { return };
+        let subscribed: BTreeSet<_> = self.members.values().flat_map(|it| &it.topics).collect();
+        for (name, topic) in share.topic_changes(&subscribed, metadata) {
+            self.write(Part::ShareTopic(name), topic.map(ModernValue::ShareTopic), records);
+        }
+    }
+
+    /// The next assignment of a member of a share group: its target, and the partitions of its topics of
+    /// which it still holds records. The Java client does not send acknowledgements for a revoked partition.
+    pub(super) fn share_step(
+        &self,
+        member_id: &MemberId,
+        before: &MemberAssignment,
+        target: &Target<'_>,
+    ) -> MemberAssignment {
+        let topics: BTreeSet<TopicId> = target.partitions.iter().map(|(topic, _)| *topic).collect();
+        let kept = before.assigned.keys().filter(|id| {
+            topics.contains(&id.0) && self.share().is_some_and(|it| it.holds_records(member_id, id))
+        });
+        // The epoch in which a shared partition was assigned is never needed, so it is not stored.
+        let assigned: Assigned = target.partitions.iter().chain(kept).map(|id| (*id, 0)).collect();
+        let is_stable = assigned.len() == target.partitions.len();
+        MemberAssignment {
+            epoch: target.epoch,
+            previous_epoch: if before.epoch == target.epoch {
+                before.previous_epoch
+            } else {
+                before.epoch
+            },
+            state: if is_stable { MemberState::Stable } else { MemberState::UnreleasedPartitions },
+            assigned,
+            revoking: Assigned::new(),
+        }
     }
 
     /// Renews the locks of a share group that was just loaded, and sets their timer.
@@ -158,9 +237,17 @@ impl ModernGroup {
         records: &mut Vec<GroupRecord>,
         cx: &mut GroupContext<'_>,
     ) -> Result<ShareResponse, ErrorCode> {
-        let is_member = self.members.contains_key(&request.member_id);
+        let (id, target) = (self.id.clone(), self.targets.get(&request.member_id).cloned());
+        let standing = if self.members.contains_key(&request.member_id) {
+            Standing::Member(target.as_deref())
+        } else {
+            Standing::FormerMember
+        };
         let share = self.share_mut();
-        let response = share.handle(request, settings, is_member, cx.now)?;
+        let response = share.handle(request, settings, standing, cx.now)?;
+        for partition in &request.partitions {
+            share.log_losses(&id, partition.id, cx.now);
+        }
         if *share.settings != *settings {
             let value = ModernValue::ShareSettings(Arc::new(settings.clone()));
             self.write(Part::ShareSettings, Some(value), records);
@@ -171,10 +258,19 @@ impl ModernGroup {
         Ok(response)
     }
 
-    /// Adds the records for the changed blocks. Applying them also merges equal runs in memory.
+    /// Adds the records for the changed blocks. The state in memory already has them.
     fn write_share_changes(&mut self, records: &mut Vec<GroupRecord>) {
         for (key, value) in self.share_mut().take_changes() {
-            self.write(Part::Share(key), value.map(ModernValue::Share), records);
+            let value = value.map(ModernValue::Share);
+            records.push(GroupRecord::Modern(self.key(Part::Share(key)), value));
+        }
+    }
+
+    /// Makes `share.auto.offset.reset` apply again to all present partitions of these topics.
+    fn forget_subscriptions(&mut self, topics: &[TopicId], records: &mut Vec<GroupRecord>) {
+        let known = self.share_mut().topics().filter(|(_, topic)| topics.contains(&topic.id));
+        for name in known.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            self.write(Part::ShareTopic(name), None, records);
         }
     }
 

@@ -8,7 +8,7 @@
 //! | [`Part::Target`] | `ConsumerGroupTargetAssignmentMember` (7) | 13 |
 //! | [`Part::Current`] | `ConsumerGroupCurrentMemberAssignment` (8) | 14 |
 //! | [`Part::Pattern`] | `ConsumerGroupRegularExpression` (16) | |
-//! | [`Part::Share`], [`Part::ShareSettings`] | | 1001 and 1002, types of our own |
+//! | [`Part::Share`], [`Part::ShareSettings`], [`Part::ShareTopic`] | | 1001 to 1003, types of our own |
 //!
 //! All values have version 0, which is flexible. Kafka's subscription metadata (4 and 9) is not written;
 //! Kafka itself has replaced it by a hash since 4.1.
@@ -23,8 +23,11 @@ use crate::group::assignment::{Assigned, Assignment, MemberAssignment, MemberSta
 use crate::group::client::{Client, Protocol};
 use crate::group::ids::{GroupId, InstanceId, MemberId, Text, TopicIdPartition};
 use crate::group::kind::Kind;
-use crate::group::share::records::{SHARE_KEY, SHARE_SETTINGS_KEY, ShareKey, ShareValue};
+use crate::group::share::records::{
+    SHARE_KEY, SHARE_SETTINGS_KEY, SHARE_TOPIC_KEY, ShareKey, ShareValue,
+};
 use crate::group::share::settings::ShareSettings;
+use crate::group::share::topics::SubscribedTopic;
 use crate::wire::{
     DecodeError, Reader, put_compact_bytes, put_compact_length, put_compact_text,
     put_nullable_compact_text, put_tag, put_text,
@@ -57,6 +60,8 @@ pub enum Part {
     Share(ShareKey),
     /// The settings that apply to those records.
     ShareSettings,
+    /// A topic to which a share group subscribes, or has subscribed.
+    ShareTopic(TopicName),
 }
 
 /// The value of a record, of the kind that its [`Part`] names. Cheap to clone.
@@ -70,6 +75,7 @@ pub enum ModernValue {
     Current(Arc<MemberAssignment>),
     Share(ShareValue),
     ShareSettings(Arc<ShareSettings>),
+    ShareTopic(SubscribedTopic),
 }
 
 /// The topics that a regular expression matches.
@@ -133,6 +139,7 @@ impl ModernKey {
             (_, Part::Pattern(_)) => 16,
             (_, Part::Share(_)) => SHARE_KEY,
             (_, Part::ShareSettings) => SHARE_SETTINGS_KEY,
+            (_, Part::ShareTopic(_)) => SHARE_TOPIC_KEY,
         }
     }
 
@@ -144,6 +151,7 @@ impl ModernKey {
             Part::Pattern(pattern) => put_text(key, pattern),
             Part::Member(id) | Part::Target(id) | Part::Current(id) => put_text(key, id),
             Part::Share(share) => share.encode(key),
+            Part::ShareTopic(name) => put_text(key, name),
         }
     }
 
@@ -151,7 +159,7 @@ impl ModernKey {
     pub(crate) fn decode(code: i16, key: &mut Reader<'_>) -> Result<Option<Self>, DecodeError> {
         let kind = match code {
             3 | 5..=8 | 16 => Kind::Consumer,
-            10..=14 | SHARE_KEY | SHARE_SETTINGS_KEY => Kind::Share,
+            10..=14 | SHARE_KEY | SHARE_SETTINGS_KEY | SHARE_TOPIC_KEY => Kind::Share,
             _ => return Ok(None),
         };
         let group_id = key.text()?.into();
@@ -161,6 +169,7 @@ impl ModernKey {
             16 => Part::Pattern(key.text()?.into()),
             SHARE_KEY => Part::Share(ShareKey::decode(key)?),
             SHARE_SETTINGS_KEY => Part::ShareSettings,
+            SHARE_TOPIC_KEY => Part::ShareTopic(TopicName::new(key.text()?)),
             5 | 10 => Part::Member(key.text()?.into()),
             7 | 13 => Part::Target(key.text()?.into()),
             _ => Part::Current(key.text()?.into()),
@@ -189,6 +198,7 @@ impl ModernKey {
                 ModernValue::Current(Arc::new(MemberAssignment::decode(self.kind, &mut value)?))
             }
             Part::Share(key) => ModernValue::Share(key.decode_value(&mut value)?),
+            Part::ShareTopic(_) => ModernValue::ShareTopic(SubscribedTopic::decode(&mut value)?),
             Part::ShareSettings => {
                 let settings = serde_json::from_slice(value.bytes()?).map_err(|_| DecodeError)?;
                 ModernValue::ShareSettings(Arc::new(settings))
@@ -219,6 +229,7 @@ impl ModernValue {
             }
             Self::Share(share) => share.bytes(),
             Self::ShareSettings(_) => 256,
+            Self::ShareTopic(_) => size_of::<SubscribedTopic>(),
         }
     }
 
@@ -237,6 +248,7 @@ impl ModernValue {
             }
             Self::Current(current) => current.encode(kind, &mut value),
             Self::Share(share) => share.encode(&mut value),
+            Self::ShareTopic(topic) => topic.encode(&mut value),
             Self::ShareSettings(settings) => {
                 let settings = serde_json::to_vec(&**settings).expect("numbers and texts are JSON");
                 put_compact_bytes(&mut value, &settings);

@@ -2,13 +2,14 @@
 
 use vltava_protocol::ids::{Offset, Timestamp};
 
-use super::partition::{Reason, Run, RunState, SharePartition};
+use super::partition::SharePartition;
 use super::request::{
     AcknowledgeType, Acknowledgement, PartitionRequest, PartitionResponse, SetAside, ShareResponse,
 };
+use super::run::{Reason, Run, RunState};
 use super::settings::ShareSettings;
 use super::{Requester, ShareState};
-use crate::group::ids::{MemberId, TopicIdPartition};
+use crate::group::ids::TopicIdPartition;
 
 /// The maximum number of set-aside runs that a partition remembers.
 const SET_ASIDE_MAX: usize = 10_000;
@@ -16,39 +17,39 @@ const SET_ASIDE_MAX: usize = 10_000;
 const COPIED_MAX: usize = 100;
 
 impl ShareState {
-    /// Applies the acknowledgements for one partition, all or none. Returns whether they were applied.
+    /// Applies the acknowledgements for one partition, all or none, and then its gaps. Returns whether the
+    /// acknowledgements were applied.
     pub(super) fn apply_acknowledgements(
         &mut self,
         request: &PartitionRequest,
         is_retry: bool,
         by: Requester<'_>,
     ) -> bool {
-        if let Some(offset) = request.initial_offset {
-            self.partitions
-                .entry(request.id)
-                .or_insert_with(|| SharePartition::starting_at(offset));
-        }
         let Some(partition) = self.partitions.get_mut(&request.id) else {
             return request.acknowledgements.is_empty();
         };
-        // Deleted records are done, so acknowledgements for them are ignored instead of rejected.
-        let log_start = request.log_start.unwrap_or(Offset::ZERO);
-        partition.drop_before(log_start);
-        let acks = request.acknowledgements.iter().filter_map(|ack| ack.starting_at(log_start));
-        let acks: Vec<_> = acks.collect();
-
-        let member_id = &by.holder.member_id;
-        let is_valid = |ack| {
-            partition.is_held_by(ack, member_id)
-                || is_retry && partition.may_be_applied_already(ack, member_id)
-        };
-        if !acks.iter().all(is_valid) {
-            return false;
+        // As in Kafka, acknowledgements for deleted records are never rejected.
+        let log_start = request.log_start.unwrap_or(partition.log_start);
+        let acks = &request.acknowledgements;
+        let is_valid = acks.iter().filter_map(|ack| ack.starting_at(log_start)).all(|ack| {
+            partition.is_held_by(&ack, by) || is_retry && partition.may_be_applied_already(&ack, by)
+        });
+        if is_valid {
+            let parts = || acks.iter().flat_map(Acknowledgement::parts);
+            let released = parts().filter(|(.., kind)| *kind == AcknowledgeType::Release);
+            let released = released.map(|(first, last, _)| last.0.abs_diff(first.0) + 1);
+            let released = released.fold(0, u64::saturating_add);
+            for (first, last, kind) in parts() {
+                // In a retry, the member may no longer hold some of the records.
+                for first in partition.open.select(first..=last, |run| by.holds(run)) {
+                    partition.acknowledge(first, kind, released, by);
+                }
+            }
         }
-        for ack in &acks {
-            partition.acknowledge(ack, by);
+        for &(first, last) in request.gaps.iter().filter(|(first, last)| first <= last) {
+            partition.drop_gap(first..=last);
         }
-        true
+        is_valid
     }
 
     /// Records that the leader has copied records to the dead letter topic. Responds with the next ones.
@@ -71,16 +72,15 @@ impl SharePartition {
     /// The runs that overlap the range of an acknowledgement, with the first and last offset of each overlap.
     fn overlaps(&self, ack: &Acknowledgement) -> impl Iterator<Item = (Offset, Offset, &Run)> {
         let Acknowledgement { first, last, .. } = *ack;
-        let from = self.open.range(..=first).next_back().map_or(first, |(from, _)| *from);
-        let runs = self.open.range(from..=last).filter(move |(_, run)| run.last >= first);
-        runs.map(move |(from, run)| (first.max(*from), last.min(run.last), run))
+        let runs = self.open.overlapping(first..=last);
+        runs.map(move |(from, run)| (first.max(from), last.min(run.last), run))
     }
 
     /// Whether a member holds all records of an acknowledgement.
-    fn is_held_by(&self, ack: &Acknowledgement, member_id: &MemberId) -> bool {
+    fn is_held_by(&self, ack: &Acknowledgement, by: Requester<'_>) -> bool {
         let mut next = ack.first;
         for (first, last, run) in self.overlaps(ack) {
-            if first != next || !run.is_held_by(member_id) {
+            if first != next || !by.holds(run) {
                 return false;
             }
             next = last.next();
@@ -90,60 +90,33 @@ impl SharePartition {
 
     /// Whether an earlier attempt may have applied this acknowledgement. If so, no record that it completes
     /// is open, unless the member still holds it.
-    fn may_be_applied_already(&self, ack: &Acknowledgement, member_id: &MemberId) -> bool {
+    fn may_be_applied_already(&self, ack: &Acknowledgement, by: Requester<'_>) -> bool {
         self.overlaps(ack).all(|(first, last, run)| {
-            run.is_held_by(member_id) || !ack.types_of(first, last).iter().any(|it| it.completes())
+            by.holds(run) || !ack.types_of(first, last).iter().any(|it| it.completes())
         })
     }
 
-    fn acknowledge(&mut self, ack: &Acknowledgement, by: Requester<'_>) {
-        if let [kind] = ack.types[..] {
-            return self.acknowledge_range(ack.first, ack.last.next(), kind, by);
-        }
-        let mut first = ack.first;
-        for same in ack.types.chunk_by(|a, b| a == b) {
-            let end = first + same.len() as i64;
-            self.acknowledge_range(first, end, same[0], by);
-            first = end;
-        }
-    }
-
-    /// `end` is exclusive.
-    fn acknowledge_range(
+    /// Ends or extends the delivery of a run. The request releases `released` records of the partition.
+    fn acknowledge(
         &mut self,
         first: Offset,
-        end: Offset,
         kind: AcknowledgeType,
+        released: u64,
         by: Requester<'_>,
     ) {
-        self.split_at(first);
-        self.split_at(end);
-        // In a retry, the member may no longer hold some of the records.
-        let held =
-            self.open.range(first..end).filter(|(_, run)| run.is_held_by(&by.holder.member_id));
-        let held: Vec<Offset> = held.map(|(first, _)| *first).collect();
-        for first in held {
-            self.mark_changed(first);
-            let run = self.open.get_mut(&first).expect("the run was just found");
-            match kind {
-                AcknowledgeType::Gap | AcknowledgeType::Accept => _ = self.open.remove(&first),
-                AcknowledgeType::Release => run.release(by.settings, by.now),
-                AcknowledgeType::Reject => {
-                    run.state = RunState::set_aside(Reason::Rejected, by.now);
-                }
-                AcknowledgeType::Renew => {
-                    if let RunState::Held { until, .. } = &mut run.state {
-                        *until = by.lock_deadline();
-                    }
-                }
-                AcknowledgeType::Unsent => {
-                    run.deliveries = run.deliveries.saturating_sub(1);
-                    // A suspect remains a suspect.
-                    let is_lost = run.is_held_alone();
-                    run.state =
-                        RunState::Ready { not_before: Timestamp(0), is_lost, expired: None };
-                }
-            }
+        match kind {
+            AcknowledgeType::Gap | AcknowledgeType::Accept => _ = self.open.remove(first),
+            AcknowledgeType::Release => self.open.update(first, |run| {
+                run.fail(by.settings, by.now);
+                run.limit_batch_after_release(released, by.settings);
+            }),
+            AcknowledgeType::Reject => self.open.update(first, |run| {
+                run.state = RunState::set_aside(Reason::Rejected, by.now);
+            }),
+            AcknowledgeType::Renew => self.open.update(first, |run| run.renew(by.lock_deadline())),
+            AcknowledgeType::Unsent => self.open.update(first, |run| {
+                (run.deliveries, run.state) = (run.deliveries.saturating_sub(1), RunState::READY);
+            }),
         }
     }
 
@@ -152,49 +125,57 @@ impl SharePartition {
         if settings.dead_letter_topic.is_none() {
             return Vec::new();
         }
-        let uncopied = self.set_aside().filter(|(_, is_copied)| !is_copied);
-        uncopied.map(|(record, _)| record).take(COPIED_MAX).collect()
+        let uncopied = self.open.uncopied().flat_map(|(first, run)| run.set_aside_records(first));
+        uncopied.take(COPIED_MAX).collect()
     }
 
     fn mark_copied(&mut self, copied: &[SetAside]) {
-        for record in copied {
-            self.split_at(record.offset);
-            self.split_at(record.offset.next());
-            if let Some(Run { state: RunState::SetAside { at, is_copied, .. }, .. }) =
-                self.open.get_mut(&record.offset)
-                && *at == record.at
-            {
-                *is_copied = true;
-                self.mark_changed(record.offset);
+        for SetAside { offset, reason, at, .. } in copied.iter().copied() {
+            let is_same = |run: &Run| run.state == RunState::set_aside(reason, at);
+            for first in self.open.select(offset..=offset, is_same) {
+                let state = RunState::SetAside { reason, at, is_copied: true };
+                self.open.update(first, |run| run.state = state);
             }
         }
     }
 
-    /// Drops the oldest set-aside records if there are too many, except those that must still be copied.
-    pub(super) fn limit_set_aside(&mut self, settings: &ShareSettings) {
-        if self.open.len() <= SET_ASIDE_MAX {
-            return;
-        }
-        let is_needed = |is_copied: bool| !is_copied && settings.dead_letter_topic.is_some();
-        let droppable = self.open.iter().filter(|(_, run)| {
-            matches!(run.state, RunState::SetAside { is_copied, .. } if !is_needed(is_copied))
-        });
-        let droppable: Vec<Offset> = droppable.map(|(first, _)| *first).collect();
-        for first in &droppable[..droppable.len().saturating_sub(SET_ASIDE_MAX)] {
-            self.open.remove(first);
-            self.mark_changed(*first);
+    /// Drops the oldest set-aside records if there are too many: first those that the dead letter topic has,
+    /// and never those that must still be copied.
+    pub(super) fn limit_set_aside(&mut self, settings: &ShareSettings, now: Timestamp) {
+        let (copied, uncopied) = (self.open.copied(), self.open.uncopied());
+        let droppable = if settings.dead_letter_topic.is_some() { 0 } else { uncopied.len() };
+        let excess = (copied.len() + droppable).saturating_sub(SET_ASIDE_MAX);
+        let dropped = copied.chain(uncopied).take(excess).map(|(first, _)| first);
+        for first in dropped.collect::<Vec<_>>() {
+            self.drop_run(first, now);
         }
     }
 }
 
 impl Run {
+    /// The deliveries that count toward `share.delivery.count.limit`.
+    pub(super) fn attempts(&self) -> u16 {
+        self.deliveries.saturating_sub(self.uncounted_deliveries)
+    }
+
     /// Schedules the next delivery after a failed one, or sets the records aside after the last attempt.
-    pub(super) fn release(&mut self, settings: &ShareSettings, now: Timestamp) {
-        let attempts = self.deliveries.saturating_sub(self.uncounted_deliveries);
-        self.state = if attempts >= settings.deliveries_max {
+    pub(super) fn fail(&mut self, settings: &ShareSettings, now: Timestamp) {
+        let delay = settings.delay_after(self.attempts());
+        self.state = if self.attempts() >= settings.deliveries_max {
             RunState::set_aside(Reason::Undeliverable, now)
         } else {
-            RunState::ready_at(Timestamp(now.0.saturating_add(settings.delay_after(attempts))))
+            RunState::ready_at(Timestamp(now.0.saturating_add(delay)))
         };
+    }
+
+    /// The records of the run, if they were set aside.
+    pub(super) fn set_aside_records(
+        &self,
+        first: Offset,
+    ) -> impl DoubleEndedIterator<Item = SetAside> {
+        (first.0..=self.last.0).map(Offset).filter_map(|offset| {
+            let RunState::SetAside { reason, at, .. } = self.state else { return None };
+            Some(SetAside { offset, reason, at, deliveries: self.deliveries })
+        })
     }
 }

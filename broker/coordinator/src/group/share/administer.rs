@@ -1,10 +1,13 @@
 //! An operator's changes to a share group: resetting and deleting offsets, and redriving records.
 
+use std::collections::BTreeSet;
+
 use vltava_protocol::ids::{Offset, Timestamp, TopicId};
 
-use super::partition::{Holder, RunState};
+use super::partition::SharePartition;
 use super::records::ShareKey;
 use super::request::{MemberRequest, SessionEnd};
+use super::run::{Run, RunState};
 use super::{Requester, ShareState};
 use crate::group::ids::{MemberId, TopicIdPartition};
 
@@ -16,6 +19,8 @@ pub struct ShareOffset {
     pub start: Offset,
     /// How many later offsets are done.
     pub done_ahead: i64,
+    /// Whether the group has read records, or an operator has set its offset.
+    pub has_moved: bool,
 }
 
 /// An operator's change to a share group.
@@ -51,6 +56,7 @@ impl ShareState {
             partition,
             start: state.start(),
             done_ahead: state.done_ahead(),
+            has_moved: state.progress.has_moved,
         });
         offsets.collect()
     }
@@ -58,12 +64,16 @@ impl ShareState {
     /// Restarts each partition at an offset, and voids the deliveries in progress.
     pub(in crate::group) fn reset(&mut self, offsets: &[(TopicIdPartition, Offset)]) {
         for &(partition, offset) in offsets {
-            for (first, run) in self.partitions.entry(partition).or_default().reset(offset) {
-                if let RunState::Held { by: Holder { member_id, .. }, until, .. } = run.state {
+            let state = self.partitions.entry(partition).or_default();
+            for (first, run) in state.open.held() {
+                if let RunState::Held { by, until, .. } = &run.state {
+                    let (member_id, until) = (by.member_id.clone(), *until);
                     let offsets = (first.0..=run.last.0).map(Offset).collect();
                     self.voided.push(Voided { partition, member_id, offsets, until });
                 }
             }
+            state.open.clear();
+            state.set_end(offset.max(Offset::ZERO));
         }
     }
 
@@ -79,24 +89,20 @@ impl ShareState {
         &mut self,
         selection: &[(TopicIdPartition, Option<Offset>)],
     ) -> u64 {
+        let all: Vec<_> = self.partitions.keys().map(|id| (*id, None)).collect();
+        let selection: BTreeSet<_> =
+            if selection.is_empty() { &all } else { selection }.iter().collect();
         let mut count = 0;
-        for (id, partition) in &mut self.partitions {
-            let is_all = selection.is_empty() || selection.contains(&(*id, None));
-            let selected = selection.iter().filter(|(it, _)| it == id && !is_all);
-            let offsets: Vec<Offset> = selected.filter_map(|(_, offset)| *offset).collect();
-            for offset in &offsets {
-                partition.split_at(*offset);
-                partition.split_at(offset.checked_add(1).unwrap_or(*offset));
+        for (id, offset) in selection {
+            let Some(SharePartition { open, .. }) = self.partitions.get_mut(id) else { continue };
+            let redriven = match offset {
+                Some(offset) => open.select(*offset..=*offset, Run::is_set_aside),
+                None => open.copied().chain(open.uncopied()).map(|(first, _)| first).collect(),
+            };
+            for first in redriven {
+                count += open.get(first).count(first);
+                open.update(first, |run| *run = Run::new(run.last, run.key, RunState::READY));
             }
-            partition.update_runs(|first, run| {
-                let is_redriven = run.is_set_aside() && (is_all || offsets.contains(&first));
-                if is_redriven {
-                    run.state = RunState::READY;
-                    (run.deliveries, run.uncounted_deliveries) = (0, 0);
-                    count += run.count(first);
-                }
-                is_redriven
-            });
         }
         count
     }

@@ -1,54 +1,62 @@
 //! Handles a member's request: applies its acknowledgements, then chooses the records that it acquires.
+//!
+//! New records are first *opened*, and then delivered like any other open record. If the leader has to parse
+//! them, all its candidates are opened at once, so that it parses each record about once. It reads further
+//! only when no open record can be delivered. So records that wait hold up no others.
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, Timestamp};
-use vltava_storage::bugs::{Bug, planted};
 
-use super::partition::{RUNS_MAX, Reason, Run, RunState, SharePartition};
+use super::partition::SharePartition;
 use super::request::{
     Acquired, Candidates, DeliveryTime, MemberRequest, PartitionRequest, PartitionResponse,
     ShareResponse,
 };
+use super::run::{Reason, Run, RunState};
 use super::settings::ShareSettings;
 use super::suspects::Isolation;
 use super::{Requester, ShareState};
+use crate::group::assignment::Assignment;
+
+/// The standing of a request's sender in the group.
+#[derive(Clone, Copy)]
+pub(in crate::group) enum Standing<'a> {
+    /// It may still acknowledge, but acquires nothing.
+    FormerMember,
+    /// With its target assignment, unless it has just joined. It acquires nothing from other partitions, so
+    /// that it holds no record of them when they are revoked.
+    Member(Option<&'a Assignment>),
+}
 
 /// The progress of one request in acquiring records, over all its partitions.
 struct Acquisition<'a> {
     by: Requester<'a>,
+    is_retry: bool,
     isolation: Isolation,
     /// How many more records the member may acquire.
     remaining: u64,
     /// How many it has acquired in this request.
     count: u64,
-}
-
-/// The progress of one request in one partition.
-struct Delivery {
-    /// How many more records may be acquired here.
-    remaining: u64,
-    /// The keys of the records that block later ones.
-    blocked_keys: BTreeSet<u64>,
-    acquired: Vec<Acquired>,
-    /// Whether a suspect was due, whether or not the member could acquire it.
-    has_met_suspect: bool,
+    /// The number of runs in all partitions of the group.
+    group_runs: usize,
 }
 
 impl ShareState {
-    /// Handles a member's request. A former member may still acknowledge, but acquires nothing.
+    /// Handles a member's request.
     ///
     /// Errors: `SHARE_SESSION_NOT_FOUND`, before any record is changed.
     pub(in crate::group) fn handle(
         &mut self,
         request: &MemberRequest,
         settings: &ShareSettings,
-        is_member: bool,
+        standing: Standing<'_>,
         now: Timestamp,
     ) -> Result<ShareResponse, ErrorCode> {
-        let holder = self.holder_of(request, is_member)?;
-        let by = Requester { holder: &holder, settings, now };
+        let is_member = matches!(standing, Standing::Member(_));
+        let (holder, has_session_ended) = self.holder_of(request, is_member)?;
+        let by = Requester { holder: &Arc::new(holder), has_session_ended, settings, now };
 
         // 1. This needs the delivery times of the acknowledged records, which step 2 removes.
         if settings.is_ordered {
@@ -59,6 +67,12 @@ impl ShareState {
         //    still holds anywhere.
         let mut partitions = Vec::with_capacity(request.partitions.len());
         for partition in &request.partitions {
+            if is_member
+                && !self.partitions.contains_key(&partition.id)
+                && let Some(offset) = self.initial_offset(partition)
+            {
+                self.partitions.insert(partition.id, SharePartition::starting_at(offset));
+            }
             let is_acknowledged = self.apply_acknowledgements(partition, request.is_retry, by);
             partitions.push(PartitionResponse { is_acknowledged, ..PartitionResponse::default() });
         }
@@ -70,26 +84,28 @@ impl ShareState {
         self.settle_voided(request, now);
 
         // 5. Now it is known what the member holds, and so what it may acquire.
-        let records_max = if is_member { request.records_max } else { 0 };
-        let (isolation, remaining) = self.isolate(by, records_max);
-        let mut acquisition = Acquisition { by, isolation, remaining, count: 0 };
+        let (isolation, remaining) = self.isolate(by, request.records_max);
+        let (is_retry, group_runs) = (request.is_retry, self.run_count());
+        let mut acquisition =
+            Acquisition { by, is_retry, isolation, remaining, count: 0, group_runs };
         let mut holds_records = false;
         for (partition, response) in request.partitions.iter().zip(&mut partitions) {
-            response.acquired = self.acquire(partition, request.is_retry, &mut acquisition);
+            self.acquire(partition, standing, &mut acquisition, response);
             let Some(state) = self.partitions.get_mut(&partition.id) else { continue };
-            state.limit_set_aside(settings);
-            (response.end, response.to_copy) = (Some(state.end), state.to_copy(settings));
-            holds_records |= state.open.values().any(|run| run.is_held_by(&holder.member_id));
+            state.limit_set_aside(settings, now);
+            (response.end, response.to_copy) = (Some(state.end()), state.to_copy(settings));
+            holds_records |= state.open.held_by(&request.member_id).next().is_some();
         }
 
         // 6. Independent of the other steps: it only extends locks that the session still has.
         self.renew_session_if_requested(request, by);
 
         Ok(ShareResponse {
-            session_generation: holder.session_generation,
+            session_generation: by.holder.session_generation,
+            has_session_ended,
             lock_ms: settings.lock_ms,
             holds_records,
-            is_draining: isolation.is_draining,
+            is_draining: acquisition.isolation.is_draining,
             partitions,
         })
     }
@@ -98,155 +114,161 @@ impl ShareState {
     fn acquire(
         &mut self,
         request: &PartitionRequest,
-        is_retry: bool,
+        standing: Standing<'_>,
         acquisition: &mut Acquisition<'_>,
-    ) -> Vec<Acquired> {
+        response: &mut PartitionResponse,
+    ) {
         let by = acquisition.by;
-        let may_deliver = request.log_start.is_some() && !self.waits_for_voided(request.id, by);
-        let Some(partition) = self.partitions.get_mut(&request.id) else { return Vec::new() };
-        let repeated = if is_retry { partition.repeat_delivery(by) } else { Vec::new() };
-        if !repeated.is_empty() || !may_deliver {
-            return repeated;
+        let is_assigned = match standing {
+            Standing::FormerMember => false,
+            Standing::Member(target) => target.is_none_or(|it| it.contains(&request.id)),
+        };
+        let may_deliver =
+            is_assigned && request.log_start.is_some() && !self.waits_for_voided(request.id, by);
+        let Some(partition) = self.partitions.get_mut(&request.id) else { return };
+        if let Some(log_start) = request.log_start {
+            partition.drop_before(log_start, by.now);
         }
-        let delivery = partition.deliver(request.candidates.as_ref(), acquisition);
-        if delivery.has_met_suspect {
+        if by.has_session_ended {
+            return;
+        }
+        if acquisition.is_retry {
+            response.acquired = partition.repeat_delivery(by);
+        }
+        if !response.acquired.is_empty() || !may_deliver {
+            return;
+        }
+        partition.open.advance(by.now);
+        let has_met_suspect = partition.deliver_suspect(acquisition, &mut response.acquired);
+        partition.deliver_due(acquisition, &mut response.acquired);
+        if partition.wants_candidates(acquisition)
+            && let Some(candidates) = &request.candidates
+        {
+            partition.open_new(candidates, acquisition);
+            partition.deliver_due(acquisition, &mut response.acquired);
+        }
+        response.wants_candidates = partition.wants_candidates(acquisition);
+        if has_met_suspect {
             self.start_draining(&by.holder.member_id, request.id);
         }
-        delivery.acquired
     }
 }
 
 impl SharePartition {
     /// Returns what an earlier attempt of the same request acquired, with new locks: its response was lost.
-    fn repeat_delivery(&mut self, requester: Requester<'_>) -> Vec<Acquired> {
+    fn repeat_delivery(&mut self, by: Requester<'_>) -> Vec<Acquired> {
+        let held = self.open.held_by(&by.holder.member_id);
+        let repeated = held.filter(|(_, run)| run.holder() == Some(by.holder));
         let mut acquired = Vec::new();
-        self.update_runs(|first, run| match &mut run.state {
-            RunState::Held { by, until, .. } if by == requester.holder => {
-                *until = requester.lock_deadline();
-                push_merged(&mut acquired, first, run);
-                true
-            }
-            _ => false,
-        });
+        for first in repeated.map(|(first, _)| first).collect::<Vec<_>>() {
+            self.open.update(first, |run| run.renew(by.lock_deadline()));
+            push_merged(&mut acquired, first, self.open.get(first));
+        }
         acquired
     }
 
-    /// Delivers open records first, then new ones. The order keeps each key in sequence.
+    /// Delivers a suspect, if one is due and the member holds nothing else. Returns whether the member is
+    /// reserved for the suspects of this partition.
+    fn deliver_suspect(
+        &mut self,
+        acquisition: &mut Acquisition<'_>,
+        acquired: &mut Vec<Acquired>,
+    ) -> bool {
+        let Some(first) = self.open.first_suspect() else { return false };
+        if acquisition.remaining.min(self.free_locks(acquisition)) == 0 {
+            return false;
+        }
+        if acquisition.isolation.is_idle {
+            self.deliver(first, acquisition, acquired);
+        }
+        acquisition.isolation.is_draining = true;
+        true
+    }
+
+    /// Delivers open records that are due and not blocked by their key, the oldest first.
+    fn deliver_due(&mut self, acquisition: &mut Acquisition<'_>, acquired: &mut Vec<Acquired>) {
+        while !acquisition.isolation.is_draining
+            && let Some(first) = self.open.first_due()
+            && self.deliver(first, acquisition, acquired)
+        {}
+    }
+
+    /// Delivers as many records of a run as the limits allow. Returns whether there were any.
     fn deliver(
         &mut self,
-        candidates: Option<&Candidates>,
+        first: Offset,
         acquisition: &mut Acquisition<'_>,
-    ) -> Delivery {
-        let held = self.open.iter().filter(|(_, run)| run.is_held());
-        let held_count: u64 = held.clone().map(|(first, run)| run.count(*first)).sum();
-        let free_locks = acquisition.by.settings.locks_max.saturating_sub(held_count);
-        let mut delivery = Delivery {
-            remaining: free_locks.min(acquisition.remaining),
-            blocked_keys: BTreeSet::new(),
-            acquired: Vec::new(),
-            has_met_suspect: false,
+        acquired: &mut Vec<Acquired>,
+    ) -> bool {
+        let run = self.open.get(first);
+        let batch_size_max = run.batch_size_max.map_or(u64::MAX, u64::from);
+        let remaining = acquisition.remaining.min(batch_size_max.saturating_sub(acquisition.count));
+        let available = if run.key.is_some() { 1 } else { run.count(first) };
+        let count = available.min(remaining).min(self.free_locks(acquisition));
+        if count == 0 {
+            return false;
+        }
+        (acquisition.remaining, acquisition.count) = (remaining - count, acquisition.count + count);
+        self.open.truncate(first, first + (count as i64 - 1));
+        self.open.update(first, |run| {
+            run.lock(acquisition.by);
+            push_merged(acquired, first, run);
+        });
+        true
+    }
+
+    fn free_locks(&self, acquisition: &Acquisition<'_>) -> u64 {
+        acquisition.by.settings.locks_max.saturating_sub(self.open.held_records())
+    }
+
+    /// Whether no open record can be delivered, and more may be opened.
+    fn wants_candidates(&self, acquisition: &Acquisition<'_>) -> bool {
+        self.open.first_due().or(self.open.first_suspect()).is_none()
+            && !acquisition.by.settings.is_full(self.open.len(), acquisition.group_runs)
+    }
+
+    /// Opens the candidates from the end on. Another request may have moved it since the leader read them.
+    fn open_new(&mut self, candidates: &Candidates, acquisition: &mut Acquisition<'_>) {
+        let (by, end, runs_before) = (acquisition.by, self.end(), self.open.len());
+        if !(candidates.from..candidates.until).contains(&end) {
+            return;
+        }
+        let mut remaining = if by.settings.needs_records() {
+            u64::MAX
+        } else if acquisition.isolation.is_draining {
+            0
+        } else {
+            acquisition.remaining.min(self.free_locks(acquisition))
         };
-        // A held record also blocks earlier records with its key, which a redrive has opened again.
-        delivery.blocked_keys.extend(held.filter_map(|(_, run)| run.key));
-        self.deliver_open(&mut delivery, acquisition);
-        // The candidates are stale if another request has moved the end since the leader read them.
-        if let Some(candidates) = candidates
-            && candidates.from == self.end
-            && candidates.until > candidates.from
-            && !acquisition.isolation.is_draining
-        {
-            let end = self.deliver_new(candidates, &mut delivery, acquisition);
-            self.set_end(end);
-        }
-        delivery
-    }
-
-    /// Delivers open records that are due and not blocked by their key.
-    fn deliver_open(&mut self, delivery: &mut Delivery, acquisition: &mut Acquisition<'_>) {
-        let by = acquisition.by;
-        let mut chosen = Vec::new();
-        for (&first, run) in self.open.iter().filter(|(_, run)| !run.is_set_aside()) {
-            if delivery.remaining == 0 {
-                break;
-            }
-            // Every open record blocks its key, even one that is not due yet.
-            let is_unblocked = delivery.claim_key(run.key) || planted(Bug::KeyOvertaken);
-            if !is_unblocked || !run.is_due(by.now) {
-                continue;
-            }
-            let batch_size_max = run.batch_size_max(by.settings);
-            let is_suspect = batch_size_max == 1;
-            delivery.has_met_suspect |= is_suspect;
-            if !acquisition.isolation.admits(batch_size_max, acquisition.count) {
-                continue;
-            }
-            acquisition.remaining = acquisition.remaining.min(batch_size_max - acquisition.count);
-            delivery.remaining = delivery.remaining.min(acquisition.remaining);
-            chosen.push((first, delivery.take(first, run.last, acquisition), is_suspect));
-        }
-        for (first, last, is_alone) in chosen {
-            self.split_at(last.next());
-            self.mark_changed(first);
-            let run = self.open.get_mut(&first).expect("the run was just chosen");
-            run.lock(by, is_alone);
-            push_merged(&mut delivery.acquired, first, run);
-        }
-    }
-
-    /// Opens new records, and delivers those that are due and not blocked. Returns the new end.
-    fn deliver_new(
-        &mut self,
-        candidates: &Candidates,
-        delivery: &mut Delivery,
-        acquisition: &mut Acquisition<'_>,
-    ) -> Offset {
-        let by = acquisition.by;
-        for new in &candidates.records {
-            if delivery.remaining == 0 || self.open.len() >= RUNS_MAX {
-                return new.first;
-            }
+        let mut until = candidates.until;
+        for new in candidates.records.iter().filter(|new| new.last >= end) {
+            let first = new.first.max(end);
+            let count = remaining.min((new.last - first + 1) as u64);
             let state = match new.delivery_time {
                 DeliveryTime::Now => RunState::READY,
                 DeliveryTime::At(time) => RunState::ready_at(time),
                 DeliveryTime::Invalid => RunState::set_aside(Reason::InvalidDeliverAt, by.now),
             };
-            let mut run =
-                Run { last: new.last, deliveries: 0, uncounted_deliveries: 0, key: new.key, state };
-            if !run.is_set_aside() && delivery.claim_key(run.key) && run.is_due(by.now) {
-                run.last = delivery.take(new.first, new.last, acquisition);
-                run.lock(by, false);
-                push_merged(&mut delivery.acquired, new.first, &run);
-            }
-            self.insert(new.first, &run);
-            if run.last < new.last {
-                return run.last.next();
+            let last = first + (count as i64 - 1);
+            self.open.add(first, &Run::new(last, new.key, state));
+            remaining -= count;
+            if last < new.last {
+                until = last.next();
+                break;
             }
         }
-        candidates.until
-    }
-}
-
-impl Delivery {
-    /// Blocks a key for later records. Returns whether it was free.
-    fn claim_key(&mut self, key: Option<u64>) -> bool {
-        key.is_none_or(|key| self.blocked_keys.insert(key))
-    }
-
-    /// Counts as many records from `first` to `last` as the limits allow. Returns the last of them.
-    fn take(&mut self, first: Offset, last: Offset, acquisition: &mut Acquisition<'_>) -> Offset {
-        let count = self.remaining.min((last - first + 1) as u64);
-        self.remaining -= count;
-        acquisition.remaining -= count;
-        acquisition.count += count;
-        first + (count as i64 - 1)
+        acquisition.group_runs += self.open.len() - runs_before;
+        if until > end {
+            self.set_end(until);
+        }
     }
 }
 
 impl Run {
     /// Starts a delivery.
-    fn lock(&mut self, by: Requester<'_>, is_alone: bool) {
+    fn lock(&mut self, by: Requester<'_>) {
         let (since, until) = (by.now, by.lock_deadline());
-        self.state = RunState::Held { by: by.holder.clone(), since, until, is_alone };
+        self.state = RunState::Held { by: Arc::clone(by.holder), since, until };
         self.deliveries = self.deliveries.saturating_add(1);
     }
 }

@@ -5,10 +5,13 @@
 //! records may even have crashed it. So a lost delivery counts as an attempt only if the member held no other
 //! record ([`super::suspects`]).
 
-use vltava_protocol::ids::Timestamp;
+use std::sync::Arc;
 
-use super::partition::{Holder, Run, RunState};
+use vltava_protocol::ids::{Offset, Timestamp};
+
+use super::open::OpenRuns;
 use super::request::{AcknowledgeType, MemberRequest, SessionEnd};
+use super::run::{Holder, Run, RunState};
 use super::settings::ShareSettings;
 use super::{Requester, ShareState};
 use crate::group::ids::{MemberId, TopicIdPartition};
@@ -27,6 +30,14 @@ enum Lost<'a> {
     OfMember(&'a MemberId, &'a [TopicIdPartition]),
 }
 
+/// The lock of a held run.
+struct Lock<'a> {
+    first: Offset,
+    by: &'a Arc<Holder>,
+    since: Timestamp,
+    until: Timestamp,
+}
+
 impl ShareState {
     /// Reclaims the records whose locks have expired, and ends the sessions that held them. Returns their
     /// holders.
@@ -35,7 +46,7 @@ impl ShareState {
         member_count: usize,
         is_member: &dyn Fn(&MemberId) -> bool,
         now: Timestamp,
-    ) -> Vec<Holder> {
+    ) -> Vec<Arc<Holder>> {
         let settings = self.settings.clone();
         let mut holders = self.reclaim(Lost::Expired, &settings, now);
         holders.sort_unstable();
@@ -48,18 +59,19 @@ impl ShareState {
 
     /// When the next lock expires.
     pub(in crate::group) fn next_expiry(&self) -> Option<Timestamp> {
-        let deadlines = self.runs().filter_map(|run| match run.state {
-            RunState::Held { until, .. } => Some(until),
-            _ => None,
-        });
-        deadlines.min()
+        let locks = self.partitions.values().flat_map(|partition| partition.open.locks(None));
+        locks.map(|lock| lock.until).min()
     }
 
     /// Gives every lock its full duration again after a failover. Renewals are not always written to the
     /// log, so otherwise two consumers might process the same record.
     pub(in crate::group) fn renew_all_locks(&mut self, now: Timestamp) {
         let deadline = Timestamp(now.0.saturating_add(self.settings.lock_ms.into()));
-        self.locks().for_each(|(_, _, until)| *until = deadline);
+        for partition in self.partitions.values_mut() {
+            for first in partition.open.held().map(|(first, _)| first).collect::<Vec<_>>() {
+                partition.open.renew_in_memory(first, deadline);
+            }
+        }
     }
 
     /// Reclaims the records of a session that ends with this request, or that a new session replaces.
@@ -91,11 +103,7 @@ impl ShareState {
     ) {
         let mut acks = request.partitions.iter().flat_map(|it| &it.acknowledgements);
         if acks.any(|ack| ack.types.contains(&AcknowledgeType::Renew)) {
-            for (_, _, until) in
-                self.locks().filter(|(holder, ..)| holder.has_same_session(by.holder))
-            {
-                *until = by.lock_deadline();
-            }
+            self.renew(by, |lock| lock.by.has_same_session(by.holder));
         }
     }
 
@@ -106,80 +114,99 @@ impl ShareState {
     /// application cannot renew a record that it has not seen yet, and would process it after later records
     /// with its key. Earlier records are not renewed: the member has skipped them, or never received them.
     pub(super) fn renew_prefetched(&mut self, request: &MemberRequest, by: Requester<'_>) {
-        let member_id = &by.holder.member_id;
         let acknowledged = request.partitions.iter().flat_map(|request| {
             let partition = self.partitions.get(&request.id);
-            request.acknowledgements.iter().filter_map(move |ack| partition?.run_at(ack.first))
+            let acks = request.acknowledgements.iter();
+            acks.filter_map(move |ack| partition?.open.overlapping(ack.first..=ack.first).next())
         });
-        let delivery_times = acknowledged.filter_map(|run| match &run.state {
-            RunState::Held { by, since, .. } if by.member_id == *member_id => Some(*since),
-            _ => None,
-        });
-        let Some(oldest) = delivery_times.min() else { return };
-        for (holder, since, until) in self.locks() {
-            if holder.member_id == *member_id && since.0 >= oldest.0 - OVERTAKING_MS {
-                *until = by.lock_deadline().max(*until);
+        let locks = acknowledged.filter(|(_, run)| by.holds(run)).filter_map(Lock::of);
+        if let Some(oldest) = locks.map(|lock| lock.since).min() {
+            self.renew(by, |lock| lock.since.0 >= oldest.0 - OVERTAKING_MS);
+        }
+    }
+
+    /// Renews the wanted locks of a member.
+    fn renew(&mut self, by: Requester<'_>, is_wanted: impl Fn(&Lock<'_>) -> bool) {
+        for partition in self.partitions.values_mut() {
+            let locks = partition.open.locks(Some(&by.holder.member_id));
+            let locks = locks.filter(|lock| lock.until < by.lock_deadline() && is_wanted(lock));
+            for first in locks.map(|lock| lock.first).collect::<Vec<_>>() {
+                partition.open.renew_in_memory(first, by.lock_deadline());
             }
         }
     }
 
     /// Makes lost records available again. Returns the holder of each run.
-    fn reclaim(&mut self, lost: Lost<'_>, settings: &ShareSettings, now: Timestamp) -> Vec<Holder> {
+    fn reclaim(
+        &mut self,
+        lost: Lost<'_>,
+        settings: &ShareSettings,
+        now: Timestamp,
+    ) -> Vec<Arc<Holder>> {
         let mut holders = Vec::new();
         for (id, partition) in &mut self.partitions {
-            partition.update_runs(|_, run| {
-                let Some(holder) = lost.holder_of(id, run, now).cloned() else { return false };
-                run.lose(lost, &holder, settings, now);
-                holders.push(holder);
-                true
-            });
+            let locks = partition.open.locks(lost.member_id()).filter(|it| lost.has(id, it, now));
+            for (first, by) in locks.map(|it| (it.first, Arc::clone(it.by))).collect::<Vec<_>>() {
+                partition.open.update(first, |run| run.lose(lost, &by, settings, now));
+                holders.push(by);
+            }
         }
         holders
     }
+}
 
-    /// The holder, the time of delivery and the lock deadline of each held run.
-    fn locks(&mut self) -> impl Iterator<Item = (&Holder, Timestamp, &mut Timestamp)> {
-        let runs = self.partitions.values_mut().flat_map(|partition| partition.open.values_mut());
-        runs.filter_map(|run| match &mut run.state {
-            RunState::Held { by, since, until, .. } => Some((&*by, *since, until)),
-            _ => None,
-        })
+impl OpenRuns {
+    /// The locks of one member, or of all.
+    fn locks(&self, member_id: Option<&MemberId>) -> impl Iterator<Item = Lock<'_>> {
+        let of_one = member_id.into_iter().flat_map(|member_id| self.held_by(member_id));
+        let of_all = member_id.is_none().then(|| self.held()).into_iter().flatten();
+        of_one.chain(of_all).filter_map(Lock::of)
     }
 }
 
-impl Lost<'_> {
-    /// The holder of a run, if the run is lost.
-    fn holder_of<'r>(
-        self,
-        id: &TopicIdPartition,
-        run: &'r Run,
-        now: Timestamp,
-    ) -> Option<&'r Holder> {
-        let RunState::Held { by, until, .. } = &run.state else { return None };
-        let is_lost = match self {
-            Self::Expired => *until <= now,
-            Self::OfSession(holder) => by.has_same_session(holder),
-            Self::OfMember(member_id, ids) => by.member_id == *member_id && ids.contains(id),
-        };
-        is_lost.then_some(by)
+impl<'a> Lock<'a> {
+    fn of((first, run): (Offset, &'a Run)) -> Option<Self> {
+        let RunState::Held { by, since, until } = &run.state else { return None };
+        Some(Self { first, by, since: *since, until: *until })
+    }
+}
+
+impl<'a> Lost<'a> {
+    /// The holder of all lost records, if they have only one.
+    fn member_id(self) -> Option<&'a MemberId> {
+        match self {
+            Self::Expired => None,
+            Self::OfSession(holder) => Some(&holder.member_id),
+            Self::OfMember(member_id, _) => Some(member_id),
+        }
+    }
+
+    /// Whether the records of a lock are lost.
+    fn has(self, id: &TopicIdPartition, lock: &Lock<'_>, now: Timestamp) -> bool {
+        match self {
+            Self::Expired => lock.until <= now,
+            Self::OfSession(holder) => lock.by.has_same_session(holder),
+            Self::OfMember(member_id, ids) => lock.by.member_id == *member_id && ids.contains(id),
+        }
     }
 }
 
 impl Run {
-    fn lose(&mut self, lost: Lost<'_>, holder: &Holder, settings: &ShareSettings, now: Timestamp) {
-        if self.is_held_alone() {
+    fn lose(&mut self, lost: Lost<'_>, by: &Arc<Holder>, settings: &ShareSettings, now: Timestamp) {
+        if self.is_suspect() {
             // A record that crashed this consumer has presumably crashed the earlier ones too, so all its
             // deliveries count. A member that sends another request has not crashed.
             if !matches!(lost, Lost::OfMember(..)) {
                 self.uncounted_deliveries = 0;
             }
-            self.release(settings, now);
+            self.fail(settings, now);
         } else {
             self.uncounted_deliveries = self.uncounted_deliveries.saturating_add(1);
             self.state = RunState::READY;
         }
-        if let RunState::Ready { is_lost, expired, .. } = &mut self.state {
-            (*is_lost, *expired) = (true, matches!(lost, Lost::Expired).then(|| holder.clone()));
+        self.limit_batch_after_loss(settings);
+        if let (RunState::Ready { expired, .. }, Lost::Expired) = (&mut self.state, lost) {
+            *expired = Some(Arc::clone(by));
         }
     }
 }

@@ -3,285 +3,125 @@
 //! A partition stores only its *open* records, as runs of equal state, and the offset at which new records
 //! begin. So one slow record costs one run, however far the others have advanced.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::RangeInclusive;
 
-use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::{Offset, Timestamp};
 
-use crate::group::ids::MemberId;
-
-/// Runs are stored in blocks of this many offsets, so that a change rewrites only its own block.
-const BLOCK_OFFSETS: i64 = 256;
-/// The maximum number of runs in a partition. At this limit, no new records are delivered.
-pub(super) const RUNS_MAX: usize = 20_000;
+use super::losses::Losses;
+use super::open::OpenRuns;
+use super::run::{Run, RunState};
 
 /// One partition, as a share group sees it.
 #[derive(Clone, Debug, Default)]
 pub struct SharePartition {
+    pub(super) progress: Progress,
+    pub(super) open: OpenRuns,
+    /// The progress that the log has, if any.
+    written: Option<Progress>,
+    /// The log start offset in the last request of a leader. Records before it are open only while they
+    /// are held.
+    pub(super) log_start: Offset,
+    /// The losses in the last log line, and its time.
+    pub(super) logged: Option<(Losses, Timestamp)>,
+}
+
+/// The state of a partition, apart from its open records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
     /// New records begin here. An earlier record is either open or done.
     pub end: Offset,
-    /// The open records, by their first offset. No run crosses the boundary of a block.
-    pub open: BTreeMap<Offset, Run>,
-    /// The blocks that must be written to the log. Empty between requests.
-    changed: Vec<Block>,
+    /// Whether the group has read records, or an operator has set its offset.
+    pub has_moved: bool,
+    pub losses: Losses,
 }
 
 /// The part of a [`SharePartition`] that one record in the log describes.
+///
+/// The changes of a request are written in this order, and may need several batches. So the end never passes
+/// records whose state is not in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Block {
-    /// [`SharePartition::end`].
-    End,
     /// The runs in the block of offsets with this number.
     Runs(i64),
-}
-
-/// Consecutive records in the same state.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Run {
-    /// The offset of the last record.
-    pub last: Offset,
-    /// How often the records were delivered.
-    pub deliveries: u16,
-    /// How many deliveries do not count as attempts, because another record may have made them fail.
-    pub uncounted_deliveries: u16,
-    /// A hash of the key, with `share.order=key`. A run with a key has one record.
-    pub key: Option<u64>,
-    pub state: RunState,
-}
-
-/// The state of open records.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RunState {
-    /// Available for delivery from `not_before` on.
-    Ready {
-        not_before: Timestamp,
-        /// Whether the last delivery ended without an acknowledgement.
-        is_lost: bool,
-        /// The last holder, if its lock expired. A new coordinator learns from it which session has ended.
-        expired: Option<Holder>,
-    },
-    /// Delivered at `since`, and locked until `until`.
-    Held {
-        by: Holder,
-        since: Timestamp,
-        until: Timestamp,
-        /// Whether the member holds no other record, so that a crash can be attributed to this one.
-        is_alone: bool,
-    },
-    /// Not delivered again unless an operator redrives the records.
-    SetAside {
-        reason: Reason,
-        /// Distinguishes this occurrence from one before a redrive or a reset.
-        at: Timestamp,
-        /// Whether the records were copied to the dead letter topic.
-        is_copied: bool,
-    },
-}
-
-/// The member, session and request that acquired a record.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Holder {
-    pub member_id: MemberId,
-    /// Identifies one session of the member with one node.
-    pub session_generation: u32,
-    /// The number of the request, so that a retry gets the same records.
-    pub request: u32,
-}
-
-/// Why a record was set aside.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reason {
-    /// A consumer rejected it.
-    Rejected,
-    /// It has had `share.delivery.count.limit` attempts.
-    Undeliverable,
-    /// Its header `deliver-at` is not a valid time. Delivering it at once could be too early.
-    InvalidDeliverAt,
+    Progress,
 }
 
 impl SharePartition {
     /// A partition without open records, whose state is not in the log yet.
     pub(super) fn starting_at(end: Offset) -> Self {
-        Self { end, open: BTreeMap::new(), changed: vec![Block::End] }
+        Self { progress: Progress { end, ..Progress::default() }, ..Self::default() }
     }
 
-    /// Drops all open records and starts again at `end`. Returns the dropped runs.
-    pub(super) fn reset(&mut self, end: Offset) -> BTreeMap<Offset, Run> {
-        self.changed.extend(self.blocks());
-        self.end = end;
-        std::mem::take(&mut self.open)
+    /// New records begin here. An earlier record is either open or done.
+    pub fn end(&self) -> Offset {
+        self.progress.end
+    }
+
+    pub fn open(&self) -> &OpenRuns {
+        &self.open
+    }
+
+    pub fn losses(&self) -> Losses {
+        self.progress.losses
     }
 
     pub(super) fn set_end(&mut self, end: Offset) {
-        self.end = end;
-        self.changed.push(Block::End);
+        (self.progress.end, self.progress.has_moved) = (end, true);
     }
 
-    /// Marks the block that contains this offset as changed.
-    pub(super) fn mark_changed(&mut self, offset: Offset) {
-        self.changed.push(Block::of(offset));
+    /// Applies the progress from the log.
+    pub(super) fn load_progress(&mut self, progress: Progress) {
+        (self.progress, self.written) = (progress, Some(progress));
+        self.logged.get_or_insert((progress.losses, Timestamp(0)));
     }
 
     /// The blocks that have changed since the last call, in order.
-    pub(super) fn take_changed(&mut self) -> Vec<Block> {
-        let mut changed = std::mem::take(&mut self.changed);
-        changed.sort_unstable();
-        changed.dedup();
-        changed
-    }
-
-    /// Calls `update` with each run and its first offset. It returns whether the run must be written.
-    pub(super) fn update_runs(&mut self, mut update: impl FnMut(Offset, &mut Run) -> bool) {
-        for (&first, run) in &mut self.open {
-            if update(first, run) {
-                self.changed.push(Block::of(first));
-            }
-        }
+    pub(super) fn take_changed(&mut self) -> impl Iterator<Item = Block> + use<> {
+        let has_progress = self.written.replace(self.progress) != Some(self.progress);
+        let runs = self.open.take_changed().into_iter().map(Block::Runs);
+        runs.chain(has_progress.then_some(Block::Progress))
     }
 
     /// The blocks that have a record in the log, in order.
-    pub(super) fn blocks(&self) -> Vec<Block> {
-        let mut blocks = vec![Block::End];
-        blocks.extend(self.open.keys().map(|first| Block::of(*first)));
-        blocks.dedup();
-        blocks
+    pub(super) fn blocks(&self) -> impl Iterator<Item = Block> {
+        self.open.blocks().into_iter().map(Block::Runs).chain([Block::Progress])
     }
 
-    /// The run that contains this offset, if the record is open.
-    pub(super) fn run_at(&self, offset: Offset) -> Option<&Run> {
-        let (_, run) = self.open.range(..=offset).next_back()?;
-        (run.last >= offset).then_some(run)
-    }
-
-    /// Makes a run begin at this offset, if the record is open.
-    pub(super) fn split_at(&mut self, at: Offset) {
-        let Some((_, run)) = self.open.range_mut(..at).next_back() else { return };
-        if run.last >= at {
-            let rest = run.clone();
-            run.last = at.previous();
-            self.open.insert(at, rest);
+    /// Drops the runs of a request whose last batch the log does not have. Their records are new again.
+    pub(super) fn drop_after_end(&mut self) {
+        for first in self.open.select(self.end()..=Offset(i64::MAX), |_| true) {
+            self.open.remove(first);
         }
     }
 
-    /// Adds new open records, split at the boundaries of blocks.
-    pub(super) fn insert(&mut self, first: Offset, run: &Run) {
-        let mut at = first;
-        while at <= run.last {
-            let last = run.last.min(offsets_of_block(block_number(at)).end.previous());
-            self.open.insert(at, Run { last, ..run.clone() });
-            self.mark_changed(at);
-            at = last.next();
+    /// Drops the records that compaction has removed. They count as done.
+    pub(super) fn drop_gap(&mut self, offsets: RangeInclusive<Offset>) {
+        for first in self.open.select(offsets, Run::is_ready) {
+            self.open.remove(first);
         }
     }
 
-    /// Drops the records that were deleted from the log. They count as done.
-    pub(super) fn drop_before(&mut self, log_start: Offset) {
-        if self.open.first_key_value().is_some_and(|(first, _)| *first < log_start) {
-            self.split_at(log_start);
-            let kept = self.open.split_off(&log_start);
-            self.changed.extend(self.open.keys().map(|first| Block::of(*first)));
-            self.open = kept;
+    /// Drops the records that were deleted from the log, and counts them as losses. A held record is not lost
+    /// unless its delivery fails.
+    pub(super) fn drop_before(&mut self, log_start: Offset, now: Timestamp) {
+        self.log_start = log_start;
+        let deleted = Offset(i64::MIN)..=self.log_start.previous();
+        for first in self.open.select(deleted, |run| !run.is_held()) {
+            self.drop_run(first, now);
         }
-        if self.end < log_start {
-            self.set_end(log_start);
-        }
-    }
-
-    /// The runs of a block, with equal neighbors merged.
-    pub(super) fn runs_of_block(&self, number: i64) -> Vec<(Offset, Run)> {
-        let mut runs: Vec<(Offset, Run)> = Vec::new();
-        for (first, run) in self.open.range(offsets_of_block(number)) {
-            match runs.last_mut() {
-                Some((_, before)) if before.last.next() == *first && before.can_merge(run) => {
-                    before.last = run.last;
-                }
-                _ => runs.push((*first, run.clone())),
-            }
-        }
-        runs
-    }
-
-    /// Replaces the runs of a block with those from the log.
-    pub(super) fn replace_block(&mut self, number: i64, runs: &[(Offset, Run)]) {
-        while let Some((&first, _)) = self.open.range(offsets_of_block(number)).next() {
-            self.open.remove(&first);
-        }
-        self.open.extend(runs.iter().cloned());
-    }
-}
-
-impl Block {
-    fn of(offset: Offset) -> Self {
-        Self::Runs(block_number(offset))
-    }
-}
-
-impl Run {
-    /// The number of records, given the offset of the first one.
-    pub(super) fn count(&self, first: Offset) -> u64 {
-        (self.last - first + 1) as u64
-    }
-
-    pub(super) fn is_due(&self, now: Timestamp) -> bool {
-        matches!(self.state, RunState::Ready { not_before, .. } if not_before <= now)
-    }
-
-    pub(super) fn is_held(&self) -> bool {
-        matches!(self.state, RunState::Held { .. })
-    }
-
-    pub(super) fn is_held_by(&self, member_id: &MemberId) -> bool {
-        matches!(&self.state, RunState::Held { by, .. } if by.member_id == *member_id)
-    }
-
-    pub(super) fn is_held_alone(&self) -> bool {
-        matches!(self.state, RunState::Held { is_alone: true, .. })
-    }
-
-    pub fn is_set_aside(&self) -> bool {
-        matches!(self.state, RunState::SetAside { .. })
-    }
-
-    fn can_merge(&self, other: &Self) -> bool {
-        self.key.is_none() && Self { last: other.last, ..self.clone() } == *other
-    }
-}
-
-impl RunState {
-    /// Available for delivery at once.
-    pub(super) const READY: Self = Self::ready_at(Timestamp(0));
-
-    pub(super) const fn ready_at(not_before: Timestamp) -> Self {
-        Self::Ready { not_before, is_lost: false, expired: None }
-    }
-
-    pub(super) fn set_aside(reason: Reason, at: Timestamp) -> Self {
-        Self::SetAside { reason, at, is_copied: false }
-    }
-}
-
-impl Holder {
-    pub(super) fn has_same_session(&self, other: &Self) -> bool {
-        self.member_id == other.member_id && self.session_generation == other.session_generation
-    }
-}
-
-impl Reason {
-    /// The name in reports and in the header `dead-letter-reason`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Rejected => "rejected",
-            Self::Undeliverable => "undeliverable",
-            Self::InvalidDeliverAt => "invalid-deliver-at",
+        if self.end() < self.log_start {
+            self.progress.losses.deleted.add((self.log_start - self.end()) as u64, now);
+            self.set_end(self.log_start);
         }
     }
-}
 
-fn block_number(offset: Offset) -> i64 {
-    offset.0.div_euclid(BLOCK_OFFSETS)
-}
-
-fn offsets_of_block(number: i64) -> Range<Offset> {
-    Offset(number * BLOCK_OFFSETS)..Offset((number + 1) * BLOCK_OFFSETS)
+    /// Drops records that are not done. They are a loss, unless the dead letter topic has them.
+    pub(super) fn drop_run(&mut self, first: Offset, now: Timestamp) {
+        let (run, losses) = (self.open.remove(first), &mut self.progress.losses);
+        match run.state {
+            RunState::SetAside { is_copied: true, .. } => {}
+            RunState::SetAside { .. } => losses.dropped.add(run.count(first), now),
+            _ => losses.deleted.add(run.count(first), now),
+        }
+    }
 }

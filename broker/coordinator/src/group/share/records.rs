@@ -1,31 +1,52 @@
-//! The log records of share partitions. Kafka keeps this state in another topic, in a format that only its
+//! The log records of share groups. Kafka keeps this state in another topic, in a format that only its
 //! brokers read, so this format is our own.
+//!
+//! Every replica keeps the value of each block in memory, and a change rewrites the whole block. So blocks
+//! stay encoded, and a run omits what it has in common with the previous one:
+//!
+//! ```text
+//! first, last  u8 each, the position in the block
+//! flags        u8
+//! key          u64, with NEW_KEY
+//! with NEW_STATE:
+//!   counts     u16 each: deliveries, uncounted deliveries, the maximum batch size or 0
+//!   state      u8, and its fields
+//! ```
+//!
+//! A holder is its number within the block. Its first occurrence is followed by its fields.
 
 use std::sync::Arc;
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId};
 
-use super::partition::{Block, Holder, Reason, Run, RunState, SharePartition};
+use super::losses::{Loss, Losses};
+use super::open::{is_block, offsets_of_block};
+use super::partition::{Block, Progress, SharePartition};
+use super::run::{Holder, Reason, Run, RunState};
+use super::topics::SubscribedTopic;
 use crate::group::ids::TopicIdPartition;
-use crate::wire::{DecodeError, Reader, put_compact_text};
+use crate::wire::{DecodeError, Reader, put_compact_bytes, put_text};
 
 /// The record type of a [`ShareKey`].
 pub(crate) const SHARE_KEY: i16 = 1001;
 /// The record type of a share group's current settings, as JSON.
 pub(crate) const SHARE_SETTINGS_KEY: i16 = 1002;
+/// The record type of a [`SubscribedTopic`].
+pub(crate) const SHARE_TOPIC_KEY: i16 = 1003;
 
-/// The number of [`Block::End`] in a key.
-const END_BLOCK: i64 = -1;
+/// The number of [`Block::Progress`] in a key.
+const PROGRESS_BLOCK: i64 = -1;
 
-/// The flags of a run.
-const HAS_KEY: i8 = 1;
-const HAS_UNCOUNTED: i8 = 2;
+/// The flags of a run. Without a flag for its key, it has that of the previous run.
+const NEW_KEY: i8 = 1;
+const NO_KEY: i8 = 2;
+const NEW_STATE: i8 = 4;
 
 /// The states of a run.
 const READY: i8 = 0;
-const HELD: i8 = 1;
-const HELD_ALONE: i8 = 2;
+const EXPIRED: i8 = 1;
+const HELD: i8 = 2;
 const SET_ASIDE: i8 = 3;
 
 /// The key of a record: one block of one partition.
@@ -38,26 +59,34 @@ pub struct ShareKey {
 /// The value of a record, of the same variant as the [`Block`] in its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShareValue {
-    End(Offset),
-    /// Each run with its first offset. Never empty.
-    Runs(Arc<Vec<(Offset, Run)>>),
+    /// The encoded runs. Never empty.
+    Runs(Bytes),
+    Progress(Progress),
 }
 
 impl SharePartition {
-    /// The value of a block; `None` if it has no runs.
-    pub(super) fn value_of(&self, block: Block) -> Option<ShareValue> {
-        let Block::Runs(number) = block else { return Some(ShareValue::End(self.end)) };
-        let runs = self.runs_of_block(number);
-        (!runs.is_empty()).then(|| ShareValue::Runs(Arc::new(runs)))
+    /// The value of a block; `None` if it has no runs. `buffer` is scratch space.
+    pub(super) fn value_of(&self, block: Block, buffer: &mut BytesMut) -> Option<ShareValue> {
+        let Block::Runs(number) = block else { return Some(ShareValue::Progress(self.progress)) };
+        buffer.clear();
+        encode_runs(number, self.open.of_block(number), buffer);
+        // The value may be kept for long, so it gets no spare capacity.
+        (!buffer.is_empty()).then(|| ShareValue::Runs(Bytes::copy_from_slice(buffer)))
     }
 
     /// Applies a record. `None` is a tombstone.
     pub(super) fn apply(&mut self, block: Block, value: Option<&ShareValue>) {
+        let mut runs = Vec::new();
         match (block, value) {
-            (Block::End, Some(ShareValue::End(end))) => self.end = *end,
-            (Block::End, _) => *self = Self::default(),
-            (Block::Runs(number), Some(ShareValue::Runs(runs))) => self.replace_block(number, runs),
-            (Block::Runs(number), _) => self.replace_block(number, &[]),
+            (_, Some(ShareValue::Progress(progress))) => self.load_progress(*progress),
+            (Block::Runs(number), Some(ShareValue::Runs(encoded))) => {
+                decode_runs(number, encoded, |first, run| runs.push((first, run.clone())))
+                    .expect("the value was checked when it was read");
+            }
+            _ => {}
+        }
+        if let Block::Runs(number) = block {
+            self.open.replace_block(number, runs);
         }
     }
 }
@@ -68,26 +97,32 @@ impl ShareKey {
         key.put_slice(topic.0.as_bytes());
         key.put_i32(partition.0);
         key.put_i64(match self.block {
-            Block::End => END_BLOCK,
             Block::Runs(number) => number,
+            Block::Progress => PROGRESS_BLOCK,
         });
     }
 
     pub(crate) fn decode(key: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let partition = (TopicId(key.uuid()?), PartitionIndex(key.i32()?));
         let block = match key.i64()? {
-            END_BLOCK => Block::End,
-            number => Block::Runs(number),
+            PROGRESS_BLOCK => Block::Progress,
+            number if is_block(number) => Block::Runs(number),
+            _ => return Err(DecodeError),
         };
         Ok(Self { partition, block })
     }
 
     /// Reads the value of a record with this key.
     pub(crate) fn decode_value(&self, value: &mut Reader<'_>) -> Result<ShareValue, DecodeError> {
-        Ok(match self.block {
-            Block::End => ShareValue::End(Offset(value.i64()?)),
-            Block::Runs(_) => ShareValue::Runs(Arc::new(decode_runs(value)?)),
-        })
+        if let Block::Runs(number) = self.block {
+            let encoded = value.bytes()?;
+            decode_runs(number, encoded, |_, _| {})?;
+            return Ok(ShareValue::Runs(Bytes::copy_from_slice(encoded)));
+        }
+        let (end, has_moved) = (Offset(value.i64()?), value.i8()? != 0);
+        let mut loss = || Ok(Loss { records: value.i64()? as u64, at: Timestamp(value.i64()?) });
+        let losses = Losses { deleted: loss()?, dropped: loss()? };
+        Ok(ShareValue::Progress(Progress { end, has_moved, losses }))
     }
 }
 
@@ -95,107 +130,174 @@ impl ShareValue {
     /// The approximate size, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Self::End(_) => 8,
-            Self::Runs(runs) => 100 * runs.len(),
+            Self::Runs(encoded) => encoded.len(),
+            Self::Progress(_) => size_of::<Progress>(),
         }
     }
 
     pub(crate) fn encode(&self, value: &mut BytesMut) {
         match self {
-            Self::End(end) => value.put_i64(end.0),
-            Self::Runs(runs) => encode_runs(runs, value),
-        }
-    }
-}
-
-fn encode_runs(runs: &[(Offset, Run)], value: &mut BytesMut) {
-    value.put_i32(runs.len() as i32);
-    for (first, run) in runs {
-        value.put_i64(first.0);
-        value.put_i64(run.last.0);
-        value.put_i16(run.deliveries as i16);
-        let has_uncounted = run.uncounted_deliveries > 0;
-        value.put_i8(
-            HAS_KEY * i8::from(run.key.is_some()) + HAS_UNCOUNTED * i8::from(has_uncounted),
-        );
-        value.put_u64(run.key.unwrap_or_default());
-        if has_uncounted {
-            value.put_i16(run.uncounted_deliveries as i16);
-        }
-        match &run.state {
-            RunState::Ready { not_before, is_lost, expired } => {
-                value.put_i8(READY);
-                value.put_i64(not_before.0);
-                value.put_i8((*is_lost).into());
-                value.put_i8(expired.is_some().into());
-                if let Some(expired) = expired {
-                    encode_holder(expired, value);
+            Self::Runs(encoded) => put_compact_bytes(value, encoded),
+            Self::Progress(Progress { end, has_moved, losses }) => {
+                value.put_i64(end.0);
+                value.put_i8((*has_moved).into());
+                for loss in [losses.deleted, losses.dropped] {
+                    value.put_u64(loss.records);
+                    value.put_i64(loss.at.0);
                 }
             }
-            RunState::Held { by, since, until, is_alone } => {
-                value.put_i8(if *is_alone { HELD_ALONE } else { HELD });
-                value.put_i64(since.0);
-                value.put_i64(until.0);
-                encode_holder(by, value);
-            }
-            RunState::SetAside { reason, at, is_copied } => {
-                value.put_i8(SET_ASIDE);
-                value.put_i8(match reason {
-                    Reason::Undeliverable => 0,
-                    Reason::Rejected => 1,
-                    Reason::InvalidDeliverAt => 2,
-                });
-                value.put_i64(at.0);
-                value.put_i8((*is_copied).into());
-            }
         }
     }
 }
 
-fn encode_holder(holder: &Holder, value: &mut BytesMut) {
-    put_compact_text(value, &holder.member_id);
-    value.put_i32(holder.session_generation as i32);
-    value.put_i32(holder.request as i32);
-}
-
-fn decode_runs(value: &mut Reader<'_>) -> Result<Vec<(Offset, Run)>, DecodeError> {
-    let count = value.i32()?;
-    let mut runs = Vec::new();
-    for _ in 0..count {
-        let (first, last) = (Offset(value.i64()?), Offset(value.i64()?));
-        let (deliveries, flags) = (value.i16()? as u16, value.i8()?);
-        let key = Some(value.i64()? as u64).filter(|_| flags & HAS_KEY != 0);
-        let uncounted_deliveries = if flags & HAS_UNCOUNTED == 0 { 0 } else { value.i16()? as u16 };
-        let state = match value.i8()? {
-            READY => {
-                let not_before = Timestamp(value.i64()?);
-                let (is_lost, has_expired) = (value.i8()? != 0, value.i8()? != 0);
-                let expired = has_expired.then(|| decode_holder(value)).transpose()?;
-                RunState::Ready { not_before, is_lost, expired }
-            }
-            state @ (HELD | HELD_ALONE) => {
-                let (since, until) = (Timestamp(value.i64()?), Timestamp(value.i64()?));
-                let is_alone = state == HELD_ALONE;
-                RunState::Held { by: decode_holder(value)?, since, until, is_alone }
-            }
-            SET_ASIDE => {
-                let reason = match value.i8()? {
-                    0 => Reason::Undeliverable,
-                    1 => Reason::Rejected,
-                    2 => Reason::InvalidDeliverAt,
-                    _ => return Err(DecodeError),
-                };
-                let at = Timestamp(value.i64()?);
-                RunState::SetAside { reason, at, is_copied: value.i8()? != 0 }
-            }
-            _ => return Err(DecodeError),
-        };
-        runs.push((first, Run { last, deliveries, uncounted_deliveries, key, state }));
+impl SubscribedTopic {
+    pub(crate) fn encode(&self, value: &mut BytesMut) {
+        value.put_slice(self.id.0.as_bytes());
+        value.put_i32(self.older_partitions);
     }
-    Ok(runs)
+
+    pub(crate) fn decode(value: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self { id: TopicId(value.uuid()?), older_partitions: value.i32()? })
+    }
 }
 
-fn decode_holder(value: &mut Reader<'_>) -> Result<Holder, DecodeError> {
-    let member_id = value.text()?.into();
-    Ok(Holder { member_id, session_generation: value.i32()? as u32, request: value.i32()? as u32 })
+/// What precedes the first run of a block.
+fn before_first() -> Run {
+    Run::new(Offset(-1), None, RunState::READY)
+}
+
+fn encode_runs<'a>(number: i64, runs: impl Iterator<Item = (Offset, &'a Run)>, to: &mut BytesMut) {
+    let (start, initial) = (*offsets_of_block(number).start(), before_first());
+    let (mut before, mut holders) = (&initial, Vec::new());
+    for (first, run) in runs {
+        let key_flag = match run.key {
+            key if key == before.key => 0,
+            Some(_) => NEW_KEY,
+            None => NO_KEY,
+        };
+        let state_flag = if run.has_same_state(before) { 0 } else { NEW_STATE };
+        let flags = key_flag | state_flag;
+        to.put_slice(&[(first - start) as u8, (run.last - start) as u8, flags as u8]);
+        if let (NEW_KEY, Some(key)) = (key_flag, run.key) {
+            to.put_u64(key);
+        }
+        if state_flag != 0 {
+            encode_state(run, &mut holders, to);
+        }
+        before = run;
+    }
+}
+
+fn encode_state<'a>(run: &'a Run, holders: &mut Vec<&'a Arc<Holder>>, to: &mut BytesMut) {
+    to.put_u16(run.deliveries);
+    to.put_u16(run.uncounted_deliveries);
+    to.put_u16(run.batch_size_max.unwrap_or(0));
+    match &run.state {
+        RunState::Ready { not_before, expired } => {
+            to.put_i8(if expired.is_some() { EXPIRED } else { READY });
+            to.put_i64(not_before.0);
+            if let Some(expired) = expired {
+                encode_holder(expired, holders, to);
+            }
+        }
+        RunState::Held { by, since, until } => {
+            to.put_i8(HELD);
+            to.put_i64(since.0);
+            to.put_i64(until.0);
+            encode_holder(by, holders, to);
+        }
+        RunState::SetAside { reason, at, is_copied } => {
+            to.put_i8(SET_ASIDE);
+            to.put_i8(match reason {
+                Reason::Undeliverable => 0,
+                Reason::Rejected => 1,
+                Reason::InvalidDeliverAt => 2,
+            });
+            to.put_i64(at.0);
+            to.put_i8((*is_copied).into());
+        }
+    }
+}
+
+fn encode_holder<'a>(holder: &'a Arc<Holder>, known: &mut Vec<&'a Arc<Holder>>, to: &mut BytesMut) {
+    // A block has at most one holder for each of its offsets, so the number fits.
+    let number = known.iter().position(|known| *known == holder);
+    to.put_u8(number.unwrap_or(known.len()) as u8);
+    if number.is_none() {
+        known.push(holder);
+        put_text(to, &holder.member_id);
+        to.put_u32(holder.session_generation);
+        to.put_u32(holder.request);
+    }
+}
+
+fn decode_runs(
+    number: i64,
+    encoded: &[u8],
+    mut visit: impl FnMut(Offset, &Run),
+) -> Result<(), DecodeError> {
+    let start = *offsets_of_block(number).start();
+    let (mut from, mut run, mut holders) = (Reader::new(encoded), before_first(), Vec::new());
+    while !from.is_empty() {
+        let mut offset = || from.i8().map(|position| start + i64::from(position as u8));
+        let (first, last) = (offset()?, offset()?);
+        if first <= run.last || last < first {
+            return Err(DecodeError);
+        }
+        run.last = last;
+        let flags = from.i8()?;
+        if flags & NEW_KEY != 0 {
+            run.key = Some(from.i64()? as u64);
+        } else if flags & NO_KEY != 0 {
+            run.key = None;
+        }
+        if flags & NEW_STATE != 0 {
+            (run.deliveries, run.uncounted_deliveries) = (from.i16()? as u16, from.i16()? as u16);
+            run.batch_size_max = Some(from.i16()? as u16).filter(|size| *size > 0);
+            run.state = decode_state(&mut from, &mut holders)?;
+        }
+        visit(first, &run);
+    }
+    Ok(())
+}
+
+fn decode_state(
+    from: &mut Reader<'_>,
+    holders: &mut Vec<Arc<Holder>>,
+) -> Result<RunState, DecodeError> {
+    Ok(match from.i8()? {
+        READY => RunState::ready_at(Timestamp(from.i64()?)),
+        EXPIRED => {
+            let not_before = Timestamp(from.i64()?);
+            RunState::Ready { not_before, expired: Some(decode_holder(from, holders)?) }
+        }
+        HELD => {
+            let (since, until) = (Timestamp(from.i64()?), Timestamp(from.i64()?));
+            RunState::Held { by: decode_holder(from, holders)?, since, until }
+        }
+        SET_ASIDE => {
+            let reason = match from.i8()? {
+                0 => Reason::Undeliverable,
+                1 => Reason::Rejected,
+                2 => Reason::InvalidDeliverAt,
+                _ => return Err(DecodeError),
+            };
+            let at = Timestamp(from.i64()?);
+            RunState::SetAside { reason, at, is_copied: from.i8()? != 0 }
+        }
+        _ => return Err(DecodeError),
+    })
+}
+
+fn decode_holder(
+    from: &mut Reader<'_>,
+    known: &mut Vec<Arc<Holder>>,
+) -> Result<Arc<Holder>, DecodeError> {
+    let number = usize::from(from.i8()? as u8);
+    if number == known.len() {
+        let member_id = from.text()?.into();
+        let (session_generation, request) = (from.i32()? as u32, from.i32()? as u32);
+        known.push(Arc::new(Holder { member_id, session_generation, request }));
+    }
+    known.get(number).cloned().ok_or(DecodeError)
 }

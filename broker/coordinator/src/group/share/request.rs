@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::{Offset, Timestamp};
 
-use super::partition::Reason;
+use super::run::Reason;
 use crate::group::ids::{MemberId, TopicIdPartition};
 
 /// A request of a partition leader to the coordinator.
@@ -52,9 +52,11 @@ pub struct PartitionRequest {
     /// Records before this offset are deleted. `None` if the sender does not lead the partition, and so
     /// cannot deliver its records.
     pub log_start: Option<Offset>,
-    /// Where the group starts if it has never read the partition. Only the leader knows that.
+    /// The first and last offset of ranges in which the log has no records, because it was compacted.
+    pub gaps: Vec<(Offset, Offset)>,
+    /// The offset that `share.auto.offset.reset` means, if the group may never have read the partition.
     pub initial_offset: Option<Offset>,
-    /// The records from [`PartitionResponse::end`] on, if the sender knows that offset.
+    /// The records from [`PartitionResponse::end`] on, if the last response has asked for them.
     pub candidates: Option<Candidates>,
 }
 
@@ -80,8 +82,8 @@ pub enum AcknowledgeType {
     Reject,
     /// The member needs more time (KIP-1222).
     Renew,
-    /// The record was never sent, because the response was full or the client had disconnected. This type is
-    /// not in Kafka's protocol; only the leader of the partition uses it.
+    /// The record was never sent: the response was full, the client had disconnected, or the log did not
+    /// have it. This type is not in Kafka's protocol; only the leader of the partition uses it.
     Unsent,
 }
 
@@ -119,6 +121,18 @@ impl Acknowledgement {
         }
     }
 
+    /// The first and last offset of each range of records with the same type.
+    pub(super) fn parts(&self) -> impl Iterator<Item = (Offset, Offset, AcknowledgeType)> {
+        let mut next = self.first;
+        self.types.chunk_by(|a, b| a == b).map(move |same| {
+            let first = next;
+            let last =
+                if self.types.len() == 1 { self.last } else { first + (same.len() as i64 - 1) };
+            next = last.next();
+            (first, last, same[0])
+        })
+    }
+
     /// The part from this offset on, if there is one.
     pub(super) fn starting_at(&self, start: Offset) -> Option<Self> {
         let (first, last) = (self.first.max(start), self.last);
@@ -141,14 +155,30 @@ pub struct Candidates {
     pub records: Vec<NewRecords>,
 }
 
-/// Consecutive records of [`Candidates`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Consecutive records of [`Candidates`], with the same key and delivery time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "NewRecordsTuple", into = "NewRecordsTuple")]
 pub struct NewRecords {
     pub first: Offset,
     pub last: Offset,
     /// A hash of the key, with `share.order=key`.
     pub key: Option<u64>,
     pub delivery_time: DeliveryTime,
+}
+
+/// The serialized form of [`NewRecords`]. A request has thousands, so the names of the fields are omitted.
+type NewRecordsTuple = (Offset, Offset, Option<u64>, DeliveryTime);
+
+impl From<NewRecordsTuple> for NewRecords {
+    fn from((first, last, key, delivery_time): NewRecordsTuple) -> Self {
+        Self { first, last, key, delivery_time }
+    }
+}
+
+impl From<NewRecords> for NewRecordsTuple {
+    fn from(new: NewRecords) -> Self {
+        (new.first, new.last, new.key, new.delivery_time)
+    }
 }
 
 /// The earliest time of a record's first delivery, from its header `deliver-at`.
@@ -166,6 +196,8 @@ pub enum DeliveryTime {
 pub struct ShareResponse {
     /// To be sent with the next request of the session.
     pub session_generation: u32,
+    /// Whether a lock of the session has expired. Its next request without acknowledgements is refused.
+    pub has_session_ended: bool,
     /// How long the member may hold records.
     pub lock_ms: i32,
     /// Whether the member holds records of the request's partitions.
@@ -184,6 +216,8 @@ pub struct PartitionResponse {
     pub acquired: Vec<Acquired>,
     /// New records begin here. `None` if the group has never read the partition.
     pub end: Option<Offset>,
+    /// Whether the next request should have candidates: no open record can be delivered to the member.
+    pub wants_candidates: bool,
     /// Records to copy to the dead letter topic.
     pub to_copy: Vec<SetAside>,
 }

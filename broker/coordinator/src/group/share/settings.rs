@@ -2,8 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 use vltava_metadata::MetadataImage;
+use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::offset_reset::OffsetReset;
 use vltava_metadata::config::resource::ResourceKind;
+
+/// A partition with less than `runs_max` divided by this is never full, whatever the others have.
+const RESERVE_DIVISOR: usize = 100;
 
 /// The settings of one share group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,6 +18,8 @@ pub struct ShareSettings {
     pub deliveries_max: u16,
     /// `share.partition.max.record.locks`.
     pub locks_max: u64,
+    /// `group.share.max.waiting.records`: the maximum number of runs in all partitions of the group.
+    pub runs_max: usize,
     /// `share.order`: whether records with the same key are delivered one after the other.
     pub is_ordered: bool,
     /// `share.retry.delay.ms`, doubled with each delivery.
@@ -36,6 +42,7 @@ impl Default for ShareSettings {
             lock_ms: 30_000,
             deliveries_max: 5,
             locks_max: 2_000,
+            runs_max: 2_000_000,
             is_ordered: false,
             retry_delay_ms: 0,
             retry_delay_max_ms: 600_000,
@@ -47,12 +54,24 @@ impl Default for ShareSettings {
     }
 }
 
+impl From<&BrokerConfig> for ShareSettings {
+    /// The settings of a group that has none of its own.
+    fn from(config: &BrokerConfig) -> Self {
+        Self {
+            lock_ms: config.group_share_record_lock_duration_ms,
+            deliveries_max: config.group_share_delivery_count_limit as u16,
+            locks_max: config.group_share_partition_max_record_locks as u64,
+            runs_max: config.group_share_max_waiting_records as usize,
+            ..Self::default()
+        }
+    }
+}
+
 impl ShareSettings {
-    /// The settings of a group: its own, or the defaults.
-    pub fn of(metadata: &MetadataImage, group: &str) -> Self {
+    /// The settings of a group: its own, or those of the broker.
+    pub fn of(metadata: &MetadataImage, group: &str, defaults: Self) -> Self {
         let own = metadata.resource_configs.get(&(ResourceKind::Group, group.to_owned()));
-        let Some(own) = own else { return Self::default() };
-        let defaults = Self::default();
+        let Some(own) = own else { return defaults };
         let text = |name: &str| own.get(name).map(String::as_str).filter(|text| !text.is_empty());
         let number = |name: &str, default: i64| {
             text(name).and_then(|text| text.parse().ok()).unwrap_or(default)
@@ -62,7 +81,8 @@ impl ShareSettings {
             lock_ms: small("share.record.lock.duration.ms", defaults.lock_ms) as i32,
             deliveries_max: small("share.delivery.count.limit", defaults.deliveries_max.into())
                 as u16,
-            locks_max: number("share.partition.max.record.locks", 2_000) as u64,
+            locks_max: number("share.partition.max.record.locks", defaults.locks_max as i64) as u64,
+            runs_max: defaults.runs_max,
             is_ordered: text("share.order") == Some("key"),
             retry_delay_ms: number("share.retry.delay.ms", defaults.retry_delay_ms),
             retry_delay_max_ms: number("share.retry.delay.max.ms", defaults.retry_delay_max_ms),
@@ -73,6 +93,16 @@ impl ShareSettings {
                 .and_then(OffsetReset::parse)
                 .unwrap_or(defaults.reset),
         }
+    }
+
+    /// Whether the delivery of a record depends on its key or its headers.
+    pub fn needs_records(&self) -> bool {
+        self.is_ordered || self.has_delivery_times
+    }
+
+    /// Whether a partition with so many runs may open no more records.
+    pub(super) fn is_full(&self, partition_runs: usize, group_runs: usize) -> bool {
+        group_runs >= self.runs_max && partition_runs >= self.runs_max / RESERVE_DIVISOR
     }
 
     /// How long a record waits after this many attempts.

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use vltava_protocol::ids::{Offset, Timestamp};
 
-use super::partition::{RUNS_MAX, RunState, SharePartition};
+use super::partition::SharePartition;
 use super::request::SetAside;
+use super::run::{Run, RunState};
 use crate::group::ids::MemberId;
 
 /// The numbers of open records in a partition, by state.
@@ -23,47 +24,49 @@ pub struct ShareSummary {
     /// The offset of the record that most of those wait for, and their number.
     pub longest_backlog: Option<(Offset, u64)>,
     pub set_aside: u64,
-    /// Whether so many are open that no new ones are delivered.
-    pub is_full: bool,
 }
 
 impl SharePartition {
-    /// The first offset that is not done. Set-aside records count as done.
+    /// The first offset that is not done. Set-aside and deleted records count as done.
     pub fn start(&self) -> Offset {
-        let mut open = self.open.iter();
+        let mut open = self.open.overlapping(self.log_start..=Offset(i64::MAX));
         let first = open.find(|(_, run)| !run.is_set_aside());
-        first.map_or(self.end, |(first, _)| *first)
+        first.map_or(self.end(), |(first, _)| first.max(self.log_start))
     }
 
     /// How many offsets after the [start](Self::start) are done or set aside.
     pub fn done_ahead(&self) -> i64 {
-        let open = self.open.iter();
-        let open = open.filter(|(_, run)| !run.is_set_aside());
-        self.end - self.start() - open.map(|(first, run)| run.last - *first + 1).sum::<i64>()
+        let start = self.start();
+        let deleted = self.open.overlapping(Offset(i64::MIN)..=start.previous());
+        let deleted = deleted.filter(|(_, run)| !run.is_set_aside());
+        let deleted: i64 = deleted.map(|(first, run)| start.min(run.last.next()) - first).sum();
+        self.end() - start - (self.open.unfinished_records() as i64 - deleted)
     }
 
+    /// Visits all open records, so it is only for the report on one group.
     pub fn summary(&self, now: Timestamp) -> ShareSummary {
-        let is_full = self.open.len() >= RUNS_MAX;
-        let mut summary = ShareSummary { is_full, ..ShareSummary::default() };
+        let mut summary = ShareSummary::default();
         // For each key, the record that blocks it, and how many wait for it.
-        let held = self.open.iter().filter(|(_, run)| run.is_held());
         let mut backlogs: BTreeMap<u64, (Offset, u64)> =
-            held.filter_map(|(first, run)| Some((run.key?, (*first, 0)))).collect();
-        for (first, run) in &self.open {
-            let records = run.count(*first);
+            self.open.held().filter_map(|(first, run)| Some((run.key?, (first, 0)))).collect();
+        for (first, run) in self.open.iter() {
+            let mut records = run.count(first);
             match run.state {
                 RunState::Held { .. } => summary.held += records,
                 RunState::SetAside { .. } => summary.set_aside += records,
                 RunState::Ready { not_before, .. } => {
-                    let backlog = run.key.map(|key| backlogs.entry(key).or_insert((*first, 0)));
-                    if let Some((_, waiting)) = backlog.filter(|(blocking, _)| blocking != first) {
-                        *waiting += records;
-                        summary.behind_key += records;
-                    } else if not_before > now {
+                    if let Some(key) = run.key {
+                        let (blocking, waiting) = backlogs.entry(key).or_insert((first, 0));
+                        let behind = records - u64::from(*blocking == first);
+                        *waiting += behind;
+                        summary.behind_key += behind;
+                        records -= behind;
+                    }
+                    if not_before <= now {
+                        summary.ready += records;
+                    } else if records > 0 {
                         summary.delayed += records;
                         summary.next_due = summary.next_due.into_iter().chain([not_before]).min();
-                    } else {
-                        summary.ready += records;
                     }
                 }
             }
@@ -74,28 +77,23 @@ impl SharePartition {
 
     /// The first record that a member holds, that member, and the expiry of its lock.
     pub fn first_held(&self) -> Option<(Offset, &MemberId, Timestamp)> {
-        self.open.iter().find_map(|(first, run)| match &run.state {
-            RunState::Held { by, until, .. } => Some((*first, &by.member_id, *until)),
-            _ => None,
-        })
+        let (first, run) = self.open.held().min_by_key(|(first, _)| *first)?;
+        let RunState::Held { by, until, .. } = &run.state else { return None };
+        Some((first, &by.member_id, *until))
     }
 
     /// How many records were set aside from this time on.
     pub fn set_aside_since(&self, since: Timestamp) -> i64 {
-        let runs = self.open.iter();
-        let runs = runs
-            .filter(|(_, run)| matches!(run.state, RunState::SetAside { at, .. } if at >= since));
-        runs.map(|(first, run)| run.last - *first + 1).sum()
+        let is_recent =
+            |run: &Run| matches!(run.state, RunState::SetAside { at, .. } if at >= since);
+        let runs = self.open.copied().chain(self.open.uncopied()).filter(|(_, run)| is_recent(run));
+        runs.map(|(first, run)| run.count(first) as i64).sum()
     }
 
-    /// The records that were set aside, in order, and whether the dead letter topic has them.
-    pub fn set_aside(&self) -> impl DoubleEndedIterator<Item = (SetAside, bool)> {
-        let runs = self.open.iter().filter_map(|(first, run)| {
-            let RunState::SetAside { reason, at, is_copied } = run.state else { return None };
-            let deliveries = run.deliveries;
-            let record = move |offset| (SetAside { offset, reason, at, deliveries }, is_copied);
-            Some((first.0..=run.last.0).map(Offset).map(record))
-        });
-        runs.flatten()
+    /// The records that were set aside, in order.
+    pub fn set_aside(&self) -> impl DoubleEndedIterator<Item = SetAside> {
+        let mut runs: Vec<_> = self.open.copied().chain(self.open.uncopied()).collect();
+        runs.sort_unstable_by_key(|(first, _)| *first);
+        runs.into_iter().flat_map(|(first, run)| run.set_aside_records(first))
     }
 }

@@ -1,19 +1,22 @@
-//! Finds a record that crashes its consumers, without counting the crashes against other records.
+//! Finds a record that makes its whole batch fail, so that the other records are not set aside with it.
 //!
-//! Lost records are redelivered in ever smaller batches. A record whose batch size has reached one is a
-//! *suspect*, and is delivered *alone*: its member holds no other record, from any node. A busy member would
-//! never be idle for that. So a member that meets a suspect is *drained*: it gets no other records while that
-//! partition has suspects.
+//! A batch fails if it crashes its consumer, or if the consumer treats it as one unit of work and releases
+//! all of it. Its records are then redelivered in ever smaller batches. A record whose batch size has reached
+//! one is a *suspect*, and is delivered *alone*: its member holds no other record, from any node. A busy
+//! member would never be idle for that. So a member that meets a suspect is *drained*: it gets no other
+//! records while that partition has suspects.
 
 use vltava_protocol::ids::Timestamp;
 
-use super::partition::{Run, RunState};
+use super::run::Run;
 use super::settings::ShareSettings;
 use super::{Requester, ShareState};
 use crate::group::ids::{MemberId, TopicIdPartition};
 
 /// The maximum batch size for lost records, by the number of their deliveries so far.
-const BATCH_SIZES_MAX: [u64; 5] = [512, 128, 32, 8, 2];
+const BATCH_SIZES_MAX: [u16; 5] = [512, 128, 32, 8, 2];
+/// Released records keep their batch size for at least this many attempts, as in Kafka.
+const UNLIMITED_ATTEMPTS_MIN: u16 = 2;
 /// How long an idle member that requests records is reserved for a suspect. The limit is needed because the
 /// member may be unable to reach the leader of the suspect's partition.
 const DRAIN_MS: i64 = 1_000;
@@ -30,7 +33,7 @@ pub(super) struct Draining {
 #[derive(Clone, Copy)]
 pub(super) struct Isolation {
     /// Whether the member holds no record from an earlier request, of any partition.
-    is_idle: bool,
+    pub(super) is_idle: bool,
     /// Whether the member may only acquire a suspect.
     pub(super) is_draining: bool,
 }
@@ -40,8 +43,9 @@ impl ShareState {
     /// holds a suspect. Ends its draining if that has expired or no suspect is due.
     pub(super) fn isolate(&mut self, by: Requester<'_>, records_max: u64) -> (Isolation, u64) {
         let (member_id, now) = (&by.holder.member_id, by.now);
-        let held = self.runs().find(|run| run.is_held_by(member_id));
-        let records_max = if held.is_some_and(Run::is_held_alone) { 0 } else { records_max };
+        let held = self.partitions.values().find_map(|it| it.open.held_by(member_id).next());
+        let records_max =
+            if held.is_some_and(|(_, run)| run.is_suspect()) { 0 } else { records_max };
         let is_idle = held.is_none() && !self.has_voided(member_id);
 
         let mut is_draining = false;
@@ -50,9 +54,8 @@ impl ShareState {
                 draining.until.get_or_insert(Timestamp(now.0 + DRAIN_MS));
             }
             let partition = self.partitions.get(&draining.partition);
-            let mut runs = partition.into_iter().flat_map(|partition| partition.open.values());
             is_draining = draining.until.is_none_or(|until| until > now)
-                && runs.any(|run| run.is_due(now) && run.batch_size_max(by.settings) == 1);
+                && partition.is_some_and(|it| it.open.first_suspect().is_some());
             if !is_draining {
                 self.draining.remove(member_id);
             }
@@ -60,30 +63,32 @@ impl ShareState {
         (Isolation { is_idle, is_draining }, records_max)
     }
 
-    /// Reserves a member for the suspects of a partition, from its next request on.
+    /// Reserves a member for the suspects of a partition.
     pub(super) fn start_draining(&mut self, member_id: &MemberId, partition: TopicIdPartition) {
         self.draining.insert(member_id.clone(), Draining { partition, until: None });
     }
 }
 
-impl Isolation {
-    /// Whether a member that has acquired `count` records in this request may add records with this limit.
-    pub(super) fn admits(self, batch_size_max: u64, count: u64) -> bool {
-        let is_suspect = batch_size_max == 1;
-        count < batch_size_max && if is_suspect { self.is_idle } else { !self.is_draining }
-    }
-}
-
 impl Run {
-    /// The maximum size of a batch that contains these records. A record is alone by its last attempt, so it
-    /// crashes no more consumers than it has attempts.
-    pub(super) fn batch_size_max(&self, settings: &ShareSettings) -> u64 {
-        match self.state {
-            RunState::Ready { is_lost: true, .. } => {
-                let size = BATCH_SIZES_MAX.get(usize::from(self.deliveries)).copied();
-                size.filter(|_| self.deliveries + 1 < settings.deliveries_max).unwrap_or(1)
-            }
-            _ => u64::MAX,
-        }
+    /// Limits the next batch of lost records. A record is alone by its last attempt, so it crashes no more
+    /// consumers than it has attempts.
+    pub(super) fn limit_batch_after_loss(&mut self, settings: &ShareSettings) {
+        let size = BATCH_SIZES_MAX.get(usize::from(self.deliveries)).copied();
+        let size = size.filter(|_| self.deliveries + 1 < settings.deliveries_max);
+        self.batch_size_max = Some(size.unwrap_or(1));
+    }
+
+    /// Limits the next batch of records that were among `released` ones, with Kafka's rule: once half of the
+    /// attempts are used, each one halves the batch, and a record is alone in its last attempt.
+    pub(super) fn limit_batch_after_release(&mut self, released: u64, settings: &ShareSettings) {
+        let unlimited = settings.deliveries_max.div_ceil(2).max(UNLIMITED_ATTEMPTS_MIN);
+        self.batch_size_max = if self.attempts() < unlimited {
+            None
+        } else if self.attempts().saturating_add(1) < settings.deliveries_max {
+            // Draining members is too expensive for earlier attempts.
+            Some(u16::try_from(released / 2).unwrap_or(u16::MAX).max(2))
+        } else {
+            Some(1)
+        };
     }
 }

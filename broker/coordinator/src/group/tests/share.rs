@@ -19,7 +19,7 @@ use crate::group::client::Client;
 use crate::group::kind::Kind;
 use crate::group::request::{GroupRequest, LEAVE, ModernHeartbeat};
 use crate::group::response::{GroupResponse, Rejection};
-use crate::group::share::partition::{RunState, SharePartition};
+use crate::group::share::partition::SharePartition;
 use crate::group::share::request::AcknowledgeType::{Accept, Reject, Release};
 use crate::group::share::request::*;
 use crate::group::share::settings::ShareSettings;
@@ -78,7 +78,7 @@ impl History {
         image.apply(Offset(1), topic).unwrap();
         let (kind, name) = (ResourceKind::Group, GROUP.to_owned());
         image.apply(Offset(2), MetadataRecord::ResourceConfig { kind, name, config }).unwrap();
-        let settings = ShareSettings::of(&image, GROUP);
+        let settings = ShareSettings::of(&image, GROUP, ShareSettings::default());
         let consumers = (0..rng.random_range(1..5))
             .map(|number| Consumer { number, ..Consumer::default() })
             .collect();
@@ -281,6 +281,7 @@ impl History {
                 candidates: consumer.end.map(|end| self.candidates(end)),
                 log_start: Some(Offset::ZERO),
                 initial_offset: Some(Offset::ZERO),
+                gaps: Vec::new(),
             }],
             ..MemberRequest::default()
         };
@@ -341,25 +342,25 @@ impl History {
             assert_eq!(other, None, "{offset} has two consumers");
         }
         let Some(partition) = self.partition() else { return };
+        if self.tokens.is_multiple_of(16) {
+            partition.open().check_indexes();
+        }
         if !self.settings.is_ordered {
             return;
         }
         // All earlier records with the key are done.
         for offset in by_offset.keys() {
             let key = Some(self.keys[*offset as usize]);
-            let earlier = partition.open.range(..Offset(*offset));
-            let mut open = earlier.filter(|(_, run)| {
-                run.key == key && !matches!(run.state, RunState::SetAside { .. })
-            });
+            let earlier = partition.open().overlapping(Offset(-1)..=Offset(*offset - 1));
+            let mut open = earlier.filter(|(_, run)| run.key == key && !run.is_set_aside());
             assert_eq!(open.next(), None, "{offset} comes before an earlier one");
         }
     }
 
     fn is_done(&self) -> bool {
-        let is_aside = |state: &_| matches!(state, RunState::SetAside { .. });
         self.partition().is_none_or(|partition| {
-            let mut open = partition.open.values();
-            partition.end.0 == self.keys.len() as i64 && open.all(|run| is_aside(&run.state))
+            let mut open = partition.open().iter();
+            partition.end().0 == self.keys.len() as i64 && open.all(|(_, run)| run.is_set_aside())
         })
     }
 
@@ -451,11 +452,9 @@ fn prefetched_records_stay_locked_while_earlier_ones_are_worked_on() {
         history.pass(4_000);
         history.acknowledge(generation, offset, kind);
     }
-    let open = &history.partition().unwrap().open;
-    assert!(
-        open.len() == 1 && matches!(open[&Offset::ZERO].state, RunState::Ready { .. }),
-        "{open:?}"
-    );
+    let partition = history.partition().unwrap();
+    assert_eq!((partition.open().len(), partition.start()), (1, Offset::ZERO));
+    assert_eq!(partition.summary(history.now).ready, 1);
 }
 
 #[test]

@@ -26,15 +26,20 @@ use super::{dead_letters, read};
 use crate::context::RequestContext;
 use crate::handlers::blocking;
 use crate::server::ClientConnection;
-use crate::sessions::share::{ConnectionKey, SessionKey, ShareSession, ShareSessions};
+use crate::sessions::share::{
+    ConnectionKey, SessionKey, SessionPartition, ShareSession, ShareSessions,
+};
 
 /// How long requests are retried while the coordinator is changing, and the delay between attempts.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The maximum number of ranges of candidates in one request, over all partitions. It keeps the request below
+/// the limit for peer requests.
+const CANDIDATES_MAX: usize = 20_000;
 
-/// The acknowledgements of a request, by partition; `None` if one of them is invalid.
+/// The acknowledgements of a request, by partition, or why they are refused.
 pub(in crate::handlers) type Acknowledgements =
-    HashMap<TopicIdPartition, Option<Vec<Acknowledgement>>>;
+    HashMap<TopicIdPartition, Result<Vec<Acknowledgement>, ErrorCode>>;
 
 /// What a request to the coordinator does after it has applied the acknowledgements.
 #[derive(Clone, Copy)]
@@ -53,6 +58,8 @@ pub(in crate::handlers) struct Target {
     pub(super) partition: Result<Arc<Partition>, ErrorCode>,
     /// Sent with the next request to the coordinator.
     pub(super) acknowledgements: Vec<Acknowledgement>,
+    /// Where the log has no records. Also sent with the next request.
+    pub(super) gaps: Vec<(Offset, Offset)>,
     /// Why the client's acknowledgements were not applied.
     pub(in crate::handlers) acknowledge_error: Option<ErrorCode>,
     pub(super) acquired: Vec<Acquired>,
@@ -92,9 +99,29 @@ impl<'a> ShareMember<'a> {
         self.cx.shared.share_sessions.keep(self.key.clone(), session, self.cx.clock().now());
     }
 
-    /// Converts an `AcknowledgementBatch`. `None` if the types are unknown, not allowed, or do not match the
-    /// offsets.
-    pub(in crate::handlers) fn parse_acknowledgement(
+    /// Converts the `AcknowledgementBatch`es of a partition: their first and last offsets, and their types.
+    ///
+    /// Errors, as in Kafka: `INVALID_REQUEST` if one is malformed or they do not ascend,
+    /// `INVALID_RECORD_STATE` for a renewal that the group does not allow.
+    pub(in crate::handlers) fn parse_acknowledgements<'b>(
+        &self,
+        batches: impl Iterator<Item = (i64, i64, &'b [i8])>,
+    ) -> Result<Vec<Acknowledgement>, ErrorCode> {
+        let acks =
+            batches.map(|(first, last, codes)| self.parse_acknowledgement(first, last, codes));
+        let acks = acks.collect::<Option<Vec<_>>>();
+        let acks = acks.filter(|acks| acks.is_sorted_by(|a, b| a.last <= b.first));
+        let acks = acks.ok_or(ErrorCode::InvalidRequest)?;
+        let renews = acks.iter().any(|ack| ack.types.contains(&AcknowledgeType::Renew));
+        if renews && !self.settings.may_renew {
+            Err(ErrorCode::InvalidRecordState)
+        } else {
+            Ok(acks)
+        }
+    }
+
+    /// `None` if the types are unknown in this version, or do not match the offsets.
+    fn parse_acknowledgement(
         &self,
         first: i64,
         last: i64,
@@ -105,7 +132,7 @@ impl<'a> ShareMember<'a> {
         if last == i64::MAX || codes.len() != 1 && !has_one_per_record {
             return None;
         }
-        let may_renew = self.cx.api_version >= RENEWALS_FROM && self.settings.may_renew;
+        let may_renew = self.cx.api_version >= RENEWALS_FROM;
         let is_allowed = |kind: &_| may_renew || *kind != AcknowledgeType::Renew;
         let types = codes.iter().map(|code| AcknowledgeType::from_code(*code).filter(is_allowed));
         Some(Acknowledgement {
@@ -128,13 +155,13 @@ impl<'a> ShareMember<'a> {
             let (acknowledgements, acknowledge_error) =
                 match (acknowledgements.remove(&id), &partition) {
                     (None, _) => (Vec::new(), None),
-                    (Some(None), _) => (Vec::new(), Some(ErrorCode::InvalidRequest)),
+                    (Some(Err(code)), _) => (Vec::new(), Some(code)),
                     // The coordinator knows what the member has acquired through a former leader.
-                    (Some(Some(acks)), Ok(_) | Err(ErrorCode::NotLeaderOrFollower)) => (acks, None),
-                    (Some(Some(_)), Err(code)) => (Vec::new(), Some(*code)),
+                    (Some(Ok(acks)), Ok(_) | Err(ErrorCode::NotLeaderOrFollower)) => (acks, None),
+                    (Some(Ok(_)), Err(code)) => (Vec::new(), Some(*code)),
                 };
-            let (acquired, records) = (Vec::new(), Bytes::new());
-            Target { id, partition, acknowledgements, acknowledge_error, acquired, records }
+            let (gaps, acquired, records) = (Vec::new(), Vec::new(), Bytes::new());
+            Target { id, partition, acknowledgements, gaps, acknowledge_error, acquired, records }
         };
         ids.into_iter().map(target).collect()
     }
@@ -159,9 +186,12 @@ impl<'a> ShareMember<'a> {
             Intent::Close => (0, Some(SessionEnd::Closed)),
         };
         let mut partitions = Vec::with_capacity(targets.len());
+        let mut ranges_left = CANDIDATES_MAX;
         for target in &mut *targets {
-            let end = session.partition(target.id).and_then(|it| it.end);
-            partitions.push(self.partition_request(target, end, records_max).await?);
+            let known = session.partition(target.id);
+            let request = self.partition_request(target, known, records_max, ranges_left).await?;
+            ranges_left -= request.candidates.as_ref().map_or(0, |it| it.records.len());
+            partitions.push(request);
         }
         let request = MemberRequest {
             member_id: self.key.1.as_str().into(),
@@ -206,25 +236,29 @@ impl<'a> ShareMember<'a> {
         }
     }
 
-    /// Describes a partition for the coordinator. `end` is where its new records begin, if that is known.
+    /// Describes a partition for the coordinator. `known` is what the session knows of it.
     async fn partition_request(
         &self,
         target: &mut Target,
-        end: Option<Offset>,
+        known: Option<&SessionPartition>,
         records_max: u64,
+        ranges_max: usize,
     ) -> Result<PartitionRequest, ErrorCode> {
         let acknowledgements = std::mem::take(&mut target.acknowledgements);
+        let (id, gaps) = (target.id, std::mem::take(&mut target.gaps));
         let mut request =
-            PartitionRequest { id: target.id, acknowledgements, ..PartitionRequest::default() };
+            PartitionRequest { id, acknowledgements, gaps, ..PartitionRequest::default() };
         let Ok(partition) = &target.partition else { return Ok(request) };
         let view = partition.view();
         request.log_start = Some(view.log_start_offset);
-        match end.filter(|_| records_max > 0) {
+        let may_read =
+            records_max > 0 && ranges_max > 0 && known.is_some_and(|it| it.wants_candidates);
+        match known.and_then(|it| it.end) {
             None => request.initial_offset = Some(self.initial_offset(partition).await?),
-            Some(end) if end < view.last_stable_offset => {
+            Some(end) if may_read && end < view.last_stable_offset => {
                 let settings = self.settings.clone();
-                let candidates =
-                    blocking(move || read::candidates(&view, end, records_max, &settings)).await;
+                let read = move || read::candidates(&view, end, records_max, ranges_max, &settings);
+                let candidates = blocking(read).await;
                 request.candidates = Some(candidates.map_err(|error| {
                     tracing::warn!(partition = %partition.tp(), %error, "cannot read records for share group");
                     ErrorCode::KafkaStorageError
@@ -235,7 +269,7 @@ impl<'a> ShareMember<'a> {
         Ok(request)
     }
 
-    /// Where the group starts in a partition that it has never read (`share.auto.offset.reset`).
+    /// The offset that `share.auto.offset.reset` means in a partition.
     async fn initial_offset(&self, partition: &Partition) -> Result<Offset, ErrorCode> {
         let view = partition.view();
         match self.settings.reset {

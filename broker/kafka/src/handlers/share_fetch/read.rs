@@ -1,96 +1,119 @@
-//! Reads the log for share groups: the candidates for delivery, and the batches of acquired records.
+//! Reads the candidates for delivery to a share group from the log.
 //!
-//! Only committed records are read. Unless a setting of the group needs their keys or headers, records are
-//! not parsed.
+//! Only committed records are read. They are not parsed, unless a setting of the group needs their keys or
+//! headers, or compaction has removed some of their batch.
 
-use bytes::{Bytes, BytesMut};
-use vltava_coordinator::group::share::request::{Acquired, Candidates, DeliveryTime, NewRecords};
+use vltava_coordinator::group::share::request::{Candidates, DeliveryTime, NewRecords};
 use vltava_coordinator::group::share::settings::ShareSettings;
 use vltava_coordinator::replay::ReplayError;
 use vltava_metadata::time;
 use vltava_node::partition::committed::read_committed;
 use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_protocol::record::batch::split_batches;
-use vltava_protocol::record::{BatchHeader, Headers, Records};
+use vltava_protocol::record::{BatchHeader, Headers, Record};
 use vltava_storage::read_view::ReadView;
 
 /// How much is read at once.
-const READ_BYTES: usize = 1 << 20;
-/// How many records to read for each requested one, if some may be blocked or delayed.
-const ORDERED_FACTOR: u64 = 4;
+pub(super) const READ_BYTES: usize = 1 << 20;
+/// How many records are read at least, if some may be blocked or delayed.
+const LOOK_AHEAD_RECORDS: u64 = 2_000;
 /// The header with the time of the first delivery: milliseconds since 1970, or a date as in RFC 3339.
 const DELIVER_AT: &[u8] = b"deliver-at";
 /// Times in seconds. As milliseconds, they would be in 1970.
 const SECONDS_BY_MISTAKE: std::ops::Range<i64> = 1_000_000_000..10_000_000_000;
 
-/// The records from an offset on. Blocks on the disk.
+/// The records from an offset on, in at most `ranges_max` ranges. Blocks on the disk.
 pub(super) fn candidates(
     view: &ReadView,
     from: Offset,
     records_max: u64,
+    ranges_max: usize,
     settings: &ShareSettings,
 ) -> Result<Candidates, ReplayError> {
-    let needs_records = settings.is_ordered || settings.has_delivery_times;
-    let wanted = records_max * if needs_records { ORDERED_FACTOR } else { 1 };
+    let wanted = records_max.max(if settings.needs_records() { LOOK_AHEAD_RECORDS } else { 0 });
     let from = from.max(view.log_start_offset);
-    let mut candidates = Candidates { from, until: from, records: Vec::new() };
-    let (mut count, mut inflated) = (0, Vec::new());
+    let (mut records, mut count) = (Vec::new(), 0);
+    let mut until = from;
     for slice in read_committed(view, from, READ_BYTES)? {
         for batch in split_batches(&slice) {
             let (header, batch) = batch?;
-            if count >= wanted || header.base_offset >= view.last_stable_offset {
-                return Ok(candidates);
-            }
-            candidates.until = header.end_offset().max(from);
-            if header.attributes.is_control()
-                || header.record_count == 0
-                || candidates.until == from
+            if count >= wanted
+                || records.len() >= ranges_max
+                || header.base_offset >= view.last_stable_offset
             {
+                return Ok(Candidates { from, until, records });
+            }
+            until = header.end_offset().max(from);
+            if !has_records(&header) || until == from {
                 continue;
             }
-            if needs_records {
-                let records = header
-                    .records(&batch, &mut inflated)
-                    .map_err(|error| ReplayError::Inflate(header.base_offset, error))?;
-                let new = records_of(&header, records, settings)?;
-                candidates.records.extend(new.into_iter().filter(|new| new.first >= from));
-            } else {
-                push_merged(
-                    &mut candidates.records,
-                    header.base_offset.max(from),
-                    header.last_offset(),
-                );
+            if has_all_offsets(&header) && !settings.needs_records() {
+                let (first, last) = (header.base_offset.max(from), header.last_offset());
+                push_merged(&mut records, NewRecords { first, last, ..NewRecords::default() });
+                count += (until - first) as u64;
+                continue;
             }
-            count = candidates.records.iter().map(|new| (new.last - new.first + 1) as u64).sum();
+            for_each_record(&header, &batch, |offset, record| {
+                // The coordinator keeps all parsed records, so the rest of the batch is not parsed again.
+                if records.len() >= ranges_max || count >= wanted && !settings.needs_records() {
+                    until = offset;
+                    return false;
+                }
+                if offset >= from {
+                    push_merged(&mut records, describe(offset, record, settings));
+                    count += 1;
+                }
+                true
+            })?;
         }
     }
-    Ok(candidates)
+    Ok(Candidates { from, until, records })
 }
 
-fn push_merged(records: &mut Vec<NewRecords>, first: Offset, last: Offset) {
+/// Whether a batch has records for consumers.
+pub(super) fn has_records(header: &BatchHeader) -> bool {
+    !header.attributes.is_control() && header.record_count > 0
+}
+
+/// Whether a batch has a record at each of its offsets. Compaction leaves batches that do not.
+pub(super) fn has_all_offsets(header: &BatchHeader) -> bool {
+    header.record_count - 1 == header.last_offset_delta
+}
+
+/// Visits the records of a batch with their offsets, as long as `visit` returns `true`.
+pub(super) fn for_each_record(
+    header: &BatchHeader,
+    batch: &[u8],
+    mut visit: impl FnMut(Offset, &Record<'_>) -> bool,
+) -> Result<(), ReplayError> {
+    let mut inflated = Vec::new();
+    let records = header.records(batch, &mut inflated);
+    for record in records.map_err(|error| ReplayError::Inflate(header.base_offset, error))? {
+        let record = record.map_err(|error| ReplayError::Record(header.base_offset, error))?;
+        if !visit(header.offset_of(record.offset_delta), &record) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn push_merged(records: &mut Vec<NewRecords>, new: NewRecords) {
     match records.last_mut() {
-        Some(before) if before.last.next() == first => before.last = last,
-        _ => records.push(NewRecords { first, last, ..NewRecords::default() }),
+        Some(before)
+            if before.last.next() == new.first
+                && (before.key, before.delivery_time) == (new.key, new.delivery_time) =>
+        {
+            before.last = new.last;
+        }
+        _ => records.push(new),
     }
 }
 
-fn records_of(
-    header: &BatchHeader,
-    records: Records<'_>,
-    settings: &ShareSettings,
-) -> Result<Vec<NewRecords>, ReplayError> {
-    let records = records.map(|record| {
-        let record = record.map_err(|error| ReplayError::Record(header.base_offset, error))?;
-        let offset = header.offset_of(record.offset_delta);
-        let key = record.key.filter(|_| settings.is_ordered).map(hash);
-        let delivery_time = if settings.has_delivery_times {
-            delivery_time(record.headers)
-        } else {
-            DeliveryTime::Now
-        };
-        Ok(NewRecords { first: offset, last: offset, key, delivery_time })
-    });
-    records.collect()
+fn describe(offset: Offset, record: &Record<'_>, settings: &ShareSettings) -> NewRecords {
+    let key = record.key.filter(|_| settings.is_ordered).map(hash);
+    let delivery_time =
+        if settings.has_delivery_times { delivery_time(record.headers) } else { DeliveryTime::Now };
+    NewRecords { first: offset, last: offset, key, delivery_time }
 }
 
 /// The first 64 bits of a strong hash. Two keys with the same hash only wait for each other.
@@ -112,42 +135,4 @@ fn parse_time(value: &[u8]) -> Option<Timestamp> {
         Ok(ms) => (!SECONDS_BY_MISTAKE.contains(&ms)).then_some(Timestamp(ms)),
         Err(_) => time::datetime(text).ok(),
     }
-}
-
-/// The batches that contain these records, in order. If they exceed `bytes_max`, also returns the first
-/// offset that was left out. Blocks on the disk.
-pub(super) fn batches(
-    view: &ReadView,
-    acquired: &[Acquired],
-    bytes_max: usize,
-) -> Result<(Bytes, Option<Offset>), ReplayError> {
-    let mut records = BytesMut::new();
-    let mut end = Offset::ZERO;
-    for Acquired { first, last, .. } in acquired {
-        let mut at = (*first).max(end);
-        while at <= *last {
-            if records.len() >= bytes_max {
-                return Ok((records.freeze(), Some(at)));
-            }
-            let mut has_moved = false;
-            for slice in read_committed(view, at, READ_BYTES)? {
-                for batch in split_batches(&slice) {
-                    let (header, batch) = batch?;
-                    if header.base_offset > *last || records.len() >= bytes_max {
-                        break;
-                    }
-                    at = header.end_offset();
-                    has_moved = true;
-                    if !header.attributes.is_control() {
-                        records.extend_from_slice(&batch);
-                    }
-                }
-            }
-            if !has_moved {
-                break;
-            }
-        }
-        end = at;
-    }
-    Ok((records.freeze(), None))
 }

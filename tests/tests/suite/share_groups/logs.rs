@@ -1,0 +1,138 @@
+//! Queues on topics that grow, are compacted or lose records, and the settings and errors of Kafka.
+
+use std::cell::RefCell;
+
+use vltava_protocol::ErrorCode;
+use vltava_tests::harness::{RawClient, Tested, process, requests};
+
+use super::DEADLINE;
+use super::consumer::{ACCEPT, RELEASE};
+use super::rules::{NAME, Queue};
+use crate::suite::{PlainTest, vltava};
+
+pub(super) const TESTS: &[PlainTest] = &[
+    ("added_partition_starts_at_its_beginning", added_partition_starts_at_its_beginning),
+    ("deleted_records_are_reported", deleted_records_are_reported),
+    ("compacted_records_do_not_block_their_key", compacted_records_do_not_block_their_key),
+    ("broker_settings_apply_and_late_acknowledgement_is_121", late_acknowledgement_is_121),
+    ("delayed_records_hold_up_others_only_at_the_limit", delayed_records_and_the_limit),
+];
+
+const LATER: Option<&str> = Some("2999-01-01");
+
+impl Queue {
+    fn await_finding(&self, title: &str) -> Tested {
+        self.cluster.await_that(|cluster| {
+            Ok(cluster.get_admin(1, "/console/api/overview")?.contains(title).then_some(()))
+        })
+    }
+}
+
+fn added_partition_starts_at_its_beginning() -> Tested {
+    let queue = Queue::on_broker(&[("group.share.assignment.interval.ms", "0")])?;
+    let mut first = queue.join()?;
+    assert_eq!(first.poll()?, []);
+    let described = queue.run(&format!("group describe {NAME} --json"))?;
+    assert!(
+        described.contains(r#""committed": null"#),
+        "an empty partition has no offset: {described}"
+    );
+    let mut alter = vltava();
+    alter.args(["topic", "alter", NAME, "--partitions", "2", "--bootstrap"]);
+    let altered = process::succeed(alter.arg(queue.cluster.bootstrap()), b"", DEADLINE)?;
+    assert!(altered.stderr.contains("share.order=key"), "{}", altered.stderr);
+    queue.append_to(1, &[None; 2])?;
+    assert_eq!(queue.join()?.reading(1).take()?, [(0, 1), (1, 1)]);
+    Ok(())
+}
+
+fn deleted_records_are_reported() -> Tested {
+    let queue = Queue::start(&["share.deliver.at=true"])?;
+    queue.append(&[LATER, LATER, LATER, None])?;
+    let mut consumer = queue.join()?;
+    assert_eq!(consumer.take()?, [(3, 1)]);
+    let mut client = RawClient::connect(&queue.cluster.bootstrap())?;
+    client.call(2, &requests::delete_records_request(NAME, 4))?;
+    consumer.acknowledge(3, ACCEPT)?;
+    let explained = queue.explain()?;
+    assert!(explained.contains("jobs-0: 3 records lost"), "{explained}");
+    assert!(!explained.contains("has read all records"), "{explained}");
+    queue.await_finding("jobs has lost 3 records")?;
+    queue.cluster.await_that(|cluster| {
+        Ok(cluster
+            .stderr_tails()
+            .contains("cannot deliver records: they were deleted")
+            .then_some(()))
+    })
+}
+
+fn compacted_records_do_not_block_their_key() -> Tested {
+    let queue = Queue::on_broker(&[("log.cleaner.backoff.ms", "100")])?;
+    queue.run(&format!("config alter group {NAME} --set share.order=key"))?;
+    let mut consumer = queue.join()?;
+    assert_eq!(consumer.poll()?, []);
+    queue.append(&[None; 4])?;
+    assert_eq!(consumer.take()?, [(0, 1)]);
+    consumer.acknowledge(0, RELEASE)?;
+    queue.run(&format!(
+        "topic alter {NAME} --config cleanup.policy=compact --config segment.ms=1 \
+         --config min.cleanable.dirty.ratio=0"
+    ))?;
+    let oldest = format!("consume {NAME} --from-beginning --max 1 --format %o");
+    let oldest = queue.cluster.await_that(|_| {
+        // Only a closed segment is compacted.
+        let mut produce = vltava();
+        produce.args(["produce", NAME, "--key-separator", ":", "--bootstrap"]);
+        process::succeed(produce.arg(queue.cluster.bootstrap()), b"other:v\n", DEADLINE)?;
+        Ok(Some(queue.run(&oldest)?).filter(|offset| offset.trim() != "0"))
+    })?;
+    assert_eq!(oldest.trim(), "3");
+    while !consumer.take()?.iter().any(|&delivery| {
+        assert!(delivery.0 >= 3, "{delivery:?} has no record");
+        delivery == (3, 1)
+    }) {}
+    Ok(())
+}
+
+fn late_acknowledgement_is_121() -> Tested {
+    let queue = Queue::on_broker(&[
+        ("group.share.record.lock.duration.ms", "1000"),
+        ("group.share.partition.max.record.locks", "1"),
+        ("group.share.delivery.count.limit", "7"),
+    ])?;
+    let setting =
+        |key: &str| queue.run(&format!("config describe group {NAME} --key {key} --json"));
+    let limit = setting("share.delivery.count.limit")?;
+    assert!(limit.contains("group.share.delivery.count.limit") && limit.contains('7'), "{limit}");
+    let reset = setting("share.auto.offset.reset")?;
+    assert_eq!(reset.matches("latest").count(), 2, "the default is a synonym: {reset}");
+    queue.run(&format!("config alter group {NAME} --set share.renew.acknowledge.enable=false"))?;
+    let mut consumer = queue.join()?;
+    assert_eq!(consumer.poll()?, []);
+    queue.append(&[None; 2])?;
+    assert_eq!(consumer.take()?, [(0, 1)]);
+    assert_eq!(consumer.try_renew(0)?, ErrorCode::InvalidRecordState);
+    queue.await_row("jobs-0 0 1 0 1 0 0")?;
+    assert_eq!(consumer.try_acknowledge(0, ACCEPT)?, ErrorCode::InvalidRecordState);
+    Ok(())
+}
+
+/// Each record has a time of its own.
+fn delayed_records_and_the_limit() -> Tested {
+    let queue = Queue::on_broker(&[("group.share.max.waiting.records", "25000")])?;
+    queue.run(&format!("config alter group {NAME} --set share.deliver.at=true"))?;
+    let mut consumer = queue.join()?;
+    assert_eq!(consumer.poll()?, []);
+    let times: Vec<String> = (0..25_000_i64).map(|at| ((1 << 50) + at).to_string()).collect();
+    let times: Vec<_> = times.iter().map(|time| Some(time.as_str())).collect();
+    queue.append(&[&times[..21_000], &[None]].concat())?;
+    assert_eq!(consumer.take()?, [(21_000, 1)]);
+    consumer.acknowledge(21_000, ACCEPT)?;
+    queue.append(&times[21_000..])?;
+    let consumer = RefCell::new(consumer);
+    queue.cluster.await_that(|_| {
+        consumer.borrow_mut().poll()?;
+        Ok(queue.explain()?.contains("no new ones are delivered").then_some(()))
+    })?;
+    queue.await_finding("jobs delivers no new records of jobs-0")
+}
