@@ -23,6 +23,7 @@ mod clients;
 mod disks;
 mod groups;
 mod nodes;
+mod queues;
 mod rule;
 mod space;
 
