@@ -148,7 +148,11 @@ fn read_security(path: &Path) -> Result<ClientSecurity, CommandError> {
     let text = std::fs::read_to_string(path);
     let text = text.map_err(|error| CommandError::Io { what: what.clone(), error })?;
     let read = ClientSecurity::from_properties(&text);
-    read.map_err(|error| CommandError::Failed(format!("{what}: {error}")))
+    let read = read.map_err(|error| CommandError::Failed(format!("{what}: {error}")))?;
+    if !read.ignored().is_empty() {
+        output::warn(&format!("{what}: these settings are ignored: {}", read.ignored().join(", ")));
+    }
+    Ok(read)
 }
 
 /// Why a command failed, in one line.

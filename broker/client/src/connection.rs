@@ -5,7 +5,6 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use rustls::CertificateError;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -18,6 +17,7 @@ use vltava_protocol::messages::{
     ResponseHeader, SaslAuthenticateRequest, SaslHandshakeRequest,
 };
 
+use super::security::tls::{explain, explain_handshake};
 use super::security::{ClientLogin, ClientSecurity, LoginMechanism, ScramClient};
 use super::stream::{Stream, TLS_ALERT};
 use super::{ClientError, text};
@@ -255,7 +255,7 @@ impl Connection {
                 let text = format!("the broker closed the connection{hint}");
                 return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
             }
-            read?;
+            read.map_err(explain)?;
         }
     }
 
@@ -298,23 +298,7 @@ pub(super) async fn dial(
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
     let name = name.map_err(|error| connect(io::Error::other(error)))?;
     let stream = within(address, limit, tls.connect(name, stream)).await?;
-    Ok(Stream::Tls(Box::new(stream.map_err(|error| connect(explained(error)))?.into())))
-}
-
-/// Adds the most likely cause to a TLS error.
-fn explained(error: io::Error) -> io::Error {
-    let cause = error.get_ref().and_then(|it| it.downcast_ref::<rustls::Error>());
-    let hint = match cause {
-        Some(rustls::Error::InvalidMessage(_)) => "this port does not use TLS",
-        Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-            "ssl.truststore.location lacks the certificate authority of this broker"
-        }
-        _ if error.kind() == io::ErrorKind::UnexpectedEof => {
-            "the port was closed: it does not use TLS, or refuses this client"
-        }
-        _ => return error,
-    };
-    io::Error::new(error.kind(), format!("{hint} ({error})"))
+    Ok(Stream::Tls(Box::new(stream.map_err(|error| connect(explain_handshake(error)))?.into())))
 }
 
 /// Runs a step with a timeout.

@@ -18,17 +18,15 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ring::rand::{SecureRandom, SystemRandom};
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{self, CryptoProvider};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-};
 use tokio_rustls::TlsConnector;
-use vltava_protocol::properties;
 use vltava_protocol::scram::{ScramMechanism, are_equal, xor};
+
+use properties::{Properties, jaas_option};
+
+mod certificate;
+mod properties;
+pub(crate) mod tls;
+mod verifier;
 
 /// The SCRAM iterations that a broker may request. With fewer, the password would be easy to guess;
 /// more would take too long.
@@ -47,6 +45,7 @@ pub struct SecurityError {
 pub struct ClientSecurity {
     pub(super) tls: Option<TlsConnector>,
     pub(super) login: Option<ClientLogin>,
+    ignored: Vec<String>,
 }
 
 /// A user, the password, and the mechanism for the login.
@@ -85,52 +84,27 @@ impl fmt::Debug for ClientSecurity {
 
 impl ClientSecurity {
     /// Reads the security settings of a properties file, and the certificates that they refer to.
-    /// Other settings are ignored.
     pub fn from_properties(text: &str) -> Result<Self, SecurityError> {
         let refuse = |key, reason: String| SecurityError { key, reason };
-        let settings = properties::parse(text).map_err(|reason| refuse("properties", reason))?;
-        let get = |name: &str| {
-            let found = settings.iter().rev().find(|(key, _)| key == name);
-            found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
-        };
-        let (is_encrypted, needs_login) = match get("security.protocol").unwrap_or("PLAINTEXT") {
+        let mut settings =
+            Properties::parse(text).map_err(|reason| refuse("properties", reason))?;
+        let protocol = settings.take("security.protocol").map(|it| it.to_uppercase());
+        let (is_encrypted, needs_login) = match protocol.as_deref().unwrap_or("PLAINTEXT") {
             "PLAINTEXT" => (false, false),
             "SSL" => (true, false),
             "SASL_PLAINTEXT" => (false, true),
             "SASL_SSL" => (true, true),
             other => return Err(refuse("security.protocol", format!("unknown protocol {other}"))),
         };
-        let login = if needs_login {
-            let mechanism = match get("sasl.mechanism").unwrap_or("GSSAPI") {
-                "PLAIN" => LoginMechanism::Plain,
-                name => ScramMechanism::named(name)
-                    .map(LoginMechanism::Scram)
-                    .ok_or_else(|| refuse("sasl.mechanism", format!("{name} is not supported")))?,
-            };
-            let jaas = get("sasl.jaas.config").unwrap_or_default();
-            let option = |name| {
-                let missing = || refuse("sasl.jaas.config", format!("{name} is missing"));
-                jaas_option(jaas, name).ok_or_else(missing)
-            };
-            Some(ClientLogin {
-                mechanism,
-                user: option("username")?,
-                password: option("password")?,
-            })
-        } else {
-            None
-        };
-        let tls = if is_encrypted {
-            let is_name_checked = settings
-                .iter()
-                .rev()
-                .find(|(key, _)| key == "ssl.endpoint.identification.algorithm")
-                .is_none_or(|(_, value)| !value.is_empty());
-            Some(connector(get("ssl.truststore.location"), is_name_checked)?)
-        } else {
-            None
-        };
-        Ok(Self { tls, login })
+        let login = needs_login.then(|| ClientLogin::from_properties(&mut settings)).transpose()?;
+        let tls = is_encrypted.then(|| tls::config(&mut settings)).transpose()?;
+        let tls = tls.map(|config| Arc::new(config).into());
+        Ok(Self { tls, login, ignored: settings.into_ignored() })
+    }
+
+    /// The keys that begin with `security.`, `sasl.` or `ssl.` and have no effect.
+    pub fn ignored(&self) -> &[String] {
+        &self.ignored
     }
 
     /// The user and the password, if there is a login.
@@ -145,98 +119,22 @@ impl ClientSecurity {
     }
 }
 
-/// The value of `name="…"` in the options of a login module.
-fn jaas_option(jaas: &str, name: &str) -> Option<String> {
-    let start = jaas.find(&format!("{name}="))? + name.len() + 1;
-    let rest = jaas[start..].strip_prefix(['"', '\''])?;
-    let quote = jaas[start..].chars().next()?;
-    let mut value = String::new();
-    let mut characters = rest.chars();
-    loop {
-        match characters.next()? {
-            '\\' => value.push(characters.next()?),
-            end if end == quote => return Some(value),
-            character => value.push(character),
-        }
-    }
-}
-
-/// Trusts the authorities in a PEM file or, without one, those that browsers trust.
-fn connector(
-    authorities: Option<&str>,
-    is_name_checked: bool,
-) -> Result<TlsConnector, SecurityError> {
-    const KEY: &str = "ssl.truststore.location";
-    let refuse = |reason: String| SecurityError { key: KEY, reason };
-    let mut roots = RootCertStore::empty();
-    if let Some(path) = authorities {
-        let pem = std::fs::read(path).map_err(|error| refuse(format!("{path}: {error}")))?;
-        let certificates = CertificateDer::pem_slice_iter(&pem).filter_map(Result::ok);
-        let (added, _) = roots.add_parsable_certificates(certificates);
-        if added == 0 {
-            return Err(refuse(format!("{path} has no certificate in PEM")));
-        }
-    } else {
-        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-    }
-    #[expect(deprecated, reason = "there is no other way to what else is in it")]
-    let provider: Arc<CryptoProvider> = Arc::new(crypto::ring::default_provider());
-    let fail = |error: &dyn fmt::Display| refuse(error.to_string());
-    let builder = ClientConfig::builder_with_provider(provider.clone())
-        .with_safe_default_protocol_versions()
-        .map_err(|error| fail(&error))?;
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
-    let verifier = verifier.map_err(|error| fail(&error))?;
-    let config = if is_name_checked {
-        builder.with_webpki_verifier(verifier)
-    } else {
-        builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyName(verifier)))
-    };
-    Ok(Arc::new(config.with_no_client_auth()).into())
-}
-
-/// Verifies the issuer of a certificate but not its name, for an empty
-/// `ssl.endpoint.identification.algorithm`.
-#[derive(Debug)]
-struct AnyName(Arc<WebPkiServerVerifier>);
-
-impl ServerCertVerifier for AnyName {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        match self.0.verify_server_cert(certificate, intermediates, name, ocsp, now) {
-            Err(rustls::Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) => Ok(ServerCertVerified::assertion()),
-            verified => verified,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+impl ClientLogin {
+    fn from_properties(settings: &mut Properties) -> Result<Self, SecurityError> {
+        let refuse = |key, reason: String| SecurityError { key, reason };
+        let mechanism = match settings.take("sasl.mechanism").as_deref().unwrap_or("GSSAPI") {
+            "PLAIN" => LoginMechanism::Plain,
+            name => ScramMechanism::named(name).map(LoginMechanism::Scram).ok_or_else(|| {
+                let supported = "PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512";
+                refuse("sasl.mechanism", format!("{name} is not supported: use {supported}"))
+            })?,
+        };
+        let jaas = settings.take("sasl.jaas.config").unwrap_or_default();
+        let option = |name| {
+            let missing = || refuse("sasl.jaas.config", format!("{name} is missing"));
+            jaas_option(&jaas, name).ok_or_else(missing)
+        };
+        Ok(Self { mechanism, user: option("username")?, password: option("password")? })
     }
 }
 
@@ -315,5 +213,15 @@ mod tests {
         ] {
             assert_eq!(ClientSecurity::from_properties(text).unwrap_err().key, key, "{text}");
         }
+    }
+
+    #[test]
+    fn values_are_trimmed_and_unused_security_settings_are_named() {
+        let text = "security.protocol=sasl_plaintext \nsasl.mechanism=PLAIN\t\nretries=3\n\
+                    sasl.jaas.config=a.LoginModule required username=ada password=secret;\n\
+                    ssl.truststore.location=/none\nsasl.kerberos.service.name=kafka\n";
+        let security = ClientSecurity::from_properties(text).unwrap();
+        assert_eq!(security.user(), Some(("ada", "secret")));
+        assert_eq!(security.ignored(), ["sasl.kerberos.service.name", "ssl.truststore.location"]);
     }
 }

@@ -1,0 +1,87 @@
+//! Reads Kafka's client settings, and keeps track of those that are not used.
+
+use std::collections::BTreeMap;
+
+use vltava_protocol::properties;
+
+/// The prefixes of the keys that concern security.
+const PREFIXES: [&str; 3] = ["sasl.", "security.", "ssl."];
+
+/// The settings that were not taken yet. As in Kafka, values are trimmed, and the last one of a key counts.
+pub(super) struct Properties(BTreeMap<String, String>);
+
+impl Properties {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let trimmed = |(key, value): (String, String)| (key, value.trim().to_owned());
+        Ok(Self(properties::parse(text)?.into_iter().map(trimmed).collect()))
+    }
+
+    /// Takes a value, unless it is empty.
+    pub(super) fn take(&mut self, key: &str) -> Option<String> {
+        self.take_even_empty(key).filter(|value| !value.is_empty())
+    }
+
+    pub(super) fn take_even_empty(&mut self, key: &str) -> Option<String> {
+        self.0.remove(key)
+    }
+
+    /// The remaining keys that concern security.
+    pub(super) fn into_ignored(self) -> Vec<String> {
+        self.0.into_keys().filter(|key| PREFIXES.iter().any(|it| key.starts_with(it))).collect()
+    }
+}
+
+/// The value of an option of a login module: `name=value`, with or without blanks and quotes.
+pub(super) fn jaas_option(jaas: &str, name: &str) -> Option<String> {
+    let (mut rest, mut key) = (jaas.trim_start(), String::new());
+    while !rest.is_empty() {
+        let value = rest.strip_prefix('=');
+        let (token, after) = jaas_token(value.unwrap_or(rest).trim_start())?;
+        if value.is_some() && key == name {
+            return Some(token);
+        }
+        (key, rest) = (token, after.trim_start());
+    }
+    None
+}
+
+/// A word or a quoted text, and what follows it. `None` at the end of the options.
+fn jaas_token(text: &str) -> Option<(String, &str)> {
+    let mut characters = text.chars();
+    let Some(quote @ ('"' | '\'')) = characters.next() else {
+        let is_end = |it: char| it.is_whitespace() || matches!(it, '=' | ';');
+        let (word, rest) = text.split_at(text.find(is_end).unwrap_or(text.len()));
+        return (!word.is_empty()).then(|| (word.to_owned(), rest));
+    };
+    let mut value = String::new();
+    loop {
+        match characters.next()? {
+            '\\' => value.push(characters.next()?),
+            end if end == quote => return Some((value, characters.as_str())),
+            character => value.push(character),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn jaas_options_are_found_in_every_spelling() {
+        for (options, expected) in [
+            ("username=ada password=secret;", Some("ada")),
+            ("password=secret username=ada;", Some("ada")),
+            ("username = \"ada\" password = \"secret\";", Some("ada")),
+            ("username='a d;a'", Some("a d;a")),
+            ("password=\"username='bob'\" username=\"ada\";", Some("ada")),
+            ("proxy_username=\"bob\" username=\"ada\";", Some("ada")),
+            ("password=username;", None),
+            ("username=\"ada", None),
+            ("username=;", None),
+        ] {
+            let found = jaas_option(&format!("a.LoginModule required {options}"), "username");
+            assert_eq!(found.as_deref(), expected, "{options}");
+        }
+    }
+}
