@@ -2,7 +2,14 @@
 //! consumer groups. Clients can then switch to this cluster and continue where they were. The other direction
 //! works too, but then the offsets may differ (`mirror/renumber.rs`).
 //!
-//! The mirror has no local state: it resumes at the end of the copy, so it can be restarted at any time.
+//! Three rules hold in both directions:
+//!
+//! - It changes nothing that it has not created. It appends only to its own copies, and to topics that have
+//!   never had a record (`resume`).
+//! - It never changes a setting, so it cannot shorten a retention (`settings`).
+//! - It says "in sync" only of what it has verified.
+//!
+//! The mirror has no local state: its checkpoints are in the target, so it can be restarted at any time.
 //! Workers copy the records (`work`), one task copies the positions (`groups`) and reports to the target
 //! (`report`), and the main task polls the source and prints the progress (`monitor`).
 
@@ -12,25 +19,36 @@ use std::time::Duration;
 
 use clap::Args;
 use parking_lot::Mutex;
-
+use tokio::task::JoinSet;
+use vltava_client::ClientError;
 use vltava_client::security::ClientSecurity;
-use vltava_client::{Client, ClientError};
 
 use super::{ClientArgs, CommandError, read_security};
+use environment::Client;
 use groups::GroupStatus;
 use monitor::Monitor;
 use renumber::Tables;
-use topics::Selection;
+use selection::Selection;
+#[cfg(test)]
+use tests::environment;
 use work::Work;
 
+mod checkpoint;
+mod compare;
 mod copy;
+#[cfg(not(test))]
+mod environment;
 mod groups;
 mod monitor;
 mod progress;
+mod refusal;
 mod renumber;
 mod report;
 mod resume;
+mod selection;
 mod settings;
+#[cfg(test)]
+mod tests;
 mod topics;
 mod work;
 
@@ -44,9 +62,10 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 #[command(after_help = "To migrate to this cluster:
   1. Run the mirror until it says \"following\" or \"in sync\". Let it run.
   2. Stop the producers. Once the mirror says \"in sync\", start them here.
-  3. Stop the consumers, and start them here. They continue at their positions.
+  3. Stop the consumers. If it says \"in sync\" five seconds later, start them here.
 
 Records keep their offsets, timestamps and headers. Records of aborted transactions are left out.
+A topic that exists here is only filled if it is empty or a copy. Its settings are never changed.
 A group that has committed offsets on this cluster keeps them. Delete it to copy them again.
 
 To migrate away, copy with --to, and take the same steps. The other cluster assigns its own
@@ -73,12 +92,18 @@ pub struct MirrorArgs {
     /// Topics not to copy. A name may end with *.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     except: Vec<String>,
+    /// Copy the positions of these groups only, instead of all. A name may end with *.
+    #[arg(long, value_delimiter = ',', value_name = "NAMES")]
+    groups: Option<Vec<String>>,
     /// Exit once all records that existed at the start are copied.
     #[arg(long)]
     until_in_sync: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
+
+/// A client of the source, and one of the target.
+type Clients = (Client, Client);
 
 /// The source and the target. One is this cluster (`--bootstrap`), the other one may be any Kafka cluster.
 #[derive(Clone, Debug)]
@@ -89,6 +114,8 @@ struct Clusters {
     other_security: ClientSecurity,
     /// The offset translation, if the other cluster is the target.
     tables: Option<Tables>,
+    /// The groups to copy, if not all.
+    groups: Option<Selection>,
 }
 
 impl Clusters {
@@ -98,11 +125,11 @@ impl Clusters {
     }
 
     async fn source(&self) -> Result<Client, ClientError> {
-        if self.is_outbound() { self.this.connect().await } else { self.other().await }
+        if self.is_outbound() { self.this().await } else { self.other().await }
     }
 
     async fn target(&self) -> Result<Client, ClientError> {
-        if self.is_outbound() { self.other().await } else { self.this.connect().await }
+        if self.is_outbound() { self.other().await } else { self.this().await }
     }
 
     fn source_name(&self) -> &str {
@@ -113,9 +140,21 @@ impl Clusters {
         if self.is_outbound() { &self.other } else { &self.this.bootstrap }
     }
 
+    async fn connect(&self) -> Result<Clients, ClientError> {
+        let (mut source, mut target) = (self.source().await?, self.target().await?);
+        // Loads the addresses of the nodes.
+        source.cluster(Some(&[]), false).await?;
+        target.cluster(Some(&[]), false).await?;
+        Ok((source, target))
+    }
+
+    async fn this(&self) -> Result<Client, ClientError> {
+        environment::connect_this(&self.this).await
+    }
+
     async fn other(&self) -> Result<Client, ClientError> {
         let timeout = Duration::from_millis(self.this.request_timeout);
-        Client::connect_with(&self.other, timeout, self.other_security.clone()).await
+        environment::connect_other(&self.other, timeout, &self.other_security).await
     }
 }
 
@@ -126,7 +165,8 @@ pub async fn run(args: MirrorArgs) -> Result<(), CommandError> {
     };
     let tables = args.to.is_some().then(Tables::default);
     let other = args.from.or(args.to).expect("one of them is required");
-    let clusters = Clusters { this: args.client, other, other_security, tables };
+    let groups = args.groups.map(|groups| Selection::new(&groups, &[]));
+    let clusters = Clusters { this: args.client, other, other_security, tables, groups };
     let id = async |mut client: Client| {
         Ok::<_, ClientError>(client.cluster(Some(&[]), false).await?.cluster_id)
     };
@@ -138,19 +178,25 @@ pub async fn run(args: MirrorArgs) -> Result<(), CommandError> {
     }
     let selection = Selection::new(&args.topics, &args.except);
     let topics = selection.topics(&mut source).await?;
-    selection.check(&topics, clusters.source_name())?;
+    if let Some(reason) = selection.missing(&topics, clusters.source_name()) {
+        return Err(CommandError::Failed(reason));
+    }
     let work = Work::new(clusters.clone());
     work.update_topics(topics);
     let mut workers = work.start();
     let group_status = Arc::new(Mutex::new(GroupStatus::default()));
-    let groups = tokio::spawn(report::run(work.clone(), group_status.clone()));
-    let monitor = Monitor { selection, work: &work, source: Some(source), group_status };
+    let mut groups = JoinSet::new();
+    groups.spawn(report::run(work.clone(), group_status.clone()));
+    let source = Some(source);
+    let monitor = Monitor { selection, work: &work, source, group_status, missing: None };
     let done = tokio::select! {
-        done = monitor.run(args.until_in_sync) => done,
+        biased;
         Some(Err(panic)) = workers.join_next() => Err(CommandError::failed(panic)),
+        Some(Err(panic)) = groups.join_next() => Err(CommandError::failed(panic)),
+        done = monitor.run(args.until_in_sync) => done,
     };
     work.end();
     while workers.join_next().await.is_some() {}
-    tokio::time::timeout(SHUTDOWN_TIMEOUT, groups).await.ok();
+    tokio::time::timeout(SHUTDOWN_TIMEOUT, groups.join_next()).await.ok();
     done
 }

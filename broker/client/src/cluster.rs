@@ -9,8 +9,8 @@ use vltava_protocol::messages::describe_quorum_request::{PartitionData, TopicDat
 use vltava_protocol::messages::describe_quorum_response::ReplicaState;
 use vltava_protocol::messages::elect_leaders_request::TopicPartitions;
 use vltava_protocol::messages::{
-    DescribeLogDirsRequest, DescribeQuorumRequest, ElectLeadersRequest,
-    ListPartitionReassignmentsRequest, UnregisterBrokerRequest,
+    DescribeClusterRequest, DescribeLogDirsRequest, DescribeQuorumRequest, ElectLeadersRequest,
+    ListPartitionReassignmentsRequest, MetadataRequest, UnregisterBrokerRequest,
 };
 
 use super::connection::Versions;
@@ -19,6 +19,9 @@ use super::{Client, ClientError, text};
 /// Maximum wait for the election of a controller, and the pause between two checks.
 const CONTROLLER_WAIT: Duration = Duration::from_secs(10);
 const CONTROLLER_PAUSE: Duration = Duration::from_millis(100);
+
+/// The operation `DESCRIBE` in a set of authorized operations (KIP-430).
+const DESCRIBE: i32 = 1 << 8;
 
 /// The nodes that store the cluster's metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -84,6 +87,26 @@ impl Client {
             observers: nodes(&found.observers),
             remarks: remarks.lines().map(str::to_owned).collect(),
         })
+    }
+
+    /// Whether the user may describe the cluster. Without that right, [`Client::list_groups`] silently omits
+    /// groups. False if the broker is too old to report it.
+    pub async fn may_describe_cluster(&mut self) -> Result<bool, ClientError> {
+        let request =
+            DescribeClusterRequest::default().with_include_cluster_authorized_operations(true);
+        let operations = match self.ask(Versions::of(0, 1), |_| request).await {
+            Err(ClientError::Unsupported { .. }) => {
+                let request = MetadataRequest::default()
+                    .with_topics(Some(Vec::new()))
+                    .with_include_cluster_authorized_operations(true);
+                match self.ask(Versions::of(8, 10), |_| request).await {
+                    Err(ClientError::Unsupported { .. }) => 0,
+                    response => response?.cluster_authorized_operations,
+                }
+            }
+            response => response?.cluster_authorized_operations,
+        };
+        Ok(operations & DESCRIBE != 0)
     }
 
     /// Returns the partitions that are being moved to other nodes.

@@ -7,11 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, ProducerId, Timestamp};
+use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, ProducerId, Timestamp};
 use vltava_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use vltava_protocol::messages::fetch_response::PartitionData;
 use vltava_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use vltava_protocol::messages::offset_for_leader_epoch_request::{
+    OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use vltava_protocol::record::record::PayloadError;
@@ -166,6 +169,41 @@ impl Client {
             }
         }
         Ok(offsets)
+    }
+
+    /// Returns where these leader epochs end (KIP-320). An end before an offset that was read in that epoch
+    /// means that the log was truncated. Omits the partitions for which the broker does not know it.
+    pub async fn epoch_ends(
+        &mut self,
+        topic: &ClusterTopic,
+        epochs: &BTreeMap<PartitionIndex, LeaderEpoch>,
+    ) -> Result<BTreeMap<PartitionIndex, Offset>, ClientError> {
+        let mut ends = BTreeMap::new();
+        for (leader, partitions) in by_leader(topic, epochs.keys().copied())? {
+            let ask = |partition: &PartitionIndex| {
+                OffsetForLeaderPartition::default()
+                    .with_partition(partition.0)
+                    .with_leader_epoch(epochs[partition].0)
+            };
+            let asked = OffsetForLeaderTopic::default()
+                .with_topic(text(&topic.name).into())
+                .with_partitions(partitions.iter().map(ask).collect());
+            let request = OffsetForLeaderEpochRequest::default()
+                .with_replica_id((-1).into())
+                .with_topics(vec![asked]);
+            let response = match self.ask_node(leader, Versions::of(3, 4), |_| request).await {
+                Err(ClientError::Unsupported { .. }) => continue,
+                response => response?,
+            };
+            for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
+                let what = || format!("leader epochs of {}-{}", topic.name, answer.partition);
+                ClientError::check(what, answer.error_code, None)?;
+                if answer.end_offset >= 0 {
+                    ends.insert(PartitionIndex(answer.partition), Offset(answer.end_offset));
+                }
+            }
+        }
+        Ok(ends)
     }
 
     /// Returns the offsets at which to start reading these partitions.

@@ -8,6 +8,9 @@ use crate::text::{duration, name, plural};
 /// The group of `vltava mirror`. It reads nothing, so it has no progress.
 pub const GROUP: &str = "vltava-mirror";
 
+/// The group in which a mirror saves how far it has copied each partition.
+pub const CHECKPOINTS_GROUP: &str = "vltava-mirror/vltava-mirror/checkpoints";
+
 /// The group in which a mirror records what it has committed for another group.
 pub fn mirror_group_of(group: &str) -> String {
     format!("{GROUP}/{group}")
@@ -27,18 +30,16 @@ const STOPPED_AFTER_MS: i64 = 30_000;
 pub struct MirrorState {
     /// The brokers of the other cluster.
     pub from: String,
-    /// The id of the original topic. If it was deleted and created again, the copy is invalid.
-    pub topic: String,
-    /// When the topic was last copied.
-    pub at_ms: i64,
-    /// The number of records of this topic that are not copied yet.
-    pub behind: i64,
+    /// The number of records of this topic that are not copied yet. `None` while that is not verified.
+    pub behind: Option<i64>,
     /// The number of groups in the other cluster that read topics of this mirror.
     pub groups: usize,
     /// How many of them have read beyond the end of the copy.
     pub waiting: usize,
     /// How many of them have members or positions of their own here.
     pub switched: usize,
+    /// The age of the positions of groups, if they are not current.
+    pub positions_age_ms: Option<i64>,
     /// Why this topic, or a part of it, is not copied.
     pub problem: String,
 }
@@ -68,11 +69,17 @@ pub fn explain(report: &MirrorReport) -> Vec<String> {
     }
     let records = |count: i64| plural(count, "record");
     let mut sentences = vec![match behind {
-        0 => format!("A mirror copies this topic from {from}. It is in sync."),
-        _ => format!("A mirror copies this topic from {from}. It is {} behind.", records(*behind)),
+        None => format!("A mirror copies this topic from {from}. It is checking the copy."),
+        Some(0) => format!("A mirror copies this topic from {from}. It is in sync."),
+        Some(behind) => {
+            format!("A mirror copies this topic from {from}. It is {} behind.", records(*behind))
+        }
     }];
     let of_groups = |count: usize| plural(i64::try_from(count).unwrap_or(i64::MAX), "group");
-    if *waiting > 0 {
+    if let Some(age_ms) = state.positions_age_ms {
+        let age = duration(age_ms);
+        sentences.push(format!("Do not switch consumers yet: their positions here are {age} old."));
+    } else if *waiting > 0 {
         sentences.push(format!(
             "Do not switch consumers yet: the copy has not reached the positions of {}.",
             of_groups(*waiting)
@@ -96,13 +103,12 @@ mod tests {
     #[test]
     fn report_says_whether_consumers_can_switch() {
         let state = MirrorState {
-            topic: "id".into(),
-            at_ms: 0,
             from: "kafka:9092".into(),
-            behind: 1,
+            behind: Some(1),
             groups: 3,
             waiting: 1,
             switched: 0,
+            positions_age_ms: None,
             problem: String::new(),
         };
         let report =
@@ -114,13 +120,21 @@ mod tests {
                 "Do not switch consumers yet: the copy has not reached the positions of 1 group."
             ]
         );
-        let state = MirrorState { behind: 0, waiting: 0, switched: 1, ..state };
+        let state = MirrorState { behind: Some(0), waiting: 0, switched: 1, ..state };
         assert_eq!(
             report(&state, 0),
             [
                 "A mirror copies this topic from kafka:9092. It is in sync.",
                 "The positions of 2 groups are here: consumers that switch continue where they were.",
                 "Already switched: 1 group."
+            ]
+        );
+        let late = MirrorState { behind: None, positions_age_ms: Some(26_000), ..state.clone() };
+        assert_eq!(
+            report(&late, 0)[..2],
+            [
+                "A mirror copies this topic from kafka:9092. It is checking the copy.",
+                "Do not switch consumers yet: their positions here are 26 s old."
             ]
         );
         let failing = MirrorState { problem: "orders-0: TIMED_OUT".into(), ..state.clone() };

@@ -1,7 +1,9 @@
-//! Copies the fetched batches of a partition to the target.
+//! One step of a copy: fetch, check, save the checkpoints, append.
+
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use vltava_client::{Client, ClientError, EARLIEST, FetchedBatches};
+use vltava_client::{ClientError, EARLIEST, FetchedBatches};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp};
 use vltava_protocol::record::batch::{BatchError, BatchHeader, split_batches};
@@ -9,28 +11,132 @@ use vltava_protocol::record::legacy::upgraded;
 use vltava_protocol::record::plain::{MIRROR, cut, empty, plain};
 use vltava_protocol::record::record::Record;
 
-use super::Clusters;
+use super::checkpoint::{Checkpoints, Observation};
+use super::environment::{Client, now_ms, warn};
+use super::refusal::Refusal;
 use super::topics::TopicCopy;
+use super::{Clients, Clusters};
 use crate::CommandError;
 
-/// Copies what was fetched of a partition, and advances its position. Returns `false` if the copy ends
-/// elsewhere now: another client has written to it.
-pub(super) async fn copy(
+/// What was fetched of a partition.
+struct Fetched {
+    partition: PartitionIndex,
+    /// The position from which it was fetched.
+    at: Offset,
+    batches: CommittedBatches,
+    /// Whether the offsets up to the end of `batches` are before the start of the original.
+    is_deleted: bool,
+    /// The last stable offset and the end of the original.
+    stable: Offset,
+    end: Offset,
+}
+
+/// Fetches once, and advances the positions of a copy or refuses it. Returns the partitions that wait for an
+/// open transaction, or `None` if the copy must be verified again.
+pub(super) async fn step(
     clusters: &Clusters,
-    (source, target): &mut (Client, Client),
+    clients: &mut Clients,
     copy: &mut TopicCopy,
-    fetched: &FetchedBatches,
-) -> Result<bool, CommandError> {
-    let (partition, at) = (fetched.partition, copy.positions[&fetched.partition]);
-    let is_deleted = fetched.error == ErrorCode::OffsetOutOfRange.code();
+    checkpoints: &mut Checkpoints,
+    wait: Duration,
+) -> Result<Option<Vec<PartitionIndex>>, CommandError> {
+    let at_ms = now_ms();
+    let responses = clients.0.fetch_batches(&copy.source, &copy.positions, wait).await?;
+    let mut fetched = Vec::new();
+    for response in &responses {
+        fetched.push(read(&mut clients.0, copy, response).await);
+    }
+    // Any change of the topics also explains the errors.
+    if !copy.is_unchanged(clients).await? {
+        return Ok(None);
+    }
+    let fetched = fetched.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let has_gaps = fetched.iter().any(|it| it.batches.dense_from > it.at);
+    copy.refresh_settings(clients, has_gaps).await?;
+    let is_just_compared = std::mem::take(&mut copy.is_just_compared);
+    if let Some(partition) = missed_tombstones(copy, checkpoints, &fetched, at_ms) {
+        // A comparison of the keys may show that none was missed.
+        if !is_just_compared {
+            return Ok(None);
+        }
+        copy.refuse(Refusal::Tombstones(partition));
+        return Ok(Some(Vec::new()));
+    }
+    for Fetched { partition, batches, .. } in &fetched {
+        let extent = &mut checkpoints.partitions.entry(*partition).or_default().extent;
+        extent.fetched = extent.fetched.max(batches.end);
+        extent.epoch = extent.epoch.max(batches.epoch);
+        extent.has_records |= !batches.batches.is_empty();
+    }
+    checkpoints.save(&mut clients.1, &copy.name).await?;
+    let mut undecided = Vec::new();
+    for fetched in fetched {
+        let (partition, end) = (fetched.partition, fetched.batches.end.max(fetched.at));
+        if (Offset::ZERO..=end).contains(&fetched.stable) && end < fetched.end {
+            undecided.push(partition);
+        }
+        if !write(clusters, &mut clients.1, copy, fetched).await? {
+            return Ok(None);
+        }
+        copy.positions.insert(partition, end);
+        checkpoints.partitions.entry(partition).or_default().extent.copied = end;
+    }
+    Ok(Some(undecided))
+}
+
+async fn read(
+    source: &mut Client,
+    copy: &TopicCopy,
+    response: &FetchedBatches,
+) -> Result<Fetched, CommandError> {
+    let FetchedBatches { partition, stable, end, .. } = *response;
+    let at = copy.positions.get(&partition).copied();
+    let at = at.ok_or_else(|| unreadable(copy, partition, "it was not requested"))?;
+    let is_deleted = response.error == ErrorCode::OffsetOutOfRange.code();
     let batches = if is_deleted {
-        let end = start_after(source, copy, partition, at).await?;
-        CommittedBatches { batches: Vec::new(), end }
+        CommittedBatches::none_until(start_after(source, copy, partition, at).await?)
     } else {
-        ClientError::check(|| format!("{}-{partition}", copy.name), fetched.error, None)?;
-        committed(fetched).map_err(|reason| unreadable(copy, partition, &reason))?
+        ClientError::check(|| format!("{}-{partition}", copy.name), response.error, None)?;
+        committed(response).map_err(|reason| unreadable(copy, partition, &reason))?
     };
-    let end = batches.end.max(at);
+    Ok(Fetched { partition, at, batches, is_deleted, stable, end })
+}
+
+/// Notes the ends that a fetch at `at_ms` has returned. Finds a partition in which the offsets that it has
+/// skipped may have had tombstones for records of the copy.
+fn missed_tombstones(
+    copy: &TopicCopy,
+    checkpoints: &mut Checkpoints,
+    fetched: &[Fetched],
+    at_ms: i64,
+) -> Option<PartitionIndex> {
+    let (now_ms, kept_ms) = (now_ms(), copy.settings.tombstones_kept_ms());
+    for Fetched { partition, at, batches, is_deleted, stable, end } in fetched {
+        let checkpoint = checkpoints.partitions.entry(*partition).or_default();
+        let may_miss = if *is_deleted {
+            checkpoint.extent.has_records
+        } else {
+            // Compaction ends at the last stable offset.
+            let end = if *stable < Offset::ZERO { *end } else { *stable };
+            let may_miss = checkpoint.may_miss_tombstones(now_ms, kept_ms);
+            checkpoint.observe(Observation { end, at_ms, kept_ms });
+            may_miss && batches.dense_from > *at
+        };
+        if may_miss && copy.is_compacted() {
+            return Some(*partition);
+        }
+    }
+    None
+}
+
+/// Returns `false` if the copy does not end at its position: another client has written to it.
+async fn write(
+    clusters: &Clusters,
+    target: &mut Client,
+    copy: &TopicCopy,
+    Fetched { partition, at, batches, is_deleted, .. }: Fetched,
+) -> Result<bool, CommandError> {
+    let end = batches.end;
     let is_appended = if let Some(tables) = &clusters.tables {
         tables.append(target, copy, partition, &batches).await?
     } else if end > at {
@@ -40,15 +146,11 @@ pub(super) async fn copy(
     } else {
         true
     };
-    if is_appended {
-        copy.positions.insert(partition, end);
-    }
     if is_appended && is_deleted && at > Offset::ZERO {
         let (name, from, last) = (&copy.name, clusters.source_name(), end.0 - 1);
-        eprintln!(
-            "vltava: offsets {at} to {last} of {name}-{partition} were deleted in {from} before they \
-             were copied"
-        );
+        warn(&format!(
+            "offsets {at} to {last} of {name}-{partition} were deleted in {from} before they were copied"
+        ));
     } else if is_appended && is_deleted && !clusters.is_outbound() {
         // A new copy starts where the original does. If that is not allowed, it starts with empty batches.
         // Later deletions are not copied: emptying the old cluster must not empty the new one.
@@ -110,11 +212,21 @@ pub(super) struct CommittedBatches {
     pub(super) batches: Vec<(BatchHeader, Bytes)>,
     /// The offset after all that was fetched.
     pub(super) end: Offset,
+    /// From here to `end`, no record was removed.
+    dense_from: Offset,
+    /// The leader epoch of the last batch.
+    epoch: LeaderEpoch,
+}
+
+impl CommittedBatches {
+    pub(super) fn none_until(end: Offset) -> Self {
+        Self { batches: Vec::new(), end, dense_from: end, epoch: LeaderEpoch::NONE }
+    }
 }
 
 /// Removes markers and aborted transactions.
 pub(super) fn committed(fetched: &FetchedBatches) -> Result<CommittedBatches, String> {
-    let mut committed = CommittedBatches { batches: Vec::new(), end: Offset::ZERO };
+    let mut committed = CommittedBatches::none_until(Offset::ZERO);
     let mut aborted = fetched.aborted.clone();
     for batch in split_batches(&upgraded(&fetched.batches).map_err(|error| error.to_string())?) {
         let (header, batch) = match batch {
@@ -129,7 +241,12 @@ pub(super) fn committed(fetched: &FetchedBatches) -> Result<CommittedBatches, St
             *producer == header.producer_id && *first <= header.base_offset
         };
         let is_aborted = header.attributes.is_transactional() && aborted.iter().any(is_of);
-        committed.end = header.end_offset();
+        if i64::from(header.record_count) < header.end_offset() - header.base_offset {
+            committed.dense_from = header.end_offset();
+        } else if header.base_offset > committed.end {
+            committed.dense_from = header.base_offset;
+        }
+        (committed.end, committed.epoch) = (header.end_offset(), header.leader_epoch);
         if header.attributes.is_control() {
             aborted.retain(|transaction| !is_of(transaction));
         } else if !is_aborted && header.record_count > 0 {

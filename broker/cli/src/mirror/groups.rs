@@ -4,22 +4,33 @@
 //! a reset. To detect that, the mirror saves each position in a group of its own before it commits it,
 //! together with the previous position.
 
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use vltava_client::ClientError;
 use vltava_client::group::Committed;
-use vltava_client::{Client, ClientError};
 use vltava_findings::mirror::{is_of_mirror, mirror_group_of};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
 
+use super::environment::Client;
 use super::progress::Progress;
+use super::topics::is_unchanged;
 use super::work::Work;
-use super::{Clusters, POLL_INTERVAL};
+use super::{Clients, POLL_INTERVAL};
 
+/// Older positions do not count as in sync.
+const POSITIONS_AGE_MAX: Duration = Duration::from_secs(5);
+/// How many groups are copied at once, each over its own connections, and for how many groups one more set of
+/// connections is opened.
+const LANES_MAX: usize = 16;
+const GROUPS_PER_LANE: usize = 4;
 /// Committed offsets expire, so they are committed again after this time.
-pub(super) const RECOMMIT_INTERVAL: Duration = Duration::from_hours(1);
+const RECOMMIT_INTERVAL: Duration = Duration::from_hours(1);
 /// How often to try again while a group has members in the target.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How often to check a group in the target whose positions have not changed in the source.
@@ -31,9 +42,11 @@ type Positions = BTreeMap<TopicPartition, (Offset, String)>;
 
 /// The groups of the source, as far as they read copied topics.
 #[derive(Default)]
-pub(super) struct Groups {
-    connected: Option<(Client, Client)>,
-    known: BTreeMap<String, MirroredGroup>,
+struct Groups {
+    connected: Vec<Clients>,
+    known: Arc<Mutex<BTreeMap<String, MirroredGroup>>>,
+    /// Whether the source may omit groups from its list. `None` until it was asked.
+    may_be_hidden: Option<bool>,
 }
 
 /// The groups that the mirror has seen.
@@ -47,6 +60,7 @@ pub(super) struct GroupSummary {
 }
 
 /// The state of a group.
+#[derive(Clone)]
 struct MirroredGroup {
     /// The positions in the source at the last check.
     positions: Positions,
@@ -64,7 +78,7 @@ struct MirroredGroup {
 }
 
 impl MirroredGroup {
-    /// A group whose positions the target has rejected.
+    /// A group whose positions cannot be read or committed.
     fn refused(error: &ClientError) -> Self {
         let now = Instant::now();
         Self {
@@ -89,20 +103,28 @@ pub(super) struct GroupStatus {
     pub completed: Option<Instant>,
 }
 
+impl GroupStatus {
+    /// The age of the positions in the target, if it is above [`POSITIONS_AGE_MAX`].
+    pub(super) fn excessive_age_ms(&self) -> Option<i64> {
+        let age = Some(self.completed?.elapsed()).filter(|age| *age > POSITIONS_AGE_MAX)?;
+        i64::try_from(age.as_millis()).ok()
+    }
+}
+
 /// Copies positions until the mirror shuts down, and one last time then.
-pub(super) async fn run(work: &Work, group_status: &Mutex<GroupStatus>) {
-    let (mut groups, clusters, progress) = (Groups::default(), &work.clusters, &work.progress);
+pub(super) async fn run(work: &Arc<Work>, group_status: &Mutex<GroupStatus>) {
+    let mut groups = Groups::default();
     loop {
         let (begun, is_last) = (Instant::now(), work.is_ended());
-        let failure = groups.sync(clusters, progress).await.err();
+        let failure = groups.sync(work).await.err();
         let failure = failure.map(|error| format!("cannot copy the positions of groups: {error}"));
         {
             let mut group_status = group_status.lock();
             if failure.is_none() {
                 group_status.completed = Some(begun);
             }
-            let refused = groups.known.values().filter_map(|group| group.problem.clone());
-            group_status.problems = failure.into_iter().chain(refused).collect();
+            let problems = groups.problems(work.clusters.source_name());
+            group_status.problems = failure.into_iter().chain(problems).collect();
             group_status.summary = groups.summary();
         }
         if is_last {
@@ -114,92 +136,194 @@ pub(super) async fn run(work: &Work, group_status: &Mutex<GroupStatus>) {
 
 impl Groups {
     fn summary(&self) -> GroupSummary {
+        let known = self.known.lock();
         let of = |is_wanted: fn(&MirroredGroup) -> bool| {
-            let groups = self.known.iter().filter(|(_, group)| is_wanted(group));
+            let groups = known.iter().filter(|(_, group)| is_wanted(group));
             groups.map(|(name, _)| name.clone()).collect()
         };
         GroupSummary {
-            all: self.known.len(),
+            all: known.len(),
             waiting: of(|group| group.is_waiting),
             switched: of(|group| group.has_switched),
         }
     }
 
-    /// Copies the positions that have changed. If it fails, the next call connects again.
-    async fn sync(&mut self, clusters: &Clusters, progress: &Progress) -> Result<(), ClientError> {
-        let (mut source, mut target) = match self.connected.take() {
-            Some(connected) => connected,
-            None => (clusters.source().await?, clusters.target().await?),
+    fn problems(&self, source: &str) -> Vec<String> {
+        let hidden = (self.may_be_hidden == Some(true)).then(|| {
+            format!(
+                "cannot list all groups of {source}: allow the user to describe that cluster, or select \
+                 the groups with --groups"
+            )
+        });
+        let known = self.known.lock();
+        hidden.into_iter().chain(known.values().filter_map(|it| it.problem.clone())).collect()
+    }
+
+    /// Copies the positions that have changed. Connections that fail are opened again by the next call.
+    async fn sync(&mut self, work: &Arc<Work>) -> Result<(), ClientError> {
+        let mut clients = match self.connected.pop() {
+            Some(clients) => clients,
+            None => work.clusters.connect().await?,
         };
-        let mut failed = None;
-        for group in source.list_groups(&[], &[]).await? {
-            if !matches!(&*group.kind, "" | "classic" | "consumer" | "streams")
-                || is_of_mirror(&group.group)
-            {
-                continue;
+        let names = self.list(work, &mut clients.0).await?;
+        let in_target = clients.1.list_groups(&[], &[]).await?;
+        let in_target: BTreeSet<_> = in_target.into_iter().map(|listed| listed.group).collect();
+        self.connected.push(clients);
+        self.known.lock().retain(|name, group| {
+            if !in_target.contains(name) {
+                // It was deleted there.
+                group.next = Instant::now();
             }
-            let committed = source.committed(&group.group, None).await?;
-            let committed = committed
-                .into_iter()
-                .filter(|((topic, _), _)| progress.get(topic, |_| ()).is_some());
-            let position =
-                |(tp, committed): (_, Committed)| (tp, (committed.offset, committed.metadata));
-            let positions: Positions = committed.map(position).collect();
-            let is_done = self.known.get(&group.group).is_some_and(|known| {
-                let is_same =
-                    known.positions == positions && known.copies == copies(progress, &positions);
-                is_same && !known.is_waiting && Instant::now() < known.next
-            });
-            if !positions.is_empty() && !is_done {
-                let group = group.group;
-                let ends = (&mut source, &mut target);
-                match self.sync_group(clusters, progress, ends, &group, positions).await {
-                    Ok(mirrored) => drop(self.known.insert(group, mirrored)),
-                    // The others may succeed.
-                    Err(error @ ClientError::Refused { .. }) if error.is_transient() => {
-                        failed = Some(error);
-                    }
-                    Err(error @ ClientError::Refused { .. }) => {
-                        self.known.insert(group, MirroredGroup::refused(&error));
-                    }
-                    Err(error) => return Err(error),
+            names.contains(name)
+        });
+        let count = names.len().div_ceil(GROUPS_PER_LANE).clamp(1, LANES_MAX);
+        let (queue, mut lanes) = (Arc::new(Mutex::new(names)), JoinSet::new());
+        for _ in 0..count {
+            let lane = Lane { work: work.clone(), known: self.known.clone() };
+            lanes.spawn(lane.run(self.connected.pop(), queue.clone()));
+        }
+        self.connected.clear();
+        let mut result = Ok(());
+        for (clients, done) in lanes.join_all().await {
+            self.connected.extend(clients);
+            result = result.and(done);
+        }
+        result
+    }
+
+    /// The selected groups of the source.
+    async fn list(
+        &mut self,
+        work: &Work,
+        source: &mut Client,
+    ) -> Result<BTreeSet<String>, ClientError> {
+        let selection = work.clusters.groups.as_ref();
+        if selection.is_none() && self.may_be_hidden != Some(false) {
+            self.may_be_hidden = Some(!source.may_describe_cluster().await?);
+        }
+        let listed = source.list_groups(&[], &[]).await?.into_iter();
+        let listed =
+            listed.filter(|it| matches!(&*it.kind, "" | "classic" | "consumer" | "streams"));
+        let mut names: BTreeSet<_> = listed.map(|listed| listed.group).collect();
+        if let Some(selection) = selection {
+            // If the user may not describe a named group, reading its positions reports that.
+            names.extend(selection.named().cloned());
+            names.retain(|name| selection.contains(name));
+        }
+        names.retain(|name| !is_of_mirror(name));
+        Ok(names)
+    }
+}
+
+/// Copies one group after the other.
+struct Lane {
+    work: Arc<Work>,
+    known: Arc<Mutex<BTreeMap<String, MirroredGroup>>>,
+}
+
+impl Lane {
+    /// Runs until the queue is empty. Returns the connections, unless one has failed.
+    async fn run(
+        self,
+        clients: Option<Clients>,
+        queue: Arc<Mutex<BTreeSet<String>>>,
+    ) -> (Option<Clients>, Result<(), ClientError>) {
+        let mut clients = match clients {
+            Some(clients) => clients,
+            None => match self.work.clusters.connect().await {
+                Ok(clients) => clients,
+                Err(error) => return (None, Err(error)),
+            },
+        };
+        let mut result = Ok(());
+        loop {
+            let Some(group) = queue.lock().pop_first() else { return (Some(clients), result) };
+            let known = self.known.lock().get(&group).cloned();
+            match self.sync_group(&mut clients, &group, known).await {
+                Ok(Some(mirrored)) => drop(self.known.lock().insert(group, mirrored)),
+                Ok(None) => drop(self.known.lock().remove(&group)),
+                // The others may succeed.
+                Err(error @ ClientError::Refused { .. }) if error.is_transient() => {
+                    result = Err(error);
                 }
+                Err(error @ ClientError::Refused { .. }) => {
+                    self.known.lock().insert(group, MirroredGroup::refused(&error));
+                }
+                Err(error) => return (None, Err(error)),
             }
         }
-        self.connected = Some((source, target));
-        failed.map_or(Ok(()), Err)
+    }
+
+    /// Returns the new state of a group, or `None` if it reads no copied topic.
+    async fn sync_group(
+        &self,
+        clients: &mut Clients,
+        group: &str,
+        known: Option<MirroredGroup>,
+    ) -> Result<Option<MirroredGroup>, ClientError> {
+        let progress = &self.work.progress;
+        let mut committed = clients.0.committed(group, None).await?;
+        committed.retain(|(topic, _), _| progress.get(topic, |_| ()).is_some());
+        let position = |(tp, it): (_, Committed)| (tp, (it.offset, it.metadata));
+        let positions: Positions = committed.into_iter().map(position).collect();
+        let is_done = known.as_ref().is_some_and(|known| {
+            let is_same =
+                known.positions == positions && known.copies == copies(progress, &positions);
+            is_same && !known.is_waiting && Instant::now() < known.next
+        });
+        if positions.is_empty() {
+            return Ok(None);
+        } else if is_done {
+            return Ok(known);
+        }
+        self.commit_reached(clients, group, positions, known.as_ref()).await.map(Some)
+    }
+
+    /// The positions that the copy has reached, in its offsets.
+    async fn reached(
+        &self,
+        (source, target): &mut Clients,
+        positions: &Positions,
+        known: Option<&MirroredGroup>,
+    ) -> Result<Positions, ClientError> {
+        let (mut reached, mut topics) = (Positions::new(), BTreeMap::new());
+        for (tp, at) in positions {
+            // The end offsets were read after the last check of the group. So a position that is still
+            // beyond the end of the original may be beyond the end of the copy, too.
+            let is_old = known.is_some_and(|known| known.positions.get(tp) == Some(at));
+            let verified = self.work.progress.get(&tp.0, |topic| {
+                let is_reached = topic.copied.get(&tp.1).is_some_and(|end| at.0 <= *end)
+                    || is_old && topic.is_beyond(tp.1, at.0);
+                topic.verified.clone().filter(|_| is_reached)
+            });
+            let Some(verified) = verified.flatten() else { continue };
+            topics.entry(tp.0.clone()).or_insert(verified);
+            let offset = match &self.work.clusters.tables {
+                Some(tables) => tables.translate(source, tp, at.0).await?,
+                None => Some(at.0),
+            };
+            // Without a translation, the position in the target stays as it is.
+            reached.extend(offset.map(|offset| (tp.clone(), (offset, at.1.clone()))));
+        }
+        for (name, (original, copy)) in topics {
+            if !is_unchanged(source, &original).await? || !is_unchanged(target, &copy).await? {
+                reached.retain(|tp, _| tp.0 != name);
+            }
+        }
+        Ok(reached)
     }
 
     /// Commits the positions that the copy has reached.
-    async fn sync_group(
+    async fn commit_reached(
         &self,
-        clusters: &Clusters,
-        progress: &Progress,
-        (source, target): (&mut Client, &mut Client),
+        clients: &mut Clients,
         group: &str,
         positions: Positions,
+        known: Option<&MirroredGroup>,
     ) -> Result<MirroredGroup, ClientError> {
-        let (known, copies) = (self.known.get(group), copies(progress, &positions));
-        let is_reached = |(tp, at): &(&TopicPartition, &(Offset, String))| {
-            // The end offsets were read after the last check of the group. So a position that is still
-            // beyond the end of the original may be beyond the end of the copy, too.
-            let is_old = known.is_some_and(|known| known.positions.get(*tp) == Some(at));
-            let is_reached = progress.get(&tp.0, |topic| {
-                topic.copied.get(&tp.1).is_some_and(|end| at.0 <= *end)
-                    || is_old && topic.is_beyond(tp.1, at.0)
-            });
-            is_reached == Some(true)
-        };
-        let reached = positions.iter().filter(is_reached);
-        let mut reached: Positions = reached.map(|(tp, at)| (tp.clone(), at.clone())).collect();
-        if let Some(tables) = &clusters.tables {
-            for (tp, (offset, metadata)) in std::mem::take(&mut reached) {
-                // Without a translation, the position in the target stays as it is.
-                if let Some(offset) = tables.translate(source, &tp, offset).await? {
-                    reached.insert(tp, (offset, metadata));
-                }
-            }
-        }
+        let copies = copies(&self.work.progress, &positions);
+        let mut reached = self.reached(clients, &positions, known).await?;
+        let target = &mut clients.1;
         let is_waiting = reached.len() < positions.len();
         let in_target = target.committed(group, None).await?;
         let saved = target.committed(&mirror_group_of(group), None).await?;

@@ -1,16 +1,20 @@
 //! Polls the source, prints the overall progress, and decides when `--until-in-sync` is done.
 
+use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::Serialize;
-use vltava_client::{Client, ClientError};
+use tokio::time::Instant;
+use vltava_client::ClientError;
+use vltava_findings::text::duration;
 
 use super::POLL_INTERVAL;
+use super::environment::{Client, line};
 use super::groups::{GroupStatus, GroupSummary};
 use super::progress::{EndOffsets, Progress, Summary, SyncState};
-use super::topics::Selection;
+use super::selection::Selection;
 use super::work::Work;
 use crate::{CommandError, output};
 
@@ -34,6 +38,8 @@ pub(super) struct Monitor<'a> {
     /// `None` after a failure: the next poll connects again.
     pub source: Option<Client>,
     pub group_status: Arc<Mutex<GroupStatus>>,
+    /// Which selected topics the source lacked when they were last listed.
+    pub missing: Option<String>,
 }
 
 impl Monitor<'_> {
@@ -41,12 +47,17 @@ impl Monitor<'_> {
     pub(super) async fn run(mut self, until_in_sync: bool) -> Result<(), CommandError> {
         let progress = &self.work.progress;
         let mut initial_copy = InitialCopy::default();
-        let mut printed = None;
+        let mut printed: Option<Status> = None;
         for poll in 0_u32.. {
-            let source_error = self.poll(poll).await.err();
-            let groups = self.group_status.lock().clone();
-            let status = self.status(source_error, &groups);
+            let is_listed = poll.is_multiple_of(POLLS_PER_TOPIC_LIST) || progress.is_outdated();
+            let mut status = self.poll(is_listed).await;
+            let was_in_sync = printed.as_ref().is_some_and(|it| it.state() == SyncState::InSync);
+            if status.state() == SyncState::InSync && !was_in_sync && !is_listed {
+                // The source may have new topics or partitions.
+                status = self.poll(true).await;
+            }
             initial_copy.update(progress);
+            let groups = self.group_status.lock().clone();
             let is_done = until_in_sync && initial_copy.is_done(progress, &groups);
             let is_known = poll >= POLLS_BEFORE_FIRST_LINE_MAX || progress.is_known();
             let is_due = is_known && status.is_due(printed.as_ref(), poll);
@@ -63,8 +74,9 @@ impl Monitor<'_> {
     }
 
     /// Updates what is known about the source. After a failure, its end offsets are unknown.
-    async fn poll(&mut self, poll: u32) -> Result<(), String> {
-        let result = match tokio::time::timeout(POLL_TIMEOUT, self.read_source(poll)).await {
+    async fn poll(&mut self, lists_topics: bool) -> Status {
+        let result = match tokio::time::timeout(POLL_TIMEOUT, self.read_source(lists_topics)).await
+        {
             Ok(result) => result.map_err(|error| error.to_string()),
             Err(_) => Err(format!("{} does not respond", self.work.clusters.source_name())),
         };
@@ -73,30 +85,42 @@ impl Monitor<'_> {
             self.source = None;
             self.work.progress.clear_ends();
         }
-        result
+        self.status(result.err())
     }
 
-    /// Reads the end offsets of the source, and from time to time its topics.
-    async fn read_source(&mut self, poll: u32) -> Result<(), ClientError> {
+    /// Reads the end offsets of the source, and its topics if `lists_topics`.
+    async fn read_source(&mut self, lists_topics: bool) -> Result<(), ClientError> {
+        // After a failure, the list may be old. Listing also loads the addresses of the nodes.
+        let lists_topics = lists_topics || self.source.is_none();
         if self.source.is_none() {
-            let source = self.source.insert(self.work.clusters.source().await?);
-            // Loads the addresses of the nodes.
-            source.cluster(Some(&[]), false).await?;
+            self.source = Some(self.work.clusters.source().await?);
         }
         let source = self.source.as_mut().expect("just connected");
-        if poll.is_multiple_of(POLLS_PER_TOPIC_LIST) {
-            self.work.update_topics(self.selection.topics(source).await?);
+        if lists_topics {
+            let topics = self.selection.topics(source).await?;
+            self.missing = self.selection.missing(&topics, self.work.clusters.source_name());
+            self.work.update_topics(topics);
         }
         self.work.progress.update_ends(source).await
     }
 
-    fn status(&self, source_error: Option<String>, groups: &GroupStatus) -> Status {
+    fn status(&self, source_error: Option<String>) -> Status {
+        let groups = self.group_status.lock().clone();
         let mut topics = self.work.progress.summary(self.work.clusters.source_name());
-        topics.reasons.extend(source_error.into_iter().chain(groups.problems.iter().cloned()));
+        topics.reasons.extend(
+            source_error
+                .into_iter()
+                .chain(self.missing.clone())
+                .chain(groups.problems.iter().cloned()),
+        );
+        // A cluster that is down is the problem of each topic.
+        let mut seen = HashSet::new();
+        topics.reasons.retain(|reason| seen.insert(reason.clone()));
         Status {
             topics,
             groups: groups.summary.clone(),
-            has_all_groups: groups.completed.is_some(),
+            has_all_groups: groups.completed > self.work.progress.known_since(),
+            positions_age_ms: groups.excessive_age_ms(),
         }
     }
 }
@@ -117,6 +141,8 @@ impl InitialCopy {
         }
         if self.ends.as_ref().is_some_and(|ends| progress.has_all(ends)) {
             self.reached_at.get_or_insert_with(Instant::now);
+        } else {
+            self.reached_at = None;
         }
     }
 
@@ -132,8 +158,10 @@ impl InitialCopy {
 struct Status {
     topics: Summary,
     groups: GroupSummary,
-    /// Whether a pass over all groups has completed.
+    /// Whether a pass over all groups has completed since all copies are known.
     has_all_groups: bool,
+    /// The age of the positions of groups, if they are not current.
+    positions_age_ms: Option<i64>,
 }
 
 /// The JSON of `vltava mirror`, one object per line.
@@ -146,34 +174,46 @@ struct StatusJson<'a> {
     groups_waiting: usize,
     groups_switched: usize,
     in_sync: bool,
+    /// Null while the positions are current.
+    positions_age_ms: Option<i64>,
     problems: &'a [String],
+    warnings: &'a [String],
 }
 
 impl Status {
     /// Whether to print it. A new state or problem is printed at once, changed numbers at intervals.
     fn is_due(&self, printed: Option<&Self>, poll: u32) -> bool {
         let Some(printed) = printed else { return true };
-        if printed.state() != self.state() || printed.topics.reasons != self.topics.reasons {
+        if printed.state() != self.state() || !printed.remarks().eq(self.remarks()) {
             return true;
         }
         let interval = match self.state() {
-            SyncState::Following => POLLS_PER_LINE_FOLLOWING,
-            SyncState::InSync | SyncState::Copying => POLLS_PER_LINE,
+            SyncState::Following
+                if printed.positions_age_ms.or(self.positions_age_ms).is_none() =>
+            {
+                POLLS_PER_LINE_FOLLOWING
+            }
+            _ => POLLS_PER_LINE,
         };
         poll.is_multiple_of(interval) && printed != self
     }
 
     fn state(&self) -> SyncState {
         let has_positions = self.has_all_groups && self.groups.waiting.is_empty();
-        if has_positions && self.topics.reasons.is_empty() {
-            self.topics.state
-        } else {
-            SyncState::Copying
+        match self.topics.state {
+            _ if !has_positions || !self.topics.reasons.is_empty() => SyncState::Copying,
+            SyncState::InSync if self.positions_age_ms.is_some() => SyncState::Following,
+            state => state,
         }
     }
 
+    /// What is printed below the line.
+    fn remarks(&self) -> impl Iterator<Item = &String> {
+        self.topics.reasons.iter().chain(&self.topics.warnings)
+    }
+
     fn print(&self, as_json: bool) -> Result<(), CommandError> {
-        let Summary { partitions, behind, reasons, .. } = &self.topics;
+        let Summary { partitions, behind, reasons, warnings, .. } = &self.topics;
         let GroupSummary { all: groups, waiting, switched } = &self.groups;
         let state = match self.state() {
             SyncState::InSync => "in sync",
@@ -189,17 +229,20 @@ impl Status {
                 groups_waiting: waiting.len(),
                 groups_switched: switched.len(),
                 in_sync: self.state() == SyncState::InSync,
+                positions_age_ms: self.positions_age_ms,
                 problems: reasons,
+                warnings,
             });
         }
-        output::line(&format!(
+        let age = self.positions_age_ms.map(|ms| format!("  positions {} old", duration(ms)));
+        line(&format!(
             "{state}  partitions {partitions}  records behind {behind}  groups {groups}  \
-             waiting {}  switched {}",
+             waiting {}  switched {}{}",
             count_and_names(waiting),
-            count_and_names(switched)
+            count_and_names(switched),
+            age.unwrap_or_default()
         ))?;
-        let mut lines = reasons.iter().flat_map(|reason| reason.lines());
-        lines.try_for_each(|line| output::line(&format!("  {line}")))
+        self.remarks().try_for_each(|remark| line(&format!("  {remark}")))
     }
 
     /// The result of the command, if this is the final status.

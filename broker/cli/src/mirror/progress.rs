@@ -1,13 +1,17 @@
 //! The progress of each topic, shared by the tasks of the mirror.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use vltava_client::{Client, ClientError, ClusterTopic};
+use tokio::time::Instant;
+use vltava_client::{ClientError, ClusterTopic};
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
 
-use super::topics::TopicCopy;
+use super::Clusters;
+use super::environment::Client;
+use super::topics::{TopicCopy, is_same};
 
 /// An open transaction is reported once it has blocked a partition for this long.
 const OPEN_TRANSACTION_REPORTED_AFTER: Duration = Duration::from_secs(10);
@@ -30,15 +34,17 @@ pub(super) struct TopicProgress {
     earlier: Offsets,
     /// Up to where partitions are copied, in offsets of the original.
     pub copied: Offsets,
-    /// The id of the topic that the copy is of. Empty if there is no copy yet.
-    pub copy_of: String,
+    /// The original and the copy for which `copied` was verified. `None` once one of them has changed.
+    pub verified: Option<(Arc<ClusterTopic>, Arc<ClusterTopic>)>,
     /// The id of the copy. A copy that was deleted has lost the positions of its groups.
     pub copy_id: TopicId,
-    /// When it was copied last, by the wall clock.
-    pub copied_ms: i64,
+    /// Since when the copy is known. Groups that were read earlier may lack their positions in it.
+    known_since: Instant,
     /// Partitions that wait for the end of a transaction, and since when.
     undecided: BTreeMap<PartitionIndex, Instant>,
     pub problem: Option<Problem>,
+    /// With which settings the copy keeps less than the original.
+    warning: Option<String>,
 }
 
 /// Why a topic, or a part of it, is not copied.
@@ -58,9 +64,15 @@ impl TopicProgress {
         self.ends.iter().map(missing).sum()
     }
 
-    /// Whether this position is after the end of the original.
+    /// Whether `copied` is about the original as it is now.
+    pub(super) fn is_verified(&self) -> bool {
+        self.verified.as_ref().is_some_and(|(original, _)| is_same(original, &self.original))
+    }
+
+    /// Whether this position is after the end of the original, and the copy is complete.
     pub(super) fn is_beyond(&self, partition: PartitionIndex, offset: Offset) -> bool {
-        self.ends.get(&partition).is_some_and(|end| offset > *end)
+        let (end, copied) = (self.ends.get(&partition), self.copied.get(&partition));
+        end.is_some_and(|end| offset > *end && copied >= Some(end))
     }
 
     /// Whether the copy has reached the end offsets of the poll before the last one.
@@ -74,7 +86,7 @@ impl TopicProgress {
             let (end, copied) = (ends.get(&partition.index), self.copied.get(&partition.index));
             end.zip(copied).is_some_and(|(end, copied)| copied >= end)
         };
-        self.original.partitions.iter().all(is_copied)
+        self.is_verified() && self.original.partitions.iter().all(is_copied)
     }
 
     /// What blocks the copy.
@@ -92,32 +104,30 @@ impl TopicProgress {
 }
 
 impl Progress {
-    /// Replaces the list of topics with that of the source. Returns the names of new topics.
-    pub(super) fn update_topics(&self, topics: Vec<ClusterTopic>) -> Vec<String> {
+    /// Replaces the list of topics with that of the source.
+    pub(super) fn update_topics(&self, topics: Vec<ClusterTopic>) {
         let mut known = self.0.lock();
         let names: HashSet<String> = topics.iter().map(|topic| topic.name.clone()).collect();
         known.retain(|name, _| names.contains(name));
-        let mut new = Vec::new();
         for original in topics {
             if let Some(topic) = known.get_mut(&original.name) {
                 topic.original = original;
                 continue;
             }
-            new.push(original.name.clone());
             let topic = TopicProgress {
                 ends: Offsets::new(),
                 earlier: Offsets::new(),
                 copied: Offsets::new(),
-                copy_of: String::new(),
+                verified: None,
                 copy_id: TopicId::ZERO,
-                copied_ms: 0,
+                known_since: Instant::now(),
+                warning: None,
                 undecided: BTreeMap::new(),
                 problem: None,
                 original,
             };
             known.insert(topic.original.name.clone(), topic);
         }
-        new
     }
 
     /// Reads the end offsets of the source.
@@ -146,21 +156,29 @@ impl Progress {
         }
     }
 
-    /// Records where a partition of the copy ends. If `is_undecided`, the next records of the original belong
-    /// to an open transaction.
-    pub(super) fn record_position(
+    /// Records the state of a copy. The next records of the `undecided` partitions belong to open
+    /// transactions.
+    pub(super) fn record(
         &self,
+        clusters: &Clusters,
         copy: &TopicCopy,
-        partition: PartitionIndex,
-        is_undecided: bool,
+        undecided: &[PartitionIndex],
     ) {
-        self.change(&copy.name, |topic| {
-            topic.copied.insert(partition, copy.positions[&partition]);
-            if is_undecided {
-                topic.undecided.entry(partition).or_insert_with(Instant::now);
-            } else {
-                topic.undecided.remove(&partition);
+        let (name, from, to) = (&copy.name, clusters.source_name(), clusters.target_name());
+        self.change(name, |topic| {
+            let now = Instant::now();
+            if std::mem::replace(&mut topic.copy_id, copy.target.id) != copy.target.id {
+                topic.known_since = now;
             }
+            topic.copied.clone_from(&copy.positions);
+            topic.verified = Some((copy.source.clone(), copy.target.clone()));
+            let since = |partition| topic.undecided.get(partition).copied().unwrap_or(now);
+            topic.undecided = undecided.iter().map(|it| (*it, since(it))).collect();
+            topic.problem =
+                copy.problem(clusters).map(|reason| Problem { reason, is_transient: false });
+            let lossy = copy.lossy_settings(clusters).filter(|_| copy.refusal.is_none());
+            topic.warning = lossy
+                .map(|lossy| format!("{name} keeps less in {to} than in {from}, with {lossy}"));
         });
     }
 
@@ -184,6 +202,7 @@ impl Progress {
     pub(super) fn has_all(&self, ends: &EndOffsets) -> bool {
         let is_done = |(name, topic): (&String, &TopicProgress)| match &topic.problem {
             Some(problem) => !problem.is_transient,
+            None if !topic.is_verified() => false,
             None => ends.get(name).into_iter().flatten().all(|(partition, end)| {
                 topic.copied.get(partition).is_some_and(|copied| copied >= end)
             }),
@@ -195,6 +214,19 @@ impl Progress {
     pub(super) fn is_known(&self) -> bool {
         let is_known = |topic: &TopicProgress| !topic.copied.is_empty() || topic.problem.is_some();
         self.0.lock().values().all(is_known)
+    }
+
+    /// Whether a worker and the list of topics disagree about an original.
+    pub(super) fn is_outdated(&self) -> bool {
+        let is_outdated = |topic: &TopicProgress| {
+            topic.problem.is_none() && topic.verified.is_some() && !topic.is_verified()
+        };
+        self.0.lock().values().any(is_outdated)
+    }
+
+    /// Since when all copies are known.
+    pub(super) fn known_since(&self) -> Option<Instant> {
+        self.0.lock().values().map(|topic| topic.known_since).max()
     }
 
     /// Whether any topic has a problem that retries will not fix.
@@ -218,6 +250,7 @@ impl Progress {
             state,
             partitions: topics.values().map(|topic| topic.original.partitions.len()).sum(),
             behind: topics.values().map(TopicProgress::behind).sum(),
+            warnings: topics.values().filter_map(|topic| topic.warning.clone()).collect(),
             reasons: topics.values().flat_map(|topic| topic.reasons(source)).collect(),
         }
     }
@@ -243,4 +276,6 @@ pub(super) struct Summary {
     pub behind: i64,
     /// What blocks the copy.
     pub reasons: Vec<String>,
+    /// What the operator should know, although it blocks nothing.
+    pub warnings: Vec<String>,
 }

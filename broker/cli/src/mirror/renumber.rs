@@ -9,13 +9,14 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use owner::Owner;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
-use vltava_client::{Client, ClientError, EARLIEST, LATEST};
+use tokio::time::Instant;
+use vltava_client::{ClientError, LATEST};
 use vltava_findings::mirror::GROUP;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, TopicId};
@@ -23,22 +24,19 @@ use vltava_protocol::record::batch::{Attributes, BatchHeader, TimestampType};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
 
-use super::Clusters;
-use super::copy::{CommittedBatches, committed, records_from};
-use super::topics::{Refusal, TopicCopy};
+use super::copy::{CommittedBatches, records_from};
+use super::environment::Client;
+use super::topics::TopicCopy;
 use crate::CommandError;
 
 mod owner;
+mod resume;
 mod translate;
 
 /// Batches are joined up to this size. A larger one is copied alone.
 const BATCH_BYTES_MAX: usize = 512 << 10;
 /// Kafka allows 4,096 characters of metadata.
 const POINTS_MAX: usize = 64;
-/// How long another mirror may need for the batch that it is sending, and how often to check whether it has
-/// arrived.
-const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(3);
-const ARRIVAL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest time between two saves of a table.
 const SAVE_INTERVAL: Duration = Duration::from_hours(1);
 
@@ -60,15 +58,17 @@ impl Point {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Table {
     /// The id of the original topic.
-    topic: String,
+    topic: TopicId,
+    /// The producer of the last batch, if that is known.
+    producer: ProducerId,
     /// At least one.
     points: Vec<Point>,
 }
 
 impl Table {
-    fn new(topic: String, start: Offset) -> Self {
+    fn new(topic: TopicId, start: Offset) -> Self {
         let points = vec![Point { original: start, copy: Offset::ZERO }];
-        Self { topic, points }
+        Self { topic, producer: ProducerId::NONE, points }
     }
 
     fn last(&self) -> Point {
@@ -101,12 +101,12 @@ impl Table {
         last.original = last.original.max(end);
     }
 
-    /// The table when the copy ended at `end`; `None` if it never did.
-    fn until(mut self, end: Offset) -> Option<Self> {
-        while self.points.len() > 1 && self.last().copy > end {
+    /// Removes the last batch, because it was not appended.
+    fn remove_last(&mut self) {
+        if self.points.len() > 1 {
             self.points.pop();
+            self.producer = ProducerId::NONE;
         }
-        (self.last().copy == end).then_some(self)
     }
 
     /// The last point that is not after an offset of the original, and the next one.
@@ -123,15 +123,19 @@ impl Table {
                 copy: Offset(copy.parse().ok()?),
             })
         };
-        let (topic, points) = text.split_once(' ')?;
-        let points: Option<Vec<Point>> = points.split(' ').map(point).collect();
-        points.map(|points| Self { topic: topic.to_owned(), points })
+        let (topic, rest) = text.split_once(' ')?;
+        let (producer, points) = rest.split_once(' ')?;
+        Some(Self {
+            topic: topic.parse().ok()?,
+            producer: ProducerId(producer.parse().ok()?),
+            points: points.split(' ').map(point).collect::<Option<_>>()?,
+        })
     }
 }
 
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.topic)?;
+        write!(f, "{} {}", self.topic, self.producer)?;
         self.points.iter().try_for_each(|point| write!(f, " {}:{}", point.original, point.copy))
     }
 }
@@ -161,78 +165,9 @@ pub(super) struct Tables {
 }
 
 impl Tables {
-    /// Sets the positions of a copy: what this mirror knows, or what an earlier one has saved.
-    /// Finds the partitions that must not be copied. Returns whether the copy has records that the
-    /// original lacks.
-    pub(super) async fn resume(
-        &self,
-        clusters: &Clusters,
-        source: &mut Client,
-        target: &mut Client,
-        copy: &mut TopicCopy,
-    ) -> Result<bool, CommandError> {
-        self.producer.get_or_try_init(|| target.init_producer()).await?;
-        let (name, partitions) = (copy.name.clone(), copy.partitions());
-        // The state of a deleted copy is obsolete.
-        let is_kept = |writer: &Writer| !copy.is_new && writer.target == copy.target.id;
-        self.writers.lock().retain(|tp, writer| tp.0 != name || is_kept(writer));
-        let is_known = self.writers.lock().keys().any(|tp| tp.0 == name);
-        if !is_known {
-            self.owner.claim(target, &name).await?;
-        }
-        for partition in &partitions {
-            let writer = self.writer(&(name.clone(), *partition));
-            if writer.is_some_and(|writer| writer.pending.is_some()) {
-                self.send(target, copy, *partition).await?;
-            }
-        }
-        let saved = load_tables(target, copy, !is_known).await?;
-        self.owner.check(target, &name).await?;
-        let starts = source.list_offsets(&copy.source, &partitions, EARLIEST).await?;
-        let mut is_in_use = false;
-        for (partition, (end, saved)) in saved {
-            let tp = (name.clone(), partition);
-            let writer = self.writer(&tp).filter(|writer| writer.table.topic == copy.of);
-            let table = match (&writer, saved) {
-                (Some(writer), _) => writer.table.clone(),
-                (None, Some(saved)) if saved.topic == copy.of || end > Offset::ZERO => saved,
-                (None, _) => {
-                    Table::new(copy.of.clone(), starts.get(&partition).copied().unwrap_or_default())
-                }
-            };
-            let last = table.last();
-            let (table, refusal) = match table.clone().until(end) {
-                _ if table.topic != copy.of => (table, Some(Refusal::Recreated)),
-                Some(table) => (table, None),
-                None if !has_records(source, copy, partition, last.original).await? => {
-                    // Its producers have switched, and all that they wrote before is there.
-                    is_in_use = true;
-                    (table, None)
-                }
-                None if last.copy > Offset::ZERO && end > last.copy => {
-                    (table, Some(Refusal::Diverged(last.original)))
-                }
-                None => (table, Some(Refusal::Foreign)),
-            };
-            copy.positions.insert(partition, table.last().original);
-            // Positions before a divergence are still translated.
-            if matches!(refusal, None | Some(Refusal::Diverged(_))) {
-                let writer = Writer {
-                    table,
-                    target: copy.target.id,
-                    is_compacted: copy.is_compacted,
-                    saved: Instant::now(),
-                    sequence: writer.map_or(Sequence(0), |writer| writer.sequence),
-                    pending: None,
-                };
-                self.writers.lock().insert(tp, writer);
-            }
-            if let Some(refusal) = refusal {
-                is_in_use = true;
-                copy.refuse(clusters, partition, refusal);
-            }
-        }
-        Ok(is_in_use)
+    /// Where the copied records of a partition end in the copy.
+    pub(super) fn end(&self, topic: &str, partition: PartitionIndex) -> Option<Offset> {
+        Some(self.writers.lock().get(&(topic.to_owned(), partition))?.table.last().copy)
     }
 
     fn writer(&self, tp: &(String, PartitionIndex)) -> Option<Writer> {
@@ -253,7 +188,8 @@ impl Tables {
         let producer = *self.producer.get().expect("`resume` has set it");
         let from = writer.table.last().original;
         // Joined and recompressed, records may grow.
-        let half = copy.setting("max.message.bytes").and_then(|it| usize::try_from(it / 2).ok());
+        let half =
+            copy.settings.number("max.message.bytes").and_then(|it| usize::try_from(it / 2).ok());
         let bytes_max = half.map_or(BATCH_BYTES_MAX, |half| half.min(BATCH_BYTES_MAX));
         let batches = renumbered(fetched, from, producer, writer.sequence, bytes_max);
         let batches = batches.map_err(|reason| {
@@ -262,6 +198,7 @@ impl Tables {
         for batch in batches {
             if let Some(writer) = self.writers.lock().get_mut(&tp) {
                 writer.table.add(batch.end, batch.records);
+                writer.table.producer = producer.0;
                 writer.pending = Some(batch);
             }
             if !self.send(target, copy, partition).await? {
@@ -303,7 +240,8 @@ impl Tables {
     ) -> Result<bool, CommandError> {
         let tp = (copy.target.name.clone(), partition);
         self.owner.check(target, &tp.0).await?;
-        let Some(Writer { table, pending: Some(pending), sequence, .. }) = self.writer(&tp) else {
+        let Some(Writer { mut table, pending: Some(pending), sequence, .. }) = self.writer(&tp)
+        else {
             return Ok(true);
         };
         let last = table.last().copy;
@@ -316,7 +254,7 @@ impl Tables {
         if !is_free {
             if let Some(writer) = self.writers.lock().get_mut(&tp) {
                 writer.pending = None;
-                writer.table = table.clone().until(first).unwrap_or(table);
+                writer.table.remove_last();
             }
             return Ok(false);
         }
@@ -327,7 +265,8 @@ impl Tables {
             pending.is_sent = true;
         }
         let sent = target.produce_batches(&copy.target, partition, pending.batch, None).await;
-        let from = table.clone().until(first).unwrap_or(table).last().original;
+        table.remove_last();
+        let from = table.last().original;
         if sent.map_err(|error| with_advice(error, from, pending.end))? != first {
             return Err(CommandError::Failed(format!(
                 "another client writes to {}-{partition} in the other cluster",
@@ -339,33 +278,6 @@ impl Tables {
             writer.pending = None;
         }
         Ok(true)
-    }
-}
-
-/// Where the partitions of a copy end, and their tables as they were saved. After a takeover, the last
-/// batch of the other mirror may be in flight.
-async fn load_tables(
-    target: &mut Client,
-    copy: &TopicCopy,
-    is_taken_over: bool,
-) -> Result<Vec<(PartitionIndex, (Offset, Option<Table>))>, ClientError> {
-    let (begun, partitions) = (Instant::now(), copy.partitions());
-    let asked = [(copy.name.clone(), partitions.clone())].into();
-    loop {
-        let known = target.committed(GROUP, Some(&asked)).await?;
-        let ends = target.list_offsets(&copy.target, &partitions, LATEST).await?;
-        let with_table = |(partition, end)| {
-            let known = known.get(&(copy.name.clone(), partition));
-            (partition, (end, known.and_then(|known| Table::parse(&known.metadata))))
-        };
-        let saved: Vec<_> = ends.into_iter().map(with_table).collect();
-        let is_in_flight = |(_, (end, table)): &(_, (Offset, Option<Table>))| {
-            table.as_ref().is_some_and(|table| table.last().copy > *end)
-        };
-        if !is_taken_over || !saved.iter().any(is_in_flight) || begun.elapsed() > ARRIVAL_TIMEOUT {
-            return Ok(saved);
-        }
-        tokio::time::sleep(ARRIVAL_POLL_INTERVAL).await;
     }
 }
 
@@ -387,29 +299,6 @@ fn with_advice(error: ClientError, from: Offset, end: Offset) -> CommandError {
     };
     let last = end.0 - 1;
     CommandError::Failed(format!("offsets {from} to {last} are not copied: {error}{advice}"))
-}
-
-/// Whether the original has committed records from an offset on.
-async fn has_records(
-    source: &mut Client,
-    copy: &TopicCopy,
-    partition: PartitionIndex,
-    mut at: Offset,
-) -> Result<bool, CommandError> {
-    loop {
-        let from = [(partition, at)].into();
-        let fetched = source.fetch_batches(&copy.source, &from, Duration::ZERO).await?;
-        let Some(fetched) = fetched.first() else { return Ok(false) };
-        ClientError::check(|| format!("{}-{partition}", copy.name), fetched.error, None)?;
-        let batches = committed(fetched).map_err(CommandError::Failed)?;
-        if batches.batches.iter().any(|(header, _)| header.end_offset() > at) {
-            return Ok(true);
-        }
-        if batches.end <= at {
-            return Ok(false);
-        }
-        at = batches.end;
-    }
 }
 
 /// A batch without gaps. It has the records of the original up to `end`.
@@ -509,16 +398,16 @@ mod tests {
 
     #[test]
     fn table_keeps_a_point_at_each_gap() {
-        let mut table = Table::new("id".into(), Offset(10));
+        let mut table = Table::new(TopicId::ZERO, Offset(10));
         for end in [20, 30, 40, 50] {
             table.add(Offset(end), 10);
         }
-        assert_eq!(table.to_string(), "id 10:0 40:30 50:40");
+        assert_eq!(table.to_string(), "AAAAAAAAAAAAAAAAAAAAAA -1 10:0 40:30 50:40");
         // The end of a transaction.
         table.skip_to(Offset(51));
         table.add(Offset(61), 10);
         table.add(Offset(71), 10);
-        assert_eq!(table.to_string(), "id 10:0 40:30 51:40 61:50 71:60");
+        assert!(table.to_string().ends_with(" -1 10:0 40:30 51:40 61:50 71:60"));
         assert_eq!(Table::parse(&table.to_string()), Some(table.clone()));
         let (before, after) = table.around(Offset(55));
         assert_eq!((before.copy, after.map(|it| it.copy)), (Offset(40), Some(Offset(50))));
@@ -528,14 +417,13 @@ mod tests {
             (Point { original: Offset(71), copy: Offset(60) }, None)
         );
         // The last batch was not appended.
-        let before = table.clone().until(Offset(50)).unwrap();
-        assert_eq!(before.last().original, Offset(61));
-        assert_eq!(table.until(Offset(55)), None);
+        table.remove_last();
+        assert_eq!(table.last(), Point { original: Offset(61), copy: Offset(50) });
     }
 
     #[test]
     fn table_fits_into_offset_metadata() {
-        let mut table = Table::new("id".into(), Offset(0));
+        let mut table = Table::new(TopicId::ZERO, Offset(0));
         for transaction in 1..100_000_i64 {
             table.add(Offset(transaction * 1_000_000_000_002), 3);
         }
@@ -560,7 +448,8 @@ mod tests {
             (BatchHeader::parse(&batch).unwrap(), batch)
         };
         let batches = vec![batch(10, &[0, 1, 5], Codec::Lz4), batch(20, &[2, 4], Codec::None)];
-        let fetched = CommittedBatches { batches, end: Offset(40) };
+        let mut fetched = CommittedBatches::none_until(Offset(40));
+        fetched.batches = batches;
         assert_eq!(translate::count(&fetched, Offset(11), Offset(23)).unwrap(), 3);
         let producer = (ProducerId(1), ProducerEpoch(0));
         let done =

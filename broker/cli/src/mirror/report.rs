@@ -1,20 +1,22 @@
-//! Reports the progress to the target, for its console and for the next run of the mirror.
+//! Reports the progress to the target, for its console.
 //!
 //! It never waits for the source: otherwise the target would keep showing "in sync" while the source hangs.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
 
 use parking_lot::Mutex;
-use vltava_client::{Client, ClientError};
+use vltava_client::ClientError;
 use vltava_findings::mirror::{GROUP, MirrorState};
-use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
+use vltava_protocol::ids::PartitionIndex;
 
 use super::POLL_INTERVAL;
-use super::groups::{self, GroupStatus, GroupSummary, RECOMMIT_INTERVAL, TopicPartition};
+use super::environment::Client;
+use super::groups::{self, GroupStatus};
 use super::work::Work;
 
+/// The report on a topic is the metadata of an offset of this partition.
+const PARTITION: PartitionIndex = PartitionIndex(0);
 /// How often the progress is reported. At the start, it is reported after every poll.
 const POLLS_PER_REPORT: u32 = 10;
 /// How much of a problem's description is reported. The metadata of an offset has a limit.
@@ -45,9 +47,6 @@ pub(super) async fn run(work: Arc<Work>, group_status: Arc<Mutex<GroupStatus>>) 
 #[derive(Default)]
 struct Reporter {
     target: Option<Client>,
-    /// The ids and ends of the copies that were reported, and when all of them were last reported.
-    reported: HashMap<TopicPartition, (TopicId, Offset)>,
-    reported_all: Option<Instant>,
 }
 
 impl Reporter {
@@ -61,39 +60,29 @@ impl Reporter {
             Some(target) => target,
             None => work.clusters.target().await?,
         };
-        let GroupSummary { all: groups, waiting, switched } = group_status.lock().summary.clone();
+        let groups = group_status.lock().clone();
+        let has_all_groups = groups.completed > work.progress.known_since();
         let source_error = work.source_error.lock().clone();
         let reports = work.progress.all(|name, progress| {
-            let problem = progress.problem.as_ref().map(|problem| &*problem.reason);
-            let problem = source_error.as_deref().or(problem).unwrap_or_default();
+            let problem = progress.problem.as_ref().map(|problem| &problem.reason);
+            let problem = source_error.as_ref().or(problem).or(groups.problems.first());
             let state = MirrorState {
                 from: work.clusters.other.clone(),
-                topic: progress.copy_of.clone(),
-                at_ms: progress.copied_ms,
-                behind: progress.behind(),
-                groups,
-                waiting: waiting.len(),
-                switched: switched.len(),
-                problem: problem.chars().take(PROBLEM_CHARS_MAX).collect(),
+                behind: (has_all_groups && progress.is_verified()).then(|| progress.behind()),
+                groups: groups.summary.all,
+                waiting: groups.summary.waiting.len(),
+                switched: groups.summary.switched.len(),
+                positions_age_ms: groups.excessive_age_ms(),
+                problem: problem.map_or("", |it| it).chars().take(PROBLEM_CHARS_MAX).collect(),
             };
             let state = serde_json::to_string(&state).expect("it has no maps");
-            let report = |(partition, end): (&PartitionIndex, &Offset)| {
-                let state = if partition.0 == 0 { state.clone() } else { String::new() };
-                ((name.to_owned(), *partition), (progress.copy_id, *end), state)
-            };
-            progress.copied.iter().map(report).collect::<Vec<_>>()
+            let copied = progress.copied.get(&PARTITION).copied().unwrap_or_default();
+            // Otherwise the copy may not exist yet.
+            (progress.verified.is_some() || problem.is_some() || !progress.copied.is_empty())
+                .then(|| ((name.to_owned(), PARTITION), (copied, state)))
         });
-        if self.reported_all.is_none_or(|at| at.elapsed() > RECOMMIT_INTERVAL) {
-            self.reported_all = Some(Instant::now());
-            self.reported.clear();
-        }
-        let mut reports: Vec<_> = reports.into_iter().flatten().collect();
-        reports.retain(|(tp, copy, _)| tp.1.0 == 0 || self.reported.get(tp) != Some(copy));
-        let offsets =
-            reports.iter().map(|(tp, (_, end), state)| (tp.clone(), (*end, state.clone())));
-        let offsets: BTreeMap<_, _> = offsets.collect();
+        let offsets: BTreeMap<_, _> = reports.into_iter().flatten().collect();
         target.set_noted_offsets(GROUP, &offsets).await?;
-        self.reported.extend(reports.into_iter().map(|(tp, copy, _)| (tp, copy)));
         self.target = Some(target);
         Ok(())
     }

@@ -1,301 +1,230 @@
-//! Finds the position at which to resume a copy that has the same offsets as its original. Also checks that
-//! the two have not diverged: both clusters may have received records of their own in the meantime.
+//! Decides whether a topic in the target is a copy that can be continued, and where. Until all partitions have
+//! passed, nothing in that topic is changed.
+//!
+//! | the topic in the target | is continued if |
+//! | --- | --- |
+//! | has checkpoints | it is of this original, which has lost nothing, and its further records are the same |
+//! | has never had a record | it has as many partitions, and keeps records at least as long |
+//! | any other | it has the same offsets, is not longer, and all its records are the same |
 
-use std::collections::{BTreeMap, HashMap};
-use std::time::Duration;
+use std::collections::BTreeMap;
 
-use vltava_client::{Client, ClientError, ClusterTopic, EARLIEST, LATEST};
-use vltava_findings::mirror::{GROUP, MirrorState};
-use vltava_metadata::time;
-use vltava_node::clock::Clock;
-use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
+use vltava_client::{ClientError, ClusterTopic, LATEST};
+use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex};
 
-use super::Clusters;
-use super::copy::{committed, records_from};
-use super::progress::TopicProgress;
-use super::topics::{Refusal, Refused, TopicCopy};
+use super::checkpoint::{Checkpoints, Extent, Observation, Origin};
+use super::compare::compare;
+use super::environment::{Client, now_ms};
+use super::refusal::Refusal;
+use super::topics::{TopicCopy, leader_epoch};
+use super::{Clients, Clusters};
 use crate::CommandError;
 
-/// The factor by which the search goes further back if there are no records to compare.
-const STEP_GROWTH: i64 = 32;
+type Offsets = BTreeMap<PartitionIndex, Offset>;
+type OriginalEnds = BTreeMap<PartitionIndex, OriginalEnd>;
 
-/// Sets the positions of a copy, and finds the partitions that must not be copied. Returns whether the
-/// copy has records that the original lacks, because producers have switched.
-///
-/// `own` is what this mirror knows of the copy. That is newer than what it has reported to the target.
+/// Returns a copy with its positions, or with a refusal. Returns `None` if it must be called again, because
+/// one of the two topics has changed meanwhile.
 pub(super) async fn resume(
     clusters: &Clusters,
-    source: &mut Client,
-    target: &mut Client,
-    copy: &mut TopicCopy,
-    own: Option<&TopicProgress>,
-) -> Result<bool, CommandError> {
-    let partitions = copy.partitions();
-    let ends = target.list_offsets(&copy.target, &partitions, LATEST).await?;
-    if ends.values().all(|end| *end == Offset::ZERO) {
-        return Ok(false);
+    clients: &mut Clients,
+    name: &str,
+    checkpoints: &mut Checkpoints,
+) -> Result<Option<TopicCopy>, CommandError> {
+    let mut copy = TopicCopy::describe(clusters, clients, name, checkpoints).await?;
+    let all: Vec<_> = copy.target.partitions.iter().map(|partition| partition.index).collect();
+    let ends = clients.1.list_offsets(&copy.target, &all, LATEST).await?;
+    let mut verified = checkpoints.clone();
+    let verification = Verification { clusters, copy: &mut copy, checkpoints: &mut verified, ends };
+    let refusal = verification.run(clients).await?;
+    if !copy.is_unchanged(clients).await? {
+        return Ok(None);
     }
-    let asked = [(copy.name.clone(), partitions.clone())].into();
-    let saved = target.committed(GROUP, Some(&asked)).await?;
-    let state = saved.get(&(copy.name.clone(), PartitionIndex(0)));
-    let state = state.and_then(|it| serde_json::from_str::<MirrorState>(&it.metadata).ok());
-    let own_ms = own.map_or(0, |own| own.copied_ms);
-    let state = state.map(|state| MirrorState { at_ms: state.at_ms.max(own_ms), ..state });
-    let originals = source.list_offsets(&copy.source, &partitions, LATEST).await?;
-    let is_behind =
-        originals.iter().any(|(partition, original)| ends.get(partition) < Some(original));
-    // A mirror that has just copied missed no tombstones, however briefly they are kept.
-    let was_stopped = own.is_none_or(|own| own.problem.is_some());
-    if let Some(state) = state.filter(|state| !state.topic.is_empty())
-        && let Some(reason) = stale(clusters, copy, &state, is_behind && was_stopped)
-    {
-        (copy.of, copy.copied_ms) = (state.topic, state.at_ms);
-        copy.positions.clear();
-        let refused = Refused { at: Offset::ZERO, reason };
-        copy.refused =
-            partitions.into_iter().map(|partition| (partition, refused.clone())).collect();
-        return Ok(true);
-    }
-    let is_in_use = ends.iter().any(|(partition, end)| originals.get(partition) < Some(end));
-    for (partition, end) in ends {
-        // If producers have switched to the copy, it is longer.
-        let end = originals.get(&partition).map_or(end, |original| *original.min(&end));
-        let saved = saved.get(&(copy.name.clone(), partition)).map(|saved| saved.offset);
-        let saved = saved.max(own.and_then(|own| own.copied.get(&partition).copied()));
-        let mut pair = Pair { source, target, copy, partition };
-        let is_copy = match pair.is_same_before(end).await? {
-            Some(is_same) => is_same,
-            // Retention may have deleted all that was copied.
-            None => saved.is_some() || !pair.has_copied_records(end).await?,
-        };
-        if is_copy {
-            // The last records of a compacted topic prove little, because each side may lack some.
-            let unknown = saved.unwrap_or(if pair.copy.is_compacted { Offset::ZERO } else { end });
-            match pair.check(unknown.min(end), end).await? {
-                Checked::Until(at) => drop(copy.positions.insert(partition, at)),
-                Checked::Lacks(at) => copy.refuse(clusters, partition, Refusal::Diverged(at)),
-            }
-            continue;
+    if let Some(refusal) = refusal {
+        if checkpoints.origin.is_none_or(|origin| origin.original != copy.source.id) {
+            copy.positions.clear();
+        } else if let Refusal::Diverged(partition, at) = refusal
+            && !clusters.is_outbound()
+        {
+            // Retention may delete the records that show it.
+            let extent = &mut checkpoints.partitions.entry(partition).or_default().extent;
+            (extent.copied, extent.fetched) = (extent.copied.min(at), at);
+            checkpoints.save(&mut clients.1, name).await?;
         }
-        let divergence = match saved.filter(|saved| *saved <= end) {
-            Some(saved) if pair.is_same_before(saved).await? == Some(false) => None,
-            saved => pair.divergence(saved.unwrap_or_default(), end).await?,
-        };
-        copy.refuse(clusters, partition, divergence.map_or(Refusal::Foreign, Refusal::Diverged));
+        copy.refuse(refusal);
+        return Ok(Some(copy));
     }
-    Ok(is_in_use)
+    verified.save(&mut clients.1, name).await?;
+    *checkpoints = verified;
+    if copy.target.partitions.len() < copy.source.partitions.len() {
+        copy.add_partitions(&mut clients.1).await?;
+        return Ok(None);
+    }
+    Ok(Some(copy))
 }
 
-/// Why a copy with this saved state cannot be resumed, if it cannot.
-fn stale(
-    clusters: &Clusters,
-    copy: &TopicCopy,
-    state: &MirrorState,
-    is_behind: bool,
-) -> Option<String> {
-    let (name, from, to) = (&copy.name, clusters.source_name(), clusters.target_name());
-    if state.topic != copy.source.id.to_string() {
-        let what = if state.from == from {
-            format!("{name} was deleted and created again in {from}")
+/// Sets the positions of a copy and updates its checkpoints.
+struct Verification<'a> {
+    clusters: &'a Clusters,
+    copy: &'a mut TopicCopy,
+    checkpoints: &'a mut Checkpoints,
+    /// Where the partitions of the copy end.
+    ends: Offsets,
+}
+
+impl Verification<'_> {
+    async fn run(mut self, clients: &mut Clients) -> Result<Option<Refusal>, CommandError> {
+        let (original, copy) = (self.copy.source.id, self.copy.target.id);
+        let origin = self.checkpoints.origin;
+        let is_created = origin.is_some_and(|origin| origin.is_created);
+        let is_empty = self.ends.values().all(|end| *end == Offset::ZERO);
+        let is_known = origin.is_some_and(|origin| origin.original == original);
+        if !is_known {
+            let refusal = match origin {
+                _ if is_empty => self.copy.lossy_settings(self.clusters).map(Refusal::Lossy),
+                Some(_) => Some(Refusal::Recreated),
+                // There, the offsets do not show which records to compare.
+                None => self.clusters.is_outbound().then_some(Refusal::Foreign),
+            };
+            if refusal.is_some() {
+                return Ok(refusal);
+            }
+            *self.checkpoints = Checkpoints::new(Origin { original, copy, is_created });
+        }
+        for partition in self.copy.partitions() {
+            self.checkpoints.partitions.entry(partition).or_default();
+        }
+        let originals = self.original_ends(&mut clients.0).await?;
+        let refusal = if let Some(tables) = &self.clusters.tables {
+            let refusal = tables.resume(clients, self.copy, self.checkpoints).await?;
+            self.truncation(&self.copy.positions, &originals).or(refusal)
+        } else if let Some(truncation) = self.truncation(&self.ends, &originals) {
+            Some(truncation)
         } else {
-            format!("{name} in {to} is a copy of another topic, from {}", state.from)
+            self.compare(clients, &originals, is_known || is_empty).await?
         };
-        return Some(format!("{what}. To copy the topic from {from}, delete the copy in {to}"));
-    }
-    let kept_ms = copy.setting("delete.retention.ms")?;
-    let stopped_ms = Clock::default().now().0 - state.at_ms;
-    (copy.is_compacted && is_behind && stopped_ms > kept_ms).then(|| {
-        let since = time::show(Timestamp(state.at_ms));
-        format!(
-            "{name} is compacted, and was not copied since {since}. The tombstones of keys that were deleted \
-             meanwhile may be gone, so the copy would keep these keys. To copy the topic again, delete the \
-             copy in {to}"
-        )
-    })
-}
-
-/// A record without its headers.
-type Content = (Timestamp, Option<Vec<u8>>, Option<Vec<u8>>);
-
-/// The records of some offsets.
-struct Part {
-    start: Offset,
-    end: Offset,
-    records: BTreeMap<Offset, Content>,
-}
-
-/// The result of comparing some offsets.
-struct Compared {
-    /// Up to where both were read.
-    end: Offset,
-    /// The number of records that are in both.
-    same: usize,
-    /// The first offset at which they differ.
-    differs: Option<Offset>,
-}
-
-/// Whether the copy has the records of the original.
-enum Checked {
-    /// It has those before this offset.
-    Until(Offset),
-    /// It lacks the one at this offset.
-    Lacks(Offset),
-}
-
-/// A partition and its copy.
-struct Pair<'a> {
-    source: &'a mut Client,
-    target: &'a mut Client,
-    copy: &'a TopicCopy,
-    partition: PartitionIndex,
-}
-
-impl Pair<'_> {
-    /// Whether the last records before `end` are the same. Searches further back if there is nothing to
-    /// compare, and returns `None` if there is nothing at all.
-    async fn is_same_before(&mut self, end: Offset) -> Result<Option<bool>, CommandError> {
-        let (mut from, mut step) = (end, 1);
-        while from > Offset::ZERO {
-            from = Offset((end.0 - step).max(0));
-            let Compared { same, differs, .. } = self.compare(from, end).await?;
-            if differs.is_some() || same > 0 {
-                return Ok(Some(differs.is_none()));
-            }
-            step = step.saturating_mul(STEP_GROWTH);
+        if refusal.is_some() {
+            return Ok(refusal);
         }
-        Ok(None)
-    }
-
-    /// Checks offsets that the mirror is not known to have written. A transaction in the copy that is aborted
-    /// or open takes offsets, but shows no records. Compaction only explains that a record is missing if a
-    /// later one has its key.
-    async fn check(&mut self, mut at: Offset, end: Offset) -> Result<Checked, CommandError> {
-        let mut missing = HashMap::new();
-        while at < end {
-            let original = part(self.source, &self.copy.source, self.partition, at, end).await?;
-            if original.end <= at {
-                break;
-            }
-            let copied = part(self.target, &self.copy.target, self.partition, at, end).await?;
-            // At an open transaction, the copy shows nothing more.
-            at = if copied.end > at { original.end.min(copied.end) } else { original.end };
-            for (offset, (_, key, _)) in original.records.range(..at) {
-                let is_there = *offset < copied.start || copied.records.contains_key(offset);
-                if !is_there && !self.copy.is_compacted {
-                    return Ok(Checked::Lacks(*offset));
-                }
-                // Compaction removes records without a key.
-                let Some(key) = key else { continue };
-                if is_there {
-                    missing.remove(key);
-                } else {
-                    missing.insert(key.clone(), *offset);
-                }
-            }
+        for (&partition, &position) in &self.copy.positions {
+            let is_empty = self.copied_end(partition) == Offset::ZERO;
+            let extent = &mut self.checkpoints.partitions.entry(partition).or_default().extent;
+            *extent = Extent {
+                copied: position,
+                // An earlier append may still arrive.
+                fetched: extent.fetched.min(originals[&partition].intact).max(position),
+                epoch: leader_epoch(&self.copy.source, partition),
+                copy_epoch: leader_epoch(&self.copy.target, partition),
+                has_records: extent.has_records && !is_empty,
+            };
         }
-        Ok(missing.into_values().min().map_or(Checked::Until(at), Checked::Lacks))
+        let (original, copy) =
+            (self.copy.source.partitions.len(), self.copy.target.partitions.len());
+        // Once producers have switched, a new partition would move their keys. They may add some themselves.
+        let is_in_use = self.ends.iter().any(|(partition, end)| *end > self.copied_end(*partition));
+        let is_fit = original == copy
+            || if original > copy { is_created && !is_in_use } else { is_known && is_in_use };
+        Ok((!is_fit).then_some(Refusal::Partitions { original, copy }))
     }
 
-    /// Whether there are records in the copy before `end`.
-    async fn has_copied_records(&mut self, end: Offset) -> Result<bool, CommandError> {
-        let mut at = Offset::ZERO;
-        while at < end {
-            let part = part(self.target, &self.copy.target, self.partition, at, end).await?;
-            if !part.records.is_empty() {
-                return Ok(true);
-            }
-            if part.end <= at {
-                break;
-            }
-            at = part.end;
-        }
-        Ok(false)
+    /// Where the copied records end in the copy. Other clients may have appended more.
+    fn copied_end(&self, partition: PartitionIndex) -> Offset {
+        let end = match &self.clusters.tables {
+            Some(tables) => tables.end(&self.copy.name, partition),
+            None => self.copy.positions.get(&partition).copied(),
+        };
+        end.unwrap_or_default()
     }
 
-    /// The first offset from `at` on at which the two differ. `None` if no record before it is the same.
-    async fn divergence(
+    /// Where the leader epochs of the checkpoints end in one of the two topics.
+    async fn epoch_ends(
+        &self,
+        client: &mut Client,
+        topic: &ClusterTopic,
+        epoch_of: fn(Extent) -> LeaderEpoch,
+    ) -> Result<Offsets, ClientError> {
+        let epoch = |partition: &PartitionIndex| {
+            let extent = self.checkpoints.partitions[partition].extent;
+            (extent.fetched > Offset::ZERO).then(|| (*partition, epoch_of(extent)))
+        };
+        client.epoch_ends(topic, &self.copy.positions.keys().filter_map(epoch).collect()).await
+    }
+
+    async fn original_ends(&self, source: &mut Client) -> Result<OriginalEnds, ClientError> {
+        let topic = &self.copy.source;
+        let epoch_ends = self.epoch_ends(source, topic, |extent| extent.epoch).await?;
+        let mut ends = source.list_offsets(topic, &self.copy.partitions(), LATEST).await?;
+        let with_epoch = |partition: &PartitionIndex| {
+            let omitted = || ClientError::Missing(format!("no end of {}-{partition}", topic.name));
+            let end = ends.remove(partition).ok_or_else(omitted)?;
+            let intact = epoch_ends.get(partition).map_or(end, |it| end.min(*it));
+            Ok((*partition, OriginalEnd { end, intact }))
+        };
+        self.copy.positions.keys().map(with_epoch).collect()
+    }
+
+    /// Finds an original that has lost records which the mirror has appended before these positions.
+    fn truncation(&self, positions: &Offsets, originals: &OriginalEnds) -> Option<Refusal> {
+        originals.iter().find_map(|(partition, original)| {
+            let fetched = self.checkpoints.partitions[partition].extent.fetched;
+            let is_lost = original.intact < fetched.min(*positions.get(partition)?);
+            is_lost.then_some(Refusal::Truncated(*partition, original.intact))
+        })
+    }
+
+    /// Compares the records that the checkpoints do not vouch for. Unless the topic `is_known` to be a copy,
+    /// its records must prove that.
+    async fn compare(
         &mut self,
-        mut at: Offset,
-        end: Offset,
-    ) -> Result<Option<Offset>, CommandError> {
-        let mut has_same = at > Offset::ZERO;
-        while at < end {
-            let compared = self.compare(at, end).await?;
-            has_same |= compared.same > 0;
-            if compared.differs.is_some() || compared.end <= at {
-                return Ok(compared.differs.filter(|_| has_same));
+        clients: &mut Clients,
+        originals: &OriginalEnds,
+        is_known: bool,
+    ) -> Result<Option<Refusal>, CommandError> {
+        if !is_known && let Some(problem) = self.copy.problem(self.clusters) {
+            return Err(CommandError::Failed(problem));
+        }
+        let (mut refusal, mut has_same) = (None, false);
+        let kept_ms = self.copy.settings.tombstones_kept_ms();
+        let intact = self.epoch_ends(&mut clients.1, &self.copy.target, |it| it.copy_epoch).await?;
+        for (&partition, original) in originals {
+            let checkpoint = self.checkpoints.partitions.entry(partition).or_default();
+            let end = self.ends.get(&partition).copied().unwrap_or_default();
+            let intact = intact.get(&partition).map_or(end, |it| end.min(*it));
+            let (copied, at_ms) = (checkpoint.extent.copied, now_ms());
+            let from = if !self.copy.is_compacted() {
+                // The last record shows a truncation even if the source has no leader epochs.
+                Offset((copied.min(intact).0 - 1).max(0))
+            } else if intact < copied
+                || end < original.end && checkpoint.may_miss_tombstones(at_ms, kept_ms)
+            {
+                Offset::ZERO
+            } else {
+                copied
+            };
+            let fetched = if intact < copied { intact } else { checkpoint.extent.fetched };
+            let own = is_known.then_some(copied.min(intact)..fetched);
+            let until = end.min(original.end);
+            let compared = compare(clients, self.copy, partition, from..until, own).await?;
+            checkpoint.extent.has_records |= compared.end > copied;
+            if intact < copied {
+                // A copy that has lost its end is behind every observation.
+                checkpoint.restart(Observation::default());
             }
-            at = compared.end;
-        }
-        Ok(None)
-    }
-
-    /// Compares the offsets from the batch at `from` on, as far as one fetch reaches.
-    async fn compare(&mut self, from: Offset, end: Offset) -> Result<Compared, CommandError> {
-        let original = part(self.source, &self.copy.source, self.partition, from, end).await?;
-        let copied = part(self.target, &self.copy.target, self.partition, from, end).await?;
-        let (start, end) = (original.start.max(copied.start), original.end.min(copied.end));
-        let mut compared = Compared { end, same: 0, differs: None };
-        if start >= end {
-            return Ok(compared);
-        }
-        let (mut originals, mut copies) =
-            (original.records.range(start..end), copied.records.range(start..end));
-        let (mut left, mut right) = (originals.next(), copies.next());
-        while let Some(offset) = left.iter().chain(&right).map(|(offset, _)| **offset).min() {
-            let is_here = |it: &Option<(&Offset, &Content)>| it.is_some_and(|it| *it.0 == offset);
-            let (in_original, in_copy) = (is_here(&left), is_here(&right));
-            if in_original && in_copy && left == right {
-                compared.same += 1;
-            } else if in_original && in_copy || !self.copy.is_compacted {
-                compared.differs = Some(offset);
-                return Ok(compared);
+            if from == Offset::ZERO && compared.has_all_keys {
+                checkpoint.restart(Observation { end: Offset::ZERO, at_ms, kept_ms });
             }
-            left = if in_original { originals.next() } else { left };
-            right = if in_copy { copies.next() } else { right };
+            self.copy.positions.insert(partition, compared.end);
+            has_same |= compared.has_same;
+            let longer = (!is_known && end > original.end).then_some(Refusal::Longer(partition));
+            refusal = refusal.or(compared.refusal).or(longer);
         }
-        Ok(compared)
+        Ok(if is_known || has_same { refusal } else { Some(Refusal::Foreign) })
     }
 }
 
-/// Fetches the committed records from the batch at `from` on, or from the start of the log.
-async fn part(
-    client: &mut Client,
-    topic: &ClusterTopic,
-    partition: PartitionIndex,
-    mut from: Offset,
-    until: Offset,
-) -> Result<Part, CommandError> {
-    let unreadable = |reason| CommandError::Failed(format!("{}-{partition}: {reason}", topic.name));
-    loop {
-        let fetched =
-            client.fetch_batches(topic, &[(partition, from)].into(), Duration::ZERO).await?;
-        let mut part = Part { start: from, end: until, records: BTreeMap::new() };
-        let Some(fetched) = fetched.first() else { return Ok(part) };
-        if fetched.error == ErrorCode::OffsetOutOfRange.code() {
-            let starts = client.list_offsets(topic, &[partition], EARLIEST).await?;
-            match starts.get(&partition) {
-                Some(start) if *start > from && *start < until => {
-                    from = *start;
-                    continue;
-                }
-                _ => return Ok(Part { start: until, ..part }),
-            }
-        }
-        ClientError::check(|| format!("{}-{partition}", topic.name), fetched.error, None)?;
-        let batches = committed(fetched).map_err(unreadable)?;
-        part.end = batches.end.max(from).min(until);
-        for batch in &batches.batches {
-            records_from(batch, from, |offset, timestamp, record| {
-                if offset < until {
-                    let bytes = |bytes: Option<&[u8]>| bytes.map(<[u8]>::to_vec);
-                    part.records
-                        .insert(offset, (timestamp, bytes(record.key), bytes(record.value)));
-                }
-            })
-            .map_err(unreadable)?;
-        }
-        return Ok(part);
-    }
+#[derive(Clone, Copy)]
+struct OriginalEnd {
+    end: Offset,
+    /// The log was not truncated before this offset since its checkpoint was written.
+    intact: Offset,
 }

@@ -1,11 +1,11 @@
-//! Gives a copy the settings of its original. Otherwise it may delete records that the original keeps, or
-//! reject records that the original accepts.
+//! The settings of a topic. A copy gets those of its original when it is created, and the mirror never changes
+//! them afterwards: shortening the retention in the old cluster must not empty the new one.
 
-use std::collections::HashMap;
-
-use vltava_client::admin::{ConfigChange, ConfigEntry, Resource};
-use vltava_client::{Client, ClientError, ClusterTopic};
+use vltava_client::ClientError;
+use vltava_client::admin::{ConfigEntry, Resource};
 use vltava_metadata::config::topic::topic_key;
+
+use super::environment::Client;
 
 /// These decide which records a topic keeps and accepts. They are copied even if they are the defaults of the
 /// source: the target may have other defaults.
@@ -22,89 +22,87 @@ const ALWAYS_COPIED: [&str; 10] = [
     "retention.ms",
 ];
 
-pub(super) async fn describe(
-    client: &mut Client,
-    topic: &str,
-) -> Result<Vec<ConfigEntry>, ClientError> {
-    let resource = [Resource::Topic(topic.to_owned())];
-    let entries = client.describe_configs(&resource).await?.pop().transpose()?;
-    Ok(entries.unwrap_or_default())
-}
+/// The effective settings of a topic.
+#[derive(Clone, Debug)]
+pub(super) struct Settings(Vec<ConfigEntry>);
 
-/// Changes the settings that differ from the `wanted` ones. For a new copy, reports the settings that could
-/// not be applied.
-pub(super) async fn align(
-    target: &mut Client,
-    copy: &ClusterTopic,
-    wanted: &[ConfigEntry],
-    is_outbound: bool,
-    is_new: bool,
-) -> Result<(), ClientError> {
-    let name = &copy.name;
-    let current_values = describe(target, name).await?;
-    let current_values: HashMap<_, _> =
-        current_values.into_iter().map(|entry| (entry.name, entry.value)).collect();
-    let (mut changes, mut not_applied) = (Vec::new(), Vec::new());
-    for entry in wanted {
-        let Some(original) = &entry.value else { continue };
-        let is_set = entry.source != "default";
-        if !is_set && !ALWAYS_COPIED.contains(&&*entry.name) {
-            continue;
-        }
-        let value = applicable(&entry.name, original, is_outbound);
-        let has_effect = topic_key(&entry.name).is_some_and(|key| key.no_effect.is_none());
-        match current_values.get(&entry.name).filter(|_| has_effect) {
-            Some(Some(current)) if *current == value => {}
-            Some(_) => changes.push(ConfigChange::Set(entry.name.clone(), value.clone())),
-            None => {}
-        }
-        if is_set
-            && (value != *original || !has_effect || !current_values.contains_key(&entry.name))
-        {
-            not_applied.push(format!("{}={original}", entry.name));
-        }
+impl Settings {
+    pub(super) async fn describe(client: &mut Client, topic: &str) -> Result<Self, ClientError> {
+        let resource = [Resource::Topic(topic.to_owned())];
+        let entries = client.describe_configs(&resource).await?.pop().transpose()?;
+        Ok(Self(entries.unwrap_or_default()))
     }
-    let resource = Resource::Topic(name.clone());
-    if !changes.is_empty()
-        && let Err(error) = target.alter_config(&resource, &changes, false).await
-    {
-        if error.is_transient() {
-            return Err(error);
-        }
-        // The target rejects at least one of them, so apply them one by one.
-        for change in changes {
-            match target.alter_config(&resource, std::slice::from_ref(&change), false).await {
-                Err(error) if error.is_transient() => return Err(error),
-                Err(error) => not_applied.push(format!("{} ({error})", key(&change))),
-                Ok(()) => {}
+
+    fn get(&self, key: &str) -> Option<&str> {
+        self.0.iter().find(|entry| entry.name == key)?.value.as_deref()
+    }
+
+    pub(super) fn number(&self, key: &str) -> Option<i64> {
+        self.get(key)?.parse().ok()
+    }
+
+    fn has_policy(&self, policy: &str) -> bool {
+        self.get("cleanup.policy").is_some_and(|policies| policies.contains(policy))
+    }
+
+    pub(super) fn is_compacted(&self) -> bool {
+        self.has_policy("compact")
+    }
+
+    /// How long tombstones stay after they were first compacted.
+    pub(super) fn tombstones_kept_ms(&self) -> i64 {
+        self.number("delete.retention.ms").unwrap_or(0)
+    }
+
+    /// The settings for a new copy.
+    pub(super) fn for_copy(&self, is_outbound: bool) -> Vec<(String, String)> {
+        let copied = |entry: &ConfigEntry| {
+            let (key, value) = (&*entry.name, entry.value.as_ref()?);
+            let has_effect = topic_key(key).is_some_and(|key| key.no_effect.is_none());
+            let value = match key {
+                // All records would get new timestamps.
+                "message.timestamp.type" if is_outbound => "CreateTime".to_owned(),
+                // Kafka rejects records that are further ahead.
+                "message.timestamp.after.max.ms" if is_outbound => i64::MAX.to_string(),
+                _ => value.clone(),
+            };
+            (has_effect && (entry.is_set || ALWAYS_COPIED.contains(&key)))
+                .then(|| (key.to_owned(), value))
+        };
+        self.0.iter().filter_map(copied).collect()
+    }
+
+    /// The settings that are not defaults and not among `applied`, as `key=value`.
+    pub(super) fn not_applied(&self, applied: &[(String, String)]) -> Vec<String> {
+        let missing = |entry: &ConfigEntry| {
+            let setting = (entry.name.clone(), entry.value.clone().filter(|_| entry.is_set)?);
+            (!applied.contains(&setting)).then(|| format!("{}={}", setting.0, setting.1))
+        };
+        self.0.iter().filter_map(missing).collect()
+    }
+
+    /// The settings with which a copy keeps less than this topic. `None` if there are none.
+    pub(super) fn lossy_in(&self, copy: &Self, is_outbound: bool) -> Option<String> {
+        let limit = |settings: &Self, key| settings.number(key).map(i64::cast_unsigned);
+        let mut keys = Vec::new();
+        for (policy, limits) in [
+            ("delete", ["retention.ms", "retention.bytes"]),
+            ("compact", ["delete.retention.ms", "min.compaction.lag.ms"]),
+        ] {
+            if copy.has_policy(policy) && self.has_policy(policy) {
+                // As an unsigned number, -1 is the highest limit.
+                keys.extend(limits.into_iter().filter(|key| limit(copy, key) < limit(self, key)));
+            } else if copy.has_policy(policy) && !keys.contains(&"cleanup.policy") {
+                keys.push("cleanup.policy");
             }
         }
-    }
-    if is_new && !not_applied.is_empty() {
-        crate::output::warn(&format!(
-            "cannot apply these settings to the copy of {name}: {}",
-            not_applied.join(", ")
-        ));
-    }
-    Ok(())
-}
-
-fn key(change: &ConfigChange) -> &str {
-    match change {
-        ConfigChange::Set(key, _)
-        | ConfigChange::Delete(key)
-        | ConfigChange::Append(key, _)
-        | ConfigChange::Subtract(key, _) => key,
-    }
-}
-
-/// The value for the copy.
-fn applicable(key: &str, value: &str, is_outbound: bool) -> String {
-    match key {
-        // All records would get new timestamps.
-        "message.timestamp.type" if is_outbound => "CreateTime".to_owned(),
-        // Kafka rejects records that are further ahead.
-        "message.timestamp.after.max.ms" if is_outbound => i64::MAX.to_string(),
-        _ => value.to_owned(),
+        let difference =
+            |key: &str| Some(format!("{key}={} instead of {}", copy.get(key)?, self.get(key)?));
+        let mut differences: Vec<_> = keys.into_iter().filter_map(difference).collect();
+        if is_outbound && copy.get("message.timestamp.type") == Some("LogAppendTime") {
+            differences
+                .push("message.timestamp.type=LogAppendTime instead of CreateTime".to_owned());
+        }
+        (!differences.is_empty()).then(|| differences.join(", "))
     }
 }

@@ -1,98 +1,81 @@
-//! Finds the topics to copy, and creates their copies.
+//! Describes a topic and its copy, and creates the copy if it is missing.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
-use vltava_client::admin::{ConfigEntry, NewTopic};
-use vltava_client::{Client, ClientError, ClusterPartition, ClusterTopic};
-use vltava_node::clock::Clock;
+use tokio::time::Instant;
+use vltava_client::admin::NewTopic;
+use vltava_client::{ClientError, ClusterTopic};
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{Offset, PartitionIndex};
+use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
-use super::{Clusters, settings};
-use crate::CommandError;
+use super::checkpoint::{Checkpoints, Origin};
+use super::environment::{Client, warn};
+use super::refusal::Refusal;
+use super::settings::Settings;
+use super::{Clients, Clusters};
 
-/// The settings of the original may change.
-const REFRESH_INTERVAL: Duration = Duration::from_mins(10);
+/// How often the settings are read again.
+const SETTINGS_INTERVAL: Duration = Duration::from_mins(1);
 /// How often, and after which pause, a new topic is looked up until it is ready.
 const READY_ATTEMPTS: usize = 300;
 const READY_BACKOFF: Duration = Duration::from_millis(100);
 
-/// A topic and its copy.
+/// A topic and its copy. What was verified about them holds while both keep their ids, partitions and leader
+/// epochs: a log loses its end only when it gets a new leader.
 #[derive(Clone, Debug)]
 pub(super) struct TopicCopy {
     pub name: String,
-    pub source: ClusterTopic,
-    pub target: ClusterTopic,
-    /// The id of the topic that the copy is of.
-    pub of: String,
-    /// The settings of the original.
-    pub settings: Vec<ConfigEntry>,
-    /// Whether records may be missing anywhere, since the topic is compacted.
-    pub is_compacted: bool,
-    /// When it was copied last, by the wall clock.
-    pub copied_ms: i64,
+    pub source: Arc<ClusterTopic>,
+    pub target: Arc<ClusterTopic>,
+    /// The settings of the original and of the copy, and when they were read.
+    pub settings: Settings,
+    copy_settings: Settings,
+    settings_read: Instant,
     /// Whether the mirror has just created the copy.
     pub is_new: bool,
-    pub prepared: Instant,
-    /// Up to where partitions are copied, in offsets of the original.
+    /// Whether nothing was fetched since the two were compared.
+    pub is_just_compared: bool,
+    /// Up to where partitions are copied, in offsets of the original. Omits those without a leader.
     pub positions: BTreeMap<PartitionIndex, Offset>,
-    /// The other partitions: they must not be copied.
-    pub refused: BTreeMap<PartitionIndex, Refused>,
-    /// Whether the copy has partitions that the original lacks.
-    pub has_extra_partitions: bool,
+    /// Why nothing is copied, and when to check that again.
+    pub refusal: Option<(Refusal, Instant)>,
 }
 
 impl TopicCopy {
-    /// Describes a topic and its copy, and creates what is missing of the copy.
-    pub(super) async fn prepare(
+    /// Describes a topic and its copy, and loads the checkpoints. Creates the copy if there is none.
+    pub(super) async fn describe(
         clusters: &Clusters,
-        source: &mut Client,
-        target: &mut Client,
-        original: &ClusterTopic,
-    ) -> Result<Self, CommandError> {
-        let name = &original.name;
-        let source_topic = source.topic(name, false).await?;
-        let settings = settings::describe(source, name).await?;
-        let policy = settings.iter().find(|entry| entry.name == "cleanup.policy");
-        let policy = policy.and_then(|entry| entry.value.as_deref()).unwrap_or_default();
-        let is_compacted = policy.contains("compact");
-        let count = source_topic.partitions.len();
-        let is_new = match target.topic(name, false).await {
-            Err(ClientError::Refused { code, .. }) => {
-                code == ErrorCode::UnknownTopicOrPartition.code()
-            }
-            known => known.map(|_| false)?,
-        };
-        if is_new {
-            create(target, &source_topic).await?;
+        (source, target): &mut Clients,
+        name: &str,
+        checkpoints: &mut Checkpoints,
+    ) -> Result<Self, ClientError> {
+        let original = source.topic(name, false).await?;
+        let settings = Settings::describe(source, name).await?;
+        let mut is_new = false;
+        if find(target, name).await?.is_none()
+            && let Some(copy) = create(target, &original, &settings, clusters.is_outbound()).await?
+        {
+            is_new = true;
+            *checkpoints =
+                Checkpoints::new(Origin { original: original.id, copy, is_created: true });
         }
-        let mut copy = wait_until_ready(target, name, 1).await?;
-        if copy.partitions.len() < count {
-            let wanted = i32::try_from(count).unwrap_or(i32::MAX);
-            target.create_partitions(name, wanted, false).await?;
-            copy = wait_until_ready(target, name, count).await?;
-        }
-        let (led, leaderless): (Vec<_>, Vec<_>) =
-            source_topic.partitions.iter().partition(|partition| partition.leader.is_some());
-        let refused = |partition: &ClusterPartition| {
-            let (index, source) = (partition.index, clusters.source_name());
-            let reason = format!("{name}-{index} has no leader in {source}");
-            (index, Refused { at: Offset::ZERO, reason })
-        };
+        let copy = wait_until_ready(target, name, 1).await?;
+        checkpoints.load(target, &copy).await?;
+        let common = original.partitions.iter().take(copy.partitions.len());
+        let led = common.filter(|partition| partition.leader.is_some());
         Ok(Self {
-            name: name.clone(),
-            positions: led.iter().map(|partition| (partition.index, Offset::ZERO)).collect(),
-            refused: leaderless.into_iter().map(refused).collect(),
-            has_extra_partitions: copy.partitions.len() > count,
-            of: source_topic.id.to_string(),
-            source: source_topic,
-            target: copy,
-            is_compacted,
-            copied_ms: Clock::default().now().0,
-            is_new,
+            name: name.to_owned(),
+            positions: led.map(|partition| (partition.index, Offset::ZERO)).collect(),
+            source: Arc::new(original),
+            target: Arc::new(copy),
             settings,
-            prepared: Instant::now(),
+            copy_settings: Settings::describe(target, name).await?,
+            settings_read: Instant::now(),
+            is_new,
+            is_just_compared: true,
+            refusal: None,
         })
     }
 
@@ -100,144 +83,98 @@ impl TopicCopy {
         self.positions.keys().copied().collect()
     }
 
-    /// A setting of the original that is a number.
-    pub(super) fn setting(&self, name: &str) -> Option<i64> {
-        self.settings.iter().find(|entry| entry.name == name)?.value.as_deref()?.parse().ok()
+    /// Whether records may be missing anywhere in one of the two.
+    pub(super) fn is_compacted(&self) -> bool {
+        self.settings.is_compacted() || self.copy_settings.is_compacted()
     }
 
-    /// Whether the copy was deleted. A client may have created it again.
-    pub(super) async fn is_deleted(&self, target: &mut Client) -> Result<bool, ClientError> {
-        match target.topic(&self.name, false).await {
-            Err(ClientError::Refused { code, .. })
-                if code == ErrorCode::UnknownTopicOrPartition.code() =>
-            {
-                Ok(true)
-            }
-            known => Ok(known?.id != self.target.id),
-        }
+    /// The settings with which the copy keeps less than the original.
+    pub(super) fn lossy_settings(&self, clusters: &Clusters) -> Option<String> {
+        self.settings.lossy_in(&self.copy_settings, clusters.is_outbound())
     }
 
-    /// Stops copying a partition.
-    pub(super) fn refuse(
+    /// Reads the settings again if they are old, or in any case with `is_forced`.
+    pub(super) async fn refresh_settings(
         &mut self,
-        clusters: &Clusters,
-        partition: PartitionIndex,
-        refusal: Refusal,
-    ) {
-        let (name, from, to) = (&self.name, clusters.source_name(), clusters.target_name());
-        let (at, reason) = match refusal {
-            Refusal::Recreated => (
-                Offset::ZERO,
-                format!(
-                    "{name} was deleted and created again in {from}. To copy the new topic, delete the copy in {to}"
-                ),
-            ),
-            Refusal::Diverged(at) => (
-                at,
-                format!(
-                    "{name}-{partition} is not copied any more: both clusters have records of their own. Those of \
-                     {from} from offset {at} on are missing in {to}"
-                ),
-            ),
-            Refusal::Foreign => (
-                Offset::ZERO,
-                format!(
-                    "{name}-{partition} is not copied: it has records in {to} that are not from {from}. If nobody \
-                     needs them, delete the topic in {to}"
-                ),
-            ),
-        };
-        self.positions.remove(&partition);
-        self.refused.insert(partition, Refused { at, reason });
+        (source, target): &mut Clients,
+        is_forced: bool,
+    ) -> Result<(), ClientError> {
+        if is_forced || self.settings_read.elapsed() > SETTINGS_INTERVAL {
+            self.settings = Settings::describe(source, &self.name).await?;
+            self.copy_settings = Settings::describe(target, &self.name).await?;
+            self.settings_read = Instant::now();
+        }
+        Ok(())
     }
 
-    /// Why some partitions are not copied.
-    pub(super) fn refusal(&self) -> Option<String> {
-        let mut reasons: Vec<_> = self.refused.values().map(|refused| &*refused.reason).collect();
-        reasons.dedup();
-        (!reasons.is_empty()).then(|| reasons.join("\n"))
-    }
-
-    /// Whether the original is still the same, with as many partitions, and was described recently.
-    pub(super) fn is_current(&self, original: &ClusterTopic) -> bool {
-        self.source.id == original.id
-            && led(&self.source).eq(led(original))
-            && self.prepared.elapsed() < REFRESH_INTERVAL
-    }
-}
-
-/// Why a copy cannot be continued.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Refusal {
-    /// The original is another topic now.
-    Recreated,
-    /// Both clusters have records of their own from this offset of the original on.
-    Diverged(Offset),
-    /// The target has records that are not from the source.
-    Foreign,
-}
-
-/// Which partitions have leaders.
-fn led(topic: &ClusterTopic) -> impl Iterator<Item = bool> {
-    topic.partitions.iter().map(|partition| partition.leader.is_some())
-}
-
-/// Why a partition must not be copied.
-#[derive(Clone, Debug)]
-pub(super) struct Refused {
-    /// Up to where it is a copy.
-    pub at: Offset,
-    pub reason: String,
-}
-
-/// Which topics to copy.
-#[derive(Clone, Debug)]
-pub(super) struct Selection {
-    names: Vec<String>,
-    except: Vec<String>,
-}
-
-impl Selection {
-    pub(super) fn new(names: &[String], except: &[String]) -> Self {
-        let trimmed = |names: &[String]| {
-            names
-                .iter()
-                .map(|name| name.trim().to_owned())
-                .filter(|name| !name.is_empty())
-                .collect()
-        };
-        Self { names: trimmed(names), except: trimmed(except) }
-    }
-
-    /// The selected topics that the source has.
-    pub(super) async fn topics(
+    /// Whether both topics are still as they were described. Requests address a topic by its name, so only
+    /// this shows that earlier responses were about the same logs.
+    pub(super) async fn is_unchanged(
         &self,
-        source: &mut Client,
-    ) -> Result<Vec<ClusterTopic>, ClientError> {
-        let mut topics = source.cluster(None, false).await?.topics;
-        let is_in = |names: &[String], topic: &str| names.iter().any(|name| is_named(name, topic));
-        topics.retain(|topic| {
-            !topic.internal && is_in(&self.names, &topic.name) && !is_in(&self.except, &topic.name)
-        });
-        Ok(topics)
+        (source, target): &mut Clients,
+    ) -> Result<bool, ClientError> {
+        Ok(is_unchanged(source, &self.source).await? && is_unchanged(target, &self.target).await?)
     }
 
-    /// Fails if there is nothing to copy, or if a named topic is not among `topics`.
-    pub(super) fn check(&self, topics: &[ClusterTopic], source: &str) -> Result<(), CommandError> {
-        let is_missing = |name: &&String| {
-            !name.ends_with('*') && !topics.iter().any(|topic| topic.name == ***name)
-        };
-        let is_excepted = |name: &String| self.except.iter().any(|except| is_named(except, name));
-        let reason = match self.names.iter().find(|name| is_missing(name) && !is_excepted(name)) {
-            Some(name) if name.starts_with("__") => {
-                format!("{name} is not copied: each cluster has its own internal topics")
-            }
-            Some(name) => format!("{source} has no topic {name}"),
-            None if topics.is_empty() => format!("{source} has no such topics"),
-            None => return Ok(()),
-        };
-        Err(CommandError::Failed(reason))
+    /// Gives the copy as many partitions as the original has.
+    pub(super) async fn add_partitions(&self, target: &mut Client) -> Result<(), ClientError> {
+        let count = self.source.partitions.len();
+        target
+            .create_partitions(&self.name, i32::try_from(count).unwrap_or(i32::MAX), false)
+            .await?;
+        wait_until_ready(target, &self.name, count).await.map(drop)
     }
+
+    /// Stops copying all partitions.
+    pub(super) fn refuse(&mut self, refusal: Refusal) {
+        if !refusal.keeps_positions() {
+            self.positions.clear();
+        }
+        let recheck = Instant::now() + refusal.recheck_interval();
+        self.refusal = Some((refusal, recheck));
+    }
+
+    /// Why the topic, or a part of it, is not copied.
+    pub(super) fn problem(&self, clusters: &Clusters) -> Option<String> {
+        let (name, from, to) = (&self.name, clusters.source_name(), clusters.target_name());
+        if let Some((refusal, _)) = &self.refusal {
+            return Some(refusal.explain(name, from, to));
+        }
+        let leaderless = self.source.partitions.iter().find(|it| it.leader.is_none())?;
+        Some(format!("{name}-{} has no leader in {from}", leaderless.index))
+    }
+}
+
+pub(super) fn leader_epoch(topic: &ClusterTopic, partition: PartitionIndex) -> LeaderEpoch {
+    let found = topic.partitions.binary_search_by_key(&partition, |partition| partition.index);
+    found.map_or(LeaderEpoch::NONE, |at| LeaderEpoch(topic.partitions[at].leader_epoch))
+}
+
+/// Whether two descriptions have the same id, partitions and leaders.
+pub(super) fn is_same(topic: &ClusterTopic, other: &ClusterTopic) -> bool {
+    let mut partitions = topic.partitions.iter().zip(&other.partitions);
+    topic.id == other.id
+        && topic.partitions.len() == other.partitions.len()
+        && partitions.all(|(a, b)| (a.leader, a.leader_epoch) == (b.leader, b.leader_epoch))
+}
+
+/// Whether a topic is still as it was described.
+pub(super) async fn is_unchanged(
+    client: &mut Client,
+    topic: &ClusterTopic,
+) -> Result<bool, ClientError> {
+    Ok(find(client, &topic.name).await?.is_some_and(|now| is_same(&now, topic)))
+}
+
+async fn find(client: &mut Client, name: &str) -> Result<Option<ClusterTopic>, ClientError> {
+    match client.topic(name, false).await {
+        Err(error) if has_code(&error, &[ErrorCode::UnknownTopicOrPartition]) => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+fn has_code(error: &ClientError, codes: &[ErrorCode]) -> bool {
+    matches!(error, ClientError::Refused { code, .. } if codes.iter().any(|it| it.code() == *code))
 }
 
 /// Describes a topic as soon as it has so many partitions, and all of them have leaders.
@@ -260,31 +197,52 @@ async fn wait_until_ready(
     client.topic(name, false).await
 }
 
-fn is_named(name: &str, topic: &str) -> bool {
-    match name.strip_suffix('*') {
-        Some(prefix) => topic.starts_with(prefix),
-        None => topic == name,
-    }
-}
-
-/// Creates a topic with as many partitions and replicas as the original, if there are nodes for them.
-async fn create(target: &mut Client, original: &ClusterTopic) -> Result<(), ClientError> {
+/// Creates a topic with the partitions and the settings of the original, and with as many replicas if there
+/// are nodes for them. Returns its id, or `None` if another client has just created it.
+async fn create(
+    target: &mut Client,
+    original: &ClusterTopic,
+    settings: &Settings,
+    is_outbound: bool,
+) -> Result<Option<TopicId>, ClientError> {
+    const REJECTED: [ErrorCode; 3] =
+        [ErrorCode::InvalidConfig, ErrorCode::InvalidRequest, ErrorCode::PolicyViolation];
     let nodes = target.cluster(Some(&[]), false).await?.nodes.len();
     let replicas = original.partitions.first().map_or(1, |partition| partition.replicas.len());
     // A single replica is rarely intended: then the default of the target applies.
     let replicas = Some(replicas.min(nodes)).filter(|replicas| *replicas > 1);
-    let new = NewTopic {
+    let mut new = NewTopic {
         name: original.name.clone(),
         partitions: i32::try_from(original.partitions.len()).ok(),
         replication_factor: replicas.and_then(|replicas| i16::try_from(replicas).ok()),
-        configs: Vec::new(),
+        configs: settings.for_copy(is_outbound),
     };
-    match target.create_topics(&[new], false).await?.pop() {
-        Some(Err(ClientError::Refused { code, .. }))
-            if code == ErrorCode::TopicAlreadyExists.code() =>
-        {
-            Ok(())
+    let mut created = request_creation(target, &new, false).await;
+    if created.as_ref().is_err_and(|error| has_code(error, &REJECTED)) {
+        // The error does not say which settings the target rejects.
+        for setting in std::mem::take(&mut new.configs) {
+            new.configs.push(setting);
+            match request_creation(target, &new, true).await {
+                Err(error) if has_code(&error, &REJECTED) => drop(new.configs.pop()),
+                checked => drop(checked?),
+            }
         }
-        created => created.transpose().map(drop),
+        created = request_creation(target, &new, false).await;
+    }
+    let not_applied = settings.not_applied(&new.configs).join(", ");
+    if matches!(created, Ok(Some(_))) && !not_applied.is_empty() {
+        warn(&format!("cannot apply these settings to the copy of {}: {not_applied}", new.name));
+    }
+    created
+}
+
+async fn request_creation(
+    target: &mut Client,
+    new: &NewTopic,
+    validate_only: bool,
+) -> Result<Option<TopicId>, ClientError> {
+    match target.create_topics(std::slice::from_ref(new), validate_only).await?.pop().transpose() {
+        Err(error) if has_code(&error, &[ErrorCode::TopicAlreadyExists]) => Ok(None),
+        created => Ok(created?.map(|topic| topic.id)),
     }
 }

@@ -1,20 +1,20 @@
 //! Copies many topics with a few workers. A topic that fails is retried with a backoff, and does not block
 //! the others.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
-use vltava_client::{Client, ClientError, ClusterTopic};
-use vltava_node::clock::Clock;
-use vltava_protocol::ids::Offset;
+use tokio::time::Instant;
+use vltava_client::{ClientError, ClusterTopic};
 
-use super::progress::{Problem, Progress, TopicProgress};
+use super::checkpoint::Checkpoints;
+use super::progress::{Problem, Progress};
 use super::topics::TopicCopy;
-use super::{Clusters, copy, resume, settings};
+use super::{Clients, Clusters, copy, resume};
 use crate::CommandError;
 
 const WORKERS: usize = 8;
@@ -22,6 +22,8 @@ const WORKERS: usize = 8;
 const WAIT: Duration = Duration::from_millis(500);
 /// The pause of a worker without a topic.
 const IDLE: Duration = Duration::from_millis(50);
+/// The pause between two steps of a topic of which nothing can be copied.
+const BLOCKED_PAUSE: Duration = Duration::from_secs(2);
 /// The first and the longest backoff of a topic that fails.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(20);
@@ -31,6 +33,7 @@ struct Job {
     name: String,
     /// `None` before the first fetch, and after a failure.
     copy: Option<TopicCopy>,
+    checkpoints: Checkpoints,
     /// The earliest time of its next fetch.
     due: Instant,
     failures: u32,
@@ -42,15 +45,22 @@ pub(super) struct Work {
     pub progress: Progress,
     /// Why the last poll of the source failed.
     pub source_error: Mutex<Option<String>>,
+    /// The jobs that no worker has, and the names of all jobs.
     jobs: Mutex<VecDeque<Job>>,
+    names: Mutex<HashSet<String>>,
     is_ended: AtomicBool,
 }
 
 impl Work {
     pub(super) fn new(clusters: Clusters) -> Arc<Self> {
-        let (progress, source_error, jobs) =
-            (Progress::default(), Mutex::default(), Mutex::default());
-        Arc::new(Self { clusters, progress, source_error, jobs, is_ended: AtomicBool::new(false) })
+        Arc::new(Self {
+            clusters,
+            progress: Progress::default(),
+            source_error: Mutex::default(),
+            jobs: Mutex::default(),
+            names: Mutex::default(),
+            is_ended: AtomicBool::new(false),
+        })
     }
 
     pub(super) fn start(self: &Arc<Self>) -> JoinSet<()> {
@@ -68,9 +78,14 @@ impl Work {
 
     /// Replaces the list of topics, and adds a job for each new one.
     pub(super) fn update_topics(&self, topics: Vec<ClusterTopic>) {
-        let job = |name| Job { name, copy: None, due: Instant::now(), failures: 0 };
-        let new = self.progress.update_topics(topics);
-        self.jobs.lock().extend(new.into_iter().map(job));
+        for topic in &topics {
+            if self.names.lock().insert(topic.name.clone()) {
+                let (name, checkpoints) = (topic.name.clone(), Checkpoints::default());
+                let job = Job { name, copy: None, checkpoints, due: Instant::now(), failures: 0 };
+                self.jobs.lock().push_back(job);
+            }
+        }
+        self.progress.update_topics(topics);
     }
 
     async fn run(self: Arc<Self>) {
@@ -81,33 +96,19 @@ impl Work {
                 continue;
             };
             // The topic was deleted.
-            let Some(original) = self.progress.get(&job.name, |topic| topic.original.clone())
-            else {
+            if self.progress.get(&job.name, |_| ()).is_none() {
+                self.names.lock().remove(&job.name);
                 continue;
-            };
-            match self.advance(&mut clients, &mut job, &original).await {
-                Ok(()) => {
-                    job.failures = 0;
-                    let reason = job.copy.as_ref().and_then(TopicCopy::refusal);
-                    let problem = reason.map(|reason| Problem { reason, is_transient: false });
-                    self.progress.change(&job.name, |topic| {
-                        if problem.is_none() {
-                            topic.copied_ms = Clock::default().now().0;
-                        }
-                        topic.problem = problem;
-                    });
-                    // Check it again later: the copy may have been deleted by then.
-                    if job.copy.as_ref().is_some_and(|copy| copy.positions.is_empty()) {
-                        job.copy = None;
-                        job.due = Instant::now() + BACKOFF_MAX;
-                    }
-                }
+            }
+            match self.advance(&mut clients, &mut job).await {
+                Ok(()) => job.failures = 0,
                 Err(error) => {
                     // Leaders may have moved, to nodes that this worker does not know yet.
                     clients = None;
                     let is_unknown = matches!(error, CommandError::Client(ClientError::Missing(_)));
                     if is_unknown && job.failures == 0 {
                         job.failures = 1;
+                        self.progress.change(&job.name, |topic| topic.verified = None);
                     } else {
                         self.back_off(&mut job, &error);
                     }
@@ -121,9 +122,11 @@ impl Work {
     fn next(&self) -> Option<Job> {
         let (now, mut jobs) = (Instant::now(), self.jobs.lock());
         let has_work = |job: &Job| {
-            let is_whole = job.copy.as_ref().is_some_and(|copy| copy.refused.is_empty());
-            job.copy.is_none()
-                || is_whole && self.progress.get(&job.name, TopicProgress::behind) != Some(0)
+            let is_behind = self.progress.get(&job.name, |topic| {
+                let is_behind = topic.behind() > 0 || job.checkpoints.is_changed();
+                topic.problem.is_none() && is_behind || !topic.is_verified()
+            });
+            job.copy.is_none() || is_behind != Some(false)
         };
         let first = |is_wanted: &dyn Fn(&Job) -> bool| {
             jobs.iter().position(|job| job.due <= now && is_wanted(job))
@@ -132,91 +135,52 @@ impl Work {
         jobs.remove(at)
     }
 
-    /// Fetches and copies once.
+    /// Verifies a copy if necessary, and fetches and copies once.
     async fn advance(
         &self,
-        clients: &mut Option<(Client, Client)>,
+        clients: &mut Option<Clients>,
         job: &mut Job,
-        original: &ClusterTopic,
     ) -> Result<(), CommandError> {
-        if clients.is_none() {
-            let (mut source, mut target) =
-                (self.clusters.source().await?, self.clusters.target().await?);
-            // Loads the addresses of the nodes.
-            source.cluster(Some(&[]), false).await?;
-            target.cluster(Some(&[]), false).await?;
-            *clients = Some((source, target));
-        }
-        let clients = clients.as_mut().expect("just connected");
-        let mut wait = WAIT;
-        let copy = match &mut job.copy {
-            Some(copy) if copy.is_current(original) => copy,
-            stale => {
-                *stale = None;
-                // A fetch only waits for records once everything is copied.
-                wait = Duration::ZERO;
-                stale.insert(self.prepare(clients, original).await?)
-            }
+        let Self { clusters, progress, .. } = self;
+        let clients = match clients {
+            Some(clients) => clients,
+            None => clients.insert(clusters.connect().await?),
         };
-        let before = copy.positions.clone();
-        for fetched in clients.0.fetch_batches(&copy.source, &copy.positions, wait).await? {
-            if !copy::copy(&self.clusters, clients, copy, &fetched).await? {
-                // Next time, it is compared with the original.
-                job.copy = None;
-                return Ok(());
-            }
-            let at = copy.positions[&fetched.partition];
-            let is_undecided = (Offset::ZERO..=at).contains(&fetched.stable) && at < fetched.end;
-            self.progress.record_position(copy, fetched.partition, is_undecided);
+        let is_due =
+            |copy: &TopicCopy| copy.refusal.as_ref().is_some_and(|it| it.1 < Instant::now());
+        let mut copy = job.copy.take().filter(|copy| !is_due(copy));
+        // A fetch only waits for records once everything is copied and saved.
+        let wait =
+            if copy.is_none() || job.checkpoints.is_changed() { Duration::ZERO } else { WAIT };
+        if copy.is_none() {
+            copy = resume::resume(clusters, clients, &job.name, &mut job.checkpoints).await?;
         }
-        // Without an append, a deleted copy would go unnoticed.
-        if copy.positions == before && copy.is_deleted(&mut clients.1).await? {
-            self.progress.change(&job.name, |topic| topic.copied.clear());
-            job.copy = None;
+        let Some(mut copy) = copy else { return Ok(()) };
+        let stepped = if copy.refusal.is_some() || copy.positions.is_empty() {
+            job.due = Instant::now() + BLOCKED_PAUSE;
+            Ok(copy.is_unchanged(clients).await?.then(Vec::new))
+        } else {
+            copy::step(clusters, clients, &mut copy, &mut job.checkpoints, wait).await
+        };
+        match stepped {
+            Ok(Some(undecided)) => {
+                progress.record(clusters, &copy, &undecided);
+                job.copy = Some(copy);
+            }
+            Ok(None) => {
+                job.due = Instant::now();
+                progress.change(&job.name, |topic| topic.verified = None);
+            }
+            Err(error) => {
+                // The positions of groups are still copied up to here.
+                progress.record(clusters, &copy, &[]);
+                return Err(error);
+            }
         }
         Ok(())
     }
 
-    /// Creates what is missing of a copy, and finds out where it ends.
-    async fn prepare(
-        &self,
-        (source, target): &mut (Client, Client),
-        original: &ClusterTopic,
-    ) -> Result<TopicCopy, CommandError> {
-        let mut copy = TopicCopy::prepare(&self.clusters, source, target, original).await?;
-        let is_outbound = self.clusters.is_outbound();
-        let own = self.progress.get(&copy.name, Clone::clone);
-        let own = own.filter(|own| own.copy_id == copy.target.id && own.copy_of == copy.of);
-        let is_in_use = match &self.clusters.tables {
-            Some(tables) => tables.resume(&self.clusters, source, target, &mut copy).await?,
-            None => resume::resume(&self.clusters, source, target, &mut copy, own.as_ref()).await?,
-        };
-        // Once producers have switched, the settings and partitions of the copy are left alone.
-        if !is_in_use {
-            if copy.has_extra_partitions {
-                return Err(CommandError::Failed(format!(
-                    "{} has more partitions in {} than in {}. If its clients have moved already, leave it out \
-                     with --except",
-                    copy.name,
-                    self.clusters.target_name(),
-                    self.clusters.source_name()
-                )));
-            }
-            let TopicCopy { target: topic, settings, is_new, .. } = &copy;
-            settings::align(target, topic, settings, is_outbound, *is_new).await?;
-        }
-        self.progress.change(&copy.name, |topic| {
-            let refused = copy.refused.iter().map(|(partition, refused)| (*partition, refused.at));
-            topic.copied = copy.positions.clone().into_iter().chain(refused).collect();
-            topic.copy_of.clone_from(&copy.of);
-            topic.copy_id = copy.target.id;
-            topic.copied_ms = copy.copied_ms;
-        });
-        Ok(copy)
-    }
-
     fn back_off(&self, job: &mut Job, error: &CommandError) {
-        job.copy = None;
         let backoff =
             BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(job.failures)).min(BACKOFF_MAX);
         job.due = Instant::now() + backoff;

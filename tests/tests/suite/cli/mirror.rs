@@ -16,6 +16,7 @@ pub(crate) const TESTS: &[PlainTest] = &[
     ("one_topic_that_cannot_move_stops_no_other", one_topic_that_cannot_move_stops_no_other),
     ("a_transaction_in_the_copy_hides_no_records", a_transaction_in_the_copy_hides_no_records),
     ("deleted_copy_is_recreated", deleted_copy_is_recreated),
+    ("restart_of_the_source_is_no_truncation", restart_of_the_source_is_no_truncation),
     (
         "positions_migrate_out_after_the_logs_diverged",
         positions_migrate_out_after_the_logs_diverged,
@@ -89,18 +90,18 @@ fn topics_and_groups_migrate_in() -> Tested {
     Ok(())
 }
 
-/// The target has a topic with other records, one that a consumer has created with other settings, and a
-/// group that continues at its own position.
+/// The target has a topic with other records, an empty one that keeps records longer, and a group that
+/// continues at its own position.
 fn one_topic_that_cannot_move_stops_no_other() -> Tested {
     let source = Broker::start(BrokerOptions::new(BINARY))?;
     let target = Broker::start(BrokerOptions::new(BINARY))?;
     let (foreign, early) = (requests::unique("apart"), requests::unique("apart"));
     for topic in [&foreign, &early] {
-        let keeps = ["topic", "create", topic, "--config", "retention.ms=-1"];
-        on(&source, &keeps, "")?;
+        on(&source, &["topic", "create", topic, "--config", "retention.ms=600000"], "")?;
         on(&source, &["produce", topic], "1\n2\n3\n4\n")?;
-        on(&target, &["topic", "create", topic], "")?;
+        on(&target, &["topic", "create", topic, "--config", "retention.ms=-1"], "")?;
     }
+    on(&source, &["topic", "alter", &foreign, "--partitions", "4"], "")?;
     on(&target, &["produce", &foreign], "x\n")?;
     let read = |broker: &Broker, most: &str| {
         let next = ["consume", &early, "--group", "shop", "--from-beginning", "--max-messages"];
@@ -109,8 +110,10 @@ fn one_topic_that_cannot_move_stops_no_other() -> Tested {
     read(&source, "2")?;
     let mirror = ["mirror", "--from", source.bootstrap(), "--topics", "apart*", "--until-in-sync"];
     let mirror = [&mirror[..], &["--bootstrap", target.bootstrap()]].concat();
+    let before = on(&target, &["topic", "describe", &foreign], "")?;
     let refused = run(&mirror, "")?.stderr;
-    let reason = format!("{foreign}-0 is not copied: it has records in");
+    assert_eq!(on(&target, &["topic", "describe", &foreign], "")?, before);
+    let reason = format!("{foreign} is not copied: it has records in");
     assert!(refused.contains(&reason), "{refused}");
     assert!(on(&target, &["topic", "describe", &early], "")?.contains("retention.ms=-1"));
     assert_eq!(read(&target, "1")?, "3\n");
@@ -213,6 +216,23 @@ fn deleted_copy_is_recreated() -> Tested {
         let all = ["consume", &topic, "--from-beginning", "--max-messages", "3"];
         assert_eq!(on(&target, &all, "")?, "1\n2\n3\n");
     }
+    Ok(())
+}
+
+/// The leader epoch of the checkpoint ends where the copy does.
+fn restart_of_the_source_is_no_truncation() -> Tested {
+    let mut source = Broker::start(BrokerOptions::new(BINARY))?;
+    let target = Broker::start(BrokerOptions::new(BINARY))?;
+    let topic = requests::unique("restarted");
+    for lines in ["1\n2\n", "3\n"] {
+        source.restart()?;
+        on(&source, &["produce", &topic], lines)?;
+        let mirror =
+            ["mirror", "--from", source.bootstrap(), "--topics", &topic, "--until-in-sync"];
+        on(&target, &mirror, "")?;
+    }
+    let all = ["consume", &topic, "--from-beginning", "--max-messages", "3"];
+    assert_eq!(on(&target, &all, "")?, "1\n2\n3\n");
     Ok(())
 }
 

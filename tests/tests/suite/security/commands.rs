@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use vltava_protocol::scram::ScramMechanism;
-use vltava_tests::harness::{Broker, RawClient, Tested, eventually, paths, process, requests};
+use vltava_tests::harness::{
+    Broker, BrokerOptions, RawClient, Tested, eventually, paths, process, requests,
+};
 
 use super::PASSWORD;
-use crate::suite::vltava;
+use crate::suite::{BINARY, vltava};
 
 const DEADLINE: Duration = Duration::from_mins(1);
 /// Where a broker keeps what nobody else should see.
@@ -39,6 +41,48 @@ pub(crate) fn settings_of(broker: &Broker, user: &str, password: &str) -> Tested
          username=\"{user}\" password=\"{password}\";"
     );
     Ok(settings.replace(login, &own))
+}
+
+/// The mirror's user gets the documented rights on the source, one after the other.
+pub(crate) fn mirror(source: &Broker) -> Tested {
+    let target = Broker::start(BrokerOptions::new(BINARY))?;
+    let [user, topic, group] = ["ada", "orders", "shop"].map(requests::unique);
+    let as_admin = |arguments: &str| run_as_admin(source, arguments);
+    as_admin(&format!("topic create {topic}"))?;
+    as_admin(&format!("group reset-offsets {group} --topic {topic} --to-earliest --execute"))?;
+    as_admin(&format!("user add {user}"))?;
+    as_admin(&format!("acl allow User:{user} read,describe-configs --topic {topic}"))?;
+    let scratch = paths::fresh("settings")?;
+    let settings = scratch.path().join("user.properties");
+    #[allow(clippy::disallowed_methods, reason = "a user's file")]
+    std::fs::write(&settings, settings_of(source, &user, PASSWORD)? + "ssl.provider=other\n")?;
+    let mirror = |options: &[&str]| {
+        let mut command = vltava();
+        command
+            .args(["mirror", "--from", source.listener("SASL_SSL")?, "--topics", &topic])
+            .args(["--bootstrap", target.bootstrap(), "--until-in-sync", "--other-config"])
+            .arg(&settings)
+            .args(options);
+        process::run(&mut command, b"", DEADLINE)
+    };
+    let refused = mirror(&[])?;
+    assert!(!refused.status.success() && !refused.stdout.contains("in sync"), "{}", refused.stdout);
+    for expected in ["cannot list all groups", "these settings are ignored: ssl.provider"] {
+        assert!(refused.stderr.contains(expected), "{}", refused.stderr);
+    }
+    let without = mirror(&["--groups", ""])?;
+    assert!(without.status.success(), "{}", without.stderr);
+
+    as_admin(&format!("acl allow User:{user} describe --cluster"))?;
+    as_admin(&format!("acl allow User:{user} describe --group *"))?;
+    let done = mirror(&[])?;
+    assert!(
+        done.status.success() && done.stdout.contains("groups 1"),
+        "{}{}",
+        done.stdout,
+        done.stderr
+    );
+    Ok(())
 }
 
 pub(crate) fn users_and_rules(broker: &Broker) -> Tested {

@@ -55,6 +55,10 @@ pub(super) fn add(suite: &mut Suite) {
     ] {
         suite.add_with(&broker, name, test).needs(&[Need::Maven(project)]).takes(25, 90);
     }
+    suite
+        .add_with(&broker, "mirror_reports_groups_that_it_may_not_list", commands::mirror)
+        .system()
+        .takes(6, 40);
     suite.add("browser_logs_in", pages::browser).needs(&[Need::Browser]).takes(5, 100);
     suite
         .add("unauthenticated_flood_blocks_no_client", unauthenticated::in_thousands)

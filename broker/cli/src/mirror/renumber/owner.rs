@@ -7,11 +7,12 @@
 
 use std::time::Duration;
 
+use vltava_client::ClientError;
 use vltava_client::security::random;
-use vltava_client::{Client, ClientError};
 use vltava_findings::mirror::{GROUP, mirror_group_of};
 use vltava_protocol::ids::{Offset, PartitionIndex};
 
+use super::super::environment::Client;
 use crate::CommandError;
 
 /// How long another mirror may need to finish saving a table.

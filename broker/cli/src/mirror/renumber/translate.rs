@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use vltava_client::{Client, ClientError, EARLIEST};
+use vltava_client::{ClientError, EARLIEST};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::Offset;
 
 use super::super::copy::{CommittedBatches, committed, records_from};
+use super::super::environment::Client;
 use super::super::groups::TopicPartition;
 use super::{Tables, Writer};
 
@@ -40,13 +41,13 @@ impl Tables {
 }
 
 /// What the original has between two offsets.
-struct Counted {
-    records: i64,
+pub(super) struct Counted {
+    pub records: i64,
     /// The number of offsets that cannot be read, because they were deleted.
     unread: i64,
 }
 
-async fn between(
+pub(super) async fn between(
     source: &mut Client,
     (topic, partition): &TopicPartition,
     mut at: Offset,

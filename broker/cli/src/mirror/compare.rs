@@ -1,0 +1,229 @@
+//! Compares a partition with a copy that has the same offsets, record by record.
+//!
+//! Each side may lack its first records because of retention. In a compacted topic it may lack any record, but
+//! compaction only explains that if a later record has the same key.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
+use std::time::Duration;
+
+use vltava_client::{ClientError, ClusterTopic, EARLIEST};
+use vltava_protocol::ErrorCode;
+use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
+
+use super::Clients;
+use super::copy::{committed, records_from};
+use super::environment::Client;
+use super::refusal::Refusal;
+use super::topics::TopicCopy;
+use crate::CommandError;
+
+/// The result of a comparison.
+#[derive(Debug)]
+pub(super) struct Compared {
+    /// The copy has the records of the original up to here.
+    pub end: Offset,
+    /// Whether any record is in both.
+    pub has_same: bool,
+    /// Whether the original still has a value for each key that has one in the compared part of the copy.
+    pub has_all_keys: bool,
+    pub refusal: Option<Refusal>,
+}
+
+/// Compares a range of offsets. It ends earlier at a transaction that is open in the original.
+///
+/// `own` is the part of the copy that the mirror may have written after its last checkpoint, if there is one.
+/// Another mirror may have written more, but then its records must prove that.
+pub(super) async fn compare(
+    (source, target): &mut Clients,
+    copy: &TopicCopy,
+    partition: PartitionIndex,
+    Range { start: mut at, end: until }: Range<Offset>,
+    own: Option<Range<Offset>>,
+) -> Result<Compared, CommandError> {
+    let own = own.unwrap_or(Offset(i64::MAX)..Offset(i64::MAX));
+    let mut compared = Compared { end: at, has_same: false, has_all_keys: true, refusal: None };
+    let mut unexplained = Unexplained::default();
+    while at < until {
+        let original = part(source, &copy.source, partition, at, until).await?;
+        if original.end <= at {
+            break;
+        }
+        let copied = part(target, &copy.target, partition, at, until).await?;
+        // At an open transaction, the copy shows nothing more.
+        let is_blocked = copied.end <= at;
+        let end = if is_blocked { original.end } else { original.end.min(copied.end) };
+        // The batches of a mirror have no producer.
+        let produced = copied.produced.iter().copied().chain(is_blocked.then_some(at));
+        let deleted = Some(at.max(own.end)).filter(|deleted| *deleted < copied.start);
+        let foreign = produced.chain(deleted).filter(|it| (own.start..end).contains(it)).min();
+        let records = original.records.range(..end).chain(copied.records.range(..end));
+        for offset in records.map(|(offset, _)| *offset).chain(foreign).collect::<BTreeSet<_>>() {
+            let is_explained = match (original.records.get(&offset), copied.records.get(&offset)) {
+                _ if foreign == Some(offset) => false,
+                (Some(record), Some(other)) => {
+                    compared.has_same |= record == other;
+                    unexplained.supersede(record);
+                    record == other
+                }
+                _ if offset >= own.end => false,
+                (Some(record), _) if offset < copied.start => {
+                    unexplained.supersede(record);
+                    true
+                }
+                (_, Some(record)) if offset < original.start => {
+                    compared.has_all_keys &= record.value.is_none();
+                    true
+                }
+                (Some(record), _) => {
+                    unexplained.only_in_original(offset, record, is_blocked || copied.has_aborted);
+                    copy.is_compacted()
+                }
+                (_, Some(record)) => {
+                    unexplained.only_in_copy(record);
+                    copy.is_compacted()
+                }
+                (None, None) => true,
+            };
+            if !is_explained {
+                let refusal = Some(Refusal::Diverged(partition, offset));
+                return Ok(Compared { end: offset, refusal, ..compared });
+            }
+        }
+        at = end;
+    }
+    compared.end = at;
+    while !unexplained.0.is_empty() {
+        let later = part(source, &copy.source, partition, at, Offset(i64::MAX)).await?;
+        for record in later.records.values() {
+            // It is unknown for how long the original keeps such a tombstone.
+            let was_copied = unexplained.supersede(record) == Some(OnlyIn::Copy);
+            compared.has_all_keys &= !was_copied || record.value.is_some();
+        }
+        if later.end <= at || later.end >= later.stable {
+            break;
+        }
+        at = later.end;
+    }
+    match unexplained.0.into_values().min() {
+        Some(OnlyIn::Original(offset)) => {
+            (compared.end, compared.refusal) = (offset, Some(Refusal::Diverged(partition, offset)));
+        }
+        Some(OnlyIn::Copy) => compared.refusal = Some(Refusal::Tombstones(partition)),
+        None => {}
+    }
+    Ok(compared)
+}
+
+/// The keys whose last record so far is on one side only.
+#[derive(Default)]
+struct Unexplained(HashMap<Vec<u8>, OnlyIn>);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum OnlyIn {
+    Original(Offset),
+    Copy,
+}
+
+impl Unexplained {
+    /// A record of the original explains why earlier ones with its key are missing.
+    fn supersede(&mut self, record: &Content) -> Option<OnlyIn> {
+        self.0.remove(record.key.as_ref()?)
+    }
+
+    /// With `may_be_hidden`, a transaction of another client may have taken its offset in the copy.
+    fn only_in_original(&mut self, offset: Offset, record: &Content, may_be_hidden: bool) {
+        // Compaction removes records without a key.
+        let Some(key) = &record.key else { return };
+        let is_expired = record.value.is_none() && !may_be_hidden;
+        if self.0.remove(key) == Some(OnlyIn::Copy) || !is_expired {
+            self.0.insert(key.clone(), OnlyIn::Original(offset));
+        }
+    }
+
+    fn only_in_copy(&mut self, record: &Content) {
+        let Some(key) = &record.key else { return };
+        if record.value.is_some() {
+            self.0.insert(key.clone(), OnlyIn::Copy);
+        } else if self.0.get(key) == Some(&OnlyIn::Copy) {
+            self.0.remove(key);
+        }
+    }
+}
+
+#[derive(PartialEq, Eq)]
+struct Content {
+    timestamp: Timestamp,
+    key: Option<Vec<u8>>,
+    value: Option<Vec<u8>>,
+    headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+}
+
+/// The committed records of one fetch.
+struct Part {
+    start: Offset,
+    end: Offset,
+    /// The last stable offset.
+    stable: Offset,
+    has_aborted: bool,
+    /// Where the batches of idempotent producers and the aborted transactions begin.
+    produced: Vec<Offset>,
+    records: BTreeMap<Offset, Content>,
+}
+
+/// Fetches the records from `from` on, or from the start of the log.
+async fn part(
+    client: &mut Client,
+    topic: &ClusterTopic,
+    partition: PartitionIndex,
+    mut from: Offset,
+    until: Offset,
+) -> Result<Part, CommandError> {
+    let what = || format!("{}-{partition}", topic.name);
+    let unreadable = |reason| CommandError::Failed(format!("{}: {reason}", what()));
+    loop {
+        let fetched =
+            client.fetch_batches(topic, &[(partition, from)].into(), Duration::ZERO).await?;
+        let omitted = || ClientError::Missing(format!("the response omits {}", what()));
+        let fetched = fetched.first().ok_or_else(omitted)?;
+        let (stable, has_aborted) = (fetched.stable, !fetched.aborted.is_empty());
+        let produced = fetched.aborted.iter().map(|(_, first)| *first).collect();
+        let mut part = Part {
+            start: from,
+            end: until,
+            stable,
+            has_aborted,
+            produced,
+            records: BTreeMap::new(),
+        };
+        if fetched.error == ErrorCode::OffsetOutOfRange.code() {
+            let starts = client.list_offsets(topic, &[partition], EARLIEST).await?;
+            match starts.get(&partition) {
+                Some(start) if *start >= until => return Ok(Part { start: until, ..part }),
+                Some(start) if *start > from => {
+                    from = *start;
+                    continue;
+                }
+                _ => {}
+            }
+        }
+        ClientError::check(what, fetched.error, None)?;
+        let batches = committed(fetched).map_err(unreadable)?;
+        part.end = batches.end.max(from).min(until);
+        for batch in &batches.batches {
+            part.produced.extend(batch.0.has_producer().then_some(batch.0.base_offset));
+            records_from(batch, from, |offset, timestamp, record| {
+                if offset < until {
+                    let bytes = |bytes: Option<&[u8]>| bytes.map(<[u8]>::to_vec);
+                    let (key, value) = (bytes(record.key), bytes(record.value));
+                    let headers =
+                        record.headers.iter().map(|it| (it.key.to_vec(), bytes(it.value)));
+                    let content = Content { timestamp, key, value, headers: headers.collect() };
+                    part.records.insert(offset, content);
+                }
+            })
+            .map_err(unreadable)?;
+        }
+        return Ok(part);
+    }
+}
