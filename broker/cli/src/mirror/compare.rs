@@ -1,9 +1,11 @@
 //! Compares a partition with a copy that has the same offsets, record by record.
 //!
 //! Each side may lack its first records because of retention. In a compacted topic it may lack any record, but
-//! compaction only explains that if a later record has the same key.
+//! compaction only explains that if a later record has the same key. So there, the memory grows with the
+//! number of keys.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::hash::BuildHasher;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -17,6 +19,9 @@ use super::environment::Client;
 use super::refusal::Refusal;
 use super::topics::TopicCopy;
 use crate::CommandError;
+
+/// A broker that throttles a client responds without partitions, and delays its next request.
+const FETCH_ATTEMPTS: usize = 100;
 
 /// The result of a comparison.
 #[derive(Debug)]
@@ -47,23 +52,27 @@ pub(super) async fn compare(
     while at < until {
         let original = part(source, &copy.source, partition, at, until).await?;
         if original.end <= at {
+            compared.has_all_keys = false;
             break;
         }
         let copied = part(target, &copy.target, partition, at, until).await?;
         // At an open transaction, the copy shows nothing more.
         let is_blocked = copied.end <= at;
         let end = if is_blocked { original.end } else { original.end.min(copied.end) };
-        // The batches of a mirror have no producer.
-        let produced = copied.produced.iter().copied().chain(is_blocked.then_some(at));
+        // A mirror writes no transactions, and its batches have no producer.
+        let hidden = copied.aborted.into_iter().chain(is_blocked.then_some(at));
+        let produced = copied.produced.iter().copied().filter(|it| *it >= own.start);
         let deleted = Some(at.max(own.end)).filter(|deleted| *deleted < copied.start);
-        let foreign = produced.chain(deleted).filter(|it| (own.start..end).contains(it)).min();
+        let foreign = hidden.chain(produced).chain(deleted).min().filter(|it| *it < end);
         let records = original.records.range(..end).chain(copied.records.range(..end));
         for offset in records.map(|(offset, _)| *offset).chain(foreign).collect::<BTreeSet<_>>() {
             let is_explained = match (original.records.get(&offset), copied.records.get(&offset)) {
                 _ if foreign == Some(offset) => false,
                 (Some(record), Some(other)) => {
                     compared.has_same |= record == other;
-                    unexplained.supersede(record);
+                    if copy.is_compacted() {
+                        unexplained.in_both(record);
+                    }
                     record == other
                 }
                 _ if offset >= own.end => false,
@@ -76,12 +85,12 @@ pub(super) async fn compare(
                     true
                 }
                 (Some(record), _) => {
-                    unexplained.only_in_original(offset, record, is_blocked || copied.has_aborted);
+                    unexplained.only_in_original(offset, record);
                     copy.is_compacted()
                 }
                 (_, Some(record)) => {
                     unexplained.only_in_copy(record);
-                    copy.is_compacted()
+                    copy.is_compacted() && offset < original.dense_from
                 }
                 (None, None) => true,
             };
@@ -93,7 +102,7 @@ pub(super) async fn compare(
         at = end;
     }
     compared.end = at;
-    while !unexplained.0.is_empty() {
+    while !unexplained.keys.is_empty() {
         let later = part(source, &copy.source, partition, at, Offset(i64::MAX)).await?;
         for record in later.records.values() {
             // It is unknown for how long the original keeps such a tombstone.
@@ -105,7 +114,7 @@ pub(super) async fn compare(
         }
         at = later.end;
     }
-    match unexplained.0.into_values().min() {
+    match unexplained.keys.into_values().min() {
         Some(OnlyIn::Original(offset)) => {
             (compared.end, compared.refusal) = (offset, Some(Refusal::Diverged(partition, offset)));
         }
@@ -115,9 +124,15 @@ pub(super) async fn compare(
     Ok(compared)
 }
 
-/// The keys whose last record so far is on one side only.
+/// What compaction has not explained yet.
 #[derive(Default)]
-struct Unexplained(HashMap<Vec<u8>, OnlyIn>);
+struct Unexplained {
+    /// The keys whose last record so far is on one side only.
+    keys: HashMap<Vec<u8>, OnlyIn>,
+    /// Hashes of the keys whose last record has a value on both sides. A tombstone for one of them cannot
+    /// have expired: compaction removes the values first.
+    live: HashSet<u64>,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum OnlyIn {
@@ -128,25 +143,36 @@ enum OnlyIn {
 impl Unexplained {
     /// A record of the original explains why earlier ones with its key are missing.
     fn supersede(&mut self, record: &Content) -> Option<OnlyIn> {
-        self.0.remove(record.key.as_ref()?)
+        self.keys.remove(record.key.as_ref()?)
     }
 
-    /// With `may_be_hidden`, a transaction of another client may have taken its offset in the copy.
-    fn only_in_original(&mut self, offset: Offset, record: &Content, may_be_hidden: bool) {
+    /// Returns whether the key was live before.
+    fn set_live(&mut self, key: &[u8], is_live: bool) -> bool {
+        let hash = self.live.hasher().hash_one(key);
+        if is_live { !self.live.insert(hash) } else { self.live.remove(&hash) }
+    }
+
+    fn in_both(&mut self, record: &Content) {
         // Compaction removes records without a key.
         let Some(key) = &record.key else { return };
-        let is_expired = record.value.is_none() && !may_be_hidden;
-        if self.0.remove(key) == Some(OnlyIn::Copy) || !is_expired {
-            self.0.insert(key.clone(), OnlyIn::Original(offset));
+        self.keys.remove(key);
+        self.set_live(key, record.value.is_some());
+    }
+
+    fn only_in_original(&mut self, offset: Offset, record: &Content) {
+        let Some(key) = &record.key else { return };
+        let was_live = self.set_live(key, false);
+        if self.keys.remove(key) == Some(OnlyIn::Copy) || was_live || record.value.is_some() {
+            self.keys.insert(key.clone(), OnlyIn::Original(offset));
         }
     }
 
     fn only_in_copy(&mut self, record: &Content) {
         let Some(key) = &record.key else { return };
-        if record.value.is_some() {
-            self.0.insert(key.clone(), OnlyIn::Copy);
-        } else if self.0.get(key) == Some(&OnlyIn::Copy) {
-            self.0.remove(key);
+        if self.set_live(key, false) || record.value.is_some() {
+            self.keys.insert(key.clone(), OnlyIn::Copy);
+        } else if self.keys.get(key) == Some(&OnlyIn::Copy) {
+            self.keys.remove(key);
         }
     }
 }
@@ -165,8 +191,10 @@ struct Part {
     end: Offset,
     /// The last stable offset.
     stable: Offset,
-    has_aborted: bool,
-    /// Where the batches of idempotent producers and the aborted transactions begin.
+    /// From here on, compaction has removed nothing.
+    dense_from: Offset,
+    /// Where the first aborted transaction begins, and the batches of idempotent producers.
+    aborted: Option<Offset>,
     produced: Vec<Offset>,
     records: BTreeMap<Offset, Content>,
 }
@@ -181,19 +209,17 @@ async fn part(
 ) -> Result<Part, CommandError> {
     let what = || format!("{}-{partition}", topic.name);
     let unreadable = |reason| CommandError::Failed(format!("{}: {reason}", what()));
-    loop {
+    for _ in 0..FETCH_ATTEMPTS {
         let fetched =
             client.fetch_batches(topic, &[(partition, from)].into(), Duration::ZERO).await?;
-        let omitted = || ClientError::Missing(format!("the response omits {}", what()));
-        let fetched = fetched.first().ok_or_else(omitted)?;
-        let (stable, has_aborted) = (fetched.stable, !fetched.aborted.is_empty());
-        let produced = fetched.aborted.iter().map(|(_, first)| *first).collect();
+        let Some(fetched) = fetched.first() else { continue };
         let mut part = Part {
             start: from,
             end: until,
-            stable,
-            has_aborted,
-            produced,
+            stable: fetched.stable,
+            dense_from: until,
+            aborted: fetched.aborted.iter().map(|(_, first)| from.max(*first)).min(),
+            produced: Vec::new(),
             records: BTreeMap::new(),
         };
         if fetched.error == ErrorCode::OffsetOutOfRange.code() {
@@ -209,7 +235,7 @@ async fn part(
         }
         ClientError::check(what, fetched.error, None)?;
         let batches = committed(fetched).map_err(unreadable)?;
-        part.end = batches.end.max(from).min(until);
+        (part.end, part.dense_from) = (batches.end.max(from).min(until), batches.dense_from);
         for batch in &batches.batches {
             part.produced.extend(batch.0.has_producer().then_some(batch.0.base_offset));
             records_from(batch, from, |offset, timestamp, record| {
@@ -226,4 +252,5 @@ async fn part(
         }
         return Ok(part);
     }
+    Err(unreadable("cannot fetch its records".to_owned()))
 }

@@ -76,6 +76,13 @@ pub(super) async fn step(
             undecided.push(partition);
         }
         if !write(clusters, &mut clients.1, copy, fetched).await? {
+            if !clusters.is_outbound() {
+                // What the copy has after its positions is not from these appends.
+                for checkpoint in checkpoints.partitions.values_mut() {
+                    checkpoint.extent.fetched = checkpoint.extent.copied;
+                }
+                checkpoints.save(&mut clients.1, &copy.name).await?;
+            }
             return Ok(None);
         }
         copy.positions.insert(partition, end);
@@ -213,7 +220,7 @@ pub(super) struct CommittedBatches {
     /// The offset after all that was fetched.
     pub(super) end: Offset,
     /// From here to `end`, no record was removed.
-    dense_from: Offset,
+    pub(super) dense_from: Offset,
     /// The leader epoch of the last batch.
     epoch: LeaderEpoch,
 }

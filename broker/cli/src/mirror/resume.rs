@@ -213,7 +213,9 @@ impl Verification<'_> {
             if from == Offset::ZERO && compared.has_all_keys {
                 checkpoint.restart(Observation { end: Offset::ZERO, at_ms, kept_ms });
             }
-            self.copy.positions.insert(partition, compared.end);
+            // An open transaction may have ended the comparison among the records that are known.
+            let known = if compared.refusal.is_none() { copied.min(intact) } else { Offset::ZERO };
+            self.copy.positions.insert(partition, compared.end.max(known));
             has_same |= compared.has_same;
             let longer = (!is_known && end > original.end).then_some(Refusal::Longer(partition));
             refusal = refusal.or(compared.refusal).or(longer);

@@ -20,9 +20,9 @@ mod history;
 mod log;
 mod world;
 
-const SEEDS: u64 = 8;
+const SEEDS: u64 = 3;
 /// Seeds that have found a bug.
-const REGRESSION_SEEDS: [u64; 0] = [];
+const REGRESSION_SEEDS: [u64; 5] = [57, 83, 145, 307, 342];
 const COMPACTED: [(&str, &str); 2] =
     [("cleanup.policy", "compact"), ("delete.retention.ms", "20000")];
 
@@ -134,6 +134,7 @@ async fn pause(mirror: &mut Mirror, how: Pause, meanwhile: impl FnOnce(&mut Worl
         frozen_ms
     });
     if how == Pause::Kill {
+        world(World::interrupt);
         *mirror = Mirror::start(&[]);
     }
     tokio::time::advance(Duration::from_millis(frozen_ms as u64)).await;

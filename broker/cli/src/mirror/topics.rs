@@ -19,7 +19,7 @@ use super::{Clients, Clusters};
 /// How often the settings are read again.
 const SETTINGS_INTERVAL: Duration = Duration::from_mins(1);
 /// How often, and after which pause, a new topic is looked up until it is ready.
-const READY_ATTEMPTS: usize = 300;
+const READY_ATTEMPTS: usize = 100;
 const READY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A topic and its copy. What was verified about them holds while both keep their ids, partitions and leader

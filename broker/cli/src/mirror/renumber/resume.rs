@@ -59,15 +59,14 @@ impl Tables {
             let extent =
                 checkpoints.partitions.get(&partition).map(|it| it.extent).unwrap_or_default();
             let saved = saved.filter(|saved| saved.topic == copy.source.id);
-            let mut table = match writer.as_ref().map(|writer| writer.table.clone()).or(saved) {
-                Some(table) if extent.has_records => table,
-                None if extent.has_records && end > Offset::ZERO => {
-                    return Ok(Some(Refusal::Foreign));
-                }
-                _ => {
-                    Table::new(copy.source.id, starts.get(&partition).copied().unwrap_or_default())
-                }
-            };
+            let known = writer.as_ref().map(|writer| writer.table.clone()).or(saved);
+            let known = known.filter(|_| extent.has_records);
+            let is_table_lost = extent.has_records && known.is_none();
+            if is_table_lost && end > Offset::ZERO {
+                return Ok(Some(Refusal::Foreign));
+            }
+            let start = starts.get(&partition).copied().unwrap_or_default();
+            let mut table = known.unwrap_or_else(|| Table::new(copy.source.id, start));
             if !has_last_batch(target, copy, partition, &table, end).await? {
                 // The table was saved before the batch was sent.
                 if table.last().original <= extent.copied {
@@ -94,7 +93,10 @@ impl Tables {
                 sequence: writer.map_or(Sequence(0), |writer| writer.sequence),
                 pending: None,
             };
-            writer.table.skip_to(extent.copied);
+            if !is_table_lost {
+                // A table is saved only before a batch, so it lacks the gap after its last one.
+                writer.table.skip_to(extent.copied);
+            }
             copy.positions.insert(partition, writer.table.last().original);
             // Positions before a divergence are still translated.
             self.writers.lock().insert(tp, writer);

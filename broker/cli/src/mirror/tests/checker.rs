@@ -1,8 +1,9 @@
 //! The rules of the mirror, checked against the model: at each change that it makes, and at each "in sync".
 
-use vltava_findings::mirror::{CHECKPOINTS_GROUP, is_of_mirror};
+use vltava_findings::mirror::{CHECKPOINTS_GROUP, is_of_mirror, mirror_group_of};
 use vltava_protocol::ids::{Offset, PartitionIndex};
 
+use super::super::checkpoint::{Checkpoint, Origin};
 use super::log::{Log, Record};
 use super::world::{Side, Topic, World};
 
@@ -30,9 +31,26 @@ fn is_racing(world: &World, name: &str) -> bool {
     !is_settled(world, world.replaced.get(name).copied())
 }
 
+/// Whether a record in the copy can be told from one that retention or compaction has removed from the
+/// original. Otherwise, only a checkpoint shows where it is from.
+fn is_comparable(world: &World, name: &str, log: &Log) -> bool {
+    let is_compacted = world.target.topics[name].is_compacted();
+    let is_whole = |original: &Topic| {
+        !is_compacted && !original.is_compacted() && original.logs.iter().all(|log| log.start == 0)
+    };
+    !log.has_lost_checkpoint || world.source.topics.get(name).is_some_and(is_whole)
+}
+
+/// Where an append of the mirror has an unknown outcome, it cannot always tell whose the records are.
+fn is_used_by_others(world: &World, name: &str, log: &Log) -> bool {
+    let foreign =
+        log.foreign.filter(|(offset, _)| world.is_outbound || *offset >= log.doubtful_until);
+    is_settled(world, foreign.map(|(_, since)| since)) && is_comparable(world, name, log)
+}
+
 pub(super) fn new_partitions(world: &mut World, name: &str) {
     let topic = &world.target.topics[name];
-    let is_in_use = topic.logs.iter().any(|log| is_settled(world, log.foreign.map(|it| it.1)));
+    let is_in_use = topic.logs.iter().any(|log| is_used_by_others(world, name, log));
     let is_allowed = topic.is_created_by_mirror && !is_in_use || is_racing(world, name);
     world.note(&format!("mirror adds partitions to {name}"));
     require(world, is_allowed, "partitions are added to a topic that others have created or use");
@@ -50,7 +68,7 @@ pub(super) fn append(world: &mut World, name: &str, partition: PartitionIndex, r
     let topic = world.target.topics[name].clone();
     let log = &topic.logs[partition.0 as usize];
     require(world, !is_settled(world, topic.foreign_since), "a foreign topic is written to");
-    let is_after_foreign = is_settled(world, log.foreign.map(|it| it.1));
+    let is_after_foreign = is_used_by_others(world, name, log);
     require(world, !is_after_foreign, "records are appended after those of others");
     let mut last = log.received.last().copied();
     for record in records {
@@ -78,7 +96,7 @@ pub(super) fn commit(
     world: &mut World,
     group: &str,
     tp: &(String, PartitionIndex),
-    offset: Offset,
+    (offset, metadata): &(Offset, String),
 ) {
     let (name, partition) = tp;
     let is_foreign = is_settled(world, world.target.topics[name].foreign_since);
@@ -86,13 +104,19 @@ pub(super) fn commit(
         require(world, !is_foreign, "a foreign topic is taken for a copy");
         let topic = world.topic(Side::Target, name);
         (topic.is_accepted, topic.foreign_since) = (true, None);
+        let (_, checkpoint): (Origin, Checkpoint) = serde_json::from_str(metadata).unwrap();
+        topic.logs[partition.0 as usize].announced = checkpoint.extent.fetched.0;
     }
     if is_of_mirror(group) {
+        world.noted.insert((group.to_owned(), tp.clone(), *offset));
         return;
     }
     world.note(&format!("mirror commits {group} {name}-{partition} {offset}"));
     require(world, !is_foreign, "a position is committed for a foreign topic");
     let earlier = world.target.groups.get(group).and_then(|positions| positions.get(tp));
+    // A commit of the same offset is no change.
+    let earlier = earlier
+        .filter(|it| !world.noted.contains(&(mirror_group_of(group), tp.clone(), it.offset)));
     let is_of_others = is_settled(world, earlier.and_then(|position| position.foreign_since));
     require(world, !is_of_others, "the position of a group that has switched is overwritten");
 }
@@ -124,12 +148,11 @@ pub(super) fn difference(world: &World, name: &str, then: i64) -> Option<String>
         let copied = copy.logs.get(partition).unwrap_or(&none);
         let is_missing =
             |it: &&Record| world.written[&it.id].at < then && !copied.received.contains(&it.id);
-        // Without checkpoints, nothing shows what the original had before its start.
         let is_lost =
-            |it: &&Record| world.lost.contains(&it.id) && world.written[&it.id].offset >= log.start;
+            |it: &&Record| world.lost.contains(&it.id) && is_comparable(world, name, copied);
         let is_missed = |tombstone: &&Record| {
             let last = copied.records().filter(|it| it.key == tombstone.key).last();
-            last.is_some_and(|last| {
+            last.filter(|_| world.written[&tombstone.id].at < then).is_some_and(|last| {
                 !last.is_tombstone && last.id < tombstone.id && copied.received.contains(&last.id)
             })
         };

@@ -342,12 +342,13 @@ impl Client {
         self.request(|world, side| {
             assert_eq!(side, Side::Target);
             let mut result = Ok(());
-            for (tp, (offset, metadata)) in offsets {
+            for (tp, noted) in offsets {
                 if let Err(error) = log(world, side, &tp.0, tp.1) {
                     result = Err(error);
                     continue;
                 }
-                checker::commit(world, group, tp, *offset);
+                checker::commit(world, group, tp, noted);
+                let (offset, metadata) = noted;
                 let position =
                     Position { offset: *offset, metadata: metadata.clone(), foreign_since: None };
                 world
@@ -442,5 +443,6 @@ fn refused(code: ErrorCode) -> ClientError {
 }
 
 fn timed_out() -> ClientError {
+    world(World::interrupt);
     ClientError::Timeout { address: "model".to_owned(), timeout_ms: 0 }
 }

@@ -55,6 +55,10 @@ pub(super) struct Log {
     pub removed_tombstones: Vec<Record>,
     /// The ids that the mirror has appended, even if retention or compaction has removed them since.
     pub received: BTreeSet<i64>,
+    /// Up to where the mirror's checkpoint announces appends, and the most that it did at an interruption.
+    pub announced: i64,
+    pub doubtful_until: i64,
+    pub has_lost_checkpoint: bool,
     /// The first offset that another client than the mirror has written, and when.
     pub foreign: Option<(i64, i64)>,
 }

@@ -90,6 +90,8 @@ pub(super) struct World {
     pub replaced: BTreeMap<String, i64>,
     /// The groups that have committed in the target, or for which the mirror has lost the proof that not.
     pub switched: BTreeSet<String>,
+    /// Everything that the mirror has committed in its own groups.
+    pub noted: BTreeSet<(String, (String, PartitionIndex), Offset)>,
     /// The last status: its line, and those below it.
     pub status: Vec<String>,
     /// Everything that has happened, for the report of a failure.
@@ -115,6 +117,7 @@ impl World {
             lost: BTreeSet::new(),
             replaced: BTreeMap::new(),
             switched: BTreeSet::new(),
+            noted: BTreeSet::new(),
             status: Vec::new(),
             trace: Vec::new(),
             violations: Vec::new(),
@@ -262,10 +265,20 @@ impl World {
         self.switched.extend((side == Side::Target).then(|| group.to_owned()));
     }
 
+    /// The mirror does not learn the outcome of a request.
+    pub(super) fn interrupt(&mut self) {
+        for log in self.target.topics.values_mut().flat_map(|topic| &mut topic.logs) {
+            log.doubtful_until = log.doubtful_until.max(log.announced);
+        }
+    }
+
     /// Deletes the groups of the mirror, as their expiry does.
     pub(super) fn lose_checkpoints(&mut self) {
         self.target.groups.retain(|group, _| !is_of_mirror(group));
         self.switched.extend(self.target.groups.keys().cloned());
+        for log in self.target.topics.values_mut().flat_map(|topic| &mut topic.logs) {
+            log.has_lost_checkpoint = true;
+        }
     }
 
     pub(super) fn is_in_sync(&self) -> bool {
