@@ -55,6 +55,8 @@ pub(super) struct Extent {
     pub fetched: Offset,
     /// A leader epoch in which the original reached `fetched`. If it ends earlier, the log was truncated.
     pub epoch: LeaderEpoch,
+    /// Where that epoch was seen to end before `fetched`. Retention may delete the evidence later.
+    pub truncated_at: Option<Offset>,
     /// A leader epoch in which the copy reached `copied`.
     pub copy_epoch: LeaderEpoch,
     /// Whether there were records before `fetched`.

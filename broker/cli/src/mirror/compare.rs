@@ -1,8 +1,8 @@
 //! Compares a partition with a copy that has the same offsets, record by record.
 //!
-//! Each side may lack its first records because of retention. In a compacted topic it may lack any record, but
-//! compaction only explains that if a later record has the same key. So there, the memory grows with the
-//! number of keys.
+//! Each side may lack its first records because of retention. In a compacted topic it may lack any record,
+//! but compaction only explains that if a later record has the same key. So there, the memory grows with
+//! the number of keys.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::BuildHasher;

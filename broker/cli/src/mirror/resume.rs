@@ -1,5 +1,5 @@
-//! Decides whether a topic in the target is a copy that can be continued, and where. Until all partitions have
-//! passed, nothing in that topic is changed.
+//! Decides whether a topic in the target is a copy that can be continued, and where. Until all partitions
+//! have passed, nothing in that topic is changed.
 //!
 //! | the topic in the target | is continued if |
 //! | --- | --- |
@@ -43,12 +43,18 @@ pub(super) async fn resume(
     if let Some(refusal) = refusal {
         if checkpoints.origin.is_none_or(|origin| origin.original != copy.source.id) {
             copy.positions.clear();
-        } else if let Refusal::Diverged(partition, at) = refusal
-            && !clusters.is_outbound()
-        {
-            // Retention may delete the records that show it.
-            let extent = &mut checkpoints.partitions.entry(partition).or_default().extent;
-            (extent.copied, extent.fetched) = (extent.copied.min(at), at);
+        } else {
+            // Retention may delete the records that show the reason.
+            for (partition, checkpoint) in &mut checkpoints.partitions {
+                let extent = &mut checkpoint.extent;
+                extent.truncated_at = verified.partitions[partition].extent.truncated_at;
+                if let Refusal::Diverged(diverged, at) = refusal
+                    && diverged == *partition
+                    && !clusters.is_outbound()
+                {
+                    (extent.copied, extent.fetched) = (extent.copied.min(at), at);
+                }
+            }
             checkpoints.save(&mut clients.1, name).await?;
         }
         copy.refuse(refusal);
@@ -114,6 +120,7 @@ impl Verification<'_> {
                 // An earlier append may still arrive.
                 fetched: extent.fetched.min(originals[&partition].intact).max(position),
                 epoch: leader_epoch(&self.copy.source, partition),
+                truncated_at: None,
                 copy_epoch: leader_epoch(&self.copy.target, partition),
                 has_records: extent.has_records && !is_empty,
             };
@@ -150,14 +157,17 @@ impl Verification<'_> {
         client.epoch_ends(topic, &self.copy.positions.keys().filter_map(epoch).collect()).await
     }
 
-    async fn original_ends(&self, source: &mut Client) -> Result<OriginalEnds, ClientError> {
+    async fn original_ends(&mut self, source: &mut Client) -> Result<OriginalEnds, ClientError> {
         let topic = &self.copy.source;
         let epoch_ends = self.epoch_ends(source, topic, |extent| extent.epoch).await?;
         let mut ends = source.list_offsets(topic, &self.copy.partitions(), LATEST).await?;
         let with_epoch = |partition: &PartitionIndex| {
             let omitted = || ClientError::Missing(format!("no end of {}-{partition}", topic.name));
             let end = ends.remove(partition).ok_or_else(omitted)?;
-            let intact = epoch_ends.get(partition).map_or(end, |it| end.min(*it));
+            let extent = &mut self.checkpoints.partitions.entry(*partition).or_default().extent;
+            let seen = epoch_ends.get(partition).copied().filter(|end| *end < extent.fetched);
+            extent.truncated_at = seen.into_iter().chain(extent.truncated_at).min();
+            let intact = extent.truncated_at.map_or(end, |at| end.min(at));
             Ok((*partition, OriginalEnd { end, intact }))
         };
         self.copy.positions.keys().map(with_epoch).collect()

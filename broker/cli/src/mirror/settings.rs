@@ -1,5 +1,5 @@
-//! The settings of a topic. A copy gets those of its original when it is created, and the mirror never changes
-//! them afterwards: shortening the retention in the old cluster must not empty the new one.
+//! The settings of a topic. A copy gets those of its original when it is created, and the mirror never
+//! changes them afterwards: shortening the retention in the old cluster must not empty the new one.
 
 use vltava_client::ClientError;
 use vltava_client::admin::{ConfigEntry, Resource};

@@ -20,9 +20,9 @@ mod history;
 mod log;
 mod world;
 
-const SEEDS: u64 = 3;
+const SEEDS: u64 = 2;
 /// Seeds that have found a bug.
-const REGRESSION_SEEDS: [u64; 5] = [57, 83, 145, 307, 342];
+const REGRESSION_SEEDS: [u64; 6] = [21, 57, 83, 145, 307, 342];
 const COMPACTED: [(&str, &str); 2] =
     [("cleanup.policy", "compact"), ("delete.retention.ms", "20000")];
 

@@ -1,7 +1,7 @@
 //! Decides whether to trust the certificate of a broker.
 //!
-//! The rules are those of rustls. With a truststore, three kinds of certificate are accepted in addition, as in
-//! Kafka's Java client, because private clusters have them:
+//! The rules are those of rustls. With a truststore, three kinds of certificate are accepted in addition,
+//! as in Kafka's Java client, because private clusters have them:
 //!
 //! - one that is itself in the truststore;
 //! - one of version 1 whose issuer is in the truststore;

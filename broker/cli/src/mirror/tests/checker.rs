@@ -121,6 +121,16 @@ pub(super) fn commit(
     require(world, !is_of_others, "the position of a group that has switched is overwritten");
 }
 
+/// Notes that the mirror has reported a truncation of the source.
+pub(super) fn remark(world: &mut World, text: &str) {
+    for (name, topic) in &mut world.target.topics {
+        for (partition, log) in topic.logs.iter_mut().enumerate() {
+            let reason = format!("source has lost records of partition {partition}");
+            log.is_reported |= text.starts_with(name) && text.contains(&reason) && log.end > 0;
+        }
+    }
+}
+
 /// Checks that the target has everything that the source had `age` ago.
 pub(super) fn in_sync(world: &mut World, age: i64) {
     let then = world.running() - age;
@@ -148,8 +158,12 @@ pub(super) fn difference(world: &World, name: &str, then: i64) -> Option<String>
         let copied = copy.logs.get(partition).unwrap_or(&none);
         let is_missing =
             |it: &&Record| world.written[&it.id].at < then && !copied.received.contains(&it.id);
-        let is_lost =
-            |it: &&Record| world.lost.contains(&it.id) && is_comparable(world, name, copied);
+        // Once the original starts after them, only the mirror's memory shows that they were lost.
+        let is_evident =
+            |it: &Record| world.written[&it.id].offset >= log.start || copied.is_reported;
+        let is_lost = |it: &&Record| {
+            world.lost.contains(&it.id) && is_evident(it) && is_comparable(world, name, copied)
+        };
         let is_missed = |tombstone: &&Record| {
             let last = copied.records().filter(|it| it.key == tombstone.key).last();
             last.filter(|_| world.written[&tombstone.id].at < then).is_some_and(|last| {

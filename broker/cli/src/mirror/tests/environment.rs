@@ -64,6 +64,7 @@ pub(crate) fn line(text: &str) -> Result<(), CommandError> {
                 checker::in_sync(world, checker::ANNOUNCEMENT_AGE);
             }
         }
+        checker::remark(world, text.trim());
         world.status.push(text.trim().to_owned());
     });
     Ok(())

@@ -59,6 +59,8 @@ pub(super) struct Log {
     pub announced: i64,
     pub doubtful_until: i64,
     pub has_lost_checkpoint: bool,
+    /// Whether the mirror has reported that the original has lost records of this copy.
+    pub is_reported: bool,
     /// The first offset that another client than the mirror has written, and when.
     pub foreign: Option<(i64, i64)>,
 }
