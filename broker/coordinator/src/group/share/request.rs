@@ -69,8 +69,10 @@ pub struct Acknowledgement {
     pub types: Vec<AcknowledgeType>,
 }
 
-/// The outcome of a record (Kafka's `AcknowledgeType`).
+/// The outcome of a record (Kafka's `AcknowledgeType`). Nodes exchange it as a number, because a request may
+/// have one for each record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "i8", try_from = "i8")]
 pub enum AcknowledgeType {
     /// There is no record at the offset.
     Gap,
@@ -103,6 +105,21 @@ impl AcknowledgeType {
     /// Whether the record is done afterwards.
     pub(super) fn completes(self) -> bool {
         matches!(self, Self::Gap | Self::Accept)
+    }
+}
+
+impl From<AcknowledgeType> for i8 {
+    fn from(kind: AcknowledgeType) -> Self {
+        kind as Self
+    }
+}
+
+impl TryFrom<i8> for AcknowledgeType {
+    type Error = &'static str;
+
+    fn try_from(code: i8) -> Result<Self, Self::Error> {
+        let unsent = (code == i8::from(Self::Unsent)).then_some(Self::Unsent);
+        Self::from_code(code).or(unsent).ok_or("unknown acknowledge type")
     }
 }
 
@@ -239,4 +256,18 @@ pub struct SetAside {
     /// When it was set aside.
     pub at: Timestamp,
     pub deliveries: u16,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::AcknowledgeType::{self, *};
+
+    #[test]
+    fn acknowledge_types_take_two_bytes_each_between_nodes() {
+        let all = [Gap, Accept, Release, Reject, Renew, Unsent];
+        let json = serde_json::to_string(&all).unwrap();
+        assert_eq!(json, "[0,1,2,3,4,5]");
+        assert_eq!(serde_json::from_str::<Vec<AcknowledgeType>>(&json).unwrap(), all);
+        assert_eq!(AcknowledgeType::from_code(Unsent.into()), None, "clients cannot send it");
+    }
 }
