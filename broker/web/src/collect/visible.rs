@@ -79,6 +79,9 @@ fn hide_in_group(group: &mut GroupStats, sees_topic: &dyn Fn(&str) -> bool) {
     group.topics.retain(|topic| sees_topic(topic));
     group.missed.take_if(|loss| !sees_topic(&loss.topic));
     group.at_risk.take_if(|loss| !sees_topic(&loss.topic));
+    let sees_partition =
+        |tp: &String| tp.rsplit_once('-').is_some_and(|(topic, _)| sees_topic(topic));
+    group.queue.full_partitions.retain(sees_partition);
     if let Some(cause) = &mut group.rebalance_cause {
         cause.fails_at.take_if(|record| !sees_topic(&record.topic));
     }
@@ -125,7 +128,8 @@ pub(super) fn event(event: Event, metadata: &Metadata<'_>) -> Option<Event> {
         (EventKind::Changed, _) => metadata.may(Operation::DescribeConfigs, subject),
         // Other titles name users or transactional ids.
         (_, About::Topic(_)) => event.rule == Rule::PartitionsUneven,
-        _ => true,
+        // This title names partitions.
+        _ => event.rule != Rule::QueueFull,
     };
     is_title_visible.then(|| Event { cause: String::new(), command: None, ..event })
 }
@@ -137,7 +141,8 @@ mod tests {
 
     use vltava_findings::rules::{Commands, findings};
     use vltava_findings::stats::{
-        PipelineNode, RebalanceCause, RecordLoss, RecordPosition, TransactionStats, UnevenTopic,
+        PipelineNode, QueueStats, RebalanceCause, RecordLoss, RecordPosition, TransactionStats,
+        UnevenTopic,
     };
     use vltava_metadata::MetadataImage;
     use vltava_metadata::records::MetadataRecord;
@@ -174,6 +179,7 @@ mod tests {
             topics: vec![topic()],
             missed: loss(),
             at_risk: loss(),
+            queue: QueueStats { full_partitions: vec![topic() + "-0"], ..QueueStats::default() },
             rebalance_cause: Some(RebalanceCause { fails_at, ..RebalanceCause::default() }),
             ..GroupStats::default()
         };
