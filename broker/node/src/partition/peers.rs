@@ -53,17 +53,7 @@ impl Partition {
 
     /// Asks for votes now, if the group has never had a leader. Returns whether it still has none.
     pub fn campaign_if_new(&self) -> bool {
-        self.drive(|replica, output| {
-            let is_empty = replica.log().is_some_and(|log| log.last_index() < log.first_index());
-            // It takes part once its initial state is durable.
-            let Some(group) = replica.group() else { return is_empty };
-            let is_new = is_empty && group.leader().is_none();
-            // Another campaign would start a new term, in which the pending votes do not count.
-            if is_new && !group.awaits_votes() {
-                replica.campaign(output);
-            }
-            is_new
-        })
+        self.drive(vltava_replication::replica::Replica::campaign_if_new)
     }
 
     /// Lets the last one of two replicas lead alone if the metadata says that the other is permanently gone.

@@ -13,10 +13,26 @@ impl<W> Replica<W> {
     /// election timeout. It repeats this for a while, because the others may not be running yet. No
     /// effect if the log is not empty.
     pub fn lead_first(&mut self) {
-        if self.log().is_some_and(|log| log.last_index() < log.first_index()) {
+        if self.has_empty_log() {
             self.campaign_in = Some(1);
             self.campaigns_left = CAMPAIGNS_MAX;
         }
+    }
+
+    /// Campaigns now if the group has never had a leader. Returns whether it still has none.
+    pub fn campaign_if_new(&mut self, output: &mut Output<W>) -> bool {
+        // It takes part once its initial state is durable.
+        let Some(group) = self.group() else { return self.has_empty_log() };
+        let is_new = self.has_empty_log() && group.leader().is_none();
+        // Another campaign would start a new term, in which the pending votes do not count.
+        if is_new && !group.awaits_votes() {
+            self.campaign(output);
+        }
+        is_new
+    }
+
+    fn has_empty_log(&self) -> bool {
+        self.log().is_some_and(|log| log.last_index() < log.first_index())
     }
 
     pub(super) fn on_leader_gone(&mut self, rank: u32, output: &mut Output<W>) {
