@@ -53,7 +53,7 @@ impl Partition {
 
     /// Asks for votes now, if the group has never had a leader. Returns whether it still has none.
     pub fn campaign_if_new(&self) -> bool {
-        self.drive(vltava_replication::replica::Replica::campaign_if_new)
+        self.drive(Replica::campaign_if_new)
     }
 
     /// Lets the last one of two replicas lead alone if the metadata says that the other is permanently gone.
