@@ -49,7 +49,7 @@ pub enum Bug {
     /// A leader that transfers its leadership forgets which producers wait for a commit.
     WaiterForgotten,
     /// A new leader reports a gap to a producer before it knows what is committed.
-    GapToldEarly,
+    GapReportedEarly,
     /// A node accepts any leader announcement, even from an older epoch.
     StaleLeaderBelieved,
     /// A replica counts as in sync however far it is behind.

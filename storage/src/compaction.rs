@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Each replica compacts by itself, below what Raft needs. A run reads the keys of the replicated log from
-//! the end of the compacted part on, and then writes the whole compacted part anew. Until the replica's row
+//! the end of the compacted part on, and then writes the whole compacted part again. Until the replica's row
 //! names the new files, they are leftovers; from then on, the old ones are. An overlap of both parts is
 //! normal: the replicated log is shortened later, when all followers have it.
 //!

@@ -140,7 +140,7 @@ impl ReadView {
     /// offset.
     pub fn aborted(&self, from: Offset, slices: &[LogSlice]) -> Vec<AbortedTransaction> {
         let range = from..slices.last().map_or(from, |last| self.end_of(last));
-        // The compacted part has no aborted records. A client that was told of their transaction would skip
+        // The compacted part has no aborted records. A client that knows of their transaction would skip
         // the producer's next one, because it would not see the marker.
         let start = range.start.max(self.compacted_end);
         let mut aborted = Vec::new();

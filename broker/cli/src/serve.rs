@@ -70,7 +70,7 @@ pub struct ServeArgs {
     #[arg(env = "VLTAVA_LISTEN")]
     #[arg(help_heading = "Listeners")]
     listen: SocketAddr,
-    /// Address that clients are told; by default, the one that they used.
+    /// Address advertised to clients; by default, the one that they used.
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port, env = "VLTAVA_ADVERTISE")]
     #[arg(help_heading = "Listeners")]
     advertise: Option<HostPort>,

@@ -363,7 +363,7 @@ fn lost_producer_state_of_deleted_batches_is_reported() {
             damage(&log, path);
         }
         assert!(log.reopen(log.disk.crash()).lost_producers);
-        assert!(log.reopen(log.disk.crash()).lost_producers, "it is told until somebody acts");
+        assert!(log.reopen(log.disk.crash()).lost_producers, "it is reported until somebody acts");
         assert!(log.log.manifest(log.log.last_index().prev()).is_err(), "no follower believes it");
         log.log.accept_lost_producers().unwrap();
         assert!(!log.reopen(log.disk.power_cut(1)).lost_producers);

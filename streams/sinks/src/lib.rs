@@ -24,7 +24,7 @@
 //!
 //! Beside the data lies the table `vltava_positions`, with the offset up to which each partition is there.
 //! Both change in one transaction, so nothing that fails can part them. What is missing in the database is
-//! never made by itself: the task stops and names the statement to run, and goes on by itself once that was
+//! never made by itself: the task stops and names the statement to run, and resumes by itself once that was
 //! done.
 
 #![warn(missing_docs)]

@@ -324,7 +324,7 @@ impl Connection {
 }
 
 /// Parts whose lengths are powers of two, the longest first: so there are few different statements, and the
-/// server need not prepare each anew.
+/// server need not prepare each again.
 fn powers_of_two<T>(mut rest: &[T], most: usize) -> impl Iterator<Item = &[T]> {
     std::iter::from_fn(move || {
         let length = 1 << rest.len().min(most).checked_ilog2()?;

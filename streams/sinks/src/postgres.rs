@@ -148,7 +148,7 @@ where
     T::Stream: Send + 'static,
 {
     let (client, connection) = within(config.connect(tls)).await?;
-    // It goes on while somebody waits for an answer; its end is told there.
+    // It runs while a caller waits for a response, and that caller sees its error.
     tokio::spawn(connection);
     Ok(client)
 }
@@ -333,7 +333,7 @@ fn quoted(name: &str) -> String {
 }
 
 impl Failure {
-    /// The server's code, if it has told one.
+    /// The server's code, if it sent one.
     fn code(&self) -> &str {
         match self {
             Self::Server(error) => error.code().map_or("", SqlState::code),
@@ -360,7 +360,7 @@ fn error(failure: Failure) -> SinkError {
     let text = match &failure {
         Failure::Timeout => "the server does not respond".to_owned(),
         Failure::Server(error) => match error.as_db_error() {
-            Some(told) => format!("{} ({})", told.message(), told.code().code()),
+            Some(cause) => format!("{} ({})", cause.message(), cause.code().code()),
             None => with_cause(error),
         },
     };

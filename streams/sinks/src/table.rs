@@ -168,7 +168,7 @@ impl Mapping {
         self.unknown.as_ref().map_or(Ok(key), |name| Err(unknown(name)))
     }
 
-    /// Where to go on, with the position and the generation that were found.
+    /// Where to resume, with the position and the generation that were found.
     pub(crate) fn position_of(
         &self,
         next: Position,

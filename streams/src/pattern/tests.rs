@@ -445,7 +445,7 @@ fn changed_pattern_drops_its_partial_matches() {
     };
     assert_eq!(send(&mut driver, "ka la"), 0);
     driver.upgrade(program("b")).unwrap();
-    assert_eq!(send(&mut driver, "kb ka"), 1, "the same pattern goes on");
+    assert_eq!(send(&mut driver, "kb ka"), 1, "the same pattern continues");
     driver.upgrade(program("c")).unwrap();
     assert_eq!(send(&mut driver, "kc"), 0);
     assert_eq!(driver.meters()[1].rejects, 1);

@@ -112,7 +112,7 @@ fn see(t: &Topology) {
         .to("news");
 }
 
-/// Keeps the tables that [`Checker::compare_tables`](super::checker::Checker::compare_tables) looks at.
+/// Keeps the tables that [`Checker::compare_tables`](super::checker::Checker::compare_tables) reads.
 fn tables(t: &Topology) {
     let _table = t.table("in", (utf8(), utf8()));
     let all = t.global_table("in", (utf8(), utf8()));

@@ -1,4 +1,4 @@
-//! Joins, in the test driver: examples, and random records against a plain look at all of them.
+//! Joins, in the test driver: examples, and random records against a brute-force model.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

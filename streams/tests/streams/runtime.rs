@@ -194,7 +194,7 @@ fn paused_pipeline_processes_nothing() {
         std::thread::yield_now();
         pipeline.pause();
     }
-    until("a word of the last call", || !pipeline.is_resuming());
+    until("the result of the last call", || !pipeline.is_resuming());
     assert_eq!(pipeline.status().state, "paused");
 }
 
@@ -334,7 +334,7 @@ fn a_task_that_is_far_behind_keeps_to_its_budget() {
     // It reads until what is not committed exceeds the budget, by one reading at most.
     let read = || pipeline.status().tasks[0].position;
     until("the budget's end", || read() * 1_000 > budget.uncommitted_bytes as i64);
-    log.append("in", 0, &value); // wakes the task, which must not go on
+    log.append("in", 0, &value); // wakes the task, which must not continue
     let bytes_max = budget.uncommitted_bytes + 2 * budget.pinned_bytes;
     assert!(read() * 1_000 < bytes_max as i64, "{} records were read", read());
     assert_eq!(pipeline.status().tasks[0].committable_offset, 0);
@@ -465,7 +465,7 @@ fn numbering() -> Topology {
 
 #[test]
 fn records_at_offsets_that_a_log_had_lost_are_read() {
-    // Whoever leads next goes on where the log ended, or far behind that.
+    // Whoever leads next continues where the log ended, or far behind that.
     for (topology, end) in [(shouting as fn() -> Topology, 1), (numbering, 1), (shouting, 1000)] {
         let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
         let pipeline = start(topology(), &log, &runtime);

@@ -1,4 +1,4 @@
-//! Windows, in the test driver: examples, and random records against a plain look at all of them.
+//! Windows, in the test driver: examples, and random records against a brute-force model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -192,7 +192,7 @@ fn count_is_per_window() {
 
 type Windows = BTreeMap<(i64, i64), BTreeSet<usize>>;
 
-/// The windows that a plain look at the times of all records finds.
+/// The windows that a brute-force scan of the times of all records finds.
 fn expected(kind: usize, times: &[i64]) -> Windows {
     let members = |start: i64, end: i64| -> BTreeSet<usize> {
         (0..times.len()).filter(|at| (start..end).contains(&times[*at])).collect()

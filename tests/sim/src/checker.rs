@@ -86,7 +86,7 @@ pub struct Model {
     /// The next sequence of each producer in each of its epochs.
     sequences: BTreeMap<(ProducerId, ProducerEpoch), i32>,
     /// Producers that got a gap error, with the sequence from which they have written everything again.
-    told: BTreeMap<i64, i32>,
+    reported_gaps: BTreeMap<i64, i32>,
     log_start: Offset,
     /// The last index of the log that remains after a loss, and the end offset of the lost part: records
     /// after this index start at or after this offset.
@@ -235,9 +235,9 @@ impl Model {
         } else if header.producer_id.0 >= 0 && !header.attributes.is_control() {
             // A producer that the log does not know may start with any sequence (KIP-360).
             let first = header.base_sequence.0;
-            if self.told.get(&header.producer_id.0).is_some_and(|from| first >= *from) {
+            if self.reported_gaps.get(&header.producer_id.0).is_some_and(|from| first >= *from) {
                 violated!(
-                    "producer {} was told that sequence {first} is missing, and it is there",
+                    "producer {} was informed that sequence {first} is missing, and it is there",
                     header.producer_id
                 );
             }
@@ -334,9 +334,9 @@ impl Model {
     /// a new producer id.
     pub fn on_gap_told(&mut self, producer: ProducerId, from: i32) -> Result<(), Violation> {
         if self.sequences.get(&(producer, ProducerEpoch(0))).is_some_and(|next| *next > from) {
-            violated!("producer {producer} is told of a gap, and sequence {from} is committed");
+            violated!("producer {producer} is informed of a gap, and sequence {from} is committed");
         }
-        self.told.insert(producer.0, from);
+        self.reported_gaps.insert(producer.0, from);
         Ok(())
     }
 

@@ -32,7 +32,7 @@ pub const BUGS: [(&str, Bug); 41] = [
     ("refill-of-another-life", Bug::RefillOfAnotherLife),
     ("stale-tail-believed", Bug::StaleTailBelieved),
     ("waiter-forgotten", Bug::WaiterForgotten),
-    ("gap-told-early", Bug::GapToldEarly),
+    ("gap-reported-early", Bug::GapReportedEarly),
     ("stale-leader-believed", Bug::StaleLeaderBelieved),
     ("in-sync-too-large", Bug::InSyncTooLarge),
     ("stable-before-commit", Bug::StableBeforeCommit),

@@ -100,15 +100,15 @@ pub fn play(text: &str) -> Result<String, String> {
 /// Runs the scenario once per fault and disk operation, and once without faults.
 fn play_often(lines: &mut [Line], faults: &[DiskFault]) -> Result<String, String> {
     let mut report = Report::default();
-    let mut told = lines.to_vec();
+    let mut actual = lines.to_vec();
     for fault in faults {
         for op in 0.. {
             if op == OPS_MAX {
                 return Err(format!("the scenario has more than {OPS_MAX} disk operations"));
             }
             let mut interpreter = Interpreter::with_fault(*fault, op);
-            told = lines.to_vec();
-            perform(&mut told, &mut interpreter)
+            actual = lines.to_vec();
+            perform(&mut actual, &mut interpreter)
                 .map_err(|error| format!("with {fault} at operation {op}: {error}"))?;
             if !interpreter.was_faulted() {
                 break;
@@ -119,10 +119,10 @@ fn play_often(lines: &mut [Line], faults: &[DiskFault]) -> Result<String, String
     let is_it = |line: &&mut Line| {
         line.commands.iter().any(|command| DiskFault::all_of(&command.name).is_some())
     };
-    if let Some(line) = told.iter_mut().find(is_it) {
+    if let Some(line) = actual.iter_mut().find(is_it) {
         line.answers = report.answers();
     }
-    Ok(render(&told))
+    Ok(render(&actual))
 }
 
 fn perform(lines: &mut [Line], interpreter: &mut Interpreter) -> Result<(), String> {

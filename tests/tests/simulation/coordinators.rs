@@ -29,8 +29,8 @@ const MUST_HAPPEN: &[&str] = &[
 ];
 const WITH_GROUPS: &[&str] = &[
     "commit acknowledged",
-    "member goes on from what was committed",
-    "member told of a rebalance",
+    "member resumes from the committed offset",
+    "member informed of a rebalance",
     "member was removed",
     "member left",
     "member looks for another coordinator",

@@ -6,7 +6,10 @@
 //! only address space until elements arrive. So the test measures the peak of the process's resident memory,
 //! which includes every byte written to.
 
-#![allow(clippy::disallowed_methods, reason = "the kernel tells the peak of memory through files")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the kernel reports the peak of memory through files"
+)]
 
 #[path = "../../fuzz/decoders.rs"]
 mod decoders;
@@ -221,7 +224,8 @@ fn start_measuring_peak() -> u64 {
 }
 
 fn peak_bytes() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").expect("the kernel tells our status");
+    let status =
+        std::fs::read_to_string("/proc/self/status").expect("the kernel reports our status");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("with VmHWM");
     let kib = line.trim().strip_suffix(" kB").expect("in kB");
     kib.trim().parse::<u64>().expect("a number") * 1024

@@ -94,8 +94,8 @@ config_table! {
         settings: Settings,
     }
 
-    /// The addresses that clients are told to connect to, by listener, such as
-    /// `SASL_SSL://broker.example:9093`. A listener without one tells them the address that they already use.
+    /// The addresses that are advertised to clients, by listener, such as
+    /// `SASL_SSL://broker.example:9093`. A listener without one advertises the address that they already use.
     advertised_listeners: Option<Vec<String>> = unset("advertised.listeners");
     /// Whether everybody may use topics, groups and transactional ids for which there is no rule. The cluster
     /// itself needs rules in any case.

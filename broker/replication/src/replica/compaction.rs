@@ -47,7 +47,7 @@ impl<W> Replica<W> {
 /// be removed.
 #[derive(Debug, Default)]
 pub struct CompactedReplicas {
-    /// The epoch of the leader that was told.
+    /// The epoch of the leader that got the report.
     epoch: LeaderEpoch,
     ends: BTreeMap<ReplicaId, Offset>,
     /// Since this time, all replicas have compacted up to this offset.

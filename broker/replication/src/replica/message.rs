@@ -23,7 +23,7 @@ pub enum PeerBody {
     RequestVote {
         /// A pre-vote: only asks whether the vote would be granted, and changes no terms.
         pre: bool,
-        /// The current leader told the candidate to campaign, so its lease does not prevent the vote.
+        /// The current leader asked the candidate to campaign, so its lease does not prevent the vote.
         transfer: bool,
         /// The candidate's last index.
         last_index: LogIndex,

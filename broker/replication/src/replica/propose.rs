@@ -151,7 +151,7 @@ impl<W> Replica<W> {
         };
         if admission.is_err()
             && !self.group().is_some_and(RaftNode::is_confirmed)
-            && !planted(Bug::GapToldEarly)
+            && !planted(Bug::GapReportedEarly)
         {
             // The batches that seem to be missing may be in the log of another replica, and may still be
             // committed. If the client learned of a gap, it would renumber its records and send them again,

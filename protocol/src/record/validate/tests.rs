@@ -286,7 +286,7 @@ fn memory_for_a_large_payload_is_released_at_once() {
     }
 }
 
-/// What is inflated in parts is judged, and compressed anew, like what is held as a whole.
+/// What is inflated in parts is judged, and compressed again, like what is held as a whole.
 #[test]
 fn a_long_payload_is_treated_like_a_short_one() {
     let value = vec![7; 2 * SCRATCH_BYTES_KEPT_MAX];

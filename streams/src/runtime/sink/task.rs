@@ -185,7 +185,7 @@ impl SinkTask {
         let (view, from) = (log.view(), position.offset);
         let unreachable = SinkError::Stop(format!(
             "it has all before offset {from}, but the log reaches from {} to {}: empty what it has \
-             written, delete the position of {:?} there, and it begins anew",
+             written, delete the position of {:?} there, and it starts from the beginning",
             view.log_start_offset, view.high_watermark, self.key
         ));
         if from < view.log_start_offset {

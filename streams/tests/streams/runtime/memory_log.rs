@@ -206,7 +206,7 @@ impl MemoryLog {
         self.topics.lock().get(topic).map_or(0, |(_, partitions)| partitions.len())
     }
 
-    /// Loses all but the first `count` batches, of one record each. Another leader goes on at `end`.
+    /// Loses all but the first `count` batches, of one record each. Another leader continues at `end`.
     pub(crate) fn forget(&self, topic: &str, count: usize, end: i64) {
         let partition = self.partition(topic, 0).unwrap();
         let mut state = partition.state.lock();
@@ -214,7 +214,7 @@ impl MemoryLog {
         (state.end, state.elections) = (end, state.elections + 1);
     }
 
-    /// Loses the last batches with most of the replicas, and an operator has the partition go on.
+    /// Loses the last batches with most of the replicas, and an operator accepts the loss.
     pub(crate) fn recover_with_loss(&self, topic: &str, lost: usize) {
         let partition = self.partition(topic, 0).unwrap();
         {

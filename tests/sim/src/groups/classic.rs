@@ -81,7 +81,7 @@ impl ClassicConsumer {
     fn refused(&mut self, code: ErrorCode, coverage: &mut Coverage) -> bool {
         match code {
             ErrorCode::RebalanceInProgress => {
-                coverage.hit("member told of a rebalance");
+                coverage.hit("member informed of a rebalance");
                 self.rejoin();
             }
             ErrorCode::IllegalGeneration => {
@@ -211,7 +211,7 @@ impl Client for ClassicConsumer {
                 }
                 let what = format!("member {} of generation {}", self.number, self.generation);
                 self.positions = turn.commits(self.group).fetched(&what, promised, &topics)?;
-                turn.coverage.hit("member goes on from what was committed");
+                turn.coverage.hit("member resumes from the committed offset");
                 self.phase = Phase::Reading;
                 self.next_heartbeat = turn.now;
             }

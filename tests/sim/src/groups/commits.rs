@@ -88,7 +88,7 @@ impl Commits {
         }
     }
 
-    /// The response to a fetch: the offsets from which a member goes on. `promised` is as it was when the
+    /// The response to a fetch: the offsets from which a member resumes. `promised` is as it was when the
     /// request was sent.
     pub(super) fn fetched(
         &self,

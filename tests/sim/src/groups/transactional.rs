@@ -64,7 +64,7 @@ impl TransactionalProducer {
         })
     }
 
-    /// Checks that a consumer finds the offset of the last committed transaction, or is told to wait for an
+    /// Checks that a consumer finds the offset of the last committed transaction, or is asked to wait for an
     /// open one (KIP-447).
     fn check(&self, found: &FetchedOffset) -> Result<(), Violation> {
         let expected = match self.phase {

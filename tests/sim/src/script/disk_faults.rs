@@ -86,13 +86,15 @@ impl Report {
 
     /// Rounds the count, because the exact one changes with every saved operation.
     pub(super) fn answers(&self) -> Vec<String> {
-        let mut answers = vec![format!("told more than {} times", self.runs / 100 * 100)];
+        let mut answers = vec![format!("ran more than {} times", self.runs / 100 * 100)];
         if !self.failed.is_empty() {
             for (kind, whats) in &self.failed {
                 let whats: Vec<_> = whats.iter().copied().collect();
                 answers.push(format!("failed, of {kind}: {}", whats.join(", ")));
             }
-            answers.extend(self.refusals.iter().map(|told| format!("a client was told: {told}")));
+            answers.extend(
+                self.refusals.iter().map(|refusal| format!("a client received: {refusal}")),
+            );
             let hit = CONSEQUENCES.iter().filter(|what| self.coverage.count(what) > 0);
             answers.extend(hit.map(|what| format!("it led to: {what}")));
         }

@@ -138,7 +138,8 @@ impl Interpreter {
             "produce" => {
                 let answers = produce(world, node(0)?, command)?;
                 if self.victim.is_some() {
-                    let refusals = answers.iter().filter_map(|told| told.strip_prefix("refused: "));
+                    let refusals =
+                        answers.iter().filter_map(|answer| answer.strip_prefix("refused: "));
                     self.refusals.extend(refusals.map(str::to_owned));
                 }
                 Ok(answers)
@@ -503,7 +504,9 @@ fn fault(world: &mut World, command: &Command) -> Answers {
             let nodes = nodes_of(world, command)?;
             let seed = command.option("seed", world.setup.seed)?;
             if !world.cut_power(&nodes, seed) {
-                return Err("a voter of this page-cache log is dead: who could tell?".to_owned());
+                return Err(
+                    "a voter of this page-cache log is down, so the result is unknown".to_owned()
+                );
             }
         }
         "restart" => {

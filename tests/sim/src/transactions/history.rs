@@ -37,8 +37,8 @@ pub(super) struct History {
     pub(super) replaced: BTreeSet<String>,
     /// The partitions in which a transaction's marker is committed.
     marked: BTreeSet<(GroupId, TransactionName)>,
-    /// What a producer was told.
-    told: BTreeMap<TransactionKey, TransactionResult>,
+    /// The results that producers received.
+    reported: BTreeMap<TransactionKey, TransactionResult>,
     /// The acknowledged records of each transaction, by partition.
     written: BTreeMap<(GroupId, TransactionKey), BTreeMap<u64, AppendInfo>>,
 }
@@ -90,8 +90,8 @@ impl History {
         }
     }
 
-    pub(super) fn told(&mut self, key: TransactionKey, result: TransactionResult) {
-        self.told.insert(key, result);
+    pub(super) fn reported(&mut self, key: TransactionKey, result: TransactionResult) {
+        self.reported.insert(key, result);
     }
 
     /// The coordinator has markers written. That may happen again after a failover, but never with another
@@ -145,9 +145,9 @@ impl History {
         group: GroupId,
         view: &ReadView,
     ) -> Result<(), Violation> {
-        for (key, told) in &self.told {
-            if self.result(*key) != Some(*told) {
-                violated!("{key:?} was said to be {told:?}, and is {:?}", self.result(*key));
+        for (key, reported) in &self.reported {
+            if self.result(*key) != Some(*reported) {
+                violated!("{key:?} was said to be {reported:?}, and is {:?}", self.result(*key));
             }
         }
         let mut seen = BTreeMap::<_, BTreeSet<u64>>::new();

@@ -349,7 +349,7 @@ impl Producer {
                     TransactionResult::Commit => "transaction committed",
                     TransactionResult::Abort => "transaction aborted",
                 });
-                history.told(key, self.result);
+                history.reported(key, self.result);
                 if self.identity.is_some_and(|before| before.id != identity.id) {
                     coverage.hit("epochs ran out");
                 }

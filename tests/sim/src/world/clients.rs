@@ -115,7 +115,7 @@ impl World {
         if model.may_have_lost() || !epoch.is_some_and(|epoch| model.is_newest(epoch)) {
             return self.producers[producer].resend_all();
         }
-        self.coverage.hit("producer told of a gap");
+        self.coverage.hit("gap reported to a producer");
         let first = self.producers[producer].waiting[0].sequence;
         self.check(|world| world.models[group].on_gap_told(id, first));
         let (id, now) = (self.new_producer_id(), self.now);
@@ -236,7 +236,8 @@ impl World {
     fn sequence_refused(&mut self, producer: usize, error: &str) {
         let Producer { acks, group, .. } = self.producers[producer];
         if acks == Acks::All && !self.models[group].may_have_lost() {
-            return self.violate(format!("an acks=all producer of group {group} is told: {error}"));
+            return self
+                .violate(format!("an acks=all producer of group {group} receives: {error}"));
         }
         self.coverage.hit("producer began again after a loss");
         let id = self.new_producer_id();

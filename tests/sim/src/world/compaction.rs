@@ -160,7 +160,7 @@ impl World {
         }
     }
 
-    /// The replicas tell their leader how far they are. Reports may take long, and overtake each other.
+    /// The replicas report their progress to the leader. Reports may take long, and overtake each other.
     fn report_compacted(&mut self, group: GroupId) {
         let end =
             |live: &Live| live.replica.log().map(|log| log.compaction_state(Timestamp(0), 0).end);

@@ -102,7 +102,7 @@ impl World {
         let deadline = self.now + SETTLE_TICKS * TICK;
         while !waiting.is_empty() {
             if self.now >= deadline {
-                violated!("what is left does not go on: {waiting:?}");
+                violated!("the remaining nodes do not continue: {waiting:?}");
             }
             self.run_until(self.now + TICK)?;
             waiting.retain(|(group, id)| {
@@ -121,7 +121,7 @@ impl World {
                     .drive(left, *id, |replica, output| replica.recover_unclean(is_gone, output));
                 let broker = self.machines[left].broker.as_mut();
                 if let Some(Slot::Open(live)) = broker.and_then(|it| it.slots.get_mut(id)) {
-                    // It restarts because the operator told it to.
+                    // It restarts at the operator's request.
                     live.is_opening |= live.replica.group().is_none();
                 }
                 goes_on != Some(true)

@@ -267,7 +267,7 @@ fn member(bootstrap: &str, group: &str, topic: &str, strategy: &str, old: bool) 
         let mut wait = Duration::from_millis(100);
         let mut uncommitted = false;
         while let Some(message) = consumer.poll(wait) {
-            tell(&message?)?;
+            print_record(&message?)?;
             (wait, uncommitted) = (Duration::ZERO, true);
         }
         if uncommitted {
@@ -277,7 +277,7 @@ fn member(bootstrap: &str, group: &str, topic: &str, strategy: &str, old: bool) 
     Ok(())
 }
 
-fn tell(message: &BorrowedMessage<'_>) -> Tested {
+fn print_record(message: &BorrowedMessage<'_>) -> Tested {
     let text = |bytes: Option<&[u8]>| String::from_utf8_lossy(bytes.unwrap_or(b"")).into_owned();
     let headers = message.headers().map(|headers| {
         let pairs = headers.iter().map(|header| format!("{}={}", header.key, text(header.value)));

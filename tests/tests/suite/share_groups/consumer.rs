@@ -173,7 +173,7 @@ impl Consumer {
         Ok(())
     }
 
-    /// Goes on with the session after a response, or begins a new one after an error.
+    /// Continues the session after a response, or begins a new one after an error.
     fn advance(&mut self, code: i16) -> ErrorCode {
         self.epoch = if code == 0 { self.epoch + 1 } else { 0 };
         known(code)

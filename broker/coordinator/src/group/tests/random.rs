@@ -57,7 +57,7 @@ struct History {
     tokens: u64,
     leading: bool,
     /// The latest generation and leader that the members of each group were sent, in this leadership.
-    told: BTreeMap<usize, (i32, MemberId)>,
+    announced: BTreeMap<usize, (i32, MemberId)>,
     trace: Vec<String>,
     replies: BTreeMap<String, u32>,
 }
@@ -88,7 +88,7 @@ impl History {
             waiting: BTreeMap::new(),
             tokens: 0,
             leading: false,
-            told: BTreeMap::new(),
+            announced: BTreeMap::new(),
             trace: Vec::new(),
             replies: BTreeMap::new(),
         };
@@ -108,7 +108,7 @@ impl History {
         self.shard.on_lost(&mut out);
         self.leading = false;
         self.execute(out);
-        assert!(self.waiting.is_empty(), "everybody is told");
+        assert!(self.waiting.is_empty(), "every request has a response");
         assert_eq!(self.shard.parked(), 0);
         assert_eq!(self.shard.next_deadline(), None);
         // The next leader may still commit some of the appends.
@@ -120,7 +120,7 @@ impl History {
                 self.shard.apply_committed(record);
             }
         }
-        self.told.clear();
+        self.announced.clear();
     }
 
     fn step(&mut self) {
@@ -169,7 +169,7 @@ impl History {
         let topics = |rng: &mut ChaCha8Rng| ["t", "u", "t,u"][rng.random_range(0..3)];
         match self.rng.random_range(0..16) {
             0..5 => {
-                let anew = self.rng.random_range(0..4) == 0;
+                let is_new = self.rng.random_range(0..4) == 0;
                 let version = self.rng.random_range(3..=9);
                 let metadata = subscription(topics(&mut self.rng));
                 let mut names = vec!["range", "sticky"];
@@ -178,7 +178,7 @@ impl History {
                 let protocol =
                     |name: &str| Protocol { name: name.into(), metadata: metadata.clone() };
                 GroupRequest::Join(JoinRequest {
-                    member_id: if anew { MemberId::default() } else { member_id },
+                    member_id: if is_new { MemberId::default() } else { member_id },
                     instance_id,
                     client: Client { id: format!("c{client}").into(), host: "/h".into() },
                     session_timeout_ms: 10_000,
@@ -270,7 +270,7 @@ impl History {
             self.shard.on_time(self.now, &mut out);
             self.execute(out);
             steps += 1;
-            assert!(steps < 10_000, "time goes on");
+            assert!(steps < 10_000, "time advances");
         }
         self.now = until;
     }
@@ -321,7 +321,10 @@ impl History {
                     client.generation = join.generation;
                     client.members = join.members.into_iter().map(|m| m.member_id).collect();
                     if !client.members.is_empty() {
-                        assert_eq!(join.leader, join.member_id, "the leader alone is told members");
+                        assert_eq!(
+                            join.leader, join.member_id,
+                            "the leader alone gets the members"
+                        );
                         assert!(client.members.contains(&join.leader));
                     }
                     self.told_generation(asked.group, join.generation, &join.leader);
@@ -348,12 +351,12 @@ impl History {
 
     fn told_generation(&mut self, group: usize, generation: i32, leader: &MemberId) {
         let statics = self.clients.iter().any(|client| client.instance_id.is_some());
-        if let Some((last, led)) = self.told.get(&group) {
+        if let Some((last, led)) = self.announced.get(&group) {
             assert!(generation >= *last, "generations grow");
             // A static leader gets a new id when its process is replaced.
             assert!(generation > *last || led == leader || statics, "a generation has one leader");
         }
-        self.told.insert(group, (generation, leader.clone()));
+        self.announced.insert(group, (generation, leader.clone()));
     }
 
     /// Checks the invariants.
@@ -380,7 +383,7 @@ impl History {
         self.check_records();
         // A group that is deleted and created again starts at generation 0.
         let shard = &self.shard;
-        self.told.retain(|group, _| shard.group(GROUPS[*group]).is_some());
+        self.announced.retain(|group, _| shard.group(GROUPS[*group]).is_some());
         for group in self.shard.classic_groups() {
             let members: BTreeSet<&MemberId> = group.members().keys().collect();
             assert!(group.unsynced.iter().all(|id| members.contains(id)));

@@ -156,15 +156,15 @@ impl Scene {
     /// Advances the time, timer by timer.
     fn wait(&mut self, ms: i64) -> Vec<String> {
         let until = Timestamp(self.now.0 + ms);
-        let mut told = Vec::new();
+        let mut output = Vec::new();
         while let Some(deadline) = self.shard.next_deadline().filter(|time| *time <= until) {
             self.now = self.now.max(deadline);
             let mut out = Vec::new();
             self.shard.on_time(self.now, &mut out);
-            told.extend(self.execute(out));
+            output.extend(self.execute(out));
         }
         self.now = until;
-        told
+        output
     }
 
     fn commit(&mut self) -> Vec<String> {
@@ -182,7 +182,7 @@ impl Scene {
         for (id, member) in self.shard.classic_groups().flat_map(ClassicGroup::members) {
             self.names.entry(id.clone()).or_insert_with(|| member.client.id.to_string());
         }
-        let mut told = Vec::new();
+        let mut output = Vec::new();
         let mut refused = false;
         for effect in effects {
             match effect {
@@ -192,17 +192,17 @@ impl Scene {
                         refused = true;
                         let mut out = Vec::new();
                         self.shard.on_refused(seq, code, self.now, &mut out);
-                        told.extend(self.execute(out));
+                        output.extend(self.execute(out));
                     }
                     None => self.appended.push((seq, records)),
                 },
-                Effect::Reply { token, response } => told.push(self.tell(token, response)),
+                Effect::Reply { token, response } => output.push(self.describe(token, response)),
             }
         }
         if !self.hold {
-            told.extend(self.commit());
+            output.extend(self.commit());
         }
-        told
+        output
     }
 
     fn id(&self, name: &str) -> MemberId {
@@ -287,10 +287,10 @@ impl Scene {
         self.names.get(id).cloned().unwrap_or_else(|| id.to_string())
     }
 
-    fn tell(&mut self, token: Token, response: GroupResponse) -> String {
+    fn describe(&mut self, token: Token, response: GroupResponse) -> String {
         let label = self.tokens[token.0 as usize].clone();
         let who = label.split(' ').next().unwrap().to_owned();
-        let told = match response {
+        let output = match response {
             GroupResponse::Failed(code) => code.to_string(),
             GroupResponse::Join(join) => return self.tell_join(&who, &label, &join),
             GroupResponse::Sync(sync) => {
@@ -313,7 +313,7 @@ impl Scene {
             GroupResponse::Describe(group) => self.tell_description(&group),
             other => panic!("{other:?}"),
         };
-        format!("{label} {told}").trim().to_owned()
+        format!("{label} {output}").trim().to_owned()
     }
 
     fn tell_join(&mut self, who: &str, label: &str, join: &JoinResponse) -> String {
@@ -327,19 +327,19 @@ impl Scene {
         let members = join.members.iter().map(|member| self.name(&member.member_id));
         let mut members: Vec<String> = members.collect();
         members.sort();
-        let mut told = format!(
+        let mut output = format!(
             "{who} joined {} {} leader={}",
             join.generation,
             join.protocol.as_deref().unwrap_or("-"),
             self.name(&join.leader)
         );
         if !members.is_empty() {
-            told = format!("{told} members={}", members.join(","));
+            output = format!("{output} members={}", members.join(","));
         }
         if join.skip_assignment {
-            told += " skip";
+            output += " skip";
         }
-        told
+        output
     }
 
     fn tell_description(&self, group: &DescribedGroup) -> String {
@@ -375,7 +375,7 @@ impl Scene {
 
     fn history(&self) -> Vec<String> {
         let group = self.shard.classic_group("g").unwrap();
-        let tell = |rebalance: &crate::group::history::Rebalance| {
+        let describe = |rebalance: &crate::group::history::Rebalance| {
             let member = rebalance.member.as_ref().map(|member| self.name(&member.member_id));
             let slowest = rebalance.slowest.as_ref();
             let slowest =
@@ -389,7 +389,7 @@ impl Scene {
                 slowest.unwrap_or_default(),
             )
         };
-        group.history.rebalances().map(tell).collect()
+        group.history.rebalances().map(describe).collect()
     }
 
     fn record(&self, record: &GroupRecord) -> String {
@@ -412,10 +412,13 @@ impl Scene {
     }
 }
 
-fn each<T>(topics: &[ByTopic<T>], tell: impl Fn(&T) -> String) -> String {
+fn each<T>(topics: &[ByTopic<T>], describe: impl Fn(&T) -> String) -> String {
     let topics = topics.iter().flat_map(|topic| {
-        let tell = &tell;
-        topic.partitions.iter().map(move |(p, what)| format!("{}-{p}={}", topic.name, tell(what)))
+        let describe = &describe;
+        topic
+            .partitions
+            .iter()
+            .map(move |(p, what)| format!("{}-{p}={}", topic.name, describe(what)))
     });
     topics.collect::<Vec<_>>().join(" ")
 }

@@ -114,7 +114,7 @@ fn requests_add_update_and_forget_partitions() {
         sessions.open(NOW, &OWNER, (id, 1), true, named, &[key(7, 1), key(8, 8)]).unwrap();
     assert_eq!(context.partitions(), [fetch(0, 55), fetch(9, 1)]);
     let reported = context.answer(&sessions, NOW, &[quiet(10), quiet(0)]).unwrap().reported;
-    assert_eq!(reported, [false, true], "a partition new to the session is told at once");
+    assert_eq!(reported, [false, true], "a partition new to the session is reported at once");
 }
 
 #[test]
