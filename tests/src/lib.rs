@@ -1,9 +1,11 @@
 //! The harness for tests with real processes, and the pipelines that those tests run. The simulator is the
 //! crate `vltava-sim`.
 
+pub mod embedded;
 pub mod fragile;
 pub mod harness;
 pub mod numbers;
+pub mod torment;
 pub mod under_test;
 
 /// Compiles the code in `README.md`.

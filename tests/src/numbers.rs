@@ -5,6 +5,8 @@
 //! number determines to which of three topics they go. A part names its record, and its key contains one
 //! producer and one input partition, so its order is known.
 
+pub mod audit;
+
 use std::fmt;
 use std::time::Duration;
 

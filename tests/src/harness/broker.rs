@@ -47,6 +47,7 @@ pub struct BrokerOptions {
     environment: Vec<(String, String)>,
     data_dir: Option<PathBuf>,
     listen: String,
+    admin: String,
     /// A program and its arguments, which prepares the process and then executes the binary.
     launcher: Vec<String>,
 }
@@ -60,6 +61,7 @@ impl BrokerOptions {
             environment: Vec::new(),
             data_dir: None,
             listen: "127.0.0.1:0".into(),
+            admin: "127.0.0.1:0".into(),
             launcher: Vec::new(),
         }
     }
@@ -111,11 +113,31 @@ impl BrokerOptions {
     /// Adds listeners with a login, and an authorizer. Clients of the plain one may do everything.
     #[must_use]
     pub fn secured(self) -> Self {
-        let listeners = ["PLAINTEXT", "SASL_PLAINTEXT", "SASL_SSL"];
-        let listeners = listeners.map(|name| format!("{name}://127.0.0.1:0")).join(",");
-        self.argument("--secure")
-            .set("listeners", &listeners)
-            .set("super.users", "User:admin;User:ANONYMOUS")
+        self.argument("--secure").with_listeners(["127.0.0.1:0"; 3])
+    }
+
+    /// Like [`secured`](Self::secured), at fixed addresses and with the keys in a shared directory.
+    #[must_use]
+    pub fn secured_at(mut self, addresses: &Addresses, keys: &Path) -> Self {
+        let Addresses { plain, login, tls, admin } = addresses;
+        (self.listen, self.admin) = (plain.clone(), admin.clone());
+        let keys = keys.display().to_string();
+        self.argument("--secure").argument(&keys).with_listeners([plain, login, tls])
+    }
+
+    fn with_listeners(self, [plain, login, tls]: [&str; 3]) -> Self {
+        let listeners = format!("PLAINTEXT://{plain},SASL_PLAINTEXT://{login},SASL_SSL://{tls}");
+        self.set("listeners", &listeners).set("super.users", "User:admin;User:ANONYMOUS")
+    }
+
+    /// Joins the cluster of the node at `member`, instead of what earlier options say.
+    #[must_use]
+    pub fn joining(mut self, member: &str, listen_peers: &str) -> Self {
+        let is_replaced = |it: &String| ["--peers", "--join", "--listen-peers"].contains(&&**it);
+        while let Some(at) = self.arguments.iter().position(is_replaced) {
+            self.arguments.drain(at..at + 2);
+        }
+        self.argument("--join").argument(member).argument("--listen-peers").argument(listen_peers)
     }
 
     /// Chooses a port that the broker keeps across restarts.
@@ -124,6 +146,26 @@ impl BrokerOptions {
     pub fn stable_port(mut self) -> Tested<Self> {
         self.listen = format!("127.0.0.1:{}", stable_port()?);
         Ok(self)
+    }
+}
+
+/// The listeners of a secured broker, which stay the same across restarts.
+#[derive(Debug, Clone)]
+pub struct Addresses {
+    /// `PLAINTEXT`.
+    pub plain: String,
+    /// `SASL_PLAINTEXT`, because the tests build librdkafka without TLS.
+    pub login: String,
+    /// `SASL_SSL`.
+    pub tls: String,
+    pub admin: String,
+}
+
+impl Addresses {
+    /// Chooses [stable ports](stable_port).
+    pub fn choose() -> Tested<Self> {
+        let address = || stable_port().map(|port| format!("127.0.0.1:{port}"));
+        Ok(Self { plain: address()?, login: address()?, tls: address()?, admin: address()? })
     }
 }
 
@@ -238,6 +280,11 @@ impl Broker {
         self.options = self.options.clone().environment(name, value);
     }
 
+    /// Makes the next start [join](BrokerOptions::joining) a cluster.
+    pub fn next_joining(&mut self, member: &str, listen_peers: &str) {
+        self.options = self.options.clone().joining(member, listen_peers);
+    }
+
     /// Resident memory in bytes; `None` for an external broker.
     pub fn resident_bytes(&self) -> Tested<Option<u64>> {
         self.status_bytes("VmRSS:")
@@ -327,7 +374,8 @@ impl Broker {
         String::from_utf8_lossy(tail).into_owned()
     }
 
-    fn stderr_path(&self) -> PathBuf {
+    /// The file with all that the broker wrote to standard error.
+    pub fn stderr_path(&self) -> PathBuf {
         self.scratch.path().join("stderr")
     }
 
@@ -343,7 +391,7 @@ impl Broker {
             .arg("serve")
             .arg("--data-dir")
             .arg(&self.data_dir)
-            .args(["--listen", &self.options.listen, "--admin", "127.0.0.1:0"])
+            .args(["--listen", &self.options.listen, "--admin", &self.options.admin])
             .args(&self.options.arguments)
             .envs(self.options.environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())

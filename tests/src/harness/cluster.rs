@@ -64,10 +64,14 @@ impl Cluster {
         })
     }
 
-    /// Like [`Cluster::start`], with links that pass through a proxy.
-    pub fn start_behind(binary: &str, proxy: &PeerProxy) -> Tested<Self> {
+    /// Like [`Cluster::start_with`], with links that pass through a proxy.
+    pub fn start_behind(
+        binary: &str,
+        proxy: &PeerProxy,
+        set: impl Fn(BrokerOptions, usize) -> BrokerOptions,
+    ) -> Tested<Self> {
         Self::found(binary, proxy.addresses().to_vec(), |options, node| {
-            options.argument("--listen-peers").argument(proxy.target(node))
+            set(options.argument("--listen-peers").argument(proxy.target(node)), node)
         })
     }
 
@@ -104,14 +108,18 @@ impl Cluster {
     /// Adds a node. Returns its id once all others have contact with it: only then does it get partitions of
     /// new topics.
     pub fn join(&mut self) -> Tested<usize> {
+        self.join_with(|options, _| options)
+    }
+
+    /// Like [`Cluster::join`], with additional options.
+    pub fn join_with(
+        &mut self,
+        set: impl Fn(BrokerOptions, usize) -> BrokerOptions,
+    ) -> Tested<usize> {
         let node = self.brokers.len() + 1;
         let address = format!("127.0.0.1:{}", stable_port()?);
-        let options = options(&self.binary, node)?
-            .argument("--join")
-            .argument(&self.addresses[0])
-            .argument("--listen-peers")
-            .argument(&address);
-        self.brokers.push(Broker::start(options)?);
+        let options = options(&self.binary, node)?.joining(&self.addresses[0], &address);
+        self.brokers.push(Broker::start(set(options, node))?);
         self.addresses.push(address);
         self.await_that(|cluster| {
             for broker in &cluster.brokers {

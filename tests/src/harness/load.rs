@@ -4,10 +4,9 @@
 //! audit needs no log of attempts: an acknowledged record must be at its offset, no record may appear twice,
 //! and each producer's records must be in the order of their numbers.
 
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use rdkafka::ClientContext;
@@ -17,7 +16,7 @@ use rdkafka::message::Message;
 use rdkafka::producer::{BaseRecord, DeliveryResult, Producer, ProducerContext, ThreadedProducer};
 use rdkafka::types::RDKafkaErrorCode;
 
-use super::{Failed, RawClient, RawRecord, Tested, batch, requests};
+use super::{Failed, RawClient, RawRecord, Tested, Worker, batch, requests};
 
 /// How long the producers may take to deliver pending records once the broker is up.
 const FLUSH_DEADLINE: Duration = Duration::from_mins(1);
@@ -47,7 +46,37 @@ pub struct Acknowledged {
 #[derive(Debug, Default)]
 struct Ledger {
     acknowledged: Vec<Acknowledged>,
+    /// The number of acknowledged records by partition, of all topics.
+    counts: BTreeMap<i32, u64>,
     failed: Vec<String>,
+}
+
+/// What a [`Load`] writes, and how fast.
+#[derive(Debug, Clone)]
+pub struct Shape {
+    pub topics: Vec<String>,
+    /// The number of partitions of each topic. It may grow while the load runs.
+    pub partitions: Arc<AtomicI32>,
+    pub producers: u32,
+    /// The time between two bursts of a producer.
+    pub pause: Duration,
+}
+
+/// The settings of an idempotent producer with acks=all that reconnects quickly.
+pub fn producer_config(bootstrap: &str) -> ClientConfig {
+    let mut config = ClientConfig::new();
+    config
+        .set("bootstrap.servers", bootstrap)
+        .set("enable.idempotence", "true")
+        .set("acks", "all")
+        .set("linger.ms", "1")
+        .set("batch.num.messages", "20")
+        .set("message.timeout.ms", "120000")
+        .set("reconnect.backoff.ms", "20")
+        .set("reconnect.backoff.max.ms", "200")
+        .set("retry.backoff.ms", "20")
+        .set("queue.buffering.max.messages", "2000");
+    config
 }
 
 struct Context {
@@ -79,6 +108,7 @@ impl ProducerContext for Context {
                 let (partition, offset) = (message.partition(), message.offset());
                 let record = Acknowledged { topic, partition, offset, producer, number };
                 ledger.acknowledged.push(record);
+                *ledger.counts.entry(partition).or_default() += 1;
             }
         }
     }
@@ -88,8 +118,7 @@ impl ProducerContext for Context {
 pub struct Load {
     topics: Arc<Vec<String>>,
     ledger: Arc<Mutex<Ledger>>,
-    stop: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<Tested>>,
+    workers: Vec<Worker>,
 }
 
 impl Load {
@@ -100,30 +129,39 @@ impl Load {
         partitions: i32,
         producers: u32,
     ) -> Tested<Load> {
-        let topics = Arc::new(topics.to_vec());
+        let (topics, partitions) = (topics.to_vec(), Arc::new(partitions.into()));
+        let shape = Shape { topics, partitions, producers, pause: PAUSE };
+        Self::start_with(&producer_config(bootstrap), &shape)
+    }
+
+    /// Starts producers with other settings than [`producer_config`], or of another shape.
+    pub fn start_with(config: &ClientConfig, shape: &Shape) -> Tested<Load> {
+        let topics = Arc::new(shape.topics.clone());
         let ledger = Arc::new(Mutex::new(Ledger::default()));
-        let stop = Arc::new(AtomicBool::new(false));
-        let mut threads = Vec::new();
-        for producer in 0..producers {
+        let mut workers = Vec::new();
+        for producer in 0..shape.producers {
             let context = Context { topics: Arc::clone(&topics), ledger: Arc::clone(&ledger) };
-            let client: ThreadedProducer<Context> = ClientConfig::new()
-                .set("bootstrap.servers", bootstrap)
-                .set("enable.idempotence", "true")
-                .set("acks", "all")
-                .set("linger.ms", "1")
-                .set("batch.num.messages", "20")
-                .set("message.timeout.ms", "120000")
-                .set("reconnect.backoff.ms", "20")
-                .set("reconnect.backoff.max.ms", "200")
-                .set("retry.backoff.ms", "20")
-                .set("queue.buffering.max.messages", "2000")
-                .create_with_context(context)?;
-            let (topics, stop) = (Arc::clone(&topics), Arc::clone(&stop));
-            threads.push(std::thread::spawn(move || {
-                produce(&client, producer, &topics, partitions, &stop)
-            }));
+            let (client, shape) = (config.create_with_context(context)?, shape.clone());
+            workers.push(Worker::spawn(move |stop| produce(&client, producer, &shape, stop)));
         }
-        Ok(Load { topics, ledger, stop, threads })
+        Ok(Load { topics, ledger, workers })
+    }
+
+    /// The number of acknowledged records so far by partition, of all topics.
+    pub fn counts(&self) -> BTreeMap<i32, u64> {
+        self.ledger.lock().expect("no holder of the ledger panics").counts.clone()
+    }
+
+    /// Checks that the producers are running and have delivered everything that is no longer pending.
+    pub fn check(&self) -> Tested {
+        self.workers.iter().try_for_each(Worker::check)?;
+        let ledger = self.ledger.lock().expect("no holder of the ledger panics");
+        match ledger.failed.first() {
+            None => Ok(()),
+            Some(first) => {
+                Err(Failed::from(format!("{} deliveries failed: {first}", ledger.failed.len())))
+            }
+        }
     }
 
     /// The number of acknowledged records so far.
@@ -155,17 +193,9 @@ impl Load {
     ///
     /// Errors: a producer could not deliver a record, or got a sequence error.
     pub fn finish(mut self) -> Tested<Vec<Acknowledged>> {
-        self.stop.store(true, Ordering::Relaxed);
-        for thread in self.threads.drain(..) {
-            thread.join().map_err(|_| "a producer's thread panicked")??;
-        }
-        let ledger = self.ledger.lock().expect("no holder of the ledger panics");
-        match ledger.failed.first() {
-            None => Ok(ledger.acknowledged.clone()),
-            Some(first) => {
-                Err(Failed::from(format!("{} deliveries failed: {first}", ledger.failed.len())))
-            }
-        }
+        Worker::finish_all(std::mem::take(&mut self.workers))?;
+        self.check()?;
+        Ok(self.acknowledged())
     }
 
     /// The topics that are produced to.
@@ -174,25 +204,18 @@ impl Load {
     }
 }
 
-impl Drop for Load {
-    /// After a failure, the producers must not burden the tests that follow.
-    fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-    }
-}
-
 fn produce(
     client: &ThreadedProducer<Context>,
     producer: u32,
-    topics: &[String],
-    partitions: i32,
+    shape: &Shape,
     stop: &AtomicBool,
 ) -> Tested {
     let key = producer.to_string();
     let mut first = 0_u64;
     'records: while !stop.load(Ordering::Relaxed) {
+        let partitions = shape.partitions.load(Ordering::Relaxed);
         for (topic, partition) in
-            topics.iter().flat_map(|it| (0..partitions).map(move |at| (it, at)))
+            shape.topics.iter().flat_map(|it| (0..partitions).map(move |at| (it, at)))
         {
             for number in first..first + BURST {
                 let value =
@@ -200,7 +223,7 @@ fn produce(
                 let mut record =
                     BaseRecord::to(topic).partition(partition).key(&key).payload(&value);
                 while let Err((error, same)) = client.send(record) {
-                    if error.rdkafka_error_code() != Some(RDKafkaErrorCode::QueueFull) {
+                    if !is_transient(&error) {
                         return Err(Failed::from(format!("producer {producer}: {error}")));
                     }
                     if stop.load(Ordering::Relaxed) {
@@ -210,11 +233,17 @@ fn produce(
                     std::thread::sleep(PAUSE);
                 }
             }
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(shape.pause);
         }
         first += BURST;
     }
     Ok(client.flush(FLUSH_DEADLINE)?)
+}
+
+/// Whether a producer will take a record later: its queue is full, or it does not know a new partition yet.
+pub fn is_transient(error: &KafkaError) -> bool {
+    use RDKafkaErrorCode::{QueueFull, UnknownPartition};
+    matches!(error.rdkafka_error_code(), Some(QueueFull | UnknownPartition))
 }
 
 /// The producer and the number in a record's value.
@@ -231,27 +260,45 @@ pub fn audit(
     partitions: i32,
     acknowledged: &[Acknowledged],
 ) -> Tested {
-    let mut found = HashMap::new();
+    let found = read_all(bootstrap, topics, partitions)?;
+    if let Some(((topic, partition, offset), problem)) = first_out_of_order(&found) {
+        let name = &topics[topic];
+        let mut leader = requests::leader(bootstrap, name, partition)?;
+        let near = batches_near(&mut leader, name, partition, offset)?;
+        return Err(Failed::from(format!("{name} [{partition}] {offset}: {problem}\n{near}")));
+    }
+    check_acknowledged(&found, acknowledged)
+}
+
+/// The producer and the number of each record, by the index of its topic, its partition and its offset.
+pub type Found = BTreeMap<(usize, i32, i64), (u32, u64)>;
+
+/// Reads all records. Fails if there is a gap between offsets, or a record that no producer has made.
+pub fn read_all(bootstrap: &str, topics: &[String], partitions: i32) -> Tested<Found> {
+    let mut found = Found::new();
     for (topic, name) in topics.iter().enumerate() {
         for partition in 0..partitions {
-            let mut last_of_producer: HashMap<u32, u64> = HashMap::new();
-            let (mut leader, records) = read_from_leader(bootstrap, name, partition)?;
-            for (offset, record) in records {
-                let value = record.value.unwrap_or_default();
-                let made = parse(&value).ok_or(format!("{name} [{partition}] {offset}: torn"))?;
-                if let Some(before) = last_of_producer.insert(made.0, made.1)
-                    && before >= made.1
-                {
-                    let near = batches_near(&mut leader, name, partition, offset)?;
-                    return Err(Failed::from(format!(
-                        "{name} [{partition}] {offset}: record {} of producer {} after {before}\n{near}",
-                        made.1, made.0
-                    )));
-                }
+            for (offset, record) in read_from_leader(bootstrap, name, partition)?.1 {
+                let made = record.value.as_deref().and_then(parse);
+                let made = made.ok_or_else(|| format!("{name} [{partition}] {offset}: torn"))?;
                 found.insert((topic, partition, offset), made);
             }
         }
     }
+    Ok(found)
+}
+
+/// The first record that repeats one of its producer, or has been overtaken by a later one.
+fn first_out_of_order(found: &Found) -> Option<((usize, i32, i64), String)> {
+    let mut last = HashMap::new();
+    found.iter().find_map(|(at, &(producer, number))| {
+        let before = last.insert((at.0, at.1, producer), number).filter(|it| *it >= number)?;
+        Some((*at, format!("record {number} of producer {producer} after {before}")))
+    })
+}
+
+/// Checks that every acknowledged record is at its offset.
+pub fn check_acknowledged(found: &Found, acknowledged: &[Acknowledged]) -> Tested {
     let is_there = |record: &&Acknowledged| {
         let made = (record.producer, record.number);
         if record.offset < 0 {
@@ -266,15 +313,12 @@ pub fn audit(
         None => Ok(()),
         Some(first) => {
             let there = found.get(&(first.topic, first.partition, first.offset));
-            let ends = (0..partitions).map(|partition| {
-                let of_it = found.keys().filter(|at| (at.0, at.1) == (first.topic, partition));
-                of_it.map(|at| at.2 + 1).max().unwrap_or_default()
-            });
+            let of_topic = found.keys().filter(|at| at.0 == first.topic);
+            let ends: BTreeMap<_, _> = of_topic.map(|at| (at.1, at.2 + 1)).collect();
             Err(Failed::from(format!(
-                "{} of {} acknowledged records lost, first {first:?}, there is {there:?}, ends {:?}",
+                "{} of {} acknowledged records lost, first {first:?}, there is {there:?}, ends {ends:?}",
                 lost.len(),
                 acknowledged.len(),
-                ends.collect::<Vec<_>>()
             )))
         }
     }
@@ -371,6 +415,38 @@ fn read_to_end(
             } else {
                 Ok(true)
             };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One partition with these records of one producer.
+    fn log(numbers: &[u64]) -> Found {
+        (0..).zip(numbers).map(|(offset, number)| ((0, 0, offset), (7, *number))).collect()
+    }
+
+    #[test]
+    fn audit_rejects_a_duplicate_and_a_wrong_order() {
+        let offset = |numbers| first_out_of_order(&log(numbers)).map(|(at, _)| at.2);
+        assert_eq!(offset(&[0, 1, 2]), None);
+        assert_eq!(offset(&[0, 1, 1]), Some(2));
+        assert_eq!(offset(&[1, 0, 2]), Some(1));
+    }
+
+    #[test]
+    fn audit_rejects_an_acknowledged_record_that_is_lost_or_elsewhere() {
+        for (offset, number, is_right) in
+            [(1, 5, true), (-1, 5, true), (0, 5, false), (2, 6, false), (-1, 6, false)]
+        {
+            let record = Acknowledged { topic: 0, partition: 0, offset, producer: 7, number };
+            assert_eq!(
+                check_acknowledged(&log(&[4, 5]), &[record]).is_ok(),
+                is_right,
+                "{record:?}"
+            );
         }
     }
 }

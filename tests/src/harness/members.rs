@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::offset_fetch_request::{
@@ -18,7 +17,7 @@ use rdkafka::error::KafkaError;
 use rdkafka::message::Message;
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
-use super::{Failed, Tested, requests};
+use super::{Failed, Tested, Worker, requests};
 
 /// The session timeout.
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,41 +57,67 @@ impl ConsumerContext for Quiet {
     }
 }
 
+/// The rebalance protocol of a group.
+#[derive(Clone, Copy, Debug)]
+pub enum Protocol {
+    Classic,
+    /// KIP-848. The broker sets the session timeout.
+    Consumer,
+}
+
+/// The settings of a member that reconnects quickly.
+pub fn member_config(bootstrap: &str, group: &str, protocol: Protocol) -> ClientConfig {
+    let mut config = ClientConfig::new();
+    config
+        .set("bootstrap.servers", bootstrap)
+        .set("group.id", group)
+        .set("enable.auto.commit", "false")
+        .set("auto.offset.reset", "earliest")
+        .set("fetch.wait.max.ms", "50")
+        .set("reconnect.backoff.ms", "20")
+        .set("reconnect.backoff.max.ms", "200");
+    match protocol {
+        Protocol::Classic => config
+            .set("session.timeout.ms", SESSION_TIMEOUT.as_millis().to_string())
+            .set("heartbeat.interval.ms", "500"),
+        Protocol::Consumer => config.set("group.protocol", "consumer"),
+    };
+    config
+}
+
 /// Running members; [`Members::finish`] stops them.
 pub struct Members {
     group: String,
     topics: Arc<Vec<String>>,
     ledger: Arc<Mutex<Ledger>>,
-    stop: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<Tested>>,
+    workers: Vec<Worker>,
 }
 
 impl Members {
     /// Starts `count` members of one group on all partitions of all topics.
     pub fn start(bootstrap: &str, group: &str, topics: &[String], count: usize) -> Tested<Members> {
+        Self::start_with(&member_config(bootstrap, group, Protocol::Classic), topics, count)
+    }
+
+    /// Starts members with other settings, which begin as [`member_config`].
+    pub fn start_with(config: &ClientConfig, topics: &[String], count: usize) -> Tested<Members> {
+        let group = config.get("group.id").ok_or("the settings name no group")?.to_owned();
         let topics = Arc::new(topics.to_vec());
         let ledger = Arc::new(Mutex::new(Ledger::default()));
-        let stop = Arc::new(AtomicBool::new(false));
-        let mut threads = Vec::new();
+        let mut workers = Vec::new();
         for _ in 0..count {
-            let consumer: BaseConsumer<Quiet> = ClientConfig::new()
-                .set("bootstrap.servers", bootstrap)
-                .set("group.id", group)
-                .set("enable.auto.commit", "false")
-                .set("auto.offset.reset", "earliest")
-                .set("session.timeout.ms", SESSION_TIMEOUT.as_millis().to_string())
-                .set("heartbeat.interval.ms", "500")
-                .set("fetch.wait.max.ms", "50")
-                .set("reconnect.backoff.ms", "20")
-                .set("reconnect.backoff.max.ms", "200")
-                .create_with_context(Quiet::default())?;
+            let consumer: BaseConsumer<Quiet> = config.create_with_context(Quiet::default())?;
             let names: Vec<&str> = topics.iter().map(String::as_str).collect();
             consumer.subscribe(&names)?;
-            let (topics, ledger, stop) =
-                (Arc::clone(&topics), Arc::clone(&ledger), Arc::clone(&stop));
-            threads.push(std::thread::spawn(move || work(&consumer, &topics, &ledger, &stop)));
+            let (topics, ledger) = (Arc::clone(&topics), Arc::clone(&ledger));
+            workers.push(Worker::spawn(move |stop| work(&consumer, &topics, &ledger, stop)));
         }
-        Ok(Members { group: group.to_owned(), topics, ledger, stop, threads })
+        Ok(Members { group, topics, ledger, workers })
+    }
+
+    /// Checks that the members are running.
+    pub fn check(&self) -> Tested {
+        self.workers.iter().try_for_each(Worker::check)
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
@@ -146,15 +171,7 @@ impl Members {
     ///
     /// Errors: an acknowledged commit is lost.
     pub fn audit(&self, bootstrap: &str, committed: &BTreeMap<(usize, i32), i64>) -> Tested {
-        let found = fetch(bootstrap, &self.group, &self.topics, committed)?;
-        for (place, committed) in committed {
-            let found = found.get(place).copied().unwrap_or(-1);
-            if found < *committed {
-                let text = format!("{place:?}: {committed} was acknowledged, {found} is there");
-                return Err(Failed::from(text));
-            }
-        }
-        Ok(())
+        check_commits(committed, &fetch(bootstrap, &self.group, &self.topics, committed)?)
     }
 
     /// The highest acknowledged commit of each partition so far.
@@ -165,20 +182,20 @@ impl Members {
     /// Stops the members; they leave the group.
     ///
     /// Errors: a member failed.
-    pub fn finish(mut self) -> Tested {
-        self.stop.store(true, Ordering::Relaxed);
-        for thread in self.threads.drain(..) {
-            thread.join().map_err(|_| "a member's thread panicked")??;
-        }
-        Ok(())
+    pub fn finish(self) -> Tested {
+        Worker::finish_all(self.workers)
     }
 }
 
-impl Drop for Members {
-    /// After a failure, the members must not burden the tests that follow.
-    fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
+fn check_commits(committed: &BTreeMap<Place, i64>, found: &BTreeMap<Place, i64>) -> Tested {
+    for (place, committed) in committed {
+        let found = found.get(place).copied().unwrap_or(-1);
+        if found < *committed {
+            let text = format!("{place:?}: {committed} was acknowledged, {found} is there");
+            return Err(Failed::from(text));
+        }
     }
+    Ok(())
 }
 
 fn work(
@@ -238,6 +255,12 @@ fn commit(
     Ok(())
 }
 
+/// The offset that a group has committed for partition 0 of a topic, or -1.
+pub fn committed_offset(bootstrap: &str, group: &str, topic: &str) -> Tested<i64> {
+    let found = fetch(bootstrap, group, &[topic.to_owned()], &[((0, 0), 0)].into())?;
+    Ok(found.into_values().next().ok_or("no partition in the response")?)
+}
+
 /// The group's committed offsets of these partitions. Waits while they are being loaded.
 fn fetch(
     bootstrap: &str,
@@ -285,5 +308,18 @@ fn fetch(
             }
             code => return Err(Failed::from(format!("OffsetFetch: error {code}"))),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn audit_rejects_a_commit_that_went_back_or_is_missing() {
+        let at = |offset| BTreeMap::from([((0, 1), offset)]);
+        assert!(check_commits(&at(5), &at(6)).is_ok());
+        assert!(check_commits(&at(5), &at(4)).is_err());
+        assert!(check_commits(&at(5), &BTreeMap::new()).is_err());
     }
 }

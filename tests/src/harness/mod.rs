@@ -22,6 +22,7 @@ pub mod paths;
 mod peer_proxy;
 pub mod process;
 pub mod raw;
+pub mod reader;
 pub mod report;
 pub mod requests;
 mod runner;
@@ -31,6 +32,7 @@ pub mod toolchain;
 pub mod tools;
 pub mod volume;
 mod wait;
+mod worker;
 
 pub use batch::{RawBatch, RawRecord};
 pub use broker::{Broker, BrokerOptions};
@@ -43,6 +45,7 @@ pub use raw::RawClient;
 pub use suite::{Fixture, Shared, Suite, Test, Tier};
 pub use volume::Volume;
 pub use wait::{eventually, until};
+pub use worker::Worker;
 
 /// The result of a test step. `?` converts every displayable error into a failure.
 pub type Tested<T = ()> = Result<T, Failed>;

@@ -10,10 +10,15 @@ use std::thread;
 use super::Tested;
 use super::broker::stable_port;
 
-/// The links that are cut, each in both directions.
+/// The dialer of a link with TLS, whose hello the proxy cannot read.
+const UNKNOWN: usize = 0;
+/// The first byte of a TLS handshake.
+const TLS_HANDSHAKE: u8 = 22;
+
+/// The links that are cut, by the node that dials and the one that listens.
 type CutLinks = Arc<RwLock<BTreeSet<(usize, usize)>>>;
 
-/// Nodes are numbered from 1. Works only without TLS, because it reads who is connecting.
+/// Nodes are numbered from 1.
 #[derive(Debug)]
 pub struct PeerProxy {
     addresses: Vec<String>,
@@ -50,9 +55,19 @@ impl PeerProxy {
         &self.targets[node - 1]
     }
 
-    /// Silently drops everything between two nodes from now on.
+    /// Silently drops everything between two nodes from now on. Works only without TLS.
     pub fn cut(&self, a: usize, b: usize) {
         self.cut.write().expect("no thread panics with it").extend([(a, b), (b, a)]);
+    }
+
+    /// Silently drops everything on the connections that others open to a node. Works only with TLS.
+    pub fn cut_inbound(&self, node: usize) {
+        self.cut.write().expect("no thread panics with it").insert((UNKNOWN, node));
+    }
+
+    /// Ends all cuts. A connection that has lost bytes is closed when it next carries some.
+    pub fn restore(&self) {
+        self.cut.write().expect("no thread panics with it").clear();
     }
 }
 
@@ -60,14 +75,18 @@ fn forward(mut dialer: &TcpStream, to: usize, target: &str, cut: &CutLinks) -> i
     // The magic and the length of the hello.
     let mut head = [0; 8];
     dialer.read_exact(&mut head)?;
-    let [.., a, b, c, d] = head;
-    let mut hello = vec![0; u32::from_be_bytes([a, b, c, d]) as usize];
-    dialer.read_exact(&mut hello)?;
-    let from = serde_json::from_slice::<serde_json::Value>(&hello)?["from"]["node"].as_u64();
-    let link = (from.unwrap_or_default() as usize, to);
-    let is_cut = || cut.read().expect("no thread panics with it").contains(&link);
+    let (mut hello, mut from) = (Vec::new(), UNKNOWN);
+    if head[0] != TLS_HANDSHAKE {
+        let [.., a, b, c, d] = head;
+        hello.resize(u32::from_be_bytes([a, b, c, d]) as usize, 0);
+        dialer.read_exact(&mut hello)?;
+        let node = serde_json::from_slice::<serde_json::Value>(&hello)?["from"]["node"].as_u64();
+        from = node.unwrap_or_default() as usize;
+    }
+    let is_cut = || cut.read().expect("no thread panics with it").contains(&(from, to));
     if is_cut() {
-        return io::copy(&mut dialer, &mut io::sink()).map(drop);
+        while dialer.read(&mut [0; 1024])? > 0 && is_cut() {}
+        return Ok(());
     }
     let mut listener = &TcpStream::connect(target)?;
     listener.set_nodelay(true)?;
@@ -75,8 +94,11 @@ fn forward(mut dialer: &TcpStream, to: usize, target: &str, cut: &CutLinks) -> i
     listener.write_all(&[&head[..], &hello].concat())?;
     let copy = |mut from: &TcpStream, mut to: &TcpStream| {
         let mut buffer = vec![0; 64 << 10];
+        let mut has_lost = false;
         while let Ok(read @ 1..) = from.read(&mut buffer) {
-            if !is_cut() && to.write_all(&buffer[..read]).is_err() {
+            if is_cut() {
+                has_lost = true;
+            } else if has_lost || to.write_all(&buffer[..read]).is_err() {
                 break;
             }
         }

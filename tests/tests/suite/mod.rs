@@ -15,6 +15,7 @@ mod pipelines;
 mod security;
 mod share_groups;
 mod tools;
+mod torment;
 mod transactions;
 
 use std::process::{Command, ExitCode};
@@ -59,6 +60,7 @@ pub(crate) fn main(tier: Tier) -> ExitCode {
     suite.add_area("security", security::add);
     suite.add_area("share_groups", share_groups::add);
     suite.add_area("tools", tools::add);
+    suite.add_area("torment", torment::add);
     suite.add_area("transactions", transactions::add);
     suite.run(tier)
 }

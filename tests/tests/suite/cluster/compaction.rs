@@ -8,13 +8,10 @@ use std::time::{Duration, Instant};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use rdkafka::config::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer};
-use rdkafka::error::KafkaError;
-use rdkafka::message::Message;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
-use rdkafka::{Offset, TopicPartitionList};
 use vltava_tests::harness::{
-    self, Broker, BrokerOptions, Cluster, RawClient, Tested, Volume, eventually, process, requests,
+    self, Broker, BrokerOptions, Cluster, RawClient, Tested, Volume, eventually, process, reader,
+    requests,
 };
 
 use crate::suite::{BINARY, vltava};
@@ -162,35 +159,15 @@ pub(super) fn small_disk() -> Tested {
 
 /// Reads a whole topic.
 fn read(bootstrap: &str, topic: &str) -> Tested<Found> {
-    let consumer: BaseConsumer = ClientConfig::new()
-        .set("bootstrap.servers", bootstrap)
-        .set("group.id", "reader")
-        .set("enable.auto.commit", "false")
-        .set("enable.partition.eof", "true")
-        .create()?;
-    let mut partitions = TopicPartitionList::new();
-    for partition in 0..PARTITIONS {
-        partitions.add_partition_offset(topic, partition, Offset::Beginning)?;
-    }
-    consumer.assign(&partitions)?;
-    let (mut found, mut ended) = (Found::default(), 0);
-    let end = Instant::now() + DEADLINE;
-    while ended < PARTITIONS {
-        assert!(Instant::now() < end, "a partition has no end");
-        match consumer.poll(Duration::from_secs(1)) {
-            Some(Ok(record)) => {
-                let key = String::from_utf8_lossy(record.key().unwrap_or_default()).into_owned();
-                found.records += 1;
-                if let Some(value) = record.payload() {
-                    found.table.insert(key, String::from_utf8_lossy(value).into_owned());
-                } else {
-                    found.tombstones += 1;
-                    found.table.remove(&key);
-                }
-            }
-            Some(Err(KafkaError::PartitionEOF(_))) => ended += 1,
-            // It tries again, also while a node is down.
-            Some(Err(_)) | None => {}
+    let mut found = Found::default();
+    for record in reader::read_topic(bootstrap, topic, PARTITIONS)?.into_iter().flatten() {
+        let key = String::from_utf8(record.key.unwrap_or_default())?;
+        found.records += 1;
+        if let Some(value) = record.value {
+            found.table.insert(key, String::from_utf8(value)?);
+        } else {
+            found.tombstones += 1;
+            found.table.remove(&key);
         }
     }
     Ok(found)

@@ -55,7 +55,7 @@ fn assert_groups_are_listed(cluster: &mut Cluster, node: usize) -> Tested {
 pub(super) fn cut_link() -> Tested {
     const WRONG: [&str; 5] = ["is down", "unreachable", "no leader", "without a leader", "recover"];
     let proxy = PeerProxy::start(NODES)?;
-    let mut cluster = Cluster::start_behind(BINARY, &proxy)?;
+    let mut cluster = Cluster::start_behind(BINARY, &proxy, |options, _| options)?;
     let topic =
         requests::create_topic(&mut RawClient::connect(&cluster.bootstrap())?, "cut", 6, &[])?;
     GROUPS.iter().try_for_each(|group| commit(cluster.node(1), group, &topic, 0))?;

@@ -1,19 +1,16 @@
 //! Kills the process of counting pipelines at random times under load. Each count must exist once and in
 //! order, whatever was being read, stored or written; and each record must be in one window.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
-use vltava_streams::WINDOW_HEADER;
 use vltava_tests::harness::load::{self, Load};
-use vltava_tests::harness::{
-    self, Broker, BrokerOptions, Cluster, Failed, RawRecord, Tested, process,
-};
-use vltava_tests::numbers::{COUNTED, COUNTS, LATE, NUMBERS, PER_SECOND, Part};
+use vltava_tests::harness::{self, Broker, BrokerOptions, Cluster, Failed, Tested, process};
+use vltava_tests::numbers::audit::{Counts, PARTITIONS, await_counts, await_windows, read_counts};
+use vltava_tests::numbers::{COUNTS, NUMBERS};
 
 use super::crash::one_crash;
 use crate::suite::{PIPELINES_BINARY, vltava};
@@ -21,12 +18,8 @@ use crate::suite::{PIPELINES_BINARY, vltava};
 const ROUNDS: u32 = 6;
 const NODES: usize = 3;
 const SOME: usize = 1_000;
-const PARTITIONS: i32 = 3;
 const PRODUCERS: u32 = 4;
-/// How long the pipeline may take to count everything.
 const DEADLINE: Duration = Duration::from_mins(1);
-/// How often to check the counts.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) fn counts_are_exact() -> Tested {
     let mut random = ChaCha8Rng::seed_from_u64(harness::seed());
@@ -140,102 +133,4 @@ fn request(admin: &str, method: &str, path: &str) -> Tested<String> {
         return Err(Failed::from(format!("{path} at {admin}: {answer}")));
     }
     Ok(body.to_owned())
-}
-
-/// Waits until everything produced is counted.
-fn await_counts(bootstrap: &str) -> Tested {
-    let made = await_all(|| read_counts(bootstrap))?;
-    println!("{made} records, each counted once");
-    Ok(())
-}
-
-/// Waits until all windows are closed, because the inputs are silent, and contain everything produced.
-fn await_windows(bootstrap: &str) -> Tested {
-    let mut late = 0;
-    let made = await_all(|| {
-        let (made, counted, too_late) = read_windows(bootstrap)?;
-        late = too_late;
-        Ok((made, counted))
-    })?;
-    println!("{made} records in windows, {late} of them too late");
-    Ok(())
-}
-
-/// Waits until the counts match what was produced. Returns the total.
-fn await_all(mut read_counts: impl FnMut() -> Tested<(Counts, Counts)>) -> Tested<i64> {
-    let end = Instant::now() + DEADLINE;
-    loop {
-        let (made, counted) = read_counts()?;
-        if made == counted {
-            return Ok(made.values().sum());
-        }
-        if Instant::now() >= end {
-            return Err(Failed::from(format!("made {made:?}, counted {counted:?}")));
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-}
-
-/// All records of a partition, from its leader.
-fn read(bootstrap: &str, topic: &str, partition: i32) -> Tested<Vec<(i64, RawRecord)>> {
-    Ok(load::read_from_leader(bootstrap, topic, partition)?.1)
-}
-
-/// How many records each producer has produced, how many of them are in windows or late, and how many are
-/// late.
-fn read_windows(bootstrap: &str) -> Tested<(Counts, Counts, i64)> {
-    let (mut made, mut counted, mut late) = (Counts::new(), Counts::new(), 0);
-    let mut windows = BTreeSet::new();
-    let producer = |value: Option<&[u8]>| -> Tested<String> {
-        let (producer, _) = value.and_then(load::parse).ok_or("a record that nobody made")?;
-        Ok(producer.to_string())
-    };
-    for partition in 0..PARTITIONS {
-        for (offset, record) in read(bootstrap, PER_SECOND, partition)? {
-            let key = String::from_utf8(record.key.ok_or("a count without a key")?)?;
-            let value = record.value.and_then(|value| value.try_into().ok());
-            *counted.entry(key.clone()).or_default() +=
-                i64::from_be_bytes(value.ok_or("a count is eight bytes")?);
-            let window = record.headers.into_iter().find(|(name, _)| name == WINDOW_HEADER);
-            let is_new = windows.insert((key, window));
-            assert!(is_new, "{PER_SECOND} [{partition}] {offset}: a window comes twice");
-        }
-        for (_, record) in read(bootstrap, LATE, partition)? {
-            *counted.entry(producer(record.value.as_deref())?).or_default() += 1;
-            late += 1;
-        }
-        for (_, record) in read(bootstrap, NUMBERS, partition)? {
-            *made.entry(producer(record.value.as_deref())?).or_default() += 1;
-        }
-    }
-    Ok((made, counted, late))
-}
-
-type Counts = BTreeMap<String, i64>;
-
-/// The number of records per key, and the last count of each, which must have no gaps or repetitions.
-fn read_counts(bootstrap: &str) -> Tested<(Counts, Counts)> {
-    let (mut made, mut counted) = (Counts::new(), Counts::new());
-    for partition in 0..PARTITIONS {
-        for (offset, record) in read(bootstrap, COUNTED, partition)? {
-            let key = String::from_utf8(record.key.ok_or("a count without a key")?)?;
-            let value = record.value.and_then(|value| value.try_into().ok());
-            let value = i64::from_be_bytes(value.ok_or("a count is eight bytes")?);
-            let last = counted.entry(key.clone()).or_default();
-            assert_eq!(
-                value,
-                *last + 1,
-                "{COUNTED} [{partition}] {offset}: the next count of {key}"
-            );
-            *last = value;
-        }
-    }
-    for partition in 0..PARTITIONS {
-        for (_, record) in read(bootstrap, NUMBERS, partition)? {
-            let parsed = record.value.as_deref().and_then(load::parse);
-            let (producer, number) = parsed.ok_or("a record that nobody made")?;
-            *made.entry(Part { producer, partition, number, part: 0 }.key()).or_default() += 1;
-        }
-    }
-    Ok((made, counted))
 }

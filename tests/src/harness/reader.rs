@@ -1,0 +1,133 @@
+//! Reads the committed records of a topic with librdkafka, outside of any group: once, or continuously.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
+use rdkafka::config::ClientConfig;
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::error::KafkaError;
+use rdkafka::message::{BorrowedMessage, Message};
+use rdkafka::{Offset, TopicPartitionList};
+
+use super::{Failed, Tested, Worker};
+
+const DEADLINE: Duration = Duration::from_mins(2);
+const POLL: Duration = Duration::from_millis(100);
+
+/// A record that was read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    pub offset: i64,
+    pub key: Option<Vec<u8>>,
+    pub value: Option<Vec<u8>>,
+}
+
+/// The records of each partition, in the order in which they were read.
+pub type Records = Vec<Vec<Record>>;
+
+/// Follows all partitions of a topic from their beginning.
+pub struct Reader {
+    records: Arc<Mutex<Records>>,
+    worker: Worker,
+}
+
+impl Reader {
+    /// Starts to read with settings that begin as [`reader_config`]. `partitions` may grow.
+    pub fn start(config: &ClientConfig, topic: &str, partitions: Arc<AtomicI32>) -> Tested<Self> {
+        let consumer: BaseConsumer = config.create()?;
+        let records = Arc::new(Mutex::new(Records::new()));
+        let (topic, read) = (topic.to_owned(), Arc::clone(&records));
+        let worker = Worker::spawn(move |stop| {
+            let mut assigned = 0;
+            while !stop.load(Ordering::Relaxed) {
+                let count = partitions.load(Ordering::Relaxed);
+                if count > assigned {
+                    read.lock().resize(count as usize, Vec::new());
+                    consumer.incremental_assign(&from_beginning(&topic, assigned..count)?)?;
+                    assigned = count;
+                }
+                match consumer.poll(POLL) {
+                    Some(Ok(message)) => add(&mut read.lock(), &message),
+                    Some(Err(error)) => check_position(&error)?,
+                    None => {}
+                }
+            }
+            Ok(())
+        });
+        Ok(Self { records, worker })
+    }
+
+    /// What it has read so far. It waits while the guard exists.
+    ///
+    /// Errors: the reader has failed.
+    pub fn records(&self) -> Tested<MutexGuard<'_, Records>> {
+        self.worker.check().map(|()| self.records.lock())
+    }
+
+    /// The number of records so far, by partition.
+    pub fn counts(&self) -> Tested<BTreeMap<i32, u64>> {
+        Ok((0..).zip(self.records()?.iter().map(|it| it.len() as u64)).collect())
+    }
+}
+
+/// The settings of a reader that reconnects quickly. librdkafka needs the name of a group, but never joins it.
+pub fn reader_config(bootstrap: &str, group: &str) -> ClientConfig {
+    let mut config = ClientConfig::new();
+    config
+        .set("bootstrap.servers", bootstrap)
+        .set("group.id", group)
+        .set("enable.auto.commit", "false")
+        .set("auto.offset.reset", "error")
+        .set("isolation.level", "read_committed")
+        .set("reconnect.backoff.max.ms", "200");
+    config
+}
+
+/// Reads a topic up to its end.
+pub fn read_topic(bootstrap: &str, topic: &str, partitions: i32) -> Tested<Records> {
+    let mut config = reader_config(bootstrap, "reader");
+    config.set("enable.partition.eof", "true").set("fetch.wait.max.ms", "50");
+    let consumer: BaseConsumer = config.create()?;
+    consumer.assign(&from_beginning(topic, 0..partitions)?)?;
+    let (mut records, mut ended) = (vec![Vec::new(); partitions as usize], BTreeSet::new());
+    let end = Instant::now() + DEADLINE;
+    while ended.len() < records.len() {
+        if Instant::now() >= end {
+            return Err(Failed::from(format!(
+                "{topic}: only the partitions {ended:?} have an end"
+            )));
+        }
+        match consumer.poll(POLL) {
+            Some(Ok(message)) => add(&mut records, &message),
+            Some(Err(KafkaError::PartitionEOF(partition))) => drop(ended.insert(partition)),
+            Some(Err(error)) => check_position(&error)?,
+            None => {}
+        }
+    }
+    Ok(records)
+}
+
+/// Fails if the broker has rejected the position of a reader. After other errors, the client continues.
+fn check_position(error: &KafkaError) -> Tested {
+    match error.rdkafka_error_code() {
+        Some(rdkafka::types::RDKafkaErrorCode::AutoOffsetReset) => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+fn from_beginning(topic: &str, partitions: Range<i32>) -> Tested<TopicPartitionList> {
+    let mut list = TopicPartitionList::new();
+    for partition in partitions {
+        list.add_partition_offset(topic, partition, Offset::Beginning)?;
+    }
+    Ok(list)
+}
+
+fn add(records: &mut Records, message: &BorrowedMessage<'_>) {
+    let (key, value) = (message.key().map(Vec::from), message.payload().map(Vec::from));
+    records[message.partition() as usize].push(Record { offset: message.offset(), key, value });
+}

@@ -1,0 +1,147 @@
+//! Runs all kinds of clients on one secured cluster, while faults happen and an operator changes it.
+//!
+//! | module | contains |
+//! | --- | --- |
+//! | [`schedule`] | the steps of a round, which follow from its seed |
+//! | `nodes` | the processes of the cluster, and their faults |
+//! | `operator` | the commands of the operator |
+//! | `site` | addresses, users and topics: what a workload needs to start |
+//! | `workloads` | the clients, each with its checker; a new feature adds a file there |
+//! | `watchdog` | the check that `vltava doctor` names whatever makes no progress for 30 seconds |
+//!
+//! After each step, every workload must continue on every partition, every group must have a coordinator,
+//! and every checker must accept the history so far. A round fails if a node exits by itself.
+#![allow(clippy::disallowed_methods, reason = "tests of real processes use real files and clocks")]
+
+mod nodes;
+mod operator;
+pub mod schedule;
+mod site;
+mod watchdog;
+mod workloads;
+
+use std::sync::Arc;
+use std::thread;
+use std::time::Instant;
+
+use self::nodes::Nodes;
+use self::operator::Operator;
+use self::schedule::{Command, Fault, Schedule, Step};
+use self::site::Site;
+use self::workloads::Workloads;
+use crate::harness::{Failed, Tested, Worker, eventually};
+
+/// The programs that a round starts.
+#[derive(Clone, Copy, Debug)]
+pub struct Binaries<'a> {
+    /// Runs [`under_test::main`](crate::under_test::main).
+    pub vltava: &'a str,
+    /// Runs [`embedded::main`](crate::embedded::main).
+    pub pipelines: &'a str,
+}
+
+/// Runs one round on a new cluster, and prints its steps and what each workload has done.
+///
+/// Errors: a check has failed. The error names the directory with the logs of the nodes.
+pub fn run(binaries: Binaries<'_>, schedule: &Schedule) -> Tested {
+    let Schedule { seed, layout, steps } = schedule;
+    println!("seed {seed}: {layout:?}, {} steps", steps.len());
+    let site = Arc::new(Site::new(binaries.vltava, *layout)?);
+    let mut nodes = Nodes::start(binaries, &site)?;
+    run_on(&site, &mut nodes, steps).map_err(|failed| {
+        let saved = nodes.save_logs(*seed).map(|path| path.display().to_string());
+        let logs = saved.unwrap_or_else(|failed| format!("not saved: {}", message(&failed)));
+        Failed::from(format!("seed {seed}: {}\nlogs: {logs}", message(&failed)))
+    })
+}
+
+fn run_on(site: &Arc<Site>, nodes: &mut Nodes, steps: &[Step]) -> Tested {
+    let begun = Instant::now();
+    let workloads = Arc::new(Workloads::start(site)?);
+    let watchdog = watchdog::start(Arc::clone(site), Arc::clone(&workloads));
+    let mut round = Round { site, nodes, workloads: &workloads, watchdog: &watchdog };
+    round.await_progress()?;
+    for step in steps {
+        println!("{:4} s  {step:?}", begun.elapsed().as_secs());
+        let done = round.apply(step).and_then(|()| round.check());
+        // What the watchdog has seen is the earlier failure.
+        watchdog.check().and(done).map_err(|failed| format!("{step:?}: {}", message(&failed)))?;
+    }
+    round.nodes.await_in_sync()?;
+    round.await_progress()?;
+    watchdog.finish()?;
+    println!("{:4} s  the workloads finish", begun.elapsed().as_secs());
+    Arc::into_inner(workloads).expect("the watchdog has ended").finish(site)?;
+    nodes.check_running()
+}
+
+struct Round<'a> {
+    site: &'a Site,
+    nodes: &'a mut Nodes,
+    workloads: &'a Workloads,
+    watchdog: &'a Worker,
+}
+
+impl Round<'_> {
+    fn apply(&mut self, step: &Step) -> Tested {
+        match *step {
+            Step::Fault(fault) => self.inject(fault),
+            Step::Command(command, fault) => self.command(command, fault),
+            Step::RollingRestart => self.nodes.restart_one_by_one(),
+            Step::Grow => self.nodes.grow(),
+            Step::DrainAndUndrain { node, fault } => {
+                self.command(Command::Drain { node }, fault)?;
+                self.await_progress()?;
+                self.command(Command::Undrain { node }, None)
+            }
+            Step::Shrink { node, fault } => {
+                self.command(Command::Drain { node }, fault)?;
+                self.nodes.remove(node)
+            }
+        }
+    }
+
+    fn inject(&mut self, fault: Fault) -> Tested {
+        let Self { nodes, workloads, watchdog, .. } = self;
+        nodes.inject(fault, || await_progress(workloads, watchdog))
+    }
+
+    /// Runs a command, and meanwhile a fault.
+    fn command(&mut self, command: Command, fault: Option<Fault>) -> Tested {
+        let members = self.nodes.members().to_vec();
+        let operator = Operator { site: self.site, members, may_retry: fault.is_some() };
+        thread::scope(|scope| {
+            let running = scope.spawn(|| operator.run(command));
+            let injected = fault.map_or(Ok(()), |fault| self.inject(fault));
+            injected.and(running.join().map_err(|_| "the operator panicked")?)
+        })
+    }
+
+    fn await_progress(&self) -> Tested {
+        await_progress(self.workloads, self.watchdog)
+    }
+
+    fn check(&mut self) -> Tested {
+        let continued = self.await_progress();
+        self.nodes.check_running().and(continued)?;
+        self.nodes.await_coordinators()?;
+        self.workloads.audit(self.site)
+    }
+}
+
+/// Waits until every counter of every workload has grown.
+fn await_progress(workloads: &Workloads, watchdog: &Worker) -> Tested {
+    let mut waiting = workloads.progress()?;
+    let continued = eventually("every workload continues", || {
+        watchdog.check()?;
+        let now = workloads.progress()?;
+        waiting.retain(|counter, before| now.get(counter).is_none_or(|now| now <= before));
+        Ok(waiting.is_empty())
+    });
+    let waiting: Vec<_> = waiting.keys().map(ToString::to_string).collect();
+    Ok(continued.map_err(|it| format!("{}\nwaited for: {}", message(&it), waiting.join(", ")))?)
+}
+
+fn message(failed: &Failed) -> &str {
+    failed.message().unwrap_or("no message")
+}

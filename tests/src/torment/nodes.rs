@@ -1,0 +1,212 @@
+//! The processes of the cluster: how they start, fail, join and leave.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::Duration;
+
+use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
+
+use super::schedule::{Fault, Layout, REPLICAS};
+use super::site::{PARTITIONS, Site};
+use super::{Binaries, operator, watchdog};
+use crate::harness::{BrokerOptions, Cluster, Failed, PeerProxy, Tested, paths};
+
+/// Long enough for the watchdog to ask `vltava doctor`, and for its answer.
+const OUTAGE: Duration = watchdog::STALL.saturating_add(Duration::from_secs(15));
+
+/// Shorter times than the defaults, so that a lost member or a compaction takes less than a stall.
+const SETTINGS: [(&str, &str); 10] = [
+    ("group.consumer.heartbeat.interval.ms", "1000"),
+    ("group.consumer.min.heartbeat.interval.ms", "1000"),
+    ("group.consumer.min.session.timeout.ms", "10000"),
+    ("group.consumer.session.timeout.ms", "10000"),
+    ("group.initial.rebalance.delay.ms", "500"),
+    ("log.cleaner.backoff.ms", "500"),
+    ("log.retention.check.interval.ms", "1000"),
+    ("offsets.topic.num.partitions", "5"),
+    ("transaction.abort.timed.out.transaction.cleanup.interval.ms", "2000"),
+    ("transaction.state.log.num.partitions", "5"),
+];
+
+pub(super) struct Nodes {
+    site: Arc<Site>,
+    cluster: Cluster,
+    /// In front of the nodes of the fixed layout.
+    proxy: Option<PeerProxy>,
+    /// The nodes that have joined and were not removed.
+    members: Vec<usize>,
+}
+
+impl Nodes {
+    pub(super) fn start(binaries: Binaries<'_>, site: &Arc<Site>) -> Tested<Self> {
+        let count = site.layout.first_nodes();
+        let proxy = (site.layout == Layout::Fixed).then(|| PeerProxy::start(count)).transpose()?;
+        let cluster = match &proxy {
+            Some(proxy) => Cluster::start_behind(binaries.pipelines, proxy, |it, node| {
+                options(site, it, node).argument("--counts")
+            }),
+            None => Cluster::start_with(binaries.vltava, count, |it, node| options(site, it, node)),
+        }?;
+        Ok(Self { site: Arc::clone(site), cluster, proxy, members: (1..=count).collect() })
+    }
+
+    pub(super) fn members(&self) -> &[usize] {
+        &self.members
+    }
+
+    /// Causes a fault and ends it. `await_progress` returns once all workloads have continued.
+    pub(super) fn inject(&mut self, fault: Fault, await_progress: impl Fn() -> Tested) -> Tested {
+        let pause = |ms| {
+            sleep(Duration::from_millis(ms));
+            Ok(())
+        };
+        match fault {
+            Fault::Kill { node, ms } => self.kill_during(&[node], || pause(ms)),
+            Fault::KillTwo { nodes, ms } => self.kill_during(&nodes, || pause(ms)),
+            Fault::KillAll => self.kill_during(&self.members.clone(), || Ok(())),
+            Fault::KillLeader => {
+                self.await_redundant()?;
+                let partitions = self.partitions()?;
+                let led = |node: &&usize| {
+                    partitions.iter().filter(|it| it.leader_id.0 as usize == **node).count()
+                };
+                let leader = *self.members.iter().max_by_key(led).expect("a cluster has a node");
+                self.kill_during(&[leader], await_progress)
+            }
+            Fault::Outage { survivor } => {
+                let others: Vec<_> = self.others(survivor).collect();
+                self.kill_during(&others, || pause(OUTAGE.as_millis() as u64))
+            }
+            Fault::Terminate { node, ms } => {
+                self.terminate(node)?;
+                pause(ms)?;
+                self.cluster.node(node).restart()
+            }
+            Fault::Suspend { node, ms } => {
+                self.cluster.node(node).freeze()?;
+                pause(ms)?;
+                self.cluster.node(node).thaw()
+            }
+            Fault::Wipe { node } => self.wipe(node),
+            Fault::CutInbound { node, ms } => {
+                let proxy = self.proxy.as_ref().ok_or("this layout has no proxy")?;
+                proxy.cut_inbound(node);
+                pause(ms).map(|()| proxy.restore())
+            }
+        }
+    }
+
+    fn kill_during(&mut self, nodes: &[usize], meanwhile: impl FnOnce() -> Tested) -> Tested {
+        self.check_running()?;
+        nodes.iter().try_for_each(|node| self.cluster.node(*node).kill9())?;
+        meanwhile()?;
+        self.cluster.restart(nodes)
+    }
+
+    fn terminate(&mut self, node: usize) -> Tested {
+        let status = self.cluster.node(node).terminate()?;
+        if status.success() {
+            Ok(())
+        } else {
+            Err(format!("node {node} stops with {status}").into())
+        }
+    }
+
+    fn wipe(&mut self, node: usize) -> Tested {
+        // Three replicas do not survive the loss of two disks at once.
+        self.await_redundant()?;
+        self.cluster.node(node).wipe()?;
+        if self.site.layout == Layout::Elastic {
+            // With its first command line, it would found a new cluster, or ask a node that was removed.
+            let member = self.others(node).next().expect("a redundant cluster has other nodes");
+            let [member, own] = [member, node].map(|it| self.cluster.peer_address(it).to_owned());
+            self.cluster.node(node).next_joining(&member, &own);
+        }
+        self.cluster.node(node).restart()?;
+        self.await_redundant()
+    }
+
+    pub(super) fn restart_one_by_one(&mut self) -> Tested {
+        for node in self.members.clone() {
+            self.await_in_sync()?;
+            self.terminate(node)?;
+            self.cluster.node(node).restart()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn grow(&mut self) -> Tested {
+        let node = self.cluster.join_with(|it, node| options(&self.site, it, node))?;
+        self.members.push(node);
+        Ok(())
+    }
+
+    /// Removes a drained node in the documented order, and stops it.
+    pub(super) fn remove(&mut self, node: usize) -> Tested {
+        self.site.run(&format!("cluster remove {node}"))?;
+        self.members.retain(|member| *member != node);
+        self.cluster.node(node).kill9()
+    }
+
+    /// Checks that no node has exited by itself.
+    pub(super) fn check_running(&mut self) -> Tested {
+        for node in &self.members {
+            if !self.cluster.node(*node).is_running()? {
+                return Err(Failed::from(format!("node {node} has exited")));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn await_coordinators(&self) -> Tested {
+        self.cluster.await_coordinators()
+    }
+
+    /// Waits until all replicas of all partitions are in sync.
+    pub(super) fn await_in_sync(&self) -> Tested {
+        self.await_partitions(|it| it.isr_nodes.len() == it.replica_nodes.len())
+    }
+
+    /// Waits until any node may fail.
+    fn await_redundant(&self) -> Tested {
+        self.await_partitions(|it| [it.isr_nodes.len(), it.replica_nodes.len()] == [REPLICAS; 2])?;
+        self.cluster.await_that(|_| match self.site.run("cluster status")? {
+            status if status.contains("No problems: any single node") => Ok(Some(())),
+            status => Err(status.into()),
+        })
+    }
+
+    fn await_partitions(&self, holds: fn(&MetadataResponsePartition) -> bool) -> Tested {
+        self.cluster.await_that(|_| match self.partitions()?.iter().find(|it| !holds(it)) {
+            None => Ok(Some(())),
+            Some(partition) => Err(format!("{partition:?}").into()),
+        })
+    }
+
+    fn partitions(&self) -> Tested<Vec<MetadataResponsePartition>> {
+        let topics = operator::all_topics(&self.site.plain())?;
+        Ok(topics.into_iter().flat_map(|topic| topic.partitions).collect())
+    }
+
+    fn others(&self, node: usize) -> impl Iterator<Item = usize> {
+        self.members.iter().copied().filter(move |member| *member != node)
+    }
+
+    /// Copies the whole logs to a directory that outlasts the run, and returns it.
+    pub(super) fn save_logs(&mut self, seed: u64) -> Tested<PathBuf> {
+        let directory = paths::target()?.join(format!("torment/{seed}"));
+        std::fs::create_dir_all(&directory)?;
+        for node in 1..=self.cluster.len() {
+            let copy = directory.join(format!("node-{node}.log"));
+            std::fs::copy(self.cluster.node(node).stderr_path(), copy)?;
+        }
+        Ok(directory)
+    }
+}
+
+fn options(site: &Site, options: BrokerOptions, node: usize) -> BrokerOptions {
+    let options = site.secure(options, &site.addresses[node - 1]);
+    let options = options.set("num.partitions", &PARTITIONS.to_string());
+    SETTINGS.iter().fold(options, |options, (key, value)| options.set(key, value))
+}

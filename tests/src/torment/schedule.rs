@@ -1,0 +1,290 @@
+//! The steps of a round. They depend only on the seed, but their timing differs from run to run.
+
+use std::ops::RangeInclusive;
+
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+/// The replicas of a partition, if there are enough nodes.
+pub const REPLICAS: usize = 3;
+/// The most nodes of a cluster.
+pub const NODES_MAX: usize = 5;
+const PAUSE_MS: RangeInclusive<u64> = 0..=3_000;
+
+/// How the number of nodes changes in a round.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Layout {
+    /// Three nodes that also run pipelines. None is drained, because a stateful task stops if its topics move
+    /// apart.
+    Fixed,
+    /// One node grows to five, and these shrink to one, which need not be the first.
+    Elastic,
+}
+
+/// Something that happens to nodes. All of them run again afterwards.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Fault {
+    /// SIGKILL.
+    Kill {
+        node: usize,
+        ms: u64,
+    },
+    /// SIGKILL for the node that leads the most partitions. The others must continue without it.
+    KillLeader,
+    KillTwo {
+        nodes: [usize; 2],
+        ms: u64,
+    },
+    KillAll,
+    /// SIGTERM.
+    Terminate {
+        node: usize,
+        ms: u64,
+    },
+    /// SIGSTOP.
+    Suspend {
+        node: usize,
+        ms: u64,
+    },
+    /// The node loses its disk.
+    Wipe {
+        node: usize,
+    },
+    /// The connections of other nodes to this one lose everything.
+    CutInbound {
+        node: usize,
+        ms: u64,
+    },
+    /// All other nodes are down for so long that `vltava doctor` has to name the problem.
+    Outage {
+        survivor: usize,
+    },
+}
+
+/// Something that the operator does over the network. `choice` selects among topics, settings or nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Command {
+    /// Assigns all partitions, except those of pipelines, to other nodes, with up to three replicas.
+    Move {
+        choice: u16,
+    },
+    AddPartitions,
+    Configure {
+        choice: u16,
+    },
+    RecreateTopics,
+    BalanceLeaders,
+    Drain {
+        node: usize,
+    },
+    Undrain {
+        node: usize,
+    },
+}
+
+/// One step of a round. A fault in a step of the operator happens at the same time as the command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Step {
+    Fault(Fault),
+    Command(Command, Option<Fault>),
+    RollingRestart,
+    DrainAndUndrain {
+        node: usize,
+        fault: Option<Fault>,
+    },
+    /// The node with the next id joins.
+    Grow,
+    /// A node is drained and removed.
+    Shrink {
+        node: usize,
+        fault: Option<Fault>,
+    },
+}
+
+/// A round.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Schedule {
+    pub seed: u64,
+    pub layout: Layout,
+    pub steps: Vec<Step>,
+}
+
+impl Schedule {
+    /// Draws `count` steps, in addition to those that add and remove nodes. An even seed has the fixed layout.
+    pub fn new(seed: u64, count: usize) -> Self {
+        let layout = if seed.is_multiple_of(2) { Layout::Fixed } else { Layout::Elastic };
+        let mut planner = Planner {
+            random: ChaCha8Rng::seed_from_u64(seed),
+            layout,
+            members: (1..=layout.first_nodes()).collect(),
+            is_redundant: layout == Layout::Fixed,
+            deck: Vec::new(),
+            steps: Vec::new(),
+        };
+        let resizes = if layout == Layout::Fixed { 0 } else { 2 * (NODES_MAX - 1) };
+        for stage in 0..=resizes {
+            let until = |stage| count * stage / (resizes + 1);
+            (until(stage)..until(stage + 1)).for_each(|_| planner.draw());
+            if stage < resizes / 2 {
+                planner.grow();
+            } else if stage < resizes {
+                planner.shrink();
+            }
+        }
+        Self { seed, layout, steps: planner.steps }
+    }
+}
+
+impl Layout {
+    /// The number of nodes that found the cluster.
+    pub fn first_nodes(self) -> usize {
+        if self == Self::Fixed { REPLICAS } else { 1 }
+    }
+}
+
+/// Makes a step, unless the cluster cannot take it now.
+type Card = fn(&mut Planner) -> Option<Step>;
+
+/// The faults that may also happen during a command.
+const SHORT_FAULTS: [fn(&mut Planner) -> Option<Fault>; 6] = [
+    |it| Some(Fault::Kill { node: it.node(), ms: it.pause_ms() }),
+    |it| {
+        Some(Fault::KillTwo { nodes: it.members.sample_array(&mut it.random)?, ms: it.pause_ms() })
+    },
+    |_| Some(Fault::KillAll),
+    |it| Some(Fault::Terminate { node: it.node(), ms: it.pause_ms() }),
+    |it| Some(Fault::Suspend { node: it.node(), ms: 3 * it.pause_ms() }),
+    |it| {
+        // A node that joins has no address for the others but the one at which it listens.
+        let has_proxy = it.layout == Layout::Fixed;
+        has_proxy.then(|| Fault::CutInbound { node: it.node(), ms: 3 * it.pause_ms() })
+    },
+];
+
+const CARDS: [Card; 18] = [
+    |it| SHORT_FAULTS[0](it).map(Step::Fault),
+    |it| SHORT_FAULTS[1](it).map(Step::Fault),
+    |it| SHORT_FAULTS[2](it).map(Step::Fault),
+    |it| SHORT_FAULTS[3](it).map(Step::Fault),
+    |it| SHORT_FAULTS[4](it).map(Step::Fault),
+    |it| SHORT_FAULTS[5](it).map(Step::Fault),
+    |it| it.is_redundant.then_some(Step::Fault(Fault::KillLeader)),
+    |it| it.is_redundant.then(|| Step::Fault(Fault::Wipe { node: it.node() })),
+    |it| (it.members.len() > 1).then(|| Step::Fault(Fault::Outage { survivor: it.node() })),
+    |it| (it.members.len() > 1).then(|| it.move_partitions()),
+    |it| Some(Step::Command(Command::AddPartitions, it.fault())),
+    |it| Some(Step::Command(Command::Configure { choice: it.random.random() }, it.fault())),
+    |it| Some(Step::Command(Command::RecreateTopics, it.fault())),
+    |it| Some(Step::Command(Command::RecreateTopics, it.fault())),
+    |it| (it.members.len() > 1).then(|| Step::Command(Command::BalanceLeaders, it.fault())),
+    |_| Some(Step::RollingRestart),
+    Planner::drain,
+    Planner::drain,
+];
+
+struct Planner {
+    random: ChaCha8Rng,
+    layout: Layout,
+    members: Vec<usize>,
+    /// Whether every partition has three replicas, or is getting them.
+    is_redundant: bool,
+    /// Cards are drawn without replacement, so that a short round has many kinds of steps.
+    deck: Vec<Card>,
+    steps: Vec<Step>,
+}
+
+impl Planner {
+    fn draw(&mut self) {
+        loop {
+            for at in 0..self.deck.len() {
+                if let Some(step) = self.deck[at](self) {
+                    self.deck.remove(at);
+                    return self.steps.push(step);
+                }
+            }
+            self.deck = CARDS.to_vec();
+            self.deck.shuffle(&mut self.random);
+        }
+    }
+
+    fn grow(&mut self) {
+        self.members.push(self.members.len() + 1);
+        self.steps.push(Step::Grow);
+        // Topics keep their single replica until the operator moves them.
+        if !self.is_redundant && self.members.len() > REPLICAS {
+            let step = self.move_partitions();
+            self.steps.push(step);
+        }
+    }
+
+    fn shrink(&mut self) {
+        let (node, fault) = (self.node(), self.fault());
+        self.members.retain(|member| *member != node);
+        self.is_redundant &= self.members.len() >= REPLICAS;
+        self.steps.push(Step::Shrink { node, fault });
+    }
+
+    fn move_partitions(&mut self) -> Step {
+        self.is_redundant = self.members.len() >= REPLICAS;
+        Step::Command(Command::Move { choice: self.random.random() }, self.fault())
+    }
+
+    fn drain(&mut self) -> Option<Step> {
+        let is_possible = self.layout == Layout::Elastic && self.members.len() > 1;
+        is_possible.then(|| Step::DrainAndUndrain { node: self.node(), fault: self.fault() })
+    }
+
+    /// The fault during a command; half of them have none.
+    fn fault(&mut self) -> Option<Fault> {
+        let make = SHORT_FAULTS.get(self.random.random_range(0..2 * SHORT_FAULTS.len()))?;
+        make(self)
+    }
+
+    fn node(&mut self) -> usize {
+        *self.members.choose(&mut self.random).expect("a cluster has a node")
+    }
+
+    fn pause_ms(&mut self) -> u64 {
+        self.random.random_range(PAUSE_MS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn same_seed_gives_the_same_steps() {
+        assert_eq!(Schedule::new(7, 20), Schedule::new(7, 20));
+        assert_ne!(Schedule::new(7, 20).steps, Schedule::new(9, 20).steps);
+    }
+
+    #[test]
+    fn elastic_cluster_grows_to_five_and_back_and_loses_no_single_copy() {
+        for seed in (1..200).step_by(2) {
+            let (mut members, mut most, mut replicas) = (vec![1], 1, 1);
+            for step in Schedule::new(seed, 30).steps {
+                match step {
+                    Step::Grow => members.push(members.len() + 1),
+                    Step::Shrink { node, .. } => members.retain(|member| *member != node),
+                    Step::Command(Command::Move { .. }, _) => replicas = REPLICAS,
+                    Step::Fault(Fault::Wipe { node }) => {
+                        assert!(replicas == REPLICAS && members.contains(&node), "seed {seed}");
+                    }
+                    _ => {}
+                }
+                (most, replicas) = (most.max(members.len()), replicas.min(members.len()));
+            }
+            assert_eq!((most, members.len()), (NODES_MAX, 1), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn cluster_with_pipelines_keeps_its_nodes() {
+        let changes_nodes = |step: &Step| {
+            matches!(step, Step::Grow | Step::Shrink { .. } | Step::DrainAndUndrain { .. })
+        };
+        assert!(!Schedule::new(2, 100).steps.iter().any(changes_nodes));
+    }
+}

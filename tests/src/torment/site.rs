@@ -1,0 +1,194 @@
+//! What workloads and the operator know of the cluster: its addresses, users and topics.
+//!
+//! Nodes use mutual TLS. The operator and the mirrors use TLS and SCRAM. Each workload logs in as its own
+//! user, who has rights only on its own names. Audits use a listener without a login.
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rdkafka::ClientConfig;
+use tempfile::TempDir;
+use vltava_node::security::setup::Setup;
+
+use super::schedule::{Layout, NODES_MAX};
+use crate::harness::broker::Addresses;
+use crate::harness::{BrokerOptions, RawClient, Tested, paths, process};
+
+/// The partitions of a new topic.
+pub(super) const PARTITIONS: i32 = crate::numbers::audit::PARTITIONS;
+/// How long a command may take.
+pub(super) const COMMAND_DEADLINE: Duration = Duration::from_mins(2);
+const PASSWORD: &str = "pencil";
+
+pub(super) struct Site {
+    pub layout: Layout,
+    binary: String,
+    keys: TempDir,
+    /// The client settings of the first user.
+    pub admin_settings: PathBuf,
+    /// By node id, from 1, including nodes that have not joined yet or were removed.
+    pub addresses: Vec<Addresses>,
+    topics: Mutex<Vec<Topic>>,
+}
+
+/// What the operator may do to a topic, besides moving and configuring it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Change {
+    AddPartitions,
+    Recreate,
+}
+
+/// A topic of a workload. Clones share what the operator changes.
+#[derive(Clone, Debug)]
+pub(super) struct Topic {
+    pub name: String,
+    pub configs: &'static [&'static str],
+    pub change: Change,
+    /// Grows once all nodes know the new partitions.
+    pub partitions: Arc<AtomicI32>,
+    /// Grows before the topic is deleted, and again once all nodes know the new one. So it is odd in between.
+    pub generation: Arc<AtomicU32>,
+}
+
+impl Topic {
+    pub(super) fn new(name: &str, configs: &'static [&'static str], change: Change) -> Self {
+        let (partitions, generation) = (Arc::new(PARTITIONS.into()), Arc::default());
+        Self { name: name.to_owned(), configs, change, partitions, generation }
+    }
+
+    pub(super) fn partitions(&self) -> i32 {
+        self.partitions.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn generation(&self) -> u32 {
+        self.generation.load(Ordering::SeqCst)
+    }
+
+    /// The arguments of `vltava` that create it.
+    pub(super) fn create_command(&self) -> String {
+        let create = format!("topic create {} --partitions {}", self.name, self.partitions());
+        [&[create.as_str()], self.configs].concat().join(" --config ")
+    }
+}
+
+impl Site {
+    pub(super) fn new(binary: &str, layout: Layout) -> Tested<Self> {
+        let keys = paths::fresh("keys")?;
+        let admin_settings = Setup::prepare(keys.path(), &[])?.client_settings();
+        let nodes = if layout == Layout::Fixed { layout.first_nodes() } else { NODES_MAX };
+        let addresses = (0..nodes).map(|_| Addresses::choose()).collect::<Tested<_>>()?;
+        let (binary, topics) = (binary.to_owned(), Mutex::default());
+        Ok(Self { layout, binary, keys, admin_settings, addresses, topics })
+    }
+
+    /// Secures a broker with the keys of the cluster.
+    pub(super) fn secure(&self, options: BrokerOptions, addresses: &Addresses) -> BrokerOptions {
+        options.secured_at(addresses, self.keys.path())
+    }
+
+    /// The options of a secured broker outside the cluster, which has the same first user.
+    pub(super) fn other_broker(&self, addresses: &Addresses) -> BrokerOptions {
+        self.secure(BrokerOptions::new(&self.binary), addresses)
+    }
+
+    /// The addresses for audits.
+    pub(super) fn plain(&self) -> String {
+        self.bootstrap(|it| &it.plain)
+    }
+
+    /// The addresses for the users of workloads.
+    pub(super) fn login(&self) -> String {
+        self.bootstrap(|it| &it.login)
+    }
+
+    /// The addresses for commands.
+    pub(super) fn tls(&self) -> String {
+        self.bootstrap(|it| &it.tls)
+    }
+
+    fn bootstrap(&self, listener: fn(&Addresses) -> &str) -> String {
+        self.addresses.iter().map(listener).collect::<Vec<_>>().join(",")
+    }
+
+    /// `vltava` with arguments that are separated by spaces, as the first user of the cluster.
+    pub(super) fn command(&self, arguments: &str) -> Command {
+        let mut command = process::isolated(&self.binary);
+        command.args(arguments.split(' '));
+        command.env("VLTAVA_COMMAND_CONFIG", &self.admin_settings);
+        command.env("VLTAVA_BOOTSTRAP", self.tls()).env("VLTAVA_PASSWORD", PASSWORD);
+        command
+    }
+
+    /// Runs a [command](Self::command) that must succeed, and returns its output.
+    pub(super) fn run(&self, arguments: &str) -> Tested<String> {
+        let output = process::succeed(&mut self.command(arguments), b"", COMMAND_DEADLINE);
+        Ok(output.map_err(|it| format!("{arguments}: {}", super::message(&it)))?.stdout)
+    }
+
+    /// Adds a user who may read and write the topics, groups and transactional ids that begin with its name.
+    pub(super) fn add_user(&self, name: &str) -> Tested<User> {
+        self.run(&format!("user add {name}"))?;
+        for (operations, resource) in
+            [("read,write", "topic"), ("read", "group"), ("write", "transactional-id")]
+        {
+            self.run(&format!("acl allow User:{name} {operations} --{resource} {name}*"))?;
+        }
+        Ok(User { name: name.to_owned(), bootstrap: self.login() })
+    }
+
+    /// Creates a topic, which the operator changes from now on. `configs` have the form `key=value`.
+    pub(super) fn create_topic(
+        &self,
+        name: &str,
+        configs: &'static [&'static str],
+        change: Change,
+    ) -> Tested<Topic> {
+        let topic = Topic::new(name, configs, change);
+        self.run(&topic.create_command())?;
+        self.topics.lock().push(topic.clone());
+        Ok(topic)
+    }
+
+    /// The topics that were created here, by name.
+    pub(super) fn topics(&self) -> Vec<Topic> {
+        let mut topics = self.topics.lock().clone();
+        topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        topics
+    }
+}
+
+/// The login of a workload.
+#[derive(Clone, Debug)]
+pub(super) struct User {
+    pub name: String,
+    pub bootstrap: String,
+}
+
+impl User {
+    /// The settings that `make` returns for the cluster's addresses, with the login.
+    pub(super) fn config(&self, make: impl FnOnce(&str) -> ClientConfig) -> ClientConfig {
+        let mut config = make(&self.bootstrap);
+        config
+            .set("client.id", &self.name)
+            .set("security.protocol", "SASL_PLAINTEXT")
+            .set("sasl.mechanism", "PLAIN")
+            .set("sasl.username", &self.name)
+            .set("sasl.password", PASSWORD)
+            // Clients find new partitions only by asking, by default every five minutes.
+            .set("topic.metadata.refresh.interval.ms", "3000")
+            .set("metadata.max.age.ms", "900000");
+        config
+    }
+
+    /// A connection that has logged in, and waits at most `timeout` for a response.
+    pub(super) fn connect(&self, addresses: &str, timeout: Duration) -> Tested<RawClient> {
+        let mut client = RawClient::connect(addresses)?;
+        client.stream().set_read_timeout(Some(timeout))?;
+        client.log_in(&self.name, PASSWORD)?;
+        Ok(client)
+    }
+}

@@ -1,0 +1,147 @@
+//! The clients of a round. To add one, implement [`Workload`] in a file here, and add a row to [`KINDS`].
+
+mod compacted;
+mod groups;
+mod mirror;
+mod pipeline;
+mod producers;
+mod recreated;
+mod sender;
+mod share;
+mod transactional;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+use std::{fmt, thread};
+
+use super::message;
+use super::schedule::Layout;
+use super::site::Site;
+use crate::harness::{Failed, Tested};
+
+/// The time between two requests of a client. The rates are low, because faults find more than load does.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Running clients, and the history of what the cluster has promised them.
+trait Workload: Send + Sync {
+    /// Counters that must all keep growing, by what they count. It must not wait for the cluster.
+    ///
+    /// Errors: a client has failed.
+    fn progress(&self) -> Tested<Counters>;
+
+    /// Checks the history so far. The clients continue meanwhile, and all nodes run.
+    fn audit(&self, site: &Site) -> Tested;
+
+    /// Stops the clients, waits until their work is complete, checks it, and says how much it was.
+    fn finish(self: Box<Self>, site: &Site) -> Tested<String>;
+}
+
+type Counters = Vec<(String, u64)>;
+type Started = Tested<Box<dyn Workload>>;
+
+struct Kind {
+    name: &'static str,
+    /// How the names of its topics, groups, pipelines and clients begin.
+    prefixes: &'static [&'static str],
+    /// The only layout in which it runs.
+    layout: Option<Layout>,
+    start: fn(&Site, &str) -> Started,
+}
+
+impl Kind {
+    /// A workload for all layouts, with the first prefix as its name.
+    const fn new(prefixes: &'static [&'static str], start: fn(&Site, &str) -> Started) -> Self {
+        Self { name: prefixes[0], prefixes, layout: None, start }
+    }
+
+    fn failed(&self, failed: &Failed) -> Failed {
+        Failed::from(format!("{}: {}", self.name, message(failed)))
+    }
+}
+
+const KINDS: &[Kind] = &[
+    Kind::new(&["plain"], producers::start_plain),
+    Kind::new(&["idempotent"], producers::start_idempotent),
+    Kind::new(&["transactional"], transactional::start),
+    Kind::new(&["classic"], groups::start_classic),
+    Kind::new(&["consumer"], groups::start_consumer),
+    Kind::new(&["share"], share::start),
+    Kind::new(&["compacted"], compacted::start),
+    Kind::new(&["recreated"], recreated::start),
+    Kind::new(&["mirror-in"], mirror::start_inbound),
+    Kind::new(&["mirror-out"], mirror::start_outbound),
+    Kind { layout: Some(Layout::Fixed), ..Kind::new(pipeline::PREFIXES, pipeline::start) },
+];
+
+/// Something that must keep growing.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Counter {
+    pub workload: &'static str,
+    pub what: String,
+    /// How the subject of a finding begins if it is about this workload.
+    pub prefixes: &'static [&'static str],
+}
+
+impl fmt::Display for Counter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.workload, self.what)
+    }
+}
+
+pub(super) type Progress = BTreeMap<Counter, u64>;
+
+/// All workloads of a round.
+pub(super) struct Workloads(Vec<(&'static Kind, Box<dyn Workload>)>);
+
+impl Workloads {
+    pub(super) fn start(site: &Site) -> Tested<Self> {
+        let kinds = KINDS.iter().filter(|kind| kind.layout.is_none_or(|it| it == site.layout));
+        side_by_side(kinds.map(|kind| (kind, ())), |kind, ()| (kind.start)(site, kind.name))
+            .map(Self)
+    }
+
+    pub(super) fn progress(&self) -> Tested<Progress> {
+        let mut progress = Progress::new();
+        for (kind, workload) in &self.0 {
+            for (what, value) in workload.progress().map_err(|it| kind.failed(&it))? {
+                progress
+                    .insert(Counter { workload: kind.name, what, prefixes: kind.prefixes }, value);
+            }
+        }
+        Ok(progress)
+    }
+
+    pub(super) fn audit(&self, site: &Site) -> Tested {
+        self.0.iter().try_for_each(|(kind, it)| it.audit(site).map_err(|it| kind.failed(&it)))
+    }
+
+    pub(super) fn finish(self, site: &Site) -> Tested {
+        for (kind, summary) in side_by_side(self.0, |_, workload| workload.finish(site))? {
+            println!("        {:14} {summary}", kind.name);
+        }
+        Ok(())
+    }
+}
+
+fn side_by_side<A: Send, B: Send>(
+    inputs: impl IntoIterator<Item = (&'static Kind, A)>,
+    work: impl Fn(&Kind, A) -> Tested<B> + Sync,
+) -> Tested<Vec<(&'static Kind, B)>> {
+    let work = &work;
+    thread::scope(|scope| {
+        let spawn = |(kind, input)| (kind, scope.spawn(move || work(kind, input)));
+        let threads: Vec<_> = inputs.into_iter().map(spawn).collect();
+        let results = threads.into_iter().map(|(kind, thread)| {
+            let result = thread.join().unwrap_or_else(|_| Err("panicked".into()));
+            result.map(|output| (kind, output)).map_err(|failed| kind.failed(&failed))
+        });
+        // All are joined, or the scope would panic.
+        results.collect::<Vec<_>>().into_iter().collect()
+    })
+}
+
+/// A counter for each partition, so that one that stalls alone is noticed, even if it never began.
+fn by_partition(what: &str, partitions: i32, counts: &BTreeMap<i32, u64>) -> Counters {
+    let count = |partition| counts.get(&partition).copied().unwrap_or_default();
+    (0..partitions).map(|partition| (format!("{what} [{partition}]"), count(partition))).collect()
+}

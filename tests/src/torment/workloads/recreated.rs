@@ -1,0 +1,162 @@
+//! A topic that is deleted and created again while an idempotent producer writes to it. The new topic has no
+//! record of the old one and no committed offset, and loses none of its own records.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::slice;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::sleep;
+
+use parking_lot::Mutex;
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
+use rdkafka::{ClientConfig, Offset, TopicPartitionList};
+
+use super::sender::Sender;
+use super::{Counters, PAUSE, Started, Workload, by_partition};
+use crate::harness::load::{self, producer_config};
+use crate::harness::reader::reader_config;
+use crate::harness::{Tested, Worker, members, until};
+use crate::torment::site::{Change, Site, Topic};
+
+/// An acknowledged record, with the [generation](Topic::generation) before it was sent and after its response.
+#[derive(Clone, Copy, Debug)]
+struct Written {
+    number: u64,
+    sent_in: u32,
+    acknowledged_in: u32,
+}
+
+#[derive(Default)]
+struct Ledger {
+    written: Vec<Written>,
+    counts: BTreeMap<i32, u64>,
+    /// The producers that were replaced, by their fatal error.
+    replaced: BTreeMap<String, usize>,
+    /// The generation in which the group has last committed an offset.
+    committed_in: Option<u32>,
+}
+
+struct Recreated {
+    topic: Topic,
+    ledger: Arc<Mutex<Ledger>>,
+    writer: Worker,
+    group: BaseConsumer,
+}
+
+pub(super) fn start(site: &Site, name: &str) -> Started {
+    let user = site.add_user(name)?;
+    let topic = site.create_topic(name, &[], Change::Recreate)?;
+    let (config, ledger) = (user.config(producer_config), Arc::<Mutex<Ledger>>::default());
+    let shared = (topic.clone(), Arc::clone(&ledger));
+    let writer = Worker::spawn(move |stop| write(&config, &shared.0, &shared.1, stop));
+    let group = user.config(|bootstrap| reader_config(bootstrap, name)).create()?;
+    let workload = Recreated { topic, ledger, writer, group };
+    workload.commit()?;
+    Ok(Box::new(workload))
+}
+
+fn write(
+    config: &ClientConfig,
+    topic: &Topic,
+    ledger: &Mutex<Ledger>,
+    stop: &AtomicBool,
+) -> Tested {
+    let (mut sender, mut created_in) = (Sender::new(config)?, topic.generation());
+    for number in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+        let (sent_in, partition) =
+            (topic.generation(), (number % topic.partitions() as u64) as i32);
+        let sent = sender.send(&topic.name, partition, "", Some(&format!("0 {number}")));
+        let now = topic.generation();
+        match sent {
+            Ok(()) => {
+                let mut ledger = ledger.lock();
+                ledger.written.push(Written { number, sent_in, acknowledged_in: now });
+                *ledger.counts.entry(partition).or_default() += 1;
+            }
+            Err(error) if now == created_in && now.is_multiple_of(2) => return Err(error.into()),
+            // A new partition accepts only the first sequence, and librdkafka does not start again by itself.
+            Err(_) => {
+                if let Some(error) = sender.fatal_error() {
+                    *ledger.lock().replaced.entry(error).or_default() += 1;
+                    (sender, created_in) = (Sender::new(config)?, now);
+                }
+            }
+        }
+        sleep(PAUSE);
+    }
+    Ok(())
+}
+
+impl Recreated {
+    /// Commits an offset, which the next deletion must remove.
+    fn commit(&self) -> Tested {
+        let mut offsets = TopicPartitionList::new();
+        offsets.add_partition_offset(&self.topic.name, 0, Offset::Offset(1))?;
+        until("a commit", || Ok(self.group.commit(&offsets, CommitMode::Sync).ok()))?;
+        self.ledger.lock().committed_in = Some(self.topic.generation());
+        Ok(())
+    }
+}
+
+impl Workload for Recreated {
+    fn progress(&self) -> Tested<Counters> {
+        self.writer.check()?;
+        Ok(by_partition("writes", self.topic.partitions(), &self.ledger.lock().counts))
+    }
+
+    fn audit(&self, site: &Site) -> Tested {
+        let (name, generation) = (&self.topic.name, self.topic.generation());
+        let written = self.ledger.lock().written.clone();
+        let found = load::read_all(&site.plain(), slice::from_ref(name), self.topic.partitions())?;
+        check(&written, generation, &found.values().map(|(_, number)| *number).collect())?;
+        let is_new = self.ledger.lock().committed_in != Some(generation);
+        match members::committed_offset(&site.plain(), name, name)? {
+            -1 if is_new => self.commit(),
+            1 if !is_new => Ok(()),
+            offset => {
+                Err(format!("the group has the offset {offset} in generation {generation}").into())
+            }
+        }
+    }
+
+    fn finish(self: Box<Self>, site: &Site) -> Tested<String> {
+        self.audit(site)?;
+        self.writer.finish()?;
+        let (ledger, times) = (self.ledger.lock(), self.topic.generation() / 2);
+        let (records, replaced) = (ledger.written.len(), &ledger.replaced);
+        Ok(format!("{records} records, {times} deletions, producers replaced: {replaced:?}"))
+    }
+}
+
+/// Checks the numbers in the topic. A record that was sent during a deletion may or may not be there.
+fn check(written: &[Written], generation: u32, found: &BTreeSet<u64>) -> Tested {
+    for record in written {
+        let is_there = found.contains(&record.number);
+        if is_there && record.acknowledged_in + 1 < generation {
+            return Err(format!("generation {generation} has the deleted record {record:?}").into());
+        }
+        if !is_there && record.sent_in == generation {
+            return Err(format!("an acknowledged record is lost: {record:?}").into());
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn check_rejects_a_record_of_the_deleted_topic_and_a_lost_one() {
+        let written = [(0, 0, 0), (1, 0, 1), (2, 2, 2)];
+        let written = written.map(|(number, sent_in, acknowledged_in)| Written {
+            number,
+            sent_in,
+            acknowledged_in,
+        });
+        let passes = |found: &[u64]| check(&written, 2, &found.iter().copied().collect()).is_ok();
+        assert!(passes(&[2]) && passes(&[1, 2]));
+        assert!(!passes(&[0, 2]));
+        assert!(!passes(&[1]));
+    }
+}

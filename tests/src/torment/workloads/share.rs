@@ -1,0 +1,178 @@
+//! A share group whose members accept most records, and release some at their first delivery. Every record is
+//! accepted in the end, and none is delivered again once its acceptance was confirmed.
+
+mod member;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use self::member::Member;
+use super::producers::Producers;
+use super::{Counters, Started, Workload, by_partition};
+use crate::harness::load::{Acknowledged, producer_config};
+use crate::harness::{Tested, Worker, eventually};
+use crate::torment::message;
+use crate::torment::site::{Change, Site};
+
+const MEMBERS: usize = 2;
+/// No record may be set aside, however often faults interrupt its delivery.
+const SETTINGS: &str = "--set share.auto.offset.reset=earliest --set share.delivery.count.limit=1000 \
+                        --set share.record.lock.duration.ms=10000";
+
+/// A partition and an offset.
+type Place = (i32, i64);
+
+/// What the members know of a record.
+#[derive(Clone, Copy, Default, Debug)]
+struct Job {
+    /// The producer and the number in its value.
+    made: (u32, u64),
+    /// An acceptance was sent, so it may be done even without a confirmation.
+    may_be_done: bool,
+    /// The number of confirmed acceptances before its own.
+    accepted_at: Option<u64>,
+}
+
+#[derive(Default)]
+struct Ledger {
+    jobs: HashMap<Place, Job>,
+    /// Confirmed acceptances by partition.
+    accepted: BTreeMap<i32, u64>,
+    deliveries: usize,
+    violation: Option<String>,
+}
+
+impl Ledger {
+    /// A logical time: the number of confirmed acceptances.
+    fn now(&self) -> u64 {
+        self.accepted.values().sum()
+    }
+
+    /// Notes a record in the response to a fetch that was sent at `fetched_at`.
+    fn deliver(&mut self, place: Place, made: (u32, u64), fetched_at: u64) {
+        self.deliveries += 1;
+        let job = self.jobs.entry(place).or_insert(Job { made, ..Job::default() });
+        if job.accepted_at.is_some_and(|at| at < fetched_at) {
+            self.violation.get_or_insert(format!("{place:?} is delivered after it was accepted"));
+        } else if job.made != made {
+            self.violation.get_or_insert(format!("{place:?} is delivered with two values"));
+        }
+    }
+
+    fn send_acceptance(&mut self, place: Place) {
+        self.jobs.entry(place).or_default().may_be_done = true;
+    }
+
+    fn confirm_acceptance(&mut self, place: Place) {
+        let now = self.now();
+        *self.accepted.entry(place.0).or_default() += 1;
+        if self.jobs.entry(place).or_default().accepted_at.replace(now).is_some() {
+            self.violation.get_or_insert(format!("{place:?} is accepted twice"));
+        }
+    }
+
+    /// Checks the history, and returns the first of these records that is not done.
+    fn check(&self, records: &[Acknowledged]) -> Tested<Option<Acknowledged>> {
+        if let Some(violation) = &self.violation {
+            return Err(violation.into());
+        }
+        let mut open = None;
+        // For some records, the client got no offset with the acknowledgement.
+        for record in records.iter().filter(|record| record.offset >= 0) {
+            match self.jobs.get(&(record.partition, record.offset)) {
+                Some(job) if job.made != (record.producer, record.number) => {
+                    return Err(format!("{record:?} is delivered as {job:?}").into());
+                }
+                Some(job) if job.may_be_done => {}
+                _ => open = open.or(Some(*record)),
+            }
+        }
+        Ok(open)
+    }
+}
+
+struct Queue {
+    input: Producers,
+    ledger: Arc<Mutex<Ledger>>,
+    members: Vec<Worker>,
+}
+
+pub(super) fn start(site: &Site, name: &str) -> Started {
+    let user = site.add_user(name)?;
+    let topic = site.create_topic(name, &[], Change::AddPartitions)?;
+    site.run(&format!("config alter group {name} {SETTINGS}"))?;
+    let ledger = Arc::<Mutex<Ledger>>::default();
+    let members = (0..MEMBERS).map(|_| {
+        let member = Member::new(user.clone(), Arc::clone(&ledger));
+        Worker::spawn(|stop| member.run(stop))
+    });
+    let members = members.collect();
+    let input = Producers::start(&user.config(producer_config), topic, site.plain())?;
+    Ok(Box::new(Queue { input, ledger, members }))
+}
+
+impl Workload for Queue {
+    fn progress(&self) -> Tested<Counters> {
+        self.members.iter().try_for_each(Worker::check)?;
+        let accepted =
+            by_partition("accepts", self.input.topic.partitions(), &self.ledger.lock().accepted);
+        Ok([self.input.progress()?, accepted].concat())
+    }
+
+    fn audit(&self, site: &Site) -> Tested {
+        self.input.audit(site)?;
+        self.ledger.lock().check(&self.input.acknowledged()).map(drop)
+    }
+
+    fn finish(self: Box<Self>, _: &Site) -> Tested<String> {
+        let (records, mut open) = (self.input.stop()?, None);
+        let done = eventually("all records are accepted", || {
+            open = self.ledger.lock().check(&records)?;
+            Ok(open.is_none())
+        });
+        done.map_err(|failed| format!("{}; the first open one is {open:?}", message(&failed)))?;
+        Worker::finish_all(self.members)?;
+        let ledger = self.ledger.lock();
+        ledger.check(&records)?;
+        let (records, deliveries, accepted) = (records.len(), ledger.deliveries, ledger.now());
+        Ok(format!("{records} records, {deliveries} deliveries, {accepted} confirmed acceptances"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PLACE: Place = (0, 3);
+    const RECORD: Acknowledged =
+        Acknowledged { topic: 0, partition: 0, offset: 3, producer: 1, number: 2 };
+
+    fn accepted() -> Ledger {
+        let mut ledger = Ledger::default();
+        ledger.deliver(PLACE, (1, 2), 0);
+        assert_eq!(ledger.check(&[RECORD]).unwrap(), Some(RECORD), "a delivery is not enough");
+        ledger.send_acceptance(PLACE);
+        ledger.confirm_acceptance(PLACE);
+        assert_eq!(ledger.check(&[RECORD]).unwrap(), None);
+        ledger
+    }
+
+    #[test]
+    fn check_rejects_a_delivery_that_was_requested_after_the_acceptance() {
+        let mut ledger = accepted();
+        ledger.deliver(PLACE, (1, 2), 0);
+        assert!(ledger.check(&[]).is_ok());
+        ledger.deliver(PLACE, (1, 2), ledger.now());
+        assert!(ledger.check(&[]).is_err());
+    }
+
+    #[test]
+    fn check_rejects_a_second_acceptance_and_a_wrong_value() {
+        let mut ledger = accepted();
+        assert!(ledger.check(&[Acknowledged { number: 9, ..RECORD }]).is_err());
+        ledger.confirm_acceptance(PLACE);
+        assert!(ledger.check(&[]).is_err());
+    }
+}

@@ -1,0 +1,248 @@
+//! A member of a share group on raw connections, because librdkafka has none. It follows its assignment, the
+//! coordinator and the leaders. The group and the topic have the name of its user.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use kafka_protocol::messages::share_acknowledge_request::{
+    AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch,
+};
+use kafka_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::share_fetch_response::PartitionData;
+use kafka_protocol::messages::{
+    FindCoordinatorRequest, GroupId, ShareAcknowledgeRequest, ShareFetchRequest,
+    ShareGroupHeartbeatRequest,
+};
+use kafka_protocol::protocol::StrBytes;
+use parking_lot::Mutex;
+use uuid::Uuid;
+use vltava_protocol::ErrorCode;
+
+use super::Ledger;
+use crate::harness::{RawClient, Tested, batch, load, requests};
+use crate::torment::site::User;
+use crate::torment::workloads::PAUSE;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+/// `AcknowledgeType`s.
+const ACCEPT: i8 = 1;
+const RELEASE: i8 = 2;
+const RELEASE_EVERY: i64 = 10;
+
+pub(super) struct Member {
+    identity: Identity,
+    user: User,
+    /// 0 until it has joined.
+    epoch: i32,
+    assigned: Vec<i32>,
+    coordinator: Option<RawClient>,
+    /// The assigned partitions by the address of their leader.
+    leaders: BTreeMap<String, Vec<i32>>,
+    sessions: BTreeMap<String, Session>,
+    ledger: Arc<Mutex<Ledger>>,
+}
+
+struct Identity {
+    group: GroupId,
+    member: StrBytes,
+    topic: Uuid,
+}
+
+/// A share session. It ends with its connection.
+struct Session {
+    client: RawClient,
+    partitions: Vec<i32>,
+    epoch: i32,
+}
+
+impl Member {
+    pub(super) fn new(user: User, ledger: Arc<Mutex<Ledger>>) -> Self {
+        let (group, member) =
+            (GroupId(user.name.clone().into()), requests::unique("member").into());
+        Self {
+            identity: Identity { group, member, topic: Uuid::nil() },
+            user,
+            epoch: 0,
+            assigned: Vec::new(),
+            coordinator: None,
+            leaders: BTreeMap::new(),
+            sessions: BTreeMap::new(),
+            ledger,
+        }
+    }
+
+    /// After any error it connects again. If that never helps, the lack of progress fails the round.
+    #[allow(clippy::unnecessary_wraps, reason = "the signature of a worker")]
+    pub(super) fn run(mut self, stop: &AtomicBool) -> Tested {
+        let mut next_heartbeat = Instant::now();
+        while !stop.load(Ordering::Relaxed) {
+            if Instant::now() >= next_heartbeat {
+                self.coordinator = self.heartbeat().ok();
+                next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
+            }
+            self.sessions.retain(|address, it| self.leaders.get(address) == Some(&it.partitions));
+            for (address, partitions) in self.leaders.clone() {
+                if self.work(&address, partitions).is_err() {
+                    self.sessions.remove(&address);
+                    self.leaders.remove(&address);
+                }
+            }
+            std::thread::sleep(PAUSE);
+        }
+        Ok(())
+    }
+
+    /// Updates the assignment and its leaders. Returns the connection to the coordinator.
+    fn heartbeat(&mut self) -> Tested<RawClient> {
+        let mut client = self.coordinator.take().map_or_else(|| self.find_coordinator(), Ok)?;
+        let topics = (self.epoch == 0).then(|| vec![requests::topic_name(&self.user.name)]);
+        let request = ShareGroupHeartbeatRequest::default()
+            .with_group_id(self.identity.group.clone())
+            .with_member_id(self.identity.member.clone())
+            .with_member_epoch(self.epoch)
+            .with_subscribed_topic_names(topics);
+        let response = client.call(1, &request)?;
+        let code = ErrorCode::from_code(response.error_code);
+        if matches!(code, Some(ErrorCode::UnknownMemberId | ErrorCode::FencedMemberEpoch)) {
+            self.epoch = 0;
+        }
+        succeeded(response.error_code)?;
+        self.epoch = response.member_epoch;
+        if let Some(assignment) = response.assignment {
+            self.assigned =
+                assignment.topic_partitions.into_iter().flat_map(|it| it.partitions).collect();
+        }
+        let metadata = client.call(12, &requests::metadata_request(&[&self.user.name]))?;
+        let topic = metadata.topics.first().ok_or("no topic in the metadata")?;
+        self.identity.topic = topic.topic_id;
+        self.leaders.clear();
+        for partition in
+            topic.partitions.iter().filter(|it| self.assigned.contains(&it.partition_index))
+        {
+            if let Some(leader) =
+                metadata.brokers.iter().find(|it| it.node_id == partition.leader_id)
+            {
+                let address = format!("{}:{}", &*leader.host, leader.port);
+                self.leaders.entry(address).or_default().push(partition.partition_index);
+            }
+        }
+        Ok(client)
+    }
+
+    fn find_coordinator(&self) -> Tested<RawClient> {
+        let request = FindCoordinatorRequest::default().with_key(self.identity.group.0.clone());
+        let found = self.user.connect(&self.user.bootstrap, TIMEOUT)?.call(3, &request)?;
+        succeeded(found.error_code)?;
+        self.user.connect(&format!("{}:{}", &*found.host, found.port), TIMEOUT)
+    }
+
+    /// Fetches from one node, and acknowledges what it gets.
+    fn work(&mut self, address: &str, partitions: Vec<i32>) -> Tested {
+        let session = match self.sessions.entry(address.to_owned()) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(Session {
+                client: self.user.connect(address, TIMEOUT)?,
+                partitions,
+                epoch: 0,
+            }),
+        };
+        let fetched_at = self.ledger.lock().now();
+        for partition in session.fetch(&self.identity)? {
+            let decisions = decide(&partition, fetched_at, &mut self.ledger.lock());
+            if !decisions.is_empty() {
+                let index = partition.partition_index;
+                session.acknowledge(&self.identity, index, &decisions)?;
+                let mut ledger = self.ledger.lock();
+                for (offset, _) in decisions.into_iter().filter(|(_, kind)| *kind == ACCEPT) {
+                    ledger.confirm_acceptance((index, offset));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Notes the acquired records of a partition, and returns the acknowledgement of each offset.
+fn decide(partition: &PartitionData, fetched_at: u64, ledger: &mut Ledger) -> Vec<(i64, i8)> {
+    let mut values = BTreeMap::new();
+    let batches = batch::split(&partition.records.clone().unwrap_or_default());
+    for batch in batches.expect("a response has valid batches") {
+        for record in batch.records().expect("a batch has valid records") {
+            values.insert(batch.base_offset + i64::from(record.offset_delta), record.value);
+        }
+    }
+    let mut decisions = Vec::new();
+    for range in &partition.acquired_records {
+        for offset in range.first_offset..=range.last_offset {
+            let made = values.remove(&offset).flatten().as_deref().and_then(load::parse);
+            let place = (partition.partition_index, offset);
+            ledger.deliver(place, made.expect("an acquired record is in the response"), fetched_at);
+            if offset % RELEASE_EVERY == 0 && range.delivery_count == 1 {
+                decisions.push((offset, RELEASE));
+            } else {
+                ledger.send_acceptance(place);
+                decisions.push((offset, ACCEPT));
+            }
+        }
+    }
+    decisions
+}
+
+impl Session {
+    fn fetch(&mut self, identity: &Identity) -> Tested<Vec<PartitionData>> {
+        let partitions =
+            self.partitions.iter().map(|it| FetchPartition::default().with_partition_index(*it));
+        let topic = FetchTopic::default()
+            .with_topic_id(identity.topic)
+            .with_partitions(partitions.collect());
+        let request = ShareFetchRequest::default()
+            .with_group_id(Some(identity.group.clone()))
+            .with_member_id(Some(identity.member.clone()))
+            .with_share_session_epoch(self.epoch)
+            .with_max_wait_ms(50)
+            .with_min_bytes(1)
+            .with_max_bytes(1 << 20)
+            .with_max_records(100)
+            .with_topics(vec![topic]);
+        let response = self.client.call(1, &request)?;
+        succeeded(response.error_code)?;
+        self.epoch += 1;
+        Ok(response.responses.into_iter().flat_map(|topic| topic.partitions).collect())
+    }
+
+    fn acknowledge(
+        &mut self,
+        identity: &Identity,
+        partition: i32,
+        decisions: &[(i64, i8)],
+    ) -> Tested {
+        let batch = |&(offset, kind): &(i64, i8)| {
+            let batch = AcknowledgementBatch::default().with_acknowledge_types(vec![kind]);
+            batch.with_first_offset(offset).with_last_offset(offset)
+        };
+        let partition = AcknowledgePartition::default()
+            .with_partition_index(partition)
+            .with_acknowledgement_batches(decisions.iter().map(batch).collect());
+        let topic = AcknowledgeTopic::default()
+            .with_topic_id(identity.topic)
+            .with_partitions(vec![partition]);
+        let request = ShareAcknowledgeRequest::default()
+            .with_group_id(Some(identity.group.clone()))
+            .with_member_id(Some(identity.member.clone()))
+            .with_share_session_epoch(self.epoch)
+            .with_topics(vec![topic]);
+        let response = self.client.call(1, &request)?;
+        succeeded(response.error_code)?;
+        self.epoch += 1;
+        let partition = response.responses.iter().flat_map(|topic| &topic.partitions).next();
+        succeeded(partition.ok_or("no partition in the response")?.error_code)
+    }
+}
+
+fn succeeded(code: i16) -> Tested {
+    if code == 0 { Ok(()) } else { Err(format!("error {code}").into()) }
+}
