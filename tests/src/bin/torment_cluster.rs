@@ -33,6 +33,9 @@ struct Arguments {
     /// The steps of a round, in addition to those that add and remove nodes.
     #[arg(long, default_value_t = 18)]
     steps: usize,
+    /// Only print the steps of the first round.
+    #[arg(long)]
+    dry_run: bool,
 }
 
 fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
@@ -55,6 +58,10 @@ fn run(arguments: &Arguments) -> Tested {
     let binary = binary.to_str().ok_or("paths are UTF-8 here")?;
     let binaries = Binaries { vltava: binary, pipelines: binary };
     let first = arguments.seed.unwrap_or_else(|| uuid::Uuid::new_v4().as_u64_pair().0 >> 16);
+    if arguments.dry_run {
+        Schedule::new(first, arguments.steps).steps.iter().for_each(|step| println!("{step:?}"));
+        return Ok(());
+    }
     for seed in first.. {
         report::capture(|| torment::run(binaries, &Schedule::new(seed, arguments.steps)))?;
         if Instant::now() >= end {

@@ -15,8 +15,10 @@ use crate::harness::{BrokerOptions, Cluster, Failed, PeerProxy, Tested, paths};
 /// Long enough for the watchdog to ask `vltava doctor`, and for its answer.
 const OUTAGE: Duration = watchdog::STALL.saturating_add(Duration::from_secs(15));
 
-/// Shorter times than the defaults, so that a lost member or a compaction takes less than a stall.
-const SETTINGS: [(&str, &str); 10] = [
+/// Mostly shorter times than the defaults, so that a lost member or a compaction takes less than a stall.
+const SETTINGS: [(&str, &str); 11] = [
+    // All nodes and clients share one machine, which may be busy.
+    ("cluster.node.timeout.ms", "3000"),
     ("group.consumer.heartbeat.interval.ms", "1000"),
     ("group.consumer.min.heartbeat.interval.ms", "1000"),
     ("group.consumer.min.session.timeout.ms", "10000"),

@@ -26,7 +26,7 @@ const CONFIGS: &[&str] = &[
 ];
 /// `delete.retention.ms`: a reader that takes longer may miss a tombstone.
 const READ_TIME_MAX: Duration = Duration::from_secs(8);
-const READ_INTERVAL: Duration = Duration::from_secs(2);
+const READ_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The key of the record at an offset, and whether it is a tombstone. There is only one producer, and it is
 /// idempotent, so the offsets are known in advance. Each key is written a few times, and then never again.

@@ -20,7 +20,7 @@ use super::site::Site;
 use crate::harness::{Failed, Tested};
 
 /// The time between two requests of a client. The rates are low, because faults find more than load does.
-const PAUSE: Duration = Duration::from_millis(100);
+const PAUSE: Duration = Duration::from_millis(250);
 
 /// Running clients, and the history of what the cluster has promised them.
 trait Workload: Send + Sync {

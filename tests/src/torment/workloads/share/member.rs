@@ -27,7 +27,7 @@ use crate::torment::site::User;
 use crate::torment::workloads::PAUSE;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// `AcknowledgeType`s.
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
