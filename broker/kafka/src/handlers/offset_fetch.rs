@@ -4,6 +4,9 @@
 //! offsets of a group, and the response has an error code for the group; version 1 repeats that code for
 //! every partition. Topic ids replace names from version 10. A partition without an offset, or of a topic
 //! that does not exist, has offset -1 and no error (`KafkaApis.fetchOffsetsForGroup`).
+//!
+//! An offset of a deleted topic stays if its coordinator was unavailable at the deletion. Unlike in Kafka, it is
+//! not returned for a new topic with the same name in any version: the group would skip records.
 
 use vltava_coordinator::group::request::{ByTopic, OffsetFetchRequest};
 use vltava_coordinator::group::response::FetchedOffset;
@@ -63,21 +66,23 @@ async fn fetch(
     let by_id = cx.api_version >= TOPIC_IDS_FROM;
     let metadata = cx.metadata();
     // The offsets of a deleted topic can still be found by its name, but not by its id.
-    let name_of = |topic: &OffsetFetchRequestTopics| {
+    let resolve = |topic: &OffsetFetchRequestTopics| {
         if by_id {
             let known = metadata.topic(Operation::Describe, TopicId(topic.topic_id))?;
-            Ok(known.name.clone())
+            Ok((known.name.clone(), known.id))
         } else {
             cx.topic(Operation::Describe, topic.name.as_str())?;
-            Ok(TopicName::from(&topic.name))
+            let known = metadata.topic(Operation::Describe, topic.name.as_str());
+            Ok((TopicName::from(&topic.name), known.map_or(TopicId::ZERO, |known| known.id)))
         }
     };
     let known = group.topics.as_ref().map(|topics| {
         let topics = topics.iter().filter_map(|topic| {
             let partitions = topic.partition_indexes.iter();
+            let (name, topic_id) = resolve(topic).ok()?;
             Some(ByTopic {
-                name: name_of(topic).ok()?,
-                topic_id: TopicId(topic.topic_id),
+                name,
+                topic_id,
                 partitions: partitions.map(|&index| (PartitionIndex(index), ())).collect(),
             })
         });
@@ -96,7 +101,7 @@ async fn fetch(
         Some(asked) => {
             let mut fetched = fetched.into_iter();
             for topic in asked {
-                let found = name_of(topic)
+                let found = resolve(topic)
                     .and_then(|_| fetched.next().ok_or(ErrorCode::UnknownServerError));
                 topics.push(match found {
                     Ok(found) => encode(&found, topic.topic_id),
@@ -106,6 +111,7 @@ async fn fetch(
         }
         None => topics.extend(fetched.iter().filter_map(|found| {
             match metadata.topic(Operation::Describe, found.name.as_str()) {
+                Ok(topic) if ![TopicId::ZERO, topic.id].contains(&found.topic_id) => None,
                 Ok(topic) if by_id => Some(encode(found, topic.id.0)),
                 Ok(_) => Some(encode(found, uuid::Uuid::nil())),
                 Err(ErrorCode::UnknownTopicOrPartition) if !by_id => {

@@ -26,6 +26,7 @@ mod identity;
 mod lags;
 mod links;
 mod moves;
+mod offsets;
 mod racks;
 mod recovery;
 mod reports;
@@ -69,6 +70,7 @@ const WITHOUT_LOAD: &[PlainTest] = &[
     ("members_get_the_partitions_of_their_own_rack", racks::assigning),
     ("min_insync_replicas_above_the_majority_is_enforced", all_copies),
     ("every_node_reports_the_lag_of_a_group", lags::all_partitions),
+    ("recreated_topic_has_no_offsets_if_the_coordinator_was_down", offsets::recreated_topic),
     ("reports_name_a_cut_link_on_every_node", reports::cut_link),
     ("reports_name_killed_nodes_and_what_commands_wait_for", reports::killed_nodes),
     ("reports_of_a_suspended_node_blame_no_other", reports::suspended_node),
