@@ -30,8 +30,8 @@ struct Written {
 struct Ledger {
     written: Vec<Written>,
     counts: BTreeMap<i32, u64>,
-    /// The producers that were replaced, by their fatal error.
-    replaced: BTreeMap<String, usize>,
+    /// The number of failed writes, by error. The producer is replaced after a fatal one.
+    errors: BTreeMap<String, usize>,
     /// The generation in which the group has last committed an offset.
     committed_in: Option<u32>,
 }
@@ -61,7 +61,9 @@ fn write(
     ledger: &Mutex<Ledger>,
     stop: &AtomicBool,
 ) -> Tested {
-    let (mut sender, mut created_in) = (Sender::new(config)?, topic.generation());
+    let mut sender = Sender::new(config)?;
+    // The generation of the last success in each partition. Only a deletion since then excuses an error.
+    let mut worked_in = vec![0; topic.partitions() as usize];
     for number in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
         let (sent_in, partition) =
             (topic.generation(), (number % topic.partitions() as u64) as i32);
@@ -69,17 +71,22 @@ fn write(
         let now = topic.generation();
         match sent {
             Ok(()) => {
+                worked_in[partition as usize] = sent_in;
                 let mut ledger = ledger.lock();
                 ledger.written.push(Written { number, sent_in, acknowledged_in: now });
                 *ledger.counts.entry(partition).or_default() += 1;
             }
-            Err(error) if now == created_in && now.is_multiple_of(2) => return Err(error.into()),
+            Err(error) if now == worked_in[partition as usize] && now.is_multiple_of(2) => {
+                return Err(error.into());
+            }
             // A new partition accepts only the first sequence, and librdkafka does not start again by itself.
-            Err(_) => {
-                if let Some(error) = sender.fatal_error() {
-                    *ledger.lock().replaced.entry(error).or_default() += 1;
-                    (sender, created_in) = (Sender::new(config)?, now);
+            Err(error) => {
+                let fatal = sender.fatal_error();
+                if fatal.is_some() {
+                    sender = Sender::new(config)?;
                 }
+                let error = fatal.map_or(error.to_string(), |code| format!("fatal: {code}"));
+                *ledger.lock().errors.entry(error).or_default() += 1;
             }
         }
         sleep(PAUSE);
@@ -123,8 +130,8 @@ impl Workload for Recreated {
         self.audit(site)?;
         self.writer.finish()?;
         let (ledger, times) = (self.ledger.lock(), self.topic.generation() / 2);
-        let (records, replaced) = (ledger.written.len(), &ledger.replaced);
-        Ok(format!("{records} records, {times} deletions, producers replaced: {replaced:?}"))
+        let (records, errors) = (ledger.written.len(), &ledger.errors);
+        Ok(format!("{records} records, {times} deletions, errors: {errors:?}"))
     }
 }
 

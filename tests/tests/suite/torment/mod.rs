@@ -6,7 +6,8 @@ use vltava_tests::torment::{self, Binaries};
 
 use crate::suite::{BINARY, PIPELINES_BINARY};
 
-const SEED: u64 = 2;
+/// Balances leaders, recreates a topic during a SIGKILL, and moves partitions during a SIGTERM.
+const SEED: u64 = 4;
 const STEPS: usize = 3;
 
 pub(super) fn add(suite: &mut Suite) {
