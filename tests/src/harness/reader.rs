@@ -74,7 +74,7 @@ impl Reader {
     }
 }
 
-/// The settings of a reader that reconnects quickly. librdkafka needs the name of a group, but never joins it.
+/// The settings of a reader that reconnects quickly. librdkafka needs a group, but does not join it.
 pub fn reader_config(bootstrap: &str, group: &str) -> ClientConfig {
     let mut config = ClientConfig::new();
     config

@@ -101,7 +101,7 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Runs a command that cannot be repeated once it has had its effect, and waits until all nodes show that.
+    /// Runs a command that fails if it is repeated, and waits until all nodes show its effect.
     fn change(
         &self,
         topic: &Topic,

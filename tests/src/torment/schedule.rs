@@ -111,7 +111,7 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Draws `count` steps, in addition to those that add and remove nodes. An even seed has the fixed layout.
+    /// Draws `count` steps, besides those that add and remove nodes. An even seed has the fixed layout.
     pub fn new(seed: u64, count: usize) -> Self {
         let layout = if seed.is_multiple_of(2) { Layout::Fixed } else { Layout::Elastic };
         let mut planner = Planner {

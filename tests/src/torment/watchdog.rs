@@ -1,4 +1,4 @@
-//! Fails a round if a counter of a workload has not grown for [`STALL`], and `vltava doctor` does not name it.
+//! Fails a round if a counter has not grown for [`STALL`], and `vltava doctor` does not name the stall.
 //!
 //! A finding names a stall if it is about a topic, group, pipeline or client of that workload, or if it is a
 //! critical one about the cluster or a node. A warning that a node is down does not: the others should have

@@ -5,8 +5,8 @@
 //! every partition. Topic ids replace names from version 10. A partition without an offset, or of a topic
 //! that does not exist, has offset -1 and no error (`KafkaApis.fetchOffsetsForGroup`).
 //!
-//! An offset of a deleted topic stays if its coordinator was unavailable at the deletion. Unlike in Kafka, it is
-//! not returned for a new topic with the same name in any version: the group would skip records.
+//! An offset of a deleted topic stays if its coordinator was unavailable at the deletion. It is never
+//! returned for a new topic with the same name, because the group would skip records.
 
 use vltava_coordinator::group::request::{ByTopic, OffsetFetchRequest};
 use vltava_coordinator::group::response::FetchedOffset;

@@ -1,5 +1,5 @@
-//! `vltava mirror` into the cluster and out of it, each with a single broker at the other end. It never exits,
-//! and the copy has the records of the original at the same offsets.
+//! `vltava mirror` into the cluster and out of it, each with a single broker at the other end. It never
+//! exits, and the copy has the records of the original at the same offsets.
 
 use std::fs::File;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! The stateful pipelines of [`numbers`](crate::numbers), which the nodes run. Every record is counted exactly
-//! once, and is in exactly one window.
+//! The stateful pipelines of [`numbers`](crate::numbers), which the nodes run. Every record is counted
+//! exactly once, and is in exactly one window.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -18,7 +18,7 @@ use crate::harness::reader::reader_config;
 use crate::harness::{Tested, Worker, members, until};
 use crate::torment::site::{Change, Site, Topic};
 
-/// An acknowledged record, with the [generation](Topic::generation) before it was sent and after its response.
+/// An acknowledged record, with the [generation](Topic::generation) at its request and at its response.
 #[derive(Clone, Copy, Debug)]
 struct Written {
     number: u64,
@@ -46,7 +46,8 @@ struct Recreated {
 pub(super) fn start(site: &Site, name: &str) -> Started {
     let user = site.add_user(name)?;
     let topic = site.create_topic(name, &[], Change::Recreate)?;
-    let (config, ledger) = (user.config(producer_config), Arc::<Mutex<Ledger>>::default());
+    let (mut config, ledger) = (user.config(producer_config), Arc::<Mutex<Ledger>>::default());
+    config.set("allow.auto.create.topics", "false");
     let shared = (topic.clone(), Arc::clone(&ledger));
     let writer = Worker::spawn(move |stop| write(&config, &shared.0, &shared.1, stop));
     let group = user.config(|bootstrap| reader_config(bootstrap, name)).create()?;
