@@ -5,6 +5,9 @@
 //! every partition. Topic ids replace names from version 10. A partition without an offset, or of a topic
 //! that does not exist, has offset -1 and no error (`KafkaApis.fetchOffsetsForGroup`).
 //!
+//! An offset of a deleted topic stays if its coordinator was unavailable at the deletion. It is never
+//! returned for a new topic with the same name, because the group would skip records.
+//!
 //! Unlike in Kafka 4.3, a group, a topic or a partition that is requested twice is returned once.
 
 use std::mem::take;
@@ -96,21 +99,23 @@ async fn fetch(
     let by_id = cx.api_version >= TOPIC_IDS_FROM;
     let metadata = cx.metadata();
     // The offsets of a deleted topic can still be found by its name, but not by its id.
-    let name_of = |topic: &OffsetFetchRequestTopics| {
+    let resolve = |topic: &OffsetFetchRequestTopics| {
         if by_id {
             let known = metadata.topic(Operation::Describe, TopicId(topic.topic_id))?;
-            Ok(known.name.clone())
+            Ok((known.name.clone(), known.id))
         } else {
             cx.topic(Operation::Describe, topic.name.as_str())?;
-            Ok(TopicName::from(&topic.name))
+            let known = metadata.topic(Operation::Describe, topic.name.as_str());
+            Ok((TopicName::from(&topic.name), known.map_or(TopicId::ZERO, |known| known.id)))
         }
     };
     let known = group.topics.as_ref().map(|topics| {
         let topics = topics.iter().filter_map(|topic| {
             let partitions = topic.partition_indexes.iter();
+            let (name, topic_id) = resolve(topic).ok()?;
             Some(ByTopic {
-                name: name_of(topic).ok()?,
-                topic_id: TopicId(topic.topic_id),
+                name,
+                topic_id,
                 partitions: partitions.map(|&index| (PartitionIndex(index), ())).collect(),
             })
         });
@@ -129,7 +134,7 @@ async fn fetch(
         Some(asked) => {
             let mut fetched = fetched.into_iter();
             for topic in asked {
-                let found = name_of(topic)
+                let found = resolve(topic)
                     .and_then(|_| fetched.next().ok_or(ErrorCode::UnknownServerError));
                 topics.push(budget.take(match found {
                     Ok(found) => encode(&found, topic.topic_id),
@@ -140,6 +145,7 @@ async fn fetch(
         None => {
             for found in &fetched {
                 let id = match metadata.topic(Operation::Describe, found.name.as_str()) {
+                    Ok(topic) if ![TopicId::ZERO, topic.id].contains(&found.topic_id) => continue,
                     Ok(topic) if by_id => topic.id.0,
                     Ok(_) | Err(ErrorCode::UnknownTopicOrPartition) if !by_id => uuid::Uuid::nil(),
                     _ => continue,
