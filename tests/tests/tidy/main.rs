@@ -203,7 +203,8 @@ fn only_listed_files_of_the_product_read_the_environment() {
         "broker/node/src/telemetry/otlp.rs",
         "broker/src/process.rs",
     ];
-    let test_modules = ["broker/cli/src/docs.rs", "streams/src/simulation.rs"];
+    let test_modules =
+        ["broker/cli/src/docs.rs", "broker/cli/src/mirror/tests.rs", "streams/src/simulation.rs"];
     check_words(&["env::var"], |path| {
         let is_tool = path.starts_with("tests/") || path.starts_with("benches/");
         is_tool || readers.contains(&path) || test_modules.contains(&path)

@@ -76,7 +76,8 @@ fn internal_topics(broker: &Broker) -> Tested {
     };
     assert_eq!(change()?, [31; 4]);
     rules.allow(CLUSTER, ALTER)?;
-    assert_eq!(change()?, [0; 4]);
+    // No right allows the retention or the partitions, with which a pipeline would lose its state.
+    assert_eq!(change()?, [0, 40, 17, 0]);
     Ok(())
 }
 
