@@ -145,8 +145,8 @@ pub(crate) fn deletion() -> Tested {
             http::request(broker.admin(), "GET /console/api/overview", &[], "")?.json()?;
         let findings = overview["findings"].as_array().ok_or("no findings")?;
         let full = findings.iter().find(|it| it["title"] == "The disk of node 1 is full");
-        let step = full.and_then(|finding| finding["steps"][0]["command"].as_str());
-        Ok(step.is_some_and(|command| command.contains(&old)))
+        let step = full.and_then(|finding| finding["steps"][1]["command"].as_str());
+        Ok(step.is_some_and(|it| it.starts_with("vltava topic explain") && it.contains(&old)))
     })?;
     // A new group can still commit.
     let run = |arguments: &[&str]| {
