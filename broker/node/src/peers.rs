@@ -425,8 +425,9 @@ impl Peers {
 
     /// Notes a sign of life of another node. Returns whether the node was not alive before.
     fn heard(&self, node: NodeId, broker_epoch: u64) -> bool {
-        let nodes = self.nodes.read();
         let now = Heard::new(Instant::now(), broker_epoch, self.timeout());
+        self.pauses.lock().begin(now.at);
+        let nodes = self.nodes.read();
         nodes.get(&node).is_some_and(|peer| {
             let before = peer.heard.lock().replace(now);
             // It may have restarted during a pause of this node.

@@ -108,10 +108,10 @@ async fn silence(peers: &Weak<Peers>, node: NodeId) {
         let Some(peers) = peers.upgrade() else { return };
         let is_silent = match peers.last_heard(node).map(|heard| heard.at).filter(|at| *at > begun)
         {
-            Some(at) => at.elapsed() > SILENT_TIMEOUTS * peers.timeout() && !peers.was_paused(),
+            Some(at) => at.elapsed() > SILENT_TIMEOUTS * peers.timeout(),
             None => begun.elapsed() > STALL_MAX,
         };
-        if is_silent {
+        if is_silent && !peers.was_paused() {
             return;
         }
     }

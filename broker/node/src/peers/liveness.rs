@@ -17,23 +17,24 @@ pub(super) struct Heard {
     pub(super) at: Instant,
     pub(super) broker_epoch: u64,
     /// How much longer it may be silent; zero once it counts as failed.
-    patience: Duration,
+    timeout_left: Duration,
 }
 
 impl Heard {
     pub(super) fn new(at: Instant, broker_epoch: u64, timeout: Duration) -> Self {
-        Self { at, broker_epoch, patience: timeout }
+        Self { at, broker_epoch, timeout_left: timeout }
     }
 
     pub(super) fn is_alive(&self) -> bool {
-        !self.patience.is_zero()
+        !self.timeout_left.is_zero()
     }
 
     /// Counts the time that this node has listened since its last check. Returns whether the other one has
     /// just failed.
     pub(super) fn count_silence(&mut self, listened: Duration, now: Instant) -> bool {
         let was_alive = self.is_alive();
-        self.patience = self.patience.saturating_sub(listened.min(now.duration_since(self.at)));
+        self.timeout_left =
+            self.timeout_left.saturating_sub(listened.min(now.duration_since(self.at)));
         was_alive && !self.is_alive()
     }
 
@@ -43,7 +44,7 @@ impl Heard {
         if !self.is_alive() {
             return false;
         }
-        self.patience = if was_paused { timeout + RECONNECT_MAX } else { Duration::ZERO };
+        self.timeout_left = if was_paused { timeout + RECONNECT_MAX } else { Duration::ZERO };
         !was_paused
     }
 }
@@ -57,6 +58,11 @@ pub(super) struct Pauses {
 }
 
 impl Pauses {
+    /// Notes that this node listens to another one. A pause counts from now on, also before the first check.
+    pub(super) fn begin(&mut self, now: Instant) {
+        self.checked_at.get_or_insert(now);
+    }
+
     /// Returns how long this node has listened since the last check.
     pub(super) fn check(&mut self, now: Instant, timeout: Duration) -> Duration {
         let gap = self.checked_at.replace(now).map_or(Duration::ZERO, |at| now.duration_since(at));
@@ -93,7 +99,7 @@ mod tests {
     impl Scene {
         fn new(timeout: Duration) -> Self {
             let (now, mut pauses) = (Instant::now(), Pauses::default());
-            pauses.check(now, timeout);
+            pauses.begin(now);
             Self { now, timeout, pauses, heard: Heard::new(now, 1, timeout) }
         }
 

@@ -59,11 +59,26 @@ async fn silent_node_is_redialed() {
         lanes.push(welcome(&listener).await);
     }
     peers.heard(NodeId(2), 1);
+    // Without these checks, the node counts as paused.
+    tokio::spawn(async move {
+        loop {
+            peers.take_silent();
+            tokio::time::sleep(link::PING_EVERY).await;
+        }
+    });
     for _ in 0..3 {
         let redialed = tokio::time::timeout(TIMEOUT, welcome(&listener)).await.unwrap();
         assert!(lanes.iter().any(|(_, purpose)| *purpose == redialed.1));
         lanes.push(redialed);
     }
+}
+
+#[tokio::test]
+async fn pause_before_the_first_check_is_detected() {
+    let peers = Peers::new(identity(1), Arc::default(), Arc::default(), None);
+    peers.set_addresses(&[(NodeId(2), String::new())].into());
+    peers.heard(NodeId(2), 1);
+    assert!(peers.pauses.lock().was_paused(Instant::now() + TIMEOUT, peers.timeout()));
 }
 
 /// The epoch has risen while the first hellos were in flight, and the other node has seen the new one.

@@ -75,7 +75,7 @@ pub(super) fn cut_link() -> Tested {
         .with_timeout_ms(requests::TIMEOUT_MS);
     let response = client.call(2, &unclean)?;
     let mut results = response.replica_election_results.iter().flat_map(|it| &it.partition_result);
-    assert!(results.all(|it| it.error_code != 0), "a running node was given up: {response:?}");
+    assert!(results.all(|it| it.error_code != 0), "a running node counts as lost: {response:?}");
 
     proxy.cut(2, 3);
     let links = ["Nodes 1 and 2 are running", "Nodes 2 and 3 are running"];
@@ -160,7 +160,9 @@ pub(super) fn suspended_node() -> Tested {
     })?;
     cluster.node(3).thaw()?;
     await_report(&mut cluster, 3, "cluster status", &["No problems"], &[])?;
-    let log = cluster.node(3).stderr_tail();
-    assert!(log.contains("this node was suspended") && blames(&mut cluster) <= before, "{log}");
+    eventually("the node reports its pause", || {
+        Ok(cluster.node(3).stderr_tail().contains("this node was suspended"))
+    })?;
+    assert!(blames(&mut cluster) <= before);
     Ok(())
 }
