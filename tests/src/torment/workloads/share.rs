@@ -1,5 +1,6 @@
 //! A share group whose members accept most records, and release some at their first delivery. Every record is
-//! accepted in the end, and none is delivered again once its acceptance was confirmed.
+//! accepted in the end, and none is delivered again once its acceptance was confirmed. With an order by key,
+//! no record is delivered before the previous one of its key is accepted.
 
 mod member;
 
@@ -20,6 +21,7 @@ const MEMBERS: usize = 2;
 /// No record may be set aside, however often faults interrupt its delivery.
 const SETTINGS: &str = "--set share.auto.offset.reset=earliest --set share.delivery.count.limit=1000 \
                         --set share.record.lock.duration.ms=10000";
+const ORDERED: &str = "--set share.order=key --set share.retry.delay.ms=200";
 
 /// A partition and an offset.
 type Place = (i32, i64);
@@ -40,11 +42,17 @@ struct Ledger {
     jobs: HashMap<Place, Job>,
     /// Confirmed acceptances by partition.
     accepted: BTreeMap<i32, u64>,
+    /// With an order by key: the highest delivered offset, by partition and producer, which is the key.
+    newest: Option<HashMap<(i32, u32), i64>>,
     deliveries: usize,
     violation: Option<String>,
 }
 
 impl Ledger {
+    fn ordered() -> Self {
+        Self { newest: Some(HashMap::new()), ..Self::default() }
+    }
+
     /// A logical time: the number of confirmed acceptances.
     fn now(&self) -> u64 {
         self.accepted.values().sum()
@@ -53,11 +61,26 @@ impl Ledger {
     /// Notes a record in the response to a fetch that was sent at `fetched_at`.
     fn deliver(&mut self, place: Place, made: (u32, u64), fetched_at: u64) {
         self.deliveries += 1;
+        if !self.jobs.contains_key(&place) {
+            self.check_order(place, made.0);
+        }
         let job = self.jobs.entry(place).or_insert(Job { made, ..Job::default() });
         if job.accepted_at.is_some_and(|at| at < fetched_at) {
             self.violation.get_or_insert(format!("{place:?} is delivered after it was accepted"));
         } else if job.made != made {
             self.violation.get_or_insert(format!("{place:?} is delivered with two values"));
+        }
+    }
+
+    /// Checks the first delivery of a record. A later one may be in a response that was delayed.
+    fn check_order(&mut self, (partition, offset): Place, key: u32) {
+        let before = self.newest.as_mut().and_then(|it| it.insert((partition, key), offset));
+        if let Some(before) = before
+            && (before > offset || !self.jobs[&(partition, before)].may_be_done)
+        {
+            let problem =
+                format!("[{partition}] {offset} is out of order with {before} of its key");
+            self.violation.get_or_insert(problem);
         }
     }
 
@@ -99,11 +122,19 @@ struct Queue {
     members: Vec<Worker>,
 }
 
-pub(super) fn start(site: &Site, name: &str) -> Started {
+pub(super) fn start_unordered(site: &Site, name: &str) -> Started {
+    start(site, name, SETTINGS, Ledger::default())
+}
+
+pub(super) fn start_ordered(site: &Site, name: &str) -> Started {
+    start(site, name, &format!("{SETTINGS} {ORDERED}"), Ledger::ordered())
+}
+
+fn start(site: &Site, name: &str, settings: &str, ledger: Ledger) -> Started {
     let user = site.add_user(name)?;
     let topic = site.create_topic(name, &[], Change::AddPartitions)?;
-    site.run(&format!("config alter group {name} {SETTINGS}"))?;
-    let ledger = Arc::<Mutex<Ledger>>::default();
+    site.run(&format!("config alter group {name} {settings}"))?;
+    let ledger = Arc::new(Mutex::new(ledger));
     let members = (0..MEMBERS).map(|_| {
         let member = Member::new(user.clone(), Arc::clone(&ledger));
         Worker::spawn(|stop| member.run(stop))
@@ -166,6 +197,21 @@ mod tests {
         assert!(ledger.check(&[]).is_ok());
         ledger.deliver(PLACE, (1, 2), ledger.now());
         assert!(ledger.check(&[]).is_err());
+    }
+
+    #[test]
+    fn check_rejects_a_record_that_overtakes_one_of_its_key() {
+        for (is_accepted, offset, key, passes) in
+            [(true, 4, 1, true), (false, 4, 2, true), (false, 4, 1, false), (true, 2, 1, false)]
+        {
+            let mut ledger = Ledger::ordered();
+            ledger.deliver(PLACE, (1, 2), 0);
+            if is_accepted {
+                ledger.send_acceptance(PLACE);
+            }
+            ledger.deliver((0, offset), (key, 3), 0);
+            assert_eq!(ledger.check(&[]).is_ok(), passes, "{is_accepted} {offset} {key}");
+        }
     }
 
     #[test]

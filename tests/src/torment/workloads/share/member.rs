@@ -85,13 +85,19 @@ impl Member {
                 next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
             }
             self.sessions.retain(|address, it| self.leaders.get(address) == Some(&it.partitions));
+            let mut is_idle = true;
             for (address, partitions) in self.leaders.clone() {
-                if self.work(&address, partitions).is_err() {
+                if let Ok(has_records) = self.work(&address, partitions) {
+                    is_idle &= !has_records;
+                } else {
                     self.sessions.remove(&address);
                     self.leaders.remove(&address);
                 }
             }
-            std::thread::sleep(PAUSE);
+            // An ordered key advances by one record per fetch.
+            if is_idle {
+                std::thread::sleep(PAUSE);
+            }
         }
         Ok(())
     }
@@ -140,8 +146,8 @@ impl Member {
         self.user.connect(&format!("{}:{}", &*found.host, found.port), TIMEOUT)
     }
 
-    /// Fetches from one node, and acknowledges what it gets.
-    fn work(&mut self, address: &str, partitions: Vec<i32>) -> Tested {
+    /// Fetches from one node, and acknowledges what it gets. Returns whether it got records.
+    fn work(&mut self, address: &str, partitions: Vec<i32>) -> Tested<bool> {
         let session = match self.sessions.entry(address.to_owned()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert(Session {
@@ -150,10 +156,11 @@ impl Member {
                 epoch: 0,
             }),
         };
-        let fetched_at = self.ledger.lock().now();
+        let (fetched_at, mut has_records) = (self.ledger.lock().now(), false);
         for partition in session.fetch(&self.identity)? {
             let decisions = decide(&partition, fetched_at, &mut self.ledger.lock());
             if !decisions.is_empty() {
+                has_records = true;
                 let index = partition.partition_index;
                 session.acknowledge(&self.identity, index, &decisions)?;
                 let mut ledger = self.ledger.lock();
@@ -162,7 +169,7 @@ impl Member {
                 }
             }
         }
-        Ok(())
+        Ok(has_records)
     }
 }
 
