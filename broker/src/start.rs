@@ -354,8 +354,8 @@ fn start_background_tasks(node: &Arc<Node>, collector: &Collector) -> Background
     )
 }
 
-/// Makes the node follow the metadata from now on, and registers it. Returns when its
-/// replicas know their leaders.
+/// Makes the node follow the metadata from now on, and registers it. Returns when it has the metadata at
+/// least up to its own admission, and its replicas know their leaders.
 async fn observe_metadata(
     node: &Arc<Node>,
     cluster: &Cluster,
@@ -372,6 +372,9 @@ async fn observe_metadata(
     node.groups.observe(follower);
     node.transactions.observe(follower);
     node.pipelines.observe(follower);
+    if !cluster.is_founder {
+        registering.await_admission(follower, controller.group_zero().replica_id()).await;
+    }
     partitions.await_all_leaders(SETTLE_WAIT).await;
     Ok(registering)
 }

@@ -392,6 +392,21 @@ impl Registering {
         Ok(Self { task: Some(task), end: Some(end) })
     }
 
+    /// Waits until the metadata names this node's `replica` of group 0, unless the registration fails. With
+    /// older metadata, the node would deny that topics exist, and accept users and rights that were removed.
+    pub(super) async fn await_admission(&self, follower: &Follower, replica: ReplicaId) {
+        let is_admitted =
+            || follower.image().controllers.members.iter().any(|it| it.replica == replica);
+        if is_admitted() {
+            return;
+        }
+        tracing::info!("waiting for the cluster's metadata before serving clients");
+        tokio::select! {
+            () = follower.until(is_admitted) => {}
+            End::TooOld | End::Excluded(_) = self.ended() => {}
+        }
+    }
+
     /// Waits for the end of the registration.
     pub(super) async fn ended(&self) -> End {
         let Some(mut end) = self.end.clone() else { return End::Registered };

@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use rdkafka::config::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::KafkaError;
 use rdkafka::message::{BorrowedMessage, Message};
-use rdkafka::{Offset, TopicPartitionList};
+use rdkafka::types::RDKafkaErrorCode;
+use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
 use super::{Failed, Tested, Worker};
 
@@ -38,7 +39,7 @@ pub struct Reader {
 impl Reader {
     /// Starts to read with settings that begin as [`reader_config`]. `partitions` may grow.
     pub fn start(config: &ClientConfig, topic: &str, partitions: Arc<AtomicI32>) -> Tested<Self> {
-        let consumer: BaseConsumer = config.create()?;
+        let consumer = create(config)?;
         let records = Arc::new(Mutex::new(Records::new()));
         let (topic, read) = (topic.to_owned(), Arc::clone(&records));
         let worker = Worker::spawn(move |stop| {
@@ -52,7 +53,7 @@ impl Reader {
                 }
                 match consumer.poll(POLL) {
                     Some(Ok(message)) => add(&mut read.lock(), &message),
-                    Some(Err(error)) => check_position(&error)?,
+                    Some(Err(_)) => consumer.context().check_position()?,
                     None => {}
                 }
             }
@@ -91,7 +92,7 @@ pub fn reader_config(bootstrap: &str, group: &str) -> ClientConfig {
 pub fn read_topic(bootstrap: &str, topic: &str, partitions: i32) -> Tested<Records> {
     let mut config = reader_config(bootstrap, "reader");
     config.set("enable.partition.eof", "true").set("fetch.wait.max.ms", "50");
-    let consumer: BaseConsumer = config.create()?;
+    let consumer = create(&config)?;
     consumer.assign(&from_beginning(topic, 0..partitions)?)?;
     let (mut records, mut ended) = (vec![Vec::new(); partitions as usize], BTreeSet::new());
     let end = Instant::now() + DEADLINE;
@@ -104,20 +105,39 @@ pub fn read_topic(bootstrap: &str, topic: &str, partitions: i32) -> Tested<Recor
         match consumer.poll(POLL) {
             Some(Ok(message)) => add(&mut records, &message),
             Some(Err(KafkaError::PartitionEOF(partition))) => drop(ended.insert(partition)),
-            Some(Err(error)) => check_position(&error)?,
+            Some(Err(_)) => consumer.context().check_position()?,
             None => {}
         }
     }
     Ok(records)
 }
 
-/// Fails if the broker has rejected the position of a reader. After other errors, the client continues.
-fn check_position(error: &KafkaError) -> Tested {
-    match error.rdkafka_error_code() {
-        Some(rdkafka::types::RDKafkaErrorCode::AutoOffsetReset) => Err(error.into()),
-        _ => Ok(()),
+fn create(config: &ClientConfig) -> Tested<BaseConsumer<Context>> {
+    Ok(config.create_with_context(Context::default())?)
+}
+
+#[derive(Default)]
+struct Context {
+    /// Why the client would have reset its position.
+    reset: OnceLock<String>,
+}
+
+impl Context {
+    /// Fails if the broker has rejected the position of a reader. After other errors, the client continues.
+    fn check_position(&self) -> Tested {
+        self.reset.get().map_or(Ok(()), |reason| Err(reason.into()))
     }
 }
+
+impl ClientContext for Context {
+    fn error(&self, error: KafkaError, reason: &str) {
+        if error.rdkafka_error_code() == Some(RDKafkaErrorCode::AutoOffsetReset) {
+            self.reset.get_or_init(|| format!("the position is rejected: {reason}"));
+        }
+    }
+}
+
+impl ConsumerContext for Context {}
 
 fn from_beginning(topic: &str, partitions: Range<i32>) -> Tested<TopicPartitionList> {
     let mut list = TopicPartitionList::new();

@@ -206,6 +206,9 @@ fn wiped_disk() -> Tested {
     busy.cluster.node(2).wipe()?;
     busy.await_progress()?;
     busy.cluster.node(2).restart()?;
+    // A consumer resets its position if a node denies that its topic exists.
+    let mut client = RawClient::connect(busy.cluster.node(2).bootstrap())?;
+    assert!(!requests::topic_id(&mut client, &busy.topics[0])?.is_nil());
     busy.await_in_sync()?;
     // Its vote counts: the others are no majority now.
     busy.cluster.node(1).kill9()?;
