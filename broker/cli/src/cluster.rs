@@ -84,13 +84,7 @@ pub async fn run(command: ClusterCommand) -> Result<(), CommandError> {
             undrain(&mut args.client.connect().await?, args.node).await?;
             output::line(&format!("node {} can hold partitions again", args.node))
         }
-        ClusterCommand::Remove(args) => {
-            let mut client = args.client.connect().await?;
-            client.unregister_broker(NodeId(args.node)).await?;
-            // A new node may reuse the id.
-            undrain(&mut client, args.node).await?;
-            output::line(&format!("node {} was removed from the cluster", args.node))
-        }
+        ClusterCommand::Remove(args) => remove(&args).await,
         ClusterCommand::Balance(args) => {
             let moved = args.connect().await?.elect_leaders(Election::Preferred).await?.len();
             output::line(&format!(
@@ -150,6 +144,25 @@ async fn drain(args: &NodeArgs) -> Result<(), CommandError> {
         }
     }
     output::line(&format!("node {node} is empty"))
+}
+
+async fn remove(args: &NodeArgs) -> Result<(), CommandError> {
+    let node = NodeId(args.node);
+    // Once it is removed, the node can change nothing any more.
+    let nodes = args.client.connect().await?.cluster(Some(&[]), false).await?.nodes;
+    let others = nodes.iter().filter(|it| it.id != node);
+    let bootstrap =
+        others.map(|it| format!("{}:{}", it.host, it.port)).collect::<Vec<_>>().join(",");
+    if bootstrap.is_empty() {
+        return Err(CommandError::Failed(format!(
+            "cannot remove node {node}: no other node is running"
+        )));
+    }
+    let mut client = ClientArgs { bootstrap, ..args.client.clone() }.connect().await?;
+    client.unregister_broker(node).await?;
+    // A new node may reuse the id.
+    undrain(&mut client, args.node).await?;
+    output::line(&format!("node {node} was removed from the cluster, and can be stopped"))
 }
 
 /// The nodes that are drained.

@@ -45,6 +45,7 @@ use crate::partition::{AckFuture, Leadership, Partition, Waiter};
 use crate::partitions::Partitions;
 use crate::peers::Peers;
 use crate::peers::identity::NodeIdentity;
+use crate::peers::membership::members_known_at;
 use crate::peers::messages::{AppendMetadata, MetadataAppend, SkipMetadata};
 use crate::peers::request::PeerError;
 
@@ -58,6 +59,10 @@ const LEADER_WAIT: Duration = Duration::from_secs(5);
 /// How long a change waits for a leader of group 0, and the longest pause between attempts.
 const CONTROLLER_WAIT: Duration = Duration::from_secs(5);
 const CONTROLLER_PAUSE: Duration = Duration::from_millis(50);
+/// How long a removal waits for the node to leave group 0, which is less than clients wait for a response,
+/// and the pause between two checks.
+const LEAVE_WAIT: Duration = Duration::from_secs(20);
+const LEAVE_PAUSE: Duration = Duration::from_millis(200);
 /// How long a node must be gone before another machine may take its id: longer than a restart takes.
 const KEEPS_ID: Duration = Duration::from_mins(1);
 
@@ -309,9 +314,33 @@ impl Controller {
         }
     }
 
-    /// Removes a node from the cluster.
+    /// Removes a node from the cluster. Returns once it may be stopped: until it has left group 0, the
+    /// remaining voters may be no majority without it.
     pub async fn unregister(&self, node: NodeId) -> Result<(), ControlError> {
-        self.change(|image| decide::unregister(image, node)).await?.into_iter().collect()
+        let begun = self.change(|image| decide::unregister(image, node)).await?;
+        begun.into_iter().collect::<Result<(), _>>()?;
+        let left = async {
+            while !self.has_left(node).await {
+                tokio::time::sleep(LEAVE_PAUSE).await;
+            }
+        };
+        tokio::time::timeout(LEAVE_WAIT, left).await.map_err(|_| ControlError::StillInQuorum(node))
+    }
+
+    /// Whether the metadata no longer names a node. The node itself may never get that record.
+    async fn has_left(&self, node: NodeId) -> bool {
+        let lacks_it = |members: &[MetadataReplica]| members.iter().all(|it| it.node != node.0);
+        if node != self.peers.own_id() {
+            return lacks_it(&self.image().controllers.members);
+        }
+        let own = self.partitions.log_dir().node();
+        for other in own.controllers.iter().filter(|it| it.node != node.0) {
+            let members = members_known_at(&self.peers, &own, &other.address).await;
+            if members.is_some_and(|members| lacks_it(&members)) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Registers this node with the cluster. If the metadata is still empty, this also sets the cluster's

@@ -1,7 +1,7 @@
 //! `UnregisterBroker` (key 64), version 0: permanently removes a node from the cluster.
 //!
 //! Unlike in Kafka, this fails while partitions have replicas on the node, because those would count as
-//! voters forever.
+//! voters forever. It responds once the node has left the metadata quorum, too.
 
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::ids::NodeId;

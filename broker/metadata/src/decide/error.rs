@@ -153,6 +153,12 @@ pub enum ControlError {
     /// The node still has replicas.
     #[error("node {node} still has {held} replica{}: move its partitions first", if *held == 1 { "" } else { "s" })]
     HasReplicas { node: NodeId, held: usize },
+    /// The removal of the node has begun, but the metadata quorum may still depend on it.
+    #[error(
+        "node {0} has not left the metadata quorum yet: keep it running, check that the other nodes are up, \
+         and repeat the removal"
+    )]
+    StillInQuorum(NodeId),
     /// Another node has a longer metadata log and should be used for the recovery.
     #[error("node {0} has a longer metadata log: run the command on that node")]
     MetadataBehind(NodeId),
@@ -222,6 +228,7 @@ impl ControlError {
                 ErrorCode::InvalidTopicException
             }
             Self::Exists(_) => ErrorCode::TopicAlreadyExists,
+            Self::StillInQuorum(_) => ErrorCode::RequestTimedOut,
             Self::Reserved
             | Self::Duplicate(_)
             | Self::DuplicateId(_)

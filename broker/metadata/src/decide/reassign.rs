@@ -184,8 +184,11 @@ fn with_factor(mut record: MetadataRecord) -> MetadataRecord {
     record
 }
 
-/// Removes a node from the cluster. It must not have any replicas.
+/// Begins to remove a node from the cluster, unless that has begun. It must not have any replicas.
 pub fn unregister(image: &MetadataImage, node: NodeId) -> Vec<Decision<()>> {
+    if image.controllers.members.iter().any(|it| it.node == node.0 && it.leaves) {
+        return vec![Ok((None, ()))];
+    }
     if !image.brokers.contains_key(&node) {
         return vec![Err(ControlError::NoNode(node))];
     }

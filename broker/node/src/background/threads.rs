@@ -354,7 +354,8 @@ async fn reconcile_cluster(node: Arc<Node>) {
         // Start the next moves as soon as the current ones are complete.
         let image = node.controller.image();
         let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
-        let is_moving = partitions.any(PartitionImage::is_moving);
+        let is_moving = partitions.any(PartitionImage::is_moving)
+            || image.controllers.members.iter().any(|member| member.leaves);
         if is_moving || was_moving {
             tending.reset_after(MOVING_EVERY);
         }

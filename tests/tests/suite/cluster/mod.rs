@@ -62,6 +62,7 @@ const WITHOUT_LOAD: &[PlainTest] = &[
     ("offsets_and_ids_are_not_reused_after_a_loss", recovery::given_out_once),
     ("transaction_open_at_a_loss_is_aborted", recovery::open_transaction),
     ("invalid_peer_requests_stop_no_node", identity::defective_node),
+    ("node_can_be_stopped_as_soon_as_it_is_removed", moves::removed_one_by_one),
     ("duplicate_node_id_is_refused", identity::taken_id),
     ("wrong_clock_deletes_nothing", identity::wrong_clock),
     ("replica_with_a_missing_segment_is_replaced", damaged_replica),

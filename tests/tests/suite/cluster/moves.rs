@@ -1,10 +1,26 @@
 //! Replicas leave nodes and return, and leadership leaves a node with a full disk.
 
+use kafka_protocol::messages::UnregisterBrokerRequest;
 use vltava_tests::harness::cluster::LoadedCluster;
-use vltava_tests::harness::{BrokerOptions, Cluster, Tested, Volume, process};
+use vltava_tests::harness::{BrokerOptions, Cluster, RawClient, Tested, Volume, process, requests};
 
 use super::{NODES, TIMEOUT};
 use crate::suite::{BINARY, vltava};
+
+/// With fewer than three nodes, the metadata has one voter. It needs the removed node until that is settled.
+pub(crate) fn removed_one_by_one() -> Tested {
+    let mut cluster = Cluster::start(BINARY, NODES)?;
+    let is_complete = |status: &String| status.contains("No problems: any single node");
+    cluster.await_that(|it| Ok(Some(cluster_command(it, &["status"])?).filter(is_complete)))?;
+    let mut own = RawClient::connect(cluster.node(1).bootstrap())?;
+    let request = UnregisterBrokerRequest::default().with_broker_id(1.into());
+    assert_eq!(own.call(0, &request)?.error_code, 0);
+    cluster.node(1).kill9()?;
+    cluster_command(&cluster, &["remove", "2"])?;
+    cluster.node(2).kill9()?;
+    let mut last = RawClient::connect(cluster.node(3).bootstrap())?;
+    requests::create_topic(&mut last, "alone", 1, &[]).map(drop)
+}
 
 /// A node is drained although no other node can take its replicas, and then gets them back. Clients and
 /// groups continue all the time, and at the end everything is as before.
