@@ -271,11 +271,12 @@ impl Config {
         Self { cluster, ..self }
     }
 
-    /// Joins a running cluster. `member` is the address at which one of its nodes listens for other nodes,
-    /// and `listen` is that of this node.
+    /// Joins a running cluster. `members` are the addresses at which its nodes listen for other nodes,
+    /// separated by commas; one that is running is enough. `listen` is the address of this node. A node that
+    /// has data stays in the cluster that it has, even if it is the only node there.
     #[must_use]
-    pub fn join(self, member: &str, listen: impl fmt::Display) -> Self {
-        let cluster = ClusterFlags { join: Some(member.to_owned()), ..ClusterFlags::default() };
+    pub fn join(self, members: &str, listen: impl fmt::Display) -> Self {
+        let cluster = ClusterFlags { join: Some(members.to_owned()), ..ClusterFlags::default() };
         Self { cluster, listen_peers: Some(listen.to_string()), ..self }
     }
 
@@ -327,9 +328,8 @@ impl Config {
         };
         let mut settings = Settings::collect(None, [], &self.sets)?.settings;
         if self.is_secure {
-            let advertised = self.advertise.iter().map(|(host, _)| host.clone());
-            let hosts = advertised.chain([flags.listen.ip().to_string()]).collect::<Vec<_>>();
-            let setup = Setup::prepare(&data_dir.join(setup::DIR), &hosts);
+            let setup =
+                Setup::prepare(&data_dir.join(setup::DIR), &start::advertised_hosts(&flags));
             let setup = setup.map_err(BrokerError::SetUp)?;
             let defaults = setup.defaults(flags.listen, &[flags.admin, flags.http]);
             settings.set_defaults(&defaults, "Config::secure")?;

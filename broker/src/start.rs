@@ -61,6 +61,7 @@ use vltava_web::http::HttpServer;
 pub use vltava_web::rest::SealedTopics;
 use vltava_web::{admin, rest};
 
+pub use self::cluster::advertised_hosts;
 use self::founding::{Cluster, Exclusion};
 use self::obstacles::Obstacle;
 

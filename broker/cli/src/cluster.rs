@@ -106,6 +106,10 @@ async fn drain(args: &NodeArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
     let node = NodeId(args.node);
     let view = client.cluster(None, false).await?;
+    let is_registered = client.connectivity().await?.nodes.iter().any(|it| it.id == node);
+    if !is_registered && !loads(&view.topics).contains_key(&node) {
+        return Err(CommandError::Failed(format!("the cluster has no node {node}")));
+    }
     let drained = drained(&mut client).await?;
     let others = view.nodes.iter().filter(|it| it.id != node && !drained.contains(&it.id.0));
     let others = others.count();
@@ -201,9 +205,10 @@ async fn add(args: &NodeArgs) -> Result<(), CommandError> {
     let has_joined = |view: &ClusterView| view.nodes.iter().any(|it| it.id == node);
     if !has_joined(&client.cluster(Some(&[]), false).await?) {
         output::lines(&format!(
-            "Run this on the new machine. --join takes the peer address (--peers) of any node, and \
+            "Run this on the new machine. --join takes the peer addresses of the nodes, and \
              --listen-peers an address of the new machine:\n\n    vltava serve --node-id {node} --join \
-             HOST:PORT --listen-peers HOST:PORT --listen 0.0.0.0:9092\n"
+             HOST:PORT,... --listen-peers HOST:PORT --listen 0.0.0.0:9092\n\nIf the only node so far has no \
+             peer address, first restart it with its own --listen-peers and the same --join.\n"
         ))?;
     }
     let describe = async |client: &mut Client| client.cluster(Some(&[]), false).await;

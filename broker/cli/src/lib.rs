@@ -256,7 +256,9 @@ pub fn main() -> ExitCode {
 /// Like [`main`], for the programs of the tests.
 pub fn main_with(test: serve::TestSetup) -> ExitCode {
     let cli = Cli::parse();
-    if let Some(path) = &cli.command_config {
+    // A broker may be about to create the file that the environment names.
+    let is_broker = matches!(cli.command, Command::Serve(_) | Command::DevCluster(_));
+    if let Some(path) = cli.command_config.as_ref().filter(|_| !is_broker) {
         match read_security(path) {
             Ok(security) => drop(SECURITY.set(security)),
             Err(error) => return fail(&error),

@@ -108,8 +108,8 @@ pub struct ServeArgs {
     #[arg(env = "VLTAVA_PEERS", conflicts_with = "join")]
     #[arg(help_heading = "Cluster")]
     peers: Vec<(NodeId, String)>,
-    /// Join a running cluster, through the peer address of any node.
-    #[arg(long, value_name = "HOST:PORT", env = "VLTAVA_JOIN", requires = "listen_peers")]
+    /// Nodes of a cluster to join; ignored once this node has data.
+    #[arg(long, value_name = "HOST:PORT,...", env = "VLTAVA_JOIN", requires = "listen_peers")]
     #[arg(help_heading = "Cluster")]
     join: Option<String>,
     /// Address for other nodes, if --peers does not contain this node.
@@ -236,10 +236,7 @@ fn secure(args: &ServeArgs) -> Result<Option<Setup>, CommandError> {
         Some(None | Some("" | "true" | "1")) => args.data_dir.join(setup::DIR),
         Some(Some(dir)) => dir.into(),
     };
-    let advertised = args.advertise.iter().chain(&args.advertise_external);
-    let listened = Some(args.listen.ip()).filter(|ip| !ip.is_unspecified());
-    let hosts = advertised.map(|(host, _)| host.clone()).chain(listened.map(|ip| ip.to_string()));
-    let prepared = Setup::prepare(&dir, &hosts.collect::<Vec<_>>());
+    let prepared = Setup::prepare(&dir, &start::advertised_hosts(&flags(args)));
     let what = dir.display().to_string();
     prepared.map(Some).map_err(|error| CommandError::Io { what, error })
 }
@@ -269,6 +266,23 @@ async fn stdin_ended(is_awaited: bool) -> &'static str {
     "standard input closed"
 }
 
+fn flags(args: &ServeArgs) -> Flags {
+    Flags {
+        node_id: NodeId(args.node_id),
+        data_dir: args.data_dir.clone(),
+        listen: args.listen,
+        advertise: args.advertise.clone(),
+        advertise_external: args.advertise_external.clone(),
+        admin: args.admin.0,
+        http: args.http.0,
+        cluster: ClusterFlags {
+            peers: args.peers.iter().cloned().collect(),
+            join: args.join.clone(),
+            listen_peers: args.listen_peers,
+        },
+    }
+}
+
 /// Reads the file, the environment and the options.
 fn configuration(args: &ServeArgs, setup: Option<&Setup>) -> Result<Configured, CommandError> {
     let refuse = |error: &dyn std::fmt::Display| CommandError::Failed(error.to_string());
@@ -282,9 +296,9 @@ fn configuration(args: &ServeArgs, setup: Option<&Setup>) -> Result<Configured, 
         }
     };
     let file = file.as_ref().map(|(path, text)| SettingsFile { path, text });
-    let flags = ServeArgs::augment_args(clap::Command::new("serve"));
+    let options = ServeArgs::augment_args(clap::Command::new("serve"));
     let is_flag = |name: &str| {
-        flags.get_arguments().any(|flag| flag.get_env().is_some_and(|variable| variable == name))
+        options.get_arguments().any(|flag| flag.get_env().is_some_and(|variable| variable == name))
     };
     let environment = std::env::vars_os().filter_map(|(name, value)| {
         let name = name.into_string().ok()?;
@@ -297,21 +311,7 @@ fn configuration(args: &ServeArgs, setup: Option<&Setup>) -> Result<Configured, 
     let defaults = setup.map(|setup| setup.defaults(args.listen, &pages)).unwrap_or_default();
     let overridden =
         settings.set_defaults(&defaults, "--secure").map_err(|error| refuse(&error))?;
-    let flags = Flags {
-        node_id: NodeId(args.node_id),
-        data_dir: args.data_dir.clone(),
-        listen: args.listen,
-        advertise: args.advertise.clone(),
-        advertise_external: args.advertise_external.clone(),
-        admin: args.admin.0,
-        http: args.http.0,
-        cluster: ClusterFlags {
-            peers: args.peers.iter().cloned().collect(),
-            join: args.join.clone(),
-            listen_peers: args.listen_peers,
-        },
-    };
-    let config = BrokerConfig::new(flags, settings).map_err(|error| refuse(&error))?;
+    let config = BrokerConfig::new(flags(args), settings).map_err(|error| refuse(&error))?;
     Ok(Configured { config, ignored, overridden })
 }
 

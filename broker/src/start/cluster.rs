@@ -101,6 +101,19 @@ pub(super) fn advertised(flags: &Flags, listened: SocketAddr, own_address: &str)
     }
 }
 
+/// The hosts that this node may advertise to clients. A generated certificate must be valid for all of them.
+pub fn advertised_hosts(flags: &Flags) -> Vec<String> {
+    let named = flags.advertise.iter().chain(&flags.advertise_external);
+    let named = named.map(|(host, _)| host.clone());
+    let own = flags.cluster.peers.get(&flags.node_id).and_then(|own| own.rsplit_once(':'));
+    let own = own.map(|(host, _)| host.trim_matches(['[', ']']).to_owned());
+    // If the peer address cannot be resolved, the start fails later.
+    let listened = address(flags).ok().flatten().into_iter().chain([flags.listen]);
+    let listened = listened.map(|address| address.ip());
+    let listened = listened.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
+    named.chain(own).chain(listened).collect()
+}
+
 /// Prepares the connections to other nodes, with the identity of this one. None are open yet.
 pub(super) fn peers(
     log_dir: &LogDir,
@@ -398,5 +411,39 @@ impl Registering {
         // The task only ends without a result if the node stops.
         let end = end.wait_for(Option::is_some).await.map(|end| end.clone());
         end.ok().flatten().unwrap_or(End::Registered)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_metadata::config::broker::ClusterFlags;
+
+    use super::*;
+
+    #[test]
+    fn advertised_hosts_include_the_peer_address() {
+        for (own, listen_peers, expected) in [
+            (Some("one:9093"), Some("0.0.0.0:9093"), &["one"][..]),
+            (Some("one:9093"), Some("10.0.0.1:9093"), &["one", "10.0.0.1"]),
+            (Some("[fd00:0::1]:9093"), None, &["fd00:0::1", "fd00::1"]),
+            (None, Some("10.0.0.1:9093"), &["10.0.0.1"]),
+            (None, None, &[]),
+        ] {
+            let flags = Flags {
+                node_id: NodeId(1),
+                data_dir: PathBuf::new(),
+                listen: "0.0.0.0:9092".parse().unwrap(),
+                advertise: None,
+                advertise_external: None,
+                admin: None,
+                http: None,
+                cluster: ClusterFlags {
+                    peers: own.map(|own| (NodeId(1), own.to_owned())).into_iter().collect(),
+                    join: None,
+                    listen_peers: listen_peers.map(|address| address.parse().unwrap()),
+                },
+            };
+            assert_eq!(advertised_hosts(&flags), expected);
+        }
     }
 }

@@ -1,11 +1,11 @@
 //! How a node without a cluster gets one.
 //!
-//! - Without further options, it founds its own.
+//! - Without further options, or if `--peers` names only itself, it founds its own.
 //! - With `--peers`, it founds one together with these nodes, once it knows the directory id of each. The
 //!   cluster's id is computed from all these ids, so that the founders agree on it without a leader. If one
 //!   of them is replaced in the meantime, they compute different ids, and the two clusters never mix.
 //! - With `--join`, or if one of `--peers` already has a cluster, it asks to join that. So a node whose
-//!   disk was replaced returns with the same command line as before.
+//!   disk was replaced returns with the same command line as before, if that names another running node.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -27,7 +27,7 @@ use super::StartError;
 /// Bounds of the pause between two rounds of requests to the other founders. It doubles with each round.
 const ROUND_PAUSE_MIN: Duration = Duration::from_millis(5);
 const ROUND_PAUSE_MAX: Duration = Duration::from_millis(200);
-/// The pause between two attempts to join.
+/// The pause between two rounds of requests to join.
 const JOIN_PAUSE: Duration = Duration::from_secs(1);
 /// How often a node that waits for the metadata checks that it is still a member.
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -77,10 +77,17 @@ pub(super) async fn find(
         let is_founder = node.is_founder;
         return Ok(Cluster { id: node.cluster_id.clone(), controllers, is_founder });
     }
-    if let Some(member) = &flags.join {
-        return join(peers, node, &[member], address).await;
+    if let Some(members) = &flags.join {
+        let members: Vec<_> = members.split(',').map(str::trim).collect();
+        return join(peers, node, &members, address).await;
     }
     if flags.peers.len() < 2 {
+        if !address.is_empty() {
+            tracing::warn!(
+                "creating a new cluster with only this node: if it belongs to an existing one, stop it, \
+                 and start it with an empty directory and --join"
+            );
+        }
         let controllers = vec![own(node, address)];
         return Ok(Cluster { id: node.directory_id.clone(), controllers, is_founder: true });
     }
@@ -249,7 +256,8 @@ fn id_of(founders: &[MetadataReplica]) -> String {
     TopicId(Uuid::from_u128(all)).to_string()
 }
 
-/// Asks these members in turn for admission, until one of them agrees.
+/// Asks these members in turn for admission, until one of them agrees. They may include this node, which
+/// refuses like any other that has no cluster yet.
 ///
 /// Fails if another node with this id stays alive.
 async fn join(
@@ -265,34 +273,31 @@ async fn join(
         // A node that already has a cluster only asks if it has lost its replica.
         has_lost: !node.cluster_id.is_empty(),
     };
-    let mut last_failure = String::new();
-    let mut taken_since = None;
-    for member in members.iter().cycle() {
-        let failure = match peers.ask_at(member, &request).await {
-            Ok(NodeDescription { cluster_id, controllers, .. }) => {
-                tracing::info!(cluster = cluster_id, "joined");
-                return Ok(Cluster { id: cluster_id, controllers, is_founder: false });
-            }
-            Err(PeerError::Refused(refusal)) => {
-                if refusal.code() == ErrorCode::DuplicateBrokerRegistration {
-                    // The other node may have just died, and this one may be its replacement.
-                    if taken_since.get_or_insert_with(Instant::now).elapsed() >= TAKEN_MAX {
-                        return Err(StartError::Taken(refusal.reason));
-                    }
-                } else {
-                    taken_since = None;
+    // The last failure of each member, and when it first occurred.
+    let mut failures = vec![(String::new(), Instant::now()); members.len()];
+    loop {
+        for (member, (last_failure, since)) in members.iter().zip(&mut failures) {
+            let (failure, is_taken) = match peers.ask_at(member, &request).await {
+                Ok(NodeDescription { cluster_id, controllers, .. }) => {
+                    tracing::info!(cluster = cluster_id, "joined");
+                    return Ok(Cluster { id: cluster_id, controllers, is_founder: false });
                 }
-                refusal.reason
+                Err(PeerError::Refused(refusal)) => {
+                    let is_taken = refusal.code() == ErrorCode::DuplicateBrokerRegistration;
+                    (refusal.reason, is_taken)
+                }
+                Err(PeerError::Unanswered(error)) => (error.to_string(), false),
+            };
+            if failure != *last_failure {
+                tracing::warn!(member, failure, "cannot join the cluster yet");
+                (*last_failure, *since) = (failure, Instant::now());
+            } else if is_taken && since.elapsed() >= TAKEN_MAX {
+                // Not earlier: the other node may have just died, and this one may be its replacement.
+                return Err(StartError::Taken(failure));
             }
-            Err(PeerError::Unanswered(error)) => error.to_string(),
-        };
-        if failure != last_failure {
-            tracing::warn!(member, failure, "cannot join the cluster yet");
-            last_failure = failure;
         }
         tokio::time::sleep(JOIN_PAUSE).await;
     }
-    unreachable!("it asks for ever, and there is a member")
 }
 
 #[cfg(test)]

@@ -191,7 +191,8 @@ impl Status {
             findings.push(healthy.to_owned());
         }
         let loads = loads(&self.view.topics);
-        for node in self.view.nodes.iter().map(|it| it.id).filter(|it| !loads.contains_key(it)) {
+        let is_unused = |node: &NodeId| !loads.is_empty() && !loads.contains_key(node);
+        for node in self.view.nodes.iter().map(|it| it.id).filter(is_unused) {
             findings.push(format!(
                 "Node {node} has no partitions. Unless it is drained, it gets partitions of new topics, and \
                  existing ones once another node has eight more."
@@ -213,7 +214,7 @@ impl Status {
                 ),
                 0 => format!(
                     "Node {node} is down. Under-replicated partitions: {}. Restart it; if its disk is lost, \
-                     start it with an empty one, and the other nodes restore its data.",
+                     start it with an empty one and --join, and the other nodes restore its data.",
                     held().count()
                 ),
                 needed => format!(

@@ -9,7 +9,8 @@ use vltava_node::peers::request::PeerApi;
 use vltava_protocol::ErrorCode;
 use vltava_tests::harness::broker::stable_port;
 use vltava_tests::harness::{
-    BrokerOptions, Cluster, RawBatch, RawClient, Tested, now_ms, process, requests,
+    Broker, BrokerOptions, Cluster, RawBatch, RawClient, Tested, eventually, now_ms, process,
+    requests,
 };
 
 use super::{NODES, TIMEOUT};
@@ -159,6 +160,45 @@ pub(crate) fn taken_id() -> Tested {
     printed?;
     back?;
     assert!(!ended.success(), "{ended}");
+    Ok(())
+}
+
+/// A single broker grows into a cluster, and then loses its disk. All nodes have the same `--join`, which
+/// also names the node itself and one that does not exist.
+pub(crate) fn grown_cluster() -> Tested {
+    let address = |_| Ok(format!("127.0.0.1:{}", stable_port()?));
+    let addresses = (0..=NODES).map(address).collect::<Tested<Vec<_>>>()?;
+    let members = addresses.join(",");
+    let metadata = |broker: &Broker| {
+        RawClient::connect(broker.bootstrap())?.call(12, &requests::metadata_request(&[]))
+    };
+    let mut first = Broker::start(BrokerOptions::new(BINARY).stable_port()?)?;
+    let cluster_id = metadata(&first)?.cluster_id;
+    first.terminate()?;
+    first.next_joining(&members, &addresses[1]);
+    first.restart()?;
+    let others = (2..=NODES).map(|node| {
+        let options = BrokerOptions::new(BINARY).argument("--node-id").argument(&node.to_string());
+        Broker::start(options.joining(&members, &addresses[node]))
+    });
+    let others = others.collect::<Tested<Vec<_>>>()?;
+    eventually("all nodes are voters", || {
+        let mut status = vltava();
+        status.args(["cluster", "status", "--bootstrap", others[0].bootstrap()]);
+        let status = process::run(&mut status, b"", TIMEOUT)?.stdout;
+        let is_voter = |line: &&str| line.ends_with(" voter") || line.ends_with(" leader");
+        Ok(status.lines().filter(is_voter).count() == NODES)
+    })?;
+    // After one more change of the metadata, a majority knows the new voters.
+    requests::create_topic(&mut RawClient::connect(first.bootstrap())?, "grown", 1, &[])?;
+
+    first.kill9()?;
+    first.wipe()?;
+    // The operator's shell names client settings that were on the lost disk.
+    let settings = first.data_dir().join("admin.properties").display().to_string();
+    first.next_environment("VLTAVA_COMMAND_CONFIG", &settings);
+    first.restart()?;
+    assert_eq!(metadata(&first)?.cluster_id, cluster_id);
     Ok(())
 }
 

@@ -63,6 +63,7 @@ const WITHOUT_LOAD: &[PlainTest] = &[
     ("transaction_open_at_a_loss_is_aborted", recovery::open_transaction),
     ("invalid_peer_requests_stop_no_node", identity::defective_node),
     ("duplicate_node_id_is_refused", identity::taken_id),
+    ("first_node_of_a_grown_cluster_rejoins_with_an_empty_disk", identity::grown_cluster),
     ("wrong_clock_deletes_nothing", identity::wrong_clock),
     ("replica_with_a_missing_segment_is_replaced", damaged_replica),
     ("replica_with_a_flipped_bit_is_replaced", flipped_bit),
@@ -338,6 +339,9 @@ fn leaving() -> Tested {
     }
     let status = cluster_command(&["status"])?.stdout;
     assert!(status.contains("No problems"), "{status}");
+    let refused = cluster_command(&["drain", "9"]).expect_err("there is no such node");
+    let reason = refused.message().unwrap_or_default();
+    assert!(reason.contains("the cluster has no node 9"), "{reason}");
     busy.finish().map(drop)
 }
 
