@@ -57,7 +57,7 @@ pub struct ClusterFlags {
     /// The nodes that found a cluster together, including this one, and their addresses for
     /// each other (`HOST:PORT`).
     pub peers: BTreeMap<NodeId, String>,
-    /// The address of a node in the running cluster that this node should join.
+    /// The addresses of nodes of the cluster that this node should join, separated by commas.
     pub join: Option<String>,
     /// The address to listen on for other nodes, if it differs from this node's address in `peers`.
     pub listen_peers: Option<SocketAddr>,
