@@ -9,6 +9,7 @@ use std::thread::sleep;
 
 use parking_lot::Mutex;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
+use rdkafka::error::KafkaError;
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
 use super::sender::Sender;
@@ -30,7 +31,7 @@ struct Written {
 struct Ledger {
     written: Vec<Written>,
     counts: BTreeMap<i32, u64>,
-    /// The number of failed writes, by error. The producer is replaced after a fatal one.
+    /// The number of failed writes, by error. The producer is replaced after a fatal one, and if it is stuck.
     errors: BTreeMap<String, usize>,
     /// The generation in which the group has last committed an offset.
     committed_in: Option<u32>,
@@ -62,13 +63,17 @@ fn write(
     ledger: &Mutex<Ledger>,
     stop: &AtomicBool,
 ) -> Tested {
-    let mut sender = Sender::new(config)?;
+    let create = || Tested::Ok((topic.generation(), Sender::new(config)?));
+    let (mut created_in, mut sender) = create()?;
     // The generation of the last success in each partition. Only a deletion since then excuses an error.
     let mut worked_in = vec![0; topic.partitions() as usize];
     for number in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
         let (sent_in, partition) =
             (topic.generation(), (number % topic.partitions() as u64) as i32);
-        let sent = sender.send(&topic.name, partition, "", Some(&format!("0 {number}")));
+        // librdkafka ignores the leaders of a new topic whose epochs are lower (librdkafka#4898).
+        let is_stuck = || topic.generation() != created_in;
+        let value = format!("0 {number}");
+        let sent = sender.send_unless(&topic.name, partition, "", Some(&value), is_stuck);
         let now = topic.generation();
         match sent {
             Ok(()) => {
@@ -77,6 +82,10 @@ fn write(
                 ledger.written.push(Written { number, sent_in, acknowledged_in: now });
                 *ledger.counts.entry(partition).or_default() += 1;
             }
+            Err(KafkaError::Canceled) => {
+                (created_in, sender) = create()?;
+                *ledger.lock().errors.entry("stuck".to_owned()).or_default() += 1;
+            }
             Err(error) if now == worked_in[partition as usize] && now.is_multiple_of(2) => {
                 return Err(error.into());
             }
@@ -84,7 +93,7 @@ fn write(
             Err(error) => {
                 let fatal = sender.fatal_error();
                 if fatal.is_some() {
-                    sender = Sender::new(config)?;
+                    (created_in, sender) = create()?;
                 }
                 let error = fatal.map_or(error.to_string(), |code| format!("fatal: {code}"));
                 *ledger.lock().errors.entry(error).or_default() += 1;

@@ -1,12 +1,15 @@
 //! A producer for workloads that need the outcome of each record before they write the next one.
 
 use std::sync::mpsc::{self, Receiver};
+use std::time::Duration;
 
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::producer::{BaseRecord, DeliveryResult, Producer, ProducerContext, ThreadedProducer};
 use rdkafka::{ClientConfig, ClientContext};
 
 use crate::harness::Tested;
+
+const SLOW: Duration = Duration::from_secs(3);
 
 struct Context(mpsc::Sender<KafkaResult<()>>);
 
@@ -39,10 +42,29 @@ impl Sender {
         key: &str,
         value: Option<&str>,
     ) -> KafkaResult<()> {
+        self.send_unless(topic, partition, key, value, || false)
+    }
+
+    /// Like [`Self::send`], but returns `Canceled` if the write is slow and `is_stuck`. The sender must then
+    /// be replaced.
+    pub(super) fn send_unless(
+        &self,
+        topic: &str,
+        partition: i32,
+        key: &str,
+        value: Option<&str>,
+        is_stuck: impl Fn() -> bool,
+    ) -> KafkaResult<()> {
         let record =
             BaseRecord { payload: value, ..BaseRecord::to(topic).partition(partition).key(key) };
         self.producer.send(record).map_err(|(error, _)| error)?;
-        self.outcomes.recv().unwrap_or(Err(KafkaError::Canceled))
+        loop {
+            match self.outcomes.recv_timeout(SLOW) {
+                Ok(outcome) => return outcome,
+                Err(_) if is_stuck() => return Err(KafkaError::Canceled),
+                Err(_) => {}
+            }
+        }
     }
 
     /// The error after which the producer accepts no more records.
