@@ -53,13 +53,12 @@ impl GroupShard {
         let mut tombstones = Vec::new();
         let is_new = match self.groups.get(group_id) {
             Some(Group::Classic(_)) => false,
+            // Also without members: its delivery state would be lost with its kind.
+            Some(Group::Modern(group)) if group.kind == Kind::Share => {
+                return refused(ErrorCode::InconsistentGroupProtocol);
+            }
             Some(Group::Modern(group)) if !group.members().is_empty() => {
-                return match group.kind {
-                    Kind::Consumer => {
-                        self.join_modern(token, group_id, request, new_id.as_ref(), now, out)
-                    }
-                    Kind::Share => refused(ErrorCode::InconsistentGroupProtocol),
-                };
+                return self.join_modern(token, group_id, request, new_id.as_ref(), now, out);
             }
             Some(Group::Modern(group)) => {
                 tombstones = group.tombstones();
