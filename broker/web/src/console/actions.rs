@@ -29,14 +29,19 @@ pub(super) struct ActionRequest {
     confirmed: Option<Vec<String>>,
 }
 
-/// Responds with what an action changes, one sentence each. Applies it if the user has confirmed it.
+/// Responds with what an action changes, one sentence each. Applies it if the user has confirmed these.
 pub(super) async fn act(
     cx: RequestContext,
     Json(ActionRequest { action, confirmed }): Json<ActionRequest>,
 ) -> Result<Json<Value>, ApiError> {
     cx.check_action(&action)?;
     let changes = preview(&cx, &action).await?;
-    if confirmed.is_some() {
+    if let Some(confirmed) = &confirmed {
+        if *confirmed != changes {
+            let error =
+                "The cluster has changed since this preview. Nothing was applied: open it again.";
+            return Err(ApiError::Conflict(error.to_owned()));
+        }
         let by = &cx.access().caller().principal;
         if let Err(error) = apply(cx.access(), &action).await {
             tracing::warn!(%by, ?action, %error, "cannot apply a change from the console");

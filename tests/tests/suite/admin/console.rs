@@ -277,13 +277,19 @@ fn action_is_previewed_before_it_runs(broker: &Broker) -> Tested {
     };
     let expected =
         json!([format!("{topic} keeps records for 14 days. Now, it keeps them for 7 days.")]);
+    let outdated = json!(["another preview"]);
+    assert_eq!(act(keep(&topic, 2 * WEEK_MS), outdated)?.0, 409);
     for (confirmed, after) in [(Value::Null, WEEK_MS), (expected.clone(), 2 * WEEK_MS)] {
         let (status, answer) = act(keep(&topic, 2 * WEEK_MS), confirmed)?;
         assert_eq!((status, &answer["changes"]), (200, &expected), "{answer}");
         assert_eq!(retention()?, after);
     }
     for shorter in [WEEK_MS, 0, i64::MIN] {
-        assert_eq!(act(keep(&topic, shorter), json!([]))?.0, 409, "{shorter} would delete records");
+        assert_eq!(
+            act(keep(&topic, shorter), Value::Null)?.0,
+            409,
+            "{shorter} would delete records"
+        );
     }
     assert_eq!(retention()?, 2 * WEEK_MS);
     assert_eq!(act(keep("no-such", 1), json!([]))?.0, 404);
