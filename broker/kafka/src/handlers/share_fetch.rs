@@ -184,8 +184,8 @@ impl Fetch<'_> {
         for partition in targets.iter().filter_map(|target| target.partition.as_ref().ok()) {
             partition.watch(&waiter);
         }
-        let may_wait =
-            matches!(intent, Intent::Acquire(_)) && targets.iter().all(|it| it.partition.is_ok());
+        let may_wait = matches!(intent, Intent::Acquire(_))
+            && !targets.iter().filter_map(|it| it.partition.as_ref().err()).copied().any(is_urgent);
         let (mut deadline, mut late_reads) = (cx.begun + max_wait, 0);
         loop {
             let mut response = member.send(session, targets, intent).await?;
@@ -216,6 +216,12 @@ impl Fetch<'_> {
             }
         }
     }
+}
+
+/// Whether the error of a partition is returned without waiting for records. A client cannot react to a
+/// missing right, and librdkafka repeats its request at once. So that error waits for one [`POLL_INTERVAL`].
+fn is_urgent(code: ErrorCode) -> bool {
+    code != ErrorCode::TopicAuthorizationFailed
 }
 
 /// How long a request may wait for records, from its arrival: the shortest of the limits that apply.

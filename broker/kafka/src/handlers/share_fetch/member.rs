@@ -167,10 +167,10 @@ impl<'a> ShareMember<'a> {
     }
 
     /// Checks the rights again after a wait. Fails without the right to the group, and gives an error to
-    /// each target whose topic may no longer be read.
+    /// each target whose topic may no longer be read. False if any target has an error.
     pub(super) fn is_still_authorized(&self, targets: &mut [Target]) -> Result<bool, ErrorCode> {
         self.cx.group(Operation::Read, &self.key.0)?;
-        let mut is_authorized = true;
+        let mut is_authorized = targets.iter().all(|it| it.partition.is_ok());
         for target in targets {
             if let Err(code) = self.cx.topic(Operation::Read, target.id.0) {
                 (target.partition, is_authorized) = (Err(code), false);

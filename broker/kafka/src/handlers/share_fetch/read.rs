@@ -37,10 +37,9 @@ pub(super) fn candidates(
     for slice in read_committed(view, from, READ_BYTES)? {
         for batch in split_batches(&slice) {
             let (header, batch) = batch?;
-            if count >= wanted
-                || records.len() >= ranges_max
-                || header.base_offset >= view.last_stable_offset
-            {
+            // The markers after the last record are passed, or they would count as lag, and later as a loss.
+            let has_enough = count >= wanted || records.len() >= ranges_max;
+            if has_enough && has_records(&header) || header.base_offset >= view.last_stable_offset {
                 return Ok(Candidates { from, until, records });
             }
             until = header.end_offset().max(from);
@@ -65,6 +64,9 @@ pub(super) fn candidates(
                 }
                 true
             })?;
+            if until < header.end_offset() {
+                return Ok(Candidates { from, until, records });
+            }
         }
     }
     Ok(Candidates { from, until, records })
