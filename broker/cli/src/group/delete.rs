@@ -3,6 +3,7 @@
 use clap::Args;
 use serde::Serialize;
 use vltava_client::ClientError;
+use vltava_client::group::share::SHARE;
 
 use super::scope::{Scope, resolve};
 use super::with_advice;
@@ -71,8 +72,19 @@ pub(super) async fn groups(args: DeleteArgs) -> Result<(), CommandError> {
 pub(super) async fn offsets(args: DeleteOffsetsArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
     let partitions = resolve(&mut client, &args.scopes).await?;
-    let answers = client.delete_offsets(&args.group, &partitions).await?;
     let group = &args.group;
+    let is_share_group = match client.describe_group(group).await {
+        Err(ClientError::Missing(_)) => false,
+        described => described?.kind == SHARE,
+    };
+    let answers = if !is_share_group {
+        client.delete_offsets(group, &partitions).await?
+    } else if args.scopes.iter().all(Scope::is_whole_topic) {
+        client.delete_share_offsets(group, &partitions).await.map_err(with_advice)?
+    } else {
+        let wrong = "the offsets of a share group can only be deleted for whole topics";
+        return Err(CommandError::Usage(wrong.to_owned()));
+    };
     let result = |(topic, partition, code)| match code {
         0 => Ok((topic, partition)),
         code => {

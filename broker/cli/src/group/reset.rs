@@ -130,9 +130,19 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
     };
     let targets = targets(&mut client, &args, &committed).await?;
     let resets = plan(&mut client, targets, &committed).await?;
+    // The start of a share group is only a part of its state, which a reset to that start would discard.
+    let is_kept =
+        |reset: &Reset| is_share_group && args.target.to_current && reset.before.is_some();
+    let changed = || resets.iter().filter(|reset| !is_kept(reset));
+    if is_share_group && changed().any(|reset| reset.before.is_some()) {
+        output::warn(
+            "a reset of a share group discards the records that were set aside in these partitions, and \
+             delivers all records from the new offsets on, also those that are done",
+        );
+    }
     if args.execute {
         // In one request: members that start again must find all offsets.
-        let offsets = resets.iter().map(|reset| (reset.tp.clone(), reset.after)).collect();
+        let offsets = changed().map(|reset| (reset.tp.clone(), reset.after)).collect();
         let restarted = if is_share_group {
             client.restart_share_group(&args.group, &offsets).await
         } else {

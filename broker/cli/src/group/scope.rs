@@ -15,6 +15,13 @@ pub(super) struct Scope {
     partitions: Option<Vec<PartitionIndex>>,
 }
 
+impl Scope {
+    /// Whether it names no partitions.
+    pub(super) fn is_whole_topic(&self) -> bool {
+        self.partitions.is_none()
+    }
+}
+
 impl FromStr for Scope {
     type Err = String;
 

@@ -9,6 +9,9 @@ use vltava_protocol::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition,
     AlterShareGroupOffsetsRequestTopic,
 };
+use vltava_protocol::messages::delete_share_group_offsets_request::{
+    DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequestTopic,
+};
 use vltava_protocol::messages::describe_share_group_offsets_request::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
 };
@@ -16,6 +19,7 @@ use vltava_protocol::messages::extensions::{REDRIVE_TAG, RESTART_MEMBERS_TAG};
 use vltava_protocol::messages::share::lag_of;
 use vltava_protocol::messages::{AlterShareGroupOffsetsResponse, ShareGroupDescribeRequest};
 
+use super::protocol::Partitions;
 use super::{Committed, GroupDescription, GroupMember, Offsets};
 use crate::connection::Versions;
 use crate::coordinator::CoordinatorKey;
@@ -140,6 +144,36 @@ impl Client {
     ) -> Result<(), ClientError> {
         let offsets = offsets.iter().map(|((topic, index), at)| (topic.as_str(), *index, at.0));
         self.alter_share_offsets(group, offsets, RESTART_MEMBERS_TAG).await.map(drop)
+    }
+
+    /// Deletes the state of a share group without members in whole topics. Returns the error code of each of
+    /// the given partitions.
+    pub async fn delete_share_offsets(
+        &mut self,
+        group: &str,
+        topics: &Partitions,
+    ) -> Result<Vec<(String, PartitionIndex, i16)>, ClientError> {
+        let topic = |name: &String| {
+            DeleteShareGroupOffsetsRequestTopic::default().with_topic_name(text(name).into())
+        };
+        let build = |_| {
+            DeleteShareGroupOffsetsRequest::default()
+                .with_group_id(text(group).into())
+                .with_topics(topics.keys().map(topic).collect())
+        };
+        let response = self
+            .ask_coordinator(CoordinatorKey::Group(group), Versions::of(0, 0), build, |response| {
+                response.error_code
+            })
+            .await?;
+        let what = || format!("share group {group}");
+        ClientError::check(what, response.error_code, response.error_message.as_ref())?;
+        let answers = response.responses.iter().flat_map(|answer| {
+            let name = answer.topic_name.to_string();
+            let partitions = topics.get(&name).into_iter().flatten();
+            partitions.map(move |index| (name.clone(), *index, answer.error_code))
+        });
+        Ok(answers.collect())
     }
 
     async fn alter_share_offsets(
