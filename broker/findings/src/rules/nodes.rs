@@ -40,7 +40,8 @@ fn links(cut: &BTreeSet<(i32, i32)>, commands: &Commands) -> Option<Finding> {
         level: Level::Warning,
         rule: Rule::LinkDown,
         title,
-        cause: "The nodes are running. A replica falls behind while it cannot reach its leader."
+        cause: "The nodes are running. A replica falls behind while it cannot reach its leader. Share groups \
+                and transactions stall in partitions whose leader cannot reach their coordinator."
             .to_owned(),
         steps: vec![step(
             "Check the network and the firewalls between them. To see what is affected:",
@@ -112,7 +113,8 @@ fn replication(
             let cause = format!("{partitions}. The other nodes are sending the missing records.");
             (format!("Node {node} is catching up"), cause, "To see how long it takes:")
         } else if nodes.len() > down.len() {
-            let advice = "Restart it. To see what is affected:";
+            let advice =
+                "Restart it, or check its network if it is running. To see what is affected:";
             (format!("Node {node} is down"), format!("{partitions}."), advice)
         } else {
             let cause = "It is down, or the nodes that report this are cut off. They are no majority, so \
