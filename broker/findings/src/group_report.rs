@@ -90,6 +90,8 @@ pub struct SharedReport {
     pub start: i64,
     /// New records begin here.
     pub end: i64,
+    /// Whether the end of the log is unknown, because the partition is unavailable.
+    pub is_lag_unknown: bool,
     /// Records that consumers have acquired.
     pub held: u64,
     /// The first of them.

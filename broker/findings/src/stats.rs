@@ -129,6 +129,8 @@ pub struct GroupStats {
     pub hung: Vec<HungMember>,
     /// One of its clients, if it has committed nothing at all, with the sums of the whole group.
     pub uncommitted: Option<HungMember>,
+    /// The partitions of a share group that have deliverable records, but from which no member fetches.
+    pub stalled: Option<StalledPartitions>,
     /// One client id of each service, if the names of its members look like several.
     pub services: Vec<String>,
     /// Records that a share group has set aside within the last day.
@@ -174,6 +176,15 @@ pub struct HungMember {
     pub idle_ms: i64,
     /// Whether the group usually commits more often.
     pub is_unusual: bool,
+}
+
+/// Partitions whose records have not been fetched for [`STALLED_MS`](crate::rules::STALLED_MS).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StalledPartitions {
+    pub partitions: u64,
+    /// Their unread records, and those that can be delivered again.
+    pub records: u64,
 }
 
 /// The position of a record.

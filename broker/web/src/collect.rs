@@ -49,6 +49,7 @@ mod queues;
 mod sampler;
 mod samples;
 mod space;
+mod stalls;
 mod time_lags;
 pub(crate) mod topics;
 mod transactions;

@@ -1,6 +1,6 @@
 //! Findings about consumer groups.
 
-use super::{About, Commands, Finding, LATE_MS, Level, Rule, Step, step};
+use super::{About, Commands, Finding, LATE_MS, Level, Rule, STALLED_MS, Step, step};
 use crate::action::Action;
 use crate::stats::{GroupKind, GroupStats, RecordLoss, RecordPosition};
 use crate::text::{count, duration, list, name, plural};
@@ -32,6 +32,7 @@ pub(super) fn group(group: &GroupStats, commands: &Commands) -> Vec<Finding> {
     let at_risk = at_risk(group, commands).filter(|_| !is_missing);
     found.extend(hung(group, commands));
     found.extend(uncommitted(group, commands));
+    found.extend(stalled(group, commands));
     // A group is not slow while one of its members hangs.
     if !is_missing && at_risk.is_none() && found.is_empty() {
         found.extend(behind(group, commands));
@@ -107,6 +108,28 @@ fn hung(group: &GroupStats, commands: &Commands) -> Option<Finding> {
         ),
         steps: vec![step(
             format!("{advice} {client}. To see its partitions:"),
+            commands.about("group explain", &group.name),
+        )],
+        about: About::Group(group.name.clone()),
+    })
+}
+
+/// Members of a share group that send heartbeats and hold no records, but fetch none.
+fn stalled(group: &GroupStats, commands: &Commands) -> Option<Finding> {
+    let stalled = group.stalled?;
+    Some(Finding {
+        level: Level::Warning,
+        rule: Rule::GroupStuck,
+        title: format!("{} is stuck", name(&group.name)),
+        cause: format!(
+            "For {} or more, no member has fetched from {} with {} to deliver. Its members hang, may not \
+             read the topic, or fetch from a node that is down or cannot reach the coordinator.",
+            duration(STALLED_MS),
+            plural(stalled.partitions, "partition"),
+            plural(stalled.records, "record")
+        ),
+        steps: vec![step(
+            "Check the logs of its members. To see them and their partitions:",
             commands.about("group explain", &group.name),
         )],
         about: About::Group(group.name.clone()),

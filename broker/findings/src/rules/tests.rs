@@ -5,7 +5,7 @@ use vltava_protocol::error_code::ErrorCode;
 use super::*;
 use crate::stats::{
     ClientStats, DiskStats, GroupStats, HungMember, NonJsonRecords, RebalanceCause, RecordLoss,
-    RecordPosition, RefusedWrites, SpaceSaving, WrongTimestamps,
+    RecordPosition, RefusedWrites, SpaceSaving, StalledPartitions, WrongTimestamps,
 };
 
 const SECOND: i64 = 1_000;
@@ -160,6 +160,17 @@ fn group_is_reported_only_if_an_operator_can_act() {
     ];
     for (name, group, expected) in rows {
         assert_eq!(titles(&of_group(group.clone())), *expected, "{name}");
+    }
+}
+
+#[test]
+fn stalled_share_group_is_stuck_whether_or_not_records_arrive() {
+    let stalled = Some(StalledPartitions { partitions: 1, records: 100 });
+    for produced_per_s in [0.0, 50.0] {
+        let found =
+            of_group(GroupStats { stalled, idle_ms: HOUR, ..reading(HOUR, 0.0, produced_per_s) });
+        assert_eq!(titles(&found), ["W mailer is stuck"]);
+        assert!(found[0].cause.contains("fetched from 1 partition with 100 records"), "{found:?}");
     }
 }
 

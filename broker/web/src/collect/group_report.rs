@@ -61,6 +61,10 @@ pub(super) fn report(node: &Node, group: &str) -> Result<GroupReport, ErrorCode>
     report.missed_records = progress.missed_records(now);
     report.lag_ms = progress.lag_ms().unwrap_or(0);
     let owners = owners(&report.members);
+    // Both lists were made from the same state, in the same order.
+    for (shared, partition) in report.shared.iter_mut().zip(&progress.partitions) {
+        shared.is_lag_unknown = partition.lag.is_none();
+    }
     if report.shared.is_empty() {
         report.offsets = progress.partitions.iter().map(|it| offset_of(it, &owners)).collect();
     }
@@ -90,7 +94,7 @@ fn describe(group: &ClassicGroup) -> GroupReport {
 const SET_ASIDE_MAX: usize = 20;
 
 fn shared_of(
-    ((topic, partition), shared): (&TopicIdPartition, &SharePartition),
+    ((topic, partition), shared): (TopicIdPartition, &SharePartition),
     is_full: bool,
     metadata: &MetadataImage,
     now: Timestamp,
@@ -107,10 +111,11 @@ fn shared_of(
         .longest_backlog
         .map(|(offset, records)| BacklogReport { offset: offset.0, records });
     Some(SharedReport {
-        topic: metadata.topic_by_id(*topic)?.name.to_string(),
+        topic: metadata.topic_by_id(topic)?.name.to_string(),
         partition: partition.0,
         start: shared.start().0,
         end: shared.end().0,
+        is_lag_unknown: false,
         held: summary.held,
         first_held: shared.first_held().map(|(offset, member_id, until)| HeldReport {
             offset: offset.0,
@@ -156,8 +161,8 @@ fn describe_modern(group: &ModernGroup, metadata: &MetadataImage, now: Timestamp
         shared: group
             .share()
             .into_iter()
-            .flat_map(ShareState::partitions)
-            .filter_map(|it| shared_of(it, full.contains(it.0), metadata, now))
+            .flat_map(|share| share.partitions_in(metadata))
+            .filter_map(|it| shared_of(it, full.contains(&it.0), metadata, now))
             .collect(),
         ..GroupReport::default()
     }

@@ -104,6 +104,7 @@ pub(super) fn stats(
         idle_ms: (now.0 - group.last_active.0).max(0),
         rebalance_cause: rebalance_cause(node, group, now),
         hung: hung(node, group, intervals.hang_timeout_ms(&group.id), now),
+        stalled: super::stalls::stats(node, group, now),
         services: services(node, group),
         set_aside: set_aside(node, group, now),
         queue: super::queues::stats(node, &group.id, now),
@@ -218,7 +219,7 @@ fn add_losses(group: &GroupProgress, now: Timestamp, stats: &mut GroupStats) {
         }
         let lag = partition.lag.filter(|lag| lag.records > 0);
         if let Some((records, in_ms)) = lag.and_then(|lag| lag.expiring) {
-            add(&mut stats.at_risk, records, in_ms);
+            add(&mut stats.at_risk, partition.unfinished_among(records), in_ms);
         }
     }
 }

@@ -3,7 +3,6 @@
 
 use vltava_coordinator::group::ids::{GroupId, Text, TopicIdPartition};
 use vltava_coordinator::group::records::CommittedOffset;
-use vltava_coordinator::group::share::ShareState;
 use vltava_coordinator::group::share::partition::SharePartition;
 use vltava_coordinator::group::{Group, GroupShard};
 use vltava_findings::mirror::is_of_mirror;
@@ -61,7 +60,7 @@ impl GroupProgress {
             let shared = group
                 .share()
                 .into_iter()
-                .flat_map(ShareState::partitions)
+                .flat_map(|share| share.partitions_in(metadata))
                 .filter_map(|it| PartitionProgress::shared(it, metadata));
             partitions.extend(shared.filter(|partition| is_wanted(&partition.tp)));
         }
@@ -101,7 +100,7 @@ impl PartitionProgress {
     /// The records that were deleted before the group had committed them, and how many milliseconds ago
     /// the last of them were counted: 0 if no commit has counted them yet.
     pub(crate) fn missed(&self, now: Timestamp) -> Option<(i64, i64)> {
-        let lost = self.lag.map_or(0, |lag| lag.lost);
+        let lost = self.lag.map_or(0, |lag| self.unfinished_among(lag.lost));
         let Some(missed) = self.committed.missed else { return (lost > 0).then_some((lost, 0)) };
         let position = self.committed.offset.max(Offset::ZERO);
         let uncounted = missed.uncounted(position, position + lost);
@@ -109,13 +108,19 @@ impl PartitionProgress {
         Some((missed.recent(now) + uncounted, ago_ms)).filter(|(records, _)| *records > 0)
     }
 
+    /// How many of the next records are certainly not done. In a share group, that is exact if they include
+    /// all that it has read. The first one is never done.
+    pub(crate) fn unfinished_among(&self, records: i64) -> i64 {
+        (records - self.done_ahead).max(records.min(1))
+    }
+
     fn shared(
-        ((topic, partition), shared): (&TopicIdPartition, &SharePartition),
+        ((topic, partition), shared): (TopicIdPartition, &SharePartition),
         metadata: &MetadataImage,
     ) -> Option<Self> {
-        let topic = metadata.topic_by_id(*topic)?;
+        let topic = metadata.topic_by_id(topic)?;
         Some(Self {
-            tp: TopicPartition { topic: topic.name.clone(), partition: *partition },
+            tp: TopicPartition { topic: topic.name.clone(), partition },
             committed: CommittedOffset {
                 offset: shared.start(),
                 leader_epoch: LeaderEpoch::NONE,

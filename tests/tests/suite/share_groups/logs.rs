@@ -2,17 +2,21 @@
 
 use std::cell::RefCell;
 
+use rdkafka::ClientConfig;
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use vltava_protocol::ErrorCode;
 use vltava_tests::harness::{RawClient, Tested, process, requests};
 
 use super::DEADLINE;
-use super::consumer::{ACCEPT, RELEASE};
+use super::consumer::{ACCEPT, REJECT, RELEASE};
 use super::rules::{NAME, Queue};
 use crate::suite::{PlainTest, vltava};
 
 pub(super) const TESTS: &[PlainTest] = &[
     ("added_partition_starts_at_its_beginning", added_partition_starts_at_its_beginning),
     ("deleted_records_are_reported", deleted_records_are_reported),
+    ("group_without_members_reports_lag_and_losses", group_without_members),
+    ("marker_after_a_full_poll_is_no_lag", marker_after_a_full_poll_is_no_lag),
     ("compacted_records_do_not_block_their_key", compacted_records_do_not_block_their_key),
     ("broker_settings_apply_and_late_acknowledgement_is_121", late_acknowledgement_is_121),
     ("delayed_records_hold_up_others_only_at_the_limit", delayed_records_and_the_limit),
@@ -64,6 +68,51 @@ fn deleted_records_are_reported() -> Tested {
             .contains("cannot deliver records: they were deleted")
             .then_some(()))
     })
+}
+
+/// One record was rejected, one is delayed, and a later one is done.
+fn group_without_members() -> Tested {
+    let queue = Queue::start(&["share.deliver.at=true"])?;
+    queue.append(&[None, LATER, None])?;
+    let mut consumer = queue.join()?;
+    assert_eq!(consumer.take()?, [(0, 1), (2, 1)]);
+    consumer.acknowledge(0, REJECT)?;
+    consumer.acknowledge(2, ACCEPT)?;
+    consumer.leave()?;
+    queue.run(&format!("group reset-offsets {NAME} --all-topics --to-current --execute"))?;
+    queue.await_row("jobs-0 1 3 0 0 1 1")?;
+
+    queue.run(&format!("topic alter {NAME} --partitions 2"))?;
+    queue.append_to(1, &[None; 2])?;
+    let mut client = RawClient::connect(&queue.cluster.bootstrap())?;
+    client.call(2, &requests::delete_records_request(NAME, 3))?;
+    let explained = queue.explain()?;
+    for expected in ["is 3 records behind", "has missed 1 record:"] {
+        assert!(explained.contains(expected), "{explained}");
+    }
+
+    queue.run(&format!("group delete-offsets {NAME} --topic {NAME}"))?;
+    let explained = queue.explain()?;
+    assert!(!explained.contains("jobs-0"), "{explained}");
+    Ok(())
+}
+
+fn marker_after_a_full_poll_is_no_lag() -> Tested {
+    let queue = Queue::start(&[])?;
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", queue.cluster.bootstrap()).set("transactional.id", NAME);
+    let producer: BaseProducer = config.create()?;
+    producer.init_transactions(DEADLINE)?;
+    producer.begin_transaction()?;
+    for _ in 0..500 {
+        producer.send(BaseRecord::to(NAME).key("k").payload("v")).map_err(|(error, _)| error)?;
+    }
+    producer.commit_transaction(DEADLINE)?;
+    assert_eq!(queue.join()?.take()?.len(), 500);
+    let explained = queue.explain()?;
+    let is_row = |line: &str| line.split_whitespace().take(3).eq(["jobs-0", "0", "501"]);
+    assert!(explained.lines().any(is_row), "{explained}");
+    Ok(())
 }
 
 fn compacted_records_do_not_block_their_key() -> Tested {

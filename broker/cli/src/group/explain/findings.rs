@@ -80,7 +80,8 @@ impl Findings {
     /// The findings as text, one per line.
     pub(super) fn sentences(&self, report: &GroupReport) -> Vec<String> {
         let mut sentences = Vec::new();
-        let unknown = report.offsets.iter().filter(|offset| offset.lag_records.is_none()).count();
+        let unknown = report.offsets.iter().filter(|offset| offset.lag_records.is_none()).count()
+            + report.shared.iter().filter(|shared| shared.is_lag_unknown).count();
         if report.lag_records > 0 {
             let time = if report.lag_ms > 0 {
                 format!(", and the oldest unread one is {} old", duration(report.lag_ms))
@@ -295,6 +296,9 @@ mod tests {
         let missed = GroupReport { missed_records: 5, ..report.clone() };
         let expected = "the group has missed 5 records: deleted before it committed them";
         assert_eq!(findings.sentences(&missed), [expected]);
+        let shared = vec![SharedReport { is_lag_unknown: true, ..SharedReport::default() }];
+        let queue = GroupReport { shared, offsets: Vec::new(), ..report.clone() };
+        assert_eq!(findings.sentences(&queue), ["the lag of 1 partition is unknown"]);
         let offsets = vec![OffsetReport { lag_records: None, ..offset(Some("a"), 0, None) }];
         let unknown = GroupReport { offsets, ..report };
         assert_eq!(findings.sentences(&unknown), ["the lag of 1 partition is unknown"]);

@@ -11,7 +11,7 @@ use vltava_storage::bugs::{Bug, planted};
 use super::ModernGroup;
 use crate::group::assignment::{Assigned, MemberAssignment, MemberState, Target};
 use crate::group::context::GroupContext;
-use crate::group::ids::{GroupId, MemberId};
+use crate::group::ids::{GroupId, MemberId, TopicIdPartition};
 use crate::group::kind::Kind;
 use crate::group::records::GroupRecord;
 use crate::group::records::modern::{ModernKey, ModernValue, Part};
@@ -19,6 +19,7 @@ use crate::group::response::{GroupResponse, Outcome};
 use crate::group::share::ShareState;
 use crate::group::share::administer::ShareChange;
 use crate::group::share::deliver::Standing;
+use crate::group::share::partition::SharePartition;
 use crate::group::share::request::{MemberRequest, ShareRequest, ShareResponse};
 use crate::group::share::settings::ShareSettings;
 use crate::group::timers::Timer;
@@ -184,6 +185,32 @@ impl ModernGroup {
         for (name, topic) in share.topic_changes(&subscribed, metadata) {
             self.write(Part::ShareTopic(name), topic.map(ModernValue::ShareTopic), records);
         }
+    }
+
+    /// The partitions that nobody has fetched from after `since`, although one of their members is idle.
+    ///
+    /// The progress of a queue says nothing about its members: records may wait for their time or their key,
+    /// and a job may take long. But a member that holds no record has no reason not to fetch.
+    pub fn unfetched_partitions(
+        &self,
+        metadata: &MetadataImage,
+        since: Timestamp,
+    ) -> Vec<(TopicIdPartition, &SharePartition)> {
+        let Some(share) = self.share() else { return Vec::new() };
+        let mut partitions = share.partitions_in(metadata);
+        partitions.retain(|_, partition| partition.fetched_at <= since);
+        let mut unfetched = Vec::new();
+        for member_id in self.members().keys() {
+            if partitions.is_empty() {
+                break;
+            }
+            if !share.partitions().keys().any(|id| share.holds_records(member_id, id)) {
+                let current = self.current(member_id);
+                let assigned = current.assigned.keys();
+                unfetched.extend(assigned.filter_map(|id| partitions.remove_entry(id)));
+            }
+        }
+        unfetched
     }
 
     /// The next assignment of a member of a share group: its target, and the partitions of its topics of

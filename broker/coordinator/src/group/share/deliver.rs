@@ -128,6 +128,9 @@ impl ShareState {
         let Some(partition) = self.partitions.get_mut(&request.id) else { return };
         if let Some(log_start) = request.log_start {
             partition.drop_before(log_start, by.now);
+            if is_assigned {
+                partition.fetched_at = by.now;
+            }
         }
         if by.has_session_ended {
             return;

@@ -23,6 +23,8 @@ pub struct SharePartition {
     pub(super) log_start: Offset,
     /// The losses in the last log line, and its time.
     pub(super) logged: Option<(Losses, Timestamp)>,
+    /// When its leader last sent a request of a member that it is assigned to. Not in the log.
+    pub(in crate::group) fetched_at: Timestamp,
 }
 
 /// The state of a partition, apart from its open records.

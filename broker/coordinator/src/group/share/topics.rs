@@ -5,13 +5,19 @@
 //! what was written before the first fetch. Kafka does the same for added partitions (KAFKA-20742), but not
 //! for a topic that is created, or created again, after the subscription.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 use vltava_metadata::MetadataImage;
-use vltava_protocol::ids::{Offset, TopicId, TopicName};
+use vltava_protocol::ids::{Offset, PartitionIndex, TopicId, TopicName};
 
 use super::ShareState;
+use super::partition::SharePartition;
 use super::request::PartitionRequest;
+use crate::group::ids::TopicIdPartition;
+
+/// The state of a partition that is newer than the subscription, until a member fetches from it.
+static UNREAD: LazyLock<SharePartition> = LazyLock::new(SharePartition::default);
 
 /// A topic to which members subscribe, or have subscribed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,11 +65,31 @@ impl ShareState {
         changes
     }
 
+    /// The partitions that the group has read, and those that it will read from their beginning.
+    pub fn partitions_in(
+        &self,
+        metadata: &MetadataImage,
+    ) -> BTreeMap<TopicIdPartition, &SharePartition> {
+        let mut partitions = BTreeMap::new();
+        for (name, known) in &self.topics {
+            let Some(topic) = metadata.topic(name) else { continue };
+            let first = if topic.id == known.id { known.older_partitions } else { 0 };
+            let newer = (first..topic.partitions.len() as i32).map(PartitionIndex);
+            partitions.extend(newer.map(|index| ((topic.id, index), &*UNREAD)));
+        }
+        partitions.extend(self.partitions.iter().map(|(id, partition)| (*id, partition)));
+        partitions
+    }
+
     /// Where the group starts in a partition, if the request has the offsets for that.
     pub(super) fn initial_offset(&self, request: &PartitionRequest) -> Option<Offset> {
         let (id, index) = request.id;
-        let is_older = |topic: &SubscribedTopic| topic.id == id && index.0 < topic.older_partitions;
         let by_setting = request.initial_offset?;
-        if self.topics.values().any(is_older) { Some(by_setting) } else { request.log_start }
+        match self.topics.values().find(|topic| topic.id == id) {
+            Some(topic) if index.0 < topic.older_partitions => Some(by_setting),
+            // Not the log start: the records before it are a loss.
+            Some(_) => Some(Offset::ZERO),
+            None => request.log_start,
+        }
     }
 }

@@ -106,7 +106,7 @@ fn fetch_omits_offset_of_earlier_topic_with_same_name() {
     }
 }
 
-fn join(client_id: &str, metadata: Bytes) -> JoinRequest {
+pub(super) fn join(client_id: &str, metadata: Bytes) -> JoinRequest {
     JoinRequest {
         member_id: "".into(),
         instance_id: None,

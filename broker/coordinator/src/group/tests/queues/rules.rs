@@ -3,8 +3,10 @@
 use super::AcknowledgeType::{Accept, Reject, Release, Unsent};
 use super::DeliveryTime::{At, Now};
 use super::*;
+use crate::group::Group;
 use crate::group::request::{LEAVE, LEAVE_STATIC, LeavingMember};
 use crate::group::share::administer::ShareChange;
+use crate::group::tests::requests::join;
 
 impl Queue {
     /// The records that were recently deleted, and the set-aside ones that were dropped.
@@ -52,6 +54,59 @@ fn topic_that_is_created_after_the_subscription_starts_at_its_beginning() {
     queue.pass(1_000);
     queue.heartbeat("a", 0);
     assert_eq!(queue.fetch("a", 9), [0, 1]);
+}
+
+#[test]
+fn added_partition_is_reported_before_it_is_read_and_its_deleted_records_are_lost() {
+    let mut queue = Queue::new(ShareSettings::default());
+    let added = vec![vec![(1, 1)]];
+    queue.change_metadata(MetadataRecord::Partitions { id: queue.id.0, added });
+    queue.id.1 = PartitionIndex(1);
+    assert_eq!(queue.share().partitions_in(&queue.metadata)[&queue.id].start(), Offset::ZERO);
+
+    queue.append(5, None, Now);
+    queue.log_start = Offset(4);
+    queue.pass(1_000);
+    queue.heartbeat("a", 0);
+    assert_eq!(queue.fetch("a", 9), [4]);
+    assert_eq!(queue.losses(), (4, 0));
+}
+
+#[test]
+fn classic_consumer_cannot_join_a_share_group_without_members() {
+    let mut queue = Queue::new(ordered());
+    queue.append(1, None, At(Timestamp(i64::MAX)));
+    assert!(queue.fetch("a", 9).is_empty());
+    for member in ["a", "b"] {
+        queue.heartbeat(member, LEAVE);
+    }
+    let request = join("c", bytes::Bytes::new());
+    let GroupResponse::Join(response) = queue.submit(GroupRequest::Join(request)) else { panic!() };
+    assert_eq!(response.error, ErrorCode::InconsistentGroupProtocol);
+    queue.fail_over();
+    assert_eq!(queue.partition().summary(queue.now).delayed, 1);
+}
+
+#[test]
+fn partition_is_unfetched_only_while_one_of_its_members_is_idle() {
+    let mut queue = Queue::unread(ShareSettings::default(), 1);
+    let unfetched = |queue: &Queue| {
+        let Some(Group::Modern(group)) = queue.shard.group(GROUP) else { panic!() };
+        group.unfetched_partitions(&queue.metadata, Timestamp(queue.now.0 - 10_000)).len()
+    };
+    queue.heartbeat("a", 0);
+    queue.fetch("a", 1);
+    queue.append(2, None, Now);
+    assert_eq!(unfetched(&queue), 0);
+    queue.pass(10_000);
+    assert_eq!(unfetched(&queue), 1);
+    assert_eq!(queue.fetch("a", 1), [0]);
+    queue.pass(20_000);
+    assert_eq!(unfetched(&queue), 0, "the member is at work");
+    queue.pass(10_000);
+    assert_eq!(unfetched(&queue), 1, "its lock has expired");
+    queue.heartbeat("a", LEAVE);
+    assert_eq!(unfetched(&queue), 0);
 }
 
 #[test]
