@@ -1,6 +1,6 @@
 //! The minimal client that the benchmarks need besides their load: one blocking connection.
 //!
-//! It does not ask for supported versions: both Apache Kafka 4.3 and our broker support the ones it uses.
+//! It does not ask for supported versions: both Apache Kafka 4.4 and our broker support the ones it uses.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -127,6 +127,7 @@ pub fn batch_of(values: Values, variant: u64, plain_bytes: usize, codec: Codec) 
 pub fn rules() -> ValidationRules {
     ValidationRules {
         max_message_bytes: 1 << 20,
+        max_decompressed_message_bytes: i32::MAX,
         segment_bytes: 1 << 30,
         compression: None,
         timestamp_type: TimestampType::CreateTime,

@@ -50,9 +50,9 @@ pub struct KnownApi {
     pub key: i16,
     /// Kafka's name, such as `OffsetCommit`.
     pub name: &'static str,
-    /// Oldest version in Kafka 4.3.
+    /// Oldest version in Kafka 4.4.
     pub min: i16,
-    /// Newest version in Kafka 4.3, including unstable ones.
+    /// Newest version in Kafka 4.4, including unstable ones.
     pub max: i16,
     flexible_from: i16,
 }
@@ -84,7 +84,7 @@ const fn known(row: (i16, &'static str, i16, i16, i16)) -> KnownApi {
     KnownApi { key, name, min, max, flexible_from }
 }
 
-/// Key, name, oldest and newest version, first flexible version, as of Kafka 4.3.1.
+/// Key, name, oldest and newest version, first flexible version, as of Kafka 4.4.0.
 const ROWS: &[(i16, &str, i16, i16, i16)] = &[
     (0, "Produce", 3, 13, 9),
     (1, "Fetch", 4, 18, 12),
@@ -100,7 +100,7 @@ const ROWS: &[(i16, &str, i16, i16, i16)] = &[
     (15, "DescribeGroups", 0, 6, 5),
     (16, "ListGroups", 0, 5, 3),
     (17, "SaslHandshake", 0, 1, NEVER),
-    (18, "ApiVersions", 0, 4, 3),
+    (18, "ApiVersions", 0, 5, 3),
     (19, "CreateTopics", 2, 7, 5),
     (20, "DeleteTopics", 1, 6, 4),
     (21, "DeleteRecords", 0, 2, 2),
@@ -110,7 +110,7 @@ const ROWS: &[(i16, &str, i16, i16, i16)] = &[
     (25, "AddOffsetsToTxn", 0, 4, 3),
     (26, "EndTxn", 0, 5, 3),
     (27, "WriteTxnMarkers", 1, 2, 1),
-    (28, "TxnOffsetCommit", 0, 5, 3),
+    (28, "TxnOffsetCommit", 0, 6, 3),
     (29, "DescribeAcls", 1, 3, 2),
     (30, "CreateAcls", 1, 3, 2),
     (31, "DeleteAcls", 1, 3, 2),
@@ -124,7 +124,7 @@ const ROWS: &[(i16, &str, i16, i16, i16)] = &[
     (39, "RenewDelegationToken", 1, 2, 2),
     (40, "ExpireDelegationToken", 1, 2, 2),
     (41, "DescribeDelegationToken", 1, 3, 2),
-    (42, "DeleteGroups", 0, 2, 2),
+    (42, "DeleteGroups", 0, 3, 2),
     (43, "ElectLeaders", 0, 2, 2),
     (44, "IncrementalAlterConfigs", 0, 1, 1),
     (45, "AlterPartitionReassignments", 0, 1, 0),
@@ -170,11 +170,13 @@ const ROWS: &[(i16, &str, i16, i16, i16)] = &[
     (85, "WriteShareGroupState", 0, 1, 0),
     (86, "DeleteShareGroupState", 0, 0, 0),
     (87, "ReadShareGroupStateSummary", 0, 1, 0),
-    (88, "StreamsGroupHeartbeat", 0, 0, 0),
-    (89, "StreamsGroupDescribe", 0, 0, 0),
+    (88, "StreamsGroupHeartbeat", 0, 1, 0),
+    (89, "StreamsGroupDescribe", 0, 1, 0),
     (90, "DescribeShareGroupOffsets", 0, 1, 0),
     (91, "AlterShareGroupOffsets", 0, 0, 0),
     (92, "DeleteShareGroupOffsets", 0, 0, 0),
+    (93, "StreamsGroupTopologyDescriptionUpdate", 0, 0, 0),
+    (94, "UnregisterController", 0, 0, 0),
 ];
 
 static KNOWN: [KnownApi; ROWS.len()] = {

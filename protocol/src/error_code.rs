@@ -1,4 +1,4 @@
-//! Kafka's wire error codes, as of 4.3 (`org.apache.kafka.common.protocol.Errors`).
+//! Kafka's wire error codes, as of 4.4 (`org.apache.kafka.common.protocol.Errors`).
 //!
 //! Each boundary has exactly one function that maps its own error enum to these codes.
 
@@ -182,6 +182,8 @@ error_codes! {
     StreamsTopologyFenced = 132, "STREAMS_TOPOLOGY_FENCED", false;
     ShareSessionLimitReached = 133, "SHARE_SESSION_LIMIT_REACHED", true;
     GroupDeletionFailed = 134, "GROUP_DELETION_FAILED", false;
+    StreamsTopologyDescriptionUpdateFailed = 135, "STREAMS_TOPOLOGY_DESCRIPTION_UPDATE_FAILED", false;
+    ControllerIdNotRegistered = 136, "CONTROLLER_ID_NOT_REGISTERED", false;
 }
 
 impl ErrorCode {
@@ -214,7 +216,7 @@ mod tests {
 
     #[test]
     fn codes_are_dense_and_read_back() {
-        let expected: Vec<i16> = (-1..=134).collect();
+        let expected: Vec<i16> = (-1..=136).collect();
         let codes: Vec<i16> = ErrorCode::ALL.iter().map(|e| e.code()).collect();
         assert_eq!(codes, expected);
         for &error in ErrorCode::ALL {
@@ -230,7 +232,7 @@ mod tests {
             let (code, name) = (error.code(), error.name().replace('_', ""));
             match kafka_protocol::error::ResponseError::try_from_code(code) {
                 // Kafka 4.4's, newer than the crate.
-                Some(kafka_protocol::error::ResponseError::Unknown(code)) => assert_eq!(code, 134),
+                Some(kafka_protocol::error::ResponseError::Unknown(code)) => assert!(code >= 134),
                 Some(other) => {
                     assert_eq!(format!("{other:?}").to_uppercase(), name);
                 }

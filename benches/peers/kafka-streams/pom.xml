@@ -6,7 +6,7 @@
   <packaging>pom</packaging>
   <description>Kafka Streams, to be measured beside Vltava's pipelines</description>
   <properties>
-    <kafka.version>4.3.1</kafka.version>
+    <kafka.version>4.4.0</kafka.version>
     <output.directory>target</output.directory>
   </properties>
   <dependencies>

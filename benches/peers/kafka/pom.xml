@@ -6,7 +6,7 @@
   <packaging>pom</packaging>
   <description>Apache Kafka's broker and tools, to be measured beside Vltava</description>
   <properties>
-    <kafka.version>4.3.1</kafka.version>
+    <kafka.version>4.4.0</kafka.version>
     <output.directory>target</output.directory>
   </properties>
   <dependencies>

@@ -17,7 +17,7 @@ use crate::error::{BenchError, foreign, io_error};
 use crate::process::{Process, free_port};
 
 /// The version in `peers/*/pom.xml`.
-pub(crate) const VERSION: &str = "4.3.1";
+pub(crate) const VERSION: &str = "4.4.0";
 /// The heap of `kafka-server-start.sh`.
 const HEAP: [&str; 2] = ["-Xms1g", "-Xmx1g"];
 /// The other options of `kafka-run-class.sh`.

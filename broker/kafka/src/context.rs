@@ -27,6 +27,7 @@ use vltava_protocol::api::ApiKey;
 use vltava_protocol::error_code::ErrorCode;
 #[cfg(feature = "otlp")]
 use vltava_protocol::ids::TopicPartition;
+use vltava_protocol::messages::by_topic_id::offset_commit_version;
 use vltava_protocol::messages::{
     Encodable, EncodeError, HeaderVersion, ResponseFrame, StrBytes, encode_response,
 };
@@ -193,32 +194,46 @@ impl RequestContext {
         self.api_metrics().error(code);
     }
 
-    /// The version with the same body as this request's. The generated code does not support all versions
-    /// that the broker serves.
-    pub fn body_version(&self) -> i16 {
+    /// The version in which the generated code measures and encodes the response. It does not support all
+    /// versions that the broker serves.
+    fn response_version(&self) -> i16 {
+        let version = self.api_version;
         match self.api {
-            // 11 only adds a special timestamp (KIP-1023).
-            ApiKey::ListOffsets => self.api_version.min(10),
-            // 1 only adds to the response (KIP-1226).
+            // The next version of each has the same response, or one that is a little longer and is encoded
+            // by hand.
+            ApiKey::ListOffsets => version.min(10),
             ApiKey::DescribeShareGroupOffsets => 0,
-            _ => self.api_version,
+            ApiKey::ApiVersions | ApiKey::DescribeLogDirs => version.min(4),
+            ApiKey::DeleteGroups => version.min(2),
+            ApiKey::TxnOffsetCommit => offset_commit_version(version),
+            _ => version,
         }
     }
 
     /// The whole budget for the response to this request.
     pub fn response_budget(&self) -> ResponseBudget {
         let bytes_max = self.config().socket_response_max_bytes.unsigned_abs() as usize;
-        ResponseBudget::new(self.api, self.body_version(), bytes_max)
+        ResponseBudget::new(self.api, self.response_version(), bytes_max)
     }
 
     /// Encodes a response in this request's version, unless it is too large.
     pub fn reply<R: Encodable + HeaderVersion>(&self, response: &R) -> Reply {
+        let version = self.response_version();
+        self.reply_with(response, || {
+            encode_response(self.correlation_id, self.api, version, response)
+        })
+    }
+
+    /// Encodes a response with `encode`, unless it is too large.
+    pub fn reply_with(
+        &self,
+        response: &impl Encodable,
+        encode: impl FnOnce() -> Result<ResponseFrame, EncodeError>,
+    ) -> Reply {
         if let Err(cause) = self.response_budget().count(response) {
             return Reply::Close(cause);
         }
-        let version = self.body_version();
-        let frame = encode_response(self.correlation_id, self.api, version, response);
-        self.reply_encoded(frame.map(ResponseFrame::into_frame_of))
+        self.reply_encoded(encode().map(ResponseFrame::into_frame_of))
     }
 
     /// Returns the reply for a response that is already encoded. The caller must have limited its size.

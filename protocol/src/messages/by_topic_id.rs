@@ -1,19 +1,20 @@
-//! Versions that `kafka-protocol` cannot decode yet: `OffsetCommit` 10 and `OffsetFetch` 10. They name
-//! topics by id and otherwise equal version 9 (KAFKA-14690).
+//! Versions that `kafka-protocol` cannot decode yet: `OffsetCommit` 10, `OffsetFetch` 10 (KAFKA-14690) and
+//! `TxnOffsetCommit` 6 (KIP-1319). They name topics by id, and otherwise equal the version before.
 
-use bytes::{Buf, Bytes};
 use kafka_protocol::protocol::buf::ByteBuf;
-use uuid::Uuid;
 
-use super::metered::Metered;
+use super::flexible::{
+    Read, array, byte, int, long, nullable_array, nullable_text, short, tags, text, uuid,
+};
 use super::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use super::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
-use super::{
-    DecodeError, OffsetCommitRequest, OffsetFetchRequest, RequestBody, StrBytes, read_metered,
-};
+use super::txn_offset_commit_request::TxnOffsetCommitRequestTopic;
+use super::{OffsetCommitRequest, OffsetFetchRequest, RequestBody, TxnOffsetCommitRequest};
 
-/// The first version of both that names topics by id.
+/// The first version of `OffsetCommit` and `OffsetFetch` that names topics by id.
 pub const TOPIC_IDS_FROM: i16 = 10;
+/// The first version of `TxnOffsetCommit` that does.
+pub const TXN_TOPIC_IDS_FROM: i16 = 6;
 
 /// An `OffsetCommit` of any version. From [`TOPIC_IDS_FROM`] on, topic names are empty.
 #[derive(Clone, Debug, PartialEq)]
@@ -23,63 +24,109 @@ pub struct AnyOffsetCommit(pub OffsetCommitRequest);
 #[derive(Clone, Debug, PartialEq)]
 pub struct AnyOffsetFetch(pub OffsetFetchRequest);
 
+/// A `TxnOffsetCommit` of any version.
+#[derive(Clone, Debug, PartialEq)]
+pub struct AnyTxnOffsetCommit {
+    /// The request without its topics.
+    pub request: TxnOffsetCommitRequest,
+    /// Its topics, as in the [matching version](offset_commit_version) of `OffsetCommit`.
+    pub topics: Vec<OffsetCommitRequestTopic>,
+}
+
+/// The version of `OffsetCommit` that names topics like this version of `TxnOffsetCommit`, and whose response
+/// has the same bytes.
+pub fn offset_commit_version(txn_version: i16) -> i16 {
+    match txn_version {
+        // Not flexible.
+        ..3 => 7,
+        3..TXN_TOPIC_IDS_FROM => 8,
+        TXN_TOPIC_IDS_FROM.. => TOPIC_IDS_FROM,
+    }
+}
+
 impl RequestBody for AnyOffsetCommit {
-    fn read(frame: Bytes, version: i16) -> Result<Self, DecodeError> {
+    const NEWEST_VERSION: i16 = TOPIC_IDS_FROM;
+
+    fn read(body: &mut impl ByteBuf, version: i16) -> Read<Self> {
         if version != TOPIC_IDS_FROM {
-            return OffsetCommitRequest::read(frame, version).map(Self);
+            return OffsetCommitRequest::read(body, version).map(Self);
         }
-        read_metered(frame, version, offset_commit).map(Self)
+        let request = OffsetCommitRequest::default()
+            .with_group_id(text(body)?.into())
+            .with_generation_id_or_member_epoch(int(body)?)
+            .with_member_id(text(body)?)
+            .with_group_instance_id(nullable_text(body)?)
+            .with_topics(array(body, topic_to_commit)?);
+        tags(body)?;
+        Ok(Self(request))
     }
 }
 
 impl RequestBody for AnyOffsetFetch {
-    fn read(frame: Bytes, version: i16) -> Result<Self, DecodeError> {
+    const NEWEST_VERSION: i16 = TOPIC_IDS_FROM;
+
+    fn read(body: &mut impl ByteBuf, version: i16) -> Read<Self> {
         if version != TOPIC_IDS_FROM {
-            return OffsetFetchRequest::read(frame, version).map(Self);
+            return OffsetFetchRequest::read(body, version).map(Self);
         }
-        read_metered(frame, version, offset_fetch).map(Self)
+        offset_fetch(body).map(Self)
     }
 }
 
-/// Why a body cannot be decoded.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(super) struct Malformed(&'static str);
+impl RequestBody for AnyTxnOffsetCommit {
+    const NEWEST_VERSION: i16 = TXN_TOPIC_IDS_FROM;
 
-pub(super) type Read<T> = Result<T, Malformed>;
-
-impl Malformed {
-    pub(super) fn at(&self, version: i16) -> DecodeError {
-        DecodeError { version, reason: self.0.to_owned() }
+    fn read(body: &mut impl ByteBuf, version: i16) -> Read<Self> {
+        if version != TXN_TOPIC_IDS_FROM {
+            let mut request = TxnOffsetCommitRequest::read(body, version)?;
+            let topics = std::mem::take(&mut request.topics);
+            return Ok(Self {
+                request,
+                topics: topics.into_iter().map(as_offset_commit).collect(),
+            });
+        }
+        let request = TxnOffsetCommitRequest::default()
+            .with_transactional_id(text(body)?.into())
+            .with_group_id(text(body)?.into())
+            .with_producer_id(long(body)?.into())
+            .with_producer_epoch(short(body)?)
+            .with_generation_id(int(body)?)
+            .with_member_id(text(body)?)
+            .with_group_instance_id(nullable_text(body)?);
+        let topics = array(body, topic_to_commit)?;
+        tags(body)?;
+        Ok(Self { request, topics })
     }
 }
 
-fn offset_commit(body: &mut Metered) -> Read<OffsetCommitRequest> {
-    let request = OffsetCommitRequest::default()
-        .with_group_id(text(body)?.into())
-        .with_generation_id_or_member_epoch(int(body)?)
-        .with_member_id(text(body)?)
-        .with_group_instance_id(nullable_text(body)?)
-        .with_topics(array(body, |body| {
-            let topic = OffsetCommitRequestTopic::default()
-                .with_topic_id(uuid(body)?)
-                .with_partitions(array(body, |body| {
-                    let partition = OffsetCommitRequestPartition::default()
-                        .with_partition_index(int(body)?)
-                        .with_committed_offset(long(body)?)
-                        .with_committed_leader_epoch(int(body)?)
-                        .with_committed_metadata(nullable_text(body)?);
-                    tags(body)?;
-                    Ok(partition)
-                })?);
+fn topic_to_commit(body: &mut impl ByteBuf) -> Read<OffsetCommitRequestTopic> {
+    let topic = OffsetCommitRequestTopic::default().with_topic_id(uuid(body)?).with_partitions(
+        array(body, |body| {
+            let partition = OffsetCommitRequestPartition::default()
+                .with_partition_index(int(body)?)
+                .with_committed_offset(long(body)?)
+                .with_committed_leader_epoch(int(body)?)
+                .with_committed_metadata(nullable_text(body)?);
             tags(body)?;
-            Ok(topic)
-        })?);
+            Ok(partition)
+        })?,
+    );
     tags(body)?;
-    Ok(request)
+    Ok(topic)
 }
 
-fn offset_fetch(body: &mut Metered) -> Read<OffsetFetchRequest> {
+fn as_offset_commit(topic: TxnOffsetCommitRequestTopic) -> OffsetCommitRequestTopic {
+    let partitions = topic.partitions.into_iter().map(|partition| {
+        OffsetCommitRequestPartition::default()
+            .with_partition_index(partition.partition_index)
+            .with_committed_offset(partition.committed_offset)
+            .with_committed_leader_epoch(partition.committed_leader_epoch)
+            .with_committed_metadata(partition.committed_metadata)
+    });
+    OffsetCommitRequestTopic::default().with_name(topic.name).with_partitions(partitions.collect())
+}
+
+fn offset_fetch(body: &mut impl ByteBuf) -> Read<OffsetFetchRequest> {
     let groups = array(body, |body| {
         let group = OffsetFetchRequestGroup::default()
             .with_group_id(text(body)?.into())
@@ -95,102 +142,37 @@ fn offset_fetch(body: &mut Metered) -> Read<OffsetFetchRequest> {
         tags(body)?;
         Ok(group)
     })?;
-    let require_stable = body.try_get_u8().map_err(|_| SHORT)? != 0;
+    let require_stable = byte(body)? != 0;
     tags(body)?;
     Ok(OffsetFetchRequest::default().with_groups(groups).with_require_stable(require_stable))
 }
 
-pub(super) const SHORT: Malformed = Malformed("the body ends too early");
-
-fn int(body: &mut Metered) -> Read<i32> {
-    body.try_get_i32().map_err(|_| SHORT)
-}
-
-fn long(body: &mut Metered) -> Read<i64> {
-    body.try_get_i64().map_err(|_| SHORT)
-}
-
-fn uuid(body: &mut Metered) -> Read<Uuid> {
-    body.try_get_u128().map(Uuid::from_u128).map_err(|_| SHORT)
-}
-
-/// Reads an unsigned 32-bit varint.
-fn varint(body: &mut impl ByteBuf) -> Read<u32> {
-    let mut value = 0;
-    for shift in (0..32).step_by(7) {
-        let byte = body.try_get_u8().map_err(|_| SHORT)?;
-        value |= u32::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Ok(value);
-        }
-    }
-    Err(Malformed("a length has more than five bytes"))
-}
-
-/// Reads a compact length, which is one greater on the wire; `None` is null.
-fn length(body: &mut impl ByteBuf) -> Read<Option<usize>> {
-    Ok(varint(body)?.checked_sub(1).map(|length| length as usize))
-}
-
-pub(super) fn nullable_text(body: &mut impl ByteBuf) -> Read<Option<StrBytes>> {
-    let Some(length) = length(body)? else { return Ok(None) };
-    if length > i16::MAX as usize {
-        return Err(Malformed("a string is too long"));
-    }
-    if length > body.remaining() {
-        return Err(SHORT);
-    }
-    let text = StrBytes::try_from(body.get_bytes(length));
-    text.map(Some).map_err(|_| Malformed("a string is not UTF-8"))
-}
-
-fn text(body: &mut Metered) -> Read<StrBytes> {
-    nullable_text(body)?.ok_or(Malformed("a non-nullable string is null"))
-}
-
-/// Reserves no memory in advance, because the count may be hostile.
-fn nullable_array<T>(
-    body: &mut Metered,
-    mut element: impl FnMut(&mut Metered) -> Read<T>,
-) -> Read<Option<Vec<T>>> {
-    let Some(count) = length(body)? else { return Ok(None) };
-    let mut elements = Vec::new();
-    for _ in 0..count {
-        elements.push(element(body)?);
-    }
-    Ok(Some(elements))
-}
-
-fn array<T>(body: &mut Metered, element: impl FnMut(&mut Metered) -> Read<T>) -> Read<Vec<T>> {
-    nullable_array(body, element)?.ok_or(Malformed("a non-nullable array is null"))
-}
-
-/// Skips tagged fields: neither request defines any.
-fn tags(body: &mut Metered) -> Read<()> {
-    for _ in 0..varint(body)? {
-        varint(body)?;
-        let length = varint(body)? as usize;
-        if length > body.remaining() {
-            return Err(SHORT);
-        }
-        body.advance(length);
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use uuid::Uuid;
+
     use super::*;
+    use crate::messages::offset_commit_response::{
+        OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+    };
+    use crate::messages::txn_offset_commit_response::{
+        TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
+    };
+    use crate::messages::{
+        ApiKey, OffsetCommitResponse, StrBytes, TxnOffsetCommitResponse, decode_request,
+        encode_response,
+    };
 
     const ID: u128 = 0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10;
 
     /// Reads the body, and no body that ends before.
     fn check<R: RequestBody + PartialEq + std::fmt::Debug>(body: &[u8], expected: &R) {
         let body = Bytes::copy_from_slice(body);
-        assert_eq!(&R::read(body.clone(), 10).unwrap(), expected);
+        assert_eq!(&decode_request::<R>(body.clone(), R::NEWEST_VERSION).unwrap(), expected);
         for length in 0..body.len() {
-            let error = R::read(body.slice(..length), 10).unwrap_err();
-            assert!(error.to_string().contains("version 10"), "{error}");
+            let error = decode_request::<R>(body.slice(..length), R::NEWEST_VERSION).unwrap_err();
+            assert_eq!(error.version, R::NEWEST_VERSION);
         }
     }
 
@@ -214,7 +196,39 @@ mod tests {
             .with_generation_id_or_member_epoch(5)
             .with_member_id(StrBytes::from_static_str("m"))
             .with_topics(vec![topic]);
+        let topics = request.topics.clone();
         check(&body, &AnyOffsetCommit(request));
+
+        let body = [b"\x02t\x02g\0\0\0\0\0\0\0\x08\0\x04", &body[2..]].concat();
+        let request = TxnOffsetCommitRequest::default()
+            .with_transactional_id(StrBytes::from_static_str("t").into())
+            .with_group_id(StrBytes::from_static_str("g").into())
+            .with_producer_id(8.into())
+            .with_producer_epoch(4)
+            .with_generation_id(5)
+            .with_member_id(StrBytes::from_static_str("m"));
+        check(&body, &AnyTxnOffsetCommit { request, topics });
+    }
+
+    #[test]
+    fn responses_to_both_kinds_of_commit_have_the_same_bytes() {
+        let name = || StrBytes::from_static_str("t").into();
+        let partition = OffsetCommitResponsePartition::default().with_error_code(3);
+        let topic =
+            OffsetCommitResponseTopic::default().with_name(name()).with_partitions(vec![partition]);
+        let plain = OffsetCommitResponse::default().with_topics(vec![topic]);
+        let partition = TxnOffsetCommitResponsePartition::default().with_error_code(3);
+        let topic = TxnOffsetCommitResponseTopic::default()
+            .with_name(name())
+            .with_partitions(vec![partition]);
+        let transactional = TxnOffsetCommitResponse::default().with_topics(vec![topic]);
+        for version in 0..TXN_TOPIC_IDS_FROM {
+            let api = ApiKey::TxnOffsetCommit;
+            assert_eq!(
+                encode_response(7, api, offset_commit_version(version), &plain).unwrap(),
+                encode_response(7, api, version, &transactional).unwrap(),
+            );
+        }
     }
 
     #[test]
@@ -247,7 +261,7 @@ mod tests {
             b"\0",
             b"\x02\xff\0\0\0\x05\x02m\0\x01\0",
         ] {
-            assert!(AnyOffsetCommit::read(Bytes::copy_from_slice(body), 10).is_err(), "{body:?}");
+            assert!(AnyOffsetCommit::read(&mut &body[..], 10).is_err(), "{body:?}");
         }
     }
 }

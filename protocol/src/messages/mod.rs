@@ -8,16 +8,19 @@
 //! that they are missing. The program must therefore use an allocator that reserves without committing
 //! (mimalloc): with the system allocator, four bytes can abort the process.
 
+pub mod admin;
 pub mod by_topic_id;
 pub mod extensions;
 pub mod fetch;
+mod flexible;
 mod metered;
 pub mod produce;
 pub mod share;
 
-use std::fmt::Display;
+use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use kafka_protocol::protocol::buf::ByteBuf;
 
 use self::metered::{Metered, VALUES_MAX};
 use crate::frame::FRAME_LENGTH_BYTES;
@@ -51,26 +54,41 @@ pub struct EncodeError {
     reason: String,
 }
 
-/// A request body: a type of `kafka-protocol`, or one of ours that also supports newer versions.
-pub trait RequestBody: Sized {
-    /// Decodes the body at the start of `frame`.
-    fn read(frame: Bytes, version: i16) -> Result<Self, DecodeError>;
-}
+/// What is wrong with a body.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Malformed(Cow<'static, str>);
 
-impl<R: Decodable> RequestBody for R {
-    fn read(frame: Bytes, version: i16) -> Result<Self, DecodeError> {
-        read_metered(frame, version, |body| Self::decode(body, version))
+impl Malformed {
+    const fn of(reason: &'static str) -> Self {
+        Self(Cow::Borrowed(reason))
     }
 }
 
-/// Decodes a body with `read`, unless it has too many values.
-fn read_metered<R, E: Display>(
-    frame: Bytes,
-    version: i16,
-    read: impl FnOnce(&mut Metered) -> Result<R, E>,
-) -> Result<R, DecodeError> {
+/// A request body: a type of `kafka-protocol`, or one of ours that also supports newer versions.
+pub trait RequestBody: Sized {
+    /// The newest version that it can read.
+    const NEWEST_VERSION: i16;
+
+    /// Reads the body without any limit. For bytes from a client, use [`decode_request`].
+    fn read(body: &mut impl ByteBuf, version: i16) -> Result<Self, Malformed>;
+}
+
+impl<R: Decodable + Message> RequestBody for R {
+    const NEWEST_VERSION: i16 = R::VERSIONS.max;
+
+    fn read(body: &mut impl ByteBuf, version: i16) -> Result<Self, Malformed> {
+        flexible::generated(body, version)
+    }
+}
+
+/// Decodes the body of a request, after [`parse_head`](crate::frame::parse_head) has
+/// split the header off `frame`. It fails if the body has too many values.
+///
+/// Bytes after the body are ignored, as in Kafka 4.3 (`RequestContext.parseRequest`).
+pub fn decode_request<R: RequestBody>(frame: Bytes, version: i16) -> Result<R, DecodeError> {
     let mut body = Metered::new(frame);
-    read(&mut body).map_err(|error| {
+    R::read(&mut body, version).map_err(|error| {
         let reason = if body.is_exhausted() {
             format!("it has more than {VALUES_MAX} values")
         } else {
@@ -78,14 +96,6 @@ fn read_metered<R, E: Display>(
         };
         DecodeError { version, reason }
     })
-}
-
-/// Decodes the body of a request, after [`parse_head`](crate::frame::parse_head) has
-/// split the header off `frame`.
-///
-/// Bytes after the body are ignored, as in Kafka 4.3 (`RequestContext.parseRequest`).
-pub fn decode_request<R: RequestBody>(frame: Bytes, version: i16) -> Result<R, DecodeError> {
-    R::read(frame, version)
 }
 
 /// A part of a response: bytes in memory or, in other implementations, a range of a file.

@@ -6,18 +6,20 @@
 //!
 //! Version 1 of `DescribeShareGroupOffsets` answers with the lag of each partition (KIP-1226).
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
+use kafka_protocol::protocol::buf::ByteBuf;
 
-use super::by_topic_id::{Read, SHORT, nullable_text};
 use super::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponsePartition;
 use super::extensions::LAG_TAG;
+use super::flexible::{
+    Read, array, byte, generated, int, nullable_text, put_list, put_text, response_frame, tags,
+};
 use super::{
-    ApiKey, DecodeError, DescribeShareGroupOffsetsResponse, EncodeError, RequestBody,
-    ResponseFrame, ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareFetchRequest, StrBytes,
-    encode_response, put_response_head,
+    ApiKey, DescribeShareGroupOffsetsResponse, EncodeError, RequestBody, ResponseFrame,
+    ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareFetchRequest, encode_response,
 };
 use crate::frame::FRAME_LENGTH_BYTES;
-use crate::record::varint::{put_unsigned, unsigned_bytes};
+use crate::record::varint::unsigned_bytes;
 
 /// The first version of both that can renew locks.
 pub const RENEWALS_FROM: i16 = 2;
@@ -36,40 +38,47 @@ pub struct AnyShareFetch {
 pub struct AnyShareAcknowledge(pub ShareAcknowledgeRequest);
 
 impl RequestBody for AnyShareFetch {
-    fn read(frame: Bytes, version: i16) -> Result<Self, DecodeError> {
-        if version < RENEWALS_FROM {
-            let request = ShareFetchRequest::read(frame, version)?;
+    const NEWEST_VERSION: i16 = RENEWALS_FROM;
+
+    fn read(body: &mut impl ByteBuf, version: i16) -> Read<Self> {
+        if version != RENEWALS_FROM {
+            let request = ShareFetchRequest::read(body, version)?;
             return Ok(Self { request, is_renewal: false });
         }
-        // Epoch, wait, smallest and largest size, number of records, and batch size. Then the new fields.
-        let (frame, new) = without::<2>(&frame, 6 * 4).map_err(|error| error.at(version))?;
-        let request = ShareFetchRequest::read(frame, RENEWALS_FROM - 1)?;
-        Ok(Self { request, is_renewal: new[1] != 0 })
+        let request = ShareFetchRequest::default()
+            .with_group_id(nullable_text(body)?.map(Into::into))
+            .with_member_id(nullable_text(body)?)
+            .with_share_session_epoch(int(body)?)
+            .with_max_wait_ms(int(body)?)
+            .with_min_bytes(int(body)?)
+            .with_max_bytes(int(body)?)
+            .with_max_records(int(body)?)
+            .with_batch_size(int(body)?);
+        let (_acquire_mode, is_renewal) = (byte(body)?, byte(body)? != 0);
+        let request = request
+            .with_topics(array(body, |body| generated(body, RENEWALS_FROM - 1))?)
+            .with_forgotten_topics_data(array(body, |body| generated(body, RENEWALS_FROM - 1))?);
+        tags(body)?;
+        Ok(Self { request, is_renewal })
     }
 }
 
 impl RequestBody for AnyShareAcknowledge {
-    fn read(frame: Bytes, version: i16) -> Result<Self, DecodeError> {
-        if version < RENEWALS_FROM {
-            return ShareAcknowledgeRequest::read(frame, version).map(Self);
-        }
-        let (frame, _) = without::<1>(&frame, 4).map_err(|error| error.at(version))?;
-        ShareAcknowledgeRequest::read(frame, RENEWALS_FROM - 1).map(Self)
-    }
-}
+    const NEWEST_VERSION: i16 = RENEWALS_FROM;
 
-/// Cuts out the `N` bytes that follow the group, the member and `skipped` bytes.
-fn without<const N: usize>(frame: &Bytes, skipped: usize) -> Read<(Bytes, [u8; N])> {
-    let mut rest = frame.clone();
-    nullable_text(&mut rest)?;
-    nullable_text(&mut rest)?;
-    if rest.len() < skipped + N {
-        return Err(SHORT);
+    fn read(body: &mut impl ByteBuf, version: i16) -> Read<Self> {
+        if version != RENEWALS_FROM {
+            return ShareAcknowledgeRequest::read(body, version).map(Self);
+        }
+        let request = ShareAcknowledgeRequest::default()
+            .with_group_id(nullable_text(body)?.map(Into::into))
+            .with_member_id(nullable_text(body)?)
+            .with_share_session_epoch(int(body)?);
+        let _is_renewal = byte(body)?;
+        let request = request.with_topics(array(body, |body| generated(body, RENEWALS_FROM - 1))?);
+        tags(body)?;
+        Ok(Self(request))
     }
-    rest.advance(skipped);
-    let new = *rest.first_chunk().expect("long enough");
-    let before = &frame[..frame.len() - rest.len()];
-    Ok((Bytes::from([before, &rest[N..]].concat()), new))
 }
 
 /// Encodes the response to a `ShareAcknowledge` of any version.
@@ -124,50 +133,32 @@ pub fn encode_share_offsets(
         let api = ApiKey::DescribeShareGroupOffsets;
         return encode_response(correlation_id, api, version, response);
     }
-    let mut frame = BytesMut::new();
-    put_response_head(&mut frame, correlation_id, 1);
-    frame.put_i32(response.throttle_time_ms);
-    put_list(&mut frame, &response.groups, |frame, group| {
-        put_text(frame, Some(&group.group_id));
-        put_list(frame, &group.topics, |frame, topic| {
-            put_text(frame, Some(&topic.topic_name));
-            frame.put_slice(topic.topic_id.as_bytes());
-            put_list(frame, &topic.partitions, |frame, partition| {
-                frame.put_i32(partition.partition_index);
-                frame.put_i64(partition.start_offset);
-                frame.put_i32(partition.leader_epoch);
-                frame.put_i64(lag_of(partition).unwrap_or(-1));
-                frame.put_i16(partition.error_code);
-                put_text(frame, partition.error_message.as_ref());
+    Ok(response_frame(correlation_id, |frame| {
+        frame.put_i32(response.throttle_time_ms);
+        put_list(frame, &response.groups, |frame, group| {
+            put_text(frame, Some(&group.group_id));
+            put_list(frame, &group.topics, |frame, topic| {
+                put_text(frame, Some(&topic.topic_name));
+                frame.put_slice(topic.topic_id.as_bytes());
+                put_list(frame, &topic.partitions, |frame, partition| {
+                    frame.put_i32(partition.partition_index);
+                    frame.put_i64(partition.start_offset);
+                    frame.put_i32(partition.leader_epoch);
+                    frame.put_i64(lag_of(partition).unwrap_or(-1));
+                    frame.put_i16(partition.error_code);
+                    put_text(frame, partition.error_message.as_ref());
+                });
             });
+            frame.put_i16(group.error_code);
+            put_text(frame, group.error_message.as_ref());
         });
-        frame.put_i16(group.error_code);
-        put_text(frame, group.error_message.as_ref());
-    });
-    frame.put_u8(0);
-    let length = (frame.len() - FRAME_LENGTH_BYTES) as u32;
-    frame[..FRAME_LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
-    Ok(ResponseFrame::new(vec![frame.freeze()]))
-}
-
-/// A compact array of structures without tagged fields.
-fn put_list<T>(frame: &mut BytesMut, items: &[T], put: impl Fn(&mut BytesMut, &T)) {
-    put_unsigned(frame, items.len() as u32 + 1);
-    for item in items {
-        put(frame, item);
-        frame.put_u8(0);
-    }
-}
-
-/// A compact nullable string.
-fn put_text(frame: &mut BytesMut, text: Option<&StrBytes>) {
-    put_unsigned(frame, text.map_or(0, |text| text.len() as u32 + 1));
-    frame.put_slice(text.map_or(&[], |text| text.as_bytes()));
+    }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::messages::{StrBytes, decode_request};
 
     #[test]
     fn a_fetch_may_renew_locks() {
@@ -175,15 +166,21 @@ mod tests {
         for number in 1..=6_i32 {
             body.extend(number.to_be_bytes());
         }
-        let old = ShareFetchRequest::read(Bytes::from([&body[..], b"\x01\x01\0"].concat()), 1);
+        let old = decode_request::<ShareFetchRequest>(
+            Bytes::from([&body[..], b"\x01\x01\0"].concat()),
+            1,
+        );
         let old = old.unwrap();
         assert_eq!((old.share_session_epoch, old.max_records, old.batch_size), (1, 5, 6));
         for (new, is_renewal) in [(b"\x01\0", false), (b"\0\x01", true)] {
             let body = Bytes::from([&body[..], new, b"\x01\x01\0"].concat());
             let expected = AnyShareFetch { request: old.clone(), is_renewal };
-            assert_eq!(AnyShareFetch::read(body.clone(), 2).unwrap(), expected);
+            assert_eq!(decode_request::<AnyShareFetch>(body.clone(), 2).unwrap(), expected);
             for length in 0..body.len() {
-                assert!(AnyShareFetch::read(body.slice(..length), 2).is_err(), "{length}");
+                assert!(
+                    decode_request::<AnyShareFetch>(body.slice(..length), 2).is_err(),
+                    "{length}"
+                );
             }
         }
     }
@@ -191,7 +188,7 @@ mod tests {
     #[test]
     fn acknowledge_response_carries_the_lock_timeout() {
         let body = Bytes::from_static(b"\x02g\x02m\0\0\0\x07\x01\x01\0");
-        let AnyShareAcknowledge(request) = AnyShareAcknowledge::read(body, 2).unwrap();
+        let AnyShareAcknowledge(request) = decode_request(body, 2).unwrap();
         assert_eq!(request.share_session_epoch, 7);
         let response = ShareAcknowledgeResponse::default();
         let encode = |response, version| {

@@ -141,12 +141,18 @@ pub struct RecordHeads<'a> {
     left: i32,
     /// Remaining bytes of the current record.
     body: usize,
+    longest_body: usize,
 }
 
 impl<'a> RecordHeads<'a> {
     /// Iterates over a payload, which must hold exactly `record_count` records.
     pub fn new(inflating: Inflating<'a>, record_count: i32) -> Self {
-        Self { inflating, window: Vec::new(), at: 0, left: record_count, body: 0 }
+        Self { inflating, window: Vec::new(), at: 0, left: record_count, body: 0, longest_body: 0 }
+    }
+
+    /// The size of the longest record so far, without its length field.
+    pub fn longest_record_bytes(&self) -> usize {
+        self.longest_body
     }
 
     /// The payload that is being read.
@@ -208,6 +214,7 @@ impl<'a> RecordHeads<'a> {
         self.body = usize::MAX;
         let length = self.number(read_varint)?;
         self.body = usize::try_from(length).map_err(|_| RecordError::Truncated)?;
+        self.longest_body = self.longest_body.max(self.body);
         self.skip(1)?; // attributes
         let timestamp_delta = self.number(read_varlong)?;
         let offset_delta = self.number(read_varint)?;

@@ -38,6 +38,8 @@ const ZSTD_PRODUCE_VERSION: i16 = 7;
 pub struct ValidationRules {
     /// `max.message.bytes`: maximum size of a batch, compressed.
     pub max_message_bytes: i32,
+    /// `max.decompressed.message.bytes`: maximum size of one record of a compressed batch.
+    pub max_decompressed_message_bytes: i32,
     /// `segment.bytes`: a batch must fit in one segment.
     pub segment_bytes: i32,
     /// `compression.type` and the codec's level; `None` keeps the producer's codec.
@@ -165,6 +167,9 @@ fn judge(
             (walk(&header, &mut heads, now, rules)?, heads.inflating().length())
         }
     };
+    if codec != Codec::None && exceeds(length, rules.max_decompressed_message_bytes) {
+        check_record_sizes(&header, &payload, rules)?;
+    }
     let validated = admit(header, &batch, (&payload, length), latest, now, rules)?;
     let size = validated.batch.len();
     // Check again: another codec may have made the batch longer.
@@ -232,6 +237,22 @@ fn check_size(size: usize, rules: &ValidationRules) -> Result<(), Rejected> {
     let limit = rules.max_message_bytes;
     let message = format!("batch of {size} bytes exceeds max.message.bytes {limit}");
     Err(Rejected::new(ErrorCode::MessageTooLarge, message))
+}
+
+/// Reads the records again, so that the usual batch, which is shorter than the limit, pays nothing for it.
+fn check_record_sizes(
+    header: &BatchHeader,
+    payload: &Payload<'_>,
+    rules: &ValidationRules,
+) -> Result<(), Rejected> {
+    let mut heads = RecordHeads::new(payload.inflating(rules)?, header.record_count);
+    heads.by_ref().for_each(drop);
+    let (size, limit) = (heads.longest_record_bytes(), rules.max_decompressed_message_bytes);
+    if !exceeds(size, limit) {
+        return Ok(());
+    }
+    let message = format!("record of {size} bytes exceeds max.decompressed.message.bytes {limit}");
+    Err(Rejected::record(message))
 }
 
 fn exceeds(size: usize, limit: i32) -> bool {

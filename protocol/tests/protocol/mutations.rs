@@ -124,6 +124,7 @@ fn accepted_batch_is_well_formed() {
             let records = if round % 4 == 3 { damaged.into() } else { seal(damaged) };
             let rules = ValidationRules {
                 max_message_bytes: 10_000,
+                max_decompressed_message_bytes: i32::MAX,
                 segment_bytes: 10_000,
                 compression: codecs[noise.below(3)].map(|codec| (codec, None)),
                 timestamp_type: match noise.below(2) {

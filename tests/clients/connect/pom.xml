@@ -5,6 +5,7 @@
   <version>1</version>
   <description>Kafka Connect with its connectors for files, and MirrorMaker</description>
   <properties>
+    <!-- The connectors for files and MirrorMaker are not published for 4.4.0. -->
     <kafka.version>4.3.1</kafka.version>
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>

@@ -5,7 +5,7 @@
   <version>1</version>
   <description>Apache Kafka's own client and command line tools, pointed at a broker under test</description>
   <properties>
-    <kafka.version>4.3.1</kafka.version>
+    <kafka.version>4.4.0</kafka.version>
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <output.directory>target</output.directory>
@@ -26,7 +26,7 @@
       <artifactId>kafka-streams-test-utils</artifactId>
       <version>${kafka.version}</version>
     </dependency>
-    <!-- One tool, kafka-configs, still lies with the broker. -->
+    <!-- The broker, for the tests of migration. -->
     <dependency>
       <groupId>org.apache.kafka</groupId>
       <artifactId>kafka_2.13</artifactId>

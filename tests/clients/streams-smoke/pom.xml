@@ -5,7 +5,7 @@
   <version>1</version>
   <description>The smoke test of Kafka Streams, from Apache Kafka's test jars</description>
   <properties>
-    <kafka.version>4.3.1</kafka.version>
+    <kafka.version>4.4.0</kafka.version>
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <output.directory>target</output.directory>
@@ -24,9 +24,15 @@
     </dependency>
     <dependency>
       <groupId>org.apache.kafka</groupId>
+      <artifactId>kafka-streams</artifactId>
+      <version>${kafka.version}</version>
+      <classifier>test-fixtures</classifier>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.kafka</groupId>
       <artifactId>kafka-clients</artifactId>
       <version>${kafka.version}</version>
-      <classifier>test</classifier>
+      <classifier>test-fixtures</classifier>
     </dependency>
     <dependency>
       <groupId>org.slf4j</groupId>

@@ -230,7 +230,7 @@ fn tool(name: &str) -> Tested<(&'static str, Server)> {
     Ok(match name {
         "acls" => ("org.apache.kafka.tools.AclCommand", Server::First),
         "topics" => ("org.apache.kafka.tools.TopicCommand", Server::First),
-        "configs" => ("kafka.admin.ConfigCommand", Server::First),
+        "configs" => ("org.apache.kafka.tools.ConfigCommand", Server::First),
         "groups" => ("org.apache.kafka.tools.GroupsCommand", Server::First),
         "consumer-groups" => {
             ("org.apache.kafka.tools.consumer.group.ConsumerGroupCommand", Server::First)

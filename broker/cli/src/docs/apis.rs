@@ -21,7 +21,7 @@ fn page_is_up_to_date() {
         }
     }
     assert_eq!(served.len(), HANDLERS.len());
-    let served = table(["key", "API", "versions", "Kafka 4.3 defines"], served);
+    let served = table(["key", "API", "versions", "Kafka 4.4 defines"], served);
     let missing = table(["key", "API"], missing);
     let page = format!(
         "# Kafka APIs

@@ -164,8 +164,9 @@ pub struct OffsetCommitRequest {
     pub generation: i32,
     /// How long the offsets are kept (versions 2 to 4); `None` for the broker's retention.
     pub retention_ms: Option<i64>,
-    /// Whether the error for a generation of a group that does not exist is `GROUP_ID_NOT_FOUND` (version 9
-    /// and later) or `ILLEGAL_GENERATION`.
+    /// Whether the error for a generation of a group that does not exist is `GROUP_ID_NOT_FOUND` or
+    /// `ILLEGAL_GENERATION`. Clients know the former, and `STALE_MEMBER_EPOCH`, from OffsetCommit 9 and
+    /// TxnOffsetCommit 6 on.
     pub knows_group_id_not_found: bool,
     /// The offsets, only for topics that exist. They include the topic ids: Kafka 4.3 stores those in any
     /// version of the request.

@@ -66,14 +66,16 @@ impl GroupShard {
             // Clients repeat the request, and the transaction is verified again.
             return Err(ErrorCode::CoordinatorLoadInProgress);
         }
+        let knows_errors = commit.knows_group_id_not_found;
         match self.groups.get(group_id) {
-            // As in Kafka (`OffsetMetadataManager.validateTransactionalOffsetCommit`): producers do not
-            // know the error of the new protocol, and could not even abort.
+            // As in Kafka (`OffsetMetadataManager.validateTransactionalOffsetCommit`): before KIP-1319,
+            // producers do not know the error of the new protocol, and could not even abort.
             Some(group) => check_commit(group, &commit, true).map_err(|error| match error {
-                ErrorCode::StaleMemberEpoch => ErrorCode::IllegalGeneration,
+                ErrorCode::StaleMemberEpoch if !knows_errors => ErrorCode::IllegalGeneration,
                 error => error,
             })?,
             None if commit.generation < 0 => {}
+            None if knows_errors => return Err(ErrorCode::GroupIdNotFound),
             None => return Err(ErrorCode::IllegalGeneration),
         }
         self.with_classic(group_id, now, out, |group, cx| {

@@ -30,7 +30,7 @@ pub(super) fn queue(group: &GroupStats, commands: &Commands) -> Vec<Finding> {
             Rule::SetAsideRecordsDropped,
             format!("{shown} has dropped {}", plural(queue.dropped, "set-aside record")),
             "They cannot be redriven: their partition had too many, or they were deleted from the topic.",
-            "Set share.dead.letter.topic to keep copies of such records. To see the partitions:",
+            "A dead letter topic can keep copies of such records. To see the partitions:",
         ));
     }
     if !queue.full_partitions.is_empty() {

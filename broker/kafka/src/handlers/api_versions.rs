@@ -1,10 +1,12 @@
-//! `ApiVersions` (key 18), versions 0-4: the APIs that this broker serves, from the table of handlers.
+//! `ApiVersions` (key 18), versions 0-5: the APIs that this broker serves, from the table of handlers.
 //!
 //! An unsupported version gets a version 0 response with `UNSUPPORTED_VERSION` and the supported range
 //! (KIP-511). From version 3, the client sends the name and version of its software (`INVALID_REQUEST` if
 //! they are malformed), and the response includes features (KIP-584): the `metadata.version` of Kafka whose
 //! behavior is implemented, the version of this cluster, and those of groups and transactions.
-//! Version 5 (KIP-1242) is not supported.
+//!
+//! From version 5, the client may name the cluster and the node that it expects at this address. If this is
+//! another one, the error is `REBOOTSTRAP_REQUIRED` (KIP-1242).
 //!
 //! The client metrics APIs are listed only if a subscription exists, as in Kafka without a metrics receiver.
 //! Otherwise each client would ask for subscriptions, and librdkafka would log that.
@@ -13,19 +15,18 @@ use vltava_metadata::ClusterVersion;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::Offset;
+use vltava_protocol::messages::admin::AnyApiVersions;
 use vltava_protocol::messages::api_versions_response::{
     ApiVersion, FinalizedFeatureKey, SupportedFeatureKey,
 };
-use vltava_protocol::messages::{
-    ApiVersionsRequest, ApiVersionsResponse, StrBytes, encode_response,
-};
+use vltava_protocol::messages::{ApiVersionsResponse, StrBytes, encode_response};
 
 use super::HANDLERS;
 use super::telemetry::Subscription;
 use crate::connection::{CloseCause, Reply};
 use crate::context::RequestContext;
 
-pub const API: Api = Api::new(ApiKey::ApiVersions, 0..=4);
+pub const API: Api = Api::new(ApiKey::ApiVersions, 0..=5);
 
 /// First version with the client's name and features.
 const NAMED_FROM: i16 = 3;
@@ -37,25 +38,24 @@ const FEATURES_EPOCH_UNKNOWN: i64 = -1;
 const FEATURES: [(&str, i16); 4] = [
     // The consumer protocol is on (KIP-848).
     ("group.version", 1),
-    // Tools recognize a cluster's version by it: Kafka 4.3.
-    ("metadata.version", 30),
-    // Share groups are on (KIP-932).
-    ("share.version", 1),
+    // Tools recognize a cluster's version by it: 4.4-IV2.
+    ("metadata.version", 33),
+    // Share groups are on (KIP-932), with dead letter topics (KIP-1191).
+    ("share.version", 2),
     // Clients start a new epoch with each transaction (KIP-890).
     ("transaction.version", 2),
 ];
 /// The feature for the [`ClusterVersion`].
 const CLUSTER_VERSION: &str = "vltava.version";
 
-pub async fn handle(cx: &RequestContext, request: ApiVersionsRequest) -> ApiVersionsResponse {
-    let named = is_software_name(&request.client_software_name)
-        && is_software_name(&request.client_software_version);
-    if cx.api_version >= NAMED_FROM && !named {
-        cx.count(ErrorCode::InvalidRequest);
+pub async fn handle(cx: &RequestContext, asked: AnyApiVersions) -> ApiVersionsResponse {
+    if let Err(code) = check(cx, &asked) {
+        cx.count(code);
         return ApiVersionsResponse::default()
-            .with_error_code(ErrorCode::InvalidRequest.code())
+            .with_error_code(code.code())
             .with_finalized_features_epoch(FEATURES_EPOCH_UNKNOWN);
     }
+    let request = asked.request;
     if cx.api_version >= NAMED_FROM {
         let (name, version) = (&request.client_software_name, &request.client_software_version);
         let software = format!("{name} {version}").chars().take(SOFTWARE_CHARS_MAX).collect();
@@ -68,6 +68,30 @@ pub async fn handle(cx: &RequestContext, request: ApiVersionsRequest) -> ApiVers
     let apis = apis.filter(|api| has_telemetry || !is_telemetry(api.key));
     let response = ApiVersionsResponse::default().with_api_keys(apis.map(advertised).collect());
     with_features(response, cx.metadata().version())
+}
+
+fn check(cx: &RequestContext, asked: &AnyApiVersions) -> Result<(), ErrorCode> {
+    let named = is_software_name(&asked.request.client_software_name)
+        && is_software_name(&asked.request.client_software_version);
+    if cx.api_version >= NAMED_FROM && !named {
+        return Err(ErrorCode::InvalidRequest);
+    }
+    let (cluster, node) = match (&asked.cluster_id, asked.node_id) {
+        (None, None) => return Ok(()),
+        (Some(cluster), Some(node)) => (cluster.as_str(), node),
+        _ => return Err(ErrorCode::InvalidRequest),
+    };
+    let metadata = cx.metadata();
+    // A node that has not read its metadata yet must not make clients close all their connections.
+    let is_this_cluster = metadata.cluster_id().is_empty() || metadata.cluster_id() == cluster;
+    if is_this_cluster && node == cx.node_id() {
+        return Ok(());
+    }
+    tracing::warn!(
+        client = %cx.peer, expected_cluster = cluster, expected_node = %node,
+        "a client expects another node at this address, and must bootstrap again"
+    );
+    Err(ErrorCode::RebootstrapRequired)
 }
 
 fn with_features(
@@ -148,9 +172,9 @@ mod tests {
     fn both_new_kinds_of_group_are_finalized_features() {
         let version = Some((ClusterVersion::FIRST, Offset(1)));
         let response = with_features(ApiVersionsResponse::default(), version);
-        for name in ["group.version", "share.version"] {
+        for (name, level) in [("group.version", 1), ("share.version", 2)] {
             let finalized = response.finalized_features.iter().find(|it| &*it.name == name);
-            assert_eq!(finalized.map(|it| it.max_version_level), Some(1), "{name}");
+            assert_eq!(finalized.map(|it| it.max_version_level), Some(level), "{name}");
             assert!(response.supported_features.iter().any(|it| &*it.name == name), "{name}");
         }
     }
@@ -158,8 +182,8 @@ mod tests {
     #[test]
     fn unknown_version_gets_the_supported_range() {
         let Reply::Frame(frame) = unsupported(7) else { panic!("closed") };
-        // length, correlation id, error 35, one key: 18, 0, 4; no throttle time in version 0
-        let expected = [0, 0, 0, 16, 0, 0, 0, 7, 0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4];
+        // length, correlation id, error 35, one key: 18, 0, 5; no throttle time in version 0
+        let expected = [0, 0, 0, 16, 0, 0, 0, 7, 0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 5];
         let parts: Vec<_> = frame.parts().iter().filter_map(ResponsePart::in_memory).collect();
         assert_eq!(parts, [&expected[..]]);
     }

@@ -4,7 +4,7 @@
 //!
 //! Unlike in Kafka 4.3, a rule that could never match is `INVALID_REQUEST` with the reason, such as a host
 //! that is a name or a range, or a principal without `User:`. Kafka accepts such a rule, and a deny then
-//! denies nothing.
+//! denies nothing. Kafka 4.4 supports ranges in CIDR notation; here they are still refused.
 
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::security::Operation;

@@ -1,4 +1,6 @@
-//! `DeleteGroups` (key 42), versions 0-2: deletes groups without members, and their offsets (KIP-229).
+//! `DeleteGroups` (key 42), versions 0-3: deletes groups without members, and their offsets (KIP-229).
+//!
+//! The error message of version 3 is always null. Kafka needs it for the plug-in of its streams groups.
 
 use std::collections::HashSet;
 
@@ -6,17 +8,19 @@ use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::security::Operation;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::messages::admin::encode_deleted_groups;
 use vltava_protocol::messages::delete_groups_response::DeletableGroupResult;
 use vltava_protocol::messages::{DeleteGroupsRequest, DeleteGroupsResponse};
 
 use super::groups::{await_response, failure, text};
+use crate::connection::Reply;
 use crate::context::RequestContext;
 
 /// Key and versions.
-pub const API: Api = Api::new(ApiKey::DeleteGroups, 0..=2);
+pub const API: Api = Api::new(ApiKey::DeleteGroups, 0..=3);
 
 /// Each group succeeds or fails on its own. A group that is named twice is deleted once.
-pub async fn handle(cx: &RequestContext, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
+pub async fn handle(cx: &RequestContext, request: DeleteGroupsRequest) -> Reply {
     let mut seen = HashSet::new();
     let mut results = Vec::with_capacity(request.groups_names.len());
     for group_id in request.groups_names.iter().filter(|group_id| seen.insert(*group_id)) {
@@ -33,5 +37,6 @@ pub async fn handle(cx: &RequestContext, request: DeleteGroupsRequest) -> Delete
                 .with_error_code(code.code()),
         );
     }
-    DeleteGroupsResponse::default().with_results(results)
+    let response = DeleteGroupsResponse::default().with_results(results);
+    cx.reply_with(&response, || encode_deleted_groups(cx.correlation_id, cx.api_version, &response))
 }

@@ -1,4 +1,4 @@
-//! `DescribeLogDirs` (key 35), versions 1-4: the contents and size of the data directory.
+//! `DescribeLogDirs` (key 35), versions 1-5: the contents and size of the data directory.
 //!
 //! There is one directory. A request without topics (null) means all partitions on this node; partitions that
 //! are not here are omitted without an error (`ReplicaManager.describeLogDirs`). There are never future
@@ -8,7 +8,7 @@
 //!
 //! As in Kafka, the right to describe the cluster is enough for all topics.
 //!
-//! Unlike in Kafka 4.3, version 5 is not supported. It reports directories that accept no new replicas.
+//! From version 5, the directory of a drained node is reported as cordoned (KIP-1066).
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,6 +18,7 @@ use vltava_node::access::Cluster;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::ids::{PartitionIndex, TopicName};
+use vltava_protocol::messages::admin::encode_log_dirs;
 use vltava_protocol::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
@@ -26,14 +27,23 @@ use vltava_protocol::messages::{
 };
 
 use super::blocking;
+use crate::connection::Reply;
 use crate::context::RequestContext;
 
 /// Key and versions.
-pub const API: Api = Api::new(ApiKey::DescribeLogDirs, 1..=4);
+pub const API: Api = Api::new(ApiKey::DescribeLogDirs, 1..=5);
 
-pub async fn handle(
+pub async fn handle(cx: &RequestContext, request: DescribeLogDirsRequest) -> Reply {
+    let response = describe(cx, &request).await;
+    let is_drained = cx.live_config().drained_nodes().contains(&cx.node_id());
+    cx.reply_with(&response, || {
+        encode_log_dirs(cx.correlation_id, cx.api_version, &response, is_drained)
+    })
+}
+
+async fn describe(
     cx: &RequestContext,
-    request: DescribeLogDirsRequest,
+    request: &DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
     let cluster = match cx.cluster(Operation::Describe) {
         Ok(cluster) => cluster,
@@ -51,7 +61,7 @@ pub async fn handle(
         let failed = result.with_error_code(ErrorCode::KafkaStorageError.code());
         return DescribeLogDirsResponse::default().with_results(vec![failed]);
     }
-    let mut result = result.with_topics(topics(cluster, &request));
+    let mut result = result.with_topics(topics(cluster, request));
     if cx.api_version >= 4 {
         let (total, free) = blocking(move || space(&dir)).await;
         let usable = if cluster.is_disk_full() { 0 } else { free };

@@ -20,7 +20,7 @@ use vltava_protocol::messages::offset_commit_request::OffsetCommitRequestTopic;
 use vltava_protocol::messages::offset_commit_response::{
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
-use vltava_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse, TopicName};
+use vltava_protocol::messages::{OffsetCommitResponse, TopicName};
 
 use super::groups::{Outcomes, copied, failure, park, text};
 use crate::connection::Stage;
@@ -37,7 +37,7 @@ const GROUP_ID_NOT_FOUND_FROM: i16 = 9;
 const OFFSET_BYTES: usize = 128;
 
 /// The fields of a requested topic that the response repeats.
-struct RequestedTopic {
+pub(super) struct RequestedTopic {
     name: TopicName,
     id: uuid::Uuid,
     partitions: Vec<i32>,
@@ -50,7 +50,7 @@ pub async fn start(cx: RequestContext, request: AnyOffsetCommit) -> Stage {
     let asked: Vec<RequestedTopic> = request.topics.iter().map(RequestedTopic::new).collect();
     let group = cx.group(Operation::Read, &request.group_id);
     let (outcomes, topics) = match &group {
-        Ok(_) => sort(&cx, &request, cx.api_version),
+        Ok(_) => sort(&cx, &request.topics, cx.api_version),
         Err(code) => (Outcomes::refused(asked.iter().map(|it| it.partitions.len()), *code), vec![]),
     };
     if topics.is_empty() {
@@ -83,12 +83,12 @@ pub async fn start(cx: RequestContext, request: AnyOffsetCommit) -> Stage {
 /// Separates the partitions that the shard must decide from those that already have an error.
 pub(super) fn sort(
     cx: &RequestContext,
-    request: &OffsetCommitRequest,
+    asked: &[OffsetCommitRequestTopic],
     version: i16,
 ) -> (Outcomes, Vec<ByTopic<OffsetToCommit>>) {
     let (metadata, mut outcomes) = (cx.metadata(), Outcomes::new());
     let mut topics = Vec::new();
-    for topic in &request.topics {
+    for topic in asked {
         let key = if version >= TOPIC_IDS_FROM {
             TopicKey::Id(TopicId(topic.topic_id))
         } else {
@@ -126,7 +126,7 @@ pub(super) fn sort(
     (outcomes, topics)
 }
 
-fn encode(
+pub(super) fn encode(
     cx: &RequestContext,
     asked: Vec<RequestedTopic>,
     codes: Vec<Vec<ErrorCode>>,
@@ -148,7 +148,7 @@ fn encode(
 
 impl RequestedTopic {
     /// Copies the strings, so that the frame is not kept in memory while the response waits.
-    fn new(topic: &OffsetCommitRequestTopic) -> Self {
+    pub(super) fn new(topic: &OffsetCommitRequestTopic) -> Self {
         Self {
             name: text(&topic.name).into(),
             id: topic.topic_id,

@@ -91,7 +91,7 @@ impl From<Rejected> for Refusal {
 
 /// Appends the batches. Returns once their order is fixed.
 pub async fn start(cx: RequestContext, body: Bytes) -> Stage {
-    let entries = count_entries(&body, cx.body_version(), ENTRIES_MAX + 1);
+    let entries = count_entries(&body, cx.api_version, ENTRIES_MAX + 1);
     if entries > ENTRIES_MAX {
         let cause = format!("Produce of more than {ENTRIES_MAX} topics and partitions");
         return Stage::Done(Reply::Close(CloseCause::Malformed(cause)));

@@ -1,8 +1,9 @@
-//! `TxnOffsetCommit` (key 28), versions 0-5: commits a group's offsets together with a producer's
+//! `TxnOffsetCommit` (key 28), versions 0-6: commits a group's offsets together with a producer's
 //! transaction.
 //!
 //! The coordinator of the group first asks the transaction coordinator whether the group is part of it. From
-//! version 5, that adds the group (KIP-890).
+//! version 5, that adds the group (KIP-890). From version 6, topic ids replace names, and
+//! `STALE_MEMBER_EPOCH` and `GROUP_ID_NOT_FOUND` are not reported as `ILLEGAL_GENERATION` (KIP-1319).
 
 use vltava_coordinator::group::request::{ByTopic, OffsetToCommit, TransactionalCommit};
 use vltava_coordinator::group::{GroupRequest, GroupResponse, request};
@@ -12,45 +13,34 @@ use vltava_node::access::transaction::VerifiedTransaction;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{ProducerEpoch, ProducerId};
-use vltava_protocol::messages::offset_commit_request::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+use vltava_protocol::messages::by_topic_id::{
+    AnyTxnOffsetCommit, TXN_TOPIC_IDS_FROM, offset_commit_version,
 };
-use vltava_protocol::messages::txn_offset_commit_request::TxnOffsetCommitRequestTopic;
-use vltava_protocol::messages::txn_offset_commit_response::{
-    TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
-};
-use vltava_protocol::messages::{
-    OffsetCommitRequest, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
-};
+use vltava_protocol::messages::{OffsetCommitResponse, TxnOffsetCommitRequest};
 
 use super::groups::{Outcomes, await_response, copied, failure};
-use super::offset_commit::sort;
+use super::offset_commit::{RequestedTopic, encode, sort};
 use crate::context::RequestContext;
 
 /// Key and versions.
-pub const API: Api = Api::new(ApiKey::TxnOffsetCommit, 0..=5);
+pub const API: Api = Api::new(ApiKey::TxnOffsetCommit, 0..=6);
 
 /// First version with `TRANSACTION_ABORTABLE`.
 const ABORTABLE_FROM: i16 = 4;
 /// First version that adds the group to the transaction.
 const ADDS_FROM: i16 = 5;
-/// The version of OffsetCommit with the same topics.
-const OFFSET_COMMIT_VERSION: i16 = 8;
 
+/// Responds with the type of OffsetCommit, whose bytes are the same, and which has topic ids.
 pub async fn handle(
     cx: &RequestContext,
-    request: TxnOffsetCommitRequest,
-) -> TxnOffsetCommitResponse {
+    AnyTxnOffsetCommit { request, topics: asked }: AnyTxnOffsetCommit,
+) -> OffsetCommitResponse {
     let id = &*request.transactional_id;
-    let count = request.topics.iter().map(|topic| topic.partitions.len());
+    let count = asked.iter().map(|topic| topic.partitions.len());
     let may = cx.metadata().check(Operation::Write, Resource::TransactionalId(id));
     let may = may.and_then(|()| cx.group(Operation::Read, &request.group_id).map(drop));
     let (outcomes, topics) = match may {
-        Ok(()) => {
-            let topics = request.topics.iter().map(as_offset_commit).collect();
-            let commit = OffsetCommitRequest::default().with_topics(topics);
-            sort(cx, &commit, OFFSET_COMMIT_VERSION)
-        }
+        Ok(()) => sort(cx, &asked, offset_commit_version(cx.api_version)),
         Err(code) => (Outcomes::refused(count, code), Vec::new()),
     };
     let codes = if topics.is_empty() {
@@ -61,17 +51,7 @@ pub async fn handle(
             Err(code) => outcomes.fail(code),
         }
     };
-    let topics = request.topics.into_iter().zip(codes).map(|(topic, codes)| {
-        let partitions = topic.partitions.iter().zip(codes).map(|(partition, code)| {
-            cx.count(code);
-            TxnOffsetCommitResponsePartition::default()
-                .with_partition_index(partition.partition_index)
-                .with_error_code(code.code())
-        });
-        let partitions = partitions.collect();
-        TxnOffsetCommitResponseTopic::default().with_name(topic.name).with_partitions(partitions)
-    });
-    TxnOffsetCommitResponse::default().with_topics(topics.collect())
+    encode(cx, asked.iter().map(RequestedTopic::new).collect(), codes)
 }
 
 async fn commit(
@@ -105,7 +85,7 @@ async fn commit(
         instance_id: copied(request.group_instance_id.as_ref()),
         generation: request.generation_id,
         retention_ms: None,
-        knows_group_id_not_found: false,
+        knows_group_id_not_found: cx.api_version >= TXN_TOPIC_IDS_FROM,
         restarts_members: false,
         topics,
     };
@@ -115,16 +95,4 @@ async fn commit(
         GroupResponse::OffsetCommit(answered) => Ok(answered),
         other => Err(failure(&other)),
     }
-}
-
-fn as_offset_commit(topic: &TxnOffsetCommitRequestTopic) -> OffsetCommitRequestTopic {
-    let partitions = topic.partitions.iter().map(|partition| {
-        OffsetCommitRequestPartition::default()
-            .with_partition_index(partition.partition_index)
-            .with_committed_offset(partition.committed_offset)
-            .with_committed_leader_epoch(partition.committed_leader_epoch)
-            .with_committed_metadata(partition.committed_metadata.clone())
-    });
-    let partitions = partitions.collect();
-    OffsetCommitRequestTopic::default().with_name(topic.name.clone()).with_partitions(partitions)
 }

@@ -3,7 +3,8 @@
 //! Kafka's brokers use it among themselves, ours do not. Operators use it to abort a transaction that no
 //! coordinator knows any more (`kafka-transactions.sh abort`, KIP-664). Such a marker names no transaction,
 //! so it ends whatever the producer has open, after Kafka's checks: `INVALID_PRODUCER_EPOCH` for an older
-//! epoch, and `TRANSACTION_COORDINATOR_FENCED` for an older coordinator.
+//! epoch, and `TRANSACTION_COORDINATOR_FENCED` for an older coordinator. Version 2 adds a field that only
+//! Kafka's coordinators set (KIP-1228), and is not served.
 
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;

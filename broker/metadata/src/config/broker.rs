@@ -158,6 +158,12 @@ config_table! {
     default_replication_factor: i32 = key("default.replication.factor", "1").at_least(1);
     /// Whether clients may delete topics.
     delete_topic_enable: bool = key("delete.topic.enable", "true");
+    /// Whether the dead letter topic of a share group is created if it does not exist.
+    errors_deadletterqueue_auto_create_topics_enable: bool =
+        key("errors.deadletterqueue.auto.create.topics.enable", "false").cluster_wide();
+    /// What the names of the dead letter topics of share groups must begin with; empty allows all names.
+    errors_deadletterqueue_topic_name_prefix: String =
+        key("errors.deadletterqueue.topic.name.prefix", "dlq.").cluster_wide();
     /// The most bytes that a Fetch response holds, whatever the client asks for.
     fetch_max_bytes: i32 = key("fetch.max.bytes", "57671680").at_least(1024);
     /// A file with the URL of a webhook that gets findings, for Slack, PagerDuty or Alertmanager. A second
@@ -323,6 +329,10 @@ config_table! {
         .cluster_wide();
     /// Whether segment files are preallocated.
     _: bool = key("log.preallocate", "false").cluster_wide().no_effect(GROWS);
+    /// The bytes that must follow a segment before it is copied to remote storage.
+    _: i64 = key("log.remote.copy.lag.bytes", "-1").at_least(-1).cluster_wide().no_effect(NO_TIERS);
+    /// The age at which a segment is copied to remote storage.
+    _: i64 = key("log.remote.copy.lag.ms", "0").at_least(-1).cluster_wide().no_effect(NO_TIERS);
     /// The size of a partition above which its oldest segments are deleted; -1 is no limit.
     _: i64 = key("log.retention.bytes", "-1").at_least(-1).cluster_wide();
     /// How often to check for segments to delete.
@@ -364,6 +374,10 @@ config_table! {
     /// not resolved.
     max_connections_per_ip_overrides: ConnectionsPerIp =
         key("max.connections.per.ip.overrides", "").bound(Bound::ConnectionsPerIp).cluster_wide();
+    /// The most bytes of one record in a compressed batch, decompressed.
+    _: i32 = key("max.decompressed.message.bytes", "2147483639")
+        .between(1, 2_147_483_639)
+        .cluster_wide();
     /// The most Fetch sessions that are kept.
     max_incremental_fetch_session_cache_slots: i32 =
         key("max.incremental.fetch.session.cache.slots", "1000").at_least(0);

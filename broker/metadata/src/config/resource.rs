@@ -27,9 +27,12 @@ const fn row(row: ConfigKey, doc: &'static str) -> ConfigKey {
 /// Whether the pipeline with the group's name is paused. Not a key of Kafka's.
 pub const PAUSED: &str = "pipeline.paused";
 
-/// The dead letter topic of a share group. Not a key of Kafka's.
-pub const DEAD_LETTER_TOPIC: &str = "share.dead.letter.topic";
-/// The [`Caller`](crate::security::Caller) who has set that topic. Clients can neither see nor set this key.
+/// The dead letter topic of a share group (KIP-1191).
+pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+/// Whether a dead letter has the content of its record.
+pub const DEAD_LETTER_CONTENT: &str = "errors.deadletterqueue.copy.record.enable";
+/// The [`Caller`](crate::security::Caller) who was the last to set one of those two keys. Clients can neither
+/// see nor set this key.
 pub const DEAD_LETTER_OWNER: &str = "internal.dead.letter.owner";
 
 /// The keys of a group.
@@ -55,6 +58,14 @@ pub static GROUP_KEYS: &[ConfigKey] = &[
             .synonyms(&[Synonym { name: "group.consumer.session.timeout.ms", unit: Unit::Same }]),
         "The session timeout of the group's members.",
     ),
+    key(DEAD_LETTER_CONTENT, "false").typed(
+        ConfigType::Boolean,
+        "Whether a dead letter has the key, the value and the headers of its record.",
+    ),
+    key(DEAD_LETTER_TOPIC, "").bound(Bound::TopicName).typed(
+        ConfigType::String,
+        "The topic that gets a dead letter for each record that a share group sets aside.",
+    ),
     row(
         key("share.assignment.interval.ms", "1000")
             .at_least(0)
@@ -64,10 +75,6 @@ pub static GROUP_KEYS: &[ConfigKey] = &[
     key("share.auto.offset.reset", "latest").bound(Bound::OffsetReset).typed(
         ConfigType::String,
         "Where a share group begins in the partitions that a topic had when the group subscribed to it.",
-    ),
-    key(DEAD_LETTER_TOPIC, "").bound(Bound::TopicName).typed(
-        ConfigType::String,
-        "A topic for copies of records that were rejected or delivered too often. Not a key of Kafka's.",
     ),
     key("share.deliver.at", "false").typed(
         ConfigType::Boolean,
@@ -193,6 +200,9 @@ impl ResourceKind {
         }
         if self == Self::Group {
             check_group(&normal, broker)?;
+            if normal.get(DEAD_LETTER_TOPIC).is_none_or(String::is_empty) {
+                normal.remove(DEAD_LETTER_OWNER);
+            }
         }
         Ok(normal)
     }
@@ -207,6 +217,12 @@ impl ResourceKind {
 
 /// Checks that a group stays within the limits of the broker (`GroupConfig.validateValues`).
 fn check_group(group: &Overrides, broker: &BrokerConfig) -> Result<(), ConfigError> {
+    if group.get(DEAD_LETTER_TOPIC).is_some_and(|topic| topic.starts_with("__")) {
+        return Err(ConfigError::Unsupported {
+            name: DEAD_LETTER_TOPIC,
+            reason: "errors.deadletterqueue.topic.name: DLQ topic name must not start with '__'",
+        });
+    }
     let intervals = [
         broker.group_consumer_min_heartbeat_interval_ms,
         broker.group_consumer_max_heartbeat_interval_ms,
@@ -280,6 +296,9 @@ mod tests {
         assert!(group("consumer.session.timeout.ms", "1").unwrap_err().contains("at least 45000"));
         assert!(group("consumer.heartbeat.interval.ms", "60000").unwrap_err().contains("15000"));
         assert_eq!(group("x", "1").unwrap_err(), "Unknown group config name: x");
+        assert!(group(DEAD_LETTER_TOPIC, "dlq.jobs").is_ok());
+        assert!(group(DEAD_LETTER_TOPIC, "__x").unwrap_err().contains("must not start with '__'"));
+        assert_eq!(group(DEAD_LETTER_OWNER, "User:a"), Ok(Overrides::new()), "there is no topic");
         let metrics = |name, value| check(ResourceKind::ClientMetrics, name, value);
         assert!(metrics("interval.ms", "99").unwrap_err().contains("at least 100"));
         assert!(metrics("metrics", "org.apache.").is_ok());

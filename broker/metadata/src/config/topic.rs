@@ -1,6 +1,6 @@
 //! A topic's configuration: the table of its keys, and the effective values.
 //!
-//! Names, types, defaults and bounds are those of Kafka 4.3 (`TopicConfig`, `LogConfig`). Only `durability`
+//! Names, types, defaults and bounds are those of Kafka 4.4 (`TopicConfig`, `LogConfig`). Only `durability`
 //! is our own. The metadata contains the values that were set for a topic, as text. After each change, the
 //! effective values are computed once and passed on as the plain fields of a [`TopicConfig`].
 
@@ -14,6 +14,9 @@ use super::layers::{Layers, Overrides};
 use super::no_effect::{ALL_AT_ONCE, GROWS, NO_JITTER, NO_THROTTLE, NO_TIERS, SYNCED, VOTES};
 use super::settings::Settings;
 use super::value::{CleanupPolicy, CompressionType};
+
+/// Whether a topic accepts the dead letters of share groups (KIP-1191).
+pub const DEAD_LETTERS_ENABLED: &str = "errors.deadletterqueue.group.enable";
 
 const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 
@@ -67,6 +70,8 @@ config_table! {
     durability: Durability = key("durability", "fsync")
         .bound(Bound::OneOf(&["fsync", "page-cache"]))
         .synonyms(&[same("log.durability")]);
+    /// Whether share groups may write dead letters to this topic.
+    errors_deadletterqueue_group_enable: bool = key(DEAD_LETTERS_ENABLED, "false");
     /// How long files of deleted segments are kept.
     _: i64 = key("file.delete.delay.ms", "60000")
         .at_least(0)
@@ -107,6 +112,10 @@ config_table! {
     max_compaction_lag_ms: i64 = key("max.compaction.lag.ms", "9223372036854775807")
         .at_least(1)
         .synonyms(&[same("log.cleaner.max.compaction.lag.ms")]);
+    /// The most bytes of one record in a compressed batch, decompressed. Only new records are checked.
+    max_decompressed_message_bytes: i32 = key("max.decompressed.message.bytes", "2147483639")
+        .between(1, 2_147_483_639)
+        .synonyms(&[same("max.decompressed.message.bytes")]);
     /// The most bytes of a batch, compressed.
     max_message_bytes: i32 = key("max.message.bytes", "1048588")
         .at_least(0)
@@ -138,6 +147,16 @@ config_table! {
         .synonyms(&[same("min.insync.replicas")]);
     /// Whether segment files are preallocated.
     _: bool = key("preallocate", "false").synonyms(&[same("log.preallocate")]).no_effect(GROWS);
+    /// The bytes that must follow a segment before it is copied to remote storage.
+    _: i64 = key("remote.copy.lag.bytes", "-1")
+        .at_least(-1)
+        .synonyms(&[same("log.remote.copy.lag.bytes")])
+        .no_effect(NO_TIERS);
+    /// The age at which a segment is copied to remote storage.
+    _: i64 = key("remote.copy.lag.ms", "0")
+        .at_least(-1)
+        .synonyms(&[same("log.remote.copy.lag.ms")])
+        .no_effect(NO_TIERS);
     /// Whether copying segments to remote storage is disabled.
     _: bool = key("remote.log.copy.disable", "false").no_effect(NO_TIERS);
     /// Whether remote segments are deleted when remote.storage.enable becomes false.
@@ -230,6 +249,7 @@ impl TopicConfig {
     pub fn validation_rules(&self, produce_version: i16) -> ValidationRules {
         ValidationRules {
             max_message_bytes: self.max_message_bytes,
+            max_decompressed_message_bytes: self.max_decompressed_message_bytes,
             segment_bytes: self.segment_size(),
             compression: self.recompression(),
             timestamp_type: self.message_timestamp_type,
@@ -333,7 +353,8 @@ mod tests {
             min.insync.replicas preallocate remote.log.copy.disable \
             remote.log.delete.on.disable remote.storage.enable retention.bytes retention.ms \
             segment.bytes segment.index.bytes segment.jitter.ms segment.ms \
-            unclean.leader.election.enable";
+            unclean.leader.election.enable errors.deadletterqueue.group.enable \
+            max.decompressed.message.bytes remote.copy.lag.bytes remote.copy.lag.ms";
         for name in kafka.split_whitespace() {
             assert!(topic_key(name).is_some(), "{name}");
         }

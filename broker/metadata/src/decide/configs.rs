@@ -13,7 +13,9 @@ use super::{ControlError, Decision, internal};
 use crate::config::key::{ConfigError, ConfigKey, Update};
 use crate::config::layers::Overrides;
 use crate::config::no_effect_log::NoEffectLog;
-use crate::config::resource::{DEAD_LETTER_OWNER, DEAD_LETTER_TOPIC, ResourceKind};
+use crate::config::resource::{
+    DEAD_LETTER_CONTENT, DEAD_LETTER_OWNER, DEAD_LETTER_TOPIC, ResourceKind,
+};
 use crate::config::value::ConfigType;
 use crate::config::{BrokerConfig, TopicConfig, broker, topic, unsupported};
 use crate::image::MetadataImage;
@@ -67,17 +69,20 @@ impl ConfigChange {
         })
     }
 
-    /// Makes `caller` the owner of a group's dead letter topic, if this change sets that topic. Nothing
-    /// else changes the owner.
+    /// Makes `caller` the owner of a group's dead letter topic, if this change sets that topic or what is
+    /// copied to it. Nothing else changes the owner.
     pub fn set_dead_letter_owner(&mut self, caller: &Caller) {
         if !matches!(self.target, ConfigTarget::Resource(ResourceKind::Group, _)) {
             return;
         }
         self.operations.retain(|(key, _)| key != DEAD_LETTER_OWNER);
-        if self.operations.iter().any(|(key, _)| key == DEAD_LETTER_TOPIC) {
-            let owner = self.dead_letter_topic().map(|_| caller.to_setting());
-            let operation = owner.map_or(ConfigOperation::Delete, ConfigOperation::Set);
-            self.operations.push((DEAD_LETTER_OWNER.to_owned(), operation));
+        let sets_dead_letters = self.operations.iter().any(|(key, operation)| {
+            matches!(operation, ConfigOperation::Set(_))
+                && [DEAD_LETTER_TOPIC, DEAD_LETTER_CONTENT].contains(&key.as_str())
+        });
+        if sets_dead_letters {
+            let owner = ConfigOperation::Set(caller.to_setting());
+            self.operations.push((DEAD_LETTER_OWNER.to_owned(), owner));
         }
     }
 }

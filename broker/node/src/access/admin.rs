@@ -151,9 +151,6 @@ impl Access {
     /// again, together with its source, which is not known yet.
     fn check_dead_letter_topic(&self, change: &ConfigChange) -> Result<(), ErrorCode> {
         let Some(topic) = change.dead_letter_topic() else { return Ok(()) };
-        if self.controller().image().topic(topic).is_none() {
-            self.check_creation(topic)?;
-        }
         self.check(Operation::Write, Resource::Topic(TopicKey::Name(topic)))
     }
 

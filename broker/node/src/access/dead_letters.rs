@@ -1,33 +1,80 @@
-//! The rights with which records are copied to the dead letter topic of a share group.
+//! The conditions under which a share group writes to its dead letter topic (KIP-1191).
 //!
-//! A copy reveals a record to the readers of another topic. So it is made on behalf of the *owner*, the user
-//! who has set that topic, and only while that user may read the source and write to the target.
+//! A dead letter reveals a record to the readers of another topic. So it is written on behalf of the *owner*,
+//! the user who has set that topic or what is copied to it, and only while that user may read the source and
+//! write to the target. As in Kafka, the topic must also accept dead letters, and have the cluster's prefix.
 
-use vltava_metadata::config::resource::{DEAD_LETTER_OWNER, DEAD_LETTER_TOPIC, ResourceKind};
+use vltava_metadata::config::resource::{
+    DEAD_LETTER_CONTENT, DEAD_LETTER_OWNER, DEAD_LETTER_TOPIC, ResourceKind,
+};
+use vltava_metadata::config::topic::DEAD_LETTERS_ENABLED;
+use vltava_metadata::decide::{ControlError, NewTopic};
 use vltava_metadata::security::{Caller, Operation, Principal};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::TopicId;
 
 use super::{Access, Group};
 
+/// The permission to write one dead letter.
+#[derive(Debug)]
+pub struct DeadLetterPermit {
+    /// Has the rights of the owner.
+    pub owner: Access,
+    /// Whether the dead letter gets the key, the value and the headers of its record.
+    pub has_content: bool,
+}
+
 /// Why a record must not be copied to a dead letter topic.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 pub enum CopyDenied {
     #[error("it is no longer the group's dead letter topic")]
     Changed,
     #[error("the user who has set {DEAD_LETTER_TOPIC} no longer exists: set it again")]
     NoOwner,
     #[error(
-        "{0}, who has set {DEAD_LETTER_TOPIC}, may not read the source or write to the target \
-         ({1}): grant the right, or set it again as another user"
+        "{0}, who has configured the dead letters, may not read the source or write to the target \
+         ({1}): grant the right, or set {DEAD_LETTER_TOPIC} again as another user"
     )]
     Unauthorized(Principal, ErrorCode),
+    #[error("its name does not begin with {0:?} (errors.deadletterqueue.topic.name.prefix)")]
+    Prefix(String),
+    #[error("it does not exist: create it with {DEAD_LETTERS_ENABLED}=true")]
+    Missing,
+    #[error("cannot create it: {0}")]
+    NotCreated(ControlError),
+    #[error("it does not accept dead letters: set {DEAD_LETTERS_ENABLED}=true for it")]
+    Disabled,
 }
 
 impl Group<'_> {
-    /// The access with which one record of the topic `from` is copied to the dead letter topic `to`.
-    pub fn dead_letter_access(&self, from: TopicId, to: &str) -> Result<Access, CopyDenied> {
-        // One image for both keys: the owner of a newer topic must not authorize a copy to an older one.
+    /// Checks that one record of the topic `from` may be copied to the dead letter topic `to`. Creates that
+    /// topic if it is missing and the cluster allows it.
+    pub async fn permit_dead_letter(
+        &self,
+        from: TopicId,
+        to: &str,
+    ) -> Result<DeadLetterPermit, CopyDenied> {
+        let permit = self.configured_permit(to)?;
+        let owner = &permit.owner;
+        let denied = |code| CopyDenied::Unauthorized(owner.caller.principal.clone(), code);
+        owner.topic(Operation::Read, from).map_err(denied)?;
+        let target = owner.topic(Operation::Write, to).map_err(denied)?;
+        let config = owner.live_config();
+        if !to.starts_with(&config.errors_deadletterqueue_topic_name_prefix) {
+            return Err(CopyDenied::Prefix(config.errors_deadletterqueue_topic_name_prefix));
+        }
+        if target.image().is_err() && config.errors_deadletterqueue_auto_create_topics_enable {
+            create_topic(owner.clone(), to).await.map_err(CopyDenied::NotCreated)?;
+        }
+        if !target.config().map_err(|_| CopyDenied::Missing)?.errors_deadletterqueue_group_enable {
+            return Err(CopyDenied::Disabled);
+        }
+        Ok(permit)
+    }
+
+    /// What the settings of the group permit, before any right is checked.
+    fn configured_permit(&self, to: &str) -> Result<DeadLetterPermit, CopyDenied> {
+        // One image for all keys: an owner must not authorize what another user has set.
         let image = self.metadata();
         let config = image.resource_configs.get(&(ResourceKind::Group, self.id.to_owned()));
         let setting = |key: &str| config?.get(key).map(String::as_str);
@@ -39,10 +86,25 @@ impl Group<'_> {
             Principal::Anonymous | Principal::System(_) => true,
         };
         let owner = setting(DEAD_LETTER_OWNER).and_then(Caller::from_setting).filter(exists);
-        let access = self.access.acting_as(owner.ok_or(CopyDenied::NoOwner)?);
-        let denied = |code| CopyDenied::Unauthorized(access.caller.principal.clone(), code);
-        access.topic(Operation::Read, from).map_err(denied)?;
-        access.topic(Operation::Write, to).map_err(denied)?;
-        Ok(access)
+        Ok(DeadLetterPermit {
+            owner: self.access.acting_as(owner.ok_or(CopyDenied::NoOwner)?),
+            has_content: setting(DEAD_LETTER_CONTENT) == Some("true"),
+        })
+    }
+}
+
+/// Creates a topic that accepts dead letters. It is not an error if it exists.
+async fn create_topic(owner: Access, name: &str) -> Result<(), ControlError> {
+    let topic = NewTopic {
+        name: name.to_owned(),
+        partitions: -1,
+        replication_factor: -1,
+        assignments: Vec::new(),
+        beside: None,
+        configs: vec![(DEAD_LETTERS_ENABLED.to_owned(), Some("true".to_owned()))],
+    };
+    match owner.create_topics(vec![topic], false).await.pop().expect("a result for each topic") {
+        Ok(_) | Err(ControlError::Exists(_)) => Ok(()),
+        Err(error) => Err(error),
     }
 }

@@ -56,12 +56,10 @@ pub(super) fn drain_action(cx: &RequestContext, node: i32) -> Option<Action> {
 
 /// The nodes whose partitions move away. Needs the right to drain nodes.
 fn drained_nodes(access: &Access) -> Vec<NodeId> {
-    let (metadata, config) = (access.metadata(), access.config());
-    let Ok(image) = metadata.image(Operation::AlterConfigs, Resource::Cluster) else {
+    if access.cluster(Operation::AlterConfigs).is_err() {
         return Vec::new();
-    };
-    let effective = config.effective(&image.layers(access.node_id(), &config.settings));
-    effective.map(|config| config.drained_nodes().into_iter().collect()).unwrap_or_default()
+    }
+    access.live_config().drained_nodes().into_iter().collect()
 }
 
 /// What an action will change.

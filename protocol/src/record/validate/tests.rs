@@ -8,6 +8,7 @@ const NOW: Timestamp = Timestamp(1_000_000_000);
 fn rules() -> ValidationRules {
     ValidationRules {
         max_message_bytes: 1_048_588,
+        max_decompressed_message_bytes: i32::MAX,
         segment_bytes: 1 << 30,
         compression: None,
         timestamp_type: TimestampType::CreateTime,
@@ -245,6 +246,18 @@ fn the_topics_codec_replaces_the_producers() {
     let compression = Some((Codec::None, None));
     let rules = ValidationRules { compression, max_message_bytes: 5000, ..rules() };
     check(&batch, &rules, ErrorCode::MessageTooLarge, "max.message.bytes");
+}
+
+#[test]
+fn each_record_of_a_compressed_batch_is_limited() {
+    let limited = |max_decompressed_message_bytes| ValidationRules {
+        max_decompressed_message_bytes,
+        ..rules()
+    };
+    // Three records of 28 bytes.
+    judge(&batch(Codec::Lz4), &limited(28)).unwrap();
+    check(&batch(Codec::Lz4), &limited(27), ErrorCode::InvalidRecord, "record of 28 bytes");
+    judge(&batch(Codec::None), &limited(27)).unwrap();
 }
 
 #[test]

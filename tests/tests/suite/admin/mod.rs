@@ -1,6 +1,6 @@
 //! The administration APIs over raw sockets, response by response, and the console.
 //!
-//! The expected codes, messages and values are those of Apache Kafka 4.3.1 on one node without an authorizer.
+//! The expected codes, messages and values are those of Apache Kafka 4.4.0 on one node without an authorizer.
 //! The same tests pass against it:
 //!
 //! ```text
@@ -23,6 +23,7 @@ mod partitions;
 mod records;
 mod resources;
 mod restart;
+mod versions;
 
 use vltava_tests::harness::{Broker, BrokerOptions, Need, Shared, Suite};
 
@@ -42,6 +43,7 @@ pub(super) fn add(suite: &mut Suite) {
         ("resources", resources::TESTS, true),
         ("loggers", loggers::TESTS, true),
         ("describe", describe::TESTS, true),
+        ("versions", versions::TESTS, true),
         ("effects", effects::TESTS, true),
         ("console", console::TESTS, false),
     ] {
@@ -51,6 +53,7 @@ pub(super) fn add(suite: &mut Suite) {
             suite.add_with(&broker, &format!("{area}::{name}"), test).portable(is_portable);
         }
     }
+    suite.add("versions::drained_node_is_cordoned", versions::drained_node_is_cordoned);
     suite.add("restart::changes_survive_sigterm", || restart::survives(false));
     suite.add("restart::changes_survive_sigkill", || restart::survives(true));
     suite.add_area("console", |suite| {

@@ -113,7 +113,8 @@ pub(crate) fn users_and_rules(broker: &Broker) -> Tested {
 
     // A share group must not become a way into a topic.
     as_admin(&format!("acl allow User:{user} all --group {user}"))?;
-    let dead_letters = format!("config alter group {user} --set share.dead.letter.topic={topic}");
+    let dead_letters =
+        format!("config alter group {user} --set errors.deadletterqueue.topic.name={topic}");
     let output = run_as(broker, &own_settings, &dead_letters)?;
     assert!(!output.status.success(), "{}", output.stdout);
     as_admin(&format!("acl allow User:{user} write --topic {topic}"))?;

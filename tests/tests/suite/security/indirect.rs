@@ -8,6 +8,8 @@ use kafka_protocol::messages::{
     RequestHeader,
 };
 use kafka_protocol::protocol::{Encodable, Request};
+use vltava_metadata::config::resource::DEAD_LETTER_TOPIC;
+use vltava_metadata::config::topic::DEAD_LETTERS_ENABLED;
 use vltava_tests::harness::http::request;
 use vltava_tests::harness::{
     Broker, RawBatch, RawClient, Tested, eventually, now_ms, requests, until,
@@ -84,14 +86,14 @@ fn internal_topics(broker: &Broker) -> Tested {
 fn dead_letters(broker: &Broker) -> Tested {
     let admin = &mut RawClient::connect(broker.bootstrap())?;
     let source = requests::create_topic(admin, "jobs", 1, &[])?;
-    let target = requests::create_topic(admin, "loot", 1, &[])?;
+    let target = requests::create_topic(admin, "dlq.loot", 1, &[(DEAD_LETTERS_ENABLED, "true")])?;
     let (group, user) = ((GROUP_CONFIG, source.as_str()), new_user(broker)?);
     let mut rules = Rules::of(broker, &user)?;
     rules.allow_on(GROUP, &source, ALTER_CONFIGS)?;
     rules.allow_on(TOPIC, &target, ALL)?;
     let tuner = &mut connect_as(broker, &user)?;
     assert_eq!(set_config(tuner, group, "share.auto.offset.reset", "earliest")?, 0);
-    assert_eq!(set_config(tuner, group, "share.dead.letter.topic", &target)?, 0);
+    assert_eq!(set_config(tuner, group, DEAD_LETTER_TOPIC, &target)?, 0);
     set_config(tuner, group, "internal.dead.letter.owner", "User:admin 127.0.0.1")?;
 
     requests::produce(admin, &source, RawBatch::of(2, now_ms()).encode())?;
@@ -105,15 +107,15 @@ fn dead_letters(broker: &Broker) -> Tested {
         })
     };
     worker.acknowledge(0, REJECT)?;
-    await_copies(&mut worker, 0, &format!("{user}, who has set share.dead.letter.topic, may not"))?;
+    await_copies(&mut worker, 0, &format!("{user}, who has configured the dead letters"))?;
     rules.allow_on(TOPIC, &source, READ)?;
     await_copies(&mut worker, 1, "")?;
 
     delete_user(broker, &user)?;
     worker.acknowledge(1, REJECT)?;
-    await_copies(&mut worker, 1, "has set share.dead.letter.topic no longer exists")?;
+    await_copies(&mut worker, 1, &format!("has set {DEAD_LETTER_TOPIC} no longer exists"))?;
     let successor = &mut RawClient::connect(broker.bootstrap())?;
-    assert_eq!(set_config(successor, group, "share.dead.letter.topic", &target)?, 0);
+    assert_eq!(set_config(successor, group, DEAD_LETTER_TOPIC, &target)?, 0);
     await_copies(&mut worker, 2, "")
 }
 

@@ -22,6 +22,7 @@ use vltava_tests::harness::{
 use crate::suite::{BINARY, vltava};
 
 pub(crate) mod consumer;
+mod dead_letters;
 mod logs;
 mod rules;
 
@@ -42,7 +43,7 @@ pub(super) fn add(suite: &mut Suite) {
     ] {
         suite.add(name, test).needs(&[Need::JAVA]).takes(seconds, 50);
     }
-    for (name, test) in rules::TESTS.iter().chain(logs::TESTS) {
+    for (name, test) in rules::TESTS.iter().chain(logs::TESTS).chain(dead_letters::TESTS) {
         suite.add(name, test).takes(2, 30);
     }
 }
@@ -244,7 +245,9 @@ fn a_poisoned_record_is_redriven() -> Tested {
     let mut client = RawClient::connect(&bootstrap)?;
     let topic = requests::create_topic(&mut client, "jobs", 1, &[])?;
     let settings = "config alter group workers --set share.auto.offset.reset=earliest \
-                    --set share.dead.letter.topic=dead";
+                    --set errors.deadletterqueue.topic.name=dlq.jobs \
+                    --set errors.deadletterqueue.copy.record.enable=true";
+    run(&bootstrap, &dead_letters::CREATE_TOPIC.split(' ').collect::<Vec<_>>())?;
     run(&bootstrap, &settings.split_whitespace().collect::<Vec<_>>())?;
     let mut workers = Workers::new(bootstrap.clone(), "workers", &topic)?;
     (0..2).try_for_each(|_| workers.start(&java))?;
@@ -268,9 +271,9 @@ fn a_poisoned_record_is_redriven() -> Tested {
         return Err(Failed::from("a slow record holds up all others"));
     }
 
-    let copied = ["consume", "dead", "--from-beginning", "--max", "1", "--format", "%v %h"];
+    let copied = ["consume", "dlq.jobs", "--from-beginning", "--max", "1", "--format", "%v %h"];
     let copy = run(&bootstrap, &copied)?;
-    assert!(copy.starts_with("bad ") && copy.contains("dead-letter-reason=rejected"), "{copy}");
+    assert!(copy.starts_with("bad ") && copy.contains("Offset rejected by client."), "{copy}");
     let explained = explain()?;
     assert!(explained.contains("rejected"), "{explained}");
     run(&bootstrap, &["group", "redrive", "workers"])?;

@@ -8,6 +8,7 @@ use vltava_protocol::ErrorCode;
 use vltava_tests::harness::{self, Cluster, Tested};
 
 use super::consumer::{ACCEPT, Consumer, REJECT, RELEASE};
+use super::dead_letters::{CREATE_TOPIC, USE_TOPIC};
 use super::{DEADLINE, producer, run};
 use crate::suite::{BINARY, PlainTest};
 
@@ -96,8 +97,8 @@ impl Queue {
 /// A record kills every consumer that gets it. The others come again at once, and keep all their attempts.
 fn only_the_fatal_record_uses_up_attempts() -> Tested {
     const CULPRIT: i64 = 2;
-    let queue = Queue::start(&["share.delivery.count.limit=3", "share.dead.letter.topic=dead"])?;
-    queue.run("topic create dead")?;
+    let queue = Queue::start(&["share.delivery.count.limit=3", USE_TOPIC])?;
+    queue.run(CREATE_TOPIC)?;
     queue.append(&[None; 4])?;
     for deliveries in 1..=2 {
         let expected: Vec<_> = (0..4).map(|offset| (offset, deliveries)).collect();
@@ -122,9 +123,9 @@ fn only_the_fatal_record_uses_up_attempts() -> Tested {
         Ok((queue.explain()?.matches("undeliverable").count() == 2).then_some(()))
     })?;
     assert_eq!(consumer.poll()?, []);
-    let dead = queue.run("consume dead --from-beginning --max 2 --format %h")?;
+    let dead = queue.run("consume dlq.jobs --from-beginning --max 2 --format %h")?;
     for (offset, deliveries) in [(CULPRIT, 3), (3, 5)] {
-        let about = [format!("offset={offset}"), format!("deliveries={deliveries}")];
+        let about = [format!("offset={offset}"), format!("count={deliveries}")];
         let is_about = |line: &str| about.iter().all(|header| line.contains(header));
         assert!(dead.lines().any(is_about), "{dead}");
     }
@@ -232,13 +233,13 @@ fn a_header_delays_a_record() -> Tested {
 
 /// Each time that it is set aside, it gets a dead letter, although nobody fetches any more.
 fn a_redriven_record_waits_for_its_key() -> Tested {
-    let queue = Queue::start(&["share.order=key", "share.dead.letter.topic=dead"])?;
-    queue.run("topic create dead")?;
+    let queue = Queue::start(&["share.order=key", USE_TOPIC])?;
+    queue.run(CREATE_TOPIC)?;
     queue.append(&[None; 3])?;
     let (mut first, mut second) = (queue.join()?, queue.join()?);
     assert_eq!(first.take()?, [(0, 1)]);
     first.acknowledge(0, REJECT)?;
-    queue.run("consume dead --from-beginning --max 1")?;
+    queue.run("consume dlq.jobs --from-beginning --max 1")?;
     assert_eq!(first.take()?, [(1, 1)]);
     queue.run(&format!("group redrive {NAME}"))?;
     assert_eq!(second.poll()?, []);
@@ -248,8 +249,8 @@ fn a_redriven_record_waits_for_its_key() -> Tested {
     first.acknowledge(1, ACCEPT)?;
     assert_eq!(second.take()?, [(0, 1)]);
     second.acknowledge(0, REJECT)?;
-    let dead = queue.run("consume dead --from-beginning --max 2 --format %h")?;
-    assert_eq!(dead.matches("dead-letter-offset=0").count(), 2, "{dead}");
+    let dead = queue.run("consume dlq.jobs --from-beginning --max 2 --format %h")?;
+    assert_eq!(dead.matches("__dlq.errors.offset=0").count(), 2, "{dead}");
     Ok(())
 }
 

@@ -1,10 +1,10 @@
-//! The Java admin client, method by method: the responses must be the same as those of Apache Kafka 4.3.1.
+//! The Java admin client, method by method: the responses must be the same as those of Apache Kafka 4.4.0.
 //!
 //! `AdminTranscript` prints every response. `tests/clients/java/admin.transcript` is its output for Apache
 //! Kafka. To record it again with a newly started Kafka, run:
 //!
 //! ```text
-//! VLTAVA_TEST_BOOTSTRAP=host:port VLTAVA_TEST_RECORD=1 cargo test -p vltava-tests --test tools admin_client
+//! VLTAVA_TEST_BOOTSTRAP=host:port VLTAVA_TEST_RECORD=1 cargo test --workspace --test system admin_client
 //! ```
 //!
 //! If all calls of a section are advertised, it must be identical, line by line, except for [`DIFFERENCES`].
@@ -25,7 +25,7 @@ const RECORD: &str = "VLTAVA_TEST_RECORD";
 
 /// Deliberate differences: the prefix of Kafka's line, and our whole line; `None` for a line that only one of
 /// the two has.
-const DIFFERENCES: [(Option<&str>, Option<&str>); 12] = [
+const DIFFERENCES: [(Option<&str>, Option<&str>); 11] = [
     // Topics have a setting for their durability.
     (
         None,
@@ -53,7 +53,6 @@ const DIFFERENCES: [(Option<&str>, Option<&str>); 12] = [
     // A group can belong to a pipeline.
     (None, Some("  pipeline.paused=false DEFAULT_CONFIG BOOLEAN []")),
     // Share groups have settings of our own, and see only what is committed.
-    (None, Some("  share.dead.letter.topic= DEFAULT_CONFIG STRING []")),
     (None, Some("  share.deliver.at=false DEFAULT_CONFIG BOOLEAN []")),
     (None, Some("  share.isolation.level=read_committed DEFAULT_CONFIG STRING []")),
     (None, Some("  share.order=none DEFAULT_CONFIG STRING []")),

@@ -1,5 +1,5 @@
 //! Apache Kafka's command line tools from the published artifacts. Their output must be the same as with
-//! Apache Kafka 4.3.1.
+//! Apache Kafka 4.4.0.
 
 mod admin_client;
 mod flow;

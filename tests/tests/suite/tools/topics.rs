@@ -160,8 +160,8 @@ pub(crate) fn cluster(broker: &Broker) -> Tested {
     }
 
     let output = tools.run("features describe")?;
-    let feature = "Feature: metadata.version SupportedMinVersion: 4.3-IV0 SupportedMaxVersion: \
-                   4.3-IV0 FinalizedVersionLevel: 4.3-IV0 Epoch: ";
+    let feature = "Feature: metadata.version SupportedMinVersion: 4.4-IV2 SupportedMaxVersion: \
+                   4.4-IV2 FinalizedVersionLevel: 4.4-IV2 Epoch: ";
     assert!(lines(&output.out).iter().any(|line| line.starts_with(feature)), "{output:#?}");
 
     let output = tools.run("metadata-quorum describe --status")?;

@@ -136,7 +136,7 @@ impl Holder {
 }
 
 impl Reason {
-    /// The name in reports and in the header `dead-letter-reason`.
+    /// The name in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Rejected => "rejected",

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::offset_reset::OffsetReset;
-use vltava_metadata::config::resource::ResourceKind;
+use vltava_metadata::config::resource::{DEAD_LETTER_TOPIC, ResourceKind};
 
 /// A partition with less than `runs_max` divided by this is never full, whatever the others have.
 const RESERVE_DIVISOR: usize = 100;
@@ -28,7 +28,7 @@ pub struct ShareSettings {
     pub retry_delay_max_ms: i64,
     /// `share.deliver.at`: whether the header `deliver-at` delays the first delivery.
     pub has_delivery_times: bool,
-    /// `share.dead.letter.topic`.
+    /// `errors.deadletterqueue.topic.name`.
     pub dead_letter_topic: Option<String>,
     /// `share.renew.acknowledge.enable`.
     pub may_renew: bool,
@@ -87,7 +87,7 @@ impl ShareSettings {
             retry_delay_ms: number("share.retry.delay.ms", defaults.retry_delay_ms),
             retry_delay_max_ms: number("share.retry.delay.max.ms", defaults.retry_delay_max_ms),
             has_delivery_times: text("share.deliver.at") == Some("true"),
-            dead_letter_topic: text("share.dead.letter.topic").map(str::to_owned),
+            dead_letter_topic: text(DEAD_LETTER_TOPIC).map(str::to_owned),
             may_renew: text("share.renew.acknowledge.enable") != Some("false"),
             reset: text("share.auto.offset.reset")
                 .and_then(OffsetReset::parse)

@@ -180,9 +180,9 @@ fn a_deleted_group_stays_deleted() {
     assert_eq!(scene.offsets(), (-1, Ok(-1)));
 }
 
-/// Producers only know the errors of the classic protocol.
+/// Before KIP-1319, producers only know the errors of the classic protocol.
 #[test]
-fn a_stale_member_epoch_is_an_illegal_generation() {
+fn stale_epoch_and_missing_group_are_an_illegal_generation_for_old_producers() {
     let mut scene = Scene::new();
     let joined = ModernHeartbeat {
         kind: Kind::Consumer,
@@ -200,13 +200,23 @@ fn a_stale_member_epoch_is_an_illegal_generation() {
         metadata: Arc::default(),
     };
     scene.ask("g", GroupRequest::ModernHeartbeat(Box::new(joined)));
-    let request = TransactionalCommit {
-        producer: ProducerId(1),
-        started: Timestamp(1),
-        commit: OffsetCommitRequest { member_id: "m".into(), generation: 7, ..commit(5) },
-    };
-    let response = scene.ask("g", GroupRequest::CommitInTransaction(request));
-    assert_eq!(response, GroupResponse::Failed(ErrorCode::IllegalGeneration));
+    for (group, knows_group_id_not_found, expected) in [
+        ("g", false, ErrorCode::IllegalGeneration),
+        ("g", true, ErrorCode::StaleMemberEpoch),
+        ("missing", false, ErrorCode::IllegalGeneration),
+        ("missing", true, ErrorCode::GroupIdNotFound),
+    ] {
+        let commit = OffsetCommitRequest {
+            member_id: "m".into(),
+            generation: 7,
+            knows_group_id_not_found,
+            ..commit(5)
+        };
+        let request =
+            TransactionalCommit { producer: ProducerId(1), started: Timestamp(1), commit };
+        let response = scene.ask(group, GroupRequest::CommitInTransaction(request));
+        assert_eq!(response, GroupResponse::Failed(expected));
+    }
 }
 
 #[test]

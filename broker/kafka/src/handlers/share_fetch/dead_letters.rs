@@ -1,12 +1,12 @@
-//! Copies records that a share group has set aside to its dead letter topic.
+//! Writes a dead letter for each record that a share group has set aside, in Kafka's format (KIP-1191).
 //!
-//! Each copy is the batch of a producer of its own, whose id is a hash of where the record was and when it
+//! Each one is the batch of a producer of its own, whose id is a hash of where the record was and when it
 //! was set aside. So a repeated copy is a duplicate, which the log drops. If a copy fails, the coordinator
-//! requests it again in its next response. A record that the topic will never accept is skipped, so that it
-//! does not block others.
+//! requests it again in its next response. A dead letter that the topic will never accept is written without
+//! the content of its record, or else skipped, so that it does not block others.
 //!
-//! Each copy is made with the rights of the user who has set the topic
-//! ([`vltava_node::access::dead_letters`]). Without them, the records wait.
+//! Each copy needs a permit ([`vltava_node::access::dead_letters`]). Without one, the records wait, whereas
+//! Kafka drops them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 use vltava_coordinator::group::share::request::{SetAside, ShareRequest};
+use vltava_coordinator::group::share::run::Reason;
 use vltava_coordinator::replay::ReplayError;
 use vltava_metadata::security::{Caller, Operation};
 use vltava_node::access::Access;
@@ -25,7 +26,7 @@ use vltava_node::tasks;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
 use vltava_protocol::record::batch::split_batches;
-use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header};
+use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header, Record};
 use vltava_storage::read_view::ReadView;
 
 use crate::context::RequestContext;
@@ -118,37 +119,45 @@ impl Copier {
     }
 
     async fn copy(self: &Arc<Self>, view: &ReadView, aside: SetAside) -> Result<(), CopyError> {
-        let group = self.access.group(Operation::Read, &self.group)?;
-        let owner = group.dead_letter_access(self.from.topic_id(), &self.to)?;
-        if owner.metadata().is_missing(&self.to) {
-            owner.auto_create_topics(vec![self.to.clone()]).await;
+        if self.from.tp().topic.as_str() == self.to {
+            // A group that reads its own dead letter topic would copy the record forever.
+            return Ok(());
         }
-        let topic = owner.topic(Operation::Write, self.to.as_str())?;
+        let group = self.access.group(Operation::Read, &self.group)?;
+        let permit = group.permit_dead_letter(self.from.topic_id(), &self.to).await?;
+        let topic = permit.owner.topic(Operation::Write, self.to.as_str())?;
         let count = topic.image()?.partitions.len() as i32;
         // The records of a partition stay together, in order.
         let index = PartitionIndex(self.from.tp().partition.0 % count.max(1));
-        let (copier, view) = (Arc::clone(self), view.clone());
-        let read = blocking(move || copier.batch(&view, &aside)).await.map_err(|error| {
-            tracing::warn!(%error, offset = %aside.offset, "cannot read record for the dead letter topic");
-            ErrorCode::KafkaStorageError
-        })?;
-        let Some(batch) = read else { return Ok(()) };
-        let deadline = Instant::now() + APPEND_TIMEOUT;
-        match topic.append(index, &batch, deadline).await.map_err(|it| it.code) {
-            Ok(_) => {}
-            Err(code) if is_permanent(code) => tracing::warn!(
-                group = %self.group, from = %self.from.tp(), offset = %aside.offset,
-                to = %self.to, %code, "cannot copy record to the dead letter topic; skipping it"
-            ),
-            Err(code) => return Err(code.into()),
+        let mut with_content = None;
+        if permit.has_content {
+            let (copier, view) = (Arc::clone(self), view.clone());
+            with_content = blocking(move || copier.read(&view, &aside)).await.map_err(|error| {
+                tracing::warn!(%error, offset = %aside.offset, "cannot read record for the dead letter topic");
+                ErrorCode::KafkaStorageError
+            })?;
+        }
+        let without_content = self.batch(&aside, Codec::None, None);
+        for (batch, fallback) in
+            [(with_content, "omitting its content"), (without_content, "skipping it")]
+        {
+            let Some(batch) = batch else { continue };
+            let deadline = Instant::now() + APPEND_TIMEOUT;
+            match topic.append(index, &batch, deadline).await.map_err(|it| it.code) {
+                Ok(_) => break,
+                Err(code) if is_permanent(code) => tracing::warn!(
+                    group = %self.group, from = %self.from.tp(), offset = %aside.offset,
+                    to = %self.to, %code, "cannot copy record to the dead letter topic; {fallback}"
+                ),
+                Err(code) => return Err(code.into()),
+            }
         }
         Ok(())
     }
 
-    /// A batch with a copy of the record. `None` if it is not in the log any more, or is in the dead letter
-    /// topic itself: a group that reads that topic would copy it forever.
-    fn batch(&self, view: &ReadView, aside: &SetAside) -> Result<Option<Bytes>, ReplayError> {
-        if aside.offset < view.log_start_offset || self.from.tp().topic.as_str() == self.to {
+    /// A dead letter with the content of the record. `None` if that is not in the log any more.
+    fn read(&self, view: &ReadView, aside: &SetAside) -> Result<Option<Bytes>, ReplayError> {
+        if aside.offset < view.log_start_offset {
             return Ok(None);
         }
         let mut inflated = Vec::new();
@@ -160,17 +169,8 @@ impl Copier {
                     .map_err(|error| ReplayError::Inflate(header.base_offset, error))?;
                 for record in records.map_while(Result::ok) {
                     if header.offset_of(record.offset_delta) == aside.offset {
-                        let timestamp = header.timestamp_of(record.timestamp_delta);
                         let codec = header.attributes.codec().unwrap_or(Codec::None);
-                        let mut builder = BatchBuilder::new(codec, None);
-                        let origin = self.origin_headers(aside);
-                        let origin = origin.iter().map(|(key, value)| Header {
-                            key: key.as_bytes(),
-                            value: Some(value.as_bytes()),
-                        });
-                        let headers: Vec<_> = record.headers.iter().chain(origin).collect();
-                        builder.append(timestamp, record.key, record.value, &headers);
-                        return Ok(builder.build(&self.producer(aside)).ok());
+                        return Ok(self.batch(aside, codec, Some(&record)));
                     }
                 }
             }
@@ -178,14 +178,33 @@ impl Copier {
         Ok(None)
     }
 
+    /// A batch with one dead letter. It has the current time, so that retention counts from now.
+    fn batch(&self, aside: &SetAside, codec: Codec, content: Option<&Record<'_>>) -> Option<Bytes> {
+        let origin = self.origin_headers(aside);
+        let origin = origin
+            .iter()
+            .map(|(key, value)| Header { key: key.as_bytes(), value: Some(value.as_bytes()) });
+        let own = content.into_iter().flat_map(|record| record.headers.iter());
+        let headers: Vec<_> = own.chain(origin).collect();
+        let (key, value) = content.map_or((None, None), |record| (record.key, record.value));
+        let mut builder = BatchBuilder::new(codec, None);
+        builder.append(self.access.clock().now(), key, value, &headers);
+        builder.build(&self.producer(aside)).ok()
+    }
+
     fn origin_headers(&self, aside: &SetAside) -> [(&'static str, String); 6] {
+        let message = match aside.reason {
+            Reason::Rejected => "Offset rejected by client.",
+            Reason::Undeliverable => "Offset delivery count exceeded the threshold.",
+            Reason::InvalidDeliverAt => "Header deliver-at is not a valid time.",
+        };
         [
-            ("dead-letter-group", self.group.clone()),
-            ("dead-letter-topic", self.from.tp().topic.to_string()),
-            ("dead-letter-partition", self.from.tp().partition.0.to_string()),
-            ("dead-letter-offset", aside.offset.to_string()),
-            ("dead-letter-reason", aside.reason.name().to_owned()),
-            ("dead-letter-deliveries", aside.deliveries.to_string()),
+            ("__dlq.errors.topic", self.from.tp().topic.to_string()),
+            ("__dlq.errors.partition", self.from.tp().partition.0.to_string()),
+            ("__dlq.errors.offset", aside.offset.to_string()),
+            ("__dlq.errors.group", self.group.clone()),
+            ("__dlq.errors.delivery.count", aside.deliveries.to_string()),
+            ("__dlq.errors.message", message.to_owned()),
         ]
     }
 

@@ -8,6 +8,7 @@ const NOW: Timestamp = Timestamp(1_000_000);
 fn rules(compression: Option<(Codec, Option<i32>)>) -> ValidationRules {
     ValidationRules {
         max_message_bytes: 1 << 20,
+        max_decompressed_message_bytes: i32::MAX,
         segment_bytes: 1 << 30,
         compression,
         timestamp_type: TimestampType::CreateTime,

@@ -1,0 +1,88 @@
+//! The versions that `kafka-protocol` does not have, byte by byte.
+
+use bytes::{BufMut, Bytes};
+use kafka_protocol::messages::{ApiKey, ApiVersionsResponse, DescribeClusterRequest};
+use kafka_protocol::protocol::Decodable;
+use vltava_protocol::ErrorCode;
+use vltava_tests::harness::{Broker, BrokerOptions, RawClient, Tested, eventually, raw, requests};
+
+use crate::suite::{BINARY, BrokerTest};
+
+pub(super) const TESTS: &[BrokerTest] = &[
+    ("client_that_expects_another_node_must_bootstrap_again", api_versions_5),
+    ("deleted_group_has_no_error_message", delete_groups_3),
+    ("transactional_commit_names_topics_by_id", txn_offset_commit_6),
+];
+
+/// Sends a request of a flexible version, and returns the response after its correlation id.
+fn call(broker: &Broker, api: ApiKey, version: i16, body: &[u8]) -> Tested<Bytes> {
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let mut frame = raw::header(api as i16, version, 7, 2)?;
+    frame.put_slice(body);
+    client.send_frame(&frame)?;
+    Ok(client.read_frame()?.ok_or("connection closed instead of a response")?.split_off(4))
+}
+
+/// A short compact string.
+fn text(text: Option<&str>) -> Vec<u8> {
+    text.map_or(vec![0], |text| [&[text.len() as u8 + 1], text.as_bytes()].concat())
+}
+
+fn api_versions_5(broker: &Broker) -> Tested {
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let cluster = client.call(0, &DescribeClusterRequest::default())?.cluster_id;
+    for (cluster, node, expected) in [
+        (None, -1_i32, ErrorCode::None),
+        (Some(&*cluster), 1, ErrorCode::None),
+        (Some(&*cluster), 2, ErrorCode::RebootstrapRequired),
+        (Some("another"), 1, ErrorCode::RebootstrapRequired),
+        (Some(&*cluster), -1, ErrorCode::InvalidRequest),
+        (None, 1, ErrorCode::InvalidRequest),
+    ] {
+        let body = [b"\x02a\x021", &text(cluster)[..], &node.to_be_bytes(), b"\0"].concat();
+        let mut response = call(broker, ApiKey::ApiVersions, 5, &body)?;
+        let response = ApiVersionsResponse::decode(&mut response, 4)?;
+        assert_eq!(response.error_code, expected.code(), "{cluster:?} {node}");
+        assert_eq!(response.api_keys.is_empty(), !expected.is_none(), "{cluster:?} {node}");
+    }
+    Ok(())
+}
+
+fn delete_groups_3(broker: &Broker) -> Tested {
+    let name = requests::unique("missing");
+    let group = text(Some(&name));
+    let body = [b"\x02", &group[..], b"\0"].concat();
+    // GROUP_ID_NOT_FOUND, null, and the tagged fields of the group and of the response.
+    let expected = [b"\0\0\0\0\0\x02", &group[..], b"\0\x45\0\0\0"].concat();
+    eventually("the coordinator reports that the group does not exist", || {
+        let has_coordinator = requests::coordinator(broker.bootstrap(), &name).is_ok();
+        Ok(has_coordinator && call(broker, ApiKey::DeleteGroups, 3, &body)? == expected)
+    })
+}
+
+fn txn_offset_commit_6(broker: &Broker) -> Tested {
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let topic = requests::create_topic(&mut client, "by-id", 1, &[])?;
+    let known = requests::topic_id(&mut client, &topic)?.into_bytes();
+    for (id, code) in
+        [(known, ErrorCode::UnknownTopicOrPartition), ([7; 16], ErrorCode::UnknownTopicId)]
+    {
+        // Producer, epoch and generation; no member; then offset 0 for partition 9.
+        let head = [&b"\x02t\x02g"[..], &[0; 14], b"\x01\0\x02"].concat();
+        let body = [&head[..], &id, b"\x02\0\0\0\x09", &[0; 16]].concat();
+        let code = code.code().to_be_bytes();
+        let expected = [&b"\0\0\0\0\0\x02"[..], &id, b"\x02\0\0\0\x09", &code, &[0; 3]].concat();
+        assert_eq!(call(broker, ApiKey::TxnOffsetCommit, 6, &body)?, expected);
+    }
+    Ok(())
+}
+
+pub(super) fn drained_node_is_cordoned() -> Tested {
+    for (drained, is_cordoned) in [("2", 0), ("1", 1)] {
+        let broker = Broker::start(BrokerOptions::new(BINARY).set("cluster.drain.nodes", drained))?;
+        let response = call(&broker, ApiKey::DescribeLogDirs, 5, b"\0\0")?;
+        // Only the tagged fields of the directory and of the response follow.
+        assert!(response.ends_with(&[is_cordoned, 0, 0]), "{response:?}");
+    }
+    Ok(())
+}
