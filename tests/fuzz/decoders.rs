@@ -3,150 +3,54 @@
 //!
 //! Used by the randomized test and by the coverage-guided fuzz target.
 
+use std::ops::RangeInclusive;
+
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::RequestHeader;
+use vltava_protocol::api::KnownApi;
 use vltava_protocol::frame::{FRAME_BYTES_MAX, FrameDecoder, parse_head};
-use vltava_protocol::messages::{
-    Encodable, HeaderVersion, Message, Request, StrBytes, VersionRange, decode_request,
-};
+use vltava_protocol::messages::{Encodable, RequestBody, StrBytes, decode_request};
+
+use self::served::served_requests;
+
+#[path = "served.rs"]
+mod served;
 
 /// The request of one API.
 pub(crate) struct Decoder {
-    /// Kafka's name of the request.
-    pub(crate) name: &'static str,
     /// Its API key.
     pub(crate) key: i16,
-    /// The versions that the decoder supports.
-    pub(crate) versions: VersionRange,
-    /// The version of its header.
-    pub(crate) header_version: fn(i16) -> i16,
-    /// Decodes a body and encodes it again; `None` if it is not valid.
-    decode: fn(Bytes, i16) -> Option<Bytes>,
-    /// A body of default values.
-    default: fn(i16) -> Option<Bytes>,
+    newest_version: i16,
+    decodes: fn(Bytes, i16) -> bool,
+    /// The length of the valid body that some bytes begin with.
+    length: fn(&[u8], i16) -> Option<usize>,
 }
 
-fn decode<R: Request>(body: Bytes, version: i16) -> Option<Bytes> {
-    encode(&decode_request::<R>(body, version).ok()?, version)
-}
-
-fn encode<R: Request>(request: &R, version: i16) -> Option<Bytes> {
-    let mut body = BytesMut::new();
-    // Some values can be decoded in a version that cannot encode them. They are no seeds, but no bugs either.
-    request.encode(&mut body, version).ok()?;
-    Some(body.freeze())
-}
-
-const fn of<R: Request + Default>(name: &'static str) -> Decoder {
+const fn of<R: RequestBody>(key: i16) -> Decoder {
     Decoder {
-        name,
-        key: R::KEY,
-        versions: <R as Message>::VERSIONS,
-        header_version: <R as HeaderVersion>::header_version,
-        decode: decode::<R>,
-        default: |version| encode(&R::default(), version),
+        key,
+        newest_version: R::NEWEST_VERSION,
+        decodes: |body, version| decode_request::<R>(body, version).is_ok(),
+        length: |bytes, version| {
+            let mut rest = bytes;
+            R::read(&mut rest, version).ok().map(|_| bytes.len() - rest.len())
+        },
     }
 }
 
-macro_rules! decoders {
-    ($($request:ident,)*) => {
-        /// All requests that the wire crate supports.
-        pub(crate) const DECODERS: &[Decoder] =
-            &[$(of::<kafka_protocol::messages::$request>(stringify!($request)),)*];
-    };
-}
-
-decoders![
-    AddOffsetsToTxnRequest,
-    AddPartitionsToTxnRequest,
-    AddRaftVoterRequest,
-    AllocateProducerIdsRequest,
-    AlterClientQuotasRequest,
-    AlterConfigsRequest,
-    AlterPartitionRequest,
-    AlterPartitionReassignmentsRequest,
-    AlterReplicaLogDirsRequest,
-    AlterShareGroupOffsetsRequest,
-    AlterUserScramCredentialsRequest,
-    ApiVersionsRequest,
-    AssignReplicasToDirsRequest,
-    BeginQuorumEpochRequest,
-    BrokerHeartbeatRequest,
-    BrokerRegistrationRequest,
-    ConsumerGroupDescribeRequest,
-    ConsumerGroupHeartbeatRequest,
-    ControllerRegistrationRequest,
-    CreateAclsRequest,
-    CreateDelegationTokenRequest,
-    CreatePartitionsRequest,
-    CreateTopicsRequest,
-    DeleteAclsRequest,
-    DeleteGroupsRequest,
-    DeleteRecordsRequest,
-    DeleteShareGroupOffsetsRequest,
-    DeleteShareGroupStateRequest,
-    DeleteTopicsRequest,
-    DescribeAclsRequest,
-    DescribeClientQuotasRequest,
-    DescribeClusterRequest,
-    DescribeConfigsRequest,
-    DescribeDelegationTokenRequest,
-    DescribeGroupsRequest,
-    DescribeLogDirsRequest,
-    DescribeProducersRequest,
-    DescribeQuorumRequest,
-    DescribeShareGroupOffsetsRequest,
-    DescribeTopicPartitionsRequest,
-    DescribeTransactionsRequest,
-    DescribeUserScramCredentialsRequest,
-    ElectLeadersRequest,
-    EndQuorumEpochRequest,
-    EndTxnRequest,
-    EnvelopeRequest,
-    ExpireDelegationTokenRequest,
-    FetchRequest,
-    FetchSnapshotRequest,
-    FindCoordinatorRequest,
-    GetTelemetrySubscriptionsRequest,
-    HeartbeatRequest,
-    IncrementalAlterConfigsRequest,
-    InitProducerIdRequest,
-    InitializeShareGroupStateRequest,
-    JoinGroupRequest,
-    LeaveGroupRequest,
-    ListConfigResourcesRequest,
-    ListGroupsRequest,
-    ListOffsetsRequest,
-    ListPartitionReassignmentsRequest,
-    ListTransactionsRequest,
-    MetadataRequest,
-    OffsetCommitRequest,
-    OffsetDeleteRequest,
-    OffsetFetchRequest,
-    OffsetForLeaderEpochRequest,
-    ProduceRequest,
-    PushTelemetryRequest,
-    ReadShareGroupStateRequest,
-    ReadShareGroupStateSummaryRequest,
-    RemoveRaftVoterRequest,
-    RenewDelegationTokenRequest,
-    SaslAuthenticateRequest,
-    SaslHandshakeRequest,
-    ShareAcknowledgeRequest,
-    ShareFetchRequest,
-    ShareGroupDescribeRequest,
-    ShareGroupHeartbeatRequest,
-    SyncGroupRequest,
-    TxnOffsetCommitRequest,
-    UnregisterBrokerRequest,
-    UpdateFeaturesRequest,
-    UpdateRaftVoterRequest,
-    VoteRequest,
-    WriteShareGroupStateRequest,
-    WriteTxnMarkersRequest,
-];
+/// One for each API that the broker serves.
+pub(crate) const DECODERS: &[Decoder] = served_requests!(of);
 
 impl Decoder {
+    pub(crate) fn api(&self) -> &'static KnownApi {
+        KnownApi::find(self.key).expect("a served API is known")
+    }
+
+    /// The versions that the decoder supports.
+    pub(crate) fn versions(&self) -> RangeInclusive<i16> {
+        self.api().min..=self.newest_version
+    }
+
     /// A whole frame with a length prefix, this API's header, and `body`.
     pub(crate) fn frame(&self, version: i16, body: &[u8]) -> Vec<u8> {
         let mut frame = BytesMut::from(&[0; 4][..]);
@@ -155,21 +59,16 @@ impl Decoder {
             .with_request_api_version(version)
             .with_correlation_id(7)
             .with_client_id(Some(StrBytes::from_static_str("fuzz")))
-            .encode(&mut frame, (self.header_version)(version))
+            .encode(&mut frame, self.api().request_header_version(version))
             .expect("a header of constants encodes");
         frame.extend_from_slice(body);
         set_length(&mut frame);
         frame.to_vec()
     }
 
-    /// A frame whose body has default values, if that is valid.
-    pub(crate) fn default_frame(&self, version: i16) -> Option<Vec<u8>> {
-        Some(self.frame(version, &(self.default)(version)?))
-    }
-
-    /// Decodes a body and encodes it again in the same version.
-    pub(crate) fn canonical(&self, version: i16, body: Bytes) -> Option<Bytes> {
-        (self.decode)(body, version)
+    /// The valid body that these bytes begin with, if there is one.
+    pub(crate) fn valid_prefix<'a>(&self, version: i16, bytes: &'a [u8]) -> Option<&'a [u8]> {
+        Some(&bytes[..(self.length)(bytes, version)?])
     }
 }
 
@@ -188,11 +87,8 @@ pub(crate) fn enter(bytes: &[u8]) -> usize {
     while let Ok(Some(mut frame)) = splitter.decode(&mut buffer) {
         let Ok(head) = parse_head(&mut frame) else { continue };
         let found = DECODERS.iter().find(|decoder| decoder.key == head.api_key);
-        // The protocol has versions that the wire crate does not support; they are rejected before decoding.
-        let Some(decoder) = found else { continue };
-        let versions = decoder.versions;
-        if versions.min <= head.api_version && head.api_version <= versions.max {
-            decoded += usize::from((decoder.decode)(frame, head.api_version).is_some());
+        if let Some(decoder) = found.filter(|it| it.versions().contains(&head.api_version)) {
+            decoded += usize::from((decoder.decodes)(frame, head.api_version));
         }
     }
     decoded

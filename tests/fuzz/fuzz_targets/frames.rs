@@ -8,7 +8,7 @@ mod decoders;
 use libfuzzer_sys::fuzz_target;
 
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fuzz_target!(|bytes: &[u8]| {
     decoders::enter(bytes);

@@ -17,7 +17,6 @@ mod decoders;
 use std::fmt::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use bytes::Bytes;
 use decoders::{DECODERS, Decoder, enter, set_length};
 use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -57,20 +56,20 @@ fn every_decoder_survives_damage() {
     let mut decoded = 0;
     for decoder in DECODERS {
         let seeds = seeds(decoder, &mut random);
-        assert!(!seeds.is_empty(), "{} has no seed", decoder.name);
+        assert!(!seeds.is_empty(), "{} has no seed", decoder.api().name);
         for frame in &seeds {
-            assert_eq!(enter(frame), 1, "{}: a seed must decode", decoder.name);
+            assert_eq!(enter(frame), 1, "{}: a seed must decode", decoder.api().name);
         }
         let before = start_measuring_peak();
         for case in 0..cases {
             let frame = damaged(&seeds, &mut random);
             let outcome = catch_unwind(AssertUnwindSafe(|| enter(&frame)));
             decoded += outcome.unwrap_or_else(|_| {
-                panic!("{} case {case} of seed {seed}: {}", decoder.name, hex(&frame))
+                panic!("{} case {case} of seed {seed}: {}", decoder.api().name, hex(&frame))
             });
         }
         let growth = peak_bytes().saturating_sub(before);
-        assert!(growth <= GROWTH_BYTES_MAX, "{} touched {growth} bytes", decoder.name);
+        assert!(growth <= GROWTH_BYTES_MAX, "{} touched {growth} bytes", decoder.api().name);
     }
     // If no decoder accepted any damaged input, only the first check of each would be tested.
     let total = DECODERS.len() * cases as usize;
@@ -80,7 +79,7 @@ fn every_decoder_survives_damage() {
 /// The worst known single requests: their counts are far too large for the frame.
 fn giant_counts_are_errors() {
     for decoder in DECODERS {
-        for version in decoder.versions.min..=decoder.versions.max {
+        for version in decoder.versions() {
             for byte in [0x7f, 0xff] {
                 let body = [byte; 64];
                 let before = start_measuring_peak();
@@ -89,25 +88,24 @@ fn giant_counts_are_errors() {
                 counted.extend_from_slice(&[0; 8]);
                 enter(&decoder.frame(version, &counted));
                 let growth = peak_bytes().saturating_sub(before);
-                assert!(growth <= GROWTH_BYTES_MAX, "{} {version}: {growth}", decoder.name);
+                assert!(growth <= GROWTH_BYTES_MAX, "{} {version}: {growth}", decoder.api().name);
             }
         }
     }
 }
 
-/// Valid frames: default values, non-empty ones found at random, and hand-made ones.
+/// Valid frames: empty ones, non-empty ones found at random, and hand-made ones.
 fn seeds(decoder: &Decoder, random: &mut ChaCha8Rng) -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
-    for version in decoder.versions.min..=decoder.versions.max {
-        seeds.extend(decoder.default_frame(version));
-        let mut longest = Bytes::new();
-        for _ in 0..SEED_ATTEMPTS {
-            let body = noise(random);
-            let Some(body) = decoder.canonical(version, body) else { continue };
-            // The re-encoded body must be valid too, because that is what a real client would send.
-            if body.len() > longest.len() && decoder.canonical(version, body.clone()).is_some() {
-                longest = body;
-                seeds.push(decoder.frame(version, &longest));
+    for version in decoder.versions() {
+        // An empty string or list has the length 0, or 1 in flexible versions.
+        let empty = [vec![0; 256], vec![1; 256]];
+        let mut longest = None;
+        for bytes in empty.into_iter().chain((0..SEED_ATTEMPTS).map(|_| noise(random))) {
+            let Some(body) = decoder.valid_prefix(version, &bytes) else { continue };
+            if Some(body.len()) > longest {
+                longest = Some(body.len());
+                seeds.push(decoder.frame(version, body));
             }
         }
     }
@@ -143,7 +141,7 @@ fn made_by_hand() -> Vec<Vec<u8>> {
 }
 
 /// A short body of bytes that often have a meaning: small counts, lengths, text, nulls.
-fn noise(random: &mut ChaCha8Rng) -> Bytes {
+fn noise(random: &mut ChaCha8Rng) -> Vec<u8> {
     let length = random.random_range(4..96);
     let mut body = Vec::with_capacity(length + 8);
     while body.len() < length {
@@ -156,7 +154,7 @@ fn noise(random: &mut ChaCha8Rng) -> Bytes {
             _ => body.push(random.random()),
         }
     }
-    body.into()
+    body
 }
 
 /// A seed with one to five modifications. Its length is usually corrected, so that the damage reaches the

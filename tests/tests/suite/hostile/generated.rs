@@ -2,8 +2,8 @@
 //! full of control characters, and each number at its ends.
 //!
 //! They are variants of the valid calls in [`rights`], and of invented requests in the oldest and the newest
-//! version that has a generated decoder. Each request must stay within the bounds below, and the log must
-//! have no panic and no unescaped text of a client. A new API needs a row in [`SCHEMAS`].
+//! version that is served. Each request must stay within the bounds below, and the log must have no panic and
+//! no unescaped text of a client. A new API needs a row in `tests/fuzz/served.rs`.
 
 mod mutations;
 mod schema;
@@ -65,7 +65,7 @@ fn attack_all(super_users: &str) -> Tested {
     for key in advertised.keys() {
         assert!(
             SCHEMAS.iter().any(|schema| schema.key == *key),
-            "API {key} needs a row in SCHEMAS"
+            "API {key} needs a row in served.rs"
         );
     }
     let mut failures = Vec::new();
@@ -73,7 +73,7 @@ fn attack_all(super_users: &str) -> Tested {
         for example in examples(&mut admin, schema, &advertised)? {
             for variant in requests_of(schema, &example) {
                 if let Err(failed) = attack(&broker, &example, &variant) {
-                    let (name, reason) = (schema.name, failed.message().unwrap_or_default());
+                    let (name, reason) = (schema.api().name, failed.message().unwrap_or_default());
                     failures
                         .push(format!("{name} v{}, {}: {reason}", example.version, variant.label));
                     assert!(broker.is_running()?, "the broker has exited: {failures:#?}");
@@ -121,11 +121,11 @@ fn examples(
         assert_eq!(head.api_key, schema.key, "a call ends with a request of its API");
         let (version, mut rest) = (head.api_version, &body[..]);
         let values = mutations::parse(&schema.fields(version), &mut rest, &names);
-        assert!(rest.is_empty(), "the schema of {} v{version} is incomplete", schema.name);
+        assert!(rest.is_empty(), "the schema of {} v{version} is incomplete", schema.api().name);
         examples.push(Example { before, version, values });
     }
     let (min, max) = advertised.get(&schema.key).copied().unwrap_or((0, i16::MAX));
-    for version in [max.min(schema.versions.max), min.max(schema.versions.min)] {
+    for version in [max.min(schema.api().max), min.max(schema.api().min)] {
         if examples.iter().all(|example| example.version != version) {
             let values = mutations::invent(&schema.fields(version), &names);
             examples.push(Example { before: Vec::new(), version, values });
@@ -138,7 +138,8 @@ fn examples(
 fn requests_of(schema: &Schema, example: &Example) -> Vec<Variant> {
     let request = |client_id: &str, body: &[u8]| {
         let client_id = Value::Text(Length::Short, Some(client_id.into())).encode();
-        let tags: &[u8] = if (schema.header_version)(example.version) >= 2 { &[0] } else { &[] };
+        let tags: &[u8] =
+            if schema.api().request_header_version(example.version) >= 2 { &[0] } else { &[] };
         let (key, version) = (schema.key.to_be_bytes(), example.version.to_be_bytes());
         [&key[..], &version, &[0; 4], &client_id, tags, body].concat()
     };

@@ -1,4 +1,4 @@
-//! The schemas of requests, derived from their generated decoders.
+//! The schemas of requests, derived from their decoders.
 //!
 //! A decoder reads from a [`Probe`], which notes each read and answers it from a script. If a changed answer
 //! makes the decoder read bytes, that field is a string. If it makes the decoder read other values, the field
@@ -7,97 +7,28 @@
 use std::ops::Range;
 
 use bytes::{Buf, Bytes, TryGetError};
-use kafka_protocol::messages;
 use kafka_protocol::protocol::buf::ByteBuf;
-use kafka_protocol::protocol::{Request, VersionRange};
+use vltava_protocol::api::KnownApi;
+use vltava_protocol::messages::RequestBody;
+
+use self::served::served_requests;
+
+#[path = "../../../../fuzz/served.rs"]
+mod served;
 
 /// The request of one API.
 pub(super) struct Schema {
-    pub(super) name: &'static str,
     pub(super) key: i16,
-    pub(super) versions: VersionRange,
-    pub(super) header_version: fn(i16) -> i16,
     decodes: fn(&mut Probe, i16) -> bool,
 }
 
-const fn schema_of<R: Request>(name: &'static str) -> Schema {
-    Schema {
-        name,
-        key: R::KEY,
-        versions: R::VERSIONS,
-        header_version: R::header_version,
-        decodes: |probe, version| R::decode(probe, version).is_ok(),
-    }
-}
-
-macro_rules! schemas {
-    ($($request:ident,)*) => { &[$(schema_of::<messages::$request>(stringify!($request)),)*] };
+const fn schema_of<R: RequestBody>(key: i16) -> Schema {
+    // As in the broker, a version that is newer than the decoder has the same request.
+    Schema { key, decodes: |probe, version| R::read(probe, version.min(R::NEWEST_VERSION)).is_ok() }
 }
 
 /// One row for each API that the broker serves.
-pub(super) const SCHEMAS: &[Schema] = schemas![
-    AddOffsetsToTxnRequest,
-    AddPartitionsToTxnRequest,
-    AlterConfigsRequest,
-    AlterPartitionReassignmentsRequest,
-    AlterShareGroupOffsetsRequest,
-    AlterUserScramCredentialsRequest,
-    ApiVersionsRequest,
-    ConsumerGroupDescribeRequest,
-    ConsumerGroupHeartbeatRequest,
-    CreateAclsRequest,
-    CreatePartitionsRequest,
-    CreateTopicsRequest,
-    DeleteAclsRequest,
-    DeleteGroupsRequest,
-    DeleteRecordsRequest,
-    DeleteShareGroupOffsetsRequest,
-    DeleteTopicsRequest,
-    DescribeAclsRequest,
-    DescribeClientQuotasRequest,
-    DescribeClusterRequest,
-    DescribeConfigsRequest,
-    DescribeGroupsRequest,
-    DescribeLogDirsRequest,
-    DescribeProducersRequest,
-    DescribeQuorumRequest,
-    DescribeShareGroupOffsetsRequest,
-    DescribeTopicPartitionsRequest,
-    DescribeTransactionsRequest,
-    DescribeUserScramCredentialsRequest,
-    ElectLeadersRequest,
-    EndTxnRequest,
-    FetchRequest,
-    FindCoordinatorRequest,
-    GetTelemetrySubscriptionsRequest,
-    HeartbeatRequest,
-    IncrementalAlterConfigsRequest,
-    InitProducerIdRequest,
-    JoinGroupRequest,
-    LeaveGroupRequest,
-    ListConfigResourcesRequest,
-    ListGroupsRequest,
-    ListOffsetsRequest,
-    ListPartitionReassignmentsRequest,
-    ListTransactionsRequest,
-    MetadataRequest,
-    OffsetCommitRequest,
-    OffsetDeleteRequest,
-    OffsetFetchRequest,
-    OffsetForLeaderEpochRequest,
-    ProduceRequest,
-    PushTelemetryRequest,
-    SaslAuthenticateRequest,
-    SaslHandshakeRequest,
-    ShareAcknowledgeRequest,
-    ShareFetchRequest,
-    ShareGroupDescribeRequest,
-    ShareGroupHeartbeatRequest,
-    SyncGroupRequest,
-    TxnOffsetCommitRequest,
-    UnregisterBrokerRequest,
-    WriteTxnMarkersRequest,
-];
+pub(super) const SCHEMAS: &[Schema] = served_requests!(schema_of);
 
 /// A field of a request, or of an entry of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,6 +68,10 @@ struct Probe {
 }
 
 impl Schema {
+    pub(super) fn api(&self) -> &'static KnownApi {
+        KnownApi::find(self.key).expect("a served API is known")
+    }
+
     pub(super) fn fields(&self, version: i16) -> Vec<Field> {
         let shortest = self.complete(version, Vec::new()).expect("some request is valid");
         self.fields_in(version, &shortest, 0..shortest.reads.len())
