@@ -7,7 +7,6 @@ use vltava_protocol::ids::{
     InvalidTopicName, METADATA_TOPIC, NodeId, PartitionIndex, TopicId, TopicName,
 };
 
-use super::PARTITIONS_PER_REQUEST_MAX;
 use crate::config::ConfigError;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -43,9 +42,8 @@ pub enum ControlError {
     /// More partitions than one request may create.
     #[error("Excessively large number of partitions per request.")]
     TooManyPartitions(usize),
-    /// More partitions than one request may add. Kafka's controller exceeds its list of records and returns
-    /// no further details (`BoundedList`).
-    #[error("more than {PARTITIONS_PER_REQUEST_MAX} partitions in one request")]
+    /// More partitions than one request may add.
+    #[error("Excessively large number of additional partitions per request.")]
     TooManyAdded,
     /// The topic already has this number of partitions.
     #[error("Topic already has {0} partition(s).")]
@@ -235,7 +233,9 @@ impl ControlError {
             Self::Partitions(_) | Self::HasPartitions(_) | Self::Fewer { .. } => {
                 ErrorCode::InvalidPartitions
             }
-            Self::TooManyPartitions(_) | Self::TooManyResources => ErrorCode::PolicyViolation,
+            Self::TooManyPartitions(_) | Self::TooManyAdded | Self::TooManyResources => {
+                ErrorCode::PolicyViolation
+            }
             Self::ReplicationFactor(_) | Self::TooFewBrokers { .. } => {
                 ErrorCode::InvalidReplicationFactor
             }
@@ -253,9 +253,7 @@ impl ControlError {
             Self::NotMoving => ErrorCode::NoReassignmentInProgress,
             Self::NoNode(_) => ErrorCode::BrokerIdNotRegistered,
             Self::DeletionDisabled => ErrorCode::TopicDeletionDisabled,
-            Self::NoProducerIds | Self::Follow(_) | Self::TooManyAdded => {
-                ErrorCode::UnknownServerError
-            }
+            Self::NoProducerIds | Self::Follow(_) => ErrorCode::UnknownServerError,
             Self::IdTaken(..) => ErrorCode::DuplicateBrokerRegistration,
             Self::IdKept(..) => ErrorCode::BrokerNotAvailable,
             Self::InvalidRecord(_) => ErrorCode::InvalidRecord,
@@ -267,7 +265,7 @@ impl ControlError {
     /// The error message for the response. Kafka has none for a timeout or for its own faults.
     pub fn message(&self) -> Option<String> {
         match self {
-            Self::TimedOut | Self::TooManyAdded => None,
+            Self::TimedOut => None,
             other => Some(other.to_string()),
         }
     }

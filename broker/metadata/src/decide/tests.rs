@@ -212,7 +212,7 @@ fn more(topic: &str, count: i32, assignments: Option<&[&[i32]]>) -> MorePartitio
 #[test]
 fn invalid_partition_increase_gets_kafka_errors() {
     use ErrorCode::{
-        InvalidPartitions, InvalidReplicaAssignment, UnknownServerError, UnknownTopicOrPartition,
+        InvalidPartitions, InvalidReplicaAssignment, PolicyViolation, UnknownTopicOrPartition,
     };
     for (wanted, expected) in [
         (more("nobody", 3, None), UnknownTopicOrPartition),
@@ -221,8 +221,8 @@ fn invalid_partition_increase_gets_kafka_errors() {
         (more("t", 1, None), InvalidPartitions),
         (more("t", 0, None), InvalidPartitions),
         (more("t", i32::MIN, None), InvalidPartitions),
-        (more("t", 10_003, None), UnknownServerError),
-        (more("t", i32::MAX, None), UnknownServerError),
+        (more("t", 10_003, None), PolicyViolation),
+        (more("t", i32::MAX, None), PolicyViolation),
         (more("t", 4, Some(&[&[1, 2]])), InvalidReplicaAssignment),
         (more("t", 4, Some(&[])), InvalidReplicaAssignment),
         (more("t", 3, Some(&[&[]])), InvalidReplicaAssignment),
@@ -260,7 +260,7 @@ fn partition_increases_share_the_limit_and_count_names_once() {
     let wanted =
         [more("t", 9001, None), more("u", 9001, None), more("v", 2, None), more("v", 3, None)];
     let twice = Err(ErrorCode::InvalidRequest);
-    let expected = [Ok(9001), Err(ErrorCode::UnknownServerError), twice, twice];
+    let expected = [Ok(9001), Err(ErrorCode::PolicyViolation), twice, twice];
     assert_eq!(grow(&mut image, &wanted), expected);
 }
 

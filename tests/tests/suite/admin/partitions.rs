@@ -35,6 +35,7 @@ fn growth_refusals(broker: &Broker) -> Tested {
         );
         refused(39, &text)
     };
+    let too_many = || refused(44, "Excessively large number of additional partitions per request.");
     let cases = [
         (grow("nobody", 3, None), (3, None)),
         (grow("a b", 3, None), (3, None)),
@@ -60,15 +61,11 @@ fn growth_refusals(broker: &Broker) -> Tested {
             grow(&topic, 3, Some(&[&[1, 1]])),
             refused(39, "The manual partition assignment includes the broker 1 more than once."),
         ),
-        (grow(&topic, 100_000, None), (-1, None)),
-        (grow(&topic, 10_003, None), (-1, None)),
+        (grow(&topic, 100_000, None), too_many()),
+        (grow(&topic, 10_003, None), too_many()),
     ];
     for (asked, expected) in cases {
         for validate_only in [true, false] {
-            // Kafka creates as many partitions as it can before it rejects the rest.
-            if asked.count > 10_000 && !validate_only && broker.is_external() {
-                continue;
-            }
             let request = create_partitions(vec![asked.clone()]).with_validate_only(validate_only);
             let response = client.call(3, &request)?;
             assert_eq!(response.results.len(), 1);
