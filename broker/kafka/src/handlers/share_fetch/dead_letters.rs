@@ -3,7 +3,8 @@
 //! Each one is the batch of a producer of its own, whose id is a hash of where the record was and when it
 //! was set aside. So a repeated copy is a duplicate, which the log drops. If a copy fails, the coordinator
 //! requests it again in its next response. A dead letter that the topic will never accept is written without
-//! the content of its record, or else skipped, so that it does not block others.
+//! the content of its record, so that it does not block others. A topic that refuses even that would refuse
+//! all of them, so they wait.
 //!
 //! Each copy needs a permit ([`vltava_node::access::dead_letters`]). Without one, the records wait, whereas
 //! Kafka drops them.
@@ -137,22 +138,21 @@ impl Copier {
                 ErrorCode::KafkaStorageError
             })?;
         }
-        let without_content = self.batch(&aside, Codec::None, None);
-        for (batch, fallback) in
-            [(with_content, "omitting its content"), (without_content, "skipping it")]
-        {
-            let Some(batch) = batch else { continue };
-            let deadline = Instant::now() + APPEND_TIMEOUT;
-            match topic.append(index, &batch, deadline).await.map_err(|it| it.code) {
-                Ok(_) => break,
+        let append = async |batch: &Bytes| {
+            let appended = topic.append(index, batch, Instant::now() + APPEND_TIMEOUT).await;
+            appended.map(drop).map_err(|it| it.code)
+        };
+        if let Some(batch) = with_content {
+            match append(&batch).await {
                 Err(code) if is_permanent(code) => tracing::warn!(
                     group = %self.group, from = %self.from.tp(), offset = %aside.offset,
-                    to = %self.to, %code, "cannot copy record to the dead letter topic; {fallback}"
+                    to = %self.to, %code, "cannot copy record to the dead letter topic; omitting its content"
                 ),
-                Err(code) => return Err(code.into()),
+                appended => return Ok(appended?),
             }
         }
-        Ok(())
+        let without_content = self.batch(&aside, Codec::None, None);
+        Ok(append(&without_content.ok_or(ErrorCode::InvalidRecord)?).await?)
     }
 
     /// A dead letter with the content of the record. `None` if that is not in the log any more.
