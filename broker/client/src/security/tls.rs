@@ -71,8 +71,8 @@ fn keystore(
     let key =
         key.map_err(|_| pem.error(format!("cannot use the private key: {SUPPORTED_KEYS}")))?;
     // Unlike the check of rustls, this one accepts a certificate of version 1.
-    let certified = Certificate::parse(&chain[0]).map(|certificate| certificate.key_info);
-    if key.public_key().is_some_and(|public| Some(&*public) != certified) {
+    let certified = Certificate::parse(&chain[0]).and_then(|certificate| certificate.key_info());
+    if key.public_key().is_some_and(|public| Some(&*public) != certified.as_deref()) {
         return Err(pem.error("the private key does not belong to the first certificate"));
     }
     Ok(Some(CertifiedKey::new(chain, key)))

@@ -11,6 +11,7 @@
 //! last two kinds are rejected if an authority has name constraints, which only cover alternative names.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -20,8 +21,9 @@ use rustls::server::ParsedCertificate;
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme,
 };
+use x509_cert::der::oid::db::rfc5280::{ID_CE_NAME_CONSTRAINTS, ID_CE_SUBJECT_ALT_NAME};
 
-use super::certificate::{Certificate, NAME_CONSTRAINTS, SUBJECT_ALT_NAME};
+use super::certificate::Certificate;
 
 /// Why a certificate is rejected, where rustls has no error for it.
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +63,7 @@ impl Verifier {
     ) -> Result<(), Error> {
         if !self.truststore.iter().any(|trusted| **trusted == **der) {
             let all = self.algorithms.all;
-            if !certificate.is_version_1 {
+            if !certificate.is_version_1() {
                 let parsed = ParsedCertificate::try_from(der)?;
                 let roots = &self.roots;
                 let verified = verify_server_cert_signed_by_trust_anchor(
@@ -83,7 +85,8 @@ impl Verifier {
                 });
             }
             let is_issuer = |issuer: Certificate<'_>| {
-                !issuer.has_extension(NAME_CONSTRAINTS) && certificate.is_issued_by(&issuer, all)
+                !issuer.has_extension(ID_CE_NAME_CONSTRAINTS)
+                    && certificate.is_issued_by(&issuer, all)
             };
             if !self.truststore.iter().filter_map(|it| Certificate::parse(it)).any(is_issuer) {
                 return Err(rejected(
@@ -93,9 +96,14 @@ impl Verifier {
                 ));
             }
         }
-        match i64::try_from(now.as_secs()).unwrap_or(i64::MAX) {
-            now if now < certificate.not_before => Err(CertificateError::NotValidYet.into()),
-            now if now > certificate.not_after => Err(CertificateError::Expired.into()),
+        let validity = certificate.validity();
+        match Duration::from_secs(now.as_secs()) {
+            now if now < validity.not_before.to_unix_duration() => {
+                Err(CertificateError::NotValidYet.into())
+            }
+            now if now > validity.not_after.to_unix_duration() => {
+                Err(CertificateError::Expired.into())
+            }
             _ => Ok(()),
         }
     }
@@ -107,11 +115,11 @@ impl Verifier {
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
     ) -> Result<(), Error> {
-        if certificate.has_extension(SUBJECT_ALT_NAME) || self.truststore.is_empty() {
+        if certificate.has_extension(ID_CE_SUBJECT_ALT_NAME) || self.truststore.is_empty() {
             return verify_server_name(&ParsedCertificate::try_from(der)?, name);
         }
         let is_constrained = |der: &CertificateDer<'_>| {
-            Certificate::parse(der).is_none_or(|it| it.has_extension(NAME_CONSTRAINTS))
+            Certificate::parse(der).is_none_or(|it| it.has_extension(ID_CE_NAME_CONSTRAINTS))
         };
         let common_name = certificate.common_name().unwrap_or_default();
         let reason = match name {
@@ -151,7 +159,7 @@ impl ServerCertVerifier for Verifier {
         der: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let Some(certificate) = Certificate::parse(der).filter(|it| it.is_version_1) else {
+        let Some(certificate) = Certificate::parse(der).filter(Certificate::is_version_1) else {
             return crypto::verify_tls12_signature(message, der, signature, &self.algorithms);
         };
         let is_valid = self.algorithms.mapping.iter().any(|(scheme, algorithms)| {
@@ -169,7 +177,8 @@ impl ServerCertVerifier for Verifier {
         der: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key = Certificate::parse(der).ok_or(CertificateError::BadEncoding)?.key_info.into();
+        let key = Certificate::parse(der).and_then(|certificate| certificate.key_info());
+        let key = key.ok_or(CertificateError::BadEncoding)?.into();
         crypto::verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
     }
 
