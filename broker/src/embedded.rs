@@ -432,7 +432,7 @@ impl Broker {
 
     /// Waits for SIGTERM or Ctrl-C, and then shuts down the broker in order, like `vltava serve`: pipelines
     /// finish and commit what they have begun, other nodes take over the partitions that this one leads,
-    /// and pending requests are answered. A second signal ends the process immediately.
+    /// and pending requests are answered. A second Ctrl-C ends the process immediately.
     ///
     /// Use this at the end of `main`. It blocks: in an async program, call it in `spawn_blocking`.
     ///

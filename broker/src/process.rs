@@ -1,18 +1,20 @@
 //! Runs a node until the process receives a signal to stop, then shuts the node down in order. Used by
 //! `vltava serve` and by programs that embed a broker.
 //!
-//! SIGTERM, SIGINT and SIGHUP stop the node. A second signal ends the process immediately, except for a
-//! second SIGHUP: a terminal that closes sends two.
+//! SIGTERM, SIGINT and SIGHUP stop the node. Only a later SIGINT, a second Ctrl-C, ends the process
+//! immediately. One request to stop often arrives as two signals: from `timeout`, or a terminal that closes.
 
 use std::io;
 use std::os::unix::net::UnixDatagram;
+use std::time::Duration;
 
 use rustix::process::Signal as Number;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::start::{RunningNode, StartError};
 
-const HANGUP: &str = "SIGHUP";
+/// A SIGINT within this time repeats the first signal, as with `timeout --signal INT`.
+const REPEAT_MAX: Duration = Duration::from_millis(250);
 
 /// The signals that stop a node. Once this exists, they no longer end the process by themselves.
 #[derive(Debug)]
@@ -46,8 +48,15 @@ impl StopSignals {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
-            _ = hangup => HANGUP,
+            _ = hangup => "SIGHUP",
         }
+    }
+
+    /// Waits for a SIGINT that does not just repeat the first signal.
+    async fn interrupted_again(&mut self) {
+        let repeats = async { while self.interrupt.recv().await.is_some() {} };
+        let _ = tokio::time::timeout(REPEAT_MAX, repeats).await;
+        self.interrupt.recv().await;
     }
 }
 
@@ -75,10 +84,9 @@ pub async fn run(
         }
     }
     notify("STOPPING=1");
-    let again = async { while signals.next().await == HANGUP {} };
     tokio::select! {
         () = running.shutdown() => ended,
-        () = again => {
+        () = signals.interrupted_again() => {
             // Exit here, because returning would wait for all threads, perhaps for one that hangs.
             eprintln!("vltava: stopped before the logs were closed");
             std::process::exit(1)

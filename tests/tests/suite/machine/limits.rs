@@ -106,6 +106,20 @@ pub(crate) fn hangup() -> Tested {
     Ok(())
 }
 
+/// `timeout` sends SIGTERM to the process, and then to its group.
+pub(crate) fn repeated_sigterm() -> Tested {
+    let mut broker = Broker::start(BrokerOptions::new(BINARY))?;
+    let pid = i32::try_from(broker.pid().ok_or("it runs")?)?;
+    let pid = rustix::process::Pid::from_raw(pid).ok_or("a process id")?;
+    // Many, so that some arrive during the shutdown.
+    for _ in 0..1_000 {
+        rustix::process::kill_process(pid, rustix::process::Signal::TERM)?;
+        std::thread::yield_now();
+    }
+    assert_eq!(broker.terminate()?.code(), Some(0));
+    Ok(())
+}
+
 /// There is not enough address space for any log: the broker reports the reason and exits.
 pub(crate) fn address_space() -> Tested {
     for (limit, reported) in [("-v 1000000", "`ulimit -v`"), ("-f 1000", "`ulimit -f`")] {

@@ -28,6 +28,7 @@ const TESTS: &[PlainTest] = &[
     ("idle_connections_leave_descriptors_for_files", limits::idle_connections),
     ("full_log_pipe_blocks_nothing", limits::unread_log),
     ("sighup_stops_the_broker_unless_ignored", limits::hangup),
+    ("repeated_sigterm_stops_the_broker_in_order", limits::repeated_sigterm),
     ("too_low_size_limits_are_named_at_the_start", limits::address_space),
     ("corrupt_metadata_prevents_the_start", corruption::metadata),
     ("truncated_log_is_readable_until_repaired", corruption::repair),
