@@ -354,7 +354,11 @@ impl LogDir {
             self.lost_producers.lock().insert(replica);
         }
         if report.torn_bytes > 0 || report.lost_commit.is_some() || report.lost_end.is_some() {
-            tracing::warn!(%replica, ?report, "the log was truncated after a crash");
+            tracing::warn!(
+                %replica, end_offset = %report.end_offset, torn_bytes = report.torn_bytes,
+                dropped_segments = report.dropped_segments, lost_committed = report.lost_commit.is_some(),
+                "the log was truncated after a crash"
+            );
         }
         // The page cache is also lost if the kernel could not write it. The log then ends before its last
         // known end.

@@ -131,8 +131,13 @@ impl Controller {
         }
         let moved = done_in_time(arrived).await;
         if !moved.is_empty() {
-            let done = self.change(|image| decide::finish(image, &moved)).await;
-            tracing::info!(partitions = moved.len(), ?done, "partition reassignment completed");
+            let partitions = moved.len();
+            match self.change(|image| decide::finish(image, &moved)).await {
+                Ok(_) => tracing::info!(partitions, "partition reassignment completed"),
+                Err(error) => {
+                    tracing::warn!(partitions, %error, "cannot complete partition reassignment; will retry");
+                }
+            }
         }
     }
 

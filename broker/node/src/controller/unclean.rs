@@ -36,6 +36,13 @@ struct UncleanLeader {
 }
 
 impl Controller {
+    /// These partitions for a log line: `orders-0,orders-1`.
+    fn names(&self, partitions: impl Iterator<Item = PartitionKey>) -> String {
+        let image = self.image();
+        let name = |(topic, index)| Some(format!("{}-{index}", image.topic_by_id(topic)?.name));
+        partitions.filter_map(name).collect::<Vec<_>>().join(",")
+    }
+
     /// Elects the replica with the longest log for each of these partitions, which have no leader. A
     /// partition starts empty if all its replicas can be reached, but none has any records.
     pub async fn elect_unclean(&self, partitions: &[PartitionKey]) -> Result<(), ControlError> {
@@ -43,7 +50,8 @@ impl Controller {
         let (leaders, lost) = self.choose_leaders(partitions).await;
         if !lost.is_empty() {
             tracing::error!(
-                ?lost,
+                count = lost.len(),
+                partitions = %self.names(lost.iter().copied()),
                 "no replica of these partitions has any records left; they restart empty"
             );
             self.change(|image| decide::restart_empty(image, &lost)).await?;
@@ -60,7 +68,8 @@ impl Controller {
             abandoned.extend(others.map(|(replica, _)| (*topic, *index, *replica)));
         }
         tracing::warn!(
-            ?leaders,
+            count = leaders.len(),
+            partitions = %self.names(leaders.keys().copied()),
             "unclean leader election requested by an operator; records that only other replicas \
              had are lost"
         );

@@ -15,10 +15,11 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::reload;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 
-use self::escape::{EscapedFields, EscapedJson};
-use self::repeats::Repeats;
+use self::escape::EscapedFields;
+use self::format::LineFormat;
 
 mod escape;
+mod format;
 pub mod loggers;
 mod repeats;
 
@@ -71,12 +72,12 @@ pub fn init(level: &str, format: LogFormat) -> Result<WorkerGuard, LoggingError>
         LogFormat::Text => {
             let color = std::io::stderr().is_terminal();
             let lines = lines.with_ansi(color).with_target(false).fmt_fields(EscapedFields);
-            let lines = lines.map_event_format(|format| Repeats::new(format, false));
+            let lines = lines.map_event_format(LineFormat::text);
             registry.with(lines).try_init()?;
         }
         LogFormat::Json => {
             let lines = lines.json().flatten_event(true);
-            let lines = lines.map_event_format(|format| Repeats::new(EscapedJson(format), true));
+            let lines = lines.map_event_format(LineFormat::json);
             registry.with(lines).try_init()?;
         }
     }

@@ -7,11 +7,9 @@ use std::fmt::{self, Write};
 
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
-use tracing::{Event, Subscriber};
 use tracing_subscriber::field::{RecordFields, VisitOutput};
+use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultVisitor, Writer};
-use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
-use tracing_subscriber::registry::LookupSpan;
 use vltava_metadata::shell::is_hidden;
 
 /// The longest value of a field, including the message.
@@ -61,36 +59,19 @@ impl Write for EscapedValue {
     }
 }
 
-/// Formats events as JSON, like the format that it wraps. That one writes fields itself, and escapes only
-/// what JSON requires.
-pub(super) struct EscapedJson<F>(pub(super) F);
-
-impl<S, N, F> FormatEvent<S, N> for EscapedJson<F>
-where
-    S: Subscriber + for<'a> LookupSpan<'a>,
-    N: for<'a> FormatFields<'a> + 'static,
-    F: FormatEvent<S, N>,
-{
-    fn format_event(
-        &self,
-        context: &FmtContext<'_, S, N>,
-        mut writer: Writer<'_>,
-        event: &Event<'_>,
-    ) -> fmt::Result {
-        let mut line = String::new();
-        self.0.format_event(context, Writer::new(&mut line), event)?;
-        if line.len() > VALUE_BYTES_MAX {
-            line = with_values_cut(&line).map_err(|_| fmt::Error)?;
-        }
-        for c in line.trim_end().chars() {
-            if is_hidden(c) {
-                write!(writer, "\\u{:04x}", u32::from(c))?;
-            } else {
-                writer.write_char(c)?;
-            }
-        }
-        writeln!(writer)
+/// Writes a line of the JSON format, which writes fields itself, and escapes only what JSON requires.
+pub(super) fn write_json(mut line: String, mut writer: Writer<'_>) -> fmt::Result {
+    if line.len() > VALUE_BYTES_MAX {
+        line = with_values_cut(&line).map_err(|_| fmt::Error)?;
     }
+    for c in line.trim_end().chars() {
+        if is_hidden(c) {
+            write!(writer, "\\u{:04x}", u32::from(c))?;
+        } else {
+            writer.write_char(c)?;
+        }
+    }
+    writeln!(writer)
 }
 
 fn with_values_cut(line: &str) -> serde_json::Result<String> {
@@ -110,6 +91,7 @@ fn with_values_cut(line: &str) -> serde_json::Result<String> {
 mod tests {
     use tracing_subscriber::layer::SubscriberExt;
 
+    use super::super::format::LineFormat;
     use super::super::repeats::tests::Lines;
     use super::*;
 
@@ -140,7 +122,7 @@ mod tests {
         let lines = Lines::default();
         let writer = lines.clone();
         let layer = tracing_subscriber::fmt::layer().with_writer(move || writer.clone());
-        let layer = layer.json().flatten_event(true).map_event_format(EscapedJson);
+        let layer = layer.json().flatten_event(true).map_event_format(LineFormat::json);
         let subscriber = tracing_subscriber::registry().with(layer);
         tracing::subscriber::with_default(subscriber, log_hostile_lines);
         let text = lines.text();

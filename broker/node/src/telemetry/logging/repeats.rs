@@ -5,24 +5,17 @@
 //! lines is logged before its next line.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tracing::callsite::Identifier;
-use tracing::{Event, Level, Subscriber};
-use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
-use tracing_subscriber::registry::LookupSpan;
 
 const LINES_MAX: u64 = 10;
 const WINDOW: Duration = Duration::from_mins(1);
 
-/// Formats events as `inner` does, and suppresses repeated ones.
-#[derive(Debug)]
-pub(super) struct Repeats<F> {
-    inner: F,
-    is_json: bool,
+/// Counts the lines of each call site.
+#[derive(Debug, Default)]
+pub(super) struct Repeats {
     places: Mutex<HashMap<Identifier, Place>>,
 }
 
@@ -33,13 +26,9 @@ struct Place {
     lines: u64,
 }
 
-impl<F> Repeats<F> {
-    pub(super) fn new(inner: F, is_json: bool) -> Self {
-        Self { inner, is_json, places: Mutex::default() }
-    }
-
+impl Repeats {
     /// Counts a line of this call site. If it may be written, returns how many were suppressed before it.
-    fn count(&self, place: Identifier, now: Instant) -> Option<u64> {
+    pub(super) fn count(&self, place: Identifier, now: Instant) -> Option<u64> {
         let mut places = self.places.lock();
         let place = places.entry(place).or_insert(Place { began: now, lines: 0 });
         let suppressed = if now - place.began >= WINDOW {
@@ -52,38 +41,6 @@ impl<F> Repeats<F> {
     }
 }
 
-impl<S, N, F> FormatEvent<S, N> for Repeats<F>
-where
-    S: Subscriber + for<'a> LookupSpan<'a>,
-    N: for<'a> FormatFields<'a> + 'static,
-    F: FormatEvent<S, N>,
-{
-    fn format_event(
-        &self,
-        context: &FmtContext<'_, S, N>,
-        mut writer: Writer<'_>,
-        event: &Event<'_>,
-    ) -> fmt::Result {
-        let metadata = event.metadata();
-        if *metadata.level() > Level::WARN {
-            return self.inner.format_event(context, writer, event);
-        }
-        let Some(suppressed) = self.count(metadata.callsite(), Instant::now()) else {
-            return Ok(());
-        };
-        if suppressed > 0 {
-            let lines = if suppressed == 1 { "line" } else { "lines" };
-            let text = format!("suppressed {suppressed} {lines} like the next one");
-            if self.is_json {
-                writeln!(writer, r#"{{"level":"{}","message":"{text}"}}"#, metadata.level())?;
-            } else {
-                writeln!(writer, "{text}")?;
-            }
-        }
-        self.inner.format_event(context, writer, event)
-    }
-}
-
 #[cfg(test)]
 pub(super) mod tests {
     use std::io;
@@ -92,6 +49,7 @@ pub(super) mod tests {
     use tracing_subscriber::fmt::format;
     use tracing_subscriber::layer::SubscriberExt;
 
+    use super::super::format::LineFormat;
     use super::*;
 
     #[derive(Clone, Default)]
@@ -120,7 +78,7 @@ pub(super) mod tests {
         let writer = lines.clone();
         let layer = tracing_subscriber::fmt::layer()
             .with_writer(move || writer.clone())
-            .event_format(Repeats::new(format(), false));
+            .event_format(LineFormat::text(format()));
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
             for at in 0..100 {
                 tracing::warn!(at, "again");
@@ -136,7 +94,7 @@ pub(super) mod tests {
 
     #[test]
     fn suppressed_lines_are_counted() {
-        let repeats = Repeats::new((), false);
+        let repeats = Repeats::default();
         let place =
             tracing::callsite!(name: "place", kind: tracing::metadata::Kind::EVENT, fields:);
         let place = || tracing::callsite::Callsite::metadata(place).callsite();
