@@ -100,6 +100,9 @@ const LIST_BYTES_MAX: usize = 8 << 20;
 /// Longer requests are not decoded on a worker thread.
 const INLINE_BYTES_MAX: usize = 64 << 10;
 
+/// Starts to handle the body of a request.
+type Begin = fn(RequestContext, Bytes) -> Boxed<Stage>;
+
 /// An API and its handler.
 #[derive(Debug)]
 pub struct Handler {
@@ -111,10 +114,14 @@ pub struct Handler {
     pub(crate) watches_client: bool,
     /// The maximum request size. A decoded request takes many times as much memory as its bytes.
     request_bytes_max: usize,
-    pub(crate) begin: fn(RequestContext, Bytes) -> Boxed<Stage>,
+    pub(crate) begin: Begin,
 }
 
 impl Handler {
+    const fn new(api: Api, overlaps: bool, begin: Begin) -> Self {
+        Self { api, overlaps, watches_client: false, request_bytes_max: REQUEST_BYTES_MAX, begin }
+    }
+
     /// Sets the maximum request size.
     const fn up_to(self, request_bytes_max: usize) -> Self {
         Self { request_bytes_max, ..self }
@@ -131,68 +138,39 @@ macro_rules! exclusive {
         exclusive!($api, decode)
     };
     ($api:ident, $decode:ident) => {
-        Handler {
-            api: $api::API,
-            overlaps: false,
-            watches_client: false,
-            request_bytes_max: REQUEST_BYTES_MAX,
-            begin: |cx, body| {
-                let (shared, is_long) = (Arc::clone(&cx.shared), body.len() > INLINE_BYTES_MAX);
-                let cx = if is_long { cx.into_long() } else { cx };
-                let work = async move {
-                    let request = match $decode(&cx, body) {
-                        Ok(request) => request,
-                        Err(close) => return Stage::Done(close),
-                    };
-                    Stage::Done($api::handle(&cx, request).await.into_reply(&cx))
-                };
-                if is_long {
-                    Box::pin(run_on_blocking_pool(shared, Box::pin(work)))
-                } else {
-                    Box::pin(work)
-                }
-            },
-        }
+        Handler::new($api::API, false, |cx, body| {
+            schedule(cx, body, |cx, body| {
+                Box::pin(async move {
+                    Stage::Done(match $decode(&cx, body) {
+                        Ok(request) => $api::handle(&cx, request).await.into_reply(&cx),
+                        Err(close) => close,
+                    })
+                })
+            })
+        })
     };
 }
 
 /// A handler whose second half overlaps with later requests.
 macro_rules! overlapping {
     ($api:ident) => {
-        Handler {
-            api: $api::API,
-            overlaps: true,
-            watches_client: false,
-            request_bytes_max: REQUEST_BYTES_MAX,
-            begin: |cx, body| {
-                let (shared, is_long) = (Arc::clone(&cx.shared), body.len() > INLINE_BYTES_MAX);
-                let cx = if is_long { cx.into_long() } else { cx };
-                let work = async move {
+        Handler::new($api::API, true, |cx, body| {
+            schedule(cx, body, |cx, body| {
+                Box::pin(async move {
                     match decode(&cx, body) {
                         Ok(request) => $api::start(cx, request).await,
                         Err(close) => Stage::Done(close),
                     }
-                };
-                if is_long {
-                    Box::pin(run_on_blocking_pool(shared, Box::pin(work)))
-                } else {
-                    Box::pin(work)
-                }
-            },
-        }
+                })
+            })
+        })
     };
 }
 
 /// An overlapping handler that decodes the request itself.
 macro_rules! decoding {
     ($api:ident) => {
-        Handler {
-            api: $api::API,
-            overlaps: true,
-            watches_client: false,
-            request_bytes_max: REQUEST_BYTES_MAX,
-            begin: |cx, body| Box::pin($api::start(cx, body)),
-        }
+        Handler::new($api::API, true, |cx, body| Box::pin($api::start(cx, body)))
     };
 }
 
@@ -293,6 +271,15 @@ fn decode_partitions<R: RequestBody + ListsPartitions>(
     let request = decode(cx, body)?;
     check_partitions(&request).map_err(Reply::Close)?;
     Ok(request)
+}
+
+/// Handles a short request on this worker thread, and a long one on the blocking pool.
+fn schedule(cx: RequestContext, body: Bytes, begin: Begin) -> Boxed<Stage> {
+    if body.len() <= INLINE_BYTES_MAX {
+        return begin(cx, body);
+    }
+    let shared = Arc::clone(&cx.shared);
+    Box::pin(run_on_blocking_pool(shared, begin(cx.into_long(), body)))
 }
 
 /// Runs `work` on the blocking pool and propagates its panics.
