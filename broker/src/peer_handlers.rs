@@ -27,6 +27,7 @@ use vltava_node::coordinator::markers::WriteMarkers;
 use vltava_node::partitions::Partitions;
 use vltava_node::peers::appends::{Append, Appending, Refused};
 use vltava_node::peers::identity::NodeIdentity;
+use vltava_node::peers::indirect::ListLeaders;
 use vltava_node::peers::listener::PeerService;
 use vltava_node::peers::messages::{
     AppendMetadata, CommitPipelineOffsets, DescribeNode, DescribePipeline, DiscardMetadata,
@@ -54,6 +55,7 @@ mod discard_metadata;
 mod heartbeat;
 mod join_cluster;
 mod lags;
+mod list_leaders;
 mod log_ends;
 mod pipeline_offsets;
 mod query_pipeline;
@@ -144,6 +146,7 @@ static HANDLERS: &[Handler] = &[
     handler!(share_records, ShareRecords).up_to(LIST_BYTES_MAX),
     handler!(console, queries::History).up_to(LIST_BYTES_MAX),
     handler!(relay, Relay),
+    handler!(list_leaders, ListLeaders),
 ];
 
 /// Provides this node's services to other nodes.

@@ -1,7 +1,7 @@
 //! Finds out which nodes reach each other.
 //!
 //! A broker describes the cluster as it sees it, so a cut link looks like a failed node from both ends. Only
-//! the answers of all nodes together tell the difference.
+//! the answers of all nodes together show the difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -106,6 +106,8 @@ impl Client {
         };
         groups.retain(|one| is_wanted(states, &one.state) && is_wanted(kinds, &one.kind));
         groups.sort_by(|a, b| a.group.cmp(&b.group));
+        // A deposed coordinator lists its groups until it notices.
+        groups.dedup_by(|a, b| a.group == b.group);
         Ok(groups)
     }
 

@@ -96,6 +96,8 @@ impl Client {
             }));
         }
         listed.sort_by(|a, b| a.id.cmp(&b.id));
+        // A deposed coordinator lists its transactions until it notices.
+        listed.dedup_by(|a, b| a.id == b.id);
         Ok(listed)
     }
 

@@ -174,7 +174,7 @@ impl Access {
 
     /// The newest metadata as clients see it: without the nodes that are down.
     pub fn live_metadata(&self) -> Metadata<'_> {
-        self.metadata().with_nodes(|node| self.is_alive(node))
+        self.metadata().with_nodes(|node| self.node.peers.is_running(node))
     }
 
     /// The partitions with a replica on this node, if the principal has the right to their topics.
@@ -201,7 +201,7 @@ impl Access {
             return local;
         }
         match self.node.peers.leaders.get(topic.id, index) {
-            Some(Leader { node, epoch, .. }) if self.is_alive(node) => {
+            Some(Leader { node, epoch, .. }) if self.node.peers.is_running(node) => {
                 Leadership { leader: Some(node), epoch, ..Leadership::UNKNOWN }
             }
             // As in Kafka, a partition without a leader keeps the epoch of its last one.

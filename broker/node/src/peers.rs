@@ -46,6 +46,7 @@ mod clocks;
 pub mod directory_key;
 pub mod hello;
 pub mod identity;
+pub mod indirect;
 mod intake;
 mod link;
 pub mod listener;
@@ -105,6 +106,8 @@ struct Peer {
     outboxes: [Arc<Outbox>; 3],
     links: Vec<JoinHandle<()>>,
     heard: Mutex<Option<Heard>>,
+    /// When the last query through another node was sent, if it has responded.
+    relayed_at: Mutex<Option<Instant>>,
     /// The directory id and the broker epoch of the node's last known process.
     process: Mutex<Option<(String, u64)>>,
     /// The reason why it refuses this node, if it does.
@@ -320,6 +323,7 @@ impl Peers {
             address: sender,
             outboxes,
             heard: Mutex::default(),
+            relayed_at: Mutex::default(),
             process: Mutex::default(),
             refusal: Mutex::default(),
             clock_ahead_ms: Mutex::default(),
@@ -485,7 +489,7 @@ impl Peers {
     /// Whether clients get the address of a node. They still do for a while after it was last alive.
     pub fn is_listed(&self, node: NodeId) -> bool {
         let is_known = || self.last_heard(node).is_some_and(|it| it.at.elapsed() < LISTED_MAX);
-        self.is_alive(node) || is_known()
+        self.is_running(node) || is_known()
     }
 
     /// Returns the nodes that have fallen silent, each only once, and marks them as down. To be called ten

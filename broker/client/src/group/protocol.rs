@@ -23,7 +23,7 @@ use crate::text;
 
 /// The protocol type of groups of consumers.
 pub const CONSUMER: &str = "consumer";
-/// The version that is written. Later fields are not needed by members that give up all
+/// The version that is written. Later fields are not needed by members that revoke all
 /// partitions before they rejoin.
 const WRITTEN_VERSION: i16 = 0;
 

@@ -268,7 +268,7 @@ impl<F: Fn()> WriteBack<F> {
 /// Retention has its own task, because it must not wait for other nodes: two full disks would otherwise wait
 /// for each other.
 #[derive(Debug)]
-pub struct Housekeeper([tokio::task::JoinHandle<()>; 4]);
+pub struct Housekeeper([tokio::task::JoinHandle<()>; 5]);
 
 impl Housekeeper {
     pub fn start(node: &Arc<Node>) -> Self {
@@ -279,6 +279,7 @@ impl Housekeeper {
             tasks::spawn(run_housekeeping(node.clone())),
             tasks::spawn(expire_producers(node.clone())),
             tasks::spawn(reconcile_cluster(node.clone())),
+            tasks::spawn(node.peers.clone().follow_unreachable()),
             tasks::spawn(hanging.run(Duration::from_millis(every_ms.into()))),
         ])
     }

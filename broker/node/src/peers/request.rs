@@ -66,6 +66,7 @@ pub enum PeerApi {
     ShareRecords = 27,
     ConsoleHistory = 28,
     Relay = 29,
+    ListLeaders = 30,
 }
 
 /// A request to another node. Defined by the module that needs the response.

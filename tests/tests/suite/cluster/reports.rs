@@ -2,9 +2,11 @@
 
 use std::thread;
 
+use vltava_tests::harness::http::request;
 use vltava_tests::harness::process::{self, Output};
 use vltava_tests::harness::{
-    BrokerOptions, Cluster, PeerProxy, RawBatch, RawClient, Tested, eventually, now_ms, requests,
+    Broker, BrokerOptions, Cluster, PeerProxy, RawBatch, RawClient, Tested, eventually, now_ms,
+    requests,
 };
 
 use super::{NODES, TIMEOUT};
@@ -52,6 +54,18 @@ fn assert_groups_are_listed(cluster: &mut Cluster, node: usize) -> Tested {
     Ok(())
 }
 
+/// Waits until a client that asks only this node finds all leaders, and its metric agrees.
+fn await_all_leaders(broker: &Broker, topic: &str) -> Tested {
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    eventually("the node names all leaders", || {
+        let metadata = client.call(12, &requests::metadata_request(&[topic]))?;
+        let metrics = request(broker.admin(), "GET /metrics", &[], "")?.body;
+        Ok(metadata.brokers.len() == NODES
+            && metadata.topics[0].partitions.iter().all(|it| it.error_code == 0)
+            && metrics.contains("\nvltava_partitions_leaderless 0\n"))
+    })
+}
+
 pub(super) fn cut_link() -> Tested {
     const WRONG: [&str; 5] = ["is down", "unreachable", "no leader", "without a leader", "recover"];
     let proxy = PeerProxy::start(NODES)?;
@@ -68,6 +82,9 @@ pub(super) fn cut_link() -> Tested {
         await_report(&mut cluster, node, "doctor", &link, &WRONG)?;
         assert_groups_are_listed(&mut cluster, node)?;
     }
+    for node in 1..=NODES {
+        await_all_leaders(cluster.node(node), &topic)?;
+    }
     let mut client = RawClient::connect(cluster.node(2).bootstrap())?;
     let unclean = kafka_protocol::messages::ElectLeadersRequest::default()
         .with_election_type(1)
@@ -75,7 +92,7 @@ pub(super) fn cut_link() -> Tested {
         .with_timeout_ms(requests::TIMEOUT_MS);
     let response = client.call(2, &unclean)?;
     let mut results = response.replica_election_results.iter().flat_map(|it| &it.partition_result);
-    assert!(results.all(|it| it.error_code != 0), "a running node was given up: {response:?}");
+    assert!(results.all(|it| it.error_code != 0), "a running node was replaced: {response:?}");
 
     proxy.cut(2, 3);
     let links = ["Nodes 1 and 2 are running", "Nodes 2 and 3 are running"];

@@ -1,5 +1,5 @@
-//! Queries a node through a third one, if the link to it is down. So every node can tell a cut link from a
-//! failed node, and reports the same about the cluster.
+//! Queries a node through a third one, if the link to it is down. So every node can distinguish a cut link
+//! from a failed node, and reports the same about the cluster.
 //!
 //! **Invariant:** only requests that change nothing are relayed, and only once. The receiver takes the
 //! relaying node for the sender.
@@ -18,7 +18,8 @@ use crate::peers::Peers;
 use crate::peers::hello::Purpose;
 
 /// The requests that may be relayed.
-const QUERIES: [PeerApi; 9] = [
+const QUERIES: [PeerApi; 10] = [
+    PeerApi::ListLeaders,
     PeerApi::DescribeNode,
     PeerApi::ConsoleStats,
     PeerApi::ConsoleTopics,
