@@ -206,7 +206,7 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
             format!("Other nodes reject node {id}"),
             step("To see the state of the cluster:", commands.plain("cluster explain")),
         ),
-        // One node cannot tell that: see `nodes`.
+        // One node cannot know that: see `nodes`.
         ProblemKind::NodesMissing => return None,
         // Writes fail because it is full.
         ProblemKind::DiskFailed if is_full => return None,

@@ -147,6 +147,23 @@ pub struct QueueStats {
     pub dropped: u64,
     /// Some partitions in which so many records wait that no new ones are delivered.
     pub full_partitions: Vec<String>,
+    /// The number of set-aside records that wait for their copy to the dead letter topic, and why.
+    pub blocked_dead_letters: Option<(u64, CopyObstacle)>,
+}
+
+/// Why records are not copied to the dead letter topic of a share group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum CopyObstacle {
+    /// The user who has set the topic no longer exists.
+    NoOwner,
+    /// That user may not read the source, or write to the topic.
+    Unauthorized,
+    /// The topic does not exist.
+    NoTopic,
+    /// The topic is unavailable, or no consumer fetches. Also stands for an obstacle of a newer node.
+    #[serde(other)]
+    Other,
 }
 
 /// Who commits the offsets of a group.
@@ -193,8 +210,8 @@ pub struct RecordLoss {
     pub records: i64,
     /// When the first of them are deleted.
     pub in_ms: i64,
-    /// The current `retention.ms` of the topic.
-    pub retention_ms: i64,
+    /// The current `retention.ms` of the topic. Only for those who may see it.
+    pub retention_ms: Option<i64>,
 }
 
 /// The rebalances of the last minutes that one client caused.

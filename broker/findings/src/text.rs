@@ -72,8 +72,11 @@ pub fn printable(text: &str) -> String {
     text.replace(is_hidden, "\u{fffd}")
 }
 
-/// An untrusted text for a sentence: [`printable`], and shortened.
+/// An untrusted text for a sentence: [`printable`], shortened, and never empty.
 pub fn name(text: &str) -> String {
+    if text.is_empty() {
+        return "(no name)".to_owned();
+    }
     let mut shown = printable(&text.chars().take(QUOTED_CHARS_MAX).collect::<String>());
     if text.chars().nth(QUOTED_CHARS_MAX).is_some() {
         shown.push('…');
@@ -117,5 +120,6 @@ mod tests {
     fn name_replaces_hidden_characters_and_truncates() {
         assert_eq!(name("a\u{1b}[31mb\nc\u{202e}d"), "a\u{fffd}[31mb\u{fffd}c\u{fffd}d");
         assert_eq!(name(&"x".repeat(500)).chars().count(), QUOTED_CHARS_MAX + 1);
+        assert_eq!(name(""), "(no name)");
     }
 }

@@ -199,14 +199,14 @@ impl Router {
         }
     }
 
-    /// The client's traffic counters. Unauthenticated clients share one set, so that they cannot fill the
-    /// table.
+    /// The client's traffic counters. Unauthenticated clients count as `[other]`, so that they cannot fill
+    /// the table, and all logins together do not look like one client that reconnects.
     fn traffic(&mut self, client_id: &str) -> Arc<ClientTraffic> {
         let is_unauthenticated = self.login.is_some() && self.user.is_none();
         let clients = &self.access.metrics().clients;
         let user = self.access.caller().principal.name();
         let new = || {
-            let traffic = clients.of(if is_unauthenticated { "" } else { client_id });
+            let traffic = if is_unauthenticated { clients.other() } else { clients.of(client_id) };
             traffic.connected(user);
             traffic
         };

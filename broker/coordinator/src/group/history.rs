@@ -62,7 +62,7 @@ impl Cause {
             Self::AssignmentRefused(code) => format!("assignment not written: {code}"),
             Self::OverCapacity => "group over group.max.size".into(),
             Self::TopicsChanged => "topics or partitions changed".into(),
-            Self::RevocationTimedOut => "partitions not given up in time".into(),
+            Self::RevocationTimedOut => "partitions not revoked in time".into(),
             Self::ProtocolChanged => "back to the classic protocol".into(),
             Self::OffsetsReset => "offsets were reset".into(),
         }

@@ -138,7 +138,7 @@ fn uncommitted(group: &GroupStats, commands: &Commands) -> Option<Finding> {
 }
 
 /// A client that restarts repeatedly, and never gets past its committed offset. Consumers commit after a
-/// batch, so only their own log tells which record is the cause: skipping the first may lose a good one.
+/// batch, so only their own log shows which record is the cause: skipping the first may lose a good one.
 fn fails_at_record(group: &GroupStats, commands: &Commands) -> Option<Finding> {
     let cause = group.rebalance_cause.as_ref()?;
     let place = cause.fails_at.as_ref()?;
@@ -230,14 +230,18 @@ fn extend_retention(group: &GroupStats, loss: &RecordLoss, commands: &Commands) 
         0 => format!("Restart its members, or keep {topic} {longer}:"),
         _ => format!("Keep {topic} {longer} until it has caught up:"),
     };
-    if loss.retention_ms < 0 {
+    let Some(current_ms) = loss.retention_ms else {
+        let advice = format!("Ask the owner of {topic} to keep it longer. To see its partitions:");
+        return step(advice, commands.about("topic describe", &loss.topic));
+    };
+    if current_ms < 0 {
         // Then its size is limited. A time would delete what is kept forever now.
         let larger = "topic alter --config retention.bytes=-1";
         return step(advice("whatever its size"), commands.about(larger, &loss.topic));
     }
     // Records may be much older than the group is late.
-    let age_ms = loss.retention_ms.saturating_sub(loss.in_ms);
-    let retention_ms = loss.retention_ms.max(age_ms).saturating_mul(2).max(DAY_MS);
+    let age_ms = current_ms.saturating_sub(loss.in_ms);
+    let retention_ms = current_ms.max(age_ms).saturating_mul(2).max(DAY_MS);
     let longer = format!("topic alter --config retention.ms={retention_ms}");
     step(advice(&format!("for {}", duration(retention_ms))), commands.about(&longer, &loss.topic))
         .with_action(Action::ExtendRetention { topic: loss.topic.clone(), retention_ms })
@@ -248,9 +252,9 @@ fn is_at_risk(group: &GroupStats, at_risk: &RecordLoss) -> bool {
     let is_near = at_risk.in_ms < AT_RISK_MS;
     let is_restarted = group.idle_ms < RESTART_MS && at_risk.in_ms > RESTART_MS;
     let catches_up = group.measured_ms > 0 && group.records_per_s > group.produced_per_s;
+    let retention_ms = at_risk.retention_ms.unwrap_or(group.lag_ms.saturating_add(at_risk.in_ms));
     is_near
-        && (group.members == 0 && !is_restarted
-            || group.lag_ms > at_risk.retention_ms / 2 && !catches_up)
+        && (group.members == 0 && !is_restarted || group.lag_ms > retention_ms / 2 && !catches_up)
 }
 
 /// A group that reads less than arrives.

@@ -1,6 +1,6 @@
 //! Findings about nodes, the links between them, and leaders.
 //!
-//! One node cannot tell a failed node from a cut link, so these rules compare what all nodes report.
+//! One node cannot distinguish a failed node from a cut link, so these rules compare all reports.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ pub(super) fn cluster(nodes: &[NodeStats], down: &[i32], commands: &Commands) ->
     let cut = cut_links(nodes);
     let mut found = replication(nodes, down, &cut, commands);
     found.extend(links(&cut, commands));
-    found.extend(no_election(nodes, down, commands));
+    found.extend(no_election(nodes, commands));
     found.extend(leaderless(nodes, commands));
     found
 }
@@ -51,18 +51,17 @@ fn links(cut: &BTreeSet<(i32, i32)>, commands: &Commands) -> Option<Finding> {
 }
 
 /// Elections that fail according to every node. If only some say so, they do not reach the leader.
-fn no_election(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Option<Finding> {
+fn no_election(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
     let problems = nodes.iter().map(|node| {
         let problem = node.problems.iter().find(|it| it.kind == ProblemKind::NodesMissing)?;
         Some((node.node, &problem.line))
     });
     let (_, line) = problems.collect::<Option<Vec<_>>>()?.into_iter().min()?;
-    let title =
-        if down.is_empty() { "No leader can be elected" } else { "Too many nodes are unreachable" };
     Some(Finding {
         level: Level::Critical,
         rule: Rule::NodesMissing,
-        title: title.to_owned(),
+        // Only the cause says which nodes are up: it is from an earlier moment than the list of those down.
+        title: "No leader can be elected".to_owned(),
         cause: sentence(line),
         steps: vec![step("To see what is affected:", commands.plain("cluster explain"))],
         about: About::Cluster,
@@ -170,7 +169,7 @@ mod tests {
         assert_eq!(
             titles(&[node(2, &[1, 3])], &[1, 3]),
             [
-                "Too many nodes are unreachable",
+                "No leader can be elected",
                 "38 partitions have no leader",
                 "Node 1 is unreachable",
                 "Node 3 is unreachable"

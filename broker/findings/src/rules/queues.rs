@@ -1,7 +1,7 @@
 //! Findings about the records that a share group has lost, or cannot deliver.
 
 use super::{About, Commands, Finding, Level, Rule, step};
-use crate::stats::GroupStats;
+use crate::stats::{CopyObstacle, GroupStats};
 use crate::text::{list, name, plural};
 
 pub(super) fn queue(group: &GroupStats, commands: &Commands) -> Vec<Finding> {
@@ -43,7 +43,41 @@ pub(super) fn queue(group: &GroupStats, commands: &Commands) -> Vec<Finding> {
             "Unblock them, or raise group.share.max.waiting.records. To see what they wait for:",
         ));
     }
+    found.extend(blocked_dead_letters(group, commands));
     found
+}
+
+/// Names neither the topic nor its owner: they are settings, which not everybody may see who sees the group.
+fn blocked_dead_letters(group: &GroupStats, commands: &Commands) -> Option<Finding> {
+    let (records, obstacle) = group.queue.blocked_dead_letters?;
+    let (cause, advice) = match obstacle {
+        CopyObstacle::NoOwner => {
+            ("The user who has set that topic no longer exists", "Set the topic again")
+        }
+        CopyObstacle::Unauthorized => (
+            "The user who has set that topic may not read the source, or write to the topic",
+            "Grant the right that the log names, or set the topic again as another user",
+        ),
+        CopyObstacle::NoTopic => ("That topic does not exist", "Create it, or set another one"),
+        CopyObstacle::Other => (
+            "That topic accepts no records, or their partition has no consumer",
+            "Check the topic and the consumers",
+        ),
+    };
+    let (shown, records) = (name(&group.name), plural(records, "record"));
+    Some(Finding {
+        level: Level::Warning,
+        rule: Rule::DeadLettersBlocked,
+        title: format!("{shown} cannot copy {records} to its dead letter topic"),
+        cause: format!(
+            "{cause}. The copies wait, and are lost if retention deletes the originals."
+        ),
+        steps: vec![step(
+            format!("{advice}. To see which topic it is:"),
+            commands.about("config describe group", &group.name),
+        )],
+        about: About::Group(group.name.clone()),
+    })
 }
 
 #[cfg(test)]
@@ -52,7 +86,7 @@ mod tests {
     use crate::stats::QueueStats;
 
     #[test]
-    fn losses_and_full_partitions_are_findings() {
+    fn losses_full_partitions_and_blocked_dead_letters_are_findings() {
         let titles = |queue_stats| {
             let name = "jobs".to_owned();
             let group = GroupStats { name, queue: queue_stats, ..GroupStats::default() };
@@ -64,7 +98,10 @@ mod tests {
             "jobs has lost 100 records",
             "jobs has dropped 1 set-aside record",
             "jobs delivers no new records of orders-0",
+            "jobs cannot copy 2 records to its dead letter topic",
         ];
-        assert_eq!(titles(QueueStats { deleted: 100, dropped: 1, full_partitions }), expected);
+        let blocked_dead_letters = Some((2, CopyObstacle::NoOwner));
+        let stats = QueueStats { deleted: 100, dropped: 1, full_partitions, blocked_dead_letters };
+        assert_eq!(titles(stats), expected);
     }
 }

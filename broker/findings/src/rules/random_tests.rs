@@ -2,8 +2,11 @@
 //!
 //! The statistics are generated through serde, so new fields and rules are covered without a change here.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{Rng, SeedableRng};
 use serde::de::value::{Error, SeqDeserializer};
 use serde::de::{Deserializer, IntoDeserializer, Visitor};
 use serde::forward_to_deserialize_any;
@@ -48,19 +51,15 @@ const NUMBERS: [u32; 12] = [0, 0, 1, 2, 3, 10, 29, 100, 20_000, 100_000, 5_000_0
 
 /// Deserializes any type into a random value.
 #[derive(Clone, Copy)]
-struct Random(u64);
+struct Random<'a>(&'a RefCell<ChaCha8Rng>);
 
-impl Random {
-    /// The generator of a part of the value (`SplitMix64`).
-    fn part(self, index: usize) -> Self {
-        let mut x = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(index as u64 + 1));
-        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        Self(x ^ (x >> 31))
+impl Random<'_> {
+    fn below(self, end: usize) -> usize {
+        self.0.borrow_mut().next_u32() as usize % end
     }
 
     fn pick<T: Copy>(self, values: &[T]) -> T {
-        values[self.0 as usize % values.len()]
+        values[self.below(values.len())]
     }
 
     fn value<T: for<'de> Deserialize<'de>>(self) -> T {
@@ -68,7 +67,7 @@ impl Random {
     }
 }
 
-impl IntoDeserializer<'_> for Random {
+impl IntoDeserializer<'_> for Random<'_> {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -76,7 +75,7 @@ impl IntoDeserializer<'_> for Random {
     }
 }
 
-impl<'de> Deserializer<'de> for Random {
+impl<'de> Deserializer<'de> for Random<'_> {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -92,7 +91,7 @@ impl<'de> Deserializer<'de> for Random {
     }
 
     fn deserialize_i16<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_i16((self.0 % 100) as i16)
+        visitor.visit_i16(self.below(100) as i16)
     }
 
     fn deserialize_i32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -128,7 +127,7 @@ impl<'de> Deserializer<'de> for Random {
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         if self.pick(&[false, false, true]) {
-            visitor.visit_some(self.part(0))
+            visitor.visit_some(self)
         } else {
             visitor.visit_none()
         }
@@ -139,7 +138,7 @@ impl<'de> Deserializer<'de> for Random {
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_seq(SeqDeserializer::new((0..len).map(|index| self.part(index))))
+        visitor.visit_seq(SeqDeserializer::new(std::iter::repeat_n(self, len)))
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -183,23 +182,23 @@ fn assert_harmless(step: &Step, retentions_ms: &[i64]) {
 fn no_finding_offers_a_command_that_loses_records() {
     let (mut seen, commands) = (BTreeSet::new(), Commands::default());
     for seed in 0..SEEDS {
-        let random = Random(seed);
-        let mut nodes: Vec<NodeStats> = random.part(0).value();
+        let generator = RefCell::new(ChaCha8Rng::seed_from_u64(seed));
+        let random = Random(&generator);
+        let mut nodes: Vec<NodeStats> = random.value();
         if let Some(node) = nodes.first_mut() {
-            let group =
-                |at: usize| GroupStats { name: at.to_string(), ..random.part(3).part(at).value() };
+            let group = |at: usize| GroupStats { name: at.to_string(), ..random.value() };
             node.groups.extend((0..GROUPS).map(group));
         }
-        let down: Vec<i32> = random.part(1).value();
+        let down: Vec<i32> = random.value();
         for finding in findings(&nodes, &down, &commands) {
             let groups = nodes.iter().flat_map(|node| &node.groups);
             let groups = groups.filter(|it| finding.about == About::Group(it.name.clone()));
             let losses = groups.flat_map(|it| it.missed.iter().chain(&it.at_risk));
-            let retentions_ms: Vec<_> = losses.map(|loss| loss.retention_ms).collect();
+            let retentions_ms: Vec<_> = losses.filter_map(|loss| loss.retention_ms).collect();
             finding.steps.iter().for_each(|step| assert_harmless(step, &retentions_ms));
             seen.insert(finding.rule);
         }
-        let report: GroupReport = random.part(2).value();
+        let report: GroupReport = random.value();
         for step in group_steps(&commands, &report) {
             assert_harmless(&step, &[]);
         }

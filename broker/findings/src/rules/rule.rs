@@ -112,6 +112,8 @@ rules! {
         "A group has members and new records, but has never committed an offset.",
     QueueFull [Warning]:
         "So many records wait in a share group that it delivers no new ones.",
+    DeadLettersBlocked [Warning]:
+        "Records that a share group has set aside cannot be copied to its dead letter topic.",
     GroupStuck [Warning]:
         "A group has members and unread records, but commits no progress.",
     GroupBehind [Warning]:

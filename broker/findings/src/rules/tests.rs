@@ -35,7 +35,7 @@ fn stopped(idle_ms: i64) -> GroupStats {
 }
 
 fn loss(records: i64, in_ms: i64) -> RecordLoss {
-    RecordLoss { topic: "orders".to_owned(), records, in_ms, retention_ms: 20 * MINUTE }
+    RecordLoss { topic: "orders".to_owned(), records, in_ms, retention_ms: Some(20 * MINUTE) }
 }
 
 /// Titles, with a letter for the level.

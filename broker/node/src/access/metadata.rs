@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use vltava_metadata::image::{BrokerInfo, TopicImage};
-use vltava_metadata::security::acl::{CLUSTER_NAME, ResourceType, Verdict, command};
+use vltava_metadata::security::acl::{CLUSTER_NAME, ResourceType, Verdict, WILDCARD, command};
 use vltava_metadata::security::refusals::{self, Report};
 use vltava_metadata::security::{Caller, Operation, Policy, Principal, Resource, TopicKey};
 use vltava_metadata::{ClusterVersion, MetadataImage};
@@ -56,6 +56,11 @@ impl<'a> Metadata<'a> {
             Report::Refusal(_, times) if *principal == Principal::Anonymous => {
                 let wants = command::right(operation, kind, name);
                 tracing::info!(%host, times, %wants, "{verdict}: the client has not logged in");
+            }
+            // In a command, this name would stand for all names with its prefix.
+            Report::Refusal(_, times) if name.ends_with(WILDCARD) => {
+                let text = "`vltava acl` cannot grant a right to only this name";
+                tracing::info!(%principal, %host, times, ?operation, ?kind, name, "{verdict}: {text}");
             }
             // With `Display`: `Debug` would quote the shell command a second time.
             Report::Refusal(grant, times) => {

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `/health` | none; the reasons need that of `/metrics` |
 //! | `/metrics`, `/pipelines` | describe the cluster |
-//! | `/pipelines/{name}` | describe the group of this name |
+//! | `/pipelines/{name}` | describe the group of this name; its topics, too, to see their names |
 //! | its stores | read all topics, because they hold records; see also [`shows_records`] |
 //! | changes | alter the configuration of that group; delete it for `reset` and `forget` |
 

@@ -27,7 +27,7 @@ use vltava_protocol::ids::{
 use vltava_streams::{Kept, Pipeline, PipelineStatus, QueryError, RunError};
 
 use super::blocking;
-use crate::collect::visible::hide_stop_reason;
+use crate::collect::visible::{hide_pipeline_topics, hide_stop_reason, sees_pipeline_topic};
 
 /// How long a request waits for a pipeline to pause, resume or restart.
 const CHANGE_WAIT: Duration = Duration::from_secs(8);
@@ -97,6 +97,7 @@ async fn describe(
 
 async fn explain(
     State(node): State<Arc<Node>>,
+    Extension(access): Extension<Access>,
     Path(name): Path<String>,
     query: Result<Query<ExplainQuery>, QueryRejection>,
 ) -> Response {
@@ -106,6 +107,12 @@ async fn explain(
         return (StatusCode::BAD_REQUEST, Json(error)).into_response();
     };
     let Some(pipeline) = node.pipelines.get(&name) else { return no_pipeline(&name) };
+    let mut topics = pipeline.status().nodes.into_iter().filter_map(|node| node.topic);
+    if !topics.all(|topic| sees_pipeline_topic(&topic, &access.metadata())) {
+        let error =
+            json!({ "error": "this page needs the right to describe the pipeline's topics" });
+        return (StatusCode::FORBIDDEN, Json(error)).into_response();
+    }
     let explanation = pipeline.explain();
     match query.format {
         Format::Text => explanation.to_string().into_response(),
@@ -178,6 +185,7 @@ fn status(pipeline: &Pipeline, access: &Access) -> PipelineStatus {
     if !sources.filter(|topic| !TopicKind::of(topic).is_internal()).all(may_read) {
         status.tasks.iter_mut().for_each(|task| hide_stop_reason(&mut task.stopped));
     }
+    hide_pipeline_topics(&mut status, &metadata);
     status
 }
 

@@ -2,6 +2,7 @@
 //! which records they miss through retention.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use vltava_coordinator::group::Group;
 use vltava_coordinator::group::client::Client;
@@ -21,6 +22,10 @@ use super::samples::{GroupCounts, Window};
 
 /// Groups in the statistics of a node: those with the greatest lag.
 const GROUPS_MAX: usize = 1_000;
+/// Longer client ids are cut. Longer names of groups cannot be, because rights and commands depend on them.
+const NAME_BYTES_MAX: usize = 255;
+/// The total size of such long names in the statistics of a node.
+const LONG_NAMES_BYTES_MAX: usize = 64 << 10;
 /// Rebalances are counted over this time.
 const REBALANCES_MS: i64 = 300_000;
 /// Records that were set aside are a finding for so long: they may never be wanted again.
@@ -44,7 +49,31 @@ pub(super) fn most_behind(node: &Node) -> Vec<GroupProgress> {
     let rank = |group: &GroupProgress| (group.missed_records(now) > 0, group.lag_records());
     let mut groups: Vec<_> = groups.into_iter().map(|group| (rank(&group), group)).collect();
     groups.sort_unstable_by(|(a_lag, a), (b_lag, b)| (b_lag, &a.id).cmp(&(a_lag, &b.id)));
-    groups.into_iter().take(GROUPS_MAX).map(|(_, group)| group).collect()
+    let mut fits = name_budget();
+    let groups = groups.into_iter().map(|(_, group)| group);
+    groups.filter(|group| fits(&group.id)).take(GROUPS_MAX).collect()
+}
+
+/// Accepts all ordinary names, and long ones up to their total size.
+fn name_budget() -> impl FnMut(&str) -> bool {
+    let mut long_bytes = 0;
+    move |name| {
+        if name.len() <= NAME_BYTES_MAX {
+            return true;
+        }
+        long_bytes += name.len();
+        long_bytes <= LONG_NAMES_BYTES_MAX
+    }
+}
+
+/// Cuts the client ids in the statistics of a group.
+pub(super) fn with_short_client_ids(mut stats: GroupStats) -> GroupStats {
+    let members = stats.hung.iter_mut().chain(&mut stats.uncommitted).map(|it| &mut it.client_id);
+    let cause = stats.rebalance_cause.iter_mut().map(|it| &mut it.client_id);
+    for id in members.chain(cause).chain(&mut stats.services) {
+        id.truncate(id.floor_char_boundary(NAME_BYTES_MAX));
+    }
+    stats
 }
 
 /// How often groups commit.
@@ -86,7 +115,7 @@ impl CommitIntervals {
 
 /// The statistics of one group, which is `lag_ms` behind.
 pub(super) fn stats(
-    node: &Node,
+    node: &Arc<Node>,
     group: &GroupProgress,
     lag_ms: i64,
     intervals: &CommitIntervals,
@@ -203,7 +232,7 @@ fn add_losses(group: &GroupProgress, now: Timestamp, stats: &mut GroupStats) {
                 topic: topic.to_owned(),
                 records: 0,
                 in_ms,
-                retention_ms: retention_ms.unwrap_or(-1),
+                retention_ms: Some(retention_ms.unwrap_or(-1)),
             });
             // Only of one topic, because the finding names one.
             if sum.topic == topic {
@@ -369,6 +398,22 @@ mod tests {
         };
         assert!(fails(61_000));
         assert!(!fails(2_000));
+    }
+
+    #[test]
+    fn long_names_are_bounded_and_displace_no_ordinary_group() {
+        let (long, mut fits) = ("ř".repeat(16_000), name_budget());
+        assert_eq!((0..GROUPS_MAX).filter(|_| fits(&long)).count(), 2);
+        assert!(fits("billing"));
+        let member = HungMember { client_id: long.clone(), ..HungMember::default() };
+        let stats = GroupStats {
+            hung: vec![member.clone()],
+            uncommitted: Some(member),
+            rebalance_cause: Some(RebalanceCause { client_id: long.clone(), ..Default::default() }),
+            services: vec![long],
+            ..GroupStats::default()
+        };
+        assert!(format!("{:?}", with_short_client_ids(stats)).len() < 2_000);
     }
 
     #[test]

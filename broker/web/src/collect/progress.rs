@@ -10,7 +10,7 @@ use vltava_findings::mirror::is_of_mirror;
 use vltava_metadata::MetadataImage;
 use vltava_node::Node;
 use vltava_node::access::lag::{Lag, lags};
-use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
+use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicId, TopicPartition};
 
 /// A group and its progress.
 #[derive(Clone, Debug)]
@@ -52,7 +52,10 @@ impl GroupProgress {
         let (mut last_active, mut partitions) = (group.state_since(), Vec::new());
         for (key, committed) in shard.committed_offsets_of(group_id) {
             last_active = last_active.max(committed.commit_timestamp);
-            if is_wanted(&key.tp) {
+            // A coordinator that was down during the deletion of a topic still has its offsets.
+            let is_current = committed.topic_id == TopicId::ZERO
+                || metadata.topic_by_id(committed.topic_id).is_some();
+            if is_current && is_wanted(&key.tp) {
                 let (tp, committed) = (key.tp.clone(), committed.clone());
                 partitions.push(PartitionProgress { tp, committed, done_ahead: 0, lag: None });
             }

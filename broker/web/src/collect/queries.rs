@@ -73,7 +73,8 @@ impl ClusterQuery for Topics {
         let metadata = collector.access.metadata();
         let may =
             |name: &str| metadata.may(Operation::Describe, Resource::Topic(TopicKey::Name(name)));
-        topics::busiest(node, &sampler.window(), &self.filter, self.limit, may)
+        let rows = topics::busiest(node, &sampler.window(), &self.filter, self.limit, may);
+        visible::topic_rows(rows, &metadata)
     }
 }
 
@@ -85,7 +86,7 @@ impl ClusterQuery for TopicsNamed {
         names.retain(|name| {
             metadata.may(Operation::Describe, Resource::Topic(TopicKey::Name(name)))
         });
-        topics::named(node, &sampler.window(), &names)
+        visible::topic_rows(topics::named(node, &sampler.window(), &names), &metadata)
     }
 }
 
@@ -94,7 +95,12 @@ impl ClusterQuery for Topic {
         if collector.access.topic(Operation::Describe, self.name.as_str()).is_err() {
             return TopicPart::default();
         }
-        let part = topics::part(&collector.shared.node, &self.name);
+        let mut part = topics::part(&collector.shared.node, &self.name);
+        if !visible::sees_settings(&self.name, &collector.access.metadata()) {
+            for partition in &mut part.parts {
+                (partition.expiring, partition.cleanup) = (Vec::new(), None);
+            }
+        }
         // The report is stored with the offsets of the mirror's group.
         let mirror = part.mirror.filter(|_| collector.may_describe_group(mirror::GROUP));
         TopicPart { readers: collector.readers(&self.name), mirror, ..part }

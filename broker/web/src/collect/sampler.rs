@@ -105,12 +105,12 @@ impl Sampler {
         let window = state.samples.window();
         let group = |group: &GroupProgress| {
             let lag_ms = state.time_lags.ms(&group.id);
-            let stats = groups::stats(node, group, lag_ms, &state.intervals, &window);
+            let stats = groups::stats(&self.node, group, lag_ms, &state.intervals, &window);
             let uncommitted = state.first_commits.missing(&group.id);
             // Pipelines commit their offsets as groups do.
             let is_pipeline = statuses.iter().any(|status| status.name == stats.name);
             let kind = if is_pipeline { GroupKind::Pipeline } else { stats.kind };
-            GroupStats { kind, uncommitted, ..stats }
+            groups::with_short_client_ids(GroupStats { kind, uncommitted, ..stats })
         };
         let mut groups: Vec<_> = groups.iter().map(group).collect();
         groups.sort_unstable_by(|a, b| a.name.cmp(&b.name));
@@ -225,7 +225,7 @@ impl<'a> Survey<'a> {
         let image = self.node.follower.image();
         image
             .topics()
-            .map(|topic| leaderless(self.node, topic, |it| self.node.peers.is_alive(it)))
+            .map(|topic| leaderless(self.node, topic, |it| self.node.peers.is_running(it)))
             .sum()
     }
 

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use serde::{Deserialize, Serialize};
 use vltava_findings::mirror::MirrorReport;
 use vltava_findings::stats::rounded;
+use vltava_metadata::config::TopicConfig;
 use vltava_metadata::image::{TopicImage, TopicKind};
 use vltava_node::Node;
 use vltava_protocol::ids::PartitionIndex;
@@ -37,9 +38,9 @@ pub struct TopicRow {
     pub(crate) records: i64,
     pub(crate) bytes: u64,
     pub(crate) records_per_s: f64,
-    /// No limit if negative.
-    pub(crate) retention_ms: i64,
-    pub(crate) retention_bytes: i64,
+    /// No limit if negative. These and `next` are only for those who may see the topic's settings.
+    pub(crate) retention_ms: Option<i64>,
+    pub(crate) retention_bytes: Option<i64>,
     /// When retention deletes next, and how much.
     pub(crate) next: Option<Deletion>,
 }
@@ -132,18 +133,26 @@ fn traffic_rank(records_per_s: f64) -> u64 {
     (1.0 + records_per_s).log2().round() as u64
 }
 
+/// The limits of time and size that are in effect; negative for none.
+fn retention(config: &TopicConfig) -> (i64, i64) {
+    if config.cleanup_policy.delete {
+        (config.retention_ms, config.retention_bytes)
+    } else {
+        (-1, -1)
+    }
+}
+
 fn row(node: &Node, window: &Window, topic: &TopicImage) -> TopicRow {
-    let config = node.partitions.effective(&node.follower.image(), topic);
+    let limits = retention(&node.partitions.effective(&node.follower.image(), topic));
     let mut row = TopicRow {
         name: topic.name.to_string(),
         records_per_s: window.records_in(&topic.name),
         partitions: topic.partitions.len() as u64,
-        retention_ms: if config.cleanup_policy.delete { config.retention_ms } else { -1 },
-        retention_bytes: if config.cleanup_policy.delete { config.retention_bytes } else { -1 },
+        retention_ms: Some(limits.0),
+        retention_bytes: Some(limits.1),
         ..TopicRow::default()
     };
     let mut expiring = Vec::new();
-    let limits = (row.retention_ms, row.retention_bytes);
     for part in partitions(node, topic, limits, 1) {
         row.records += part.records;
         row.bytes += part.bytes;
@@ -206,12 +215,7 @@ pub(super) fn part(node: &Node, name: &str) -> TopicPart {
     let image = node.follower.image();
     let Some(topic) = image.topic(name) else { return TopicPart::default() };
     let config = node.partitions.effective(&image, topic);
-    let limits = if config.cleanup_policy.delete {
-        (config.retention_ms, config.retention_bytes)
-    } else {
-        (-1, -1)
-    };
-    let mut parts = partitions(node, topic, limits, DELETIONS_MAX);
+    let mut parts = partitions(node, topic, retention(&config), DELETIONS_MAX);
     parts.truncate(PARTITIONS_MAX);
     for part in &mut parts {
         let partition = node.partitions.get_by_id(topic.id, PartitionIndex(part.partition));

@@ -3,22 +3,28 @@
 //! | to see | a caller needs |
 //! | --- | --- |
 //! | the name of a group, pipeline, topic or transactional id | to describe it, or the cluster |
+//! | the retention of a topic | to describe its configuration; in findings, the cluster is enough |
 //! | nodes, disks and clients | to describe the cluster |
 //! | whatever may quote a record | to read its topic |
 
 use vltava_findings::group_report::GroupReport;
 use vltava_findings::rules::{About, Rule};
 use vltava_findings::stats::{DiskStats, GroupStats, NodeStats, PipelineStats};
+use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::{Access, Metadata};
+use vltava_streams::PipelineStatus;
 
 use super::history::{Event, EventKind};
+use super::topics::TopicRow;
 
 /// Statistics may be public, but records may not.
 pub(crate) const RECORDS_HIDDEN: &str = "Records are hidden, because other machines can reach this listener, \
     and nobody has to log in. Set authorizer.class.name, use an admin listener on 127.0.0.1 through ssh -L \
     or kubectl port-forward, or set console.records.public=true.";
 const STOP_REASON_HIDDEN: &str = "its reason may quote a record: see the log of the node";
+/// Replaces the name of a topic. It is not a valid name, so no command can act on it.
+const TOPIC_HIDDEN: &str = "(hidden)";
 
 /// Whether only users of this machine, or those who have logged in, can reach the admin listener.
 pub(crate) fn is_protected(access: &Access) -> bool {
@@ -62,6 +68,10 @@ pub(crate) fn hide_names(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     let sees_topic = |name: &str| sees(Resource::Topic(name.into()));
     stats.groups.retain(|group| sees(Resource::Group(&group.name)));
     stats.groups.iter_mut().for_each(|group| hide_in_group(group, &sees_topic));
+    let losses = stats.groups.iter_mut().flat_map(|it| it.missed.iter_mut().chain(&mut it.at_risk));
+    for loss in losses {
+        loss.retention_ms = loss.retention_ms.filter(|_| sees_settings(&loss.topic, metadata));
+    }
     stats.pipelines.retain(|pipeline| sees(Resource::Group(&pipeline.name)));
     stats.pipelines.iter_mut().for_each(|pipeline| hide_in_pipeline(pipeline, &sees_topic));
     stats.uneven.retain(|uneven| sees_topic(&uneven.topic));
@@ -94,6 +104,38 @@ fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> b
     for node in &mut pipeline.nodes {
         node.topic.take_if(|topic| !sees_topic(topic));
     }
+}
+
+/// Whether the caller may see the name of a topic of a pipeline that it may describe.
+pub(crate) fn sees_pipeline_topic(topic: &str, metadata: &Metadata<'_>) -> bool {
+    // Internal topics are parts of the pipeline.
+    TopicKind::of(topic).is_internal()
+        || metadata.may(Operation::Describe, Resource::Cluster)
+        || metadata.may(Operation::Describe, Resource::Topic(topic.into()))
+}
+
+/// Replaces the names of the topics that the caller may not see in the status of a pipeline.
+pub(crate) fn hide_pipeline_topics(status: &mut PipelineStatus, metadata: &Metadata<'_>) {
+    let topics = status.nodes.iter_mut().filter_map(|node| node.topic.as_mut());
+    let topics = topics.chain(status.tasks.iter_mut().map(|task| &mut task.topic));
+    for topic in topics.chain(&mut status.outputs).chain(&mut status.named_outputs) {
+        if !sees_pipeline_topic(topic, metadata) {
+            TOPIC_HIDDEN.clone_into(topic);
+        }
+    }
+}
+
+/// Whether the caller may see the settings of a topic, and what follows from them.
+pub(crate) fn sees_settings(topic: &str, metadata: &Metadata<'_>) -> bool {
+    metadata.may(Operation::DescribeConfigs, Resource::Topic(topic.into()))
+}
+
+/// These rows, without the retention that the caller may not see.
+pub(super) fn topic_rows(mut rows: Vec<TopicRow>, metadata: &Metadata<'_>) -> Vec<TopicRow> {
+    for row in rows.iter_mut().filter(|row| !sees_settings(&row.name, metadata)) {
+        (row.retention_ms, row.retention_bytes, row.next) = (None, None, None);
+    }
+    rows
 }
 
 /// Removes the topics that the caller may not see from the report on a group, as OffsetFetch does.
@@ -220,6 +262,26 @@ mod tests {
             assert_eq!(counts, (1, 1, 1));
             assert!(!format!("{stats:?}").contains("hidden"), "{stats:?}");
         });
+    }
+
+    #[test]
+    fn status_of_a_visible_pipeline_does_not_reveal_its_topics() {
+        let quantiles = serde_json::json!({ "count": 0, "p50": 0, "p99": 0, "p999": 0, "max": 0 });
+        let status = serde_json::json!({
+            "name": "shop", "state": "running", "outputs": ["secret"], "named_outputs": ["secret"],
+            "latency_us": quantiles, "turnaround_us": quantiles, "busy_seconds": 0,
+            "nodes": [{
+                "name": "source-0", "operator": "source", "topic": "secret",
+                "records": 0, "bytes": 0, "rejects": 0, "faults": 0, "micros": 0,
+            }],
+            "tasks": [{
+                "topic": "secret", "partition": 0, "position": 0, "committable_offset": 0,
+                "lag": 0, "lag_ms": 0, "working_ms": 0, "kept_bytes": 0,
+            }],
+        });
+        let mut status: PipelineStatus = serde_json::from_value(status).unwrap();
+        as_tenant(|metadata| hide_pipeline_topics(&mut status, metadata));
+        assert!(!format!("{status:?}").contains("secret"), "{status:?}");
     }
 
     #[test]

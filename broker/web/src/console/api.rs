@@ -37,6 +37,7 @@ use super::search::{BUDGET_MS_MAX, MATCHES_MAX, Pattern, Search, SearchResult};
 use crate::collect::history::{HISTORY_MS, HistoryPart};
 use crate::collect::queries;
 use crate::collect::topics::{self, TOPICS_MAX, TopicRow};
+use crate::collect::visible::sees_settings;
 
 /// Rows of a list in one response.
 const ROWS_MAX: usize = 200;
@@ -205,7 +206,11 @@ async fn topic(cx: RequestContext, Path(name): Path<String>) -> Result<Response,
     partitions.sort_unstable_by_key(|part| part.partition);
     let deletions = topics::deletions(&partitions, &readers);
     let now = cx.access().clock().now();
-    let mut cleanup = cleanup::explain(&config, &partitions, &deletions, now.0);
+    let mut cleanup = if sees_settings(&name, &cx.access().metadata()) {
+        cleanup::explain(&config, &partitions, &deletions, now.0)
+    } else {
+        vec!["You are not authorized to see the settings of this topic.".to_owned()]
+    };
     let unknown =
         row.as_ref().map_or(0, |row| row.partitions).saturating_sub(partitions.len() as u64);
     if unknown > 0 {

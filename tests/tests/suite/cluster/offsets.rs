@@ -4,6 +4,7 @@ use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::{GroupId, OffsetCommitRequest, OffsetFetchRequest};
+use vltava_tests::harness::http::request;
 use vltava_tests::harness::{Cluster, RawClient, Tested, members, requests};
 
 use super::NODES;
@@ -45,5 +46,8 @@ pub(super) fn recreated_topic() -> Tested {
     let all = OffsetFetchRequest::default().with_group_id(group).with_topics(None);
     let response = requests::coordinator(&bootstrap, GROUP)?.call(7, &all)?;
     assert_eq!((response.error_code, response.topics), (0, Vec::new()));
+    let line = format!("GET /groups/{GROUP}");
+    let report = request(cluster.node(coordinator).admin(), &line, &[], "")?.json()?;
+    assert_eq!(report["offsets"].as_array().map(Vec::len), Some(0), "{report}");
     Ok(())
 }

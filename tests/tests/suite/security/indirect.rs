@@ -4,8 +4,8 @@
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
 use kafka_protocol::messages::{
-    CreatePartitionsRequest, DeleteTopicsRequest, DescribeLogDirsRequest, ProduceRequest,
-    RequestHeader,
+    CreatePartitionsRequest, DeleteTopicsRequest, DescribeGroupsRequest, DescribeLogDirsRequest,
+    ProduceRequest, RequestHeader,
 };
 use kafka_protocol::protocol::{Encodable, Request};
 use vltava_tests::harness::http::request;
@@ -15,7 +15,8 @@ use vltava_tests::harness::{
 
 use super::pages::{Listener, basic, request_as};
 use super::rights::{
-    ALL, ALTER, ALTER_CONFIGS, CLUSTER, DELETE, DESCRIBE, GROUP, READ, Rules, TOPIC,
+    ALL, ALTER, ALTER_CONFIGS, CLUSTER, DELETE, DESCRIBE, DESCRIBE_CONFIGS, GROUP, READ, Rules,
+    TOPIC,
 };
 use super::{PASSWORD, connect_as, delete_user, new_user, set_config, text};
 use crate::suite::BrokerTest;
@@ -27,6 +28,9 @@ pub(super) const TESTS: &[BrokerTest] = &[
     ("reset_of_a_similar_name_keeps_the_state_of_a_pipeline", similar_pipeline),
     ("denied_write_is_reported_without_text_of_the_client", denied_write),
     ("right_to_describe_the_cluster_lists_all_logs", log_dirs),
+    ("denied_name_with_a_star_is_logged_without_a_wildcard_grant", denied_wildcard),
+    ("console_shows_retention_only_with_describe_configs", retention),
+    ("logins_are_not_counted_as_a_client_without_an_id", logins),
 ];
 
 const OFFSETS: &str = "__consumer_offsets";
@@ -106,15 +110,28 @@ fn dead_letters(broker: &Broker) -> Tested {
     };
     worker.acknowledge(0, REJECT)?;
     await_copies(&mut worker, 0, &format!("{user}, who has set share.dead.letter.topic, may not"))?;
+    await_blocked_dead_letters(broker, &source, Some("may not read the source"))?;
     rules.allow_on(TOPIC, &source, READ)?;
     await_copies(&mut worker, 1, "")?;
 
     delete_user(broker, &user)?;
     worker.acknowledge(1, REJECT)?;
     await_copies(&mut worker, 1, "has set share.dead.letter.topic no longer exists")?;
+    await_blocked_dead_letters(broker, &source, Some("no longer exists"))?;
     let successor = &mut RawClient::connect(broker.bootstrap())?;
     assert_eq!(set_config(successor, group, "share.dead.letter.topic", &target)?, 0);
-    await_copies(&mut worker, 2, "")
+    await_copies(&mut worker, 2, "")?;
+    await_blocked_dead_letters(broker, &source, None)
+}
+
+/// Waits until the group has a finding about its dead letters with this cause, or none.
+fn await_blocked_dead_letters(broker: &Broker, group: &str, cause: Option<&str>) -> Tested {
+    eventually(&format!("blocked dead letters: {cause:?}"), || {
+        let line = format!("GET /console/api/groups/{group}");
+        let findings = request(broker.admin(), &line, &[], "")?.json()?["findings"].to_string();
+        let is_blocked = findings.contains("cannot copy 1 record to its dead letter topic");
+        Ok(cause.map_or(!is_blocked, |cause| is_blocked && findings.contains(cause)))
+    })
 }
 
 /// The changelog of the pipeline `shop` for the topic `orders.v1` begins like those of a pipeline
@@ -161,5 +178,46 @@ fn log_dirs(broker: &Broker) -> Tested {
         let response = connect_as(broker, &user)?.call(4, &request)?;
         assert!(response.results[0].topics.iter().any(|it| **it.name == *topic), "{response:?}");
     }
+    Ok(())
+}
+
+fn denied_wildcard(broker: &Broker) -> Tested {
+    let user = new_user(broker)?;
+    let request = DescribeGroupsRequest::default().with_groups(vec![text("b*").into()]);
+    assert_eq!(connect_as(broker, &user)?.call(5, &request)?.groups[0].error_code, 30);
+    let line = until("the refusal in the log", || {
+        let is_refusal = |line: &&str| line.contains(&user) && line.contains("b*");
+        Ok(broker.stderr()?.lines().find(is_refusal).map(str::to_owned))
+    })?;
+    assert!(!line.contains("acl allow"), "{line}");
+    Ok(())
+}
+
+fn retention(broker: &Broker) -> Tested {
+    let (admin, user) = (&mut RawClient::connect(broker.bootstrap())?, new_user(broker)?);
+    let topic = requests::create_topic(admin, "kept", 1, &[("retention.ms", "1555200000")])?;
+    let mut rules = Rules::of(broker, &user)?;
+    for (operation, is_shown) in [(DESCRIBE, false), (DESCRIBE_CONFIGS, true)] {
+        rules.allow_on(TOPIC, &topic, operation)?;
+        for path in ["topics".to_owned(), format!("topics/{topic}")] {
+            let line = format!("GET /console/api/{path}");
+            let body = request_as(broker, Listener::Admin, &line, &basic(&user, PASSWORD))?.body;
+            assert!(body.contains(&topic), "{body}");
+            assert_eq!(body.contains("1555200000") || body.contains("18 days"), is_shown, "{body}");
+        }
+    }
+    Ok(())
+}
+
+/// Under one id, the logins of all clients would look like a client that reconnects.
+fn logins(broker: &Broker) -> Tested {
+    let requests_of_others = || -> Tested<u64> {
+        let metrics = request(broker.admin(), "GET /metrics", &[], "")?.body;
+        let name = r#"vltava_client_requests_total{client_id="[other]"} "#;
+        Ok(metrics.lines().find_map(|line| line.strip_prefix(name)).ok_or("no metric")?.parse()?)
+    };
+    let before = requests_of_others()?;
+    connect_as(broker, &new_user(broker)?)?;
+    assert!(requests_of_others()? > before);
     Ok(())
 }

@@ -47,7 +47,7 @@ impl GroupShard {
         answer
     }
 
-    /// Heartbeat. The error code tells the member if it must join again.
+    /// Heartbeat. The error code says whether the member must join again.
     pub(crate) fn heartbeat(
         &mut self,
         group_id: &GroupId,

@@ -90,6 +90,15 @@ impl SharePartition {
         runs.map(|(first, run)| run.count(first) as i64).sum()
     }
 
+    /// The number of set-aside records without a dead letter, and when the first of them was set aside.
+    pub fn without_dead_letter(&self) -> Option<(u64, Timestamp)> {
+        let runs = self.open.uncopied().filter_map(|(first, run)| match run.state {
+            RunState::SetAside { at, .. } => Some((run.count(first), at)),
+            _ => None,
+        });
+        runs.reduce(|(sum, oldest), (records, at)| (sum + records, oldest.min(at)))
+    }
+
     /// The records that were set aside, in order.
     pub fn set_aside(&self) -> impl DoubleEndedIterator<Item = SetAside> {
         let mut runs: Vec<_> = self.open.copied().chain(self.open.uncopied()).collect();

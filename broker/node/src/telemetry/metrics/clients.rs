@@ -3,8 +3,8 @@
 //!
 //! At most [`CLIENTS_MAX`] ids have their own counters. A new id replaces the one with the least traffic
 //! that has no connection any more, whose counts are added to `other`. If all ids have connections, the new
-//! one counts as `other`. So the sum of all counters is always that of all clients. A connection looks up
-//! its counters once; after that, counting is an addition.
+//! one counts as `other`, as do all connections before their login. So the sum of all counters is always that
+//! of all clients. A connection looks up its counters once; after that, counting is an addition.
 //!
 //! In addition to its counters, each id has what no Kafka request returns about a producer: its software,
 //! its address and the topics that it writes to.
@@ -199,6 +199,11 @@ impl ClientMetrics {
             (id.to_string(), Arc::strong_count(traffic) - 1, Arc::clone(traffic))
         });
         known.collect()
+    }
+
+    /// Returns the counters of all connections that have none of their own.
+    pub fn other(&self) -> Arc<ClientTraffic> {
+        Arc::clone(&self.other)
     }
 
     /// Returns the counters for a connection of this client.

@@ -20,10 +20,13 @@ export function filter(page, query) {
   });
 }
 
-const retention = (row) =>
-  [row.retention_ms >= 0 && duration(row.retention_ms), row.retention_bytes >= 0 && bytes(row.retention_bytes)]
-    .filter(Boolean)
-    .join(" or ") || "forever";
+// Null for a user who may not see the topic's settings.
+const isHidden = (row) => row.retention_ms === null;
+function retention(row) {
+  if (isHidden(row)) return "hidden";
+  const limits = [row.retention_ms >= 0 && duration(row.retention_ms), row.retention_bytes >= 0 && bytes(row.retention_bytes)];
+  return limits.filter(Boolean).join(" or ") || "forever";
+}
 const dueIn = (deletion, now) =>
   deletion.at_ms - now < 15e3 ? "at any moment" : `in ${duration(deletion.at_ms - now)}`;
 
@@ -42,7 +45,7 @@ export async function topics(query) {
     rate(topic.records_per_s),
     bytes(topic.bytes),
     retention(topic),
-    topic.next ? `${few(topic.next.records)} ${dueIn(topic.next, Date.now())}` : soft("nothing yet"),
+    topic.next ? `${few(topic.next.records)} ${dueIn(topic.next, Date.now())}` : soft(isHidden(topic) ? "hidden" : "nothing yet"),
     readers(count, slowest),
   ];
   return [
