@@ -69,7 +69,7 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     ];
     for (what, measure) in measurements {
         if let Err(error) = measure(&mut cluster) {
-            say(what, format!("given up: {error}"));
+            say(what, format!("aborted: {error}"));
         }
     }
     Ok(())

@@ -69,4 +69,4 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Data on {{ $labels.instance }} is damaged"
-          description: "vltava log repair tells what is intact"
+          description: "vltava log repair shows what is intact"

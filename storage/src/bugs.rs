@@ -62,7 +62,7 @@ pub enum Bug {
     MarkerInMemoryOnly,
     /// Markers leave when the decision is appended, not when it is committed.
     MarkerBeforeDecisionCommits,
-    /// An EndTxn from a connection that its producer has given up ends the next transaction.
+    /// An EndTxn from a connection that its producer has abandoned ends the next transaction.
     LateEndObeyed,
     /// A verified batch is appended although the marker of its transaction has overtaken it.
     VerificationNotCanceled,

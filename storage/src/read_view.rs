@@ -189,7 +189,7 @@ impl ReadView {
     }
 
     /// Kafka's `OffsetForLeaderEpoch` for a log that is out of service. The real end of a damaged log is
-    /// unknown, so no consumer is told that it is past the end, because it would reset its position.
+    /// unknown, so no consumer must seem to be past the end, because it would reset its position.
     pub fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> (LeaderEpoch, Offset) {
         let epochs =
             (!self.segments.is_empty()).then(|| epochs_of(&self.segments, self.first_index));

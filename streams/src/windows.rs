@@ -72,7 +72,7 @@ impl TimeWindows {
         Self { grace: millis(grace), ..self }
     }
 
-    /// Describes their length and alignment, to tell them from other windows.
+    /// Describes their length and alignment, to distinguish them from other windows.
     pub(crate) fn shape(&self) -> String {
         format!("{} ms, {:?}", self.size, self.advance)
     }

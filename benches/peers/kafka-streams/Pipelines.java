@@ -27,7 +27,7 @@ import org.apache.kafka.streams.kstream.StreamJoined;
 import org.apache.kafka.streams.kstream.TimeWindows;
 
 /**
- * Runs the jobs of {@code benches/src/jobs.rs} with Kafka Streams, on its defaults but for what it is told.
+ * Runs the jobs of {@code benches/src/jobs.rs} with Kafka Streams, with its defaults except for the arguments.
  *
  * <p>Arguments: bootstrap servers, a directory for state, settings as {@code key=value}. Then, on
  * standard input, one line: {@code start APPLICATION JOB SOURCE SINK}; it says {@code started} once

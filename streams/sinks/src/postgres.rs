@@ -29,7 +29,7 @@ use crate::tls::Authorities;
 use crate::value::Kind;
 
 const CONNECT_WAIT: Duration = Duration::from_secs(5);
-/// A server that is silent is given up after so long: longer than a statement may take.
+/// The connection to a silent server is closed after so long: longer than a statement may take.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A writer that hangs holds its locks for 20 seconds, not for ever.
@@ -108,7 +108,7 @@ fn connector(authorities: &Authorities) -> Result<MakeRustlsConnect, String> {
     Ok(MakeRustlsConnect::new(config))
 }
 
-/// A server that is given up when it is silent.
+/// A server whose connection is closed when it is silent.
 struct Server {
     client: Client,
     runtime: Runtime,

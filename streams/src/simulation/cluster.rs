@@ -44,7 +44,7 @@ pub(super) struct State {
     committed: BTreeMap<TopicPartition, Position>,
     /// Frames in transit between nodes, in the order of each connection.
     pub(super) frames: BTreeMap<(usize, usize), VecDeque<Frame>>,
-    /// Frames whose sender has given up, but which still arrive.
+    /// Frames whose sender has timed out, but which still arrive.
     pub(super) late: VecDeque<Frame>,
     /// Appends whose responses are in transit.
     asked: Vec<(usize, usize, Answer)>,

@@ -12,7 +12,7 @@ const (
 	transactionTimeout = 10 * time.Second
 )
 
-// copier is what a program is told that copies records in transactions. It ends at the first error,
+// copier has the arguments of a program that copies records in transactions. It ends at the first error,
 // and is then started again: the next instance aborts what this one has left open.
 type copier struct{ bootstrap, source, target, transactionalID string }
 

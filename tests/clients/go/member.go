@@ -10,7 +10,7 @@ import (
 	"sync"
 )
 
-// membership is what one member of a group is told.
+// membership has the arguments of one member of a group.
 type membership struct {
 	bootstrap, group, topic string
 	// The strategy that all clients know, instead of the library's own choice.

@@ -93,7 +93,7 @@ pub struct Model {
     passed: Option<(LogIndex, Offset)>,
     /// A suspended voter announced that everything committed after this index is lost.
     announced: Option<LogIndex>,
-    /// Committed batches that were given up in announced losses.
+    /// Committed batches that were discarded in announced losses.
     lost: BTreeMap<LogIndex, Vec<Bytes>>,
     /// Some entries were never shown by a replica.
     has_skipped: bool,
@@ -126,7 +126,7 @@ impl Model {
         self.acked.len()
     }
 
-    /// Whether a batch was given up in an announced loss. A replica that shows it has more than those that
+    /// Whether a batch was lost in an announced loss. A replica that shows it has more than those that
     /// decided on the loss, and is fenced at its next contact with a leader.
     pub fn is_lost(&self, index: LogIndex, batch: &Bytes) -> bool {
         self.lost.get(&index).is_some_and(|lost| lost.contains(batch))

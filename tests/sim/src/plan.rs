@@ -59,7 +59,7 @@ pub enum Action {
     Replace { node: NodeId },
     /// The disk fills up except for `spare` bytes.
     DiskFull { node: NodeId, spare: u64, lasts: Time },
-    /// A disk operation fails, once or for a while. After a failed sync, the disk is given up.
+    /// A disk operation fails, once or for a while. After a failed sync, the disk is taken offline.
     DiskError { node: NodeId, ops: u64, written: u16, lasts: Option<Time> },
     /// Flush rounds take longer.
     SlowDisk { node: NodeId, delay: Time, lasts: Time },

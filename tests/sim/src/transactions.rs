@@ -279,7 +279,7 @@ impl Transactions {
         let Some(id) = coordinator else {
             return self.answer(token, TransactionResponse::Failed(ErrorCode::NotCoordinator));
         };
-        // A partition's leader does not use the response to a verification that it has given up on.
+        // A partition's leader does not use the response to a verification that it has abandoned.
         let may_be_late = !matches!(request, TransactionRequest::Verify { .. });
         if self.rng.random_ratio(LOST_PERMILLE, 1000) {
             self.coverage.hit("request lost");

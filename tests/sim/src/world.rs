@@ -456,7 +456,7 @@ impl World {
         self.violation.get_or_insert(Violation(text));
     }
 
-    /// What may be given up when a voter of a group announces a loss.
+    /// What may be discarded when a voter of a group announces a loss.
     fn allowed_loss(&self, group: GroupId) -> AllowedLoss {
         let is_intact = |voter: &&ReplicaId| !self.lossy.contains(voter);
         let possible = self.memberships[group].possible();

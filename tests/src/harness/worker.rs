@@ -1,4 +1,4 @@
-//! A thread that acts as a client until it is told to stop.
+//! A thread that acts as a client until it is stopped.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};

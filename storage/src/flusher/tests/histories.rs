@@ -98,7 +98,7 @@ fn full_disk_at_any_operation_loses_nothing() {
             for written in [0, 128, 256] {
                 let plan = FaultPlan { written, ..FaultPlan::once(op, Fault::Full) };
                 let mut world = scene(seed, Some(plan));
-                // After a failed sync the disk is given up; all other errors are retried.
+                // After a failed sync the disk is taken offline; all other errors are retried.
                 loop {
                     match world.round() {
                         Ok(()) if world.queue.is_empty() => break,

@@ -55,7 +55,7 @@ fn plain(bids: &[Bid], next: Next, judge: fn(&[Bid]) -> Fate) -> Vec<String> {
                 Fate::Complete => {
                     let times = bids[start..=last].iter().map(|bid| bid.at.to_string());
                     found.push(times.collect::<Vec<_>>().join(" "));
-                    // An older one that is still open holds up nobody, and is given up now.
+                    // An older one that is still open blocks nothing, and is dropped now.
                     open.clear();
                     if next != Next::BehindFirst {
                         may_begin = next == Next::WithLast;

@@ -1,4 +1,4 @@
-//! Messages that arrive long after their senders have given up on them.
+//! Messages that arrive long after their senders have timed out.
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;

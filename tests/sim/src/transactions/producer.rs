@@ -57,7 +57,7 @@ pub(super) struct Producer {
     waiting: Option<(Token, Timestamp)>,
     /// The number of its connection, and the coordinator at the other end while it is open.
     connection: (u64, Option<ReplicaId>),
-    /// A batch that it has given up on. Its transaction is aborted.
+    /// A batch that it has abandoned. Its transaction is aborted.
     pub(super) held_up: Option<Writing>,
     /// Whether it needs a new epoch after this transaction, because the fate of a batch is unknown.
     is_in_doubt: bool,

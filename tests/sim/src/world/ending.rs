@@ -138,7 +138,7 @@ impl World {
         self.retargeted.push(self.now);
     }
 
-    /// Continues with an earlier version of the metadata. The nodes that were given up return with all their
+    /// Continues with an earlier version of the metadata. The nodes that were excluded return with all their
     /// data.
     fn lose_metadata(&mut self, known: Cluster, given_up: &[NodeId]) {
         self.cluster.cut(known);

@@ -230,7 +230,7 @@ pub(crate) fn unique_violation_becomes_a_dead_letter(case: &Case<'_>) -> Tested 
     case.write(&[("2", Some(&old)), ("44", Some(&new))]);
     eventually("the refusal", || Ok(case.dead() == [new.clone()]))?;
     assert_eq!(case.rows(), ["2|old|a@x"], "customer 2 is as before");
-    // One gives it up, another one takes it, in the log's order.
+    // One releases it, another one takes it, in the log's order.
     case.write(&[("9", Some(&person("old", "b@x"))), ("2", Some(&person("old", "c@x")))]);
     case.write(&[("1", Some(&new)), ("9", None), ("10", Some(&person("new", "b@x")))]);
     eventually("the exchange", || Ok(case.rows() == ["10|new|b@x", "1|new|a@x", "2|old|c@x"]))?;

@@ -31,7 +31,7 @@ fn is_racing(world: &World, name: &str) -> bool {
     !is_settled(world, world.replaced.get(name).copied())
 }
 
-/// Whether a record in the copy can be told from one that retention or compaction has removed from the
+/// Whether a record in the copy differs visibly from one that retention or compaction has removed from the
 /// original. Otherwise, only a checkpoint shows where it is from.
 fn is_comparable(world: &World, name: &str, log: &Log) -> bool {
     let is_compacted = world.target.topics[name].is_compacted();
@@ -41,7 +41,7 @@ fn is_comparable(world: &World, name: &str, log: &Log) -> bool {
     !log.has_lost_checkpoint || world.source.topics.get(name).is_some_and(is_whole)
 }
 
-/// Where an append of the mirror has an unknown outcome, it cannot always tell whose the records are.
+/// Where an append of the mirror has an unknown outcome, it cannot always know whose the records are.
 fn is_used_by_others(world: &World, name: &str, log: &Log) -> bool {
     let foreign =
         log.foreign.filter(|(offset, _)| world.is_outbound || *offset >= log.doubtful_until);

@@ -276,7 +276,7 @@ impl Client {
         assert_eq!(self.0, Side::Target);
         let (name, id, keeps_offsets) = (topic.name.clone(), topic.id, transactional_id.is_some());
         if world(|world| world.rng.random_bool(world.failure_rate)) {
-            // It arrives after the client has given up.
+            // It arrives after the client has timed out.
             let delay = Duration::from_millis(world(|world| world.rng.random_range(0..900)));
             tokio::spawn(async move {
                 sleep(delay).await;

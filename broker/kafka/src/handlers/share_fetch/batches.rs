@@ -1,6 +1,6 @@
 //! Reads the batches with the records that a member has acquired.
 //!
-//! A member is never told that it has acquired an offset without a record: librdkafka would not acknowledge
+//! A response never lists an offset without a record as acquired: librdkafka would not acknowledge
 //! it, so it would block its key until it has used up its attempts.
 
 use std::collections::VecDeque;
