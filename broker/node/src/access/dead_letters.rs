@@ -54,6 +54,24 @@ impl Group<'_> {
         from: TopicId,
         to: &str,
     ) -> Result<DeadLetterPermit, CopyDenied> {
+        match self.check_dead_letter(from, to) {
+            Err(CopyDenied::Missing)
+                if self.access.live_config().errors_deadletterqueue_auto_create_topics_enable =>
+            {
+                let owner = self.configured_permit(to)?.owner;
+                create_topic(owner, to).await.map_err(CopyDenied::NotCreated)?;
+                self.check_dead_letter(from, to)
+            }
+            checked => checked,
+        }
+    }
+
+    /// Like [`Self::permit_dead_letter`], but creates nothing.
+    pub fn check_dead_letter(
+        &self,
+        from: TopicId,
+        to: &str,
+    ) -> Result<DeadLetterPermit, CopyDenied> {
         let permit = self.configured_permit(to)?;
         let owner = &permit.owner;
         let denied = |code| CopyDenied::Unauthorized(owner.caller.principal.clone(), code);
@@ -62,9 +80,6 @@ impl Group<'_> {
         let config = owner.live_config();
         if !to.starts_with(&config.errors_deadletterqueue_topic_name_prefix) {
             return Err(CopyDenied::Prefix(config.errors_deadletterqueue_topic_name_prefix));
-        }
-        if target.image().is_err() && config.errors_deadletterqueue_auto_create_topics_enable {
-            create_topic(owner.clone(), to).await.map_err(CopyDenied::NotCreated)?;
         }
         if !target.config().map_err(|_| CopyDenied::Missing)?.errors_deadletterqueue_group_enable {
             return Err(CopyDenied::Disabled);

@@ -12,6 +12,7 @@ pub(super) const CREATE_TOPIC: &str =
 const WITH_CONTENT: &str = "errors.deadletterqueue.copy.record.enable=true";
 
 pub(super) const TESTS: &[PlainTest] = &[
+    ("dead_letter_waits_while_its_topic_rejects_it", compacted_topic),
     ("dead_letter_has_content_only_if_that_is_set_and_fits", content),
     ("dead_letter_waits_until_its_topic_may_be_created", missing_topic),
     ("dead_letter_waits_until_its_topic_is_enabled", disabled_topic),
@@ -83,6 +84,13 @@ fn disabled_topic() -> Tested {
     queue.run("topic create dlq.jobs")?;
     let fix = "config alter topic dlq.jobs --set errors.deadletterqueue.group.enable=true";
     waits(queue, "it does not accept dead letters", fix)
+}
+
+/// A compacted topic accepts no record without a key.
+fn compacted_topic() -> Tested {
+    let queue = Queue::start(&[USE_TOPIC])?;
+    queue.run(&format!("{CREATE_TOPIC} --config cleanup.policy=compact"))?;
+    waits(queue, "will retry", "config alter topic dlq.jobs --set cleanup.policy=delete")
 }
 
 fn other_prefix() -> Tested {
