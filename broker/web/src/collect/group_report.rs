@@ -1,6 +1,6 @@
 //! Reports on a group: its state on the coordinator, its offsets and its lag.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use vltava_coordinator::group::Group;
@@ -22,7 +22,7 @@ use vltava_findings::group_report::{
 use vltava_metadata::MetadataImage;
 use vltava_node::Node;
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicName, TopicPartition};
+use vltava_protocol::ids::{PartitionIndex, Timestamp};
 
 use super::progress::{GroupProgress, PartitionProgress, measure};
 
@@ -35,7 +35,7 @@ pub(super) fn report(node: &Node, group: &str) -> Result<GroupReport, ErrorCode>
     let known = context.read(|shard| {
         let group = shard.group(group)?;
         let report = match group {
-            Group::Classic(group) => describe(group),
+            Group::Classic(group) => describe(group, &metadata),
             Group::Modern(group) => GroupReport {
                 protocol: shard.assignor_of(group).to_owned(),
                 ..describe_modern(group, &metadata, now)
@@ -70,18 +70,18 @@ pub(super) fn report(node: &Node, group: &str) -> Result<GroupReport, ErrorCode>
 /// The members of a group with their partitions.
 pub(super) fn members(group: &Group, metadata: &MetadataImage) -> Vec<MemberReport> {
     match group {
-        Group::Classic(group) => describe(group).members,
+        Group::Classic(group) => describe(group, metadata).members,
         Group::Modern(group) if group.kind == Kind::Share => Vec::new(),
         Group::Modern(group) => describe_modern(group, metadata, Timestamp(0)).members,
     }
 }
 
-fn describe(group: &ClassicGroup) -> GroupReport {
+fn describe(group: &ClassicGroup, metadata: &MetadataImage) -> GroupReport {
     GroupReport {
         protocol: group.protocol.as_deref().unwrap_or("").to_owned(),
         generation: group.generation,
         leader: group.leader.as_deref().map(str::to_owned),
-        members: group.members().iter().map(|member| member_of(group, member)).collect(),
+        members: group.members().iter().map(|member| member_of(group, member, metadata)).collect(),
         ..GroupReport::default()
     }
 }
@@ -163,13 +163,27 @@ fn describe_modern(group: &ModernGroup, metadata: &MetadataImage, now: Timestamp
     }
 }
 
-fn member_of(group: &ClassicGroup, (member_id, member): (&MemberId, &Member)) -> MemberReport {
-    // The format of assignments is only known for consumers.
-    let assigned = assignment::read(&member.assignment).unwrap_or_default();
-    let topic = |(topic, mut partitions): (&str, Vec<i32>)| {
-        partitions.sort_unstable();
-        TopicReport { topic: topic.to_owned(), partitions }
+/// The partitions in the assignment of a classic member. A client has written it, so only those that exist
+/// count, each once. The format is only known for consumers.
+fn assigned(assignment: &[u8], metadata: &MetadataImage) -> Vec<TopicReport> {
+    let mut topics: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
+    for (name, partitions) in assignment::read(assignment).unwrap_or_default() {
+        let Some(topic) = metadata.topic(name) else { continue };
+        let exists = |index: &i32| topic.partition(PartitionIndex(*index)).is_some();
+        topics.entry(name).or_default().extend(partitions.into_iter().filter(exists));
+    }
+    let topic = |(topic, partitions): (&str, BTreeSet<i32>)| TopicReport {
+        topic: topic.to_owned(),
+        partitions: partitions.into_iter().collect(),
     };
+    topics.into_iter().map(topic).collect()
+}
+
+fn member_of(
+    group: &ClassicGroup,
+    (member_id, member): (&MemberId, &Member),
+    metadata: &MetadataImage,
+) -> MemberReport {
     MemberReport {
         member_id: member_id.to_string(),
         instance_id: member.instance_id.as_deref().map(str::to_owned),
@@ -182,7 +196,7 @@ fn member_of(group: &ClassicGroup, (member_id, member): (&MemberId, &Member)) ->
             State::CompletingRebalance => group.unsynced.contains(member_id),
             _ => false,
         },
-        assignment: assigned.into_iter().map(topic).collect(),
+        assignment: assigned(&member.assignment, metadata),
     }
 }
 
@@ -210,24 +224,19 @@ fn rebalance_of(rebalance: &Rebalance) -> RebalanceReport {
 }
 
 /// The member that each partition is assigned to.
-fn owners(members: &[MemberReport]) -> HashMap<TopicPartition, String> {
+fn owners(members: &[MemberReport]) -> HashMap<(&str, i32), &str> {
     let mut owners = HashMap::new();
     for member in members {
         for topic in &member.assignment {
             for &partition in &topic.partitions {
-                let topic = TopicName::new(&topic.topic);
-                let tp = TopicPartition { topic, partition: PartitionIndex(partition) };
-                owners.insert(tp, member.member_id.clone());
+                owners.insert((&*topic.topic, partition), &*member.member_id);
             }
         }
     }
     owners
 }
 
-fn offset_of(
-    progress: &PartitionProgress,
-    owners: &HashMap<TopicPartition, String>,
-) -> OffsetReport {
+fn offset_of(progress: &PartitionProgress, owners: &HashMap<(&str, i32), &str>) -> OffsetReport {
     let PartitionProgress { tp, committed, lag, .. } = progress;
     OffsetReport {
         topic: tp.topic.to_string(),
@@ -239,6 +248,30 @@ fn offset_of(
         end_offset: lag.map(|lag| lag.end_offset.0),
         lag_records: lag.map(|lag| lag.records),
         lag_ms: lag.and_then(|lag| lag.ms),
-        member_id: owners.get(tp).cloned(),
+        member_id: owners.get(&(tp.topic.as_str(), tp.partition.0)).map(|it| (*it).to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_metadata::records::MetadataRecord;
+    use vltava_protocol::ids::{Offset, TopicId};
+
+    use super::*;
+
+    #[test]
+    fn assignment_has_only_existing_partitions_once_each() {
+        let (mut metadata, id) = (MetadataImage::default(), TopicId::from_bits(7));
+        let (partitions, config) = (vec![vec![(1, 1)], vec![(2, 1)]], BTreeMap::new());
+        let topic = MetadataRecord::Topic { name: "a".into(), id, partitions, config };
+        metadata.apply(Offset(1), topic).unwrap();
+        let assignment = [
+            &b"\0\0\0\0\0\x03"[..],
+            b"\0\x01a\0\0\0\x03\0\0\0\x01\0\0\0\x01\0\0\0\x09",
+            b"\0\x01x\0\0\0\x01\0\0\0\0",
+            b"\0\x01a\0\0\0\x01\0\0\0\0",
+        ];
+        let expected = TopicReport { topic: "a".into(), partitions: vec![0, 1] };
+        assert_eq!(assigned(&assignment.concat(), &metadata), [expected]);
     }
 }
