@@ -126,7 +126,7 @@ fn age(view: &ReadView, offset: Offset, now: Timestamp) -> Option<i64> {
     }
     let timestamp = timestamp_at(view, offset).ok().flatten();
     let timestamp = timestamp.filter(|&timestamp| timestamp != Timestamp::NONE)?;
-    Some((now.0 - timestamp.0).max(0))
+    Some(now.0.saturating_sub(timestamp.0).max(0))
 }
 
 /// The time of the first record at or after `offset`.

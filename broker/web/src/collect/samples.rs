@@ -100,7 +100,8 @@ impl GroupCounts {
         for partition in &group.partitions {
             let Some(lag) = partition.lag else { continue };
             counts.partitions += 1;
-            counts.committed += partition.committed.offset.0.unsigned_abs();
+            // A client can commit any number. The lag is that of the nearest offset in the log.
+            counts.committed += (lag.end_offset.0 - lag.records).unsigned_abs();
             counts.end += lag.end_offset.0.unsigned_abs();
         }
         counts

@@ -133,7 +133,7 @@ pub(super) async fn trace(
     let readers = readers.map(|(group, next)| GroupTrace {
         group: group.clone(),
         has_read: *next > record.offset,
-        unread_before: (record.offset - next).max(0),
+        unread_before: (record.offset - next.max(&0)).max(0),
         has_members: groups().any(|it| it.name == *group && it.members > 0),
     });
     Ok(RecordTrace { readers: readers.collect(), pipelines: pipelines.collect(), record })
