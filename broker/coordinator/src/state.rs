@@ -221,7 +221,12 @@ impl<S: CoordinatorShard> CoordinatorState<S> {
                 for (key, value) in &rows {
                     self.builder.append(now, Some(key), Some(value), &[]);
                 }
-                if self.append_built(None, now, log).is_err() {
+                if let Err(code) = self.append_built(None, now, log) {
+                    if code == ErrorCode::MessageTooLarge {
+                        tracing::warn!(
+                            "cannot shorten the log of a coordinator: raise its max.message.bytes"
+                        );
+                    }
                     self.end_sweep(worth);
                 }
                 None

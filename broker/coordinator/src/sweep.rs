@@ -19,7 +19,8 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use vltava_protocol::ids::Offset;
 
-/// Live records are appended in batches of about this size, one at a time.
+/// Live records are appended in batches of at most this size, one at a time. A larger one is appended alone,
+/// as it was before: together with others, it could exceed `max.message.bytes`.
 const BATCH_BYTES: usize = 64 << 10;
 
 /// A key with its latest value.
@@ -93,17 +94,40 @@ impl Sweep {
             }
             Rows::Left(rows) if !self.is_waiting => {
                 let (mut batch, mut bytes) = (Vec::new(), 0);
-                for (key, value) in rows.filter(|(key, _)| !self.written.contains(key)) {
+                while let Some((key, value)) = rows.as_slice().first() {
+                    if self.written.contains(key) {
+                        rows.next();
+                        continue;
+                    }
                     bytes += key.len() + value.len();
-                    batch.push((key, value));
-                    if bytes >= BATCH_BYTES {
+                    if bytes > BATCH_BYTES && !batch.is_empty() {
                         break;
                     }
+                    batch.extend(rows.next());
                 }
                 self.is_waiting = true;
                 if batch.is_empty() { Next::Finish } else { Next::Append(batch) }
             }
             _ => Next::Wait,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_record_is_appended_alone() {
+        let row = |(key, bytes): (&'static str, usize)| (Bytes::from(key), vec![0; bytes].into());
+        let mut sweep = Sweep::new(Offset(9));
+        sweep.on_rows([("a", 10), ("b", 10), ("c", 1 << 20), ("d", 10), ("e", 10)].map(row).into());
+        sweep.on_written(vec!["d".into()]);
+        let mut batches = Vec::new();
+        while let Next::Append(rows) = sweep.next(Offset(9)) {
+            batches.push(rows.into_iter().flat_map(|(key, _)| key).collect::<Vec<_>>());
+            sweep.on_committed();
+        }
+        assert_eq!(batches, [&b"ab"[..], b"c", b"e"]);
     }
 }
