@@ -1,18 +1,30 @@
 //! Regular expressions from clients, and the limits on their cost.
 //!
-//! The size limit of `regex` bounds only the compiled program. Before that, parsing takes several kilobytes
+//! A size limit bounds only the compiled program. Before that, parsing takes several kilobytes
 //! for each Unicode class, and case folding visits every character of a class: about 7 ms for `(?i)[\s\S]`.
 //! So both are bounded here first. An expression within the limits may still take a tenth of a second:
 //! compile and match it on a thread that may block.
+//!
+//! **Matching is linear in the text.** It uses only a lazy DFA, and fails once that has too many states.
+//! The crate `regex` would continue with an NFA, at the cost of the expression's size for each byte, and
+//! nothing could interrupt that. A DFA cannot find Unicode's word boundaries, so `\b` is ASCII, as in RE2.
 
-use regex::bytes::{Regex, RegexBuilder};
+use regex_automata::hybrid::dfa::DFA;
+use regex_automata::hybrid::regex::{Cache, Regex};
+use regex_automata::nfa::thompson::{self, WhichCaptures};
+use regex_automata::util::prefilter::Prefilter;
+use regex_automata::util::syntax;
+use regex_automata::{Input, MatchKind};
 use regex_syntax::ast::parse::ParserBuilder;
-use regex_syntax::ast::{self, Ast, ClassSetBinaryOp, ClassSetItem, Flag, Flags, Visitor};
+use regex_syntax::ast::{self, Ast, ClassSetBinaryOp, ClassSetItem, Flag, Flags, Span, Visitor};
+use regex_syntax::hir::{Hir, Look};
 
 /// The longest expression that a client may send.
 pub const PATTERN_BYTES_MAX: usize = 4 << 10;
 /// The largest compiled expression.
 const COMPILED_BYTES_MAX: usize = 1 << 20;
+/// The most memory for the states that matching builds, in each direction. It also bounds the work on them.
+const STATES_BYTES_MAX: usize = 8 << 20;
 /// The deepest nesting of groups, classes and repetitions. The compiler recurses on it.
 const DEPTH_MAX: u32 = 50;
 /// The most character classes in an expression that ignores case.
@@ -25,6 +37,8 @@ pub enum PatternError {
     TooLong(usize),
     #[error("it ignores case and has more than {FOLDED_CLASSES_MAX} character classes")]
     TooManyClasses,
+    #[error("it is too costly to match")]
+    TooCostly,
     /// The reason of the parser or the compiler.
     #[error("{0}")]
     Invalid(String),
@@ -37,29 +51,69 @@ pub fn check_length(text: &str) -> Result<(), PatternError> {
 
 /// Compiles an expression that must match a whole name. Clients write expressions for Java or RE2. Both
 /// support quotes (`\Q…\E`), which Java's `Pattern.quote` writes.
-pub fn for_names(pattern: &str) -> Result<NamePattern, PatternError> {
+pub fn for_names(pattern: &str) -> Result<Matcher, PatternError> {
     check_length(pattern)?;
-    let pattern = unquoted(pattern);
     // Alone, because `a)|(b` would be valid inside the group.
-    check_syntax(&pattern)?;
-    build(&format!("^(?:{pattern})$")).map(NamePattern)
+    let pattern = checked(&unquoted(pattern))?;
+    Matcher::new(&format!("^(?:{pattern})$"))
 }
 
 /// Compiles an expression that may match anywhere. The caller must [check the length](check_length) of the
 /// text that it is made of.
-pub fn for_search(pattern: &str) -> Result<Regex, PatternError> {
-    check_syntax(pattern)?;
-    build(pattern)
+pub fn for_search(pattern: &str) -> Result<Matcher, PatternError> {
+    Matcher::new(&checked(pattern)?)
 }
 
-/// An expression for whole names. Cheap to clone.
-#[derive(Clone, Debug)]
-pub struct NamePattern(Regex);
+/// A compiled expression, for one request. The limit on its states holds for all texts together.
+#[derive(Debug)]
+pub struct Matcher {
+    regex: Box<Regex>,
+    states: Box<Cache>,
+}
 
-impl NamePattern {
-    pub fn is_match(&self, name: &str) -> bool {
-        self.0.is_match(name.as_bytes())
+impl Matcher {
+    fn new(pattern: &str) -> Result<Self, PatternError> {
+        let hir =
+            syntax::parse_with(pattern, &syntax::Config::new().utf8(false)).map_err(invalid)?;
+        let is_anchored = hir.properties().look_set_prefix().contains(Look::Start);
+        let prefilter = if is_anchored {
+            None
+        } else {
+            Prefilter::from_hir_prefix(MatchKind::LeftmostFirst, &hir)
+        };
+        let forward = lazy_dfa(&hir, false, DFA::config().prefilter(prefilter))?;
+        let reverse = lazy_dfa(&hir, true, DFA::config().match_kind(MatchKind::All))?;
+        let regex = Box::new(Regex::builder().build_from_dfas(forward, reverse));
+        Ok(Self { states: Box::new(regex.create_cache()), regex })
     }
+
+    /// Errors: [`PatternError::TooCostly`]. Then the matcher is exhausted.
+    pub fn is_match(&mut self, text: &[u8]) -> Result<bool, PatternError> {
+        let (states, _) = self.states.as_parts_mut();
+        let found = self.regex.forward().try_search_fwd(states, &Input::new(text).earliest(true));
+        Ok(found.map_err(|_| PatternError::TooCostly)?.is_some())
+    }
+
+    /// Where the first match begins. Errors: those of [`Matcher::is_match`].
+    pub fn find(&mut self, text: &[u8]) -> Result<Option<usize>, PatternError> {
+        let found = self.regex.try_search(&mut self.states, &Input::new(text));
+        Ok(found.map_err(|_| PatternError::TooCostly)?.map(|found| found.start()))
+    }
+}
+
+fn lazy_dfa(
+    hir: &Hir,
+    is_reverse: bool,
+    config: regex_automata::hybrid::dfa::Config,
+) -> Result<DFA, PatternError> {
+    let nfa = thompson::Config::new()
+        .utf8(false)
+        .reverse(is_reverse)
+        .which_captures(WhichCaptures::None)
+        .nfa_size_limit(Some(COMPILED_BYTES_MAX));
+    let nfa = thompson::Compiler::new().configure(nfa).build_from_hir(hir).map_err(invalid)?;
+    let config = config.cache_capacity(STATES_BYTES_MAX).minimum_cache_clear_count(Some(0));
+    DFA::builder().configure(config).build_from_nfa(nfa).map_err(invalid)
 }
 
 /// Escapes the text between `\Q` and `\E`.
@@ -82,45 +136,51 @@ fn unquoted(mut rest: &str) -> String {
     pattern + rest
 }
 
-/// Parses an expression without expanding its classes, and checks its depth and its case folding.
-fn check_syntax(pattern: &str) -> Result<(), PatternError> {
+/// Parses an expression without expanding its classes, and checks its depth and its case folding. Returns it
+/// with ASCII word boundaries.
+fn checked(pattern: &str) -> Result<String, PatternError> {
     let parsed = ParserBuilder::new().nest_limit(DEPTH_MAX).build().parse(pattern);
     let parsed = parsed.map_err(|error| PatternError::Invalid(error.kind().to_string()))?;
-    ast::visit(&parsed, Folding::default())
+    let mut pattern = pattern.to_owned();
+    for Span { start, end } in ast::visit(&parsed, Survey::default())?.into_iter().rev() {
+        pattern.insert(end.offset, ')');
+        pattern.insert_str(start.offset, "(?-u:");
+    }
+    Ok(pattern)
 }
 
-fn build(pattern: &str) -> Result<Regex, PatternError> {
-    RegexBuilder::new(pattern).size_limit(COMPILED_BYTES_MAX).build().map_err(|error| {
-        // The last line has the reason; the lines before it repeat the expression.
-        let text = error.to_string();
-        let last = text.lines().last().unwrap_or_default();
-        PatternError::Invalid(last.strip_prefix("error: ").unwrap_or(last).to_owned())
-    })
+fn invalid(error: impl std::error::Error) -> PatternError {
+    // The last line has the reason; the lines before it repeat the expression.
+    let text = error.to_string();
+    let last = text.lines().last().unwrap_or_default();
+    PatternError::Invalid(last.strip_prefix("error: ").unwrap_or(last).to_owned())
 }
 
 /// Counts the classes that the compiler folds if case is ignored. It does not fold `\d`, `\s` and `\w`
-/// outside of brackets.
+/// outside of brackets. Also finds the assertions, such as `\b`.
 #[derive(Default)]
-struct Folding {
+struct Survey {
     ignores_case: bool,
     classes: usize,
+    assertions: Vec<Span>,
 }
 
-impl Folding {
+impl Survey {
     fn note(&mut self, flags: Option<&Flags>) {
         let state = flags.and_then(|flags| flags.flag_state(Flag::CaseInsensitive));
         self.ignores_case |= state == Some(true);
     }
 }
 
-impl Visitor for Folding {
-    type Output = ();
+impl Visitor for Survey {
+    type Output = Vec<Span>;
     type Err = PatternError;
 
     fn visit_pre(&mut self, ast: &Ast) -> Result<(), PatternError> {
         match ast {
             Ast::Flags(set) => self.note(Some(&set.flags)),
             Ast::Group(group) => self.note(group.flags()),
+            Ast::Assertion(assertion) => self.assertions.push(assertion.span),
             Ast::ClassUnicode(_) | Ast::ClassBracketed(_) => self.classes += 1,
             _ => {}
         }
@@ -140,11 +200,11 @@ impl Visitor for Folding {
         Ok(())
     }
 
-    fn finish(self) -> Result<(), PatternError> {
+    fn finish(self) -> Result<Vec<Span>, PatternError> {
         if self.ignores_case && self.classes > FOLDED_CLASSES_MAX {
             return Err(PatternError::TooManyClasses);
         }
-        Ok(())
+        Ok(self.assertions)
     }
 }
 
@@ -154,7 +214,9 @@ mod tests {
 
     #[test]
     fn pattern_matches_whole_names_and_supports_quotes() {
-        let matches = |pattern: &str, name: &str| for_names(pattern).unwrap().is_match(name);
+        let matches = |pattern: &str, name: &str| {
+            for_names(pattern).unwrap().is_match(name.as_bytes()).unwrap()
+        };
         assert!(matches("a|b", "a") && !matches("a|b", "ab"));
         assert!(matches(r"\Qa.b\E.*", "a.bc") && !matches(r"\Qa.b\E.*", "axbc"));
         assert!(matches(r"\Qa.b", "a.b") && matches(r"x\Q*\E|\Q+\E", "+"));
@@ -166,6 +228,33 @@ mod tests {
             matches(&"[a-z]".repeat(100), &"a".repeat(100)),
             "case matters, so nothing is folded"
         );
+    }
+
+    #[test]
+    fn search_finds_the_first_match_with_ascii_word_boundaries() {
+        for (pattern, text, expected) in [
+            ("b+", "abbc", Some(1)),
+            (r"\bsum\b", "součet, sums, sum", Some(15)),
+            (r"^a\B\w+$", "ahoj", Some(0)),
+            (r"(?m)^b|\<c\b{end}", "ab\nb c", Some(3)),
+            ("^b", "ab", None),
+        ] {
+            let mut matcher = for_search(pattern).unwrap();
+            assert_eq!(matcher.find(text.as_bytes()), Ok(expected), "{pattern}");
+            assert_eq!(matcher.is_match(text.as_bytes()), Ok(expected.is_some()), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn matching_fails_once_it_has_built_too_many_states() {
+        // Each different run of 20 digits is a state. Each letter makes the states larger.
+        let letters: String = ('A'..='Z').chain('a'..='z').chain('à'..='ÿ').collect();
+        let text: Vec<u8> = (0..5_000).flat_map(|it| format!("{it:b}").into_bytes()).collect();
+        let is_match = |digits| {
+            let pattern = format!("[01]*1[01]{{{digits}}}{letters}");
+            for_names(&pattern).unwrap().is_match(&text)
+        };
+        assert_eq!((is_match(5), is_match(20)), (Ok(false), Err(PatternError::TooCostly)));
     }
 
     #[test]

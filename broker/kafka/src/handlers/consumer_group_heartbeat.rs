@@ -59,25 +59,31 @@ async fn heartbeat(
     for topic in request.subscribed_topic_names.iter().flatten() {
         cx.topic(Operation::Describe, topic.as_str()).map_err(failed)?;
     }
-    if let Some(regex) = request.subscribed_topic_regex.as_deref().filter(|it| !it.is_empty()) {
-        patterns::compile(cx, regex).await.map_err(|error| {
-            let regex = if matches!(error, PatternError::TooLong(_)) { "…" } else { regex };
-            let message = format!(
-                "SubscribedTopicRegex `{regex}` is not a valid regular expression: {error}."
-            );
-            reject(ErrorCode::InvalidRegularExpression, message)
-        })?;
+    let own = request.subscribed_topic_regex.as_deref().filter(|it| !it.is_empty());
+    if let Some(regex) = own {
+        patterns::compile(cx, regex).await.map_err(|error| invalid(regex, &error))?;
     }
     let mut heartbeat = decode(cx, request, &group);
     for _ in 0..ATTEMPTS {
-        let request = GroupRequest::ModernHeartbeat(Box::new(heartbeat.clone()));
-        match await_response(group.submit(request)).await {
+        let submitted = group.submit(GroupRequest::ModernHeartbeat(Box::new(heartbeat.clone())));
+        match await_response(submitted).await {
             GroupResponse::ModernHeartbeat(response) => return Ok(response),
             GroupResponse::ResolvePatterns(unresolved) => {
                 heartbeat.metadata = group.metadata();
                 heartbeat.resolved.clear();
                 for pattern in unresolved {
-                    let topics = matching(cx, &pattern).await;
+                    let topics = match matching(cx, &pattern).await {
+                        Ok(topics) => topics,
+                        Err(error) if own == Some(&*pattern) => {
+                            return Err(invalid(&pattern, &error));
+                        }
+                        // It was accepted with other topics, or by another version of the broker.
+                        Err(error) => {
+                            let group = request.group_id.as_str();
+                            tracing::warn!(group, %pattern, %error, "cannot match the pattern of a member");
+                            BTreeSet::new()
+                        }
+                    };
                     heartbeat.resolved.push((pattern, topics));
                 }
             }
@@ -87,14 +93,20 @@ async fn heartbeat(
     Err(failed(ErrorCode::CoordinatorNotAvailable))
 }
 
+fn invalid(regex: &str, error: &PatternError) -> Rejection {
+    let regex = if matches!(error, PatternError::TooLong(_)) { "…" } else { regex };
+    let message =
+        format!("SubscribedTopicRegex `{regex}` is not a valid regular expression: {error}.");
+    Rejection { error: ErrorCode::InvalidRegularExpression, message }
+}
+
 /// The topics that a pattern matches and the client may describe.
-async fn matching(cx: &RequestContext, pattern: &str) -> BTreeSet<TopicName> {
-    // One that another version of the broker has accepted may be invalid here.
-    let Ok(pattern) = patterns::compile(cx, pattern).await else { return BTreeSet::new() };
+async fn matching(cx: &RequestContext, pattern: &str) -> Result<BTreeSet<TopicName>, PatternError> {
+    let pattern = patterns::compile(cx, pattern).await?;
     let metadata = cx.metadata();
     let topics = metadata.topics(Operation::Describe).filter(|topic| !topic.kind().is_internal());
     let names = topics.map(|topic| (topic.name.clone(), ())).collect();
-    patterns::matching(cx, &pattern, names).await.into_iter().map(|(name, ())| name).collect()
+    Ok(patterns::matching(cx, pattern, names).await?.into_iter().map(|(name, ())| name).collect())
 }
 
 fn decode(

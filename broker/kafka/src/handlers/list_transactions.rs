@@ -58,8 +58,9 @@ async fn list(
         }
     })?;
     // Not while visiting, which holds the coordinator's lock.
-    if let Some(pattern) = &pattern {
-        listed = patterns::matching(cx, pattern, listed).await;
+    if let Some(pattern) = pattern {
+        let matched = patterns::matching(cx, pattern, listed).await;
+        listed = matched.map_err(|_| ErrorCode::InvalidRegularExpression)?;
     }
     let listed = listed.into_iter().map(|(id, (producer_id, state))| {
         TransactionState::default()

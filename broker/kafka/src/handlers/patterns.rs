@@ -4,18 +4,12 @@
 
 use std::ops::Deref;
 
-use vltava_coordinator::patterns::{self, NamePattern, PatternError};
+use vltava_coordinator::patterns::{self, Matcher, PatternError};
 
 use super::run_cpu_bound;
 use crate::context::RequestContext;
 
-/// How many bytes of names are matched before other requests get their turn.
-const TURN_BYTES: usize = 16 << 10;
-
-pub(super) async fn compile(
-    cx: &RequestContext,
-    pattern: &str,
-) -> Result<NamePattern, PatternError> {
+pub(super) async fn compile(cx: &RequestContext, pattern: &str) -> Result<Matcher, PatternError> {
     patterns::check_length(pattern)?;
     let pattern = pattern.to_owned();
     run_cpu_bound(&cx.shared.patterns, move || patterns::for_names(&pattern)).await
@@ -24,29 +18,21 @@ pub(super) async fn compile(
 /// The entries whose names match, in their order.
 pub(super) async fn matching<N, T>(
     cx: &RequestContext,
-    pattern: &NamePattern,
+    mut pattern: Matcher,
     entries: Vec<(N, T)>,
-) -> Vec<(N, T)>
+) -> Result<Vec<(N, T)>, PatternError>
 where
     N: Deref<Target = str> + Send + 'static,
     T: Send + 'static,
 {
-    let (mut entries, mut matched) = (entries.into_iter(), Vec::new());
-    while entries.len() > 0 {
-        let pattern = pattern.clone();
-        let turn = move || {
-            let mut bytes = 0;
-            while bytes < TURN_BYTES
-                && let Some((name, value)) = entries.next()
-            {
-                bytes += name.len();
-                if pattern.is_match(&name) {
-                    matched.push((name, value));
-                }
+    let work = move || {
+        let mut matched = Vec::new();
+        for (name, value) in entries {
+            if pattern.is_match(name.as_bytes())? {
+                matched.push((name, value));
             }
-            (entries, matched)
-        };
-        (entries, matched) = run_cpu_bound(&cx.shared.patterns, turn).await;
-    }
-    matched
+        }
+        Ok(matched)
+    };
+    run_cpu_bound(&cx.shared.patterns, work).await
 }

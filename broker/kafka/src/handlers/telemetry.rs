@@ -75,5 +75,5 @@ async fn matches(cx: &RequestContext, instance: Uuid, condition: &str) -> bool {
         _ => return false,
     };
     let Ok(pattern) = patterns::compile(cx, pattern.trim()).await else { return false };
-    !patterns::matching(cx, &pattern, vec![(value, ())]).await.is_empty()
+    patterns::matching(cx, pattern, vec![(value, ())]).await.is_ok_and(|found| !found.is_empty())
 }

@@ -33,7 +33,7 @@ use super::context::{ConsoleState, RequestContext, log_in};
 use super::error::ApiError;
 use super::history::{History, day_around};
 use super::record::{RecordQuery, trace};
-use super::search::{BUDGET_MS_MAX, MATCHES_MAX, Pattern, Search, SearchResult};
+use super::search::{BUDGET_MS_MAX, Ended, MATCHES_MAX, Pattern, Search, SearchResult};
 use crate::collect::history::{HISTORY_MS, HistoryPart};
 use crate::collect::queries;
 use crate::collect::topics::{self, TOPICS_MAX, TopicRow};
@@ -397,6 +397,11 @@ async fn search(
     };
     let responses = cx.collector.query_all(search).await;
     let (missing, mut parts) = (responses.missing(), responses.parts);
+    if parts.iter().any(|part| part.ended == Ended::TooCostly) {
+        let error =
+            "This text is too costly to search for. Use a shorter one, with fewer repetitions.";
+        return Err(ApiError::BadRequest(error.to_owned()));
+    }
     // A search takes seconds, and rights may have been revoked meanwhile.
     for part in &mut parts {
         part.matches.retain(|record| cx.may_read(&record.topic));

@@ -100,6 +100,8 @@ pub(super) enum Ended {
     Limit,
     /// The time limit was reached.
     Time,
+    /// Matching the text has reached its limit. The result is incomplete, and is not returned to the user.
+    TooCostly,
 }
 
 /// A record for display.
@@ -262,7 +264,9 @@ impl<'a> Searcher<'a> {
         cancellation: &Cancellation,
     ) {
         (self.found.ended, self.found.reached_ms) = (Ended::All, None);
-        while let Some(mut cursor) = cursors.pop() {
+        while !self.is_too_costly()
+            && let Some(mut cursor) = cursors.pop()
+        {
             if cursor.newest_ms < self.from_ms {
                 return;
             }
@@ -335,7 +339,10 @@ impl<'a> Searcher<'a> {
             for slice in slices {
                 let Ok(bytes) = slice.read_once() else { return false };
                 for (header, batch) in split_batches(&bytes).flatten() {
-                    if cancellation.is_cancelled() || Instant::now() >= self.abort_at {
+                    if cancellation.is_cancelled()
+                        || Instant::now() >= self.abort_at
+                        || self.is_too_costly()
+                    {
                         return true;
                     }
                     at = header.end_offset();
@@ -376,6 +383,10 @@ impl<'a> Searcher<'a> {
         if inflated.capacity() <= KEPT_BYTES_MAX {
             self.inflated = inflated;
         }
+    }
+
+    fn is_too_costly(&self) -> bool {
+        self.text.as_ref().is_some_and(Pattern::is_too_costly)
     }
 
     /// Whether it may contain a match.
@@ -426,7 +437,7 @@ impl<'a> Searcher<'a> {
             Some(text) => {
                 let headers = record.headers.iter().map(|header| header.value);
                 let mut fields = [record.value, record.key].into_iter().chain(headers).flatten();
-                fields.any(|field| text.find(field).is_some())
+                fields.any(|field| text.is_match(field))
             }
             None => true,
         };
@@ -456,6 +467,9 @@ impl<'a> Searcher<'a> {
     fn finish(mut self, limit: usize, started: Instant) -> SearchResult {
         if self.found.matches.len() > limit {
             self.found.ended = self.found.ended.max(Ended::Limit);
+        }
+        if self.is_too_costly() {
+            self.found.ended = Ended::TooCostly;
         }
         self.found.keep_newest(limit);
         self.found.took_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
@@ -572,6 +586,16 @@ mod tests {
         assert_eq!(text(searcher.excerpt(b"short")), "short");
         let end = [&b"x".repeat(100)[..], b"prague"].concat();
         assert_eq!(text(searcher.excerpt(&end)), "xxxxxprague");
+    }
+
+    #[test]
+    fn search_ends_when_its_expression_is_too_costly() {
+        let letters: String = ('A'..='Z').chain('a'..='z').chain('à'..='ÿ').collect();
+        let search = Search { text: Some(format!("/1[01]{{20}}{letters}/")), ..Search::default() };
+        let searcher = Searcher::new(&search).unwrap();
+        let value: Vec<u8> = (0..5_000).flat_map(|it| format!("{it:b}").into_bytes()).collect();
+        assert!(!searcher.text.as_ref().unwrap().is_match(&value));
+        assert_eq!(searcher.finish(1, Instant::now()).ended, Ended::TooCostly);
     }
 
     #[test]

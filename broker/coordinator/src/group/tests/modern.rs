@@ -371,8 +371,9 @@ impl History {
     }
 
     fn matching(&self, pattern: &str) -> BTreeSet<TopicName> {
-        let pattern = crate::patterns::for_names(pattern).unwrap();
-        let topics = self.metadata.topics().filter(|topic| pattern.is_match(&topic.name));
+        let mut pattern = crate::patterns::for_names(pattern).unwrap();
+        let topics =
+            self.metadata.topics().filter(|topic| pattern.is_match(topic.name.as_bytes()).unwrap());
         topics.map(|topic| topic.name.clone()).collect()
     }
 

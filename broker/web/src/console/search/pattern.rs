@@ -1,10 +1,11 @@
 //! Matches the keys, values and headers of records against the text of a search.
 
+use std::cell::RefCell;
 use std::fmt::Write as _;
 
-use regex::bytes::Regex;
+use regex_syntax::escape;
 use tokio::sync::Semaphore;
-use vltava_coordinator::patterns::{self, PatternError};
+use vltava_coordinator::patterns::{self, Matcher, PatternError};
 use vltava_node::tasks::spawn_blocking;
 
 /// Held while the text of a new search is checked. Any user can ask for that, so it gets one core at most.
@@ -12,7 +13,8 @@ static CHECKING: Semaphore = Semaphore::const_new(1);
 
 /// A text that matches in any case, or a regular expression.
 pub(in crate::console) struct Pattern {
-    regex: Regex,
+    /// `None` once it has become too costly. Then nothing matches.
+    matcher: RefCell<Option<Matcher>>,
     is_expression: bool,
 }
 
@@ -23,8 +25,9 @@ impl Pattern {
         patterns::check_length(text)?;
         let inner = text.strip_prefix('/').and_then(|rest| rest.strip_suffix('/'));
         let expression = inner.filter(|inner| !inner.is_empty());
-        let regex = patterns::for_search(&expression.map_or_else(|| literal(text), str::to_owned))?;
-        Ok(Self { regex, is_expression: expression.is_some() })
+        let matcher =
+            patterns::for_search(&expression.map_or_else(|| literal(text), str::to_owned))?;
+        Ok(Self { matcher: RefCell::new(Some(matcher)), is_expression: expression.is_some() })
     }
 
     /// Checks that a text is a valid pattern, on the blocking pool.
@@ -40,20 +43,38 @@ impl Pattern {
 
     /// Where the first match begins.
     pub(super) fn find(&self, field: &[u8]) -> Option<usize> {
-        self.regex.find(field).map(|found| found.start())
+        self.run(|matcher| matcher.find(field))?
+    }
+
+    pub(super) fn is_match(&self, field: &[u8]) -> bool {
+        self.run(|matcher| matcher.is_match(field)) == Some(true)
+    }
+
+    /// Whether matching has failed, so that the search must end.
+    pub(super) fn is_too_costly(&self) -> bool {
+        self.matcher.borrow().is_none()
+    }
+
+    fn run<T>(&self, search: impl FnOnce(&mut Matcher) -> Result<T, PatternError>) -> Option<T> {
+        let mut matcher = self.matcher.borrow_mut();
+        let found = search(matcher.as_mut()?).ok();
+        if found.is_none() {
+            *matcher = None;
+        }
+        found
     }
 
     /// Whether a record in this payload may match. An expression can depend on where a field begins and ends.
     pub(super) fn may_match(&self, payload: &[u8]) -> bool {
-        self.is_expression || self.regex.is_match(payload)
+        self.is_expression || self.is_match(payload)
     }
 }
 
 fn literal(text: &str) -> String {
-    let mut pattern = format!("(?i){}", regex::escape(text));
+    let mut pattern = format!("(?i){}", escape(text));
     if !text.is_ascii() {
         for text in [text.to_lowercase(), text.to_uppercase()] {
-            pattern = format!("{pattern}|{}", regex::escape(&in_ascii_json(&text)));
+            pattern = format!("{pattern}|{}", escape(&in_ascii_json(&text)));
         }
     }
     pattern
