@@ -26,9 +26,16 @@ use crate::{Client, ClientError, text};
 const OFFSET_FETCH: Versions = Versions::of(2, 9);
 /// Versions that name topics. Version 10 uses ids instead.
 pub(super) const OFFSET_COMMIT: Versions = Versions::of(2, 9);
+/// The most bytes of the records that one commit with metadata makes a broker write. They are one batch,
+/// which must not exceed its `message.max.bytes`.
+const COMMIT_BYTES_MAX: usize = 64 << 10;
+/// The size of such a record without its texts, rounded up.
+const RECORD_OVERHEAD_BYTES: usize = 100;
 
 /// Offsets by topic and partition.
 pub type Offsets = BTreeMap<(String, PartitionIndex), Offset>;
+/// The same, each with its metadata.
+type NotedOffsets = BTreeMap<(String, PartitionIndex), (Offset, String)>;
 
 /// A committed offset of a group.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -97,19 +104,21 @@ impl Client {
         self.commit(group, request).await
     }
 
-    /// Like [`Client::set_offsets`], with metadata for each offset.
+    /// Like [`Client::set_offsets`], with metadata for each offset. Many offsets take several commits. If one
+    /// is refused, the others are still sent.
     pub async fn set_noted_offsets(
         &mut self,
         group: &str,
         offsets: &BTreeMap<(String, PartitionIndex), (Offset, String)>,
     ) -> Result<(), ClientError> {
-        let plain = offsets.iter().map(|(tp, (offset, _))| (tp.clone(), *offset)).collect();
-        let mut request = commit_request(group, &plain);
-        let commits = request.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-        for (commit, (_, metadata)) in commits.zip(offsets.values()) {
-            commit.committed_metadata = Some(text(metadata));
+        let mut result = Ok(());
+        for request in noted_commit_requests(group, offsets) {
+            match self.commit(group, request).await {
+                Err(refused @ ClientError::Refused { .. }) => result = result.and(Err(refused)),
+                done => done?,
+            }
         }
-        self.commit(group, request).await
+        result
     }
 
     async fn commit(
@@ -224,6 +233,26 @@ pub(super) fn commit_request(group: &str, offsets: &Offsets) -> OffsetCommitRequ
         .with_topics(topics.into_iter().map(topic).collect())
 }
 
+/// Splits offsets with metadata into commits of at most [`COMMIT_BYTES_MAX`].
+fn noted_commit_requests(group: &str, offsets: &NotedOffsets) -> Vec<OffsetCommitRequest> {
+    let (mut offsets, mut requests) = (offsets.iter().peekable(), Vec::new());
+    while offsets.peek().is_some() {
+        let (mut plain, mut notes, mut bytes) = (Offsets::new(), Vec::new(), 0);
+        while let Some((tp, (offset, metadata))) = offsets.next_if(|((topic, _), (_, metadata))| {
+            bytes += RECORD_OVERHEAD_BYTES + group.len() + topic.len() + metadata.len();
+            bytes <= COMMIT_BYTES_MAX || notes.is_empty()
+        }) {
+            plain.insert(tp.clone(), *offset);
+            notes.push(text(metadata));
+        }
+        let mut request = commit_request(group, &plain);
+        let commits = request.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+        commits.zip(notes).for_each(|(commit, note)| commit.committed_metadata = Some(note));
+        requests.push(request);
+    }
+    requests
+}
+
 /// The partitions of a commit that were refused, with their error codes.
 pub(super) fn refusals(
     response: &OffsetCommitResponse,
@@ -239,4 +268,23 @@ pub(super) fn refusals(
 /// Whether a commit was refused because the group is rebalancing.
 pub(super) fn is_rebalance(code: i16) -> bool {
     ErrorCode::from_code(code) == Some(ErrorCode::RebalanceInProgress)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_offsets_with_metadata_are_split_into_several_commits() {
+        let noted = |index: i32| {
+            (("t".to_owned(), PartitionIndex(index)), (Offset(7), format!("{index:04000}")))
+        };
+        let requests = noted_commit_requests("g", &(0..40).map(noted).collect());
+        let commits = || requests.iter().map(|request| &request.topics[0].partitions);
+        assert_eq!(commits().map(Vec::len).collect::<Vec<_>>(), [15, 15, 10]);
+        for (commit, index) in commits().flatten().zip(0..) {
+            let note = commit.committed_metadata.as_ref().unwrap().parse();
+            assert_eq!((commit.partition_index, note), (index, Ok(index)));
+        }
+    }
 }
