@@ -41,6 +41,7 @@ mod environment;
 mod groups;
 mod monitor;
 mod progress;
+mod purge;
 mod refusal;
 mod renumber;
 mod report;

@@ -46,13 +46,16 @@ pub(super) async fn step(
     for response in &responses {
         fetched.push(read(&mut clients.0, copy, response).await);
     }
+    let reviewed = copy.review(clusters, clients).await;
     // Any change of the topics also explains the errors.
     if !copy.is_unchanged(clients).await? {
         return Ok(None);
     }
     let fetched = fetched.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let has_gaps = fetched.iter().any(|it| it.batches.dense_from > it.at);
-    copy.refresh_settings(clients, has_gaps).await?;
+    reviewed?;
+    if fetched.iter().any(|it| it.batches.dense_from > it.at) {
+        copy.read_settings(clients).await?;
+    }
     let is_just_compared = std::mem::take(&mut copy.is_just_compared);
     if let Some(partition) = missed_tombstones(copy, checkpoints, &fetched, at_ms) {
         // A comparison of the keys may show that none was missed.

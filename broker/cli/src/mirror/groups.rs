@@ -45,8 +45,8 @@ type Positions = BTreeMap<TopicPartition, (Offset, String)>;
 struct Groups {
     connected: Vec<Clients>,
     known: Arc<Mutex<BTreeMap<String, MirroredGroup>>>,
-    /// Whether the source may omit groups from its list. `None` until it was asked.
-    may_be_hidden: Option<bool>,
+    /// Whether the source may have omitted groups from its last list.
+    may_be_hidden: bool,
 }
 
 /// The groups that the mirror has seen.
@@ -149,7 +149,7 @@ impl Groups {
     }
 
     fn problems(&self, source: &str) -> Vec<String> {
-        let hidden = (self.may_be_hidden == Some(true)).then(|| {
+        let hidden = self.may_be_hidden.then(|| {
             format!(
                 "cannot list all groups of {source}: allow the user to describe that cluster, or select \
                  the groups with --groups"
@@ -165,6 +165,7 @@ impl Groups {
             Some(clients) => clients,
             None => work.clusters.connect().await?,
         };
+        work.progress.check_copies(&mut clients.1).await?;
         let names = self.list(work, &mut clients.0).await?;
         let in_target = clients.1.list_groups(&[], &[]).await?;
         let in_target: BTreeSet<_> = in_target.into_iter().map(|listed| listed.group).collect();
@@ -198,16 +199,15 @@ impl Groups {
         source: &mut Client,
     ) -> Result<BTreeSet<String>, ClientError> {
         let selection = work.clusters.groups.as_ref();
-        if selection.is_none() && self.may_be_hidden != Some(false) {
-            self.may_be_hidden = Some(!source.may_describe_cluster().await?);
-        }
         let listed = source.list_groups(&[], &[]).await?.into_iter();
+        // Each time, because the right may be revoked.
+        self.may_be_hidden = selection.is_none() && !source.may_describe_cluster().await?;
         let listed =
             listed.filter(|it| matches!(&*it.kind, "" | "classic" | "consumer" | "streams"));
         let mut names: BTreeSet<_> = listed.map(|listed| listed.group).collect();
         if let Some(selection) = selection {
-            // If the user may not describe a named group, reading its positions reports that.
-            names.extend(selection.named().cloned());
+            // If the user may not describe a named or a known group, reading its positions reports that.
+            names.extend(selection.named().chain(self.known.lock().keys()).cloned());
             names.retain(|name| selection.contains(name));
         }
         names.retain(|name| !is_of_mirror(name));

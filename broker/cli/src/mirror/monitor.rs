@@ -15,6 +15,7 @@ use super::environment::{Client, line};
 use super::groups::{GroupStatus, GroupSummary};
 use super::progress::{EndOffsets, Progress, Summary, SyncState};
 use super::selection::Selection;
+use super::topics;
 use super::work::Work;
 use crate::{CommandError, output};
 
@@ -97,7 +98,19 @@ impl Monitor<'_> {
         }
         let source = self.source.as_mut().expect("just connected");
         if lists_topics {
-            let topics = self.selection.topics(source).await?;
+            let mut topics = self.selection.topics(source).await?;
+            let listed: HashSet<_> = topics.iter().map(|topic| topic.name.clone()).collect();
+            let unlisted = self
+                .work
+                .progress
+                .all(|name, topic| (!listed.contains(name)).then(|| topic.original.clone()));
+            for known in unlisted.into_iter().flatten() {
+                match topics::find(source, &known.name).await {
+                    // The list also omits a topic once the right to it is revoked. Its worker reports that.
+                    Err(ClientError::Refused { .. }) => topics.push(known),
+                    found => topics.extend(found?),
+                }
+            }
             self.missing = self.selection.missing(&topics, self.work.clusters.source_name());
             self.work.update_topics(topics);
         }

@@ -64,6 +64,12 @@ impl TopicProgress {
         self.ends.iter().map(missing).sum()
     }
 
+    /// The same, unless the copy is not verified or the end of a partition is unknown.
+    pub(super) fn verified_behind(&self) -> Option<i64> {
+        let has_ends = self.original.partitions.iter().all(|it| self.ends.contains_key(&it.index));
+        (self.is_verified() && has_ends).then(|| self.behind())
+    }
+
     /// Whether `copied` is about the original as it is now.
     pub(super) fn is_verified(&self) -> bool {
         self.verified.as_ref().is_some_and(|(original, _)| is_same(original, &self.original))
@@ -137,6 +143,24 @@ impl Progress {
         for (name, topic) in &mut *self.0.lock() {
             let ends = ends.remove(name).unwrap_or_default();
             topic.earlier = std::mem::replace(&mut topic.ends, ends);
+        }
+        Ok(())
+    }
+
+    /// Marks the copies that were deleted or have changed as not verified. With many idle topics, a worker
+    /// would notice that only much later.
+    pub(super) async fn check_copies(&self, target: &mut Client) -> Result<(), ClientError> {
+        let copies = self.all(|_, topic| Some(topic.verified.as_ref()?.1.clone()));
+        let names: Vec<_> = copies.iter().flatten().map(|copy| &*copy.name).collect();
+        let now = target.cluster(Some(&names), false).await?.topics;
+        let now: HashMap<_, _> = now.iter().map(|topic| (&topic.name, topic)).collect();
+        for copy in copies.iter().flatten() {
+            if !now.get(&copy.name).is_some_and(|now| is_same(now, copy)) {
+                // Unless a worker has verified it again meanwhile.
+                self.change(&copy.name, |topic| {
+                    topic.verified.take_if(|(_, verified)| Arc::ptr_eq(verified, copy));
+                });
+            }
         }
         Ok(())
     }

@@ -187,11 +187,9 @@ impl Tables {
         let writer = self.writer(&tp).expect("each copy begins with its table");
         let producer = *self.producer.get().expect("`resume` has set it");
         let from = writer.table.last().original;
-        // Joined and recompressed, records may grow.
-        let half =
-            copy.settings.number("max.message.bytes").and_then(|it| usize::try_from(it / 2).ok());
-        let bytes_max = half.map_or(BATCH_BYTES_MAX, |half| half.min(BATCH_BYTES_MAX));
-        let batches = renumbered(fetched, from, producer, writer.sequence, bytes_max);
+        let limit = copy.copy_settings.number("max.message.bytes");
+        let limit = limit.and_then(|it| usize::try_from(it).ok()).unwrap_or(usize::MAX);
+        let batches = renumbered(fetched, from, producer, writer.sequence, limit);
         let batches = batches.map_err(|reason| {
             CommandError::Failed(format!("{}-{partition}: {reason}", copy.source.name))
         })?;
@@ -311,14 +309,17 @@ struct Renumbered {
     is_sent: bool,
 }
 
-/// Joins batches, and removes the gaps between their records.
+/// Joins batches, and removes the gaps between their records. Splits a batch that is larger than the copy
+/// accepts: compaction merges batches without regard to that limit.
 fn renumbered(
     fetched: &CommittedBatches,
     from: Offset,
     (producer_id, producer_epoch): (ProducerId, ProducerEpoch),
     mut base_sequence: Sequence,
-    bytes_max: usize,
+    message_bytes_max: usize,
 ) -> Result<Vec<Renumbered>, String> {
+    // Joined and recompressed, records may grow.
+    let bytes_max = (message_bytes_max / 2).min(BATCH_BYTES_MAX);
     let (mut done, mut size, mut end) = (Vec::new(), 0, from);
     let mut open = BatchBuilder::new(Codec::None, None);
     let mut codec = Codec::None;
@@ -348,16 +349,26 @@ fn renumbered(
             close(&mut open, end, None)?;
             (open, codec, size, bytes) = (BatchBuilder::new(own, None), own, 0, batch.1.len());
         }
+        let is_split = batch.1.len() > message_bytes_max;
         // Recompressed, it could be too large for the other cluster.
-        if batch.1.len() > bytes_max && batch.0.base_offset >= from && is_dense(batch)? {
+        if !is_split && batch.1.len() > bytes_max && batch.0.base_offset >= from && is_dense(batch)?
+        {
             end = batch.0.end_offset();
             close(&mut open, end, Some(batch))?;
             continue;
         }
         size += bytes;
-        records_from(batch, from, |_, timestamp, record| {
+        let mut closed = Ok(());
+        records_from(batch, from, |offset, timestamp, record| {
+            let mark = open.mark();
             open.append_record(open.record_count(), timestamp, record);
+            if is_split && open.bytes() > bytes_max && open.record_count() > 1 && closed.is_ok() {
+                open.truncate(mark);
+                closed = close(&mut open, offset, None);
+                open.append_record(0, timestamp, record);
+            }
         })?;
+        closed?;
         end = batch.0.end_offset();
     }
     close(&mut open, end, None)?;
@@ -459,5 +470,21 @@ mod tests {
         let header = BatchHeader::parse(&done[0].batch).unwrap();
         assert_eq!((header.last_offset_delta, header.max_timestamp), (3, Timestamp(7)));
         assert_eq!((header.producer_id, header.base_sequence), (ProducerId(1), Sequence(5)));
+    }
+
+    #[test]
+    fn batch_larger_than_the_copy_accepts_is_split() {
+        let mut builder = BatchBuilder::new(Codec::None, None);
+        for bytes in [200, 200, 900, 200, 200, 200] {
+            builder.append(Timestamp(7), None, Some(&vec![0; bytes]), &[]);
+        }
+        let batch = builder.build(&BatchFields::default()).unwrap();
+        let mut fetched = CommittedBatches::none_until(Offset(6));
+        fetched.batches = vec![(BatchHeader::parse(&batch).unwrap(), batch)];
+        let producer = (ProducerId(1), ProducerEpoch(0));
+        let done = renumbered(&fetched, Offset(0), producer, Sequence(0), 1_000).unwrap();
+        let parts: Vec<_> = done.iter().map(|it| (it.records, it.end.0)).collect();
+        assert_eq!(parts, [(2, 2), (1, 3), (2, 5), (1, 6)]);
+        assert!(done.iter().all(|it| it.batch.len() <= 1_000));
     }
 }

@@ -68,7 +68,7 @@ impl Reporter {
             let problem = source_error.as_ref().or(problem).or(groups.problems.first());
             let state = MirrorState {
                 from: work.clusters.other.clone(),
-                behind: (has_all_groups && progress.is_verified()).then(|| progress.behind()),
+                behind: progress.verified_behind().filter(|_| has_all_groups),
                 groups: groups.summary.all,
                 waiting: groups.summary.waiting.len(),
                 switched: groups.summary.switched.len(),

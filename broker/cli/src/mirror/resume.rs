@@ -113,7 +113,7 @@ impl Verification<'_> {
             return Ok(refusal);
         }
         for (&partition, &position) in &self.copy.positions {
-            let is_empty = self.copied_end(partition) == Offset::ZERO;
+            let is_empty = self.copy.copied_end(self.clusters, partition) == Offset::ZERO;
             let extent = &mut self.checkpoints.partitions.entry(partition).or_default().extent;
             *extent = Extent {
                 copied: position,
@@ -128,19 +128,13 @@ impl Verification<'_> {
         let (original, copy) =
             (self.copy.source.partitions.len(), self.copy.target.partitions.len());
         // Once producers have switched, a new partition would move their keys. They may add some themselves.
-        let is_in_use = self.ends.iter().any(|(partition, end)| *end > self.copied_end(*partition));
+        let is_in_use = self
+            .ends
+            .iter()
+            .any(|(partition, end)| *end > self.copy.copied_end(self.clusters, *partition));
         let is_fit = original == copy
             || if original > copy { is_created && !is_in_use } else { is_known && is_in_use };
         Ok((!is_fit).then_some(Refusal::Partitions { original, copy }))
-    }
-
-    /// Where the copied records end in the copy. Other clients may have appended more.
-    fn copied_end(&self, partition: PartitionIndex) -> Offset {
-        let end = match &self.clusters.tables {
-            Some(tables) => tables.end(&self.copy.name, partition),
-            None => self.copy.positions.get(&partition).copied(),
-        };
-        end.unwrap_or_default()
     }
 
     /// Where the leader epochs of the checkpoints end in one of the two topics.

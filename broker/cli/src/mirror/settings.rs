@@ -49,6 +49,11 @@ impl Settings {
         self.has_policy("compact")
     }
 
+    /// The value of `retention.ms` or `retention.bytes`, if records are deleted by it.
+    pub(super) fn retention(&self, key: &str) -> Option<i64> {
+        self.number(key).filter(|limit| *limit >= 0 && self.has_policy("delete"))
+    }
+
     /// How long tombstones stay after they were first compacted.
     pub(super) fn tombstones_kept_ms(&self) -> i64 {
         self.number("delete.retention.ms").unwrap_or(0)

@@ -339,6 +339,67 @@ fn hidden_groups_are_reported() {
 }
 
 #[test]
+fn right_that_is_revoked_later_is_reported() {
+    let hide_groups: fn(&mut World) = |world| world.source.hides_groups = true;
+    let hide_topic: fn(&mut World) = |world| world.source.hidden_topics = ["t".to_owned()].into();
+    for (options, revoke, expected) in [
+        (&[][..], hide_groups, "cannot list all groups of source"),
+        (&["--groups=sh*"], hide_groups, "not authorized to access the group"),
+        (&[], hide_topic, "not authorized to access the topic"),
+    ] {
+        simulate(0, async || {
+            original(1, &[], "a b c");
+            world(|world| {
+                world.create(Source, "other", 1, &[]);
+                world.commit(Source, "shop", "t", 0, 2);
+            });
+            let mirror = Mirror::start(options);
+            wait(2).await;
+            mirror.expect("in sync");
+            world(revoke);
+            wait(12).await;
+            mirror.expect(expected);
+        });
+    }
+}
+
+#[test]
+fn purged_copy_is_in_sync_only_if_retention_or_a_switch_explains_it() {
+    for (retention_ms, has_switched, expected) in [
+        ("-1", false, "partition 0 was deleted up to offset 2 in target"),
+        ("-1", true, "in sync"),
+        ("60000", false, "in sync"),
+    ] {
+        simulate(0, async || {
+            original(1, &[("retention.ms", retention_ms)], "a b c");
+            let mirror = Mirror::start(&[]);
+            wait(2).await;
+            world(|world| {
+                world.topic(Target, "t").logs[0].delete_before(2, false);
+                if has_switched {
+                    world.produce(Target, "t", 0, Kind::Plain, "x");
+                }
+            });
+            wait(12).await;
+            mirror.expect(expected);
+        });
+    }
+}
+
+#[test]
+fn deleted_copy_among_many_idle_topics_is_noticed_at_once() {
+    simulate(0, async || {
+        let names: Vec<_> = (0..100).map(|it| format!("t{it}")).collect();
+        world(|world| names.iter().for_each(|name| world.create(Source, name, 1, &[])));
+        let _mirror = Mirror::start(&[]);
+        wait(3).await;
+        world(|world| names.iter().step_by(10).for_each(|name| world.delete(Target, name)));
+        wait(2).await;
+        assert_eq!(world(|world| world.target.topics.len()), names.len());
+    });
+}
+
+#[test]
 fn positions_of_many_groups_are_current_or_their_age_is_shown() {
     simulate(0, async || {
         original(1, &[], "a b c");

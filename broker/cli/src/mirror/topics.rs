@@ -12,12 +12,13 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 use super::checkpoint::{Checkpoints, Origin};
 use super::environment::{Client, warn};
+use super::purge;
 use super::refusal::Refusal;
 use super::settings::Settings;
 use super::{Clients, Clusters};
 
-/// How often the settings are read again.
-const SETTINGS_INTERVAL: Duration = Duration::from_mins(1);
+/// How often the settings and the log starts are read again.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(10);
 /// How often, and after which pause, a new topic is looked up until it is ready.
 const READY_ATTEMPTS: usize = 100;
 const READY_BACKOFF: Duration = Duration::from_millis(100);
@@ -29,10 +30,12 @@ pub(super) struct TopicCopy {
     pub name: String,
     pub source: Arc<ClusterTopic>,
     pub target: Arc<ClusterTopic>,
-    /// The settings of the original and of the copy, and when they were read.
+    /// The settings of the original and of the copy.
     pub settings: Settings,
-    copy_settings: Settings,
-    settings_read: Instant,
+    pub copy_settings: Settings,
+    /// A partition whose first records were deleted in the copy only, and where it starts there.
+    purged: Option<(PartitionIndex, Offset)>,
+    reviewed: Option<Instant>,
     /// Whether the mirror has just created the copy.
     pub is_new: bool,
     /// Whether nothing was fetched since the two were compared.
@@ -72,7 +75,8 @@ impl TopicCopy {
             target: Arc::new(copy),
             settings,
             copy_settings: Settings::describe(target, name).await?,
-            settings_read: Instant::now(),
+            purged: None,
+            reviewed: None,
             is_new,
             is_just_compared: true,
             refusal: None,
@@ -93,18 +97,39 @@ impl TopicCopy {
         self.settings.lossy_in(&self.copy_settings, clusters.is_outbound())
     }
 
-    /// Reads the settings again if they are old, or in any case with `is_forced`.
-    pub(super) async fn refresh_settings(
+    pub(super) async fn read_settings(
         &mut self,
         (source, target): &mut Clients,
-        is_forced: bool,
     ) -> Result<(), ClientError> {
-        if is_forced || self.settings_read.elapsed() > SETTINGS_INTERVAL {
-            self.settings = Settings::describe(source, &self.name).await?;
-            self.copy_settings = Settings::describe(target, &self.name).await?;
-            self.settings_read = Instant::now();
-        }
+        self.settings = Settings::describe(source, &self.name).await?;
+        self.copy_settings = Settings::describe(target, &self.name).await?;
         Ok(())
+    }
+
+    /// Checks from time to time what changes without a new id or leader: the settings, and the log starts.
+    pub(super) async fn review(
+        &mut self,
+        clusters: &Clusters,
+        clients: &mut Clients,
+    ) -> Result<(), ClientError> {
+        match self.reviewed {
+            Some(at) if at.elapsed() < REVIEW_INTERVAL => return Ok(()),
+            Some(_) => self.read_settings(clients).await?,
+            // They were just read.
+            None => {}
+        }
+        self.purged = purge::find(clusters, clients, self).await?;
+        self.reviewed = Some(Instant::now());
+        Ok(())
+    }
+
+    /// Where the copied records end in the copy. Other clients may have appended more.
+    pub(super) fn copied_end(&self, clusters: &Clusters, partition: PartitionIndex) -> Offset {
+        let end = match &clusters.tables {
+            Some(tables) => tables.end(&self.name, partition),
+            None => self.positions.get(&partition).copied(),
+        };
+        end.unwrap_or_default()
     }
 
     /// Whether both topics are still as they were described. Requests address a topic by its name, so only
@@ -140,6 +165,13 @@ impl TopicCopy {
         if let Some((refusal, _)) = &self.refusal {
             return Some(refusal.explain(name, from, to));
         }
+        if let Some((partition, start)) = self.purged {
+            return Some(format!(
+                "{name} is not copied completely: partition {partition} was deleted up to offset {start} in \
+                 {to}, but {from} still has such records. If its clients have moved, leave it out with \
+                 --except. Otherwise, delete the copy in {to} to copy it again"
+            ));
+        }
         let leaderless = self.source.partitions.iter().find(|it| it.leader.is_none())?;
         Some(format!("{name}-{} has no leader in {from}", leaderless.index))
     }
@@ -166,7 +198,11 @@ pub(super) async fn is_unchanged(
     Ok(find(client, &topic.name).await?.is_some_and(|now| is_same(&now, topic)))
 }
 
-async fn find(client: &mut Client, name: &str) -> Result<Option<ClusterTopic>, ClientError> {
+/// Describes a topic, if it exists.
+pub(super) async fn find(
+    client: &mut Client,
+    name: &str,
+) -> Result<Option<ClusterTopic>, ClientError> {
     match client.topic(name, false).await {
         Err(error) if has_code(&error, &[ErrorCode::UnknownTopicOrPartition]) => Ok(None),
         found => found.map(Some),

@@ -94,7 +94,11 @@ impl Client {
 
     pub(crate) async fn cluster(&mut self, names: Option<&[&str]>, _: bool) -> Answer<ClusterView> {
         self.request(|world, side| {
-            let topics = world.cluster(side).topics.iter().filter(|_| names.is_none());
+            let cluster = world.cluster(side);
+            let topics = cluster.topics.iter().filter(|(name, _)| {
+                names.is_none_or(|names| names.contains(&name.as_str()))
+                    && !cluster.hidden_topics.contains(*name)
+            });
             let topics = topics.map(|(name, topic)| describe(name, topic)).collect();
             Ok(ClusterView { cluster_id: None, controller: None, nodes: Vec::new(), topics })
         })
@@ -409,6 +413,9 @@ fn append(
 }
 
 fn find<'a>(world: &'a mut World, side: Side, name: &str) -> Answer<&'a mut Topic> {
+    if world.cluster(side).hidden_topics.contains(name) {
+        return Err(refused(ErrorCode::TopicAuthorizationFailed));
+    }
     world
         .cluster(side)
         .topics

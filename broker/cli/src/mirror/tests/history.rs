@@ -34,6 +34,8 @@ struct History {
     hazards: Vec<Hazard>,
     /// The topics that a hazard has hit.
     excused: BTreeSet<String>,
+    /// The topics whose first records were deleted in the target.
+    purged: BTreeSet<String>,
     /// Whether the mirror was stopped, frozen or disconnected.
     was_interrupted: bool,
 }
@@ -45,7 +47,8 @@ pub(super) async fn run() {
     let mut hazards =
         vec![ForeignTopic, ForeignRecords, Recreation, Truncation, CopyTruncation, LostCheckpoints];
     hazards.retain(|_| world(|world| world.rng.random_bool(0.4)));
-    let mut history = History { hazards, excused: BTreeSet::new(), was_interrupted: false };
+    let (excused, purged) = Default::default();
+    let mut history = History { hazards, excused, purged, was_interrupted: false };
     world(|world| {
         create(world, Source, "anchor");
         (0..20).for_each(|_| history.act(world));
@@ -141,6 +144,7 @@ impl History {
                 let bases: Vec<_> = log.batches.iter().map(|it| it.base).chain([log.end]).collect();
                 let offset = pick(world, &bases);
                 world.topic(side, name).logs[partition].delete_before(offset, is_compacted);
+                self.purged.extend((side == Target).then(|| name.to_owned()));
                 format!("retention up to {offset}")
             }
             80..85 => {
@@ -195,6 +199,7 @@ impl History {
             // The mirror may have lost the response to its creation of a topic.
             let is_unsure = ["tombstones", "Add the missing", "would keep less"];
             let has_cause = self.excused.contains(name)
+                || self.purged.contains(name) && reason.contains("was deleted up to")
                 || self.was_interrupted && is_unsure.iter().any(|it| reason.contains(it))
                 || reason.contains("tombstones")
                     && world

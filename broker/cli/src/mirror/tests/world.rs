@@ -57,6 +57,8 @@ pub(super) struct Cluster {
     pub groups: BTreeMap<String, BTreeMap<(String, PartitionIndex), Position>>,
     /// Whether the mirror's user has no right on the cluster and its groups.
     pub hides_groups: bool,
+    /// The topics to which it has no right.
+    pub hidden_topics: BTreeSet<String>,
 }
 
 /// Where and when a record was written to the source.
