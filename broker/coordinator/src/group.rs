@@ -285,6 +285,7 @@ impl CoordinatorShard for GroupShard {
         let response = match request.check(&id) {
             _ if !self.leading => Err(ErrorCode::NotCoordinator),
             Err(code) => Err(code),
+            Ok(()) if self.is_loading(&id) => Err(ErrorCode::CoordinatorLoadInProgress),
             Ok(()) => match request {
                 GroupRequest::Join(request) => Ok(self.join(token, &id, &request, now, out)),
                 GroupRequest::Sync(request) => self.sync(token, &id, request, now, out),
@@ -394,6 +395,7 @@ impl CoordinatorShard for GroupShard {
                     self.fence(&group_id, &member_id, Cause::RevocationTimedOut, now, out);
                 }
                 Timer::Lock(group_id) => self.lock_timer(&group_id, now, out),
+                Timer::Load(group_id) => self.load_timer(&group_id, now, out),
                 Timer::Expiry if self.is_clock_doubted => self.schedule_expiry(now),
                 Timer::Expiry => {
                     // Checks some of the groups and sets the timer again, so that requests are not delayed.

@@ -132,7 +132,7 @@ impl ModernGroup {
         now: Timestamp,
     ) -> Self {
         let mut group = Self::new(id, kind, now);
-        for (key, value) in records.filter(|(key, _)| !matches!(key.part, Part::Share(_))) {
+        for (key, value) in records {
             group.set(&key.part, Some(value));
         }
         group
@@ -163,9 +163,6 @@ impl ModernGroup {
                 }
                 self.current.insert(member_id.clone(), Arc::clone(current));
             }
-            (Part::Share(key), Some(ModernValue::Share(value))) => {
-                self.share.iter_mut().for_each(|share| share.apply(key, Some(value)));
-            }
             (Part::ShareSettings, Some(ModernValue::ShareSettings(settings))) => {
                 self.share.iter_mut().for_each(|share| share.settings = Arc::clone(settings));
             }
@@ -191,7 +188,8 @@ impl ModernGroup {
             }
             Part::Target(member_id) => _ = self.targets.remove(member_id),
             Part::Current(member_id) => self.release(member_id),
-            Part::Share(key) => self.share.iter_mut().for_each(|share| share.apply(key, None)),
+            // The partitions of a share group apply their records themselves.
+            Part::Share(_) => {}
             Part::ShareTopic(name) => {
                 self.share.iter_mut().for_each(|share| share.set_topic(name, None));
             }

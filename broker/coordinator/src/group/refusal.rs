@@ -59,7 +59,7 @@ impl GroupShard {
         match (self.groups.get(group_id), recorded) {
             (None, Some(mut group)) => {
                 if let Group::Modern(group) = &mut group {
-                    group.load_deliveries(deliveries, self.store.modern_of(group_id));
+                    group.load_deliveries(deliveries, &self.store);
                 }
                 self.groups.insert(group_id.clone(), group);
                 self.with_classic(group_id, now, out, ClassicGroup::resume);
@@ -76,6 +76,7 @@ impl GroupShard {
         self.timers.cancel(&Timer::Join(group_id.clone()));
         self.timers.cancel(&Timer::Sync(group_id.clone()));
         self.timers.cancel(&Timer::Lock(group_id.clone()));
+        self.timers.cancel(&Timer::Load(group_id.clone()));
         let members: Vec<&MemberId> = match &group {
             Group::Classic(group) => group.members().keys().chain(group.pending.keys()).collect(),
             Group::Modern(group) => group.members().keys().collect(),

@@ -20,7 +20,9 @@
 //!
 //! | file | contains |
 //! | --- | --- |
-//! | `run`, `open`, `partition` | the state of open records; their indexes; the progress in one partition |
+//! | `run`, `blocks`, `open`, `keys` | the state of open records, and their indexes |
+//! | `partition` | the progress in one partition |
+//! | `journal`, `records`, `load` | which records the log has; their format; loading and rolling back |
 //! | `topics` | where the group starts in a partition |
 //! | `deliver` | the steps of a member's request, and which records it acquires |
 //! | `acknowledge` | accepting, releasing, rejecting and renewing records |
@@ -34,7 +36,11 @@
 mod acknowledge;
 pub mod administer;
 pub(super) mod assignor;
+mod blocks;
 pub(super) mod deliver;
+mod journal;
+mod keys;
+mod load;
 mod locks;
 pub mod losses;
 pub mod open;
@@ -55,7 +61,7 @@ use bytes::BytesMut;
 use vltava_protocol::ids::{Timestamp, TopicName};
 
 use self::administer::Voided;
-use self::partition::{Block, SharePartition};
+use self::partition::SharePartition;
 use self::records::{ShareKey, ShareValue};
 use self::run::{Holder, Run};
 use self::sessions::Generations;
@@ -74,6 +80,8 @@ pub struct ShareState {
     topics: BTreeMap<TopicName, SubscribedTopic>,
     /// The settings of the last request. A new coordinator needs them before its first request.
     pub(super) settings: Arc<ShareSettings>,
+    /// While the partitions are being loaded: the first record that was not applied yet.
+    unloaded: Option<ShareKey>,
     generations: BTreeMap<MemberId, Generations>,
     draining: BTreeMap<MemberId, Draining>,
     voided: Vec<Voided>,
@@ -109,35 +117,13 @@ impl ShareState {
         self.partitions.get(id).is_some_and(|it| it.open.held_by(member_id).next().is_some())
     }
 
-    /// Applies a record. `None` is a tombstone.
-    pub(super) fn apply(&mut self, key: &ShareKey, value: Option<&ShareValue>) {
-        if value.is_some() {
-            self.partitions.entry(key.partition).or_default().apply(key.block, value);
-        } else if key.block == Block::Progress {
-            self.partitions.remove(&key.partition);
-        } else if let Some(partition) = self.partitions.get_mut(&key.partition) {
-            partition.apply(key.block, None);
-        }
-    }
-
-    /// Takes the partitions and sessions from the state before the group was loaded again.
-    pub(super) fn keep_deliveries_of(&mut self, before: Self) {
-        let (topics, settings) = (std::mem::take(&mut self.topics), Arc::clone(&self.settings));
-        *self = Self { topics, settings, ..before };
-    }
-
-    /// Completes the loading, in case the log has only the first batches of the last request.
-    pub(super) fn drop_incomplete_changes(&mut self) {
-        self.partitions.values_mut().for_each(SharePartition::drop_after_end);
-    }
-
-    /// Returns the records for everything that has changed since the last call, ordered by key.
+    /// Returns the records for everything that has changed since the last call, in the order for the log.
     pub(super) fn take_changes(&mut self) -> Vec<(ShareKey, Option<ShareValue>)> {
         let (mut changes, mut buffer) = (Vec::new(), BytesMut::new());
         for (&partition, state) in &mut self.partitions {
-            for block in state.take_changed() {
-                changes.push((ShareKey { partition, block }, state.value_of(block, &mut buffer)));
-            }
+            state.write_changes(&mut buffer, |part, value| {
+                changes.push((ShareKey { partition, part }, value));
+            });
         }
         changes
     }
@@ -145,7 +131,7 @@ impl ShareState {
     /// The keys of all records that describe the partitions, in order.
     pub(super) fn keys(&self) -> impl Iterator<Item = ShareKey> {
         self.partitions.iter().flat_map(|(&partition, state)| {
-            state.blocks().map(move |block| ShareKey { partition, block })
+            state.parts().map(move |part| ShareKey { partition, part })
         })
     }
 

@@ -22,6 +22,8 @@ pub(crate) enum Timer {
     Rebalance(GroupId, MemberId),
     /// A member of a share group may hold an expired lock.
     Lock(GroupId),
+    /// A share group continues to load its partitions.
+    Load(GroupId),
     /// The next check for expired offsets is due.
     Expiry,
 }

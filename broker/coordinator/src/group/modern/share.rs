@@ -19,10 +19,17 @@ use crate::group::response::{GroupResponse, Outcome};
 use crate::group::share::ShareState;
 use crate::group::share::administer::ShareChange;
 use crate::group::share::deliver::Standing;
+use crate::group::share::records::{ShareKey, ShareValue};
 use crate::group::share::request::{MemberRequest, ShareRequest, ShareResponse};
 use crate::group::share::settings::ShareSettings;
+use crate::group::store::GroupStore;
 use crate::group::timers::Timer;
 use crate::group::{Effect, Group, GroupShard, Token};
+
+/// How much of a group's partitions is loaded in one step: at most about 20,000 runs.
+const LOAD_STEP_BYTES: usize = 64 << 10;
+/// The time between two steps, in which the other groups are served.
+const LOAD_PAUSE_MS: i64 = 1;
 
 impl GroupShard {
     /// ShareFetch and ShareAcknowledge. The response is sent once the deliveries in it are committed.
@@ -70,6 +77,19 @@ impl GroupShard {
             let mut records = Vec::new();
             group.write_share_changes(&mut records);
             cx.store.append_in_batches(records, cx.out);
+        });
+    }
+
+    /// Whether a share group is still loading its partitions, and so can handle no request.
+    pub(crate) fn is_loading(&self, group_id: &GroupId) -> bool {
+        matches!(self.groups.get(group_id), Some(Group::Modern(group)) if group.unloaded().is_some())
+    }
+
+    /// Loads more of the partitions of a share group.
+    pub(crate) fn load_timer(&mut self, group_id: &GroupId, now: Timestamp, out: &mut Vec<Effect>) {
+        self.with_modern(group_id, now, out, |group, cx| {
+            group.continue_loading(cx.store, LOAD_STEP_BYTES);
+            group.resume_locks(cx);
         });
     }
 
@@ -121,6 +141,7 @@ impl GroupShard {
         let mut records = Vec::new();
         for group in self.groups.values_mut() {
             if let Group::Modern(group) = group {
+                group.continue_loading(&self.store, usize::MAX);
                 group.delete_share_topics(&topics, &mut records);
             }
         }
@@ -129,9 +150,16 @@ impl GroupShard {
 
     /// Undoes the changes of these records to the partitions of share groups, after the log refused them.
     pub(crate) fn roll_back_deliveries(&mut self, keys: &[ModernKey]) {
-        for key in keys.iter().filter(|key| matches!(key.part, Part::Share(_))) {
-            if let Some(Group::Modern(group)) = self.groups.get_mut(&key.group_id) {
-                group.set(&key.part, self.store.modern.get(key));
+        let mut refused: BTreeMap<&GroupId, Vec<&ShareKey>> = BTreeMap::new();
+        for key in keys {
+            if let Part::Share(share_key) = &key.part {
+                refused.entry(&key.group_id).or_default().push(share_key);
+            }
+        }
+        for (group_id, keys) in refused {
+            if let Ok(group) = share_group(&mut self.groups, group_id) {
+                let records = share_records(&self.store, ModernKey::first_of(group_id));
+                group.share_mut().roll_back(keys.into_iter(), records);
             }
         }
     }
@@ -145,9 +173,9 @@ impl GroupShard {
 }
 
 impl ModernGroup {
-    /// The delivery state of a share group; `None` for a consumer group.
+    /// The delivery state of a share group; `None` for a consumer group, and while it is being loaded.
     pub fn share(&self) -> Option<&ShareState> {
-        self.share.as_deref()
+        self.share.as_deref().filter(|share| share.unloaded().is_none())
     }
 
     /// Takes the delivery state out of a group that is about to be loaded again.
@@ -155,22 +183,27 @@ impl ModernGroup {
         self.share.take()
     }
 
-    /// Completes the loading of a share group. `kept` is its state before, already rolled back. It saves
-    /// decoding all open records for each append that the log refuses.
-    pub(crate) fn load_deliveries<'a>(
-        &mut self,
-        kept: Option<Box<ShareState>>,
-        records: impl Iterator<Item = (&'a ModernKey, &'a ModernValue)>,
-    ) {
+    /// Begins to load the partitions of a share group. `kept` is its state before, already rolled back. It
+    /// saves decoding all open records for each append that the log refuses.
+    pub(crate) fn load_deliveries(&mut self, kept: Option<Box<ShareState>>, store: &GroupStore) {
         let Some(share) = &mut self.share else { return };
-        if let Some(kept) = kept {
-            share.keep_deliveries_of(*kept);
-        } else {
-            for (key, value) in records.filter(|(key, _)| matches!(key.part, Part::Share(_))) {
-                self.set(&key.part, Some(value));
+        match kept {
+            Some(kept) => share.keep_deliveries_of(*kept),
+            None => {
+                share.load(share_records(store, ModernKey::first_of(&self.id)), LOAD_STEP_BYTES);
             }
         }
-        self.share_mut().drop_incomplete_changes();
+    }
+
+    fn continue_loading(&mut self, store: &GroupStore, bytes_max: usize) {
+        if let Some(next) = self.unloaded() {
+            let records = share_records(store, self.key(Part::Share(next)));
+            self.share_mut().load(records, bytes_max);
+        }
+    }
+
+    fn unloaded(&self) -> Option<ShareKey> {
+        self.share.as_ref()?.unloaded()
     }
 
     /// Stores which partitions the topics of a share group had when it subscribed to them.
@@ -214,9 +247,14 @@ impl ModernGroup {
         }
     }
 
-    /// Renews the locks of a share group that was just loaded, and sets their timer.
+    /// Renews the locks of a share group that was just loaded, and sets their timer. If it is not loaded
+    /// completely, schedules the next step instead.
     pub(super) fn resume_locks(&mut self, cx: &mut GroupContext<'_>) {
         let Some(share) = &mut self.share else { return };
+        if share.unloaded().is_some() {
+            cx.timers.set(Timer::Load(self.id.clone()), cx.after(LOAD_PAUSE_MS));
+            return;
+        }
         if planted(Bug::LocksForgotten) {
             return;
         }
@@ -258,7 +296,7 @@ impl ModernGroup {
         Ok(response)
     }
 
-    /// Adds the records for the changed blocks. The state in memory already has them.
+    /// Adds the records for the changed partitions. The state in memory already has them.
     fn write_share_changes(&mut self, records: &mut Vec<GroupRecord>) {
         for (key, value) in self.share_mut().take_changes() {
             let value = value.map(ModernValue::Share);
@@ -290,4 +328,17 @@ fn share_group<'a>(
         Some(Group::Modern(group)) if group.share.is_some() => Ok(group),
         _ => Err(ErrorCode::GroupIdNotFound),
     }
+}
+
+/// The records of the partitions of a group, from this key on.
+fn share_records(
+    store: &GroupStore,
+    from: ModernKey,
+) -> impl Iterator<Item = (&ShareKey, &ShareValue)> {
+    let records =
+        store.modern.range(&from).take_while(move |(key, _)| key.group_id == from.group_id);
+    records.filter_map(|(key, value)| match (&key.part, value) {
+        (Part::Share(key), ModernValue::Share(value)) => Some((key, value)),
+        _ => None,
+    })
 }

@@ -31,8 +31,10 @@ impl ShareState {
         // As in Kafka, acknowledgements for deleted records are never rejected.
         let log_start = request.log_start.unwrap_or(partition.log_start);
         let acks = &request.acknowledgements;
-        let is_valid = acks.iter().filter_map(|ack| ack.starting_at(log_start)).all(|ack| {
-            partition.is_held_by(&ack, by) || is_retry && partition.may_be_applied_already(&ack, by)
+        let is_valid = acks.iter().filter(|ack| ack.last >= log_start).all(|ack| {
+            let from = ack.first.max(log_start);
+            partition.is_held_by(from, ack.last, by)
+                || is_retry && partition.may_be_applied_already(ack, from, by)
         });
         if is_valid {
             let parts = || acks.iter().flat_map(Acknowledgement::parts);
@@ -69,29 +71,37 @@ impl ShareState {
 }
 
 impl SharePartition {
-    /// The runs that overlap the range of an acknowledgement, with the first and last offset of each overlap.
-    fn overlaps(&self, ack: &Acknowledgement) -> impl Iterator<Item = (Offset, Offset, &Run)> {
-        let Acknowledgement { first, last, .. } = *ack;
+    /// The runs that overlap a range, with the first and last offset of each overlap.
+    fn overlaps(
+        &self,
+        first: Offset,
+        last: Offset,
+    ) -> impl Iterator<Item = (Offset, Offset, &Run)> {
         let runs = self.open.overlapping(first..=last);
         runs.map(move |(from, run)| (first.max(from), last.min(run.last), run))
     }
 
-    /// Whether a member holds all records of an acknowledgement.
-    fn is_held_by(&self, ack: &Acknowledgement, by: Requester<'_>) -> bool {
-        let mut next = ack.first;
-        for (first, last, run) in self.overlaps(ack) {
+    /// Whether a member holds all records of a range.
+    fn is_held_by(&self, from: Offset, to: Offset, by: Requester<'_>) -> bool {
+        let mut next = from;
+        for (first, last, run) in self.overlaps(from, to) {
             if first != next || !by.holds(run) {
                 return false;
             }
             next = last.next();
         }
-        next > ack.last
+        next > to
     }
 
-    /// Whether an earlier attempt may have applied this acknowledgement. If so, no record that it completes
-    /// is open, unless the member still holds it.
-    fn may_be_applied_already(&self, ack: &Acknowledgement, by: Requester<'_>) -> bool {
-        self.overlaps(ack).all(|(first, last, run)| {
+    /// Whether an earlier attempt may have applied an acknowledgement from this offset on. If so, no record
+    /// that it completes is open, unless the member still holds it.
+    fn may_be_applied_already(
+        &self,
+        ack: &Acknowledgement,
+        from: Offset,
+        by: Requester<'_>,
+    ) -> bool {
+        self.overlaps(from, ack.last).all(|(first, last, run)| {
             by.holds(run) || !ack.types_of(first, last).iter().any(|it| it.completes())
         })
     }

@@ -58,10 +58,8 @@ impl ShareState {
         let (holder, has_session_ended) = self.holder_of(request, is_member)?;
         let by = Requester { holder: &Arc::new(holder), has_session_ended, settings, now };
 
-        // 1. This needs the delivery times of the acknowledged records, which step 2 removes.
-        if settings.is_ordered {
-            self.renew_prefetched(request, by);
-        }
+        // 1. Step 2 removes the acknowledged records.
+        let acknowledged_since = self.oldest_acknowledged(request, by);
 
         // 2. All partitions are acknowledged before any delivers, because step 5 depends on what the member
         //    still holds anywhere.
@@ -77,7 +75,10 @@ impl ShareState {
             partitions.push(PartitionResponse { is_acknowledged, ..PartitionResponse::default() });
         }
 
-        // 3. After step 2, because the last request of a session may still accept records.
+        // 3. After step 2, so that accepted records are neither renewed nor reclaimed.
+        if let Some(since) = acknowledged_since {
+            self.renew_prefetched(since, by);
+        }
         self.reclaim_from_ended_session(request, by);
 
         // 4. Before step 5, because a voided delivery counts as a held record and blocks its partition.
@@ -203,13 +204,14 @@ impl SharePartition {
         let run = self.open.get(first);
         let batch_size_max = run.batch_size_max.map_or(u64::MAX, u64::from);
         let remaining = acquisition.remaining.min(batch_size_max.saturating_sub(acquisition.count));
-        let available = if run.key.is_some() { 1 } else { run.count(first) };
-        let count = available.min(remaining).min(self.free_locks(acquisition));
+        let count = run.deliverable_count(first).min(remaining).min(self.free_locks(acquisition));
         if count == 0 {
             return false;
         }
         (acquisition.remaining, acquisition.count) = (remaining - count, acquisition.count + count);
-        self.open.truncate(first, first + (count as i64 - 1));
+        if count < run.count(first) {
+            self.open.split(first, first + (count as i64 - 1));
+        }
         self.open.update(first, |run| {
             run.lock(acquisition.by);
             push_merged(acquired, first, run);

@@ -113,16 +113,26 @@ impl ShareState {
     /// The Java client fetches from all nodes at once, and returns one response after the other. The
     /// application cannot renew a record that it has not seen yet, and would process it after later records
     /// with its key. Earlier records are not renewed: the member has skipped them, or never received them.
-    pub(super) fn renew_prefetched(&mut self, request: &MemberRequest, by: Requester<'_>) {
+    pub(super) fn renew_prefetched(&mut self, acknowledged_since: Timestamp, by: Requester<'_>) {
+        self.renew(by, |lock| lock.since.0 >= acknowledged_since.0 - OVERTAKING_MS);
+    }
+
+    /// With `share.order=key`: when the member got the oldest record that it acknowledges or renews now.
+    pub(super) fn oldest_acknowledged(
+        &self,
+        request: &MemberRequest,
+        by: Requester<'_>,
+    ) -> Option<Timestamp> {
+        if !by.settings.is_ordered {
+            return None;
+        }
         let acknowledged = request.partitions.iter().flat_map(|request| {
             let partition = self.partitions.get(&request.id);
             let acks = request.acknowledgements.iter();
             acks.filter_map(move |ack| partition?.open.overlapping(ack.first..=ack.first).next())
         });
         let locks = acknowledged.filter(|(_, run)| by.holds(run)).filter_map(Lock::of);
-        if let Some(oldest) = locks.map(|lock| lock.since).min() {
-            self.renew(by, |lock| lock.since.0 >= oldest.0 - OVERTAKING_MS);
-        }
+        locks.map(|lock| lock.since).min()
     }
 
     /// Renews the wanted locks of a member.

@@ -10,33 +10,32 @@
 //! behind its key ──▶ delayed ──▶ due, or suspects ──▶ held
 //! ```
 //!
-//! Runs are stored in blocks of 256 offsets, so that a change rewrites only its own block.
+//! Each change is also kept until it is written to the log.
 //!
-//! **Invariants:** no run crosses the boundary of a block. The indexes are a function of the runs and the
-//! time, because runs change only through `insert` and `remove`.
+//! **Invariant:** the indexes are a function of the runs and the time, because every change of a run is
+//! followed by `reindex`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::ops::{Bound, RangeInclusive};
 
 use vltava_protocol::ids::{Offset, Timestamp};
-use vltava_storage::bugs::{Bug, planted};
 
+use super::blocks::{Blocks, block_number, offsets_of_block};
+use super::keys::{KeyQueues, Unblocked, is_queued};
 use super::run::{Run, RunState};
 use crate::group::ids::MemberId;
 
-/// The number of offsets in a block. The position of an offset in its block fits in a byte.
-const BLOCK_OFFSETS: i64 = 256;
 /// The maximum number of delayed runs that become due in one step. The others follow in the next steps.
 const DUE_AT_ONCE_MAX: usize = 4_096;
 
 /// The open records of one partition. Each run is identified by its first offset.
 #[derive(Clone, Debug, Default)]
 pub struct OpenRuns {
-    runs: BTreeMap<Offset, Run>,
-    /// The runs that have a key and are not set aside.
-    by_key: BTreeSet<KeyEntry>,
-    /// The ready runs that are next. Each is in one of these three.
-    delayed: BTreeSet<(Timestamp, Offset)>,
+    runs: Blocks,
+    keys: KeyQueues,
+    /// The ready runs that are next. Each is in one of these three; a delayed one with the number of its
+    /// records that no other one blocks.
+    delayed: BTreeMap<(Timestamp, Offset), u64>,
     due: BTreeSet<Offset>,
     suspects: BTreeSet<Offset>,
     /// The held runs. No set is empty.
@@ -49,17 +48,19 @@ pub struct OpenRuns {
     held_records: u64,
     /// The number of records that are not set aside.
     unfinished_records: u64,
+    set_aside_records: u64,
     now: Timestamp,
-    /// The blocks that must be written to the log.
-    changed: BTreeSet<i64>,
+    /// The changes that must be written to the log, in order.
+    changes: Vec<Change>,
 }
 
-/// Sorts the runs of a key in the order in which they block each other.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct KeyEntry {
-    key: u64,
-    is_ready: bool,
-    first: Offset,
+/// The new state of consecutive offsets in one block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Change {
+    pub(super) first: Offset,
+    pub(super) last: Offset,
+    /// `None` if they are no longer open.
+    pub(super) run: Option<Run>,
 }
 
 /// Reading.
@@ -70,11 +71,11 @@ impl OpenRuns {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.runs.is_empty()
+        self.len() == 0
     }
 
     /// All runs, in order. Only for reports and for an operator's changes.
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (Offset, &Run)> {
+    pub fn iter(&self) -> impl Iterator<Item = (Offset, &Run)> {
         self.starting_in(Offset(i64::MIN)..=Offset(i64::MAX))
     }
 
@@ -84,13 +85,16 @@ impl OpenRuns {
         offsets: RangeInclusive<Offset>,
     ) -> impl Iterator<Item = (Offset, &Run)> {
         let (first, last) = offsets.into_inner();
-        let before = self.runs.range(..first).next_back().filter(|(_, run)| run.last >= first);
-        self.starting_in(before.map_or(first, |(from, _)| *from)..=last)
+        let start = self.runs.containing(first).inspect(|_| count_visit());
+        // Most ranges are within one run, and need no second search.
+        let covered = start.map_or(first, |(_, run)| run.last);
+        let rest = (covered < last).then(|| self.starting_in(covered.next()..=last));
+        start.into_iter().chain(rest.into_iter().flatten())
     }
 
     pub(super) fn get(&self, first: Offset) -> &Run {
         count_visit();
-        &self.runs[&first]
+        self.runs.get(first).expect("the caller has found the run")
     }
 
     /// The first run that can be delivered together with others.
@@ -136,11 +140,23 @@ impl OpenRuns {
         self.unfinished_records
     }
 
-    fn starting_in(
-        &self,
-        offsets: RangeInclusive<Offset>,
-    ) -> impl DoubleEndedIterator<Item = (Offset, &Run)> {
-        self.runs.range(offsets).map(|(first, run)| (*first, run)).inspect(|_| count_visit())
+    pub(super) fn set_aside_records(&self) -> u64 {
+        self.set_aside_records
+    }
+
+    pub(super) fn keys(&self) -> &KeyQueues {
+        &self.keys
+    }
+
+    /// The times after `now` at which records become due that no other one blocks, in order, and the number
+    /// of those records.
+    pub(super) fn delayed_after(&self, now: Timestamp) -> impl Iterator<Item = (Timestamp, u64)> {
+        let later = (Bound::Excluded((now, Offset(i64::MAX))), Bound::Unbounded);
+        self.delayed.range(later).map(|((time, _), records)| (*time, *records))
+    }
+
+    fn starting_in(&self, offsets: RangeInclusive<Offset>) -> impl Iterator<Item = (Offset, &Run)> {
+        self.runs.starting_in(offsets).inspect(|_| count_visit())
     }
 
     fn at<'a>(
@@ -157,29 +173,37 @@ impl OpenRuns {
     pub(super) fn advance(&mut self, now: Timestamp) {
         self.now = self.now.max(now);
         for _ in 0..DUE_AT_ONCE_MAX {
-            let Some(&(time, first)) = self.delayed.first() else { return };
+            let Some((&(time, first), _)) = self.delayed.first_key_value() else { return };
             if time > now {
                 return;
             }
             self.delayed.pop_first();
-            self.offer(first);
+            self.offer(first, &self.get(first).clone());
         }
     }
 
     /// Adds records that were not open, split at the boundaries of blocks.
     pub(super) fn add(&mut self, mut first: Offset, run: &Run) {
         while first <= run.last {
-            let last = run.last.min(*offsets_of_block(block_number(first)).end());
-            self.insert(first, Run { last, ..run.clone() });
+            let block = offsets_of_block(block_number(first));
+            let last = run.last.min(*block.end());
+            let part = Run { last, ..run.clone() };
+            self.changes.push(Change { first, last, run: Some(part.clone()) });
+            let before = block.contains(&first.previous()).then(|| first.previous());
+            let continued = before.and_then(|before| self.runs.containing(before));
+            let continued = continued.filter(|(_, it)| it.key == run.key && it.has_same_state(run));
+            match continued {
+                Some((from, _)) => _ = self.modify(from, |before| before.last = last),
+                None => self.insert(first, part),
+            }
             first = last.next();
         }
     }
 
-    /// Changes a run. It must not grow beyond its block.
+    /// Changes the state of a run, but neither its offsets nor its key.
     pub(super) fn update(&mut self, first: Offset, change: impl FnOnce(&mut Run)) {
-        let mut run = self.remove(first);
-        change(&mut run);
-        self.insert(first, run);
+        let run = self.modify(first, change);
+        self.changes.push(Change { first, last: run.last, run: Some(run) });
     }
 
     /// Returns the wanted runs in a range, after splitting those that extend beyond it.
@@ -189,42 +213,122 @@ impl OpenRuns {
         is_wanted: impl Fn(&Run) -> bool,
     ) -> Vec<Offset> {
         let (first, last) = (*offsets.start(), *offsets.end());
-        let wanted = self.overlapping(offsets).filter(|(_, run)| is_wanted(run));
-        let mut wanted: Vec<Offset> = wanted.map(|(from, _)| from).collect();
+        let (mut wanted, mut exceeds) = (Vec::new(), false);
+        for (from, run) in self.overlapping(offsets).filter(|(_, run)| is_wanted(run)) {
+            wanted.push(from);
+            exceeds = run.last > last;
+        }
         if let Some(from) = wanted.first_mut().filter(|from| **from < first) {
-            self.truncate(*from, first.previous());
+            self.split(*from, first.previous());
             *from = first;
         }
-        if let Some(from) = wanted.last() {
-            self.truncate(*from, last);
+        if let Some(from) = wanted.last().filter(|_| exceeds) {
+            self.split(*from, last);
         }
         wanted
     }
 
-    /// Makes the records of a run after `last`, if it has any, a run of their own.
-    pub(super) fn truncate(&mut self, first: Offset, last: Offset) {
-        let run = self.get(first);
-        if run.last > last {
-            let rest = run.clone();
-            self.update(first, |run| run.last = last);
-            self.insert(last.next(), rest);
-        }
+    /// Makes the records of a run after `last` a run of their own. There must be some. No record changes its
+    /// state, so the log needs no change.
+    pub(super) fn split(&mut self, first: Offset, last: Offset) {
+        let rest = self.get(first).clone();
+        self.modify(first, |run| run.last = last);
+        self.insert(last.next(), rest);
     }
 
     /// Renews the lock of a held run without writing it to the log: a new coordinator renews all locks. A
     /// renewal that a member learns of must be written, or a deposed coordinator could confirm it.
     pub(super) fn renew_in_memory(&mut self, first: Offset, deadline: Timestamp) {
-        if let Some(run) = self.runs.get_mut(&first) {
+        if let Some(run) = self.runs.get_mut(first) {
             run.renew(deadline);
         }
     }
 
     pub(super) fn remove(&mut self, first: Offset) -> Run {
-        self.withdraw(first);
-        let run = self.runs.remove(&first).expect("the caller has found the run");
-        self.changed.insert(block_number(first));
+        let run = self.take(first);
+        self.changes.push(Change { first, last: run.last, run: None });
+        run
+    }
+
+    /// Removes all runs.
+    pub(super) fn clear(&mut self) {
+        let mut changes = self.take_changes();
+        changes.extend(self.blocks().map(Change::clearing));
+        *self = Self { changes, ..Self::default() };
+    }
+}
+
+/// Changes that are not recorded for the log, and the indexes.
+impl OpenRuns {
+    fn insert(&mut self, first: Offset, run: Run) {
+        self.reindex(first, None, Some(&run));
+        self.runs.insert(first, run);
+    }
+
+    /// Returns a copy of the changed run.
+    fn modify(&mut self, first: Offset, change: impl FnOnce(&mut Run)) -> Run {
+        count_visit();
+        let run = self.runs.get_mut(first).expect("the caller has found the run");
+        let old = run.clone();
+        change(run);
+        let new = run.clone();
+        self.reindex(first, Some(&old), Some(&new));
+        new
+    }
+
+    fn take(&mut self, first: Offset) -> Run {
+        count_visit();
+        let run = self.runs.remove(first).expect("the caller has found the run");
+        self.reindex(first, Some(&run), None);
+        run
+    }
+
+    /// Replaces a run in all indexes.
+    fn reindex(&mut self, first: Offset, old: Option<&Run>, new: Option<&Run>) {
+        if let Some(old) = old {
+            self.unindex_state(first, old);
+        }
+        if let Some(new) = new {
+            self.index_state(first, new);
+        }
+        let unblocked = self.keys.replace(first, old, new);
+        let Unblocked { before, after } =
+            unblocked.unwrap_or(Unblocked { before: None, after: None });
+        if let Some(old) = old.filter(|old| before == Some(first) || !is_queued(old)) {
+            self.withdraw(first, old);
+        }
+        if let Some(new) = new.filter(|new| after == Some(first) || !is_queued(new)) {
+            self.offer(first, new);
+        }
+        if before == after {
+            return;
+        }
+        if let Some(blocked) = before.filter(|other| *other != first) {
+            self.withdraw(blocked, &self.get(blocked).clone());
+        }
+        if let Some(unblocked) = after.filter(|other| *other != first) {
+            self.offer(unblocked, &self.get(unblocked).clone());
+        }
+    }
+
+    fn index_state(&mut self, first: Offset, run: &Run) {
         match &run.state {
-            RunState::Ready { .. } => _ = self.expired.remove(&first),
+            RunState::Ready { expired: None, .. } => {}
+            RunState::Ready { expired: Some(_), .. } => _ = self.expired.insert(first),
+            RunState::Held { by, .. } => {
+                self.held.entry(by.member_id.clone()).or_default().insert(first);
+                self.held_records += run.count(first);
+            }
+            RunState::SetAside { is_copied: true, .. } => _ = self.copied.insert(first),
+            RunState::SetAside { is_copied: false, .. } => _ = self.uncopied.insert(first),
+        }
+        *self.records_like(run) += run.count(first);
+    }
+
+    fn unindex_state(&mut self, first: Offset, run: &Run) {
+        match &run.state {
+            RunState::Ready { expired: None, .. } => {}
+            RunState::Ready { expired: Some(_), .. } => _ = self.expired.remove(&first),
             RunState::Held { by, .. } => {
                 let held = self.held.get_mut(&by.member_id).expect("a held run is in the index");
                 held.remove(&first);
@@ -236,64 +340,18 @@ impl OpenRuns {
             RunState::SetAside { is_copied: true, .. } => _ = self.copied.remove(&first),
             RunState::SetAside { is_copied: false, .. } => _ = self.uncopied.remove(&first),
         }
-        if !run.is_set_aside() {
-            self.unfinished_records -= run.count(first);
-        }
-        if let Some(entry) = KeyEntry::of(first, &run) {
-            self.by_key.remove(&entry);
-            if let Some(next) = self.next_of(entry.key).filter(|next| entry < *next) {
-                self.offer(next.first);
-            }
-        }
-        run
+        *self.records_like(run) -= run.count(first);
     }
 
-    /// Removes all runs.
-    pub(super) fn clear(&mut self) {
-        *self = Self { changed: self.blocks(), ..Self::default() };
-    }
-
-    fn insert(&mut self, first: Offset, run: Run) {
-        self.changed.insert(block_number(first));
-        match &run.state {
-            RunState::Ready { expired: None, .. } => {}
-            RunState::Ready { expired: Some(_), .. } => _ = self.expired.insert(first),
-            RunState::Held { by, .. } => {
-                self.held.entry(by.member_id.clone()).or_default().insert(first);
-                self.held_records += run.count(first);
-            }
-            RunState::SetAside { is_copied: true, .. } => _ = self.copied.insert(first),
-            RunState::SetAside { is_copied: false, .. } => _ = self.uncopied.insert(first),
-        }
-        if !run.is_set_aside() {
-            self.unfinished_records += run.count(first);
-        }
-        let entry = KeyEntry::of(first, &run);
-        self.runs.insert(first, run);
-        if let Some(entry) = entry {
-            let next = self.next_of(entry.key);
-            self.by_key.insert(entry);
-            match next {
-                Some(next) if next < entry => return,
-                Some(next) => self.withdraw(next.first),
-                None => {}
-            }
-        }
-        self.offer(first);
-    }
-
-    /// The run that blocks all others with this key.
-    fn next_of(&self, key: u64) -> Option<KeyEntry> {
-        let least = KeyEntry { key, is_ready: false, first: Offset(i64::MIN) };
-        self.by_key.range(least..).next().filter(|entry| entry.key == key).copied()
+    fn records_like(&mut self, run: &Run) -> &mut u64 {
+        if run.is_set_aside() { &mut self.set_aside_records } else { &mut self.unfinished_records }
     }
 
     /// Indexes a run that has become next, if it is ready.
-    fn offer(&mut self, first: Offset) {
-        let run = self.get(first);
+    fn offer(&mut self, first: Offset, run: &Run) {
         let RunState::Ready { not_before, .. } = run.state else { return };
         if not_before > self.now {
-            self.delayed.insert((not_before, first));
+            self.delayed.insert((not_before, first), run.deliverable_count(first));
         } else if run.is_suspect() {
             self.suspects.insert(first);
         } else {
@@ -302,26 +360,19 @@ impl OpenRuns {
     }
 
     /// Undoes [`offer`](Self::offer).
-    fn withdraw(&mut self, first: Offset) {
-        let RunState::Ready { not_before, .. } = self.get(first).state else { return };
+    fn withdraw(&mut self, first: Offset, run: &Run) {
+        let RunState::Ready { not_before, .. } = run.state else { return };
         if !self.due.remove(&first) && !self.suspects.remove(&first) {
             self.delayed.remove(&(not_before, first));
         }
     }
 }
 
-/// Blocks.
+/// The log.
 impl OpenRuns {
-    /// The blocks that have a record in the log, or will have one.
-    pub(super) fn blocks(&self) -> BTreeSet<i64> {
-        let (mut blocks, mut from) = (self.changed.clone(), Offset(i64::MIN));
-        while let Some((first, _)) = self.runs.range(from..).next() {
-            let number = block_number(*first);
-            blocks.insert(number);
-            let Some(next) = offsets_of_block(number).end().checked_add(1) else { break };
-            from = next;
-        }
-        blocks
+    /// The blocks that have runs, in order.
+    pub(super) fn blocks(&self) -> impl Iterator<Item = i64> {
+        self.runs.numbers()
     }
 
     /// The runs of a block, in order.
@@ -329,67 +380,28 @@ impl OpenRuns {
         self.starting_in(offsets_of_block(number))
     }
 
-    /// Returns the blocks that have changed since the last call, after merging their equal neighbors.
-    pub(super) fn take_changed(&mut self) -> BTreeSet<i64> {
-        for number in std::mem::take(&mut self.changed) {
-            self.merge(number);
-            self.changed.insert(number);
-        }
-        std::mem::take(&mut self.changed)
+    /// Returns the changes since the last call, in order.
+    pub(super) fn take_changes(&mut self) -> Vec<Change> {
+        std::mem::take(&mut self.changes)
     }
 
-    /// Replaces the runs of a block with those from the log.
-    pub(super) fn replace_block(&mut self, number: i64, runs: Vec<(Offset, Run)>) {
-        let old: Vec<Offset> = self.of_block(number).map(|(first, _)| first).collect();
-        for first in old {
-            self.remove(first);
+    /// Applies a change from the log.
+    pub(super) fn load(&mut self, Change { first, last, run }: Change) {
+        for from in self.select(first..=last, |_| true) {
+            self.take(from);
         }
-        for (first, run) in runs {
+        if let Some(run) = run {
             self.insert(first, run);
         }
-        self.changed.remove(&number);
-    }
-
-    fn merge(&mut self, number: i64) {
-        // Each run that continues its predecessor, and the first of the runs that it joins.
-        let mut joining: Vec<(Offset, Offset)> = Vec::new();
-        let mut before: Option<(Offset, &Run)> = None;
-        for (first, run) in self.of_block(number) {
-            let continued = before.filter(|(_, before)| {
-                before.last.next() == first && before.key == run.key && before.has_same_state(run)
-            });
-            joining.extend(continued.map(|(start, _)| (first, start)));
-            before = Some((continued.map_or(first, |(start, _)| start), run));
-        }
-        for (first, start) in joining {
-            let last = self.remove(first).last;
-            self.update(start, |run| run.last = last);
-        }
     }
 }
 
-impl KeyEntry {
-    fn of(first: Offset, run: &Run) -> Option<Self> {
-        let is_ready = run.is_ready();
-        let is_ignored = is_ready && run.deliveries > 0 && planted(Bug::KeyOvertaken);
-        let key = run.key.filter(|_| !run.is_set_aside() && !is_ignored)?;
-        Some(Self { key, is_ready, first })
+impl Change {
+    /// Removes all runs of a block.
+    pub(super) fn clearing(block: i64) -> Self {
+        let (first, last) = offsets_of_block(block).into_inner();
+        Self { first, last, run: None }
     }
-}
-
-fn block_number(offset: Offset) -> i64 {
-    offset.0.div_euclid(BLOCK_OFFSETS)
-}
-
-/// The number must be that of an offset's block.
-pub(super) fn offsets_of_block(number: i64) -> RangeInclusive<Offset> {
-    let first = Offset(number * BLOCK_OFFSETS);
-    first..=first + (BLOCK_OFFSETS - 1)
-}
-
-/// Whether offsets can be in the block with this number.
-pub(super) fn is_block(number: i64) -> bool {
-    (0..=block_number(Offset(i64::MAX))).contains(&number)
 }
 
 #[cfg(test)]
@@ -420,7 +432,7 @@ impl OpenRuns {
         let next =
             with(Run::is_ready).filter(|(_, run)| run.key.is_none_or(|it| blocked.insert(it)));
         let next: Vec<Offset> = next.map(|(first, _)| first).collect();
-        let delayed = self.delayed.iter().map(|(_, first)| first);
+        let delayed = self.delayed.keys().map(|(_, first)| first);
         assert_eq!(sorted(&mut delayed.chain(&self.due).chain(&self.suspects)), next);
         assert_eq!(sorted(&mut self.held.values().flatten()), firsts(Run::is_held));
         assert_eq!(
@@ -429,5 +441,9 @@ impl OpenRuns {
         );
         assert_eq!(self.held_records, records(Run::is_held));
         assert_eq!(self.unfinished_records, records(|run| !run.is_set_aside()));
+        assert_eq!(self.set_aside_records, records(Run::is_set_aside));
+        let unblocked: u64 = next.iter().map(|it| self.get(*it).deliverable_count(*it)).sum();
+        let waiting: u64 = self.keys.backlogs().map(|(.., waiting)| waiting).sum();
+        assert_eq!(unblocked + waiting, records(Run::is_ready));
     }
 }

@@ -3,12 +3,17 @@
 //! A partition stores only its *open* records, as runs of equal state, and the offset at which new records
 //! begin. So one slow record costs one run, however far the others have advanced.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use bytes::BytesMut;
 use vltava_protocol::ids::{Offset, Timestamp};
 
+use super::blocks::block_number;
+use super::journal::{CHANGES_MAX, Journal};
 use super::losses::Losses;
-use super::open::OpenRuns;
+use super::open::{Change, OpenRuns};
+use super::records::{SharePart, ShareValue};
 use super::run::{Run, RunState};
 
 /// One partition, as a share group sees it.
@@ -16,6 +21,7 @@ use super::run::{Run, RunState};
 pub struct SharePartition {
     pub(super) progress: Progress,
     pub(super) open: OpenRuns,
+    journal: Journal,
     /// The progress that the log has, if any.
     written: Option<Progress>,
     /// The log start offset in the last request of a leader. Records before it are open only while they
@@ -33,17 +39,6 @@ pub struct Progress {
     /// Whether the group has read records, or an operator has set its offset.
     pub has_moved: bool,
     pub losses: Losses,
-}
-
-/// The part of a [`SharePartition`] that one record in the log describes.
-///
-/// The changes of a request are written in this order, and may need several batches. So the end never passes
-/// records whose state is not in the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Block {
-    /// The runs in the block of offsets with this number.
-    Runs(i64),
-    Progress,
 }
 
 impl SharePartition {
@@ -67,24 +62,6 @@ impl SharePartition {
 
     pub(super) fn set_end(&mut self, end: Offset) {
         (self.progress.end, self.progress.has_moved) = (end, true);
-    }
-
-    /// Applies the progress from the log.
-    pub(super) fn load_progress(&mut self, progress: Progress) {
-        (self.progress, self.written) = (progress, Some(progress));
-        self.logged.get_or_insert((progress.losses, Timestamp(0)));
-    }
-
-    /// The blocks that have changed since the last call, in order.
-    pub(super) fn take_changed(&mut self) -> impl Iterator<Item = Block> + use<> {
-        let has_progress = self.written.replace(self.progress) != Some(self.progress);
-        let runs = self.open.take_changed().into_iter().map(Block::Runs);
-        runs.chain(has_progress.then_some(Block::Progress))
-    }
-
-    /// The blocks that have a record in the log, in order.
-    pub(super) fn blocks(&self) -> impl Iterator<Item = Block> {
-        self.open.blocks().into_iter().map(Block::Runs).chain([Block::Progress])
     }
 
     /// Drops the runs of a request whose last batch the log does not have. Their records are new again.
@@ -123,5 +100,93 @@ impl SharePartition {
             RunState::SetAside { .. } => losses.dropped.add(run.count(first), now),
             _ => losses.deleted.add(run.count(first), now),
         }
+    }
+}
+
+/// The records in the log.
+impl SharePartition {
+    /// Passes the records for everything that has changed since the last call to `write`, in the order for
+    /// the log. `None` is a tombstone. `buffer` is scratch space.
+    pub(super) fn write_changes(
+        &mut self,
+        buffer: &mut BytesMut,
+        mut write: impl FnMut(SharePart, Option<ShareValue>),
+    ) {
+        for changes in self.open.take_changes().chunks(CHANGES_MAX) {
+            let number = self.journal.next_number();
+            self.journal.push(number, changes);
+            let changes = changes.iter().map(|it| (it.first, it.last, it.run.as_ref()));
+            write(SharePart::Delta(number), ShareValue::of_changes(changes, buffer));
+        }
+        // After the deltas, so that the end never passes records whose state is not in the log.
+        if self.written.replace(self.progress) != Some(self.progress) {
+            write(SharePart::Progress, Some(ShareValue::Progress(self.progress)));
+        }
+        while let Some((number, blocks)) = self.journal.pop_excess(self.open.len()) {
+            for block in blocks {
+                let runs =
+                    self.open.of_block(block).map(|(first, run)| (first, run.last, Some(run)));
+                write(SharePart::Block(block), ShareValue::of_changes(runs, buffer));
+            }
+            write(SharePart::Delta(number), None);
+        }
+    }
+
+    /// The parts that may have a record, in order.
+    pub(super) fn parts(&self) -> impl Iterator<Item = SharePart> {
+        let changed = self.journal.deltas().flat_map(|delta| delta.blocks.iter().copied());
+        let blocks: BTreeSet<i64> = self.open.blocks().chain(changed).collect();
+        let deltas = self.journal.deltas().map(|delta| SharePart::Delta(delta.number));
+        blocks.into_iter().map(SharePart::Block).chain(deltas).chain([SharePart::Progress])
+    }
+
+    /// Applies a record to the wanted blocks. Records must come in the order of their keys.
+    pub(super) fn load(
+        &mut self,
+        part: SharePart,
+        value: &ShareValue,
+        is_wanted: impl Fn(i64) -> bool,
+    ) {
+        if let ShareValue::Progress(progress) = *value {
+            (self.progress, self.written) = (progress, Some(progress));
+            self.logged.get_or_insert((progress.losses, Timestamp(0)));
+        }
+        if matches!(part, SharePart::Block(number) if !is_wanted(number)) {
+            return;
+        }
+        let changes = value.changes();
+        if let SharePart::Delta(number) = part {
+            self.journal.push(number, &changes);
+        }
+        for change in changes.into_iter().filter(|it| is_wanted(block_number(it.first))) {
+            self.open.load(change);
+        }
+    }
+
+    /// Drops the progress, the journal, and the blocks that may have changes which the log has refused.
+    /// Returns those blocks. They must be [loaded](Self::load) again.
+    pub(super) fn unload(&mut self, refused: &BTreeSet<SharePart>) -> BTreeSet<i64> {
+        let unwritten = self.open.take_changes();
+        let mut blocks: BTreeSet<i64> = unwritten.iter().map(|it| block_number(it.first)).collect();
+        for delta in std::mem::take(&mut self.journal).deltas() {
+            if refused.contains(&SharePart::Delta(delta.number)) {
+                blocks.extend(&delta.blocks);
+            }
+        }
+        // These cover the refused deltas that have left the journal already.
+        blocks.extend(refused.iter().filter_map(|part| match part {
+            SharePart::Block(number) => Some(number),
+            _ => None,
+        }));
+        for block in &blocks {
+            self.open.load(Change::clearing(*block));
+        }
+        self.written = None;
+        blocks
+    }
+
+    /// Whether the log has its progress.
+    pub(super) fn is_written(&self) -> bool {
+        self.written.is_some()
     }
 }

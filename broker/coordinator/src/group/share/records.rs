@@ -1,28 +1,30 @@
 //! The log records of share groups. Kafka keeps this state in another topic, in a format that only its
 //! brokers read, so this format is our own.
 //!
-//! Every replica keeps the value of each block in memory, and a change rewrites the whole block. So blocks
-//! stay encoded, and a run omits what it has in common with the previous one:
+//! Every replica keeps all values in memory, so they stay encoded. Blocks and deltas are lists of changes, and
+//! a change omits what it has in common with the previous one:
 //!
 //! ```text
-//! first, last  u8 each, the position in the block
 //! flags        u8
+//! block        i64, with NEW_BLOCK
+//! first, last  u8 each, the position in the block
 //! key          u64, with NEW_KEY
 //! with NEW_STATE:
 //!   counts     u16 each: deliveries, uncounted deliveries, the maximum batch size or 0
 //!   state      u8, and its fields
 //! ```
 //!
-//! A holder is its number within the block. Its first occurrence is followed by its fields.
+//! A holder is its number within the value. Its first occurrence is followed by its fields.
 
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId};
 
+use super::blocks::{block_number, is_block, offset_at, position_of};
 use super::losses::{Loss, Losses};
-use super::open::{is_block, offsets_of_block};
-use super::partition::{Block, Progress, SharePartition};
+use super::open::Change;
+use super::partition::Progress;
 use super::run::{Holder, Reason, Run, RunState};
 use super::topics::SubscribedTopic;
 use crate::group::ids::TopicIdPartition;
@@ -35,13 +37,17 @@ pub(crate) const SHARE_SETTINGS_KEY: i16 = 1002;
 /// The record type of a [`SubscribedTopic`].
 pub(crate) const SHARE_TOPIC_KEY: i16 = 1003;
 
-/// The number of [`Block::Progress`] in a key.
-const PROGRESS_BLOCK: i64 = -1;
+/// The kinds of [`SharePart`] in a key.
+const BLOCK: i8 = 0;
+const DELTA: i8 = 1;
+const PROGRESS: i8 = 2;
 
-/// The flags of a run. Without a flag for its key, it has that of the previous run.
+/// The flags of a change. Without a flag for its key, a run has that of the previous run.
 const NEW_KEY: i8 = 1;
 const NO_KEY: i8 = 2;
 const NEW_STATE: i8 = 4;
+const NEW_BLOCK: i8 = 8;
+const NOT_OPEN: i8 = 16;
 
 /// The states of a run.
 const READY: i8 = 0;
@@ -49,46 +55,29 @@ const EXPIRED: i8 = 1;
 const HELD: i8 = 2;
 const SET_ASIDE: i8 = 3;
 
-/// The key of a record: one block of one partition.
+/// The key of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShareKey {
     pub partition: TopicIdPartition,
-    pub block: Block,
+    pub part: SharePart,
 }
 
-/// The value of a record, of the same variant as the [`Block`] in its key.
+/// The part of a partition's state that one record describes. The parts are loaded in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum SharePart {
+    /// The runs in the block of offsets with this number, as they were at some time.
+    Block(i64),
+    /// Changes that their blocks may lack. Later ones have higher numbers.
+    Delta(i64),
+    Progress,
+}
+
+/// The value of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShareValue {
-    /// The encoded runs. Never empty.
-    Runs(Bytes),
+    /// The encoded changes of a block or a delta. Never empty.
+    Changes(Bytes),
     Progress(Progress),
-}
-
-impl SharePartition {
-    /// The value of a block; `None` if it has no runs. `buffer` is scratch space.
-    pub(super) fn value_of(&self, block: Block, buffer: &mut BytesMut) -> Option<ShareValue> {
-        let Block::Runs(number) = block else { return Some(ShareValue::Progress(self.progress)) };
-        buffer.clear();
-        encode_runs(number, self.open.of_block(number), buffer);
-        // The value may be kept for long, so it gets no spare capacity.
-        (!buffer.is_empty()).then(|| ShareValue::Runs(Bytes::copy_from_slice(buffer)))
-    }
-
-    /// Applies a record. `None` is a tombstone.
-    pub(super) fn apply(&mut self, block: Block, value: Option<&ShareValue>) {
-        let mut runs = Vec::new();
-        match (block, value) {
-            (_, Some(ShareValue::Progress(progress))) => self.load_progress(*progress),
-            (Block::Runs(number), Some(ShareValue::Runs(encoded))) => {
-                decode_runs(number, encoded, |first, run| runs.push((first, run.clone())))
-                    .expect("the value was checked when it was read");
-            }
-            _ => {}
-        }
-        if let Block::Runs(number) = block {
-            self.open.replace_block(number, runs);
-        }
-    }
 }
 
 impl ShareKey {
@@ -96,28 +85,32 @@ impl ShareKey {
         let (topic, partition) = self.partition;
         key.put_slice(topic.0.as_bytes());
         key.put_i32(partition.0);
-        key.put_i64(match self.block {
-            Block::Runs(number) => number,
-            Block::Progress => PROGRESS_BLOCK,
-        });
+        let (kind, number) = match self.part {
+            SharePart::Block(number) => (BLOCK, number),
+            SharePart::Delta(number) => (DELTA, number),
+            SharePart::Progress => (PROGRESS, 0),
+        };
+        key.put_i8(kind);
+        key.put_i64(number);
     }
 
     pub(crate) fn decode(key: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let partition = (TopicId(key.uuid()?), PartitionIndex(key.i32()?));
-        let block = match key.i64()? {
-            PROGRESS_BLOCK => Block::Progress,
-            number if is_block(number) => Block::Runs(number),
+        let part = match (key.i8()?, key.i64()?) {
+            (BLOCK, number) if is_block(number) => SharePart::Block(number),
+            (DELTA, number) if (0..i64::MAX).contains(&number) => SharePart::Delta(number),
+            (PROGRESS, 0) => SharePart::Progress,
             _ => return Err(DecodeError),
         };
-        Ok(Self { partition, block })
+        Ok(Self { partition, part })
     }
 
     /// Reads the value of a record with this key.
     pub(crate) fn decode_value(&self, value: &mut Reader<'_>) -> Result<ShareValue, DecodeError> {
-        if let Block::Runs(number) = self.block {
+        if self.part != SharePart::Progress {
             let encoded = value.bytes()?;
-            decode_runs(number, encoded, |_, _| {})?;
-            return Ok(ShareValue::Runs(Bytes::copy_from_slice(encoded)));
+            decode_changes(encoded, |_, _, _| {})?;
+            return Ok(ShareValue::Changes(Bytes::copy_from_slice(encoded)));
         }
         let (end, has_moved) = (Offset(value.i64()?), value.i8()? != 0);
         let mut loss = || Ok(Loss { records: value.i64()? as u64, at: Timestamp(value.i64()?) });
@@ -127,17 +120,40 @@ impl ShareKey {
 }
 
 impl ShareValue {
+    /// Encodes the first offset, the last offset and the run of each change. `None` if there is none.
+    /// `buffer` is scratch space.
+    pub(super) fn of_changes<'a>(
+        changes: impl Iterator<Item = (Offset, Offset, Option<&'a Run>)>,
+        buffer: &mut BytesMut,
+    ) -> Option<Self> {
+        buffer.clear();
+        encode_changes(changes, buffer);
+        // The value may be kept for long, so it gets no spare capacity.
+        (!buffer.is_empty()).then(|| Self::Changes(Bytes::copy_from_slice(buffer)))
+    }
+
+    pub(super) fn changes(&self) -> Vec<Change> {
+        let mut changes = Vec::new();
+        if let Self::Changes(encoded) = self {
+            let push = |first, last, run: Option<&Run>| {
+                changes.push(Change { first, last, run: run.cloned() });
+            };
+            decode_changes(encoded, push).expect("the value was checked when it was read");
+        }
+        changes
+    }
+
     /// The approximate size, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Self::Runs(encoded) => encoded.len(),
+            Self::Changes(encoded) => encoded.len(),
             Self::Progress(_) => size_of::<Progress>(),
         }
     }
 
     pub(crate) fn encode(&self, value: &mut BytesMut) {
         match self {
-            Self::Runs(encoded) => put_compact_bytes(value, encoded),
+            Self::Changes(encoded) => put_compact_bytes(value, encoded),
             Self::Progress(Progress { end, has_moved, losses }) => {
                 value.put_i64(end.0);
                 value.put_i8((*has_moved).into());
@@ -161,31 +177,46 @@ impl SubscribedTopic {
     }
 }
 
-/// What precedes the first run of a block.
+/// What precedes the first run of a value.
 fn before_first() -> Run {
     Run::new(Offset(-1), None, RunState::READY)
 }
 
-fn encode_runs<'a>(number: i64, runs: impl Iterator<Item = (Offset, &'a Run)>, to: &mut BytesMut) {
-    let (start, initial) = (*offsets_of_block(number).start(), before_first());
-    let (mut before, mut holders) = (&initial, Vec::new());
-    for (first, run) in runs {
-        let key_flag = match run.key {
-            key if key == before.key => 0,
-            Some(_) => NEW_KEY,
-            None => NO_KEY,
-        };
-        let state_flag = if run.has_same_state(before) { 0 } else { NEW_STATE };
-        let flags = key_flag | state_flag;
-        to.put_slice(&[(first - start) as u8, (run.last - start) as u8, flags as u8]);
-        if let (NEW_KEY, Some(key)) = (key_flag, run.key) {
+fn encode_changes<'a>(
+    changes: impl Iterator<Item = (Offset, Offset, Option<&'a Run>)>,
+    to: &mut BytesMut,
+) {
+    let initial = before_first();
+    let (mut before, mut block, mut holders) = (&initial, 0, Vec::new());
+    for (first, last, run) in changes {
+        let mut flags = run.map_or(NOT_OPEN, |run| differences(before, run));
+        if block == block_number(first) {
+            to.put_i8(flags);
+        } else {
+            (block, flags) = (block_number(first), flags | NEW_BLOCK);
+            to.put_i8(flags);
+            to.put_i64(block);
+        }
+        to.put_slice(&[position_of(first), position_of(last)]);
+        let Some(run) = run else { continue };
+        if let Some(key) = run.key.filter(|_| flags & NEW_KEY != 0) {
             to.put_u64(key);
         }
-        if state_flag != 0 {
+        if flags & NEW_STATE != 0 {
             encode_state(run, &mut holders, to);
         }
         before = run;
     }
+}
+
+/// The flags for the fields in which a run differs from the previous one.
+fn differences(before: &Run, run: &Run) -> i8 {
+    let key = match run.key {
+        key if key == before.key => 0,
+        Some(_) => NEW_KEY,
+        None => NO_KEY,
+    };
+    if run.has_same_state(before) { key } else { key | NEW_STATE }
 }
 
 fn encode_state<'a>(run: &'a Run, holders: &mut Vec<&'a Arc<Holder>>, to: &mut BytesMut) {
@@ -220,9 +251,9 @@ fn encode_state<'a>(run: &'a Run, holders: &mut Vec<&'a Arc<Holder>>, to: &mut B
 }
 
 fn encode_holder<'a>(holder: &'a Arc<Holder>, known: &mut Vec<&'a Arc<Holder>>, to: &mut BytesMut) {
-    // A block has at most one holder for each of its offsets, so the number fits.
-    let number = known.iter().position(|known| *known == holder);
-    to.put_u8(number.unwrap_or(known.len()) as u8);
+    // A value has at most one holder for each of its changes, so the number fits.
+    let number = known.iter().rposition(|known| *known == holder);
+    to.put_u16(number.unwrap_or(known.len()) as u16);
     if number.is_none() {
         known.push(holder);
         put_text(to, &holder.member_id);
@@ -231,21 +262,27 @@ fn encode_holder<'a>(holder: &'a Arc<Holder>, known: &mut Vec<&'a Arc<Holder>>, 
     }
 }
 
-fn decode_runs(
-    number: i64,
+fn decode_changes(
     encoded: &[u8],
-    mut visit: impl FnMut(Offset, &Run),
+    mut visit: impl FnMut(Offset, Offset, Option<&Run>),
 ) -> Result<(), DecodeError> {
-    let start = *offsets_of_block(number).start();
     let (mut from, mut run, mut holders) = (Reader::new(encoded), before_first(), Vec::new());
+    let mut block = 0;
     while !from.is_empty() {
-        let mut offset = || from.i8().map(|position| start + i64::from(position as u8));
+        let flags = from.i8()?;
+        if flags & NEW_BLOCK != 0 {
+            block = Some(from.i64()?).filter(|number| is_block(*number)).ok_or(DecodeError)?;
+        }
+        let mut offset = || from.i8().map(|position| offset_at(block, position as u8));
         let (first, last) = (offset()?, offset()?);
-        if first <= run.last || last < first {
+        if last < first {
             return Err(DecodeError);
         }
+        if flags & NOT_OPEN != 0 {
+            visit(first, last, None);
+            continue;
+        }
         run.last = last;
-        let flags = from.i8()?;
         if flags & NEW_KEY != 0 {
             run.key = Some(from.i64()? as u64);
         } else if flags & NO_KEY != 0 {
@@ -256,7 +293,7 @@ fn decode_runs(
             run.batch_size_max = Some(from.i16()? as u16).filter(|size| *size > 0);
             run.state = decode_state(&mut from, &mut holders)?;
         }
-        visit(first, &run);
+        visit(first, last, Some(&run));
     }
     Ok(())
 }
@@ -293,7 +330,7 @@ fn decode_holder(
     from: &mut Reader<'_>,
     known: &mut Vec<Arc<Holder>>,
 ) -> Result<Arc<Holder>, DecodeError> {
-    let number = usize::from(from.i8()? as u8);
+    let number = usize::from(from.i16()? as u16);
     if number == known.len() {
         let member_id = from.text()?.into();
         let (session_generation, request) = (from.i32()? as u32, from.i32()? as u32);

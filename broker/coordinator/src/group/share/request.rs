@@ -150,12 +150,6 @@ impl Acknowledgement {
         })
     }
 
-    /// The part from this offset on, if there is one.
-    pub(super) fn starting_at(&self, start: Offset) -> Option<Self> {
-        let (first, last) = (self.first.max(start), self.last);
-        (first <= last).then(|| Self { first, last, types: self.types_of(first, last).to_vec() })
-    }
-
     /// Whether it ends the delivery of the record at this offset.
     pub(super) fn ends_delivery_of(&self, offset: Offset) -> bool {
         (self.first..=self.last).contains(&offset)

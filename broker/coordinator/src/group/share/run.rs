@@ -76,6 +76,11 @@ impl Run {
         (self.last - first + 1) as u64
     }
 
+    /// How many of the records can be delivered at the same time.
+    pub(super) fn deliverable_count(&self, first: Offset) -> u64 {
+        if self.key.is_some() { 1 } else { self.count(first) }
+    }
+
     pub(super) fn holder(&self) -> Option<&Arc<Holder>> {
         match &self.state {
             RunState::Held { by, .. } => Some(by),

@@ -1,7 +1,5 @@
 //! Reports on a share partition: its progress, which records are waiting, and why.
 
-use std::collections::BTreeMap;
-
 use vltava_protocol::ids::{Offset, Timestamp};
 
 use super::partition::SharePartition;
@@ -43,36 +41,29 @@ impl SharePartition {
         self.end() - start - (self.open.unfinished_records() as i64 - deleted)
     }
 
-    /// Visits all open records, so it is only for the report on one group.
+    /// Reads an index entry for each key and each delayed run, so it is only for the report on one group.
     pub fn summary(&self, now: Timestamp) -> ShareSummary {
-        let mut summary = ShareSummary::default();
-        // For each key, the record that blocks it, and how many wait for it.
-        let mut backlogs: BTreeMap<u64, (Offset, u64)> =
-            self.open.held().filter_map(|(first, run)| Some((run.key?, (first, 0)))).collect();
-        for (first, run) in self.open.iter() {
-            let mut records = run.count(first);
-            match run.state {
-                RunState::Held { .. } => summary.held += records,
-                RunState::SetAside { .. } => summary.set_aside += records,
-                RunState::Ready { not_before, .. } => {
-                    if let Some(key) = run.key {
-                        let (blocking, waiting) = backlogs.entry(key).or_insert((first, 0));
-                        let behind = records - u64::from(*blocking == first);
-                        *waiting += behind;
-                        summary.behind_key += behind;
-                        records -= behind;
-                    }
-                    if not_before <= now {
-                        summary.ready += records;
-                    } else if records > 0 {
-                        summary.delayed += records;
-                        summary.next_due = summary.next_due.into_iter().chain([not_before]).min();
-                    }
-                }
-            }
+        let open = &self.open;
+        let (mut behind_key, mut longest) = (0, None);
+        for (key, unblocked, waiting) in open.keys().backlogs() {
+            behind_key += waiting;
+            longest = longest.max(Some((waiting, key, unblocked)));
         }
-        let backlogs = backlogs.into_values().filter(|(_, waiting)| *waiting > 0);
-        ShareSummary { longest_backlog: backlogs.max_by_key(|(_, waiting)| *waiting), ..summary }
+        let longest_backlog = longest.and_then(|(waiting, key, unblocked)| {
+            let held = || Some(open.held().find(|(_, run)| run.key == Some(key))?.0);
+            Some((unblocked.or_else(held)?, waiting))
+        });
+        let held = open.held_records();
+        let delayed: u64 = open.delayed_after(now).map(|(_, records)| records).sum();
+        ShareSummary {
+            held,
+            ready: open.unfinished_records() - held - delayed - behind_key,
+            delayed,
+            next_due: open.delayed_after(now).next().map(|(time, _)| time),
+            behind_key,
+            longest_backlog,
+            set_aside: open.set_aside_records(),
+        }
     }
 
     /// The first record that a member holds, that member, and the expiry of its lock.

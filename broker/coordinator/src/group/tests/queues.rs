@@ -1,6 +1,7 @@
 //! The rules of a share group, request by request, and what its requests cost.
 
 mod backlogs;
+mod journal;
 mod rules;
 
 use std::collections::BTreeMap;
@@ -32,7 +33,8 @@ struct Queue {
     shard: GroupShard,
     /// The committed batches of the coordinator.
     log: Vec<Vec<GroupRecord>>,
-    refuses_appends: bool,
+    /// How many more appends the log accepts.
+    appends_left: usize,
     metadata: Arc<MetadataImage>,
     settings: ShareSettings,
     now: Timestamp,
@@ -60,7 +62,7 @@ impl Queue {
         let mut queue = Self {
             shard: GroupShard::new(GroupConfig::default(), 0),
             log: Vec::new(),
-            refuses_appends: false,
+            appends_left: usize::MAX,
             metadata: Arc::default(),
             settings,
             now: Timestamp(1_000),
@@ -93,14 +95,22 @@ impl Queue {
         self.metadata = Arc::new(image);
     }
 
-    /// Replaces the coordinator by one that has read the log.
-    fn fail_over(&mut self) {
-        self.shard = GroupShard::new(GroupConfig::default(), 0);
+    /// A new coordinator that has read the log.
+    fn elect(&self) -> GroupShard {
+        let mut shard = GroupShard::new(GroupConfig::default(), 0);
         for (key, value) in self.log.iter().flatten().map(GroupRecord::encode) {
-            self.shard
-                .apply_committed(GroupRecord::decode(&key, value.as_deref()).unwrap().unwrap());
+            shard.apply_committed(GroupRecord::decode(&key, value.as_deref()).unwrap().unwrap());
         }
-        self.shard.on_elected(self.now, &mut Vec::new());
+        shard.on_elected(self.now, &mut Vec::new());
+        shard
+    }
+
+    /// Replaces the coordinator, and waits until it has loaded the group.
+    fn fail_over(&mut self) {
+        self.shard = self.elect();
+        while self.shard.is_loading(&GROUP.into()) {
+            self.pass(1);
+        }
     }
 
     fn execute(&mut self, mut out: Vec<Effect>) -> Option<GroupResponse> {
@@ -108,7 +118,7 @@ impl Queue {
         while !out.is_empty() {
             for effect in std::mem::take(&mut out) {
                 match effect {
-                    Effect::Append { seq, .. } if self.refuses_appends => {
+                    Effect::Append { seq, .. } if self.appends_left == 0 => {
                         self.shard.on_refused(
                             seq,
                             ErrorCode::NotEnoughReplicas,
@@ -117,6 +127,7 @@ impl Queue {
                         );
                     }
                     Effect::Append { seq, records } => {
+                        self.appends_left -= 1;
                         self.log.push(records);
                         self.shard.on_committed(seq, self.now, &mut out);
                     }

@@ -1,5 +1,8 @@
 //! Records that wait neither hold up others nor make them more expensive.
 
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
 use super::AcknowledgeType::Accept;
 use super::DeliveryTime::{At, Now};
 use super::*;
@@ -28,40 +31,71 @@ impl Queue {
     }
 }
 
+/// A job that has two requests of its own pays for rewriting a part of a block, whatever the backlog.
+fn check_cost_of_single_jobs(queue: &mut Queue, first: i64) {
+    let jobs = 200;
+    let (visits, bytes) =
+        queue.cost_of(|queue| (first..first + jobs).for_each(|offset| queue.do_job("a", offset)));
+    let (visits, bytes) = (visits / jobs as u64, bytes / jobs as usize);
+    assert!(visits < 100 && bytes < 2_500, "{visits} visits, {bytes} bytes");
+}
+
 #[test]
 fn delayed_records_neither_hold_up_others_nor_add_to_their_cost() {
-    let [small, large] = [500, LARGE].map(|waiting| {
+    for waiting in [500, LARGE] {
         let mut queue = Queue::new(ordered());
         queue.append_waiting(waiting, None, TOMORROW);
-        queue.append(11, None, Now);
+        queue.append(201, None, Now);
         queue.do_job("a", waiting);
-        queue.cost_of(|queue| (1..=10).for_each(|at| queue.do_job("a", waiting + at)))
-    });
-    assert_eq!(small, large);
+        check_cost_of_single_jobs(&mut queue, waiting + 1);
+    }
 }
 
 #[test]
 fn backlog_of_a_key_neither_holds_up_others_nor_adds_to_the_cost() {
-    let [small, large] = [500, LARGE].map(|waiting| {
+    for waiting in [500, LARGE] {
         let mut queue = Queue::new(ordered());
         queue.append_waiting(waiting, Some(1), 1);
         queue.append(1, Some(2), Now);
         assert_eq!(queue.fetch("a", 1), [0]);
         queue.do_job("b", waiting);
         queue.acknowledge("a", &[0], Accept);
-        queue.cost_of(|queue| {
-            (1..=10).for_each(|offset| queue.do_job("a", offset));
-            // These load the group again, or search it.
-            queue.refuses_appends = true;
+        check_cost_of_single_jobs(&mut queue, 1);
+        // These load the group again, or search it.
+        let (visits, _) = queue.cost_of(|queue| {
+            queue.appends_left = 0;
             assert!(queue.send("a", 1, PartitionRequest::default()).is_err());
-            queue.refuses_appends = false;
+            queue.appends_left = usize::MAX;
             queue.heartbeat("c", 0);
-            assert_eq!(queue.fetch("c", 1), [11]);
+            assert_eq!(queue.fetch("c", 1), [201]);
             queue.pass(30_000);
             queue.submit(GroupRequest::DescribeShareOffsets);
-        })
-    });
-    assert_eq!(small, large);
+            assert_eq!(queue.partition().summary(queue.now).behind_key, waiting as u64 - 202);
+        });
+        assert!(visits < 5_000, "{visits}");
+    }
+}
+
+/// Members that can take more than the keys supply let the keys drift apart, so a poll changes many blocks.
+#[test]
+fn ordered_job_has_a_bounded_cost_when_members_outnumber_keys() {
+    const JOBS: usize = 8_000;
+    for (keys, member_count) in [(1_667, 8), (100, 3)] {
+        let (mut queue, mut rng) = (Queue::new(ordered()), ChaCha8Rng::seed_from_u64(0));
+        (0..JOBS).for_each(|_| queue.append(1, Some(rng.random_range(0..keys)), Now));
+        let mut members: Vec<_> = (0..member_count).map(|it| (format!("m{it}"), vec![])).collect();
+        members.iter().for_each(|(member, _)| _ = queue.heartbeat(member, 0));
+        let (visits, bytes) = queue.cost_of(|queue| {
+            while queue.partition().start() < queue.end() {
+                for (member, held) in &mut members {
+                    assert!(queue.acknowledge(member, held, Accept));
+                    *held = queue.fetch(member, 500);
+                }
+            }
+        });
+        let (visits, bytes) = (visits as usize / JOBS, bytes / JOBS);
+        assert!(visits <= 12 && bytes <= 120, "{keys} keys: {visits} visits, {bytes} bytes");
+    }
 }
 
 #[test]
@@ -91,16 +125,54 @@ fn limit_stops_only_the_partitions_with_many_waiting_records() {
 }
 
 #[test]
-fn failover_between_the_batches_of_a_request_loses_no_record() {
+fn failover_or_refusal_between_the_batches_of_a_request_loses_no_record() {
+    for is_failover in [true, false] {
+        let mut queue = Queue::new(ordered());
+        queue.append_waiting(LARGE, Some(1), TOMORROW);
+        let (from, until, records) = (Offset::ZERO, queue.end(), queue.records.clone());
+        let candidates = Some(Candidates { from, until, records });
+        queue.appends_left = 1;
+        queue
+            .send("a", 1, PartitionRequest { candidates, ..PartitionRequest::default() })
+            .unwrap_err();
+        queue.appends_left = usize::MAX;
+        if is_failover {
+            queue.fail_over();
+        }
+        assert!(queue.partition().open().is_empty());
+        assert!(queue.fetch("a", 1).is_empty());
+        assert_eq!(queue.partition().summary(queue.now).behind_key, LARGE as u64 - 1);
+        assert_eq!(queue.partition().done_ahead(), 0);
+    }
+}
+
+#[test]
+fn large_group_is_loaded_in_steps_and_keeps_its_locks() {
     let mut queue = Queue::new(ordered());
-    queue.append_waiting(LARGE, Some(1), TOMORROW);
-    let (from, until, records) = (Offset::ZERO, queue.end(), queue.records.clone());
-    let (candidates, before) = (Some(Candidates { from, until, records }), queue.log.len());
-    queue.send("a", 1, PartitionRequest { candidates, ..PartitionRequest::default() }).unwrap();
-    assert!(queue.log.len() > before + 1);
-    queue.log.truncate(before + 1);
+    queue.append_waiting(LARGE / 2, None, TOMORROW);
+    queue.append(1, None, Now);
+    assert_eq!(queue.fetch("a", 1), [LARGE / 2]);
+    queue.pass(20_000);
+    queue.shard = queue.elect();
+    let mut steps = 0;
+    while let Err(code) = queue.send("b", 1, PartitionRequest::default()) {
+        assert_eq!(code, ErrorCode::CoordinatorLoadInProgress);
+        assert!(queue.shard.group(GROUP).unwrap().share().is_none());
+        queue.pass(1);
+        steps += 1;
+    }
+    assert!(steps > 1, "{steps}");
+    assert_eq!(queue.partition().summary(queue.now).delayed, LARGE as u64 / 2);
+    queue.pass(29_000);
+    assert!(queue.fetch("b", 1).is_empty());
+    queue.pass(1_000);
+    assert_eq!(queue.fetch("b", 1), [LARGE / 2]);
+
+    // The tombstones must cover the records that were not loaded yet.
+    queue.shard = queue.elect();
+    let mut out = Vec::new();
+    queue.shard.on_topics_deleted(&[(TopicName::new(TOPIC), queue.id.0)].into(), &mut out);
+    queue.execute(out);
     queue.fail_over();
-    assert!(queue.fetch("a", 1).is_empty());
-    assert_eq!(queue.partition().summary(queue.now).behind_key, LARGE as u64 - 1);
-    assert_eq!(queue.partition().done_ahead(), 0);
+    assert!(queue.share().partitions().is_empty());
 }
