@@ -10,8 +10,9 @@ use vltava_coordinator::group::share::request::Acquired;
 use vltava_coordinator::replay::ReplayError;
 use vltava_node::partition::committed::read_committed;
 use vltava_protocol::ids::Offset;
-use vltava_protocol::record::batch::{split_batches, verify_crc};
-use vltava_protocol::record::{Attributes, BatchBuilder, BatchFields, BatchHeader, Codec};
+use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, split_batches, verify_crc};
+use vltava_protocol::record::varint::read_varint;
+use vltava_protocol::record::{BatchHeader, Codec, Records};
 use vltava_storage::read_view::ReadView;
 
 use super::read::{READ_BYTES, for_each_record, has_all_offsets, has_records};
@@ -19,9 +20,9 @@ use super::read::{READ_BYTES, for_each_record, has_all_offsets, has_records};
 /// The maximum number of gaps that one read reports. Later reads find the others.
 const GAPS_MAX: usize = 1_000;
 /// A smaller batch is always sent whole.
-const TRIMMED_BYTES_MIN: usize = 16 << 10;
+const TRIMMED_BYTES_MIN: usize = 2 << 10;
 /// A batch is trimmed if it has at least this many records for each acquired one.
-const TRIMMED_RECORDS_MIN: i64 = 4;
+const TRIMMED_RECORDS_MIN: i64 = 2;
 
 /// The first and the last offset of consecutive records.
 type Offsets = (Offset, Offset);
@@ -98,8 +99,10 @@ impl Batches {
             }
         }
         let sent = &self.sent[sent_before..];
-        if !sent.is_empty() {
-            self.records.extend_from_slice(trim(header, batch, sent).as_ref().unwrap_or(batch));
+        let start = self.records.len();
+        if !sent.is_empty() && append_trimmed(header, batch, sent, &mut self.records).is_none() {
+            self.records.truncate(start);
+            self.records.extend_from_slice(batch);
         }
         Ok(())
     }
@@ -155,10 +158,15 @@ fn offsets_of(header: &BatchHeader, batch: &[u8]) -> Result<Vec<Offsets>, Replay
     Ok(offsets)
 }
 
-/// A batch with only the sent records, if they are a small part of a large batch. A compressed batch is never
-/// trimmed, because inflating it costs more than sending it. Neither is a damaged one, which would get a
-/// valid checksum.
-fn trim(header: &BatchHeader, batch: &[u8], sent: &[Acquired]) -> Option<Bytes> {
+/// Appends a batch with only the sent records, if they are a small part of a large batch. A compressed batch
+/// is never trimmed, because inflating it costs more than sending it. Neither is a damaged one, which would
+/// get a valid checksum.
+fn append_trimmed(
+    header: &BatchHeader,
+    batch: &[u8],
+    sent: &[Acquired],
+    to: &mut BytesMut,
+) -> Option<()> {
     let count: i64 = sent.iter().map(|it| it.last - it.first + 1).sum();
     if batch.len() < TRIMMED_BYTES_MIN
         || count * TRIMMED_RECORDS_MIN > header.record_count.into()
@@ -167,29 +175,39 @@ fn trim(header: &BatchHeader, batch: &[u8], sent: &[Acquired]) -> Option<Bytes> 
     {
         return None;
     }
-    let (mut builder, mut sent) = (BatchBuilder::new(Codec::None, None), sent.iter().peekable());
-    for_each_record(header, batch, |offset, record| {
-        if sent.peek().is_some_and(|next| next.first <= offset) {
-            let timestamp = header.timestamp_of(record.timestamp_delta);
-            builder.append_record(record.offset_delta, timestamp, record);
-            sent.next_if(|next| next.last == offset);
+    let start = to.len();
+    to.extend_from_slice(&batch[..BATCH_HEADER_BYTES]);
+    let (mut rest, mut offset) = (&batch[BATCH_HEADER_BYTES..], header.base_offset.previous());
+    for range in sent {
+        while offset < range.last {
+            let record = split_record(&mut rest)?;
+            offset = if has_all_offsets(header) {
+                offset.next()
+            } else {
+                header.offset_of(Records::new(record, 1).next()?.ok()?.offset_delta)
+            };
+            if offset >= range.first {
+                to.extend_from_slice(record);
+            }
         }
-        sent.peek().is_some()
-    })
-    .ok()?;
-    let fields = BatchFields {
-        base_offset: header.base_offset,
-        leader_epoch: header.leader_epoch,
-        attributes: Attributes::default().with_timestamp_type(header.attributes.timestamp_type()),
-        ..BatchFields::default()
-    };
-    builder.build_spanning(&fields, header.last_offset_delta).ok()
+    }
+    BatchHeader { record_count: count as i32, ..*header }.seal(&mut to[start..]);
+    Some(())
+}
+
+/// Splits off the first record of a payload, without parsing more than its length.
+fn split_record<'a>(payload: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let mut body = *payload;
+    let length = usize::try_from(read_varint(&mut body)?).ok()?;
+    let (record, rest) = payload.split_at_checked(payload.len() - body.len() + length)?;
+    *payload = rest;
+    Some(record)
 }
 
 #[cfg(test)]
 mod tests {
     use vltava_protocol::ids::Timestamp;
-    use vltava_protocol::record::Record;
+    use vltava_protocol::record::{BatchBuilder, BatchFields, Record};
 
     use super::*;
 
@@ -246,7 +264,7 @@ mod tests {
     #[test]
     fn large_batch_is_trimmed_to_few_acquired_records() {
         let log = [batch(0, 999, &(0..1_000).collect::<Vec<_>>())];
-        assert_eq!(read(&log, &[(0, 499)]).records, log[0]);
+        assert_eq!(read(&log, &[(0, 500)]).records, log[0]);
         let trimmed = read(&log, &[(7, 8), (500, 500)]).records;
         assert!(trimmed.len() < 500 && verify_crc(&trimmed));
         let (header, mut records) = (BatchHeader::parse(&trimmed).unwrap(), Vec::new());

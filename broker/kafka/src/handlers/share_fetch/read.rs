@@ -116,11 +116,11 @@ fn describe(offset: Offset, record: &Record<'_>, settings: &ShareSettings) -> Ne
     NewRecords { first: offset, last: offset, key, delivery_time }
 }
 
-/// The first 64 bits of a strong hash. Two keys with the same hash only wait for each other.
+/// FNV-1a. The hash is stored, so it must never change. Two keys with the same hash only wait for each other,
+/// and a producer that forges one could just as well use the key.
 fn hash(key: &[u8]) -> u64 {
-    use sha2::Digest;
-    let hash = sha2::Sha256::digest(key);
-    u64::from_be_bytes(*hash.first_chunk().expect("a SHA-256 hash has 32 bytes"))
+    let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+    key.iter().fold(0xcbf2_9ce4_8422_2325, mix)
 }
 
 fn delivery_time(headers: Headers<'_>) -> DeliveryTime {
