@@ -84,7 +84,9 @@ fn ordered_job_has_a_bounded_cost_when_members_outnumber_keys() {
         let (mut queue, mut rng) = (Queue::new(ordered()), ChaCha8Rng::seed_from_u64(0));
         (0..JOBS).for_each(|_| queue.append(1, Some(rng.random_range(0..keys)), Now));
         let mut members: Vec<_> = (0..member_count).map(|it| (format!("m{it}"), vec![])).collect();
-        members.iter().for_each(|(member, _)| _ = queue.heartbeat(member, 0));
+        for (member, _) in &members {
+            queue.heartbeat(member, 0);
+        }
         let (visits, bytes) = queue.cost_of(|queue| {
             while queue.partition().start() < queue.end() {
                 for (member, held) in &mut members {

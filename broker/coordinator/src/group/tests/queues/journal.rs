@@ -84,7 +84,9 @@ fn refusal_changes_nothing_and_failover_after_any_record_loses_nothing() {
     for seed in 0..2 {
         let (mut queue, mut rng) = (Queue::new(ordered()), ChaCha8Rng::seed_from_u64(seed));
         for step in 0..100 {
-            MEMBERS.iter().for_each(|member| _ = queue.heartbeat(member, 0));
+            for member in MEMBERS {
+                queue.heartbeat(member, 0);
+            }
             queue.log = vec![queue.shard.iter_committed().collect()];
             let before = state_of(&queue.shard);
             let is_refused = rng.random_ratio(1, 8);
@@ -121,7 +123,9 @@ fn refusal_changes_nothing_and_failover_after_any_record_loses_nothing() {
 fn deletion_leaves_no_record_of_the_partition_unless_it_is_refused() {
     let (mut queue, mut rng) = (Queue::new(ordered()), ChaCha8Rng::seed_from_u64(0));
     (0..40).for_each(|step| queue.poll_at_random(MEMBERS[step % 2], &mut rng));
-    MEMBERS.iter().for_each(|member| _ = queue.heartbeat(member, LEAVE));
+    for member in MEMBERS {
+        queue.heartbeat(member, LEAVE);
+    }
     let topic = queue.id.0;
     let delete = || GroupRequest::AlterShareGroup(ShareChange::Delete(vec![topic]));
     let before = state_of(&queue.shard);
