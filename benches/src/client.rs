@@ -11,6 +11,9 @@ use bytes::{Buf, Bytes};
 use vltava_benches::fixtures::{self, PRODUCE_VERSION};
 use vltava_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use vltava_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
+use vltava_protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
 use vltava_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use vltava_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -19,12 +22,14 @@ use vltava_protocol::messages::{
     ApiKey, ApiVersionsRequest, ApiVersionsResponse, BrokerId, CreateTopicsRequest,
     CreateTopicsResponse, Decodable, DeleteTopicsRequest, DeleteTopicsResponse,
     DescribeLogDirsRequest, DescribeLogDirsResponse, Encodable, FindCoordinatorRequest,
-    FindCoordinatorResponse, HeaderVersion, ListOffsetsRequest, ListOffsetsResponse,
-    OffsetCommitRequest, OffsetCommitResponse, ProduceResponse, StrBytes, TopicName,
+    FindCoordinatorResponse, HeaderVersion, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse, ListOffsetsRequest, ListOffsetsResponse, OffsetCommitRequest,
+    OffsetCommitResponse, ProduceResponse, StrBytes, TopicName,
 };
 
 use crate::error::{BenchError, io_error};
 
+const ALTER_CONFIGS_VERSION: i16 = 1;
 const API_VERSIONS_VERSION: i16 = 0;
 const CREATE_TOPICS_VERSION: i16 = 7;
 const DELETE_TOPICS_VERSION: i16 = 5;
@@ -34,10 +39,12 @@ const LIST_OFFSETS_VERSION: i16 = 7;
 const OFFSET_COMMIT_VERSION: i16 = 8;
 /// `ListOffsetsRequest.LATEST_TIMESTAMP`.
 const LATEST: i64 = -1;
+/// `ConfigResource.Type.GROUP`.
+const GROUP_RESOURCE: i8 = 32;
 /// The timeout for a response.
 const ANSWER_WITHIN: Duration = Duration::from_mins(2);
-/// The longest expected response: the offsets of ten thousand partitions.
-const ANSWER_BYTES_MAX: usize = 4 << 20;
+/// The longest expected response: the records of a ShareFetch.
+const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// The time between two checks whether a broker is ready.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(1);
 
@@ -138,6 +145,27 @@ impl Client {
         })
     }
 
+    /// Sets keys in the settings of a group.
+    pub(crate) fn configure_group(
+        &mut self,
+        group: &str,
+        settings: &[(&str, &str)],
+    ) -> Result<(), BenchError> {
+        let text = |text: &str| StrBytes::from_string(text.to_owned());
+        let configs = settings.iter().map(|(name, value)| {
+            AlterableConfig::default().with_name(text(name)).with_value(Some(text(value)))
+        });
+        let resource = AlterConfigsResource::default()
+            .with_resource_type(GROUP_RESOURCE)
+            .with_resource_name(text(group))
+            .with_configs(configs.collect());
+        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+        let (api, what) = (ApiKey::IncrementalAlterConfigs, "IncrementalAlterConfigs");
+        let response: IncrementalAlterConfigsResponse =
+            self.call(api, ALTER_CONFIGS_VERSION, &request, what)?;
+        check(what, response.responses.first().map(|resource| resource.error_code))
+    }
+
     /// Commits an offset in partition 0, like a consumer without a group protocol.
     pub(crate) fn commit(
         &mut self,
@@ -166,8 +194,13 @@ impl Client {
 
     /// Produces one batch with `acks=all` to the first partition of a topic.
     pub(crate) fn produce(&mut self, topic: &str, batch: &Bytes) -> Result<(), BenchError> {
+        self.produce_to((topic, 0), batch)
+    }
+
+    /// Like [`produce`](Self::produce), to any partition.
+    pub(crate) fn produce_to(&mut self, to: (&str, i32), batch: &Bytes) -> Result<(), BenchError> {
         self.correlation_id += 1;
-        let frame = fixtures::produce_frame(topic, batch, self.correlation_id);
+        let frame = fixtures::produce_frame_to(to, -1, batch, self.correlation_id);
         let response: ProduceResponse = self.exchange(&frame, PRODUCE_VERSION, "Produce")?;
         let topic = response.responses.first();
         let partition = topic.and_then(|topic| topic.partition_responses.first());
@@ -222,7 +255,8 @@ impl Client {
         Ok(response.api_keys.iter().any(|served| served.api_key == api as i16))
     }
 
-    fn call<Q, R>(
+    /// Sends any request. `what` names it in errors.
+    pub(crate) fn call<Q, R>(
         &mut self,
         api: ApiKey,
         version: i16,

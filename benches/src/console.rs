@@ -116,7 +116,8 @@ fn watching(broker: &Broker, admin: SocketAddr, figures: &mut Figures) -> Result
     Ok(())
 }
 
-fn ask(admin: SocketAddr, path: &str) -> Result<Value, BenchError> {
+/// Gets the data of a page.
+pub(crate) fn ask(admin: SocketAddr, path: &str) -> Result<Value, BenchError> {
     let address = format!("http://{admin}/console/api/{path}");
     let answer = ureq::get(&address).call().and_then(|mut answer| answer.body_mut().read_json());
     answer.map_err(foreign(path))

@@ -13,6 +13,7 @@ mod embed;
 mod error;
 mod figures;
 mod process;
+mod queues;
 mod scale;
 mod secured;
 mod table;
@@ -45,6 +46,8 @@ enum Command {
     Figures(figures::Options),
     /// Draw `benches/results.svg` from `benches/results/compare.json`.
     Graph,
+    /// Measure what a job of a share group costs: with an order by key, and next to records that wait.
+    Queues(queues::Options),
     /// Measure a cluster of many nodes on this machine: at rest, with nodes gone, and with one more.
     Scale(scale::Options),
     /// Measure what TLS and logins cost.
@@ -62,6 +65,7 @@ fn main() -> ExitCode {
         Command::Embed(options) => embed::run(&options).map_err(|error| error.to_string()),
         Command::Figures(options) => figures::run(&options).map_err(|error| error.to_string()),
         Command::Graph => compare::graph::draw().map_err(|error| error.to_string()),
+        Command::Queues(options) => queues::run(&options).map_err(|error| error.to_string()),
         Command::Scale(options) => scale::run(&options).map_err(|error| error.to_string()),
         Command::Secured(options) => secured::run(&options).map_err(|error| error.to_string()),
         Command::Table(options) => {
