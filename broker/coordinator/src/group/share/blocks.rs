@@ -1,7 +1,7 @@
 //! The runs of a partition, by their first offset, in blocks of 256 offsets.
 //!
-//! With an order by key, each record is a run, and a poll finds its runs all over the backlog. So a block is an
-//! array with a bitmap: a lookup costs one cache miss, and a run takes half the memory that it would in a tree.
+//! With an order by key, each record is a run, and a poll finds its runs all over the backlog. So a block is
+//! an array with a bitmap, which needs fewer cache misses and less memory than a tree.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -9,7 +9,7 @@
 //! loading applies:   all blocks ──▶ all deltas, the oldest first
 //! ```
 //!
-//! A change gives the new state of its offsets, so it does no harm to apply it to a block that has it already.
+//! A change gives the new state of its offsets, and may be applied to a block that has it already.
 //! So the log may end after any of these records.
 //!
 //! The deltas have a few changes for each run of the partition, up to a limit. So a change pays for rewriting

@@ -1,8 +1,8 @@
 //! The log records of share groups. Kafka keeps this state in another topic, in a format that only its
 //! brokers read, so this format is our own.
 //!
-//! Every replica keeps all values in memory, so they stay encoded. Blocks and deltas are lists of changes, and
-//! a change omits what it has in common with the previous one:
+//! Every replica keeps all values in memory, so they stay encoded. Blocks and deltas are lists of changes,
+//! and a change omits what it has in common with the previous one:
 //!
 //! ```text
 //! flags        u8
