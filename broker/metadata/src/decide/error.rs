@@ -226,7 +226,6 @@ impl ControlError {
                 ErrorCode::InvalidTopicException
             }
             Self::Exists(_) => ErrorCode::TopicAlreadyExists,
-            Self::StillInQuorum(_) => ErrorCode::RequestTimedOut,
             Self::Reserved
             | Self::Duplicate(_)
             | Self::DuplicateId(_)
@@ -264,7 +263,7 @@ impl ControlError {
             Self::IdTaken(..) => ErrorCode::DuplicateBrokerRegistration,
             Self::IdKept(..) => ErrorCode::BrokerNotAvailable,
             Self::InvalidRecord(_) => ErrorCode::InvalidRecord,
-            Self::TimedOut => ErrorCode::RequestTimedOut,
+            Self::TimedOut | Self::StillInQuorum(_) => ErrorCode::RequestTimedOut,
             Self::Denied(code) | Self::Log(code) | Self::User(code, _) => *code,
         }
     }
