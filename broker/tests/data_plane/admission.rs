@@ -37,7 +37,7 @@ async fn api_versions_lists_what_is_served() {
         assert_eq!(range(ApiKey::Produce), (0, 13));
         assert_eq!(range(ApiKey::Fetch), (4, 18));
         assert_eq!(range(ApiKey::ListOffsets), (1, 11));
-        assert_eq!(range(ApiKey::ApiVersions), (0, 4));
+        assert_eq!(range(ApiKey::ApiVersions), (0, 5));
     }
 }
 
@@ -48,7 +48,7 @@ async fn an_unknown_version_of_api_versions_is_answered_in_version_0() {
     // Key 18, version 99, correlation id 7: the rest must not be parsed.
     wire.raw(&[0, 0, 0, 10, 0, 18, 0, 99, 0, 0, 0, 7, 0xff, 0xff]).await;
     let frame = wire.receive_frame().await;
-    assert_eq!(frame[..], [0, 0, 0, 7, 0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4]);
+    assert_eq!(frame[..], [0, 0, 0, 7, 0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 5]);
     let response: ApiVersionsResponse =
         wire.call(ApiKey::ApiVersions, 0, &ApiVersionsRequest::default()).await;
     assert_eq!(response.error_code, 0, "the connection lives on");
