@@ -8,7 +8,14 @@
 //! group's key not of the form `group:topic id:partition` (`SharePartitionKey.validate`). Up to version 3, a
 //! request has one key, and the response includes the name of the error code, even without an error
 //! (`FindCoordinatorResponse.prepareOldResponse`). From version 4, a request has many keys.
+//!
+//! A request of the older form waits for an election. librdkafka 2.12 asks three times within 100 ms for the
+//! coordinator of a transaction's offsets, and then hangs beyond its timeout. Kafka rarely shows that: it
+//! names the old coordinator until there is a new one.
 
+use std::time::Duration;
+
+use tokio::time::Instant;
 use vltava_metadata::image::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::api::{Api, ApiKey};
@@ -35,6 +42,9 @@ const KEY_TYPE_SHARE: i8 = 2;
 const TRANSACTIONS_FROM: i16 = 1;
 /// First version with share groups (KIP-932).
 const SHARE_FROM: i16 = 6;
+/// How long a request waits for an election, and the pause between two lookups.
+const ELECTION_WAIT: Duration = Duration::from_secs(2);
+const ELECTION_PAUSE: Duration = Duration::from_millis(20);
 
 /// The address of a coordinator, or the error.
 type Lookup = Result<(NodeId, String, u16), ErrorCode>;
@@ -51,15 +61,18 @@ pub async fn handle(
     let find = |key: &str| {
         let verdict = check(cx, request.key_type);
         let verdict = verdict.and_then(|()| verdict_on(request.key_type, key, cx.api_version));
-        let found = verdict.and_then(|()| find(cx, request.key_type, key));
+        verdict.and_then(|()| find(cx, request.key_type, key))
+    };
+    let counted = |found: Lookup| {
         cx.count(found.as_ref().err().copied().unwrap_or_default());
         found
     };
     if cx.api_version < BATCHED_FROM {
-        return single(find(&request.key), cx.api_version);
+        let wait = if cx.is_long { Duration::ZERO } else { ELECTION_WAIT };
+        return single(counted(await_elected(wait, || find(&request.key)).await), cx.api_version);
     }
     let coordinators = request.coordinator_keys.iter().map(|key| {
-        let (code, node, host, port) = parts(find(key));
+        let (code, node, host, port) = parts(counted(find(key)));
         Coordinator::default()
             .with_key(text(key))
             .with_node_id(node)
@@ -69,6 +82,18 @@ pub async fn handle(
             .with_error_message(Some(StrBytes::default()))
     });
     FindCoordinatorResponse::default().with_coordinators(coordinators.collect())
+}
+
+/// Repeats a lookup while the coordinator's partition has no leader, for at most `wait`.
+async fn await_elected(wait: Duration, find: impl Fn() -> Lookup) -> Lookup {
+    let deadline = Instant::now() + wait;
+    loop {
+        match find() {
+            Err(ErrorCode::CoordinatorNotAvailable) if Instant::now() < deadline => {}
+            found => return found,
+        }
+        tokio::time::sleep(ELECTION_PAUSE).await;
+    }
 }
 
 fn single(found: Lookup, version: i16) -> FindCoordinatorResponse {
@@ -161,6 +186,20 @@ mod tests {
             ["", "group", ":AAAAAAAAAAAAAAAAAAAAAQ:0", "g:b:1", "g:AAAAAAAAAAAAAAAAAAAAAQ:0:1"]
         {
             assert_eq!(verdict_on(2, key, 6), Err(ErrorCode::InvalidRequest), "{key}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lookup_waits_for_an_election_but_not_for_an_outage() {
+        let unavailable = Err(ErrorCode::CoordinatorNotAvailable);
+        let elected = Ok((NodeId(1), "h".to_owned(), 9));
+        for (election, expected) in
+            [(ELECTION_WAIT / 2, &elected), (ELECTION_WAIT * 2, &unavailable)]
+        {
+            let begun = Instant::now();
+            let find = || if begun.elapsed() < election { &unavailable } else { &elected }.clone();
+            assert_eq!(await_elected(ELECTION_WAIT, find).await, *expected);
+            assert_eq!(begun.elapsed(), election.min(ELECTION_WAIT));
         }
     }
 
