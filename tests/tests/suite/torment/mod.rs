@@ -11,7 +11,8 @@ const SEED: u64 = 4;
 const STEPS: usize = 3;
 
 pub(super) fn add(suite: &mut Suite) {
-    suite.add("all_workloads_survive_faults_and_an_operator", short_round).system().takes(45, 80);
+    // It checks for progress, which nodes cannot make while other tests take the processor.
+    suite.add("all_workloads_survive_faults_and_an_operator", short_round).system().exclusive();
 }
 
 fn short_round() -> Tested {
