@@ -23,7 +23,6 @@ use vltava_protocol::ids::{ProducerId, Timestamp, TopicPartition};
 
 use crate::bugs::{Bug, planted};
 use crate::crash_notes::TaskNotes;
-use crate::log_access::truncation::{Continuity, epoch_of};
 use crate::log_access::{AppendError, PartitionAccess, Position, Role, Watch};
 use crate::repartition::{WatermarkSchedule, is_repartition};
 use crate::runtime::delivery::{Delivery, DeliveryError};
@@ -42,6 +41,7 @@ use crate::state::store::budget::StateBudget;
 use crate::task::StreamTask;
 
 mod leadership;
+mod restore;
 mod steps;
 mod stores;
 mod time;
@@ -50,8 +50,6 @@ mod writers;
 use leadership::Leadership;
 use steps::{Step, Steps};
 
-/// How many bytes of the changelog are replayed per turn.
-const REPLAY_BYTES: usize = 4 << 20;
 /// How many bytes of keys are removed per entry when stores are cleared.
 const CLEARED_BYTES: usize = 1 << 20;
 /// A leader that was deposed while its node was suspended notices it within this time.
@@ -247,91 +245,6 @@ impl StatefulExecutor {
             }
             Role::Offline => Err(Pause::Retry),
         }
-    }
-
-    /// Drops all state that may not be in the changelog.
-    fn resign(&mut self) {
-        if !self.leadership.resign(self.steps.abandon()) {
-            return;
-        }
-        self.inputs.statuses().for_each(|status| status.set_standby(true));
-        self.inputs.forget();
-        let task = self.inputs.task(&self.pipeline);
-        let mut former = std::mem::replace(&mut self.task, task);
-        OutputTopics::copy_known(&self.pipeline, &former, &mut self.task);
-        if planted(Bug::StateKeptAfterLoss) {
-            std::mem::swap(self.task.state(), former.state());
-        }
-        self.delivery = Delivery::default();
-        self.replies.clear();
-        (self.replaying, self.has_changes) = (None, false);
-        self.compactor = ChangelogCompactor::default();
-    }
-
-    /// Starts over if rows were lost: nothing that was computed without them may be sent.
-    fn check_rows(&mut self) -> Result<(), Pause> {
-        let Some(error) = self.task.lost_rows().map(ToString::to_string) else { return Ok(()) };
-        if self.fault.as_ref() != Some(&error) {
-            let (pipeline, source) = (self.pipeline.name(), &self.inputs.first().tp);
-            tracing::error!(pipeline, %source, error, "the state store has failed: the task restores it from the changelog");
-        }
-        self.fault = Some(error);
-        if self.leadership.epoch().is_none() {
-            self.task = self.inputs.task(&self.pipeline);
-            (self.replaying, self.compactor) = (None, ChangelogCompactor::default());
-        }
-        self.resign();
-        Err(Pause::Retry)
-    }
-
-    /// Replays more of the changelog, as a new leader or as a follower. Returns whether there may be more.
-    fn replay(&mut self) -> Result<bool, Pause> {
-        let view = self.log.view();
-        let start = Position::at(view.log_start_offset);
-        let (mut at, mut outputs) = self.replaying.take().unwrap_or((start, Vec::new()));
-        if at.offset < start.offset {
-            // Compaction has deleted the next entries. Their rows were rewritten later, if they still exist.
-            self.task = self.inputs.task(&self.pipeline);
-            (at, outputs, self.compactor) = (start, Vec::new(), ChangelogCompactor::default());
-        }
-        let has_more = at.offset < view.high_watermark;
-        let found = if has_more { self.log.read(at.offset, REPLAY_BYTES) } else { Ok(Vec::new()) };
-        let Ok(found) = found else {
-            // The log start may have just moved; the next attempt sees it.
-            let is_lost = planted(Bug::ReplayedTwice);
-            self.replaying = Some((at, outputs)).filter(|_| !is_lost);
-            return Err(Pause::Retry);
-        };
-        match at.continuity(self.log.as_ref(), epoch_of(&found)) {
-            Continuity::Whole | Continuity::Beyond => {}
-            Continuity::LostFrom(end) => {
-                let pipeline = self.pipeline.name();
-                tracing::error!(pipeline, %end, "the changelog has lost its end: it is replayed from the start");
-                self.task = self.inputs.task(&self.pipeline);
-                (self.replaying, self.compactor) =
-                    (Some((start, Vec::new())), ChangelogCompactor::default());
-                return Ok(true);
-            }
-            Continuity::Behind => {
-                self.replaying = Some((at, outputs));
-                return Err(Pause::Retry);
-            }
-        }
-        if has_more {
-            for batches in found {
-                self.compactor.on_entry(batches.len());
-                let Some(end) = changelog::replay(&batches, self.task.state(), &mut outputs) else {
-                    self.stop("its changelog cannot be read");
-                    return Err(Pause::Woken);
-                };
-                at = end;
-            }
-            let rows = self.task.state();
-            outputs.retain(|output| output.end() > changelog::number(rows, &output.delivered()));
-            self.check_rows()?;
-        }
-        self.replaying = Some((at, outputs));
-        Ok(has_more)
     }
 
     /// Starts the task with the replayed state.
@@ -555,15 +468,6 @@ impl StatefulExecutor {
         self.reported_loss = Some((first, self.now));
         if self.now - first >= DEPOSED_MAX || planted(Bug::OldLeaderBelieved) {
             self.stop(reason);
-        }
-    }
-
-    /// Deletes the start of the changelog when a compaction is complete.
-    fn end_compaction(&mut self) {
-        if let Some(before) =
-            self.compactor.end(self.steps.committed(), self.delivery.oldest_step())
-        {
-            self.log.delete_records(before);
         }
     }
 
