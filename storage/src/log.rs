@@ -25,7 +25,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use vltava_protocol::ids::{Offset, Sequence, Timestamp};
+use vltava_protocol::ids::{Offset, ProducerId, Sequence, Timestamp};
 use vltava_protocol::record::batch::BatchHeader;
 
 use crate::bugs::{Bug, planted};
@@ -488,6 +488,11 @@ impl PartitionLog {
     /// Removes idle producers. Call this every few minutes.
     pub fn expire_producers(&mut self, now: Timestamp) {
         self.producers.expire(now, self.config.producer_expiration_ms);
+    }
+
+    /// Removes the idle producers of tasks that no longer exist.
+    pub fn expire_tasks(&mut self, now: Timestamp, exists: &dyn Fn(ProducerId) -> bool) {
+        self.producers.expire_tasks(now, self.config.producer_expiration_ms, exists);
     }
 
     /// The state of each producer.

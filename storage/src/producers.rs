@@ -307,6 +307,19 @@ impl ProducerTable {
         self.requests.expire(now);
     }
 
+    /// Removes the tasks of pipelines that have ended for good, once they were not seen for `expiration_ms`.
+    /// That delay covers a caller whose metadata does not have a new task yet.
+    pub fn expire_tasks(
+        &mut self,
+        now: Timestamp,
+        expiration_ms: i64,
+        exists: &dyn Fn(ProducerId) -> bool,
+    ) {
+        self.entries.retain(|producer, entry| {
+            !producer.is_task() || !is_idle(entry, now, expiration_ms) || exists(*producer)
+        });
+    }
+
     /// The first offset of the oldest open transaction.
     pub fn first_open(&self) -> Option<Offset> {
         self.open.first().map(|(first, _)| *first)
@@ -446,12 +459,16 @@ impl TableSnapshot {
     }
 }
 
-/// Tasks of pipelines never expire, because they may resend very old batches. Neither do open transactions,
-/// because readers would then see records that may still be aborted.
+/// Tasks of pipelines do not expire by time alone, because they may resend very old batches. Neither do open
+/// transactions, because readers would then see records that may still be aborted.
 fn expired(producer: ProducerId, entry: &Entry, now: Timestamp, expiration_ms: i64) -> bool {
     !producer.is_task()
         && (entry.transaction.is_none() || planted(Bug::OpenTransactionExpired))
-        && entry.seen.is_some_and(|seen| now.0.saturating_sub(seen.0) >= expiration_ms)
+        && is_idle(entry, now, expiration_ms)
+}
+
+fn is_idle(entry: &Entry, now: Timestamp, expiration_ms: i64) -> bool {
+    entry.seen.is_some_and(|seen| now.0.saturating_sub(seen.0) >= expiration_ms)
 }
 
 fn judge(header: &BatchHeader, entry: &Entry) -> Result<Admission, ProducerError> {
@@ -601,6 +618,19 @@ mod tests {
         assert_eq!(verdict(&table, &batch(4, 0, 3, 0), 0), Ok(Some(0)), "it is there already");
         table.fence(ProducerId(8), ProducerEpoch(0));
         assert_eq!(table.last_of(ProducerId(8)), Some((ProducerEpoch(0), Sequence::NONE)));
+    }
+
+    #[test]
+    fn task_expires_only_when_it_is_idle_and_gone() {
+        let task = ProducerId::FIRST_OF_TASKS;
+        for (now, exists, is_kept) in [(9, false, true), (10, true, true), (10, false, false)] {
+            let mut table = ProducerTable::default();
+            table
+                .apply(&BatchHeader { producer_id: task, ..batch(0, 0, 1, 0) }, Some(Timestamp(0)));
+            table.expire(Timestamp(now), 10);
+            table.expire_tasks(Timestamp(now), 10, &|_| exists);
+            assert_eq!(table.last_of(task).is_some(), is_kept, "at {now}, exists: {exists}");
+        }
     }
 
     fn transactional(epoch: i16, sequence: i32, offset: i64) -> BatchHeader {

@@ -54,6 +54,12 @@ pub(crate) enum Bug {
     TableKeptOverDropped,
     /// A task notes in its state that it has read its global tables, but appends no entry for that.
     TablesReadNotWritten,
+    /// A task without a changelog continues although another node has created one.
+    BothExecutorsRun,
+    /// A task without a position in its changelog starts at the offset from the start of its process.
+    StaleStartOffset,
+    /// A task reads on after a reset before it has replaced the operator's offsets by its own.
+    ResetAppliedTwice,
 }
 
 #[cfg(test)]
@@ -90,6 +96,9 @@ impl Bug {
         Self::OthersForgotten,
         Self::OthersTimersDropped,
         Self::TableKeptOverDropped,
+        Self::BothExecutorsRun,
+        Self::StaleStartOffset,
+        Self::ResetAppliedTwice,
         Self::TablesReadNotWritten,
     ];
 }

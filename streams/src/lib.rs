@@ -110,7 +110,7 @@ pub use runtime::pipeline::{Host, Pipeline, PipelineWatch, RunError};
 pub use runtime::query::{Answered, Kept, QueryError, ROWS_MAX, StoreReader};
 pub use runtime::status::{Missing, NodeStatus, PipelineStatus, Quantiles, TaskInfo};
 pub use runtime::{Runtime, RuntimeConfig, TaskBudget};
-pub use state::output::OutputBatch;
+pub use state::output::{OutputBatch, producer_of};
 pub use task::StreamTask;
 pub use task::chain::Chain;
 pub use task::outputs::{NODE_HEADER, ORIGIN_HEADER, REASON_HEADER};

@@ -298,6 +298,11 @@ impl StreamTask {
         self.outputs.step_bytes() > self.step_bytes_max
     }
 
+    /// The approximate size of the rows and outputs for the next changelog entry.
+    pub(crate) fn step_bytes(&self) -> usize {
+        self.outputs.step_bytes()
+    }
+
     /// Sets the size at which the task is [full](Self::is_full). By default, it never is.
     pub(crate) fn set_step_bytes_max(&mut self, bytes: usize) {
         self.step_bytes_max = bytes;

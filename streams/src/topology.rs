@@ -130,9 +130,11 @@ impl Topology {
         self
     }
 
-    /// Emits outputs before the state that they depend on is durable. They appear earlier, by one sync of the
-    /// disk, and can appear twice after a crash. The state itself stays exactly once. A topology without
-    /// state always works like this.
+    /// Runs without a changelog. Outputs are written to the disk once instead of twice, and appear earlier by
+    /// one sync. After a crash or a leader change, those of about the last half second can appear twice.
+    ///
+    /// Only for a topology without state: otherwise the build fails with [`BuildError::AtLeastOnce`]. A
+    /// pipeline that has a changelog already stays exactly once, until `vltava pipeline reset` deletes it.
     #[must_use]
     pub fn at_least_once(self) -> Self {
         Self { is_at_least_once: true, ..self }
@@ -186,17 +188,22 @@ impl Topology {
             plan.add(ProcessorNode { name: "dead-letters".to_owned(), ..node });
         }
         plan.check()?;
+        if let Some(store) = plan.stores.first().filter(|_| self.is_at_least_once) {
+            let ProcessorNode { name, site, .. } = &plan.nodes[store.node.0];
+            return Err(BuildError::AtLeastOnce { node: name.clone(), site });
+        }
         let has_state = !plan.stores.is_empty();
         let source = |source: &Source| (source.node, TopicName::new(&source.topic));
         let topics: Vec<_> = plan.sources.iter().map(source).collect();
         let ranks = plan::ranks(&plan.nodes, &topics);
         let groups = if has_state {
-            plan::groups(&plan.nodes, &topics)
+            plan::groups(&plan.nodes, &topics, &ranks)
         } else {
             // Without state, nothing is lost if each topic has its own tasks.
             let topics: BTreeSet<_> = topics.into_iter().map(|(_, topic)| topic).collect();
             topics.into_iter().map(|topic| vec![topic]).collect()
         };
+        plan.check_changelogs(&groups)?;
         Ok(Program {
             groups,
             ranks,
@@ -305,11 +312,20 @@ impl Program {
         self.groups.iter().filter_map(|group| group.first().cloned()).collect()
     }
 
-    /// The internal topics: changelogs and repartition topics.
-    pub(crate) fn own_topics(&self) -> Vec<TopicName> {
-        let logs = self.first_topics().into_iter().filter(|_| self.has_state);
-        let logs = logs.map(|topic| changelog::name_of(&self.name, &topic));
-        logs.chain(self.topics().into_iter().filter(is_repartition)).collect()
+    /// The changelog of the tasks that read a topic.
+    pub(crate) fn changelog_of(&self, topic: &TopicName) -> TopicName {
+        changelog::name_of(&self.name, &self.read_with(topic)[0])
+    }
+
+    /// Names each task after the topic that has a changelog already, if one has. So a version that joins or
+    /// merges one more topic continues with the state of the version before.
+    pub(crate) fn adopt_changelogs(&mut self, exists: impl Fn(&TopicName) -> bool) {
+        for group in &mut self.groups {
+            let has_log = |topic| exists(&changelog::name_of(&self.name, topic));
+            if let Some(at) = group.iter().position(has_log) {
+                group[..=at].rotate_right(1);
+            }
+        }
     }
 
     /// The output topics that its operators name.

@@ -4,6 +4,7 @@
 //! Appends, ticks and completions take the partition's single lock, which is held only briefly and never
 //! across an await. Readers use the published view.
 
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
@@ -13,7 +14,9 @@ use tokio::sync::oneshot;
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::image::{PartitionImage, TopicKind};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicId, TopicPartition};
+use vltava_protocol::ids::{
+    LeaderEpoch, NodeId, Offset, ProducerId, Timestamp, TopicId, TopicPartition,
+};
 use vltava_replication::in_sync::{InSync, PATIENCE_TICKS};
 use vltava_replication::replica::compaction::CompactedReplicas;
 use vltava_replication::replica::message::PeerMessage;
@@ -282,9 +285,12 @@ impl Partition {
         replica.log().map_or_else(Vec::new, |log| log.producers().collect())
     }
 
-    /// Removes expired producers.
-    pub fn expire_producers(&self, now: Timestamp) {
-        self.replica.lock().with_log(|log| log.expire_producers(now));
+    /// Removes expired producers. Those of `tasks` do not expire.
+    pub fn expire_producers(&self, now: Timestamp, tasks: &HashSet<ProducerId>) {
+        self.replica.lock().with_log(|log| {
+            log.expire_producers(now);
+            log.expire_tasks(now, &|task| tasks.contains(&task));
+        });
     }
 
     /// Applies the assignment and the topic's configuration from the metadata.

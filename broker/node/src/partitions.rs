@@ -578,8 +578,9 @@ impl Partitions {
     }
 
     /// Removes expired producers from all local partitions.
-    pub fn expire_producers(&self, steady: Timestamp) {
-        self.all().iter().for_each(|partition| partition.expire_producers(steady));
+    pub fn expire_producers(&self, steady: Timestamp, image: &MetadataImage) {
+        let tasks = crate::pipelines::task_producers(image);
+        self.all().iter().for_each(|partition| partition.expire_producers(steady, &tasks));
     }
 
     /// Applies retention, based on the wall clock `now`, on all local partitions.

@@ -3,14 +3,15 @@
 //! Pipelines belong to the program that embeds the broker. The node keeps them by name, so that operators
 //! and other nodes can reach them, and stops them before it closes its logs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
 use vltava_metadata::config::broker::BrokerConfig;
-use vltava_protocol::ids::TopicName;
-use vltava_streams::{Pipeline, PipelineWatch, Runtime, RuntimeConfig, TaskBudget};
+use vltava_metadata::image::{MetadataImage, TopicKind};
+use vltava_protocol::ids::{PartitionIndex, ProducerId, TopicName};
+use vltava_streams::{Pipeline, PipelineWatch, Runtime, RuntimeConfig, TaskBudget, producer_of};
 
 use crate::controller::follower::Follower;
 
@@ -136,6 +137,13 @@ impl Pipelines {
         });
         runtime
     }
+}
+
+/// The producers of all tasks in the cluster, running or not: one for each partition of a changelog.
+pub(crate) fn task_producers(image: &MetadataImage) -> HashSet<ProducerId> {
+    let logs = image.topics().filter(|topic| topic.kind() == TopicKind::Changelog);
+    let tasks = logs.flat_map(|log| (0..log.partitions.len() as i32).map(|index| (log.id, index)));
+    tasks.map(|(log, index)| producer_of(log, PartitionIndex(index))).collect()
 }
 
 /// The subdirectory of the data directory for state that exceeds the pipelines' memory.

@@ -25,7 +25,7 @@ pub(crate) enum DeliveryError {
     Lost(String),
 }
 
-/// The undelivered outputs of a stateful task, by partition.
+/// The undelivered outputs of a task, by partition.
 #[derive(Default)]
 pub(crate) struct Delivery {
     senders: BTreeMap<TopicPartition, Sender>,
@@ -85,9 +85,9 @@ impl Delivery {
 
     /// The first step with undelivered outputs.
     pub(crate) fn oldest_step(&self) -> Option<u64> {
-        let outputs = self.senders.values().flat_map(|sender| {
+        let outputs = self.senders.values().filter_map(|sender| {
             let sent = sender.sent.iter().map(|(output, _)| output);
-            sender.passed.iter().chain(sent).chain(&sender.waiting)
+            sender.passed.iter().chain(sent).chain(&sender.waiting).next()
         });
         outputs.map(|output| output.step).min()
     }
@@ -126,8 +126,7 @@ impl Sender {
                 Poll::Ready(Ok(())) => {
                     delivered.append(&mut self.passed);
                     let output = self.sent.pop_front().map(|(output, _)| output);
-                    let known = output.as_ref().filter(|output| output.has_producer);
-                    self.known_epoch = known.map(Output::producer_epoch).or(self.known_epoch);
+                    self.known_epoch = output.as_ref().map(Output::producer_epoch);
                     delivered.extend(output);
                 }
                 Poll::Ready(Err(error)) => return Err(error),
@@ -142,7 +141,6 @@ impl Sender {
         while let Some(output) = self.waiting.front()
             && (self.known_epoch == Some(output.producer_epoch())
                 || self.sent.is_empty()
-                || !output.has_producer
                 || planted(Bug::FirstBatchNotAlone))
         {
             let sink = match &self.sink {

@@ -1,4 +1,5 @@
-//! Runs one stateless task: reads, processes, appends, and tracks the committable offset.
+//! Runs one task without a changelog: reads, processes, appends, and tracks the committable offset. See
+//! [`Topology::at_least_once`](crate::Topology::at_least_once).
 //!
 //! ```text
 //! source ──read──> task ──outputs──> unsent ──append──> in flight ──committed──> committable offset
@@ -14,6 +15,9 @@
 //!
 //! Every node that runs the pipeline has a task for each partition. Only the one on the partition's leader is
 //! active. After a leader change, the new leader's task continues at the committed offsets.
+//!
+//! When another version of the program creates a changelog, the task runs on the leader of that. So this job
+//! stops reading, and ends when its offset is committed.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -23,6 +27,7 @@ use std::time::Instant;
 
 use vltava_protocol::ids::{LeaderEpoch, Timestamp, TopicPartition};
 
+use crate::bugs::{Bug, planted};
 use crate::crash_notes::TaskNotes;
 use crate::log_access::truncation::{Continuity, epoch_of};
 use crate::log_access::{AppendError, Committed, PartitionAccess, Pending, Position, Role, Watch};
@@ -39,7 +44,7 @@ const INPUT: usize = 0;
 /// A stateless task has no timers, so all of them have run.
 const NO_TIMERS: Timestamp = Timestamp(i64::MAX);
 
-/// The job that runs a stateless task.
+/// The job that runs a task without a changelog.
 pub(crate) struct TaskExecutor {
     pipeline: Arc<Shared>,
     status: Arc<TaskStatus>,
@@ -67,6 +72,8 @@ pub(crate) struct TaskExecutor {
     leader_epoch: Option<LeaderEpoch>,
     /// The request for the committed offset, while the group's coordinator has not answered.
     asked: Option<Committed>,
+    /// The task has a changelog now.
+    is_replaced: bool,
 }
 
 enum InFlight {
@@ -112,6 +119,7 @@ impl TaskExecutor {
             watched: 0,
             leader_epoch,
             asked: None,
+            is_replaced: false,
         }
     }
 
@@ -134,7 +142,7 @@ impl TaskExecutor {
             self.in_flight.push_back(InFlight::Position(position));
             self.drain_committed(waker)?;
         }
-        let is_held = self.pipeline.is_paused() || self.pipeline.is_ending();
+        let is_held = self.pipeline.is_paused() || self.pipeline.is_ending() || self.is_replaced;
         if is_held
             || self.status.is_stopped()
             || self.in_flight_bytes > self.budget.uncommitted_bytes
@@ -373,9 +381,19 @@ impl TaskExecutor {
             () if self.status.is_retired() => is_sent,
             // The next start processes again what was not sent.
             () if self.pipeline.is_ending() => self.unsent.is_empty() || self.status.is_stopped(),
+            () if self.is_replaced => self.is_handed_over(),
             () => false,
         };
         is_over && self.in_flight.is_empty()
+    }
+
+    /// Whether the committed offset has advanced as far as it can.
+    fn is_handed_over(&self) -> bool {
+        let status = &self.status;
+        let is_sent = status.position() == status.committable_offset() || status.is_stopped();
+        let is_committed = status.committed() == status.committable();
+        status.is_standby()
+            || is_sent && (is_committed || self.pipeline.state.lock().is_group_taken)
     }
 }
 
@@ -393,6 +411,8 @@ impl Job for TaskExecutor {
         if self.watched != self.pipeline.changes() {
             self.watched = self.pipeline.changes();
             self.watch = None;
+            self.is_replaced = self.pipeline.has_changelog(&self.status.tp.topic)
+                && !planted(Bug::BothExecutorsRun);
         }
         let (stamp, _) = self.watch.get_or_insert_with(|| {
             let stamp = Stamp::new(waker.clone());
@@ -411,6 +431,8 @@ impl Job for TaskExecutor {
         }
         match advanced {
             Ok(true) => Turn::Again,
+            // No waker is called when the offset is committed.
+            _ if self.is_replaced => Turn::WaitUntil(now + RETRY),
             Ok(false) | Err(Pause::Woken) => Turn::Wait,
             Err(Pause::Retry) => Turn::WaitUntil(now + RETRY),
             Err(Pause::Until(due)) => Turn::WaitUntil(due),
@@ -420,6 +442,7 @@ impl Job for TaskExecutor {
 
 impl Drop for TaskExecutor {
     fn drop(&mut self) {
+        self.status.set_has_executor(false);
         self.pipeline.running.fetch_sub(1, Ordering::AcqRel);
         self.pipeline.ended();
     }

@@ -6,9 +6,9 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{TopicName, TopicPartition};
+use vltava_protocol::ids::{Offset, TopicName, TopicPartition};
 
-use crate::log_access::{LogAccess, Position, TopicIdPartition};
+use crate::log_access::{Committed, LogAccess, Position};
 use crate::runtime::Runtime;
 use crate::runtime::blocking::wait;
 use crate::runtime::committer::Committer;
@@ -17,9 +17,8 @@ use crate::runtime::shared::Shared;
 use crate::runtime::sink::SinkThreads;
 use crate::runtime::status::PipelineStatus;
 use crate::runtime::store_request::PendingRequest;
-use crate::runtime::task_manager::{TaskManager, start_task};
+use crate::runtime::task_manager::TaskManager;
 use crate::runtime::task_status::TaskStatus;
-use crate::state::changelog;
 use crate::task::processor::Site;
 use crate::topology::explain::Explanation;
 use crate::topology::plan::BuildError;
@@ -27,7 +26,7 @@ use crate::topology::{Program, Topology};
 
 mod topics;
 
-use topics::{create_changelogs, source_partitions};
+use topics::{create_changelogs, source_partitions, would_lose_state};
 
 /// How long a start waits for each response of the node.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -80,15 +79,6 @@ pub enum RunError {
         /// Where the first one is read.
         site: Site,
     },
-    /// There is only a changelog of an earlier version, whose tasks this version does not have.
-    #[error(
-        "{log} holds the state of an earlier version of the topology, which joined, merged or read other topics: \
-         start over with `vltava pipeline reset`, or give the new topology another name"
-    )]
-    OtherLog {
-        /// The changelog topic of the earlier tasks.
-        log: TopicName,
-    },
     /// The changelog topic cannot be created.
     #[error("cannot create the changelog topic {topic}: {code:?}")]
     TaskLog {
@@ -128,6 +118,9 @@ impl Topology {
     /// Runs the topology inside a broker, with one task per partition of its source topics. A task starts at
     /// the offset committed under the topology's name, or else at the start of the log. Blocks until the node
     /// has responded, so do not call it on an async worker.
+    ///
+    /// If the topology does not fit the state in the cluster, that is not an error here, because only a running
+    /// broker can reset it. The pipeline is then `stopped`, and its [status](Pipeline::status) says why.
     pub fn run_in(self, host: &impl Host) -> Result<Pipeline, RunError> {
         let (program, runtime) = (self.build()?, host.runtime()?);
         let pipeline = Pipeline::new(program, host.log_access())?;
@@ -169,14 +162,25 @@ impl Pipeline {
     }
 
     /// A pipeline whose tasks do not run yet.
-    fn new(program: Program, access: Arc<dyn LogAccess>) -> Result<Self, RunError> {
-        let partitions = source_partitions(&program, access.as_ref())?;
-        create_changelogs(&program, access.as_ref())?;
-        let committed = committed(program.name(), access.as_ref(), &partitions)?;
+    fn new(mut program: Program, access: Arc<dyn LogAccess>) -> Result<Self, RunError> {
+        program.adopt_changelogs(|log| access.topic(log).is_some());
+        let (name, partitions) = (program.name(), source_partitions(&program, access.as_ref())?);
+        let committed = offsets(name, || access.committed(name, &partitions))?;
+        let resets = offsets(name, || access.operator_offsets(name, &partitions))?;
+        let read = partitions.iter().zip(&committed);
+        let read = read.filter(|(_, at)| at.is_some_and(|at| at.offset > Offset::ZERO));
+        if !would_lose_state(&program, access.as_ref(), read.map(|(it, _)| &it.tp.topic)) {
+            create_changelogs(&program, access.as_ref())?;
+        }
         let mut tasks = Vec::with_capacity(partitions.len());
-        for (partition, committed) in partitions.into_iter().zip(committed) {
+        for ((partition, committed), reset) in partitions.into_iter().zip(committed).zip(resets) {
             let task = TaskStatus::open(access.as_ref(), &partition, committed);
-            tasks.push(task.ok_or(RunError::NotHere(partition.tp))?);
+            let task = task.ok_or(RunError::NotHere(partition.tp))?;
+            task.set_standby(true);
+            if reset.is_some() {
+                task.expect_reset();
+            }
+            tasks.push(task);
         }
         let shared = Arc::new(Shared::new(program, access, tasks));
         Ok(Self { owner: Arc::new(Owner(shared.clone())), shared })
@@ -186,10 +190,7 @@ impl Pipeline {
         let (shared, threads) = (&self.shared, runtime.spawner());
         // Counts as a job, so that a concurrent stop waits until all tasks were started.
         shared.running.fetch_add(1, Ordering::AcqRel);
-        let first = shared.program().first_topics();
-        for status in shared.tasks().into_iter().filter(|status| first.contains(&status.tp.topic)) {
-            start_task(shared, status, threads);
-        }
+        let manager = TaskManager::start(shared.clone(), threads.clone());
         shared.spawn(Box::new(Committer::new(shared.clone())), threads);
         if shared.program().topics().iter().any(|topic| shared.program().is_purged(topic)) {
             shared.spawn(Box::new(Purger::new(shared.clone())), threads);
@@ -197,7 +198,7 @@ impl Pipeline {
         if !shared.program().sinks.is_empty() {
             shared.spawn(Box::new(SinkThreads::new(shared.clone(), threads.clone())), threads);
         }
-        shared.spawn(Box::new(TaskManager::new(shared.clone(), threads.clone())), threads);
+        shared.spawn(Box::new(manager), threads);
         shared.running.fetch_sub(1, Ordering::AcqRel);
         shared.ended();
     }
@@ -207,17 +208,14 @@ impl Pipeline {
         self.shared.name()
     }
 
-    /// The topics whose leaders run its tasks: the changelogs if it has state, otherwise its source topics.
+    /// The topics whose leaders run its tasks: the changelogs, or its source topics if it has none.
     pub fn led_topics(&self) -> Vec<TopicName> {
         let program = self.program();
-        let log_of = |topic| changelog::name_of(program.name(), &topic);
-        let topics = program.first_topics().into_iter();
+        let led = |topic| {
+            if self.shared.has_changelog(&topic) { program.changelog_of(&topic) } else { topic }
+        };
         let sinks = program.sinks.iter().map(|sink| sink.topic.clone());
-        if program.has_state() {
-            topics.map(log_of).chain(sinks).collect()
-        } else {
-            topics.chain(sinks).collect()
-        }
+        program.first_topics().into_iter().map(led).chain(sinks).collect()
     }
 
     /// Pauses the tasks after they have finished what they have started. Their offsets are committed.
@@ -235,14 +233,17 @@ impl Pipeline {
     pub fn is_whole(&self) -> bool {
         let (program, access) = (self.program(), self.access());
         let partitions = |topic| access.topic(topic).map_or(0, |topic| topic.partitions);
-        !self.shared.tasks().iter().any(|task| task.is_stopped())
+        let is_started = |task: &Arc<TaskStatus>| {
+            task.has_executor() && !task.is_stopped() && self.shared.is_present(task)
+        };
+        self.shared.tasks().iter().all(is_started)
             && program.topics().iter().all(|topic| self.partitions(topic) == partitions(topic))
     }
 
     /// Whether a `resume` is still in progress: some tasks have no new position, or have not moved there.
     pub fn is_resuming(&self) -> bool {
-        let is_moving = |task: &Arc<TaskStatus>| !task.is_standby() && task.is_moving();
-        self.shared.resuming().is_some() || self.shared.tasks().iter().any(is_moving)
+        self.shared.resuming().is_some()
+            || self.shared.tasks().iter().any(|task| task.is_resuming())
     }
 
     /// Whether the pipeline still owns its committed offsets. It does if it is not paused and no task has
@@ -254,7 +255,8 @@ impl Pipeline {
             .iter()
             .filter(|task| !task.is_standby() && (is_paused || task.is_stopped()))
             .peekable();
-        !is_paused && resting.peek().is_none() || !resting.all(|task| task.is_fully_committed())
+        let is_held = is_paused || tasks.iter().any(|task| task.has_obstacle());
+        !is_held && resting.peek().is_none() || !resting.all(|task| task.is_fully_committed())
     }
 
     pub(crate) fn program(&self) -> &Program {
@@ -343,15 +345,14 @@ impl PipelineWatch {
     }
 }
 
-/// The committed offsets. Retries until the group's coordinator, which may still be loading, responds.
-fn committed(
+/// Asks for offsets until the group's coordinator, which may still be loading, responds.
+fn offsets(
     application: &str,
-    access: &dyn LogAccess,
-    partitions: &[TopicIdPartition],
+    ask: impl Fn() -> Committed,
 ) -> Result<Vec<Option<Position>>, RunError> {
     let deadline = Instant::now() + RESPONSE_TIMEOUT;
     loop {
-        let answer = wait(access.committed(application, partitions).as_mut(), deadline);
+        let answer = wait(ask().as_mut(), deadline);
         match answer.unwrap_or(Err(ErrorCode::RequestTimedOut)) {
             Ok(offsets) => return Ok(offsets),
             Err(code) if Instant::now() >= deadline => {

@@ -87,6 +87,13 @@ struct ForwardedRequest {
     request: StoreRequest,
 }
 
+/// The text with which another node is asked about the task of a partition.
+pub(crate) fn forwarded(tp: &TopicPartition, request: StoreRequest) -> String {
+    let (topic, partition) = (tp.topic.to_string(), tp.partition.0);
+    let forwarded = ForwardedRequest { topic, partition, request };
+    serde_json::to_string(&forwarded).expect("texts and numbers are JSON")
+}
+
 impl Pipeline {
     /// Opens a store for reading.
     ///
@@ -169,9 +176,7 @@ impl Pipeline {
     ) -> Result<StoreReply, QueryError> {
         let end = Instant::now() + TIMEOUT;
         let log = TopicPartition::new(name_of(self.name(), &tp.topic), tp.partition);
-        let (topic, partition) = (tp.topic.to_string(), tp.partition.0);
-        let forwarded = ForwardedRequest { topic, partition, request: request.clone() };
-        let forwarded = serde_json::to_string(&forwarded).expect("texts and numbers are JSON");
+        let forwarded = forwarded(tp, request.clone());
         loop {
             if let Some(reply) = self.ask_here(tp, request.clone(), end) {
                 return Ok(reply);

@@ -124,6 +124,12 @@ impl Shared {
         self.tasks.read().clone()
     }
 
+    /// Whether the tasks that read a topic have a changelog. This, and not the program, decides how they
+    /// run, so that nodes with different versions agree.
+    pub(crate) fn has_changelog(&self, topic: &TopicName) -> bool {
+        self.access.topic(&self.program.changelog_of(topic)).is_some()
+    }
+
     /// Whether a task's topic and changelog still exist. Later topics with the same names do not count.
     pub(crate) fn is_present(&self, task: &TaskStatus) -> bool {
         let is_there = |name, id| self.access.topic(name).is_some_and(|topic| topic.id == id);
@@ -136,7 +142,11 @@ impl Shared {
     pub(crate) fn add_task(&self, status: Arc<TaskStatus>) {
         let mut tasks = self.tasks.write();
         tasks.retain(|task| !task.is_retired() || task.tp.topic != status.tp.topic);
-        tasks.push(status);
+        let is_later = |task: &Arc<TaskStatus>| {
+            task.tp.topic == status.tp.topic && task.tp.partition > status.tp.partition
+        };
+        let at = tasks.iter().position(is_later).unwrap_or(tasks.len());
+        tasks.insert(at, status);
     }
 
     /// The partitions that are read by the same task as this one, in the order of their topics. `None` if one

@@ -3,6 +3,7 @@
 use crate::topology::sink::{Sink, SinkConnection, SinkError, SinkNode, SinkSource};
 
 mod chunk;
+mod dead_letter;
 mod narrowing;
 mod task;
 mod threads;

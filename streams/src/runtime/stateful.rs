@@ -1,4 +1,5 @@
-//! Runs one stateful task, exactly once.
+//! Runs one task with a changelog, exactly once. A task without stores has only its positions and sequences
+//! as state.
 //!
 //! ```text
 //! inputs ──read──> task ──entry──> changelog ──committed──> outputs ──append──> their partitions
@@ -41,13 +42,17 @@ use crate::state::store::budget::StateBudget;
 use crate::task::StreamTask;
 
 mod leadership;
+mod progress;
 mod restore;
+mod start;
 mod steps;
 mod stores;
 mod time;
 mod writers;
 
 use leadership::Leadership;
+use progress::Progress;
+use start::{Start, StartPosition};
 use steps::{Step, Steps};
 
 /// How many bytes of keys are removed per entry when stores are cleared.
@@ -55,7 +60,7 @@ const CLEARED_BYTES: usize = 1 << 20;
 /// A leader that was deposed while its node was suspended notices it within this time.
 const DEPOSED_MAX: Duration = Duration::from_secs(5);
 
-/// The job that runs a stateful task, or follows its changelog.
+/// The job that runs a task with a changelog, or follows that changelog.
 pub(crate) struct StatefulExecutor {
     pipeline: Arc<Shared>,
     inputs: Inputs,
@@ -71,8 +76,12 @@ pub(crate) struct StatefulExecutor {
     leadership: Leadership,
     /// The replay position and the undelivered outputs so far, while it replays the changelog.
     replaying: Option<(Position, Vec<Output>)>,
-    /// The positions to which an operator has reset the task, by input.
-    reset: Option<Vec<Option<Position>>>,
+    start: Start,
+    progress: Progress,
+    /// It has state by key, so it may read only while its topics have as many partitions as its changelog.
+    is_keyed: bool,
+    /// What a follower has found out about the stores in the changelog.
+    standby_check: stores::StandbyCheck,
     /// Stores are being cleared, or parked timers restored.
     is_clearing: bool,
     /// Something has changed since the last entry.
@@ -118,6 +127,7 @@ impl StatefulExecutor {
         let tp = TopicPartition::new(topic, source.partition);
         let log = pipeline.access().open(&tp)?;
         let task = inputs.task(&pipeline);
+        let is_keyed = pipeline.program().keeps_by_key(&source.topic);
         for status in inputs.statuses() {
             status.set_log(&tp.topic, log.topic_id());
             status.set_standby(true);
@@ -138,7 +148,10 @@ impl StatefulExecutor {
             watched: 0,
             leadership: Leadership::default(),
             replaying: None,
-            reset: None,
+            start: Start::default(),
+            progress: Progress::default(),
+            is_keyed,
+            standby_check: stores::StandbyCheck::default(),
             is_clearing: false,
             has_changes: false,
             steps: Steps::default(),
@@ -160,31 +173,28 @@ impl StatefulExecutor {
 
     /// Does what is possible now. Returns whether there may be more.
     fn advance(&mut self, waker: &Waker) -> Result<bool, Pause> {
+        self.take_moves();
         self.check_leadership(waker)?;
         if self.replaying.is_some() {
             if !self.replay()? {
-                self.activate();
+                let positions = self.start_positions(waker)?;
+                self.activate(&positions);
             }
-            return Ok(true);
-        }
-        let moves: Vec<_> = self.inputs.statuses().map(|status| status.take_move()).collect();
-        if moves.iter().any(Option::is_some) {
-            self.reset = Some(moves);
-            self.notes.iter_mut().for_each(TaskNotes::allow_retry);
-            self.inputs.statuses().for_each(|status| status.begin_again());
-            self.resign();
             return Ok(true);
         }
         self.drain_committed(waker)?;
         self.reply();
         let failure = self.deliver(waker);
         self.end_compaction();
+        self.write_progress_if_due();
         self.write(waker)?;
         match &failure {
             Some(DeliveryError::Permanent(reason)) => self.stop(reason),
             Some(DeliveryError::Lost(reason)) => self.on_reported_loss(reason),
             Some(DeliveryError::Transient) | None => {}
         }
+        self.update_committable(failure.is_some());
+        self.confirm_reset(waker)?;
         let is_held = self.pipeline.is_paused()
             || self.pipeline.is_ending()
             || self.is_stopped()
@@ -196,17 +206,15 @@ impl StatefulExecutor {
             self.write(waker)?;
             return Ok(true);
         }
+        if !is_held {
+            self.find_topics(waker)?;
+        }
         let mut more = !is_held && self.read()?;
         let mut due = None;
         if !is_held && !more {
             (more, due) = self.pass_time();
         }
         self.write(waker)?;
-        let failure = if self.pipeline.program().is_at_least_once() {
-            self.deliver(waker).or(failure)
-        } else {
-            failure
-        };
         match (failure, due) {
             (Some(DeliveryError::Transient | DeliveryError::Lost(_)), _) => Err(Pause::Retry),
             _ if is_held => Err(Pause::Woken),
@@ -229,6 +237,8 @@ impl StatefulExecutor {
                     return Err(Pause::Retry);
                 }
                 self.leadership.begin(view.leader_epoch);
+                self.start.begin();
+                self.progress = Progress::default();
                 // The replay continues where the follower was.
                 self.replaying.get_or_insert((Position::at(view.log_start_offset), Vec::new()));
                 Ok(())
@@ -236,11 +246,12 @@ impl StatefulExecutor {
             Role::Follower => {
                 self.resign();
                 drop(self.inputs.first().take_requests());
-                // Only the leader handles an operator's reset.
-                self.inputs.statuses().for_each(|status| _ = status.take_move());
-                self.reset = None;
+                self.inputs.statuses().for_each(|status| status.set_restarting(false));
                 // A follower that is up to date can take over at once.
                 let has_more = self.replay()?;
+                if !has_more {
+                    self.check_stores_as_standby();
+                }
                 Err(if has_more { Pause::Until(self.now) } else { Pause::Woken })
             }
             Role::Offline => Err(Pause::Retry),
@@ -248,27 +259,22 @@ impl StatefulExecutor {
     }
 
     /// Starts the task with the replayed state.
-    fn activate(&mut self) {
+    fn activate(&mut self, positions: &[StartPosition]) {
         self.fault = None;
         self.delivery = Delivery::new(self.leadership.producer_epoch());
         for output in self.replaying.take().into_iter().flat_map(|(_, outputs)| outputs) {
             self.delivery.add(output);
         }
-        let reset = self.reset.take();
-        self.has_changes = reset.is_some();
+        self.has_changes = self.start.is_reset();
         let (mut is_back, mut has_read) = (false, false);
         for (at, status) in self.inputs.statuses().enumerate() {
-            let known =
-                changelog::position(self.task.state(), &status.tp, status.access().topic_id());
-            let moved = reset.as_ref().and_then(|reset| reset[at]);
             // The stores are cleared only if it moves back. When it skips records, they are kept.
-            is_back |= moved.zip(known).is_some_and(|(to, known)| to.offset < known.offset);
-            let position = moved.or(known).unwrap_or(status.committable());
+            is_back |= positions[at].is_back;
+            let position = positions[at].position;
             has_read |= position.offset > status.access().view().log_start_offset;
             self.task.go_to(at, position);
             status.set_committable(position);
             status.set_position(position.offset);
-            status.set_standby(false);
         }
         if is_back {
             changelog::begin_clearing(self.task.state());
@@ -286,6 +292,9 @@ impl StatefulExecutor {
         self.began = self.pipeline.access().now();
         let are_all_here = self.pipeline.access().are_all_here();
         self.notes.iter_mut().for_each(|notes| notes.on_activation(are_all_here));
+        if !self.start.is_reset() {
+            self.end_start();
+        }
         let (pipeline, source) = (self.pipeline.name(), &self.inputs.first().tp);
         let (positions, rows_bytes) = (self.positions(), self.task.state().bytes());
         tracing::info!(pipeline, %source, ?positions, rows_bytes, "the task is active");
@@ -299,9 +308,7 @@ impl StatefulExecutor {
                 Ok(Some(step)) => {
                     self.fired_before = step.fired_before;
                     step.outputs.into_iter().for_each(|output| self.delivery.add(output));
-                    for (status, position) in self.inputs.statuses().zip(&step.positions) {
-                        status.set_committable(*position);
-                    }
+                    self.progress.on_committed(self.steps.committed(), step.positions);
                 }
                 Err(error) => {
                     tracing::info!(pipeline = self.pipeline.name(), %error, "an entry may be lost");
@@ -315,9 +322,10 @@ impl StatefulExecutor {
     fn deliver(&mut self, waker: &Waker) -> Option<DeliveryError> {
         let access = self.pipeline.access().as_ref();
         let (delivered, failure) = self.delivery.advance(access, waker);
-        // Without a producer, only the changelog records that these were delivered.
-        let has_plain = delivered.iter().any(|output| !output.has_producer);
-        self.has_changes |= has_plain && self.delivery.bytes() == 0;
+        // Otherwise they are sent again after a restart, even to a topic that was created again meanwhile.
+        if delivered.iter().any(|output| !is_repartition(&output.tp.topic)) {
+            self.progress.on_unwritten(self.now);
+        }
         for output in delivered {
             self.task.state().put(&output.delivered(), Some(&output.end().to_be_bytes()));
             self.pipeline.observe(output.first_timestamp, self.since.elapsed(), output.records);
@@ -340,6 +348,9 @@ impl StatefulExecutor {
         let read = self.inputs.read(&mut self.task, pipeline, bytes_max, are_tables_read);
         // The position also moves past deleted records, or back after a loss, without any new record.
         self.has_changes |= self.positions() != before;
+        // After the read: these records may have been placed by a number of partitions that is new.
+        self.check_partitions()?;
+        self.topics.refresh(&self.pipeline, &mut self.task);
         match read {
             Ok(true) => {}
             Ok(false) => return Ok(false),
@@ -352,7 +363,7 @@ impl StatefulExecutor {
         self.silence = None;
         self.update_writers();
         self.since = Instant::now();
-        let records = self.task.records();
+        let (records, step_bytes) = (self.task.records(), self.task.step_bytes());
         self.inputs.first().set_works_since(Some(self.since));
         self.task.noted(&mut self.notes, |task| self.inputs.feed(task));
         // If all writers are idle, watermarks alone do not count: this task may have caused them.
@@ -365,7 +376,10 @@ impl StatefulExecutor {
         for (status, position) in self.inputs.statuses().zip(&positions) {
             status.set_position(position.offset);
         }
-        self.has_changes |= positions != before;
+        self.has_changes |= self.task.step_bytes() != step_bytes;
+        if positions != before {
+            self.progress.on_unwritten(self.now);
+        }
         if let Some(stop) = self.task.stopped() {
             self.stop(&stop.to_string());
         }
@@ -376,6 +390,16 @@ impl StatefulExecutor {
         (0..self.inputs.statuses().count()).map(|at| self.task.read_up_to(at)).collect()
     }
 
+    /// Looks up the output topics that are not known yet, and creates missing ones.
+    fn find_topics(&mut self, waker: &Waker) -> Result<(), Pause> {
+        if self.topics.find(&self.pipeline, &mut self.task, waker)? {
+            return Ok(());
+        }
+        // The limit of a topic was just looked up, and a record is too large for it. It fails alone next time.
+        self.resign();
+        Err(Pause::Retry)
+    }
+
     /// Appends an entry if something has changed.
     fn write(&mut self, waker: &Waker) -> Result<(), Pause> {
         if let Some(step) = self.steps.take_refused() {
@@ -384,14 +408,9 @@ impl StatefulExecutor {
         if !self.has_changes {
             return Ok(());
         }
-        self.topics.refresh(&self.pipeline, &mut self.task);
-        if !self.topics.find(&self.pipeline, &mut self.task, waker)? {
-            // The limit of a topic was just looked up, and a record is too large for it. It fails alone next
-            // time.
-            self.resign();
-            return Err(Pause::Retry);
-        }
+        self.find_topics(waker)?;
         self.has_changes = false;
+        self.progress.on_entry(self.now);
         let step = self.steps.begin();
         self.write_watermarks();
         let positions = self.positions();
@@ -401,13 +420,8 @@ impl StatefulExecutor {
         self.written_time = self.task.time();
         let rows = self.task.state();
         rows.put(changelog::TIME, Some(&self.written_time.0.to_be_bytes()));
-        let is_at_least_once = self.pipeline.program().is_at_least_once();
-        let leaves_early = |tp: &TopicPartition| is_at_least_once && !is_repartition(&tp.topic);
         let producer = (self.producer, self.leadership.producer_epoch());
-        let number = |batch: OutputBatch| {
-            let producer = Some(producer).filter(|_| !leaves_early(&batch.tp));
-            Output::number(batch, rows, producer, step)
-        };
+        let number = |batch: OutputBatch| Output::number(batch, rows, producer, step);
         let outputs: Vec<_> = batches.into_iter().map(number).collect();
         for (status, position) in self.inputs.statuses().zip(&positions) {
             changelog::set_position(rows, &status.tp, status.access().topic_id(), *position);
@@ -423,8 +437,6 @@ impl StatefulExecutor {
         let entry =
             changelog::encode(self.task.state(), keys, &outputs, self.pipeline.access().now());
         self.check_rows()?;
-        let (early, outputs) = outputs.into_iter().partition(|output| leaves_early(&output.tp));
-        Vec::into_iter(early).for_each(|output| self.delivery.add(output));
         self.append(Step { entry, outputs, positions, fired_before })
     }
 
@@ -518,7 +530,12 @@ impl StatefulExecutor {
     fn is_over(&mut self, waker: &Waker) -> bool {
         let is_retired = self.inputs.statuses().any(|status| status.is_retired());
         let is_ending = is_retired || self.pipeline.is_ending();
-        let is_written = !self.has_changes && self.steps.are_committed();
+        if is_ending && self.is_stopped() && !self.steps.are_committed() {
+            // The next executor on this node must not replay the changelog before these are decided.
+            self.resign();
+        }
+        let is_written =
+            !self.has_changes && self.progress.due().is_none() && self.steps.are_committed();
         is_ending
             && self.leadership.is_decided(waker)
             && (is_written && self.delivery.bytes() == 0
@@ -550,10 +567,11 @@ impl Job for StatefulExecutor {
         if self.is_over(waker) {
             return Turn::Done;
         }
+        let entry_due = self.progress.due().filter(|_| self.leadership.epoch().is_some());
         match advanced {
             Ok(true) => Turn::Again,
-            Ok(false) | Err(Pause::Woken) => Turn::Wait,
-            Err(Pause::Until(due)) => Turn::WaitUntil(due),
+            Ok(false) | Err(Pause::Woken) => entry_due.map_or(Turn::Wait, Turn::WaitUntil),
+            Err(Pause::Until(due)) => Turn::WaitUntil(entry_due.map_or(due, |it| it.min(due))),
             Err(Pause::Retry) => Turn::WaitUntil(now + RETRY),
         }
     }
@@ -566,6 +584,10 @@ impl Job for StatefulExecutor {
 
 impl Drop for StatefulExecutor {
     fn drop(&mut self) {
+        for status in self.inputs.statuses() {
+            status.set_restarting(false);
+            status.set_has_executor(false);
+        }
         self.pipeline.running.fetch_sub(1, Ordering::AcqRel);
         self.pipeline.ended();
     }

@@ -1,10 +1,12 @@
 //! Adapts the tasks of a pipeline to changes of its topics.
 //!
-//! - A new partition gets a task while the others run. If the pipeline has state by key, some keys have
-//!   moved to the new partition, away from their state. Then the new task stops with an error, and the others
-//!   continue.
+//! - A new partition gets a task while the others run. If the tasks have state by key, keys have moved away
+//!   from it, also between the old partitions. Then all of them stop, unless none has read a record yet.
+//! - A task runs exactly once if it has a changelog, whatever this node's version of the program says. When
+//!   one is created, the task changes its executor.
 //! - The tasks of a deleted topic end, and their status says so until a topic with that name exists again.
-//!   The same applies to a deleted changelog: the next task starts without state at the committed offsets.
+//!   The same applies to a deleted changelog: after a reset, tasks start without state at the committed
+//!   offsets.
 //! - A topic that was deleted and created again is a new topic. It gets new tasks, which read it from the
 //!   start, because offsets of the old topic do not apply to it.
 //!
@@ -12,12 +14,14 @@
 //!
 //! [`PipelineWatch::refresh`]: crate::PipelineWatch::refresh
 
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use vltava_protocol::ErrorCode;
+use vltava_protocol::ids::TopicName;
 
 use crate::log_access::{Committed, Pending, Position, TopicIdPartition};
 use crate::runtime::executor::TaskExecutor;
@@ -25,7 +29,11 @@ use crate::runtime::shared::Shared;
 use crate::runtime::stateful::StatefulExecutor;
 use crate::runtime::task_status::TaskStatus;
 use crate::runtime::{Job, Spawner, Turn};
-use crate::state::changelog;
+
+mod growth;
+pub(crate) mod obstacles;
+
+use growth::Growth;
 
 /// The pause before a retry.
 const RETRY: Duration = Duration::from_millis(100);
@@ -38,6 +46,8 @@ pub(crate) struct TaskManager {
     new: Option<NewPartitions>,
     /// The changelog topic that is getting more partitions.
     growing: Option<Pending<ErrorCode>>,
+    /// The tasks with state by key whose topics have grown, by their first topic.
+    grown: BTreeMap<TopicName, Growth>,
     resuming: Option<Resuming>,
 }
 
@@ -55,8 +65,68 @@ struct NewPartitions {
 }
 
 impl TaskManager {
-    pub(crate) fn new(pipeline: Arc<Shared>, threads: Spawner) -> Self {
-        Self { pipeline, threads, new: None, growing: None, resuming: None }
+    /// Starts the tasks that are known, or reports why they cannot run.
+    pub(crate) fn start(pipeline: Arc<Shared>, threads: Spawner) -> Self {
+        let grown = BTreeMap::new();
+        let manager = Self { pipeline, threads, new: None, growing: None, grown, resuming: None };
+        manager.start_executors();
+        manager
+    }
+
+    /// Starts the executors of the tasks that have none, and sets or clears their obstacles.
+    fn start_executors(&self) {
+        let (pipeline, tasks) = (&self.pipeline, self.pipeline.tasks());
+        let (program, access) = (pipeline.program(), pipeline.access().as_ref());
+        for first in &program.first_topics() {
+            let of_changelog = obstacles::of_changelog(program, access, first);
+            let may_start = of_changelog.is_none();
+            let has_moved_keys = self.grown.get(first).is_some_and(Growth::is_harmful);
+            let obstacle = of_changelog
+                .or_else(|| obstacles::of_partitions(program, access, first, has_moved_keys));
+            let own = || tasks.iter().filter(|it| program.read_with(first).contains(&it.tp.topic));
+            // Without state by key, only the partitions that have no task are affected.
+            let are_all_affected =
+                obstacle.is_some() && (!may_start || program.keeps_by_key(first));
+            let set = |task: &&Arc<TaskStatus>| {
+                let is_affected = are_all_affected || !task.has_executor();
+                task.set_obstacle(obstacle.as_deref().filter(|_| is_affected))
+            };
+            for task in own().filter(|it| may_start && it.tp.topic == *first && !it.has_executor())
+            {
+                self.start_executor(task);
+            }
+            if own().filter(set).count() > 0 {
+                // A reset deletes the changelog of a paused pipeline.
+                if let Some(reason) = obstacle.as_deref().filter(|_| !pipeline.is_paused()) {
+                    tracing::error!(pipeline = program.name(), topic = %first, reason, "the tasks stop");
+                }
+                pipeline.wake();
+            }
+        }
+    }
+
+    /// Starts the executor of a task, once all its partitions exist and its last executor has ended.
+    fn start_executor(&self, status: &TaskStatus) {
+        let (pipeline, budget) = (&self.pipeline, self.threads.budget());
+        let Some(inputs) = pipeline.read_with(status) else { return };
+        if inputs.iter().any(|input| input.has_executor() || !pipeline.is_present(input)) {
+            return;
+        }
+        let job: Box<dyn Job> = if pipeline.has_changelog(&status.tp.topic) {
+            let state = self.threads.state();
+            match StatefulExecutor::new(pipeline.clone(), inputs.clone(), budget, state) {
+                Some(executor) => Box::new(executor),
+                None => return,
+            }
+        } else if pipeline.program().is_at_least_once() {
+            Box::new(TaskExecutor::new(pipeline.clone(), inputs[0].clone(), budget))
+        } else {
+            return;
+        };
+        for input in &inputs {
+            input.set_has_executor(true);
+        }
+        pipeline.spawn(job, &self.threads);
     }
 
     /// Ends the tasks whose topic was deleted.
@@ -70,37 +140,46 @@ impl TaskManager {
         }
     }
 
-    /// Adds partitions to the changelog topics when the input topics have grown. An error says when to
-    /// continue.
-    fn grow_logs(&mut self, now: Instant, waker: &Waker) -> Result<(), Turn> {
+    /// Adds partitions to the changelog topics when the input topics have grown, unless that would separate
+    /// keys from their state. Returns whether to call it again soon.
+    fn grow_logs(&mut self, now: Instant, waker: &Waker) -> bool {
         let (program, access) = (self.pipeline.program(), self.pipeline.access());
         if let Some(growing) = &mut self.growing {
-            let grown = match growing.poll(waker) {
-                Poll::Pending => return Err(Turn::Wait),
-                Poll::Ready(grown) => grown,
-            };
+            let Poll::Ready(grown) = growing.poll(waker) else { return false };
             self.growing = None;
+            self.pipeline.wake();
             if let Err(code) = grown {
                 tracing::warn!(
                     pipeline = program.name(),
                     ?code,
                     "cannot add a changelog partition for a new input partition"
                 );
-                return Err(Turn::WaitUntil(now + RETRY));
+                return true;
             }
         }
-        for first in program.first_topics().into_iter().filter(|_| program.has_state()) {
-            let log = changelog::name_of(program.name(), &first);
-            let Some(known) = access.topic(&log) else { continue };
+        let (mut before, mut must_retry) = (std::mem::take(&mut self.grown), false);
+        for first in program.first_topics() {
+            let name = program.changelog_of(&first);
             let topics = program.read_with(&first).iter();
             let partitions = topics.map(|topic| access.topic(topic).map_or(0, |it| it.partitions));
             let partitions = partitions.min().unwrap_or(0);
-            if known.partitions < partitions && !program.keeps_by_key(&first) {
-                self.growing = Some(access.create_changelog(&log, partitions, &first));
-                return Err(Turn::Again);
+            let Some(log) = access.topic(&name).filter(|log| log.partitions < partitions) else {
+                continue;
+            };
+            if program.keeps_by_key(&first) {
+                let growth = before.remove(&first).filter(|growth| growth.is_of(log));
+                let growth = growth.unwrap_or_else(|| Growth::new(log, now));
+                let growth = self.grown.entry(first.clone()).or_insert(growth);
+                let has_read = growth.has_read(&self.pipeline, &first, now, waker);
+                must_retry |= has_read.is_none();
+                if has_read != Some(false) {
+                    continue;
+                }
             }
+            self.growing.get_or_insert_with(|| access.create_changelog(&name, partitions, &first));
+            must_retry = true;
         }
-        Ok(())
+        must_retry
     }
 
     /// The partitions without a task.
@@ -109,15 +188,20 @@ impl TaskManager {
         let (program, mut missing) = (self.pipeline.program(), Vec::new());
         for name in program.topics() {
             let Some(topic) = access.topic(&name) else { continue };
-            let log = changelog::name_of(program.name(), &program.read_with(&name)[0]);
-            if program.has_state() && access.topic(&log).is_none() {
+            if !program.is_at_least_once() && !self.pipeline.has_changelog(&name) {
                 continue;
             }
-            let is_of_topic = |task: &&Arc<TaskStatus>| {
-                task.access().topic_id() == topic.id && !task.is_retired()
-            };
-            let known = tasks.iter().filter(is_of_topic).count() as i32;
-            missing.extend(topic.partitions_from(&name, known));
+            let (retired, known): (Vec<_>, Vec<_>) = tasks
+                .iter()
+                .filter(|task| task.tp.topic == name)
+                .partition(|task| task.is_retired());
+            // The next tasks may have the same changelog, which must have only one writer.
+            if retired.iter().any(|task| task.has_executor()) {
+                continue;
+            }
+            let known: HashSet<_> = known.iter().map(|task| task.tp.partition).collect();
+            let all = topic.partitions_from(&name, 0);
+            missing.extend(all.filter(|partition| !known.contains(&partition.tp.partition)));
         }
         missing
     }
@@ -141,7 +225,10 @@ impl TaskManager {
         let Resuming { tasks, committed, .. } = self.resuming.get_or_insert_with(|| {
             let mut tasks = pipeline.tasks();
             // The leader's node looks up for itself where to continue.
-            tasks.iter().filter(|task| task.is_standby()).for_each(|task| task.begin_again());
+            for task in tasks.iter().filter(|task| task.is_standby()) {
+                task.begin_again();
+                task.expect_reset();
+            }
             let rests = |task: &TaskStatus| pipeline.is_paused() || task.is_stopped();
             tasks.retain(|task| !task.is_retired() && !task.is_standby() && rests(task));
             let partitions: Vec<_> = tasks.iter().map(|task| task.partition()).collect();
@@ -152,8 +239,7 @@ impl TaskManager {
         let Poll::Ready(committed) = committed.poll(waker) else { return Some(Turn::Wait) };
         match committed {
             Ok(committed) => {
-                for (task, committed) in tasks.iter().zip(committed) {
-                    let moved = committed.filter(|moved| moved.offset != task.committed().offset);
+                for (task, moved) in tasks.iter().zip(committed) {
                     if moved.is_some() || task.is_stopped() {
                         task.move_to(moved.unwrap_or_else(|| task.committable()));
                     }
@@ -174,11 +260,8 @@ impl TaskManager {
         }
     }
 
-    /// Starts the tasks of new partitions.
-    fn start_tasks(&mut self, now: Instant, waker: &Waker) -> Turn {
-        if let Err(turn) = self.grow_logs(now, waker) {
-            return turn;
-        }
+    /// Adds the tasks of new partitions.
+    fn add_tasks(&mut self, now: Instant, waker: &Waker) -> Turn {
         let Some(new) = &mut self.new else {
             let partitions = self.missing();
             if partitions.is_empty() {
@@ -209,15 +292,14 @@ impl TaskManager {
         for (partition, committed) in partitions.iter().zip(committed) {
             let access = self.pipeline.access().as_ref();
             let Some(task) = TaskStatus::open(access, partition, committed) else {
-                // Tasks start in the order of their partitions, so this partition and all after it are still
-                // missing.
                 return Turn::WaitUntil(now + RETRY);
             };
             let (pipeline, source) = (self.pipeline.name(), &partition.tp);
             let from = task.committable_offset();
             tracing::info!(pipeline, %source, %from, "starting a task for a new partition");
-            self.pipeline.add_task(task.clone());
-            start_task(&self.pipeline, task, &self.threads);
+            task.set_standby(true);
+            task.expect_reset();
+            self.pipeline.add_task(task);
         }
         Turn::Again
     }
@@ -229,12 +311,17 @@ impl Job for TaskManager {
             return Turn::Done;
         }
         self.retire_tasks();
+        let must_retry = self.grow_logs(now, waker);
+        self.start_executors();
         if let Some(call) = self.pipeline.resuming()
             && let Some(turn) = self.resume(call, now, waker)
         {
             return turn;
         }
-        self.start_tasks(now, waker)
+        match self.add_tasks(now, waker) {
+            Turn::Wait if must_retry => Turn::WaitUntil(now + RETRY),
+            turn => turn,
+        }
     }
 }
 
@@ -243,53 +330,4 @@ impl Drop for TaskManager {
         self.pipeline.running.fetch_sub(1, Ordering::AcqRel);
         self.pipeline.ended();
     }
-}
-
-/// Starts the executor of a partition's task.
-pub(crate) fn start_task(pipeline: &Arc<Shared>, status: Arc<TaskStatus>, threads: &Spawner) {
-    let (program, access, budget) = (pipeline.program(), pipeline.access(), threads.budget());
-    let job: Box<dyn Job> = if program.has_state() {
-        // The last of the partitions that are read together starts the task.
-        let Some(inputs) = pipeline.read_with(&status) else {
-            let partitions = |topic| access.topic(topic).map_or(0, |it| it.partitions);
-            let mut others = program.read_with(&status.tp.topic).iter();
-            if let Some(other) = others.find(|it| partitions(it) <= status.tp.partition.0) {
-                status.stop(&format!("{other}, with which it is read, has no such partition"));
-            }
-            return;
-        };
-        let (read, state) = (inputs.clone(), threads.state());
-        let Some(executor) = StatefulExecutor::new(pipeline.clone(), inputs, budget, state) else {
-            let first = &program.read_with(&status.tp.topic)[0];
-            let name = changelog::name_of(pipeline.name(), first);
-            let log = access.topic(&name);
-            let Some(log) = log.filter(|log| log.partitions <= status.tp.partition.0) else {
-                // The changelog is being created again, and will get other tasks.
-                for status in &read {
-                    status.retire();
-                }
-                return;
-            };
-            // A later changelog with this name may have enough partitions.
-            for status in &read {
-                status.set_log(&name, log.id);
-            }
-            let (source, name) = (&status.tp, pipeline.name());
-            status.stop(&keys_have_moved(name));
-            tracing::error!(pipeline = name, %source, "cannot start a task: its partition has no changelog");
-            return;
-        };
-        Box::new(executor)
-    } else {
-        Box::new(TaskExecutor::new(pipeline.clone(), status, budget))
-    };
-    pipeline.spawn(job, threads);
-}
-
-/// Why a new partition has no task.
-fn keys_have_moved(pipeline: &str) -> String {
-    format!(
-        "its topic has more partitions now, so keys have moved away from their state: put `repartition` after its \
-         stream, and start over with `vltava pipeline reset {pipeline} --to-earliest`"
-    )
 }

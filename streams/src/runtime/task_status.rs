@@ -20,6 +20,14 @@ pub(crate) struct TaskStatus {
     committed: Mutex<Position>,
     /// The position to which an operator has reset the task.
     moved_to: Mutex<Option<Position>>,
+    /// An operator may have set offsets that no task has applied yet.
+    may_be_reset: AtomicBool,
+    /// It has taken a move, and is not active again yet.
+    is_restarting: AtomicBool,
+    /// A job runs the task, or follows its changelog.
+    has_executor: AtomicBool,
+    /// Why the task cannot run with the topics as they are. Unlike a stop, it ends when its cause does.
+    obstacle: Mutex<Option<String>>,
     stop: Mutex<Option<String>>,
     /// The start of its work on the last read, while it is working.
     works_since: Mutex<Option<Instant>>,
@@ -31,7 +39,7 @@ pub(crate) struct TaskStatus {
     kept_bytes: AtomicU64,
     /// Requests about its stores that the task has not taken yet.
     requests: Mutex<Vec<PendingRequest>>,
-    /// The changelog topic of its task, if it has state.
+    /// The changelog topic of its task, if it has one.
     log: OnceLock<(TopicName, TopicId)>,
     pub(crate) deleted_unread: MissingRecords,
     pub(crate) lost_after_reading: MissingRecords,
@@ -57,6 +65,10 @@ impl TaskStatus {
             committable: Mutex::new(begin),
             committed: Mutex::new(Position::NONE),
             moved_to: Mutex::default(),
+            may_be_reset: AtomicBool::new(false),
+            is_restarting: AtomicBool::new(false),
+            has_executor: AtomicBool::new(false),
+            obstacle: Mutex::new(None),
             stop: Mutex::new(None),
             works_since: Mutex::new(None),
             is_retired: AtomicBool::new(false),
@@ -165,6 +177,45 @@ impl TaskStatus {
         self.moved_to.lock().take()
     }
 
+    /// Makes the task ask for an operator's offsets before it runs on this node.
+    pub(crate) fn expect_reset(&self) {
+        self.may_be_reset.store(true, Ordering::Release);
+    }
+
+    /// Whether [`Self::expect_reset`] was called since the last call.
+    pub(crate) fn take_expected_reset(&self) -> bool {
+        self.may_be_reset.swap(false, Ordering::AcqRel)
+    }
+
+    pub(crate) fn set_restarting(&self, is_restarting: bool) {
+        self.is_restarting.store(is_restarting, Ordering::Release);
+    }
+
+    /// Whether a `resume` has moved the task, and it does not run at the new position yet.
+    pub(crate) fn is_resuming(&self) -> bool {
+        self.is_moving() && !self.is_standby() || self.is_restarting.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn has_executor(&self) -> bool {
+        self.has_executor.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_has_executor(&self, has_executor: bool) {
+        self.has_executor.store(has_executor, Ordering::Release);
+    }
+
+    /// Sets why the task cannot run, or that it can. Returns whether that is a change.
+    pub(crate) fn set_obstacle(&self, obstacle: Option<&str>) -> bool {
+        let mut known = self.obstacle.lock();
+        let is_new = known.as_deref() != obstacle;
+        *known = obstacle.map(ToOwned::to_owned);
+        is_new
+    }
+
+    pub(crate) fn has_obstacle(&self) -> bool {
+        self.obstacle.lock().is_some()
+    }
+
     /// Records that unread records were deleted.
     pub(crate) fn on_deleted_unread(&self, pipeline: &str, from: Offset, to: Offset) {
         let source = &self.tp;
@@ -216,11 +267,12 @@ impl TaskStatus {
     }
 
     pub(crate) fn stop_reason(&self) -> Option<String> {
-        self.stop.lock().clone()
+        let obstacle = self.obstacle.lock().clone();
+        obstacle.or_else(|| self.stop.lock().clone())
     }
 
     pub(crate) fn is_stopped(&self) -> bool {
-        self.stop.lock().is_some()
+        self.has_obstacle() || self.stop.lock().is_some()
     }
 
     /// Clears the reason why the task has stopped, because it returns to its committable offset. If the

@@ -6,7 +6,6 @@
 //!
 //! ```text
 //! row      key: 0 | p, s or d | partition i32 | topic    position, next sequence, delivered sequence
-//!          key: 0 | S or D | partition i32 | topic       the last two for outputs without a producer
 //!          key: 0 | w | partition i32 | topic | 0 | i64  the last watermark of a writer to an input
 //!          key: 0 | t                                    the task's time
 //!          key: 1 | length u8 | store | key              a row of a store
@@ -56,9 +55,6 @@ pub(crate) enum MetadataRow {
     Sequence,
     /// Records before this sequence are committed in the partition.
     Delivered,
-    /// The same two for outputs without a producer.
-    PlainSequence,
-    PlainDelivered,
     /// The last watermark from a task that writes to an input: see [`crate::repartition`].
     Writer,
 }
@@ -69,8 +65,6 @@ impl MetadataRow {
             Self::Position => b'p',
             Self::Sequence => b's',
             Self::Delivered => b'd',
-            Self::PlainSequence => b'S',
-            Self::PlainDelivered => b'D',
             Self::Writer => b'w',
         };
         let mut key = vec![OWN, tag];
@@ -274,7 +268,6 @@ fn output_of(key: &[u8], bytes: &Bytes) -> Option<Output> {
         bytes: bytes.clone(),
         first_timestamp: header.base_timestamp,
         step: 0,
-        has_producer: header.has_producer(),
     })
 }
 

@@ -45,42 +45,33 @@ pub(crate) struct Output {
     pub(crate) first_timestamp: Timestamp,
     /// The step that wrote it; 0 if it was replayed from the changelog.
     pub(crate) step: u64,
-    /// It has a producer, so the partition checks its sequence.
-    pub(crate) has_producer: bool,
 }
 
 impl Output {
-    /// Gives a batch the next sequences for its partition. Without a producer, only the task tracks them.
+    /// Gives a batch the next sequences for its partition.
     pub(crate) fn number(
         batch: OutputBatch,
         rows: &mut StateStore,
-        producer: Option<(ProducerId, ProducerEpoch)>,
+        (producer, epoch): (ProducerId, ProducerEpoch),
         step: u64,
     ) -> Self {
         let OutputBatch { tp, bytes, records, first_timestamp } = batch;
-        let has_producer = producer.is_some();
-        let own = if has_producer { MetadataRow::Sequence } else { MetadataRow::PlainSequence };
-        let key = own.key(&tp);
-        let epoch = producer.map_or(0, |(_, epoch)| i64::from(epoch.0));
-        let first = number(rows, &key).max(epoch * EPOCH_SEQUENCES);
+        let key = MetadataRow::Sequence.key(&tp);
+        let first = number(rows, &key).max(i64::from(epoch.0) * EPOCH_SEQUENCES);
         rows.put(&key, Some(&(first + i64::from(records)).to_be_bytes()));
-        let Some((producer, epoch)) = producer else {
-            return Self { tp, first, records, bytes, first_timestamp, step, has_producer };
-        };
         let mut header = BatchHeader::parse(&bytes).expect("it was just built");
         header.producer_id = producer;
         header.producer_epoch = epoch;
         header.base_sequence = Sequence((first % SEQUENCES) as i32);
-        let mut bytes = bytes.to_vec();
+        // Nothing else refers to the batch, so this does not copy it.
+        let mut bytes = Vec::from(bytes);
         header.seal(&mut bytes);
-        Self { tp, first, records, bytes: bytes.into(), first_timestamp, step, has_producer }
+        Self { tp, first, records, bytes: bytes.into(), first_timestamp, step }
     }
 
     /// The key of the row with the delivered sequence of its partition.
     pub(crate) fn delivered(&self) -> Vec<u8> {
-        let own =
-            if self.has_producer { MetadataRow::Delivered } else { MetadataRow::PlainDelivered };
-        own.key(&self.tp)
+        MetadataRow::Delivered.key(&self.tp)
     }
 
     /// The epoch of the task's producer when the batch was numbered.
@@ -101,8 +92,9 @@ impl Output {
     }
 }
 
-/// The producer id of a task. Partitions never expire it.
-pub(crate) fn producer_of(log: TopicId, partition: PartitionIndex) -> ProducerId {
+/// The producer id of the task with this partition of a changelog. The task may send a batch again after any
+/// time, so partitions must not expire the id while the changelog exists.
+pub fn producer_of(log: TopicId, partition: PartitionIndex) -> ProducerId {
     let bits = 62 - PARTITION_BITS;
     let unique = (log.0.as_u128() as i64) & ((1 << bits) - 1);
     ProducerId(ProducerId::FIRST_OF_TASKS.0 | unique << PARTITION_BITS | i64::from(partition.0))
@@ -139,7 +131,7 @@ pub(crate) mod tests {
         }
         let bytes = builder.build(&BatchFields::default()).unwrap();
         let batch = OutputBatch { tp: tp("out"), bytes, records: 3, first_timestamp: Timestamp(7) };
-        Output::number(batch, rows, Some((ProducerId(9), ProducerEpoch(epoch))), 1)
+        Output::number(batch, rows, (ProducerId(9), ProducerEpoch(epoch)), 1)
     }
 
     #[test]

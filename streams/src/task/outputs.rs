@@ -246,8 +246,10 @@ impl Outputs {
         let topic = &mut self.topics[id.0];
         topic.batch_bytes_max = batch_bytes_max;
         if topic.is_known {
-            let count = count.max(topic.slots.len());
-            topic.slots.resize_with(count, Slot::new);
+            // A topic that was created again may have fewer partitions.
+            let used = topic.slots.iter().rposition(|slot| !slot.builder.is_empty());
+            topic.slots.resize_with(count.max(used.map_or(0, |last| last + 1)), Slot::new);
+            topic.sticky %= topic.slots.len();
             return true;
         }
         topic.is_known = true;

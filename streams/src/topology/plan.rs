@@ -1,5 +1,6 @@
 //! The plan of a topology: its nodes, where each was defined in the user's source, and the checks of a build.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use vltava_protocol::ids::{InvalidTopicName, TopicName};
 use crate::format::{Format, UnknownFormat};
 use crate::pattern::PatternError;
 use crate::repartition::is_repartition;
+use crate::state::changelog;
 use crate::state::schema::with_version;
 use crate::task::chain::{Head, Root};
 use crate::task::processor::{ProcessorId, ProcessorNode, Site};
@@ -29,13 +31,31 @@ pub enum BuildError {
         /// Where the other was made.
         second: Site,
     },
-    /// The name has a dot, so its state could be confused with that of another topology.
-    #[error(
-        "topology {topology:?}, defined at {site}, has state, so its name cannot contain a dot"
-    )]
+    /// The name has a dot, so its internal topics could be confused with those of another topology.
+    #[error("the name of topology {topology:?}, defined at {site}, cannot contain a dot")]
     Dot {
         /// The topology's name.
         topology: String,
+        /// Where it was made.
+        site: Site,
+    },
+    /// The names of the topology and of a source do not give a valid name for their changelog topic.
+    #[error("topology {topology:?}, defined at {site}, cannot name the changelog {log:?}: {error}")]
+    Changelog {
+        /// The topology's name.
+        topology: String,
+        /// Where it was made.
+        site: Site,
+        /// The name that the changelog would have.
+        log: String,
+        /// What is wrong with it.
+        error: InvalidTopicName,
+    },
+    /// The topology has state or a repartition topic, and [`at_least_once`](crate::Topology::at_least_once).
+    #[error("node {node:?}, defined at {site}, needs a changelog: remove `at_least_once`")]
+    AtLeastOnce {
+        /// The first node that needs one.
+        node: String,
         /// Where it was made.
         site: Site,
     },
@@ -169,8 +189,8 @@ impl Plan {
             let site = self.nodes[store.node.0].site;
             return Err(BuildError::Store { name: store.name.clone(), site });
         }
-        // A store is found by the pipeline's name and the part after the dot.
-        if !self.stores.is_empty() && self.name.contains('.') {
+        // An internal topic belongs to the pipeline whose name is before its dot.
+        if !self.sources.is_empty() && self.name.contains('.') {
             return Err(BuildError::Dot { topology: self.name.clone(), site: self.site });
         }
         let mut stores = HashMap::new();
@@ -198,13 +218,26 @@ impl Plan {
         }
         Ok(())
     }
+
+    /// Checks the names of the changelogs, one for each group of topics.
+    pub(crate) fn check_changelogs(&self, groups: &[Vec<TopicName>]) -> Result<(), BuildError> {
+        for group in groups {
+            let log = changelog::name_of(&self.name, &group[0]).to_string();
+            if let Err(error) = TopicName::validate(&log) {
+                let (topology, site) = (self.name.clone(), self.site);
+                return Err(BuildError::Changelog { topology, site, log, error });
+            }
+        }
+        Ok(())
+    }
 }
 
 /// The groups of topics that the same tasks must read, because they are joined or merged. `topics` are those
-/// of the sources, with their nodes.
+/// of the sources, with their nodes; `ranks` is the result of [`ranks`].
 pub(crate) fn groups(
     nodes: &[ProcessorNode],
     topics: &[(ProcessorId, TopicName)],
+    ranks: &BTreeMap<TopicName, usize>,
 ) -> Vec<Vec<TopicName>> {
     // The group of each node, identified by one of its members.
     let mut group: Vec<usize> = (0..nodes.len()).collect();
@@ -224,9 +257,11 @@ pub(crate) fn groups(
         groups.entry(group[id.0]).or_default().insert(topic.clone());
     }
     let in_order = |group: BTreeSet<TopicName>| {
-        // The user's topics come first, because tasks are named after the first topic.
-        let (own, others): (Vec<_>, Vec<_>) = group.into_iter().partition(is_repartition);
-        [others, own].concat()
+        // Tasks are named after the first topic. A stream comes before the tables that it looks up, so that
+        // the name is the same without the join.
+        let mut group = Vec::from_iter(group);
+        group.sort_by_key(|topic| (Reverse(ranks[topic]), is_repartition(topic)));
+        group
     };
     groups.into_values().map(in_order).collect()
 }

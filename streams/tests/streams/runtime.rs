@@ -10,8 +10,10 @@ use vltava_streams::{
     OnFault, Pipeline, RunError, Runtime, RuntimeConfig, TaskBudget, Topology, raw, utf8,
 };
 
+mod changes;
 mod disk;
 mod faults;
+mod guarantees;
 mod memory_log;
 mod mining;
 mod patterns;
@@ -204,10 +206,11 @@ const PASSING: [AppendError; 3] =
 
 #[test]
 fn a_refused_batch_is_appended_again() {
-    for error in PASSING {
+    let both = |error| [(error, shouting()), (error, shouting().at_least_once())];
+    for (error, topology) in PASSING.into_iter().flat_map(both) {
         let (log, runtime) = (MemoryLog::new(&[("in", 1), ("out", 1)]), runtime());
         log.refuse("out", Some(error));
-        let pipeline = start(shouting(), &log, &runtime);
+        let pipeline = start(topology, &log, &runtime);
         log.append("in", 0, "a");
         until("the record", || pipeline.status().tasks[0].position == 1);
         assert_eq!(pipeline.status().tasks[0].committable_offset, 0);
@@ -222,7 +225,7 @@ fn late_rejection_resends_the_batch_and_its_successors() {
     let (log, runtime) = (MemoryLog::new(&[("in", 1), ("out", 2)]), runtime());
     log.refuse_later("out", &PASSING);
     log.hold_commits("out");
-    let pipeline = start(shouting(), &log, &runtime);
+    let pipeline = start(shouting().at_least_once(), &log, &runtime);
     // Records without a key go to one partition after the other, a batch each.
     for (value, position) in [("a", 1), ("b", 2), ("c", 3), ("d", 4), ("e", 5), ("f", 6)] {
         log.append("in", 0, value);
@@ -243,7 +246,7 @@ fn a_batch_that_its_topic_does_not_accept_stops_its_task_alone() {
     let error = AppendError::Invalid(ErrorCode::MessageTooLarge);
     for is_late in [false, true] {
         let (log, runtime) = (MemoryLog::new(&[("in", 2), ("out", 1)]), runtime());
-        let pipeline = start(shouting(), &log, &runtime);
+        let pipeline = start(shouting().at_least_once(), &log, &runtime);
         if is_late {
             log.refuse_later("out", &[error]);
         } else {
@@ -466,7 +469,8 @@ fn numbering() -> Topology {
 #[test]
 fn records_at_offsets_that_a_log_had_lost_are_read() {
     // Whoever leads next continues where the log ended, or far behind that.
-    for (topology, end) in [(shouting as fn() -> Topology, 1), (numbering, 1), (shouting, 1000)] {
+    let at_least_once: fn() -> Topology = || shouting().at_least_once();
+    for (topology, end) in [(at_least_once, 1), (numbering, 1), (shouting, 1000)] {
         let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
         let pipeline = start(topology(), &log, &runtime);
         for value in ["a", "b", "c"] {
@@ -499,7 +503,7 @@ fn records_at_offsets_that_a_log_had_lost_are_read() {
 
 #[test]
 fn records_deleted_unread_are_reported() {
-    for topology in [shouting as fn() -> Topology, numbering] {
+    for topology in [(|| shouting().at_least_once()) as fn() -> Topology, numbering] {
         let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
         for value in ["a", "b", "c"] {
             log.set("in", "k", Some(value));

@@ -330,8 +330,9 @@ async fn expire_producers(node: Arc<Node>) {
     loop {
         checks.tick().await;
         let node = Arc::clone(&node);
-        let work =
-            tasks::spawn_blocking(move || node.partitions.expire_producers(node.clock.steady()));
+        let work = tasks::spawn_blocking(move || {
+            node.partitions.expire_producers(node.clock.steady(), &node.follower.image());
+        });
         if let Err(failure) = work.await {
             tracing::error!(%failure, "cannot remove expired producers");
         }

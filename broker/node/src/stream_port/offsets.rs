@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use vltava_coordinator::group::ids::Text;
+use vltava_coordinator::group::kind::Kind;
 use vltava_coordinator::group::records::OF_PIPELINE;
 use vltava_coordinator::group::request::{
     ByTopic, OffsetCommitRequest, OffsetFetchRequest, OffsetToCommit,
@@ -22,7 +23,7 @@ use crate::access::Access;
 use crate::peers::messages::{CommitPipelineOffsets, PipelineOffsets};
 
 /// Returns the committed offsets of a pipeline, in the order of `partitions`. With `by_others`, omits those
-/// that the pipeline has committed itself.
+/// that the pipeline has committed itself, and those of consumers.
 pub(super) async fn committed(
     node: Arc<Node>,
     pipeline: String,
@@ -64,6 +65,10 @@ pub async fn committed_here(
     let topics = partitions.iter().map(|partition| by_topic(partition, ())).collect();
     let request = OffsetFetchRequest { topics: Some(topics), member: None, require_stable: true };
     let group = access.group(Operation::Describe, &pipeline)?;
+    // Members of the group commit their own progress, which is not a reset.
+    if by_others && has_members(access, &pipeline).await? {
+        return Ok(vec![None; partitions.len()]);
+    }
     let response = group.submit(GroupRequest::OffsetFetch(request))?;
     match response.wait().await? {
         GroupResponse::OffsetFetch(topics) => {
@@ -77,6 +82,22 @@ pub async fn committed_here(
         }
         other => Err(failure(&other)),
     }
+}
+
+/// Whether consumers of either protocol are members of a pipeline's group.
+async fn has_members(access: &Access, pipeline: &str) -> Result<bool, ErrorCode> {
+    let classic = GroupRequest::Describe { knows_group_id_not_found: true };
+    for request in [classic, GroupRequest::DescribeModern(Kind::Consumer)] {
+        let response = access.group(Operation::Describe, pipeline)?.submit(request)?;
+        match response.wait().await? {
+            GroupResponse::Describe(group) if !group.members.is_empty() => return Ok(true),
+            GroupResponse::DescribeModern(group) if !group.members.is_empty() => return Ok(true),
+            GroupResponse::Failed(code) => return Err(code),
+            // It is empty, of the other protocol, or does not exist.
+            _ => {}
+        }
+    }
+    Ok(false)
 }
 
 /// Commits offsets of a pipeline whose group this node coordinates.

@@ -378,8 +378,8 @@ async fn remove(node: &Node, name: &str) -> Response {
     }
 }
 
-/// The pipeline to which an internal topic belongs. The name of a pipeline with state has no dot; the rest of
-/// the topic's name may have some.
+/// The pipeline to which an internal topic belongs. The name of a pipeline has no dot; the rest of the
+/// topic's name may have some.
 fn owner_of(topic: &str) -> Option<&str> {
     let prefixes = [CHANGELOG_PREFIX, REPARTITION_PREFIX];
     let rest = prefixes.into_iter().find_map(|prefix| topic.strip_prefix(prefix))?;

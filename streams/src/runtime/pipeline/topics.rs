@@ -6,27 +6,28 @@
 use std::time::{Duration, Instant};
 
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, PartitionIndex, TopicName, TopicPartition};
+use vltava_protocol::ids::{
+    CHANGELOG_PREFIX, Offset, PartitionIndex, REPARTITION_PREFIX, TopicName, TopicPartition,
+};
 
 use super::{Pipeline, RETRY_BACKOFF, RunError};
 use crate::log_access::{LogAccess, Topic, TopicIdPartition};
 use crate::repartition::is_repartition;
 use crate::runtime::blocking::wait;
-use crate::state::changelog;
+use crate::runtime::task_manager::obstacles::other_changelog;
 use crate::topology::Program;
 
 /// How long it tries to create a topic.
 const CREATION_WAIT: Duration = Duration::from_secs(10);
 
 impl Pipeline {
-    /// Deletes the state of its tasks, and their repartition topics. The tasks start without state at the
-    /// committed offsets. Call this while the pipeline is paused on all nodes. Blocks, so do not call it on
-    /// an async worker.
+    /// Deletes its changelogs and repartition topics, also those of other versions. The tasks start without
+    /// state at the committed offsets. Call this while the pipeline is paused on all nodes. Blocks, so do not
+    /// call it on an async worker.
     pub fn reset(&self) -> Result<(), RunError> {
         let (program, access) = (self.program(), self.access());
-        let mut topics = program.own_topics();
-        topics.retain(|topic| access.topic(topic).is_some());
-        delete(access, topics)?;
+        let own = |prefix| access.topics(&format!("{prefix}{}.", program.name()));
+        delete(access, [CHANGELOG_PREFIX, REPARTITION_PREFIX].into_iter().flat_map(own).collect())?;
         source_partitions(program, access)?;
         create_changelogs(program, access)
     }
@@ -71,19 +72,16 @@ pub(super) fn source_partitions(
 }
 
 /// Checks that topics that are read together have the same number of partitions. A pipeline that has run
-/// before keeps the partitions that it has.
+/// before starts anyway, and its tasks report the difference.
 fn compare(program: &Program, access: &dyn LogAccess) -> Result<(), RunError> {
-    for first in program.first_topics().into_iter().filter(|_| program.has_state()) {
+    for first in program.first_topics() {
         let known = |name| Some((name, access.topic(name)?.partitions));
         let known: Vec<_> = program.group_of(&first).iter().filter_map(known).collect();
         let Some((other, others)) = known.first().copied() else { continue };
         let Some((topic, partitions)) = known.iter().find(|(_, it)| *it != others) else {
             continue;
         };
-        let log = changelog::name_of(program.name(), &first);
-        let fewest = known.iter().map(|(_, partitions)| *partitions).min().unwrap_or(0);
-        let worked = |it: Topic| it.partitions <= fewest && is_written(access, &log, it);
-        if !access.topic(&log).is_some_and(worked) {
+        if access.topic(&program.changelog_of(&first)).is_none() {
             let node = program.reader_of(topic).expect("it is one of the program's topics");
             return Err(RunError::Partitions {
                 topic: (*topic).clone(),
@@ -148,7 +146,7 @@ fn is_written(access: &dyn LogAccess, name: &TopicName, topic: Topic) -> bool {
     })
 }
 
-/// Creates an internal topic, or adds partitions.
+/// Creates an internal topic, unless it exists.
 fn create(
     access: &dyn LogAccess,
     name: &TopicName,
@@ -156,8 +154,11 @@ fn create(
     beside: &TopicName,
 ) -> Result<(), RunError> {
     let deadline = Instant::now() + CREATION_WAIT;
-    while access.topic(name).is_none_or(|topic| topic.partitions < partitions) {
+    while access.topic(name).is_none() {
         let created = wait(access.create_changelog(name, partitions, beside).as_mut(), deadline);
+        if created == Some(Ok(())) && access.topic(name).is_some() {
+            break;
+        }
         if Instant::now() >= deadline {
             let code = created.and_then(Result::err).unwrap_or(ErrorCode::RequestTimedOut);
             return Err(RunError::TaskLog { topic: name.clone(), code });
@@ -167,29 +168,37 @@ fn create(
     Ok(())
 }
 
-/// Finds or creates the changelogs of a program with state.
+/// Whether tasks would start with a new changelog although there was state before: in a changelog of another
+/// version, or in one that is gone. `read` are the topics with committed offsets.
+pub(super) fn would_lose_state<'t>(
+    program: &Program,
+    access: &dyn LogAccess,
+    mut read: impl Iterator<Item = &'t TopicName>,
+) -> bool {
+    let is_new = |topic: &TopicName| access.topic(&program.changelog_of(topic)).is_none();
+    let firsts = program.first_topics();
+    if !program.has_state() || !firsts.iter().any(is_new) {
+        return false;
+    }
+    // If all changelogs are gone, so are the repartition topics, and with them the offsets of later tasks.
+    let are_all_new = firsts.iter().all(is_new);
+    let has_stores = |topic| !program.stores_of(&program.read_with(topic)[0]).is_empty();
+    other_changelog(program, access).is_some()
+        || read.any(|topic| are_all_new || is_new(topic) && has_stores(topic))
+}
+
+/// Creates the changelogs that are missing, unless the program runs without.
 pub(super) fn create_changelogs(program: &Program, access: &dyn LogAccess) -> Result<(), RunError> {
-    let firsts = program.first_topics().into_iter().filter(|_| program.has_state());
-    let logs: Vec<_> =
-        firsts.map(|first| (changelog::name_of(program.name(), &first), first)).collect();
-    let others = access.topics(&format!("{CHANGELOG_PREFIX}{}.", program.name())).into_iter();
-    let mut others = others.filter(|other| logs.iter().all(|(log, _)| log != other)).peekable();
-    // If these tasks are new, the state in another changelog would be lost unnoticed. If they are not, that
-    // changelog belongs to another version.
-    if logs.iter().any(|(log, _)| access.topic(log).is_none())
-        && let Some(log) = others.next()
-    {
-        return Err(RunError::OtherLog { log });
-    }
-    for log in others {
-        tracing::info!(pipeline = program.name(), %log, "this changelog belongs to another version");
-    }
-    for (log, first) in &logs {
-        let partitions = program.group_of(first).iter().filter_map(|topic| access.topic(topic));
-        let partitions = partitions.map(|topic| topic.partitions).min().unwrap_or(1);
-        let is_bound = |known| is_written(access, log, known) && program.keeps_by_key(first);
-        if !access.topic(log).is_some_and(is_bound) {
-            create(access, log, partitions, first)?;
+    for first in &program.first_topics() {
+        let log = program.changelog_of(first);
+        if !program.is_at_least_once() {
+            let topics = program.read_with(first).iter().filter_map(|topic| access.topic(topic));
+            create(access, &log, topics.map(|topic| topic.partitions).min().unwrap_or(1), first)?;
+        } else if access.topic(&log).is_some() {
+            tracing::info!(
+                pipeline = program.name(), %log,
+                "the pipeline has a changelog, so it stays exactly once until it is reset"
+            );
         }
     }
     Ok(())

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use vltava_protocol::ids::{Offset, TopicName};
 
 use super::chunk::Chunk;
+use super::dead_letter::identified;
 use super::narrowing::Narrowing;
 use super::{Sink, SinkConnection, SinkError, SinkNode, SinkSource};
 use crate::log_access::truncation::Continuity;
@@ -326,8 +327,8 @@ impl SinkTask {
         Ok(())
     }
 
-    /// Writes the record to the dead-letter topic, and waits until it is committed. After a crash, it may be
-    /// written twice.
+    /// Writes the record to the dead-letter topic, and waits until it is committed. The sink's position moves
+    /// only afterwards, so it may be sent again, but the partition recognizes it for ten minutes.
     fn write_dead_letter(
         &self,
         topic: &str,
@@ -361,7 +362,9 @@ impl SinkTask {
             let partition =
                 access.open(&batch.tp).ok_or_else(|| lost("its topic has no leader"))?;
             let refused = |error| lost(&format!("{error}"));
-            let mut ticket = partition.append(None, &batch.bytes).map_err(refused)?;
+            let origin = (self.status.task.partition(), offset, self.chunk.epoch_at(offset));
+            let letter = identified(batch.bytes, &self.key, origin);
+            let mut ticket = partition.append(None, &letter).map_err(refused)?;
             let committed = wait(ticket.as_mut(), deadline).ok_or_else(|| lost("no answer"))?;
             committed.map_err(refused)?;
         }

@@ -1,12 +1,26 @@
 //! Checks the task's stores against those that the program expects, and answers queries.
 
 use super::StatefulExecutor;
+use crate::repartition::is_repartition;
+use crate::runtime::Pause;
 use crate::runtime::store_request::{PendingRequest, StoreReply, StoreRequest};
+use crate::state::changelog::SCHEMAS;
 use crate::state::schema::{self, SchemaChange};
+use crate::state::store::StateStore;
+
+/// Whether a follower could take over the stores in its changelog.
+#[derive(Default)]
+pub(super) struct StandbyCheck {
+    /// The schemas that were checked last.
+    schemas: Vec<u8>,
+    /// Why the task would stop if it became active.
+    conflict: Option<String>,
+}
 
 impl StatefulExecutor {
     /// Takes over the stores, which another version of the program may have written.
     pub(super) fn reconcile_stores(&mut self, has_read: bool) {
+        self.forget_standby_check();
         let pipeline = self.pipeline.clone();
         let source = self.inputs.first().tp.clone();
         let expected = pipeline.program().expected_stores(&source.topic);
@@ -22,6 +36,50 @@ impl StatefulExecutor {
             }
             Err(reason) => self.stop(&reason),
         }
+    }
+
+    /// Reports a follower as stopped if it could not take over the stores. Otherwise a rollout would look
+    /// fine for as long as a node with the old version leads the changelog.
+    pub(super) fn check_stores_as_standby(&mut self) {
+        let schemas = self.task.state().get(SCHEMAS).unwrap_or_default();
+        if self.standby_check.schemas != schemas {
+            let schemas = schemas.to_vec();
+            self.forget_standby_check();
+            let mut rows = StateStore::default();
+            rows.put(SCHEMAS, Some(&schemas[..]).filter(|it| !it.is_empty()));
+            let expected = self.pipeline.program().expected_stores(&self.inputs.first().tp.topic);
+            let conflict = schema::reconcile(&mut rows, &expected, false).err();
+            let conflict =
+                conflict.map(|why| format!("this node cannot take over the task: {why}"));
+            self.standby_check = StandbyCheck { schemas, conflict };
+        }
+        if let Some(conflict) = &self.standby_check.conflict {
+            self.stop(conflict);
+        }
+    }
+
+    fn forget_standby_check(&mut self) {
+        if std::mem::take(&mut self.standby_check).conflict.is_some() {
+            self.inputs.statuses().for_each(|status| status.begin_again());
+        }
+    }
+
+    /// Pauses a task with state by key while one of its topics has another number of partitions than its
+    /// changelog. The task manager reports that, or adapts the changelog.
+    pub(super) fn check_partitions(&mut self) -> Result<(), Pause> {
+        let (access, first) = (self.pipeline.access(), self.inputs.first());
+        let topics = self.inputs.statuses().map(|status| &status.tp.topic);
+        let mut topics = topics.filter(|topic| !is_repartition(topic)).peekable();
+        if !self.is_keyed || topics.peek().is_none() {
+            return Ok(());
+        }
+        let log = first.log().and_then(|(log, _)| access.topic(log)).ok_or(Pause::Woken)?;
+        if topics.any(|topic| access.topic(topic).is_none_or(|it| it.partitions != log.partitions))
+        {
+            return Err(Pause::Woken);
+        }
+        self.task.set_place(first.tp.partition, log.partitions);
+        Ok(())
     }
 
     /// Handles requests about its stores. The replies are sent once the state they depend on is committed.

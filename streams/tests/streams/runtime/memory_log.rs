@@ -1,7 +1,7 @@
 //! A log in memory behind the port. It commits at once, unless a test makes it wait, refuse or
 //! lose.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Poll, Waker};
@@ -39,6 +39,8 @@ pub(crate) struct MemoryLog {
     created: AtomicU64,
     /// Offsets by application and partition, each with the id of its topic.
     committed: Mutex<BTreeMap<(String, TopicPartition), (TopicId, Position)>>,
+    /// The partitions whose offset an operator has set, and no pipeline has committed since.
+    resets: Mutex<BTreeSet<TopicPartition>>,
     /// Whether `create_topic` is refused.
     is_closed: AtomicBool,
     /// Whether committed offsets are forgotten soon.
@@ -329,6 +331,20 @@ impl MemoryLog {
             .map(|(_, position)| position.offset.0)
     }
 
+    /// Sets the offset of a topic's first partition, as an operator does.
+    pub(crate) fn reset_offset(&self, application: &str, topic: &str, offset: i64) {
+        let tp = TopicPartition::new(TopicName::new(topic), PartitionIndex(0));
+        let offset = (self.topics.lock()[topic].0, Position::at(Offset(offset)));
+        let mut committed = self.committed.lock();
+        self.resets.lock().insert(tp.clone());
+        committed.insert((application.to_owned(), tp), offset);
+    }
+
+    /// The number of batches in a topic's first partition.
+    pub(crate) fn batches(&self, topic: &str) -> usize {
+        self.partition(topic, 0).unwrap().state.lock().batches.len()
+    }
+
     /// Refuses all appends to a topic's first partition, or none.
     pub(crate) fn refuse(&self, topic: &str, error: Option<AppendError>) {
         self.partition(topic, 0).unwrap().state.lock().refusal = error;
@@ -421,8 +437,13 @@ impl LogAccess for MemoryLog {
         known(Ok(partitions.iter().map(position).collect()))
     }
 
-    fn operator_offsets(&self, _: &str, partitions: &[TopicIdPartition]) -> Committed {
-        known(Ok(vec![None; partitions.len()]))
+    fn operator_offsets(&self, application: &str, partitions: &[TopicIdPartition]) -> Committed {
+        let (committed, resets) = (self.committed.lock(), self.resets.lock());
+        let position = |TopicIdPartition { tp, .. }: &TopicIdPartition| {
+            let (_, position) = committed.get(&(application.to_owned(), tp.clone()))?;
+            resets.contains(tp).then_some(*position)
+        };
+        known(Ok(partitions.iter().map(position).collect()))
     }
 
     fn commit(
@@ -433,6 +454,7 @@ impl LogAccess for MemoryLog {
         let mut committed = self.committed.lock();
         for (TopicIdPartition { topic_id, tp }, position) in positions {
             committed.insert((application.to_owned(), tp.clone()), (*topic_id, *position));
+            self.resets.lock().remove(tp);
         }
         known(Ok(()))
     }

@@ -123,30 +123,69 @@ fn new_partition_gets_a_task_without_keyed_state() {
 }
 
 #[test]
-fn new_partition_with_keyed_state_stops_only_its_task() {
+fn new_partition_stops_all_tasks_with_keyed_state() {
     let (log, threads) = (MemoryLog::new(&[("items", 2), ("out", 1)]), runtime());
-    let stopped = |pipeline: &Pipeline| {
-        let tasks = pipeline.status().tasks.into_iter().filter_map(|task| task.stopped);
-        tasks.collect::<Vec<_>>()
-    };
-    let goes_on = |pipeline: &Pipeline, minute: i64| {
-        until("the reason", || stopped(pipeline).len() == 1);
-        assert!(stopped(pipeline)[0].contains("vltava pipeline reset minutes --to-earliest"));
-        send(&log, 3, minute);
-        until("the minute before", || log.values("out").len() == minute as usize);
+    let stops = |pipeline: &Pipeline| {
+        let stopped =
+            || Vec::from_iter(pipeline.status().tasks.into_iter().flat_map(|it| it.stopped));
+        until("the reasons", || stopped().len() == 3);
+        assert!(stopped()[0].contains("items have changed from 2 to 3"), "{:?}", stopped());
+        assert!(stopped()[0].contains("vltava pipeline reset minutes --to-earliest"));
     };
     let pipeline = start(minutes(true), &log, &threads);
-    send(&log, 2, 0);
+    send(&log, 1, 0);
+    until("the first item", || pipeline.status().nodes[0].records == 1);
+    // The records arrive before the pipeline is notified.
     log.grow("items", 3);
+    send(&log, 3, 1);
     pipeline.watch().refresh();
-    goes_on(&pipeline, 1);
+    stops(&pipeline);
+    pipeline.resume();
+    until("the resume", || !pipeline.is_resuming());
+    stops(&pipeline);
     drop(pipeline);
     let pipeline = start(minutes(true), &log, &threads);
-    goes_on(&pipeline, 2);
+    stops(&pipeline);
+    drop(pipeline);
+    let read = [0, 1].map(|partition| log.committed("minutes", "items", partition).unwrap_or(0));
+    assert_eq!(read, [1, 0]);
 }
 
 #[test]
-fn repartitioned_keys_are_found_after_other_topics_grow() {
+fn new_partition_stops_no_task_if_none_has_read_a_record() {
+    for is_running in [true, false] {
+        let (log, threads) = (MemoryLog::new(&[("items", 2), ("out", 1)]), runtime());
+        let running = Some(start(minutes(true), &log, &threads)).filter(|_| is_running);
+        log.grow("items", 3);
+        send(&log, 3, 0);
+        let pipeline = running.unwrap_or_else(|| start(minutes(true), &log, &threads));
+        pipeline.watch().refresh();
+        until("the items", || pipeline.status().nodes[0].records == 3);
+        until("all tasks", || pipeline.is_whole());
+    }
+}
+
+#[test]
+fn merged_topics_without_keyed_state_may_grow_one_after_the_other() {
+    let (log, threads) = (MemoryLog::new(&[("orders", 1), ("returns", 1)]), runtime());
+    let (t, text) = (Topology::new("both"), (utf8(), utf8()));
+    let both = t.stream("orders", text).merge(t.stream("returns", text));
+    both.group_by("by-item", utf8(), |it, key| key.text(it.value)).to("out");
+    let pipeline = start(t, &log, &threads);
+    log.grow("orders", 2);
+    pipeline.watch().refresh();
+    let stopped = || pipeline.status().tasks.iter().filter(|task| task.stopped.is_some()).count();
+    until("the partition without a task", || stopped() == 1);
+    log.append_all("orders", 1, &[(Some("k"), Some("second"))]);
+    log.append_all("orders", 0, &[(Some("k"), Some("first"))]);
+    until("the other task", || log.values("out") == ["first"]);
+    log.grow("returns", 2);
+    pipeline.watch().refresh();
+    until("the new task", || log.values("out") == ["first", "second"] && stopped() == 0);
+}
+
+#[test]
+fn topic_that_outgrows_its_repartition_topic_stops_the_tasks_until_a_reset() {
     let log = MemoryLog::new(&[("orders", 2), ("returns", 2), ("out", 1)]);
     let topology = || {
         let t = Topology::new("both");
@@ -167,7 +206,13 @@ fn repartitioned_keys_are_found_after_other_topics_grow() {
     until("the first counts", || log.values("out").len() == 20);
     drop(pipeline);
     log.grow("orders", 3);
-    let _pipeline = start(topology(), &log, &threads);
+    let pipeline = start(topology(), &log, &threads);
+    let stopped = pipeline.status().tasks.into_iter().find_map(|task| task.stopped);
+    assert!(
+        stopped.as_ref().is_some_and(|it| it.contains("have 3 and 2 partitions")),
+        "{stopped:?}"
+    );
+    super::changes::reset(&pipeline);
     send();
     until("the other counts", || log.values("out").len() == 40);
 }

@@ -1,0 +1,160 @@
+//! Where a task starts on a new leader: at the offsets that an operator has set, or else at the positions in
+//! its changelog, or else at the committed offsets. The group's coordinator is asked only if there may be an
+//! operator's offsets, or a position is missing. So a failover usually does not depend on it.
+//!
+//! ```text
+//! reset    ask ──> entry with the new positions ──committed──> commit the offsets ──> read
+//! ```
+//!
+//! **Invariant:** a reset is applied once. The task's own commit replaces the operator's offsets. Before that
+//! it reads nothing, so applying them again after a crash changes nothing. After that, they are in the
+//! changelog.
+
+use std::task::{Poll, Waker};
+
+use vltava_protocol::ErrorCode;
+
+use super::StatefulExecutor;
+use crate::bugs::{Bug, planted};
+use crate::crash_notes::TaskNotes;
+use crate::log_access::{Committed, Pending, Position};
+use crate::runtime::Pause;
+use crate::state::changelog;
+
+/// How far the start of a task has come. It counts as a standby until the end, so that the pipeline does not
+/// commit its offsets.
+#[derive(Default)]
+pub(super) struct Start {
+    /// An operator may have set offsets that are not applied yet.
+    may_be_reset: bool,
+    asked: Option<Committed>,
+    /// The operator's offsets by input, from the coordinator's answer until the start ends.
+    reset: Option<Vec<Option<Position>>>,
+    commit: Option<Pending<ErrorCode>>,
+}
+
+/// Where a task starts in one input.
+#[derive(Clone, Copy)]
+pub(super) struct StartPosition {
+    pub(super) position: Position,
+    /// It is before the position in the changelog.
+    pub(super) is_back: bool,
+}
+
+impl Start {
+    /// Drops the answers from an earlier leadership: another leader may have applied them since.
+    pub(super) fn begin(&mut self) {
+        *self = Self { may_be_reset: self.may_be_reset, ..Self::default() };
+    }
+
+    /// Whether the task is applying a reset.
+    pub(super) fn is_reset(&self) -> bool {
+        self.reset.iter().flatten().any(Option::is_some)
+    }
+}
+
+impl StatefulExecutor {
+    /// Restarts the task if an operator has resumed it, and may have changed its offsets.
+    pub(super) fn take_moves(&mut self) {
+        let is_moved = self.inputs.statuses().any(|status| status.is_moving());
+        if is_moved {
+            for status in self.inputs.statuses() {
+                status.set_restarting(true);
+                status.begin_again();
+                // The position may be out of date by the time that the task is active.
+                status.take_move();
+            }
+            self.notes.iter_mut().for_each(TaskNotes::allow_retry);
+        }
+        let expecting = self.inputs.statuses().filter(|status| status.take_expected_reset());
+        if expecting.count() > 0 || is_moved {
+            self.start.may_be_reset = true;
+            self.resign();
+        }
+    }
+
+    /// The start positions by input, after the changelog was replayed.
+    pub(super) fn start_positions(&mut self, waker: &Waker) -> Result<Vec<StartPosition>, Pause> {
+        let (rows, statuses) = (self.task.state(), self.inputs.statuses());
+        let known = statuses.map(|it| changelog::position(rows, &it.tp, it.access().topic_id()));
+        let known: Vec<_> = known.collect();
+        let (is_new, none) = (known.contains(&None), vec![None; known.len()]);
+        if self.start.reset.is_none() && (self.start.may_be_reset || is_new) {
+            self.start.reset = Some(self.ask_offsets(true, waker)?);
+        }
+        let committed = if is_new { self.ask_offsets(false, waker)? } else { none.clone() };
+        let reset = self.start.reset.as_ref().unwrap_or(&none);
+        let mut positions = Vec::with_capacity(known.len());
+        for (at, status) in self.inputs.statuses().enumerate() {
+            let stale = planted(Bug::StaleStartOffset).then(|| status.committable());
+            let position = reset[at].or(known[at]).or(stale).or(committed[at]);
+            let log_start = || Position::at(status.access().view().log_start_offset);
+            let position = position.unwrap_or_else(log_start);
+            let is_back = known[at].is_some_and(|known| position.offset < known.offset);
+            if let Some(to) = reset[at].map(|reset| reset.offset) {
+                let (pipeline, source) = (self.pipeline.name(), &status.tp);
+                tracing::info!(pipeline, %source, %to, clears_state = is_back, "the offset was reset");
+            }
+            positions.push(StartPosition { position, is_back });
+        }
+        Ok(positions)
+    }
+
+    /// Asks the group's coordinator for the offsets of the inputs: all, or those `of_operator`.
+    fn ask_offsets(
+        &mut self,
+        of_operator: bool,
+        waker: &Waker,
+    ) -> Result<Vec<Option<Position>>, Pause> {
+        let (access, pipeline) = (self.pipeline.access(), self.pipeline.name());
+        let asked = self.start.asked.get_or_insert_with(|| {
+            let partitions: Vec<_> = self.inputs.statuses().map(|it| it.partition()).collect();
+            if of_operator {
+                access.operator_offsets(pipeline, &partitions)
+            } else {
+                access.committed(pipeline, &partitions)
+            }
+        });
+        let Poll::Ready(offsets) = asked.poll(waker) else { return Err(Pause::Woken) };
+        self.start.asked = None;
+        offsets.map_err(|code| {
+            tracing::debug!(pipeline, ?code, "cannot read the committed offsets");
+            Pause::Retry
+        })
+    }
+
+    /// Pauses the task until a reset is in the changelog, and the operator's offsets are replaced.
+    pub(super) fn confirm_reset(&mut self, waker: &Waker) -> Result<(), Pause> {
+        if !self.start.is_reset() {
+            return Ok(());
+        }
+        if !self.steps.are_committed() {
+            // The step may have been appended in this turn, after the others were polled.
+            return Err(Pause::Retry);
+        }
+        let (access, pipeline) = (self.pipeline.access(), self.pipeline.name());
+        let commit = self.start.commit.get_or_insert_with(|| {
+            let positions = self.inputs.statuses().map(|it| (it.partition(), it.committable()));
+            let is_skipped = planted(Bug::ResetAppliedTwice);
+            access.commit(pipeline, &positions.filter(|_| !is_skipped).collect::<Vec<_>>())
+        });
+        let Poll::Ready(committed) = commit.poll(waker) else { return Err(Pause::Woken) };
+        self.start.commit = None;
+        if let Err(code) = committed {
+            tracing::debug!(pipeline, ?code, "cannot commit the offsets of a reset");
+            return Err(Pause::Retry);
+        }
+        self.inputs.statuses().for_each(|status| status.set_committed(status.committable()));
+        self.end_start();
+        Ok(())
+    }
+
+    /// Makes this node the one that reports the task and commits its offsets.
+    pub(super) fn end_start(&mut self) {
+        self.start = Start::default();
+        for status in self.inputs.statuses() {
+            status.set_standby(false);
+            status.set_restarting(false);
+        }
+    }
+}

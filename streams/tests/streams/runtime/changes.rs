@@ -1,0 +1,109 @@
+//! Programs that change, and state that is missing: a pipeline continues with its state, or says why not.
+
+use vltava_streams::{Pipeline, Topology, raw, utf8};
+
+use super::memory_log::MemoryLog;
+use super::{numbering, runtime, start, until};
+
+/// Resets a pipeline to its committed offsets, like `vltava pipeline reset --to-current`.
+pub(super) fn reset(pipeline: &Pipeline) {
+    pipeline.pause();
+    until("the pause", || !pipeline.is_running());
+    pipeline.reset().unwrap();
+    pipeline.watch().refresh();
+    until("the new tasks", || pipeline.is_whole());
+    pipeline.resume();
+}
+
+/// Asserts that all tasks have stopped from the start, for a reason with these words.
+fn assert_stopped(pipeline: &Pipeline, words: &str) {
+    for task in pipeline.status().tasks {
+        assert!(task.stopped.as_ref().is_some_and(|it| it.contains(words)), "{task:?}");
+    }
+    assert!(!pipeline.is_running());
+}
+
+/// Counts the records of `source`, which it may join with a table and merge with another topic.
+fn counts(source: &str, table: Option<&str>, merged: Option<&str>) -> Topology {
+    let (t, text) = (Topology::new("counts"), (utf8(), utf8()));
+    let mut clicks = t.stream(source, text).boxed();
+    if let Some(table) = table.map(|topic| t.table(topic, text)) {
+        clicks = clicks.left_join(&table, utf8(), |it, _, out| out.text(it.value)).boxed();
+    }
+    if let Some(topic) = merged {
+        clicks = clicks.merge(t.stream(topic, text)).boxed();
+    }
+    clicks.count("seen").map_values(utf8(), |it, out| out.text(&it.value.to_string())).to("out");
+    t
+}
+
+#[test]
+fn joined_or_merged_topic_comes_and_goes_whatever_its_name() {
+    let (log, threads) = (MemoryLog::new(&[("clicks", 1)]), runtime());
+    let versions = [
+        (Some("accounts"), None),
+        (None, None),
+        (Some("users"), None),
+        (None, Some("bots")),
+        (Some("accounts"), Some("bots")),
+        (None, None),
+    ];
+    for (count, (table, merged)) in (1..).zip(versions) {
+        let pipeline = start(counts("clicks", table, merged), &log, &threads);
+        log.set("clicks", "k", Some("click"));
+        until("the count", || log.values("out").last() == Some(&format!("{count}")));
+        assert_eq!(pipeline.status().state, "running");
+    }
+}
+
+#[test]
+fn state_of_other_topics_stops_the_pipeline_until_a_reset() {
+    let (log, threads) = (MemoryLog::new(&[("clicks", 1), ("views", 1)]), runtime());
+    drop(start(counts("clicks", None, None), &log, &threads));
+    let pipeline = start(counts("views", None, None), &log, &threads);
+    assert_stopped(&pipeline, "__streams.counts.clicks holds the state of another version");
+    reset(&pipeline);
+    log.set("views", "k", Some("view"));
+    until("the count", || log.values("out") == ["1"]);
+    assert_eq!(log.partitions("__streams.counts.clicks"), 0);
+}
+
+#[test]
+fn merge_of_topics_with_separate_changelogs_stops_the_pipeline() {
+    let (log, threads) = (MemoryLog::new(&[("clicks", 1), ("views", 1)]), runtime());
+    let separate = counts("clicks", None, None);
+    separate.stream("views", (utf8(), raw())).count("views").to("out");
+    drop(start(separate, &log, &threads));
+    let pipeline = start(counts("clicks", None, Some("views")), &log, &threads);
+    assert_stopped(&pipeline, "have separate changelogs");
+}
+
+#[test]
+fn table_with_other_partitions_stops_the_pipeline_until_they_fit() {
+    let (log, threads) = (MemoryLog::new(&[("clicks", 2), ("accounts", 1)]), runtime());
+    drop(start(counts("clicks", None, None), &log, &threads));
+    let pipeline = start(counts("clicks", Some("accounts"), None), &log, &threads);
+    assert_stopped(&pipeline, "accounts and clicks are read together, but have 1 and 2 partitions");
+    log.grow("accounts", 2);
+    pipeline.watch().refresh();
+    log.set("clicks", "k", Some("click"));
+    until("the count", || log.values("out") == ["1"]);
+}
+
+#[test]
+fn committed_offsets_without_a_changelog_stop_the_pipeline_until_a_reset() {
+    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let pipeline = start(numbering(), &log, &threads);
+    log.set("in", "k", Some("a"));
+    until("the first number", || log.values("out") == ["1 a"]);
+    drop(pipeline);
+    // A mirror copies everything else.
+    log.delete("__streams.numbering.in");
+    log.set("in", "k", Some("b"));
+    assert_stopped(&start(numbering(), &log, &threads), "__streams.numbering.in does not exist");
+    let pipeline = start(numbering(), &log, &threads);
+    assert_stopped(&pipeline, "vltava pipeline reset numbering --to-earliest");
+    log.reset_offset("numbering", "in", 0);
+    reset(&pipeline);
+    until("all numbers again", || log.values("out") == ["1 a", "1 a", "2 b"]);
+}

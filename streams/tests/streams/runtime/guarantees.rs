@@ -1,0 +1,109 @@
+//! Pipelines without state: exactly once by default, at least once on request.
+
+use std::time::Instant;
+
+use vltava_streams::{BuildError, Topology, raw, utf8};
+
+use super::changes::reset;
+use super::memory_log::MemoryLog;
+use super::{counting, numbering, runtime, shouting, start, until};
+
+const CHANGELOG: &str = "__streams.shouting.in";
+
+#[test]
+fn only_at_least_once_repeats_outputs_without_committed_offsets() {
+    let at_least_once: fn() -> Topology = || shouting().at_least_once();
+    for (topology, expected) in [(at_least_once, &["A", "A", "B"][..]), (shouting, &["A", "B"])] {
+        let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+        let pipeline = start(topology(), &log, &threads);
+        log.append("in", 0, "a");
+        until("the output", || log.values("out") == ["A"]);
+        drop(pipeline);
+        log.forget_offsets();
+        let _pipeline = start(topology(), &log, &threads);
+        log.append("in", 0, "b");
+        until("the next output", || log.values("out").ends_with(&["B".into()]));
+        assert_eq!(log.values("out"), expected);
+    }
+}
+
+#[test]
+fn topology_that_cannot_have_its_guarantee_is_refused() {
+    let refused = counting().at_least_once().build();
+    assert!(matches!(refused, Err(BuildError::AtLeastOnce { .. })), "{refused:?}");
+    let copy = |name: &str, topic: &str| {
+        let t = Topology::new(name);
+        t.stream(topic, (raw(), raw())).to("out");
+        t.build()
+    };
+    assert!(matches!(copy("a.b", "in"), Err(BuildError::Dot { .. })));
+    assert!(matches!(copy("a b", "in"), Err(BuildError::Changelog { .. })));
+    assert!(matches!(copy("a", &"i".repeat(249)), Err(BuildError::Changelog { .. })));
+}
+
+#[test]
+fn changelog_decides_the_guarantee_until_a_reset() {
+    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let pipeline = start(shouting().at_least_once(), &log, &threads);
+    log.append("in", 0, "a");
+    until("the output", || log.values("out") == ["A"]);
+    assert_eq!(log.partitions(CHANGELOG), 0);
+    // Another node starts a version without the option.
+    log.grow(CHANGELOG, 1);
+    pipeline.watch().refresh();
+    until("the commit", || log.committed("shouting", "in", 0) == Some(1));
+    log.append("in", 0, "b");
+    until("the next output", || log.values("out") == ["A", "B"]);
+    assert!(log.batches(CHANGELOG) > 0);
+    reset(&pipeline);
+    log.append("in", 0, "c");
+    until("the last output", || log.values("out") == ["A", "B", "C"]);
+    assert_eq!(log.partitions(CHANGELOG), 0);
+}
+
+#[test]
+fn dropped_records_cause_two_entries_per_second_at_most() {
+    let (log, threads, begun) = (MemoryLog::new(&[("in", 1)]), runtime(), Instant::now());
+    let t = Topology::new("t");
+    t.stream("in", (raw(), utf8())).filter(|_| false).to("out");
+    let pipeline = start(t, &log, &threads);
+    for position in 1..=30 {
+        log.append("in", 0, "a");
+        until("the record", || pipeline.status().tasks[0].position == position);
+    }
+    until("the last entry", || pipeline.status().tasks[0].committable_offset == 30);
+    let entries = log.batches("__streams.t.in") as u128;
+    assert!(entries <= 1 + begun.elapsed().as_millis() / 500, "{entries} entries");
+}
+
+#[test]
+fn offsets_that_were_reset_while_it_was_stopped_are_applied_once() {
+    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let mut outputs = 0;
+    // Back, which clears the state; no reset; forward, which keeps it.
+    for (offset, new) in [(None, "1 a"), (Some(0), "1 a,2 b"), (None, "3 c"), (Some(4), "")] {
+        log.set("in", "k", Some(new.rsplit(' ').next().unwrap()));
+        offset.into_iter().for_each(|offset| log.reset_offset("numbering", "in", offset));
+        let pipeline = start(numbering(), &log, &threads);
+        until("the task", || !pipeline.status().tasks[0].standby);
+        until("the records", || pipeline.status().tasks[0].lag == 0);
+        assert_eq!(log.values("out")[outputs..].join(","), new);
+        outputs = log.values("out").len();
+    }
+    let _pipeline = start(numbering(), &log, &threads);
+    log.set("in", "k", Some("e"));
+    until("the next record", || log.values("out").ends_with(&["4 e".into()]));
+}
+
+#[test]
+fn merge_of_unequal_topics_and_a_renamed_source_start() {
+    let (log, threads) = (MemoryLog::new(&[("a", 1), ("b", 2), ("c", 3)]), runtime());
+    for (sources, outputs) in [(["a", "b"], 2), (["a", "c"], 4)] {
+        let t = Topology::new("t");
+        let [one, other] = sources.map(|topic| t.stream(topic, (raw(), utf8())));
+        one.merge(other).to("out");
+        let _pipeline = start(t, &log, &threads);
+        sources.into_iter().for_each(|topic| log.append(topic, 0, topic));
+        until("the outputs", || log.values("out").len() == outputs);
+    }
+}
