@@ -67,15 +67,15 @@ const NODE_ID: NodeId = NodeId(1);
 /// use std::time::Duration;
 ///
 /// use vltava::Broker;
-/// use vltava_client::{Client, Outgoing};
+/// use vltava_client::{Client, Outgoing, Producer, ProducerOptions};
 /// use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
-/// use vltava_protocol::record::Codec;
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let broker = Broker::ephemeral()?;
 /// let mut client = Client::connect(&broker.bootstrap(), Duration::from_secs(10)).await?;
-/// let topic = client.topic("rivers", true).await?; // created, since it is not there yet
+/// // The topic is created, since it is not there yet.
+/// let mut producer = Producer::start(&mut client, "rivers", ProducerOptions::default()).await?;
 ///
 /// let record = Outgoing {
 ///     partition: PartitionIndex(0),
@@ -84,9 +84,10 @@ const NODE_ID: NodeId = NodeId(1);
 ///     headers: Vec::new(),
 ///     timestamp: Timestamp(1_700_000_000_000),
 /// };
-/// let sent = client.produce(&topic, &[record], Codec::None, -1, 1).await?;
+/// let sent = producer.send(&[record]).await?;
 /// assert_eq!(sent[0].base_offset, Some(Offset(0)));
 ///
+/// let topic = client.topic("rivers", false).await?;
 /// let mut positions = BTreeMap::from([(PartitionIndex(0), Offset(0))]);
 /// let consumed = client.fetch(&topic, &mut positions, Duration::from_millis(500)).await?;
 /// assert_eq!(consumed.records[0].value.as_deref(), Some(&b"vltava"[..]));

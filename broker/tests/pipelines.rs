@@ -9,7 +9,9 @@ use std::time::Duration;
 use vltava::{Broker, Config};
 use vltava_client::http::{self, HttpResponse};
 use vltava_client::security::ClientSecurity;
-use vltava_client::{Client, ClientError, ClusterTopic, EARLIEST, Outgoing};
+use vltava_client::{
+    Client, ClientError, ClusterTopic, EARLIEST, Outgoing, Producer, ProducerOptions,
+};
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
 use vltava_protocol::record::Codec;
 use vltava_streams::log_access::AppendError;
@@ -47,7 +49,8 @@ async fn send_to(
     values: &[&str],
     codec: Codec,
 ) {
-    let topic = client.topic("in", true).await.unwrap();
+    let options = ProducerOptions { codec, ..ProducerOptions::default() };
+    let mut producer = Producer::start(client, "in", options).await.unwrap();
     let record = |value: &&str| Outgoing {
         partition,
         key: None,
@@ -57,7 +60,7 @@ async fn send_to(
         timestamp: broker.node().clock.now(),
     };
     let records: Vec<_> = values.iter().map(record).collect();
-    client.produce(&topic, &records, codec, -1, 5).await.unwrap();
+    producer.send(&records).await.unwrap();
 }
 
 /// The topic `out`, and where it begins.

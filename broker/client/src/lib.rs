@@ -3,8 +3,9 @@
 //! There is one connection per broker, opened on first use, and it carries one request at a time.
 //! Each request uses the highest version that both the broker and the caller support. Every step has
 //! the same timeout. A request is repeated only if a broker refused it because a leader or
-//! coordinator has moved, and never if it may have been executed. [`admin`] changes the cluster,
-//! [`group`] manages groups and joins them, and [`transaction`] shows and aborts transactions.
+//! coordinator has moved, and never if it may have been executed; only a [`Producer`], which is idempotent,
+//! repeats more. [`admin`] changes the cluster, [`group`] manages groups and joins them, and [`transaction`]
+//! shows and aborts transactions.
 
 pub mod admin;
 pub mod cluster;
@@ -34,7 +35,7 @@ pub use connection::Versions;
 pub use consumer::{
     Aborted, Consumed, ConsumedRecord, EARLIEST, FetchedBatches, LATEST, StartOffset, read,
 };
-pub use producer::{Outgoing, Sent};
+pub use producer::{Acks, Outgoing, Producer, ProducerOptions, Sent};
 use security::ClientSecurity;
 pub use vltava_protocol::record::partitioner::{murmur2, partition_of_key};
 
@@ -138,6 +139,16 @@ impl ClientError {
                 ErrorCode::from_code(*code).is_some_and(ErrorCode::is_retriable)
             }
             _ => false,
+        }
+    }
+
+    /// The address of the broker that could not be reached, if that is the error.
+    fn failed_address(&self) -> Option<&str> {
+        match self {
+            Self::Connect { address, .. }
+            | Self::Broken { address, .. }
+            | Self::Timeout { address, .. } => Some(address),
+            _ => None,
         }
     }
 }
@@ -265,15 +276,35 @@ impl Client {
     }
 
     async fn node(&mut self, node: NodeId) -> Result<&mut Connection, ClientError> {
-        if !self.nodes.contains_key(&node) {
-            let (host, port) = self.addresses.get(&node).ok_or_else(|| {
-                ClientError::Missing(format!("node {node} is not part of the cluster"))
-            })?;
-            let address = format!("{host}:{port}");
-            let connection = Connection::open(&address, self.timeout, &self.security).await?;
-            self.nodes.insert(node, connection);
+        let connection = self.take_connection(node).await?;
+        Ok(self.nodes.entry(node).or_insert(connection))
+    }
+
+    /// Removes the connection to a node from the client, or opens one.
+    async fn take_connection(&mut self, node: NodeId) -> Result<Connection, ClientError> {
+        if let Some(connection) = self.nodes.remove(&node) {
+            return Ok(connection);
         }
-        Ok(self.nodes.get_mut(&node).expect("it was just inserted"))
+        let (host, port) = self.addresses.get(&node).ok_or_else(|| {
+            ClientError::Missing(format!("node {node} is not part of the cluster"))
+        })?;
+        Connection::open(&format!("{host}:{port}"), self.timeout, &self.security).await
+    }
+
+    /// Replaces the broker that answered first with the next known one that answers, except for the one at
+    /// the address `failed`. Keeps it if there is none.
+    async fn use_next_broker(&mut self, failed: Option<&str>) {
+        let mut addresses: Vec<String> =
+            self.addresses.values().map(|(host, port)| format!("{host}:{port}")).collect();
+        let current = addresses.iter().position(|address| *address == self.bootstrap);
+        addresses.rotate_left(current.map_or(0, |position| position + 1));
+        addresses.retain(|address| *address != self.bootstrap && Some(&**address) != failed);
+        for address in addresses {
+            if let Ok(connection) = Connection::open(&address, self.timeout, &self.security).await {
+                (self.first, self.bootstrap) = (connection, address);
+                return;
+            }
+        }
     }
 
     /// Stores the address of a node. If it has changed, drops the connection to the old one.

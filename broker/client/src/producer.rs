@@ -1,12 +1,20 @@
 //! Sends records: one batch per partition and request, acknowledged before the next.
+//!
+//! With `acks=all` a [`Producer`] is idempotent (KIP-98). A batch keeps its sequence number in every attempt,
+//! so it is appended once even if its acknowledgement was lost. With other `acks`, a batch is sent again only
+//! if it is certain that it was not appended.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::task::JoinSet;
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, Timestamp};
-use vltava_protocol::messages::ProduceRequest;
+use vltava_protocol::ids::{
+    NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp,
+};
 use vltava_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use vltava_protocol::messages::{ProduceRequest, ProduceResponse};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::record::Header;
@@ -17,6 +25,44 @@ use super::{Client, ClientError, ClusterPartition, ClusterTopic, text};
 
 /// Versions that name topics. Version 13 uses ids instead.
 const PRODUCE: Versions = Versions::of(3, 12);
+/// After this many attempts another broker is asked for the metadata: this one may be cut off.
+const ATTEMPTS_PER_BROKER: u32 = 10;
+
+/// Writes to one topic, and continues when leaders change or brokers fail.
+#[derive(Debug)]
+pub struct Producer<'a> {
+    client: &'a mut Client,
+    topic: ClusterTopic,
+    options: ProducerOptions,
+    /// Present with `acks=all`.
+    identity: Option<(ProducerId, ProducerEpoch)>,
+    /// The sequence number of the next record of each partition.
+    sequences: BTreeMap<PartitionIndex, Sequence>,
+}
+
+/// How a [`Producer`] writes. The default is no compression, `acks=all`, and Kafka's two minutes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ProducerOptions {
+    pub codec: Codec,
+    pub acks: Acks,
+    /// No further attempt begins once [`Producer::send`] has taken this long.
+    pub delivery_timeout: Duration,
+}
+
+impl Default for ProducerOptions {
+    fn default() -> Self {
+        Self { codec: Codec::None, acks: Acks::All, delivery_timeout: Duration::from_mins(2) }
+    }
+}
+
+/// The acknowledgements that a producer waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Acks {
+    None = 0,
+    Leader = 1,
+    /// Those of a majority of the replicas.
+    All = -1,
+}
 
 /// A record to be sent.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,51 +85,214 @@ pub struct Sent {
     pub base_offset: Option<Offset>,
 }
 
-impl Client {
-    /// Sends records to a topic, one batch per partition, and waits for the acknowledgments. A broker
-    /// that no longer leads a partition has not appended the batch. Such a batch is sent again after
-    /// looking up the leader, with `attempts` attempts in total.
-    pub async fn produce(
-        &mut self,
-        topic: &ClusterTopic,
-        records: &[Outgoing],
-        codec: Codec,
-        acks: i16,
-        attempts: u32,
-    ) -> Result<Vec<Sent>, ClientError> {
-        let mut batches = batches(topic, records, codec)?;
-        let mut topic = topic.clone();
-        let (mut sent, mut wait) = (Vec::new(), Wait::begin());
-        for attempt in 1.. {
-            let mut moved = None;
-            for (leader, partitions) in by_leader(&topic, batches.keys().copied())? {
-                let wanted: BTreeMap<_, _> =
-                    partitions.iter().map(|index| (*index, batches[index].1.clone())).collect();
-                let answers = self.produce_to(leader, &topic.name, wanted, acks).await?;
-                for (partition, answer) in answers {
-                    match answer {
-                        Ok(base_offset) => {
-                            let (records, _) = batches.remove(&partition).expect("it was sent");
-                            sent.push(Sent { partition, records, base_offset });
-                        }
-                        Err(error) => moved = Some(error),
-                    }
+/// A batch that is not acknowledged yet.
+struct Pending {
+    records: usize,
+    bytes: Bytes,
+}
+
+impl<'a> Producer<'a> {
+    /// Prepares to write to `topic`, which the broker may create. Waits for up to the client's timeout until
+    /// all partitions have a leader.
+    pub async fn start(
+        client: &'a mut Client,
+        topic: &str,
+        options: ProducerOptions,
+    ) -> Result<Self, ClientError> {
+        let mut retries = Retries::within(client.timeout());
+        loop {
+            let attempt = async {
+                let topic = client.topic(topic, true).await?;
+                by_leader(&topic, topic.partitions.iter().map(|partition| partition.index))?;
+                let is_idempotent = options.acks == Acks::All;
+                let identity =
+                    if is_idempotent { Some(client.init_producer().await?) } else { None };
+                Ok((topic, identity))
+            };
+            match attempt.await {
+                Ok((topic, identity)) => {
+                    let sequences = BTreeMap::new();
+                    return Ok(Self { client, topic, options, identity, sequences });
                 }
+                Err(error) => retries.pause(client, error).await?,
             }
-            match moved {
-                None => break,
-                Some(error) => {
-                    if attempt >= attempts || !wait.retry(self.timeout(), &error).await {
-                        return Err(error);
-                    }
-                    topic = self.topic(&topic.name, false).await?;
+        }
+    }
+
+    /// The topic, as it was last described.
+    pub fn topic(&self) -> &ClusterTopic {
+        &self.topic
+    }
+
+    /// The client, for other requests.
+    pub fn client(&mut self) -> &mut Client {
+        self.client
+    }
+
+    /// Sends `records` as one batch per partition, to all leaders at once, and waits for the
+    /// acknowledgements. Returns the batches, sorted by partition.
+    ///
+    /// After an error, or if the future is dropped, any of the batches may have been appended, and the
+    /// producer must not be used again.
+    pub async fn send(&mut self, records: &[Outgoing]) -> Result<Vec<Sent>, ClientError> {
+        let mut pending = self.build_batches(records)?;
+        let mut sent = Vec::new();
+        let mut retries = Retries::within(self.options.delivery_timeout);
+        while let Err(mut error) = self.attempt(&mut pending, &mut sent).await {
+            if !self.may_repeat(&error) {
+                return Err(error);
+            }
+            loop {
+                retries.pause(self.client, error).await?;
+                match self.refresh_topic().await {
+                    Ok(()) => break,
+                    Err(next) => error = next,
                 }
             }
         }
-        sent.sort_by_key(|sent| sent.partition);
+        sent.sort_unstable_by_key(|sent| sent.partition);
         Ok(sent)
     }
 
+    /// Builds one batch per partition, in the order of the records.
+    fn build_batches(
+        &mut self,
+        records: &[Outgoing],
+    ) -> Result<BTreeMap<PartitionIndex, Pending>, ClientError> {
+        let mut builders = BTreeMap::new();
+        for record in records {
+            let builder = builders
+                .entry(record.partition)
+                .or_insert_with(|| BatchBuilder::new(self.options.codec, None));
+            let headers: Vec<Header<'_>> = record
+                .headers
+                .iter()
+                .map(|(key, value)| Header { key: key.as_bytes(), value: Some(value) })
+                .collect();
+            let (key, value) = (record.key.as_deref(), record.value.as_deref());
+            builder.append(record.timestamp, key, value, &headers);
+        }
+        let mut batches = BTreeMap::new();
+        for (partition, mut builder) in builders {
+            let (records, mut fields) = (builder.record_count(), BatchFields::default());
+            if let Some(identity) = self.identity {
+                let next = self.sequences.entry(partition).or_insert(Sequence(0));
+                (fields.producer_id, fields.producer_epoch) = identity;
+                fields.base_sequence = std::mem::replace(next, next.plus(records));
+            }
+            let bytes = builder.build(&fields).map_err(|error| {
+                let (topic, reason) = (self.topic.name.clone(), error.to_string());
+                ClientError::Records { topic, partition, reason }
+            })?;
+            batches.insert(partition, Pending { records: records as usize, bytes });
+        }
+        Ok(batches)
+    }
+
+    /// Sends each pending batch once, and moves those that are acknowledged to `sent`. Of several errors, it
+    /// returns one that forbids another attempt.
+    async fn attempt(
+        &mut self,
+        pending: &mut BTreeMap<PartitionIndex, Pending>,
+        sent: &mut Vec<Sent>,
+    ) -> Result<(), ClientError> {
+        let (acks, timeout) = (self.options.acks, self.client.timeout());
+        let (mut requests, mut errors) = (JoinSet::new(), Vec::new());
+        for (leader, partitions) in by_leader(&self.topic, pending.keys().copied())? {
+            let batches = partitions.iter().map(|index| (*index, pending[index].bytes.clone()));
+            let request = request(&self.topic.name, batches, acks, timeout);
+            let mut connection = match self.client.take_connection(leader).await {
+                Ok(connection) => connection,
+                Err(error) => {
+                    errors.push(error);
+                    continue;
+                }
+            };
+            requests.spawn(async move {
+                let response = if acks == Acks::None {
+                    let sent = connection.send_without_response(PRODUCE, timeout, |_| request);
+                    sent.await.map(|()| None)
+                } else {
+                    connection.call(PRODUCE, timeout, |_| request).await.map(Some)
+                };
+                response.map(|response| (leader, connection, partitions, response))
+            });
+        }
+        for result in requests.join_all().await {
+            let (leader, connection, partitions, response) = match result {
+                Ok(exchange) => exchange,
+                Err(error) => {
+                    errors.push(error);
+                    continue;
+                }
+            };
+            self.client.nodes.insert(leader, connection);
+            for partition in partitions {
+                let offset = |response| base_offset(response, &self.topic.name, partition);
+                match response.as_ref().map(offset).transpose() {
+                    Ok(base_offset) => {
+                        let records = pending.remove(&partition).expect("it was sent").records;
+                        sent.push(Sent { partition, records, base_offset });
+                    }
+                    Err(error) => errors.push(error),
+                }
+            }
+        }
+        errors.into_iter().min_by_key(|error| self.may_repeat(error)).map_or(Ok(()), Err)
+    }
+
+    /// Whether a batch that failed with `error` can be sent again without becoming a duplicate.
+    fn may_repeat(&self, error: &ClientError) -> bool {
+        match error {
+            _ if self.identity.is_some() => error.is_transient(),
+            ClientError::Connect { .. } => true,
+            ClientError::Refused { code, .. } => leadership_moved(*code),
+            _ => false,
+        }
+    }
+
+    /// Looks up the leaders again.
+    async fn refresh_topic(&mut self) -> Result<(), ClientError> {
+        let topic = self.client.topic(&self.topic.name, false).await?;
+        if topic.id != self.topic.id {
+            let message = format!("topic {} was deleted and created again", topic.name);
+            return Err(ClientError::Missing(message));
+        }
+        // A broker with old metadata may not know all partitions yet.
+        if topic.partitions.len() >= self.topic.partitions.len() {
+            self.topic = topic;
+        }
+        Ok(())
+    }
+}
+
+/// The attempts of one operation.
+struct Retries {
+    wait: Wait,
+    limit: Duration,
+    count: u32,
+}
+
+impl Retries {
+    fn within(limit: Duration) -> Self {
+        Self { wait: Wait::begin(), limit, count: 0 }
+    }
+
+    /// Prepares the next attempt after `error`, or returns that error if there is none.
+    async fn pause(&mut self, client: &mut Client, error: ClientError) -> Result<(), ClientError> {
+        if !error.is_transient() || !self.wait.retry(self.limit, &error).await {
+            return Err(error);
+        }
+        self.count += 1;
+        let failed = error.failed_address();
+        if failed.is_some() || self.count.is_multiple_of(ATTEMPTS_PER_BROKER) {
+            client.use_next_broker(failed).await;
+        }
+        Ok(())
+    }
+}
+
+impl Client {
     /// Sends batches as they are, and returns the offset of the first one. Kafka takes only one at a time.
     ///
     /// With the transactional id of a [mirror], they are appended at their own offsets. Then
@@ -99,86 +308,43 @@ impl Client {
     ) -> Result<Offset, ClientError> {
         let leaders = by_leader(topic, [partition].into_iter())?;
         let leader = *leaders.keys().next().expect("there is one partition");
-        let timeout_ms = i32::try_from(self.timeout().as_millis()).unwrap_or(i32::MAX);
-        let build = |_| {
-            let data = PartitionProduceData::default().with_index(partition.0);
-            let data = TopicProduceData::default()
-                .with_name(text(&topic.name).into())
-                .with_partition_data(vec![data.with_records(Some(batches))]);
-            ProduceRequest::default()
-                .with_transactional_id(transactional_id.map(|id| text(id).into()))
-                .with_acks(-1)
-                .with_timeout_ms(timeout_ms)
-                .with_topic_data(vec![data])
-        };
-        let response = match self.ask_node(leader, PRODUCE, build).await {
-            Ok(response) => response,
-            Err(error) => {
-                self.forget(leader);
-                return Err(error);
-            }
-        };
-        let mut answers = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-        let silent = || ClientError::Missing("the response omits a batch".to_owned());
-        let answer = answers.next().ok_or_else(silent)?;
-        let what = || format!("{}-{partition}", topic.name);
-        ClientError::check(what, answer.error_code, answer.error_message.as_ref())?;
-        Ok(Offset(answer.base_offset))
+        let request = request(&topic.name, [(partition, batches)], Acks::All, self.timeout())
+            .with_transactional_id(transactional_id.map(|id| text(id).into()));
+        let response = self.ask_node(leader, PRODUCE, |_| request).await;
+        base_offset(&response.inspect_err(|_| self.forget(leader))?, &topic.name, partition)
     }
+}
 
-    /// Sends the batches for one leader. The inner error of a partition may be retried.
-    #[allow(clippy::type_complexity, reason = "one answer a partition, read by one caller")]
-    async fn produce_to(
-        &mut self,
-        leader: NodeId,
-        topic: &str,
-        batches: BTreeMap<PartitionIndex, Bytes>,
-        acks: i16,
-    ) -> Result<Vec<(PartitionIndex, Result<Option<Offset>, ClientError>)>, ClientError> {
-        let partitions: Vec<PartitionIndex> = batches.keys().copied().collect();
-        let timeout = self.timeout();
-        let timeout_ms = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
-        let build = |_| {
-            let data = |(index, batch): (PartitionIndex, Bytes)| {
-                PartitionProduceData::default().with_index(index.0).with_records(Some(batch))
-            };
-            let data = TopicProduceData::default()
-                .with_name(text(topic).into())
-                .with_partition_data(batches.into_iter().map(data).collect());
-            ProduceRequest::default()
-                .with_acks(acks)
-                .with_timeout_ms(timeout_ms)
-                .with_topic_data(vec![data])
-        };
-        if acks == 0 {
-            self.node(leader).await?.send_without_response(PRODUCE, timeout, build).await?;
-            return Ok(partitions.into_iter().map(|partition| (partition, Ok(None))).collect());
-        }
-        let response = match self.ask_node(leader, PRODUCE, build).await {
-            Ok(response) => response,
-            Err(error) => {
-                self.forget(leader);
-                return Err(error);
-            }
-        };
-        let mut answers = Vec::new();
-        for answer in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
-            let partition = PartitionIndex(answer.index);
-            let result = ClientError::check(
-                || format!("produce to {topic}-{partition}"),
-                answer.error_code,
-                answer.error_message.as_ref(),
-            );
-            match result {
-                Ok(()) => answers.push((partition, Ok(Some(Offset(answer.base_offset))))),
-                Err(error) if leadership_moved(answer.error_code) => {
-                    answers.push((partition, Err(error)));
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(answers)
-    }
+fn request(
+    topic: &str,
+    batches: impl IntoIterator<Item = (PartitionIndex, Bytes)>,
+    acks: Acks,
+    timeout: Duration,
+) -> ProduceRequest {
+    let data = |(index, batch): (PartitionIndex, Bytes)| {
+        PartitionProduceData::default().with_index(index.0).with_records(Some(batch))
+    };
+    let data = TopicProduceData::default()
+        .with_name(text(topic).into())
+        .with_partition_data(batches.into_iter().map(data).collect());
+    ProduceRequest::default()
+        .with_acks(acks as i16)
+        .with_timeout_ms(i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX))
+        .with_topic_data(vec![data])
+}
+
+/// The offset at which the batch of `partition` was appended, or why it was not.
+fn base_offset(
+    response: &ProduceResponse,
+    topic: &str,
+    partition: PartitionIndex,
+) -> Result<Offset, ClientError> {
+    let mut answers = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+    let omitted = || ClientError::Missing("the response omits a batch".to_owned());
+    let answer = answers.find(|answer| answer.index == partition.0).ok_or_else(omitted)?;
+    let what = || format!("{topic}-{partition}");
+    ClientError::check(what, answer.error_code, answer.error_message.as_ref())?;
+    Ok(Offset(answer.base_offset))
 }
 
 /// Whether a broker refused a batch, without appending it, because it is not the leader.
@@ -192,34 +358,6 @@ fn leadership_moved(code: i16) -> bool {
                 | ErrorCode::FencedLeaderEpoch
         )
     )
-}
-
-/// Builds one batch per partition, in the order of the records.
-fn batches(
-    topic: &ClusterTopic,
-    records: &[Outgoing],
-    codec: Codec,
-) -> Result<BTreeMap<PartitionIndex, (usize, Bytes)>, ClientError> {
-    let mut builders: BTreeMap<PartitionIndex, (usize, BatchBuilder)> = BTreeMap::new();
-    for record in records {
-        let (count, builder) =
-            builders.entry(record.partition).or_insert_with(|| (0, BatchBuilder::new(codec, None)));
-        let headers: Vec<Header<'_>> = record
-            .headers
-            .iter()
-            .map(|(key, value)| Header { key: key.as_bytes(), value: Some(value) })
-            .collect();
-        builder.append(record.timestamp, record.key.as_deref(), record.value.as_deref(), &headers);
-        *count += 1;
-    }
-    let build = |(partition, (count, mut builder)): (PartitionIndex, (usize, BatchBuilder))| {
-        let batch = builder.build(&BatchFields::default()).map_err(|error| {
-            let (topic, reason) = (topic.name.clone(), error.to_string());
-            ClientError::Records { topic, partition, reason }
-        })?;
-        Ok((partition, (count, batch)))
-    };
-    builders.into_iter().map(build).collect()
 }
 
 /// Groups partitions by the node that leads them.

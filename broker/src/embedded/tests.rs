@@ -4,7 +4,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use tokio::time::timeout;
 use vltava_client::security::ClientSecurity;
-use vltava_client::{Client, LATEST, Outgoing, Versions, admin, text};
+use vltava_client::{Client, LATEST, Outgoing, Producer, ProducerOptions, Versions, admin, text};
 use vltava_metadata::decide::NewTopic;
 use vltava_node::partition::admission::Writer;
 use vltava_protocol::ids::{
@@ -25,7 +25,8 @@ const LIMIT: Duration = Duration::from_mins(1);
 /// Sends one record to an auto-created topic, and returns its offset.
 async fn send(broker: &Broker, topic: &str) -> Option<Offset> {
     let mut client = Client::connect(&broker.bootstrap(), LIMIT).await.unwrap();
-    let topic = client.topic(topic, true).await.unwrap();
+    let mut producer =
+        Producer::start(&mut client, topic, ProducerOptions::default()).await.unwrap();
     let record = Outgoing {
         partition: PartitionIndex(0),
         key: None,
@@ -33,7 +34,7 @@ async fn send(broker: &Broker, topic: &str) -> Option<Offset> {
         headers: Vec::new(),
         timestamp: Timestamp(7),
     };
-    client.produce(&topic, &[record], Codec::None, -1, 1).await.unwrap()[0].base_offset
+    producer.send(&[record]).await.unwrap()[0].base_offset
 }
 
 #[tokio::test]
