@@ -79,7 +79,7 @@ enum Command {
     Doctor(doctor::DoctorArgs),
     /// Search all topics for records that contain a text.
     Find(find::FindArgs),
-    /// Write lines from standard input or a file to a topic.
+    /// Write lines, CSV or JSON lines from standard input or a file to a topic.
     Produce(produce::ProduceArgs),
     /// Print the records of a topic.
     Consume(consume::ConsumeArgs),
@@ -342,6 +342,8 @@ mod tests {
             "vltava topic explain t --admin 127.0.0.1:1",
             "vltava topic delete t --bootstrap 127.0.0.1:1",
             "vltava produce t --key-separator : --header a=b --acks all --compression zstd",
+            "vltava produce t --file t.csv --key-field id --timestamp-field at --null NA",
+            "vltava produce t --format csv --delimiter tab --text zip --skip-bad-rows --from-line 7",
             "vltava consume t --from-beginning --max-messages 3",
             "vltava consume t --partition 0 --offset 17 --format json",
             "vltava consume t --group g --from-beginning --commit-interval 100",
@@ -388,6 +390,8 @@ mod tests {
             "vltava produce t --acks 2",
             "vltava produce t --compression rar",
             "vltava produce t --header novalue",
+            "vltava produce t --delimiter ::",
+            "vltava produce t --key-separator : --key-field id",
             "vltava consume t --offset soon",
             "vltava consume t --from-beginning --offset 5",
             "vltava consume t --group g --partition 1",

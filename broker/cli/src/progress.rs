@@ -68,6 +68,14 @@ impl Progress {
         self.at(self.done + more);
     }
 
+    /// Hides the bar while `print` runs.
+    pub fn suspend(&self, print: impl FnOnce()) {
+        match &self.bar {
+            Some(bar) => bar.suspend(print),
+            None => print(),
+        }
+    }
+
     /// Sets the total that is done.
     pub fn at(&mut self, done: u64) {
         self.done = done;

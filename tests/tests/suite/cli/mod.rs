@@ -4,6 +4,7 @@
 mod commands;
 mod configs;
 mod groups;
+mod load;
 mod mirror;
 mod pipelines;
 mod terminal;
@@ -48,6 +49,7 @@ pub(super) fn add(suite: &mut Suite) {
         ("configs", configs::PORTABLE, true),
         ("groups", groups::PORTABLE, true),
         ("groups", groups::TESTS, false),
+        ("load", load::TESTS, false),
         ("pipelines", pipelines::TESTS, false),
         ("terminal", terminal::TESTS, false),
     ] {
@@ -58,6 +60,10 @@ pub(super) fn add(suite: &mut Suite) {
     for (name, test) in mirror::TESTS {
         suite.add(&format!("mirror::{name}"), test).system().takes(8, 40);
     }
+    suite
+        .add("load::killed_node_loses_and_repeats_no_row", load::killed_node)
+        .system()
+        .takes(8, 60);
     suite
         .add("terminal::progress_bar_is_drawn_on_a_terminal_only", terminal::progress_bar)
         .needs(&[Need::Program("script", "bsdutils")])
