@@ -32,17 +32,22 @@ pub trait LogAccess: Send + Sync {
     fn topics(&self, prefix: &str) -> Vec<TopicName>;
 
     /// Creates a topic, like the first record of a producer would. `partitions` overrides the default.
-    /// Succeeds if the topic exists.
-    fn create_topic(&self, name: &TopicName, partitions: Option<i32>) -> Pending<ErrorCode>;
+    /// With that, `follows` is a topic on whose nodes the partitions are kept. Succeeds if the topic exists.
+    fn create_topic(
+        &self,
+        name: &TopicName,
+        partitions: Option<i32>,
+        follows: Option<&TopicName>,
+    ) -> Pending<ErrorCode>;
 
     /// Creates a changelog topic, or adds partitions if it has fewer. Only the runtime writes to it and
-    /// deletes its records, and batches may be large. Each partition is placed on the same nodes as that
-    /// partition of `beside`, because a task reads from its own node.
+    /// deletes its records, and batches may be large. Each partition is kept on the nodes of that partition
+    /// of `follows`, so that tasks read from their own node. A topic may follow itself, which has no effect.
     fn create_changelog(
         &self,
         topic: &TopicName,
         partitions: i32,
-        beside: &TopicName,
+        follows: &TopicName,
     ) -> Pending<ErrorCode>;
 
     /// Deletes topics and their records.

@@ -13,21 +13,25 @@ use vltava_storage::node::MetadataReplica;
 
 use crate::ClusterVersion;
 use crate::config::layers::Overrides;
+use crate::config::topic::PLACEMENT_FOLLOWS;
 use crate::config::{BrokerConfig, TopicConfig};
-use crate::image::{BrokerInfo, MetadataImage, OFFSETS_TOPIC, TRANSACTIONS_TOPIC, TopicImage};
+use crate::image::{
+    BrokerInfo, MetadataImage, OFFSETS_TOPIC, TRANSACTIONS_TOPIC, TopicImage, followed_in,
+};
 use crate::records::MetadataRecord;
 
 mod balance;
 pub mod check;
 pub mod configs;
 mod error;
+pub mod follow;
 mod internal;
 mod partitions;
 pub mod placement;
 mod reassign;
 pub mod security;
 
-pub use balance::{Balance, moves};
+pub use balance::{Balance, rebalance};
 pub use error::{AssignmentError, ControlError, InvalidName};
 pub use partitions::{MorePartitions, create_partitions};
 pub use reassign::{
@@ -56,11 +60,15 @@ pub struct NewTopic {
     pub replication_factor: i32,
     /// The nodes of each partition, if the request assigns them manually.
     pub assignments: Vec<(PartitionIndex, Vec<NodeId>)>,
-    /// Another topic to co-locate with: each partition goes to the nodes of the partition with the same
-    /// index.
-    pub beside: Option<String>,
     /// The configuration to set.
     pub configs: Vec<(String, Option<String>)>,
+}
+
+impl NewTopic {
+    /// Whether it sets `placement.follows`.
+    pub fn follows_another(&self) -> bool {
+        self.configs.iter().any(|(key, _)| key == PLACEMENT_FOLLOWS)
+    }
 }
 
 /// The result of creating a [`NewTopic`], or of only validating it.
@@ -143,14 +151,13 @@ fn create_topic(
     let layers = image.layers(config.flags.node_id, &config.settings);
     let entries = topic.configs.iter().map(|(key, value)| (key.as_str(), value.as_deref()));
     let overrides = internal::with_fixed_config(name, TopicConfig::normalize(entries, &layers)?)?;
-    let mut placed = if topic.assignments.is_empty() {
-        place(image, topic, config)?
-    } else {
-        assigned(&image.brokers, topic)?
-    };
-    if let Some(other) = &topic.beside {
-        colocate_with(image, other, 0, &mut placed);
-    }
+    follow::check_setting(image, name, &overrides)?;
+    let is_manual = !topic.assignments.is_empty();
+    let mut placed =
+        if is_manual { assigned(&image.brokers, topic)? } else { place(image, topic, config)? };
+    // Topics may still follow an earlier one with this name.
+    let member = followed_in(&overrides).unwrap_or(name);
+    follow::place_with_group(image, member, 0, &mut placed, is_manual)?;
 
     let created = CreatedTopic {
         id: fresh(image, new_id),
@@ -211,20 +218,6 @@ fn place(
     placement::place(&image.brokers, partitions, replicas, next_turn(image, replicas)).ok_or(
         ControlError::TooFewBrokers { wanted: replication_factor, brokers: image.brokers.len() },
     )
-}
-
-/// Co-locates partitions, starting at index `from`, with those of another topic that have the same indexes,
-/// as far as they exist.
-fn colocate_with(image: &MetadataImage, other: &str, from: usize, placed: &mut [Vec<NodeId>]) {
-    let partitions = image.topic(other).and_then(|other| other.partitions.get(from..));
-    for (nodes, partition) in placed.iter_mut().zip(partitions.unwrap_or_default()) {
-        let assigned = partition.target.iter().filter_map(|replica| partition.node_of(*replica));
-        let assigned: Vec<_> = assigned.filter(|node| image.brokers.contains_key(node)).collect();
-        let others: Vec<_> =
-            nodes.iter().filter(|node| !assigned.contains(node)).copied().collect();
-        let replicas = nodes.len();
-        *nodes = assigned.into_iter().chain(others).take(replicas).collect();
-    }
 }
 
 /// The starting point for placing the next partition, so that leaders are spread round-robin across all
@@ -305,7 +298,6 @@ pub fn automatic(image: &MetadataImage, name: &str, config: &BrokerConfig) -> Ne
             partitions,
             replication_factor: i32::from(factor).min(nodes),
             assignments: Vec::new(),
-            beside: None,
             configs: vec![set("compression.type", "producer".to_owned()), segment],
         }
     };

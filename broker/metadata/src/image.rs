@@ -31,8 +31,10 @@ pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 
 mod ids;
+mod placement;
 
 pub use ids::{FIRST_REPLICA_ID, IDS_SKIPPED, keeps_metadata};
+pub(crate) use placement::followed_in;
 
 /// The purpose of a topic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -138,6 +140,8 @@ pub struct PartitionImage {
     pub replication_factor: usize,
     /// How often all data was lost and the group restarted with new founders.
     pub losses: u16,
+    /// A user has assigned it to other nodes than those of the topic that it follows, so it stays there.
+    pub is_apart: bool,
 }
 
 /// The founders of a group start after a virtual entry with this index and epoch. So every later replica,
@@ -154,9 +158,16 @@ impl PartitionImage {
     /// A new partition with these replicas.
     pub fn new(replicas: Vec<(ReplicaId, NodeId)>) -> Self {
         let ids: Vec<_> = replicas.iter().map(|(replica, _)| *replica).collect();
-        let (observers, adding, replication_factor) = (Vec::new(), Vec::new(), ids.len());
-        let founders = ids.clone();
-        Self { founders, replicas, target: ids, observers, adding, replication_factor, losses: 0 }
+        Self {
+            founders: ids.clone(),
+            replication_factor: ids.len(),
+            replicas,
+            target: ids,
+            observers: Vec::new(),
+            adding: Vec::new(),
+            losses: 0,
+            is_apart: false,
+        }
     }
 
     /// A new partition with the replicas that a record names.
@@ -296,6 +307,8 @@ pub struct MetadataImage {
     ids: ShardedMap<TopicId, TopicName>,
     /// Topics with `.` or `_` in their names, by the name with `_` for both.
     folded: ShardedMap<TopicName, TopicName>,
+    /// The topics that follow each name directly, whether or not a topic has that name.
+    followers: ShardedMap<TopicName, Arc<BTreeSet<TopicName>>>,
     partitions: usize,
 }
 
@@ -320,6 +333,7 @@ impl Default for MetadataImage {
             topics: ShardedMap::default(),
             ids: ShardedMap::default(),
             folded: ShardedMap::default(),
+            followers: ShardedMap::default(),
             partitions: 0,
         }
     }
@@ -445,6 +459,7 @@ impl MetadataImage {
                 moved.replication_factor =
                     replication_factor.map_or(place.replication_factor, usize::from);
                 moved.losses = place.losses.saturating_add(u16::from(starts_empty));
+                moved.is_apart = place.is_apart;
                 let ids = moved.replicas.iter().map(|(replica, _)| *replica);
                 moved.adding = ids.filter(|replica| place.node_of(*replica).is_none()).collect();
                 *place = moved;
@@ -452,11 +467,8 @@ impl MetadataImage {
                 self.take_replica_ids(&[moved]);
                 self.topics.insert(topic.name.clone(), Arc::new(topic));
             }
-            MetadataRecord::TopicConfig { id, config } => {
-                let topic = self.topic_by_id(id).ok_or(Contradiction::NoTopic(id))?;
-                let topic = TopicImage { config, ..TopicImage::clone(topic) };
-                self.topics.insert(topic.name.clone(), Arc::new(topic));
-            }
+            MetadataRecord::Apart { id, partitions } => self.set_apart(id, &partitions)?,
+            MetadataRecord::TopicConfig { id, config } => self.set_topic_config(id, config)?,
             MetadataRecord::TopicDeleted { id } => self.remove_topic(id)?,
             MetadataRecord::BrokerConfig { node: Some(node), config } => {
                 Arc::make_mut(&mut self.broker_configs).insert(NodeId(node), config);
@@ -596,6 +608,7 @@ impl MetadataImage {
             self.folded.insert(fold(&name).into(), name.clone());
         }
         self.partitions += topic.partitions.len();
+        self.add_follower(&topic);
         self.ids.insert(topic.id, name.clone());
         self.topics.insert(name, Arc::new(topic));
         Ok(())
@@ -605,6 +618,7 @@ impl MetadataImage {
         let topic = self.topic_by_id(id).cloned().ok_or(Contradiction::NoTopic(id))?;
         self.partitions -= topic.partitions.len();
         self.folded.remove(fold(&topic.name).as_str());
+        self.remove_follower(&topic);
         self.ids.remove(&id);
         self.topics.remove(&*topic.name);
         Ok(())

@@ -7,7 +7,7 @@
 //! A record of a newer version stops the node that reads it, because skipping it would make the node's
 //! metadata differ from that of the others. Records with `"may_skip":true` are an exception.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::TopicId;
@@ -94,6 +94,8 @@ pub enum MetadataRecord {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         replication_factor: Option<u16>,
     },
+    /// All partitions of a topic that ignore its `placement.follows`, because a user has moved them.
+    Apart { id: TopicId, partitions: BTreeSet<i32> },
     /// Replaces the whole configuration of a topic.
     TopicConfig { id: TopicId, config: BTreeMap<String, String> },
     /// A topic is deleted with all its data.
@@ -143,6 +145,8 @@ pub struct PartitionState {
     pub adding: Vec<u64>,
     pub replication_factor: u16,
     pub losses: u16,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_apart: bool,
 }
 
 /// The next free ids, and the ids of replicas that lost metadata may have created.
@@ -289,6 +293,7 @@ mod tests {
             },
             MetadataRecord::Partitions { id, added: vec![vec![(1003, 1)]] },
             MetadataRecord::TopicConfig { id, config: config.clone() },
+            MetadataRecord::Apart { id, partitions: [0, 2].into() },
             MetadataRecord::TopicDeleted { id },
             MetadataRecord::BrokerConfig { node: None, config: config.clone() },
             MetadataRecord::ResourceConfig { kind: ResourceKind::Group, name: "g".into(), config },

@@ -109,6 +109,7 @@ impl From<&PartitionImage> for PartitionState {
             adding: ids(&image.adding),
             replication_factor: image.replication_factor as u16,
             losses: image.losses,
+            is_apart: image.is_apart,
         }
     }
 }
@@ -125,6 +126,7 @@ impl From<PartitionState> for PartitionImage {
             adding: ids(state.adding),
             replication_factor: state.replication_factor.into(),
             losses: state.losses,
+            is_apart: state.is_apart,
         }
     }
 }

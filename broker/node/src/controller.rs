@@ -221,14 +221,12 @@ impl Controller {
         changes: Vec<ConfigChange>,
         validate_only: bool,
     ) -> Vec<Result<(), ControlError>> {
-        let decide = |image: &MetadataImage| {
-            changes.iter().map(|change| configs::alter(image, change, &self.config)).collect()
-        };
+        let decide = |image: &MetadataImage| configs::alter_all(image, &changes, &self.config);
         if validate_only {
-            return answers_only(decide(&self.image()));
+            return last(answers_only(decide(&self.image())), changes.len());
         }
         let results = match self.change(decide).await {
-            Ok(results) => results,
+            Ok(results) => last(results, changes.len()),
             Err(error) => return changes.iter().map(|_| Err(error.clone())).collect(),
         };
         let image = self.image();
@@ -295,7 +293,7 @@ impl Controller {
             |image: &MetadataImage| security::alter_users(image, &changes, &secret, super_users);
         match self.change(decide).await {
             // If the login secret is new, the result for it comes first.
-            Ok(mut results) => results.split_off(results.len() - changes.len()),
+            Ok(results) => last(results, changes.len()),
             Err(error) => changes.iter().map(|_| Err(error.clone())).collect(),
         }
     }
@@ -309,7 +307,7 @@ impl Controller {
     /// Starts to move partitions to other nodes, each on its own. Does not wait until they have moved.
     pub async fn reassign(&self, wanted: Vec<Reassignment>) -> Vec<Result<(), ControlError>> {
         match self.change(|image| decide::reassign(image, &wanted)).await {
-            Ok(results) => results,
+            Ok(results) => last(results, wanted.len()),
             Err(error) => wanted.iter().map(|_| Err(error.clone())).collect(),
         }
     }
@@ -615,6 +613,11 @@ fn decided<T>(
 /// The results without the records, for a request that only validates.
 fn answers_only<T>(decisions: Vec<Decision<T>>) -> Vec<Result<T, ControlError>> {
     decisions.into_iter().map(|decision| decision.map(|(_, answer)| answer)).collect()
+}
+
+/// The results for the items of a request, without those of the decisions that prepare them.
+fn last<T>(mut results: Vec<T>, items: usize) -> Vec<T> {
+    results.split_off(results.len() - items)
 }
 
 fn forget_ids(results: Vec<Result<TopicId, ControlError>>) -> Vec<Result<(), ControlError>> {

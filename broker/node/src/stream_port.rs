@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
+use vltava_metadata::config::topic::PLACEMENT_FOLLOWS;
 use vltava_metadata::decide::{ControlError, MorePartitions, NewTopic, TopicRef};
 use vltava_metadata::security::{Caller, Operation};
 use vltava_protocol::ErrorCode;
@@ -123,17 +124,22 @@ impl LogAccess for NodeLogs {
         topics.map(|topic| TopicName::new(&topic.name)).collect()
     }
 
-    fn create_topic(&self, name: &TopicName, partitions: Option<i32>) -> Answer<()> {
-        let name = name.to_string();
+    fn create_topic(
+        &self,
+        name: &TopicName,
+        partitions: Option<i32>,
+        follows: Option<&TopicName>,
+    ) -> Answer<()> {
+        let (topic, follows) = (new_topic(name, partitions.unwrap_or(-1), &[]), follows.cloned());
         self.spawn(move |node| async move {
             if !node.live_config.get().auto_create_topics_enable {
                 return Err(ErrorCode::UnknownTopicOrPartition);
             }
-            let Some(partitions) = partitions else {
-                let created = access(node).auto_create_topics(vec![name]).await;
-                return created.into_iter().try_for_each(|one| one.map_err(|error| error.code()));
-            };
-            create(node, new_topic(name, partitions, &[])).await
+            if partitions.is_some() {
+                return create(node, topic, follows).await;
+            }
+            let created = access(node).auto_create_topics(vec![topic.name]).await;
+            created.into_iter().try_for_each(|one| one.map_err(|error| error.code()))
         })
     }
 
@@ -141,16 +147,19 @@ impl LogAccess for NodeLogs {
         &self,
         name: &TopicName,
         partitions: i32,
-        beside: &TopicName,
+        follows: &TopicName,
     ) -> Answer<()> {
-        let topic = new_topic(name.to_string(), partitions, &CHANGELOG_CONFIG);
-        let (name, beside) = (name.to_string(), Some(beside.to_string()));
+        let (topic, follows) = (new_topic(name, partitions, &CHANGELOG_CONFIG), follows.clone());
         self.spawn(move |node| async move {
-            let known = node.follower.image().topic(&name).map(|topic| topic.partitions.len());
+            let known = node.follower.image().topic(&topic.name).map(|it| it.partitions.len());
             match known {
                 Some(known) if known < partitions.unsigned_abs() as usize => {
-                    let (count, assignments) = (partitions, None);
-                    let more = MorePartitions { topic: name, count, assignments, beside };
+                    let more = MorePartitions {
+                        topic: topic.name,
+                        count: partitions,
+                        assignments: None,
+                        is_by_pipeline: true,
+                    };
                     match access(node).create_partitions(vec![more], false).await.remove(0) {
                         // Another node was faster.
                         Ok(())
@@ -161,7 +170,7 @@ impl LogAccess for NodeLogs {
                     }
                 }
                 Some(_) => Ok(()),
-                None => create(node, NewTopic { beside, ..topic }).await,
+                None => create(node, topic, Some(follows)).await,
             }
         })
     }
@@ -222,20 +231,29 @@ impl LogAccess for NodeLogs {
     }
 }
 
-fn new_topic(name: String, partitions: i32, configs: &[(&str, &str)]) -> NewTopic {
+fn new_topic(name: &TopicName, partitions: i32, configs: &[(&str, &str)]) -> NewTopic {
     let set = |(key, value): &(&str, &str)| ((*key).to_owned(), Some((*value).to_owned()));
     NewTopic {
-        name,
+        name: name.to_string(),
         partitions,
         replication_factor: -1,
         assignments: Vec::new(),
-        beside: None,
         configs: configs.iter().map(set).collect(),
     }
 }
 
 /// Creates a topic, unless another node was faster.
-async fn create(node: Arc<Node>, topic: NewTopic) -> Result<(), ErrorCode> {
+async fn create(
+    node: Arc<Node>,
+    mut topic: NewTopic,
+    follows: Option<TopicName>,
+) -> Result<(), ErrorCode> {
+    // The other one may follow an earlier topic with this name, which makes them a group already.
+    let image = node.follower.image();
+    let is_new = |other: &TopicName| image.placement_chain(other).all(|it| it != topic.name);
+    if let Some(other) = follows.filter(is_new) {
+        topic.configs.push((PLACEMENT_FOLLOWS.to_owned(), Some(other.to_string())));
+    }
     match access(node).create_topics(vec![topic], false).await.remove(0) {
         Ok(_) | Err(ControlError::Exists(_)) => Ok(()),
         Err(error) => Err(error.code()),

@@ -49,7 +49,7 @@ impl OutputTopics {
             let mut topic = access.topic(&name);
             if topic.is_none() {
                 let partitions = pipeline.program().partitions_of(&name);
-                let mut ticket = access.create_topic(&name, partitions);
+                let mut ticket = access.create_topic(&name, partitions, None);
                 if ticket.poll(waker).is_pending() {
                     self.creating = Some((name, ticket));
                     return Err(Pause::Woken);
@@ -77,7 +77,7 @@ impl OutputTopics {
                 let pipeline_name = pipeline.name();
                 tracing::warn!(pipeline = pipeline_name, topic = %name, "an output topic was deleted: it is created again");
                 let partitions = pipeline.program().partitions_of(&name);
-                drop(pipeline.access().create_topic(&name, partitions));
+                drop(pipeline.access().create_topic(&name, partitions, None));
                 continue;
             };
             task.set_topic(&name, topic.partitions, topic.batch_bytes_max);

@@ -230,7 +230,12 @@ impl LogAccess for NodeLogs {
         state.topics.keys().filter(|name| name.as_str().starts_with(prefix)).cloned().collect()
     }
 
-    fn create_topic(&self, _: &TopicName, _: Option<i32>) -> Pending<ErrorCode> {
+    fn create_topic(
+        &self,
+        _: &TopicName,
+        _: Option<i32>,
+        _: Option<&TopicName>,
+    ) -> Pending<ErrorCode> {
         known(Err(ErrorCode::UnknownTopicOrPartition))
     }
 

@@ -3,7 +3,7 @@
 
 use vltava_client::ClientError;
 use vltava_client::admin::{ConfigEntry, Resource};
-use vltava_metadata::config::topic::topic_key;
+use vltava_metadata::config::topic::{PLACEMENT_FOLLOWS, topic_key};
 
 use super::environment::Client;
 
@@ -65,6 +65,8 @@ impl Settings {
             let (key, value) = (&*entry.name, entry.value.as_ref()?);
             let has_effect = topic_key(key).is_some_and(|key| key.no_effect.is_none());
             let value = match key {
+                // The other topic may not be mirrored, and the mirror may lack the right.
+                PLACEMENT_FOLLOWS => return None,
                 // All records would get new timestamps.
                 "message.timestamp.type" if is_outbound => "CreateTime".to_owned(),
                 // Kafka rejects records that are further ahead.

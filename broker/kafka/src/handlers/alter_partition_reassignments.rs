@@ -86,7 +86,7 @@ fn reassignment(topic: &str, partition: &ReassignablePartition) -> Reassignment 
         topic: topic.to_owned(),
         partition: PartitionIndex(partition.partition_index),
         nodes: nodes.map(|nodes| nodes.iter().map(|node| NodeId(node.0)).collect()),
-        sets_factor: true,
+        is_manual: true,
     }
 }
 

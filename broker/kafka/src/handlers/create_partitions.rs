@@ -70,6 +70,6 @@ fn more_partitions(topic: &CreatePartitionsTopic) -> MorePartitions {
         topic: topic.name.to_string(),
         count: topic.count,
         assignments: topic.assignments.as_ref().map(|all| all.iter().map(nodes).collect()),
-        beside: None,
+        is_by_pipeline: false,
     }
 }

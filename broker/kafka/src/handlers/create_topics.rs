@@ -80,7 +80,6 @@ fn new_topic(topic: &CreatableTopic) -> NewTopic {
         partitions: topic.num_partitions,
         replication_factor: topic.replication_factor.into(),
         assignments: assignments.collect(),
-        beside: None,
         configs: configs.collect(),
     }
 }

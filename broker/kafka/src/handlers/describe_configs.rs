@@ -132,12 +132,13 @@ impl Described {
     }
 }
 
-/// All keys of a topic with these overrides. Internal keys are listed only if they are set, as in Kafka.
+/// All keys of a topic with these overrides. Those without a default are listed only if they are set.
 pub(super) fn topic_entries<'a>(
     topic: &'a Overrides,
     layers: &'a Layers<'a>,
 ) -> impl Iterator<Item = Entry> + 'a {
-    let keys = TOPIC_KEYS.iter().filter(|key| !key.internal || topic.contains_key(key.name));
+    let keys =
+        TOPIC_KEYS.iter().filter(|key| key.default.is_some() || topic.contains_key(key.name));
     keys.map(|key| entry(key, layers.of_topic(key, topic)))
 }
 

@@ -42,7 +42,7 @@ mod tests {
     use crate::config::broker::{BROKER_KEYS, BrokerConfig};
     use crate::config::key::ConfigKey;
     use crate::config::resource::ResourceKind;
-    use crate::config::topic::{TOPIC_KEYS, TopicConfig, topic_key};
+    use crate::config::topic::{PLACEMENT_FOLLOWS, TOPIC_KEYS, TopicConfig, topic_key};
 
     fn has_field(key: &ConfigKey, fields: &[&str]) -> bool {
         fields.contains(&&*key.name.replace('.', "_"))
@@ -51,7 +51,9 @@ mod tests {
     #[test]
     fn key_without_a_field_is_marked_or_inherited() {
         for key in TOPIC_KEYS.iter().filter(|key| !has_field(key, TopicConfig::FIELDS)) {
-            assert!(key.no_effect.is_some(), "{} is neither used nor marked", key.name);
+            // The controller reads it from the metadata.
+            let is_used = key.name == PLACEMENT_FOLLOWS;
+            assert!(is_used || key.no_effect.is_some(), "{} is neither used nor marked", key.name);
         }
         let resources = [ResourceKind::Group, ResourceKind::ClientMetrics];
         let inheriting: Vec<&ConfigKey> =

@@ -1,8 +1,9 @@
 //! A topic's configuration: the table of its keys, and the effective values.
 //!
 //! Names, types, defaults and bounds are those of Kafka 4.4 (`TopicConfig`, `LogConfig`). Only `durability`
-//! is our own. The metadata contains the values that were set for a topic, as text. After each change, the
-//! effective values are computed once and passed on as the plain fields of a [`TopicConfig`].
+//! and `placement.follows` are our own. The metadata contains the values that were set for a topic, as text.
+//! After each change, the effective values are computed once and passed on as the plain fields of a
+//! [`TopicConfig`].
 
 use vltava_protocol::record::batch::TimestampType;
 use vltava_protocol::record::compression::{Codec, INFLATED_BYTES_MAX};
@@ -17,6 +18,8 @@ use super::value::{CleanupPolicy, CompressionType};
 
 /// Whether a topic accepts the dead letters of share groups (KIP-1191).
 pub const DEAD_LETTERS_ENABLED: &str = "errors.deadletterqueue.group.enable";
+/// The topic on whose nodes a topic keeps its partitions.
+pub const PLACEMENT_FOLLOWS: &str = "placement.follows";
 
 const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 
@@ -145,6 +148,10 @@ config_table! {
     min_insync_replicas: i32 = key("min.insync.replicas", "1")
         .at_least(1)
         .synonyms(&[same("min.insync.replicas")]);
+    /// Keeps each partition on the nodes of the partition with the same index of this other topic, so that a
+    /// pipeline reads both locally. Setting it moves data, and requires ALTER on the cluster. Not a key of
+    /// Kafka's.
+    _: Option<String> = unset(PLACEMENT_FOLLOWS).bound(Bound::TopicName);
     /// Whether segment files are preallocated.
     _: bool = key("preallocate", "false").synonyms(&[same("log.preallocate")]).no_effect(GROWS);
     /// The bytes that must follow a segment before it is copied to remote storage.

@@ -1,22 +1,23 @@
 //! Chooses the partitions to move: first off drained nodes, then to additional nodes if replicas are missing,
-//! then from full nodes to empty ones.
+//! then to the nodes of the topics that they [follow](super::follow), then from full nodes to empty ones.
 //!
 //! A node receives only a few partitions at a time, so that moves do not disturb clients. The next ones
 //! follow when these are complete. A slightly uneven cluster is left alone, since moving data is seldom worth
 //! it.
 //!
-//! A stateful task runs on the leader of its changelog, and reads only local replicas. So a changelog and the
-//! topics that belong with it never move just to balance the load: moved one by one, they would be separated.
+//! The partitions with the same index in a placement group are a *unit*, which moves in one pass. Any other
+//! partition is a unit by itself. One that a user has moved apart from its group only leaves drained nodes.
 //!
 //! **Invariant:** only this module chooses the nodes of existing partitions, and no decision undoes another.
 //! So moves come to an end as long as the set of nodes does not change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use vltava_protocol::ids::{CHANGELOG_PREFIX, NodeId, PartitionIndex};
+use vltava_protocol::ids::{NodeId, PartitionIndex};
 
-use super::Reassignment;
-use crate::image::{MetadataImage, PartitionImage, TopicImage, TopicKind};
+use super::placement::rack_count;
+use super::{Decision, Reassignment, follow, reassign};
+use crate::image::{MetadataImage, TopicImage, TopicKind};
 
 /// The maximum number of replicas that move to one node at a time.
 const ARRIVALS_MAX: usize = 32;
@@ -42,6 +43,12 @@ pub struct Balance {
 impl Balance {
     fn has_majority(&self, nodes: &[NodeId]) -> bool {
         2 * nodes.iter().filter(|node| self.alive.contains(node)).count() > nodes.len()
+    }
+
+    /// Without a live majority the membership cannot change, and a new membership without one would block the
+    /// partition.
+    fn can_move(&self, from: &[NodeId], to: &[NodeId]) -> bool {
+        self.has_majority(from) && self.has_majority(to)
     }
 }
 
@@ -89,67 +96,103 @@ struct Placed<'a> {
     nodes: Vec<NodeId>,
     factor: usize,
     is_moving: bool,
+    is_apart: bool,
     /// Set for `__consumer_offsets`: it is small, and groups stop working if too few nodes have it.
     is_urgent: bool,
 }
 
-pub fn moves(image: &MetadataImage, balance: &Balance) -> Vec<Reassignment> {
-    let (mut loads, mut placed) = (Loads::default(), Vec::new());
-    for topic in image.topics() {
-        let is_urgent = topic.kind() == TopicKind::Offsets;
-        for (index, partition) in (0..).zip(&topic.partitions) {
-            let (nodes, is_moving) = (nodes_of(partition), partition.is_moving());
-            let mut factor = partition.replication_factor;
-            if is_urgent {
-                factor = factor.max(balance.offsets_factor);
-            }
-            if !is_urgent {
-                for node in partition.adding.iter().filter_map(|it| partition.node_of(*it)) {
-                    *loads.arrivals.entry(node).or_default() += 1;
-                }
-            }
-            loads.put(&nodes);
-            let index = PartitionIndex(index);
-            placed.push(Placed { topic, index, nodes, factor, is_moving, is_urgent });
-        }
+/// Partitions that move together, their anchor first.
+type Unit<'a> = Vec<Placed<'a>>;
+
+/// The nodes among which the partitions of a unit get new replicas.
+struct Choice<'a> {
+    image: &'a MetadataImage,
+    balance: &'a Balance,
+    /// The receivers that had capacity when the unit's turn began. So its partitions all move, or all wait.
+    ready: Vec<NodeId>,
+    /// The nodes that the anchor has or gets; none for the anchor itself.
+    anchor: Vec<NodeId>,
+}
+
+/// Decides on the next moves. There are none once the cluster is at rest.
+pub fn rebalance(image: &MetadataImage, balance: &Balance) -> Vec<Decision<()>> {
+    let rejoined = follow::rejoin(image);
+    if !rejoined.is_empty() {
+        return rejoined.into_iter().map(|record| Ok((Some(record), ()))).collect();
     }
+    reassign(image, &moves(image, balance))
+}
+
+fn moves(image: &MetadataImage, balance: &Balance) -> Vec<Reassignment> {
+    let mut loads = Loads::default();
+    let mut units = units(image, balance, &mut loads);
     let mut moves = Vec::new();
-    for partition in &placed {
-        if let Some(nodes) = better(image, partition, balance, &loads) {
-            moves.push(begin(partition, nodes, &mut loads));
+    let mut choice = Choice { image, balance, ready: Vec::new(), anchor: Vec::new() };
+    for unit in &units {
+        choice.ready.clear();
+        choice.ready.extend(balance.receivers.iter().filter(|node| loads.has_capacity(**node)));
+        choice.anchor.clear();
+        for partition in unit {
+            let new = better(partition, &choice, &loads).or_else(|| closer(partition, &choice));
+            if choice.anchor.is_empty() {
+                choice.anchor.extend(new.as_ref().unwrap_or(&partition.nodes));
+            }
+            moves.extend(new.map(|nodes| begin(partition, nodes, &mut loads)));
         }
     }
-    let is_balanced = moves.is_empty();
-    let colocated = colocated_topics(image);
-    placed.retain(|partition| !colocated.contains(partition.topic.name.as_str()));
-    while is_balanced
-        && balance.evens_out
-        && let Some((at, nodes)) = level(image, &placed, balance, &loads)
-    {
-        let partition = placed.swap_remove(at);
-        moves.push(begin(&partition, nodes, &mut loads));
+    if !moves.is_empty() || !balance.evens_out {
+        return moves;
+    }
+    // In a unit that is not together, a move would cause others, which could undo it.
+    units.retain(|unit| {
+        let is_together = |it: &Placed<'_>| follow::is_together(&it.nodes, &unit[0].nodes);
+        unit.iter().all(|it| !it.is_moving && !it.is_apart && is_together(it))
+    });
+    while let Some((at, most, least)) = level(image, &units, balance, &loads) {
+        for partition in units.swap_remove(at) {
+            let new = replaced(&partition.nodes, most, least);
+            moves.extend(new.map(|nodes| begin(&partition, nodes, &mut loads)));
+        }
     }
     moves
 }
 
-/// The names of the changelogs, of their source topics, and of the repartition topics.
-fn colocated_topics(image: &MetadataImage) -> BTreeSet<&str> {
-    let mut names = BTreeSet::new();
-    for topic in image.topics() {
-        if matches!(topic.kind(), TopicKind::Changelog | TopicKind::Repartition) {
-            names.insert(topic.name.as_str());
+/// All partitions, which are also added to `loads`.
+fn units<'a>(image: &'a MetadataImage, balance: &Balance, loads: &mut Loads) -> Vec<Unit<'a>> {
+    let (mut units, mut seen) = (Vec::<Unit<'a>>::new(), HashSet::new());
+    for member in image.topics() {
+        if seen.contains(&member.id) {
+            continue;
         }
-        // The rest is `<pipeline>.<source>`, and both may contain dots.
-        if let Some(rest) = topic.name.as_str().strip_prefix(CHANGELOG_PREFIX) {
-            names.extend(rest.match_indices('.').map(|(at, _)| &rest[at + 1..]));
+        let mut by_index = Vec::<Unit<'a>>::new();
+        for topic in image.placement_group(&member.name) {
+            seen.insert(topic.id);
+            by_index.resize_with(by_index.len().max(topic.partitions.len()), Vec::new);
+            let is_urgent = topic.kind() == TopicKind::Offsets;
+            for ((index, partition), unit) in (0..).zip(&topic.partitions).zip(&mut by_index) {
+                let (nodes, is_moving) = (partition.target_nodes(), partition.is_moving());
+                let mut factor = partition.replication_factor;
+                if is_urgent {
+                    factor = factor.max(balance.offsets_factor);
+                } else {
+                    for node in partition.adding.iter().filter_map(|it| partition.node_of(*it)) {
+                        *loads.arrivals.entry(node).or_default() += 1;
+                    }
+                }
+                loads.put(&nodes);
+                let index = PartitionIndex(index);
+                let is_apart = partition.is_apart;
+                let placed = Placed { topic, index, nodes, factor, is_moving, is_apart, is_urgent };
+                if is_apart {
+                    units.push(vec![placed]);
+                } else {
+                    unit.push(placed);
+                }
+            }
         }
+        units.extend(by_index.into_iter().filter(|unit| !unit.is_empty()));
     }
-    names
-}
-
-/// The target nodes of a partition.
-fn nodes_of(partition: &PartitionImage) -> Vec<NodeId> {
-    partition.target.iter().filter_map(|replica| partition.node_of(*replica)).collect()
+    units
 }
 
 fn begin(partition: &Placed<'_>, nodes: Vec<NodeId>, loads: &mut Loads) -> Reassignment {
@@ -161,17 +204,13 @@ fn begin(partition: &Placed<'_>, nodes: Vec<NodeId>, loads: &mut Loads) -> Reass
     loads.take(&partition.nodes);
     loads.put(&nodes);
     let topic = partition.topic.name.to_string();
-    Reassignment { topic, partition: partition.index, nodes: Some(nodes), sets_factor: false }
+    Reassignment { topic, partition: partition.index, nodes: Some(nodes), is_manual: false }
 }
 
 /// Replaces the drained nodes of a partition, and adds nodes until it has enough replicas. If no other node
 /// exists, it gets fewer replicas; if one may come back, it waits.
-fn better(
-    image: &MetadataImage,
-    partition: &Placed<'_>,
-    balance: &Balance,
-    loads: &Loads,
-) -> Option<Vec<NodeId>> {
+fn better(partition: &Placed<'_>, choice: &Choice<'_>, loads: &Loads) -> Option<Vec<NodeId>> {
+    let Choice { image, balance, .. } = choice;
     let is_drained = |node: &NodeId| balance.drained.contains(node);
     if partition.nodes.len() >= partition.factor && !partition.nodes.iter().any(is_drained) {
         return None;
@@ -181,7 +220,7 @@ fn better(
     for leaving in partition.nodes.iter().filter(|node| balance.drained.contains(node)) {
         let stays = |node: &NodeId| !balance.drained.contains(node);
         let is_eligible = |node: &NodeId| stays(node) && !new.contains(node);
-        let found = replacement(image, &new, Some(*leaving), is_urgent, balance, loads);
+        let found = replacement(&new, Some(*leaving), is_urgent, choice, loads);
         if let Some(replacement) = found {
             new.iter_mut().filter(|node| *node == leaving).for_each(|node| *node = replacement);
         } else if new.iter().any(stays) && !image.brokers.keys().any(is_eligible) {
@@ -190,46 +229,53 @@ fn better(
     }
     while !partition.is_moving
         && new.len() < partition.factor
-        && let Some(replacement) = replacement(image, &new, None, is_urgent, balance, loads)
+        && let Some(replacement) = replacement(&new, None, is_urgent, choice, loads)
     {
         let leads_less = loads.leads(replacement) < loads.leads(new[0]);
         new.insert(if leads_less { 0 } else { new.len() }, replacement);
     }
-    // Without a live majority the membership cannot change, and a new membership without one would block the
-    // partition.
-    let can_move = balance.has_majority(&partition.nodes) && balance.has_majority(&new);
-    (can_move && new != partition.nodes).then_some(new)
+    (new != partition.nodes && balance.can_move(&partition.nodes, &new)).then_some(new)
 }
 
-/// Chooses a node for another replica of a partition on `nodes`, one of which may be leaving: the emptiest
-/// node, on an unused rack if possible. If all nodes on unused racks are busy receiving replicas, the
-/// partition waits for them.
+/// Moves a partition to the nodes of its anchor, as far as that is possible now.
+fn closer(partition: &Placed<'_>, choice: &Choice<'_>) -> Option<Vec<NodeId>> {
+    let (nodes, Choice { image, balance, ready, anchor }) = (&partition.nodes, choice);
+    if anchor.is_empty() || partition.is_moving || follow::is_together(nodes, anchor) {
+        return None;
+    }
+    let new = follow::towards(image, nodes, anchor, |node| ready.contains(&node));
+    (new != *nodes && balance.can_move(nodes, &new)).then_some(new)
+}
+
+/// Chooses a node for another replica of a partition on `nodes`, one of which may be leaving: on an unused
+/// rack if possible, then a node of the anchor, then the emptiest. If all such nodes are busy receiving
+/// replicas, the partition waits for them.
 fn replacement(
-    image: &MetadataImage,
     nodes: &[NodeId],
     leaving: Option<NodeId>,
     is_urgent: bool,
-    balance: &Balance,
+    choice: &Choice<'_>,
     loads: &Loads,
 ) -> Option<NodeId> {
+    let Choice { image, balance, ready, anchor } = choice;
     let rack = |node: &NodeId| image.brokers.get(node).and_then(|info| info.rack.as_deref());
     let staying = nodes.iter().filter(|node| Some(**node) != leaving);
     let racks: BTreeSet<_> = staying.filter_map(rack).collect();
     let is_shared = |node: &NodeId| rack(node).is_some_and(|rack| racks.contains(rack));
+    let rank = |node: &NodeId| (is_shared(node), !anchor.contains(node));
     let free = || balance.receivers.iter().filter(|node| !nodes.contains(node));
-    let has_own_rack = free().any(|node| !is_shared(node));
-    let fit = free().filter(|node| !has_own_rack || !is_shared(node));
-    let ready = fit.filter(|node| is_urgent || loads.has_capacity(**node));
-    ready.min_by_key(|node| loads.replicas(**node)).copied()
+    let best = free().map(rank).min()?;
+    let fit = free().filter(|node| rank(node) == best && (is_urgent || ready.contains(node)));
+    fit.min_by_key(|node| loads.replicas(**node)).copied()
 }
 
-/// Chooses a partition to move from the fullest node to the emptiest one, and returns its new nodes.
+/// Chooses a unit to move from the fullest node to the emptiest one. Returns it and these two nodes.
 fn level(
     image: &MetadataImage,
-    placed: &[Placed<'_>],
+    units: &[Unit<'_>],
     balance: &Balance,
     loads: &Loads,
-) -> Option<(usize, Vec<NodeId>)> {
+) -> Option<(usize, NodeId, NodeId)> {
     let load = |node: &&NodeId| loads.replicas(**node);
     let most = *balance.receivers.iter().max_by_key(load)?;
     let least = *balance.receivers.iter().min_by_key(load)?;
@@ -237,25 +283,29 @@ fn level(
     if !loads.has_capacity(least) || high < low + UNEVEN_MIN || low * 5 >= high * 4 {
         return None;
     }
-    let racks = |nodes: &[NodeId]| {
-        let rack = |node: &NodeId| image.brokers.get(node).and_then(|info| info.rack.as_deref());
-        nodes.iter().map(rack).collect::<BTreeSet<_>>().len()
-    };
+    let racks = |nodes: &[NodeId]| rack_count(&image.brokers, nodes);
     let leads_more = loads.leads(most) > loads.leads(least);
-    let candidates = placed.iter().enumerate().filter_map(|(at, partition)| {
-        let nodes = &partition.nodes;
-        if partition.is_moving {
-            return None;
+    let candidates = units.iter().enumerate().filter_map(|(at, unit)| {
+        let (mut replicas, mut has_leader) = (0, false);
+        for Placed { nodes, .. } in unit {
+            let Some(new) = replaced(nodes, most, least) else { continue };
+            if racks(&new) < racks(nodes) || !balance.can_move(nodes, &new) {
+                return None;
+            }
+            replicas += 1;
+            has_leader |= nodes[0] == most;
         }
-        let place = nodes.iter().position(|node| *node == most)?;
-        let mut new = nodes.clone();
-        new[place] = least;
-        let is_better = !nodes.contains(&least) && racks(&new) >= racks(nodes);
-        let can_move = balance.has_majority(nodes) && balance.has_majority(&new);
-        (is_better && can_move).then_some((at, (place == 0) != leads_more, new))
+        // With as many replicas as the gap, the two nodes would only swap their roles, and move it back.
+        (1..high - low).contains(&replicas).then_some((at, has_leader != leads_more))
     });
-    let best = candidates.min_by_key(|(_, is_second_choice, _)| *is_second_choice);
-    best.map(|(at, _, nodes)| (at, nodes))
+    let (at, _) = candidates.min_by_key(|(_, is_second_choice)| *is_second_choice)?;
+    Some((at, most, least))
+}
+
+/// The nodes with `to` in the place of `from`, if they include only the latter.
+fn replaced(nodes: &[NodeId], from: NodeId, to: NodeId) -> Option<Vec<NodeId>> {
+    let replace = |node: &NodeId| if *node == from { to } else { *node };
+    (nodes.contains(&from) && !nodes.contains(&to)).then(|| nodes.iter().map(replace).collect())
 }
 
 #[cfg(test)]

@@ -9,13 +9,14 @@ use std::collections::HashSet;
 
 use vltava_protocol::ids::{NodeId, TopicName};
 
-use super::{ControlError, Decision, internal};
+use super::{ControlError, Decision, follow, internal};
 use crate::config::key::{ConfigError, ConfigKey, Update};
 use crate::config::layers::Overrides;
 use crate::config::no_effect_log::NoEffectLog;
 use crate::config::resource::{
     DEAD_LETTER_CONTENT, DEAD_LETTER_OWNER, DEAD_LETTER_TOPIC, ResourceKind,
 };
+use crate::config::topic::PLACEMENT_FOLLOWS;
 use crate::config::value::ConfigType;
 use crate::config::{BrokerConfig, TopicConfig, broker, topic, unsupported};
 use crate::image::MetadataImage;
@@ -69,6 +70,17 @@ impl ConfigChange {
         })
     }
 
+    /// Whether this change makes a topic follow another one, or follow it again. A request that replaces the
+    /// whole configuration, and only repeats the current value, does not.
+    pub fn sets_placement(&self, image: &MetadataImage) -> bool {
+        let ConfigTarget::Topic(name) = &self.target else { return false };
+        let kept = image.topic(name).and_then(|it| it.follows()).filter(|_| self.replaces);
+        self.operations.iter().any(|(key, operation)| {
+            matches!(operation, ConfigOperation::Set(value)
+                if key == PLACEMENT_FOLLOWS && Some(value.trim()) != kept)
+        })
+    }
+
     /// Makes `caller` the owner of a group's dead letter topic, if this change sets that topic or what is
     /// copied to it. Nothing else changes the owner.
     pub fn set_dead_letter_owner(&mut self, caller: &Caller) {
@@ -87,8 +99,36 @@ impl ConfigChange {
     }
 }
 
+/// Decides on the changes of a request, each on its own. Later ones see earlier ones.
+///
+/// The last decisions are those on `changes`. Those before them make partitions follow again that were apart.
+pub fn alter_all(
+    image: &MetadataImage,
+    changes: &[ConfigChange],
+    config: &BrokerConfig,
+) -> Vec<Decision<()>> {
+    let (mut image, mut marks, mut decisions) = (image.clone(), Vec::new(), Vec::new());
+    for change in changes {
+        let decision = alter(&image, change, config);
+        if let (ConfigTarget::Topic(name), Ok((record, ()))) = (&change.target, &decision) {
+            let sets_placement = change.sets_placement(&image);
+            if let Some(record) = record {
+                image.apply(image.applied, record.clone()).expect("the topic exists");
+            }
+            let topic = image.topic(name).filter(|it| sets_placement || it.follows().is_none());
+            marks.extend(topic.and_then(|topic| follow::unmark(topic)));
+        }
+        decisions.push(decision);
+    }
+    marks.into_iter().map(|record| Ok((Some(record), ()))).chain(decisions).collect()
+}
+
 /// Decides on the change of one resource.
-pub fn alter(image: &MetadataImage, change: &ConfigChange, config: &BrokerConfig) -> Decision<()> {
+pub(super) fn alter(
+    image: &MetadataImage,
+    change: &ConfigChange,
+    config: &BrokerConfig,
+) -> Decision<()> {
     let had = current(image, &change.target);
     let wanted = apply(&had, change)?;
     let bytes: usize = wanted.iter().map(|(name, value)| name.len() + value.len()).sum();
@@ -100,6 +140,7 @@ pub fn alter(image: &MetadataImage, change: &ConfigChange, config: &BrokerConfig
             let config = check_topic(image, name, &wanted, config)?;
             let topic = image.topic(name);
             let topic = topic.ok_or_else(|| ControlError::NoTopicToConfigure(name.clone()))?;
+            follow::check_setting(image, name, &config)?;
             MetadataRecord::TopicConfig { id: topic.id, config }
         }
         ConfigTarget::Broker(node) => {

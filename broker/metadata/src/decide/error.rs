@@ -206,6 +206,12 @@ pub enum AssignmentError {
         "The manual partition assignment includes broker {0}, but no such broker is registered."
     )]
     NoBroker(NodeId),
+    /// A new partition is not on the nodes of its placement group.
+    #[error(
+        "The manual assignment of partition {0} differs from that of the topics that are placed with \
+         it (placement.follows). Omit the assignment, and reassign the partition afterwards."
+    )]
+    OtherThanGroup(PartitionIndex),
     /// Partitions have different numbers of replicas.
     #[error(
         "The manual partition assignment includes a partition with {got} replica(s), but this is \

@@ -51,11 +51,11 @@ fn rule(topic: &str, name: &str, fixed: &str) -> String {
     format!("The internal topic {topic} always has {name}={fixed}")
 }
 
-/// Refuses more partitions, except those that a pipeline adds beside the new partitions of its source.
+/// Refuses more partitions, except those that a pipeline adds for the new partitions of its source.
 pub(super) fn check_growth(wanted: &MorePartitions) -> Result<(), ControlError> {
     match TopicKind::of(&wanted.topic) {
         TopicKind::Data => Ok(()),
-        TopicKind::Changelog | TopicKind::Repartition if wanted.beside.is_some() => Ok(()),
+        TopicKind::Changelog | TopicKind::Repartition if wanted.is_by_pipeline => Ok(()),
         _ => Err(ControlError::InternalPartitions(wanted.topic.clone())),
     }
 }

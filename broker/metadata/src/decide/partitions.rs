@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use vltava_protocol::ids::{NodeId, TopicId};
 
 use super::{
-    AssignmentError, ControlError, Decision, PARTITIONS_PER_REQUEST_MAX, check_assignment,
-    colocate_with, internal, next_turn, placement, with_ids,
+    AssignmentError, ControlError, Decision, PARTITIONS_PER_REQUEST_MAX, check_assignment, follow,
+    internal, next_turn, placement, with_ids,
 };
 use crate::image::{MetadataImage, TopicImage};
 use crate::records::MetadataRecord;
@@ -19,8 +19,8 @@ pub struct MorePartitions {
     pub count: i32,
     /// The nodes of each new partition, if the request assigns them manually.
     pub assignments: Option<Vec<Vec<NodeId>>>,
-    /// Another topic to co-locate with, as in [`NewTopic`](super::NewTopic).
-    pub beside: Option<String>,
+    /// Whether a pipeline adds them to an internal topic of its own.
+    pub is_by_pipeline: bool,
 }
 
 /// Decides on the topics of a request, each on its own. The result is the topic's id.
@@ -42,9 +42,8 @@ pub fn create_partitions(
         let topic = topic.ok_or_else(|| ControlError::UnknownName(wanted.topic.clone()))?;
         internal::check_growth(wanted)?;
         let mut placed = grow(&image, &topic, wanted, remaining)?;
-        if let Some(other) = &wanted.beside {
-            colocate_with(&image, other, topic.partitions.len(), &mut placed);
-        }
+        let (first, is_manual) = (topic.partitions.len(), wanted.assignments.is_some());
+        follow::place_with_group(&image, &topic.name, first, &mut placed, is_manual)?;
         remaining -= placed.len();
         let added = with_ids(&image, placed);
         let record = MetadataRecord::Partitions { id: topic.id, added };

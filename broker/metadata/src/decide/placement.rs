@@ -41,6 +41,15 @@ pub fn place(
     Some((0..partitions).map(place).collect())
 }
 
+/// The number of racks that these nodes are on. A node without a rack counts as its own rack.
+pub(super) fn rack_count(brokers: &BTreeMap<NodeId, BrokerInfo>, nodes: &[NodeId]) -> usize {
+    let rack = |node: &NodeId| brokers.get(node).and_then(|info| info.rack.as_deref());
+    let is_first = |at: &usize| {
+        rack(&nodes[*at]).is_none_or(|own| nodes[..*at].iter().all(|node| rack(node) != Some(own)))
+    };
+    (0..nodes.len()).filter(is_first).count()
+}
+
 /// Orders the nodes so that neighbors are on different racks as long as possible. A node without a rack
 /// counts as its own rack.
 fn alternate_racks(brokers: &BTreeMap<NodeId, BrokerInfo>) -> Vec<(NodeId, Option<&str>)> {

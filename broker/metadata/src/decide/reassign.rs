@@ -7,7 +7,7 @@
 use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
 use vltava_storage::ids::ReplicaId;
 
-use super::{ControlError, Decision, check_assignment, with_voters};
+use super::{ControlError, Decision, check_assignment, follow, with_voters};
 use crate::image::{MetadataImage, PartitionImage, TopicImage};
 use crate::records::MetadataRecord;
 
@@ -18,12 +18,16 @@ pub struct Reassignment {
     pub partition: PartitionIndex,
     /// The new nodes, the preferred leader first; `None` cancels the current move.
     pub nodes: Option<Vec<NodeId>>,
-    /// Whether the number of nodes becomes the replication factor. If not, the number only applies while too
-    /// few nodes are available.
-    pub sets_factor: bool,
+    /// Whether a user asks for it. Then the number of nodes becomes the replication factor, and the nodes
+    /// take precedence over `placement.follows`. Otherwise the number only applies while too few nodes are
+    /// available.
+    pub is_manual: bool,
 }
 
 /// Starts or cancels moves, each on its own (`ReplicationControlManager.alterPartitionReassignments`).
+///
+/// The last decisions are those on `wanted`. Those before them mark partitions as apart. They come first, so
+/// that a user's move is not undone if only some of the records are committed.
 pub fn reassign(image: &MetadataImage, wanted: &[Reassignment]) -> Vec<Decision<()>> {
     let mut image = image.clone();
     let mut decide = |wanted: &Reassignment| {
@@ -39,10 +43,10 @@ pub fn reassign(image: &MetadataImage, wanted: &[Reassignment]) -> Vec<Decision<
         };
         let has_fewer = partition.replication_factor != partition.target.len();
         let record = match record {
-            Some(record) if wanted.sets_factor => Some(with_factor(record)),
+            Some(record) if wanted.is_manual => Some(with_factor(record)),
             // The partition stays where it is, and its current number of replicas becomes the replication
             // factor.
-            None if wanted.sets_factor && has_fewer && !partition.is_moving() => {
+            None if wanted.is_manual && has_fewer && !partition.is_moving() => {
                 Some(with_factor(as_it_is(&topic, wanted.partition, partition)))
             }
             record => record,
@@ -53,7 +57,11 @@ pub fn reassign(image: &MetadataImage, wanted: &[Reassignment]) -> Vec<Decision<
         }
         Ok((record, ()))
     };
-    wanted.iter().map(&mut decide).collect()
+    let moves: Vec<Decision<()>> = wanted.iter().map(&mut decide).collect();
+    // After all moves, because a request may move a whole group.
+    let manual = wanted.iter().zip(&moves).filter(|(it, moved)| it.is_manual && moved.is_ok());
+    let marks = follow::mark(&image, manual.map(|(it, _)| (it.topic.as_str(), it.partition)));
+    marks.into_iter().map(|record| Ok((Some(record), ()))).chain(moves).collect()
 }
 
 fn begin(
@@ -250,7 +258,7 @@ mod tests {
     fn to(nodes: Option<&[i32]>) -> Reassignment {
         let nodes = nodes.map(|nodes| nodes.iter().copied().map(NodeId).collect());
         let (topic, partition) = ("t".into(), PartitionIndex(0));
-        Reassignment { topic, partition, nodes, sets_factor: true }
+        Reassignment { topic, partition, nodes, is_manual: true }
     }
 
     fn apply(image: &mut MetadataImage, decisions: Vec<Decision<()>>) {

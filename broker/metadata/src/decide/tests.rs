@@ -10,7 +10,7 @@ use super::*;
 use crate::config::broker::{ClusterFlags, Flags};
 use crate::config::settings::Settings;
 
-fn config(sets: &[&str]) -> BrokerConfig {
+pub(super) fn config(sets: &[&str]) -> BrokerConfig {
     let sets: Vec<String> = sets.iter().map(|&set| set.to_owned()).collect();
     let settings = Settings::collect(None, [], &sets).unwrap().settings;
     let flags = Flags {
@@ -206,7 +206,7 @@ fn grow(image: &mut MetadataImage, topics: &[MorePartitions]) -> Vec<Result<usiz
 fn more(topic: &str, count: i32, assignments: Option<&[&[i32]]>) -> MorePartitions {
     let nodes = |nodes: &&[i32]| nodes.iter().map(|&node| NodeId(node)).collect();
     let assignments = assignments.map(|all| all.iter().map(nodes).collect());
-    MorePartitions { topic: topic.into(), count, assignments, beside: None }
+    MorePartitions { topic: topic.into(), count, assignments, is_by_pipeline: false }
 }
 
 #[test]
@@ -292,31 +292,6 @@ fn leaders_are_assigned_round_robin_across_topics() {
             *leads.entry(partition.replicas[0].1.0).or_default() += 1;
         }
         assert!(leads.len() == nodes as usize && leads.values().all(|n| *n == 4), "{leads:?}");
-    }
-}
-
-#[test]
-fn topic_can_be_colocated_with_another() {
-    let mut image = image(7);
-    let beside = |name: &str, partitions, replicas| NewTopic {
-        beside: Some("source".to_owned()),
-        ..counts(name, partitions, replicas)
-    };
-    let topics = [counts("source", 8, 3), beside("log", 6, 3), beside("safe", 9, 5)];
-    assert!(create(&mut image, &topics, &[]).iter().all(Result::is_ok));
-    let grown = MorePartitions { beside: Some("source".to_owned()), ..more("log", 8, None) };
-    assert_eq!(grow(&mut image, &[grown]), [Ok(8)]);
-    let nodes = |topic: &str, partition: usize| -> Vec<NodeId> {
-        let partition = &image.topic(topic).unwrap().partitions[partition];
-        partition.replicas.iter().map(|(_, node)| *node).collect()
-    };
-    for partition in 0..8 {
-        let source = nodes("source", partition);
-        assert_eq!(nodes("log", partition), source);
-        assert_eq!(
-            (&nodes("safe", partition)[..3], nodes("safe", partition).len()),
-            (&source[..], 5)
-        );
     }
 }
 
@@ -432,8 +407,8 @@ fn internal_topics_get_partitions_only_from_their_pipeline() {
         create(&mut image, &[counts(name, 2, 1), counts("t", 3, 1)], &[]);
         let refused = [Err(ErrorCode::InvalidTopicException)];
         assert_eq!(grow(&mut image, &[more(name, 3, None)]), refused, "{name}");
-        let beside = MorePartitions { beside: Some("t".to_owned()), ..more(name, 3, None) };
-        assert_eq!(grow(&mut image, &[beside])[0].is_ok(), is_of_pipeline, "{name}");
+        let by_pipeline = MorePartitions { is_by_pipeline: true, ..more(name, 3, None) };
+        assert_eq!(grow(&mut image, &[by_pipeline])[0].is_ok(), is_of_pipeline, "{name}");
     }
 }
 

@@ -27,7 +27,10 @@ impl Access {
         topics: Vec<NewTopic>,
         validate_only: bool,
     ) -> Vec<Result<CreatedTopic, ControlError>> {
-        let may = |topic: &NewTopic| self.check_creation(&topic.name);
+        let may = |topic: &NewTopic| {
+            self.check_creation(&topic.name)?;
+            self.check_placement(topic.follows_another())
+        };
         let create = |topics| self.controller().create_topics(topics, validate_only);
         change_each(topics, may, create).await
     }
@@ -68,6 +71,11 @@ impl Access {
             self.check(Operation::Alter, Resource::Cluster)?;
         }
         Ok(())
+    }
+
+    /// `placement.follows` moves partitions, so setting it needs the same right as a reassignment.
+    fn check_placement(&self, is_set: bool) -> Result<(), ErrorCode> {
+        if is_set { self.check(Operation::Alter, Resource::Cluster) } else { Ok(()) }
     }
 
     /// Creates `__consumer_offsets` or `__transaction_state`, if it does not exist.
@@ -128,7 +136,8 @@ impl Access {
     ) -> Vec<Result<(), ControlError>> {
         let may = |change: &ConfigChange| match &change.target {
             ConfigTarget::Topic(name) => {
-                self.check_change(Operation::AlterConfigs, TopicKey::Name(name))
+                self.check_change(Operation::AlterConfigs, TopicKey::Name(name))?;
+                self.check_placement(change.sets_placement(&self.node.follower.image()))
             }
             ConfigTarget::Resource(ResourceKind::Group, name) => {
                 self.check(Operation::AlterConfigs, Resource::Group(name))?;

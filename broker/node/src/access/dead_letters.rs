@@ -115,7 +115,6 @@ async fn create_topic(owner: Access, name: &str) -> Result<(), ControlError> {
         partitions: -1,
         replication_factor: -1,
         assignments: Vec::new(),
-        beside: None,
         configs: vec![(DEAD_LETTERS_ENABLED.to_owned(), Some("true".to_owned()))],
     };
     match owner.create_topics(vec![topic], false).await.pop().expect("a result for each topic") {

@@ -55,10 +55,15 @@ impl Controller {
                 Err(error) => tracing::warn!(%error, "cannot trim the metadata log yet"),
             }
         }
-        let moves = decide::moves(&image, &self.balance(&image));
-        if !moves.is_empty() {
-            tracing::info!(partitions = moves.len(), "moving partitions to other nodes");
-            self.reassign(moves).await;
+        // Decided again on the newest image, or it could undo a reassignment that a user has just made.
+        let rebalance = |image: &MetadataImage| decide::rebalance(image, &self.balance(image));
+        if !rebalance(&image).is_empty() {
+            match self.change(rebalance).await {
+                Ok(made) => {
+                    tracing::info!(changes = made.len(), "moving partitions to other nodes");
+                }
+                Err(error) => tracing::warn!(%error, "cannot move partitions yet"),
+            }
         }
     }
 

@@ -60,8 +60,8 @@ pub(super) fn source_partitions(
         }
         if is_outgrown || known.is_none() {
             let group = program.group_of(topic);
-            let beside = group.iter().find(|other| access.topic(other).is_some());
-            create(access, topic, partitions, beside.unwrap_or(topic))?;
+            let follows = group.iter().find(|other| access.topic(other).is_some());
+            create(access, topic, partitions, follows.unwrap_or(topic))?;
         }
     }
     compare(program, access)?;
@@ -98,16 +98,17 @@ fn compare(program: &Program, access: &dyn LogAccess) -> Result<(), RunError> {
 }
 
 /// Finds or creates a user topic. A new one gets the number of partitions that the program sets, or that of
-/// the topics that are read with it.
+/// the topics that are read with it, whose placement it follows.
 fn find_topic(program: &Program, access: &dyn LogAccess, name: &TopicName) -> Result<(), RunError> {
     let group = program.group_of(name);
     let mut of_others = group.iter().filter(|other| !is_repartition(other));
-    let known = of_others.find_map(|other| access.topic(other));
+    let known = of_others.find_map(|other| Some((other, access.topic(other)?.partitions)));
+    let (follows, known) = known.unzip();
     let wanted = group.iter().find_map(|other| program.partitions_of(other));
-    let partitions = program.partitions_of(name).or(known.map(|it| it.partitions)).or(wanted);
+    let partitions = program.partitions_of(name).or(known).or(wanted);
     let deadline = Instant::now() + CREATION_WAIT;
     while access.topic(name).is_none() {
-        let created = wait(access.create_topic(name, partitions).as_mut(), deadline);
+        let created = wait(access.create_topic(name, partitions, follows).as_mut(), deadline);
         tracing::debug!(topic = %name, ?created, "a source topic did not exist");
         // In a starting cluster, there may not be enough nodes for its replicas yet.
         let is_refused = created == Some(Err(ErrorCode::UnknownTopicOrPartition));
@@ -153,11 +154,11 @@ fn create(
     access: &dyn LogAccess,
     name: &TopicName,
     partitions: i32,
-    beside: &TopicName,
+    follows: &TopicName,
 ) -> Result<(), RunError> {
     let deadline = Instant::now() + CREATION_WAIT;
     while access.topic(name).is_none_or(|topic| topic.partitions < partitions) {
-        let created = wait(access.create_changelog(name, partitions, beside).as_mut(), deadline);
+        let created = wait(access.create_changelog(name, partitions, follows).as_mut(), deadline);
         if Instant::now() >= deadline {
             let code = created.and_then(Result::err).unwrap_or(ErrorCode::RequestTimedOut);
             return Err(RunError::TaskLog { topic: name.clone(), code });

@@ -342,7 +342,7 @@ impl SinkTask {
         let (access, name) = (self.pipeline.access(), TopicName::new(topic));
         let (source, deadline) = (&self.status.task.tp, Instant::now() + DEAD_LETTER_WAIT);
         if access.topic(&name).is_none() {
-            let created = wait(access.create_topic(&name, None).as_mut(), deadline);
+            let created = wait(access.create_topic(&name, None, None).as_mut(), deadline);
             tracing::debug!(topic, ?created, "the dead-letter topic did not exist");
         }
         let found = access.topic(&name).ok_or_else(|| lost("its topic does not exist"))?;

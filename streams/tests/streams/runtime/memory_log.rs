@@ -383,7 +383,12 @@ impl LogAccess for MemoryLog {
         names.map(|name| TopicName::new(name)).collect()
     }
 
-    fn create_topic(&self, topic: &TopicName, partitions: Option<i32>) -> Pending<ErrorCode> {
+    fn create_topic(
+        &self,
+        topic: &TopicName,
+        partitions: Option<i32>,
+        _: Option<&TopicName>,
+    ) -> Pending<ErrorCode> {
         if self.is_closed.load(Ordering::Relaxed) {
             return known(Err(ErrorCode::UnknownTopicOrPartition));
         }

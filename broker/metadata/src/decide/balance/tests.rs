@@ -4,12 +4,14 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::super::{finish, reassign, unregister};
+use super::super::{finish, unregister};
 use super::*;
 use crate::ClusterVersion;
 use crate::decide::placement;
 use crate::image::OFFSETS_TOPIC;
 use crate::records::MetadataRecord;
+
+mod groups;
 
 /// A simulated cluster that carries out decisions at once, as far as its live nodes allow.
 struct Scene {
@@ -18,6 +20,7 @@ struct Scene {
     full: BTreeSet<NodeId>,
     drained: BTreeSet<NodeId>,
     offsets_factor: usize,
+    evens_out: bool,
 }
 
 impl Scene {
@@ -25,7 +28,7 @@ impl Scene {
     fn new(nodes: i32, racks: i32) -> Self {
         let (away, full, drained) = Default::default();
         let image = MetadataImage::default();
-        let mut scene = Self { image, away, full, drained, offsets_factor: 1 };
+        let mut scene = Self { image, away, full, drained, offsets_factor: 1, evens_out: true };
         (1..=nodes).for_each(|node| scene.join(node, racks));
         scene
     }
@@ -62,7 +65,7 @@ impl Scene {
             |node: &&NodeId| !self.drained.contains(node) && !self.full.contains(node);
         Balance {
             receivers: alive.iter().filter(may_receive).copied().collect(),
-            evens_out: true,
+            evens_out: self.evens_out,
             alive,
             drained: self.drained.clone(),
             offsets_factor: self.offsets_factor,
@@ -77,7 +80,9 @@ impl Scene {
             for (index, partition) in (0..).zip(&topic.partitions) {
                 let adding = partition.adding.iter().filter_map(|it| partition.node_of(*it));
                 let is_filled = adding.into_iter().all(|node| balance.alive.contains(&node));
-                if partition.is_moving() && is_filled && balance.has_majority(&nodes_of(partition))
+                if partition.is_moving()
+                    && is_filled
+                    && balance.has_majority(&partition.target_nodes())
                 {
                     ready.push((topic.name.to_string(), PartitionIndex(index), partition.clone()));
                 }
@@ -89,34 +94,50 @@ impl Scene {
         !ready.is_empty()
     }
 
+    /// Begins the next moves, and checks that they keep the limits. Returns whether there were any.
+    fn rebalance(&mut self) -> bool {
+        let (before, balance) = (self.image.clone(), self.balance());
+        let decisions = rebalance(&before, &balance);
+        let is_changed = !decisions.is_empty();
+        for decided in decisions {
+            self.apply(decided.unwrap().0.expect("a move changes something"));
+        }
+        let mut arrivals = BTreeMap::<NodeId, usize>::new();
+        for topic in self.image.topics_unlike(&before) {
+            for (old, new) in
+                before.topic(&topic.name).unwrap().partitions.iter().zip(&topic.partitions)
+            {
+                let (from, to) = (old.target_nodes(), new.target_nodes());
+                let is_drained = from.iter().any(|node| self.drained.contains(node));
+                assert!(self.racks(&to) >= self.racks(&from) || is_drained, "{from:?} to {to:?}");
+                assert!(to.len() >= from.len() || is_drained, "{from:?} to {to:?}");
+                for node in to.iter().filter(|node| !from.contains(node)) {
+                    assert!(balance.receivers.contains(node), "{from:?} to {to:?}");
+                    *arrivals.entry(*node).or_default() += usize::from(topic.name != OFFSETS_TOPIC);
+                }
+            }
+        }
+        // The last unit may exceed the limit.
+        let followers = before.topics().filter(|topic| topic.follows().is_some()).count();
+        assert!(arrivals.values().all(|n| *n <= ARRIVALS_MAX + followers), "{arrivals:?}");
+        is_changed
+    }
+
     /// Makes decisions and carries them out until there are no more.
     fn settle(&mut self) {
         let rounds_max = 10 + 2 * self.image.partition_count();
         for _ in 0..rounds_max {
-            let wanted = moves(&self.image, &self.balance());
-            self.check_arrivals(&wanted);
-            for decided in reassign(&self.image, &wanted) {
-                self.apply(decided.unwrap().0.expect("a move changes something"));
-            }
-            if !self.finish() && wanted.is_empty() {
+            let is_changed = self.rebalance();
+            if !self.finish() && !is_changed {
                 return;
             }
         }
         panic!("still not at rest after {rounds_max} rounds: {:?}", self.partitions());
     }
 
-    /// Checks that no node receives too many replicas at a time.
-    fn check_arrivals(&self, wanted: &[Reassignment]) {
-        let mut arrivals = BTreeMap::<NodeId, usize>::new();
-        for wanted in wanted.iter().filter(|it| it.topic != OFFSETS_TOPIC) {
-            let topic = self.image.topic(&wanted.topic).unwrap();
-            let partition = topic.partition(wanted.partition).unwrap();
-            let new = wanted.nodes.iter().flatten();
-            for node in new.filter(|node| partition.replica_on(**node).is_none()) {
-                *arrivals.entry(*node).or_default() += 1;
-            }
-        }
-        assert!(arrivals.values().all(|n| *n <= ARRIVALS_MAX), "{arrivals:?}");
+    fn racks(&self, nodes: &[NodeId]) -> usize {
+        let rack = |node: &NodeId| self.image.brokers[node].rack.as_deref().ok_or(*node);
+        nodes.iter().map(rack).collect::<BTreeSet<_>>().len()
     }
 
     fn partitions(&self) -> Vec<(String, usize, Vec<NodeId>)> {
@@ -124,7 +145,7 @@ impl Scene {
             topic
                 .partitions
                 .iter()
-                .map(|it| (topic.name.to_string(), it.replication_factor, nodes_of(it)))
+                .map(|it| (topic.name.to_string(), it.replication_factor, it.target_nodes()))
         });
         partitions.collect()
     }
@@ -223,7 +244,7 @@ fn manual_assignments_are_not_rebalanced() {
         topic: "t".into(),
         partition: PartitionIndex(0),
         nodes: Some(vec![NodeId(2)]),
-        sets_factor: true,
+        is_manual: true,
     };
     for decided in reassign(&scene.image, &[fewer]) {
         scene.apply(decided.unwrap().0.unwrap());
@@ -252,10 +273,7 @@ fn no_decision_undoes_another() {
                 scene.settle();
                 scene.check();
             } else {
-                let wanted = moves(&scene.image, &scene.balance());
-                for decided in reassign(&scene.image, &wanted) {
-                    scene.apply(decided.unwrap().0.expect("a move changes something"));
-                }
+                scene.rebalance();
             }
         }
         scene.away.clear();
@@ -287,18 +305,4 @@ fn happen(scene: &mut Scene, racks: i32, rng: &mut ChaCha8Rng) {
         }
         _ => {}
     }
-}
-
-#[test]
-fn new_nodes_get_no_changelog_and_no_source_of_one() {
-    let mut scene = Scene::new(3, 0);
-    let colocated = ["shop.orders", "__streams.count.v2.shop.orders", "__repartition.count.keys"];
-    for name in colocated.into_iter().chain(["other"]) {
-        scene.create(name, 10, 3);
-    }
-    scene.join(4, 0);
-    scene.join(5, 0);
-    let wanted = moves(&scene.image, &scene.balance());
-    assert_eq!(wanted.iter().map(|it| &*it.topic).collect::<BTreeSet<_>>(), ["other"].into());
-    scene.settle();
 }
