@@ -1,8 +1,7 @@
 //! The stream runtime: pipelines that run in the broker's process, next to the partitions that they read.
 //!
 //! ```text
-//! stateless   source ─read─> task ─outputs─> append ─committed─> the offset can be committed
-//! stateful    source ─read─> task ─entry─> changelog ─committed─> outputs ─append─> their partitions
+//! source ─read─> task ─entry─> changelog ─committed─> outputs ─append─> their partitions
 //! ```
 //!
 //! **Architecture invariant:** this crate does not depend on sockets, Raft or an async runtime. A task is a
@@ -32,15 +31,10 @@
 //! the log. A record's outputs appear completely or not at all: if it fails on the way, they are rolled back,
 //! and `on_fault` decides what happens next. A panic in user code counts as such a failure.
 //!
-//! Every node that runs the pipeline has a task for each partition. Only the one on the partition's leader is
+//! Every node that runs the pipeline has a task for each partition. Only the one on its changelog's leader is
 //! active. A closure that blocks delays only its own task.
 //!
-//! # Stateless tasks work at least once
-//!
-//! An offset is committed when all outputs of the records before it are committed. After a crash, or if an
-//! append is lost, the task continues from there.
-//!
-//! # Stateful tasks work exactly once
+//! # Tasks work exactly once
 //!
 //! Each has a changelog, a partition of `__streams.<application>.<topic>`, and runs on its leader. A step
 //! appends one entry with the changed rows, the new positions and the outputs. The outputs are sent when the
@@ -59,6 +53,12 @@
 //!   in the wrong partition, and fail a record that could never meet equal ones.
 //! - **A changed program stops before it loses state.** The changelog contains the name and the shape of
 //!   every store. State of another version is kept, so nodes can run different versions during an upgrade.
+//!
+//! # At least once
+//!
+//! A topology without state can run without a changelog: see [`Topology::at_least_once`]. A task then runs on
+//! the leader of its source, and an offset is committed when all outputs of the records before it are. Whether
+//! a changelog exists decides how a task runs, so nodes with different versions never run it both ways.
 //!
 //! # Sinks
 //!

@@ -1,7 +1,7 @@
 //! Runs Kafka Streams from its published artifacts, with a small program that runs the jobs.
 //!
-//! Each run has its own virtual machine. The settings are the defaults of Kafka Streams: at-least-once, one
-//! thread.
+//! Each run has its own virtual machine. Besides the settings of its row, it has the defaults of Kafka
+//! Streams, such as one thread.
 
 use std::fs;
 use std::path::{Path, PathBuf};

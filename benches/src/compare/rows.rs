@@ -96,9 +96,8 @@ impl Row {
         Self { bar, kinds: Kind::STREAMS, ..Self::new(name, Load::Streaming(streaming)) }
     }
 
-    const fn exactly_once(name: &'static str, streaming: Streaming, ratio_max: f64) -> Self {
-        let bar = Some((Metric::StreamedCost, Bar::AtMost(ratio_max)));
-        Self { bar, kinds: Kind::STATEFUL, ..Self::streaming(name, streaming) }
+    const fn stateful(name: &'static str, streaming: Streaming) -> Self {
+        Self { kinds: Kind::STATEFUL, ..Self::streaming(name, streaming) }
     }
 
     const fn through(name: &'static str, open_loop: OpenLoop) -> Self {
@@ -139,15 +138,20 @@ const MARKED: OpenLoop = OpenLoop {
     record_bytes: 100,
     rate: 10_000,
     request_records: 10,
-    through: Some(Through { job: Job::Mark, settings: &[] }),
+    through: Some(Through { job: Job::Mark, settings: EXACTLY_ONCE }),
     ..RATE
 };
-const FILTERED: Streaming =
-    Streaming { job: Job::FilterMark, values: Values::Noise(100), share: 1, settings: &[] };
+const FILTERED: Streaming = Streaming {
+    job: Job::FilterMark,
+    values: Values::Noise(100),
+    share: 1,
+    settings: EXACTLY_ONCE,
+};
 /// Exactly-once, and a result for each record: otherwise Kafka Streams emits the new value of a key only from
 /// time to time.
 pub(crate) const EXACTLY_ONCE: &[&str] =
     &["processing.guarantee=exactly_once_v2", "statestore.cache.max.bytes=0"];
+const WITHOUT_LINGER: &[&str] = &[EXACTLY_ONCE[0], EXACTLY_ONCE[1], "producer.linger.ms=0"];
 /// Each partition has this many keys.
 const COUNTED: Streaming =
     Streaming { job: Job::Count, values: Values::FewKeys(250), share: 4, settings: EXACTLY_ONCE };
@@ -274,33 +278,20 @@ pub(crate) const STREAM_ROWS: &[Row] = &[
     Row::through("latency, 10,000 records/s of 100 B", MARKED).quick(),
     Row::through(
         "latency, the same, Kafka Streams with linger.ms=0",
-        OpenLoop {
-            through: Some(Through { job: Job::Mark, settings: &["producer.linger.ms=0"] }),
-            ..MARKED
-        },
+        OpenLoop { through: Some(Through { job: Job::Mark, settings: WITHOUT_LINGER }), ..MARKED },
     )
     .quick(),
-    Row::exactly_once("count, 1,000 keys", COUNTED, 0.1).quick(),
-    Row::exactly_once(
-        "count, 100,000 keys",
-        Streaming { values: Values::FewKeys(25_000), ..COUNTED },
-        0.1,
-    )
-    .quick(),
-    Row::exactly_once(
+    Row::stateful("count, 1,000 keys", COUNTED).quick(),
+    Row::stateful("count, 100,000 keys", Streaming { values: Values::FewKeys(25_000), ..COUNTED })
+        .quick(),
+    Row::stateful(
         "count, 5 million keys",
         Streaming { values: Values::FewKeys(1_250_000), ..COUNTED },
-        0.1,
     ),
-    Row::exactly_once(
-        "count in minutes, 1,000 keys",
-        Streaming { job: Job::CountMinutes, ..COUNTED },
-        0.15,
-    )
-    .quick(),
-    Row::exactly_once("join of a stream and a table", JOINED, 0.15).quick(),
-    Row::exactly_once("join of two streams", Streaming { job: Job::JoinStream, ..JOINED }, 0.15)
+    Row::stateful("count in minutes, 1,000 keys", Streaming { job: Job::CountMinutes, ..COUNTED })
         .quick(),
+    Row::stateful("join of a stream and a table", JOINED).quick(),
+    Row::stateful("join of two streams", Streaming { job: Job::JoinStream, ..JOINED }).quick(),
     Row {
         kinds: Kind::STATEFUL,
         ..Row::through(

@@ -42,7 +42,7 @@ impl Kind {
     /// All kinds that run pipelines.
     pub(crate) const STREAMS: &[Self] =
         &[Self::StreamsOnKafka, Self::StreamsOnVltava, Self::Pipeline];
-    /// All kinds that run exactly-once pipelines. Kafka Streams needs transactions for that.
+    /// The kinds that run the long rows with state.
     pub(crate) const STATEFUL: &[Self] = &[Self::StreamsOnKafka, Self::Pipeline];
     /// The brokers with the same guarantees.
     pub(crate) const ALIKE: &[Self] = &[Self::Kafka, Self::PageCache];

@@ -42,8 +42,6 @@ impl<C: Chain> Stream<C> {
     /// `store` names the store permanently: under another name, the state starts empty. Keys expire only in
     /// an [`expiring`] store. Records with equal keys must be in one partition of the source, which is where
     /// producers put them. A record without a key fails.
-    ///
-    /// A topology with a store works exactly once.
     #[track_caller]
     pub fn aggregate<V, F>(
         self,

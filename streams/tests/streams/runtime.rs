@@ -184,7 +184,9 @@ fn the_offsets_of_an_idle_pipeline_do_not_expire() {
 fn paused_pipeline_processes_nothing() {
     let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
     let pipeline = start(shouting(), &log, &runtime);
+    until("the task", || !pipeline.status().tasks[0].standby);
     pipeline.pause();
+    until("the pause", || !pipeline.is_running());
     log.append("in", 0, "a");
     assert_eq!(pipeline.status().state, "paused");
     assert_eq!(pipeline.status().tasks[0].lag, 1);

@@ -160,9 +160,6 @@ fn create(
         if created == Some(Ok(())) && access.topic(name).is_some() {
             break;
         }
-||||||| c454cf54
-    while access.topic(name).is_none_or(|topic| topic.partitions < partitions) {
-        let created = wait(access.create_changelog(name, partitions, follows).as_mut(), deadline);
         if Instant::now() >= deadline {
             let code = created.and_then(Result::err).unwrap_or(ErrorCode::RequestTimedOut);
             return Err(RunError::TaskLog { topic: name.clone(), code });

@@ -56,7 +56,8 @@ fn program_with_records() -> Tested<Broker> {
     eventually("the outputs of three records are committed", || {
         let status = document(&broker, &["describe", NUMBERS])?;
         let tasks = status["tasks"].as_array().ok_or("a list of tasks")?;
-        Ok(tasks.iter().filter_map(|task| task["committable_offset"].as_i64()).sum::<i64>() == 3)
+        let read: i64 = tasks.iter().filter_map(|task| task["committable_offset"].as_i64()).sum();
+        Ok(read == 3 && tasks.iter().all(|task| task["standby"] != true))
     })?;
     Ok(broker)
 }
@@ -90,7 +91,8 @@ fn listed_described_and_paused() -> Tested {
     let mut tasks = described[3 + starts.len()..].to_vec();
     tasks.sort_by_key(|task| task.split(' ').nth(2).map(str::to_owned));
     assert!(tasks.len() == 2 && tasks[0].ends_with(" 0 0 0 0 0 B -"), "{tasks:?}");
-    assert!(tasks[1].ends_with(" 3 3 0 0 0 B -"), "{tasks:?}");
+    // Its state is its position, and its sequences for the output partitions.
+    assert!(tasks[1].contains(" 3 3 0 0 ") && tasks[1].ends_with(" B -"), "{tasks:?}");
 
     for _ in 0..2 {
         assert_eq!(lines(&broker, &["pause", NUMBERS])?, ["numbers is paused"]);

@@ -1,5 +1,5 @@
-//! The same pipeline on three nodes: the leader of a partition runs its task, and after a failure, the next
-//! leader continues.
+//! The same pipeline on three nodes: the leader of a task's changelog runs it, and after a failure, the next
+//! leader continues. Each output appears exactly once.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -78,7 +78,8 @@ fn parts_found(client: &mut RawClient) -> Tested<HashSet<Part>> {
     let mut found = HashSet::new();
     for (partition, topic) in (0..PARTITIONS).flat_map(|it| PARTS.map(|topic| (it, topic))) {
         for (_, record) in load::read(client, topic, partition)? {
-            found.insert(record.value.as_deref().and_then(Part::parse).ok_or("no part")?);
+            let part = record.value.as_deref().and_then(Part::parse).ok_or("no part")?;
+            assert!(found.insert(part), "{part} comes twice");
         }
     }
     Ok(found)

@@ -1,9 +1,8 @@
 //! Kills the process of a pipeline at random times under load, and restarts it with the same data.
 //!
 //! Producers (librdkafka, idempotent, acks=all) run through all rounds. At the end, the expected outputs are
-//! computed from the input in the log: all of them must exist, in the order of their keys once duplicates are
-//! removed, and nothing else. Duplicates are allowed, counted and printed. Kafka's own tool shows the
-//! positions. A clean stop and a restart repeat nothing.
+//! computed from the input in the log: each of them must exist exactly once, in the order of their keys, and
+//! nothing else. Kafka's own tool shows the positions.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -15,7 +14,7 @@ use vltava_streams::{ORIGIN_HEADER, REASON_HEADER};
 use vltava_tests::harness::load::{self, Load};
 use vltava_tests::harness::tools::Tools;
 use vltava_tests::harness::{
-    self, Broker, BrokerOptions, Failed, RawClient, RawRecord, Tested, process,
+    self, Broker, BrokerOptions, Failed, RawClient, RawRecord, Tested, process, until,
 };
 use vltava_tests::numbers::{self, NUMBERS, PARTS, Part, REASON, REFUSED};
 
@@ -56,9 +55,7 @@ pub(crate) fn a_stop_repeats_nothing() -> Tested {
     }
     load.finish()?;
     await_idle(&broker)?;
-    let found = audit(broker.bootstrap())?;
-    assert_eq!((found.parts_doubled, found.refused_doubled), (0, 0), "{found:?}");
-    Ok(())
+    until("all outputs", || audit(broker.bootstrap())).map(drop)
 }
 
 fn options() -> Tested<BrokerOptions> {
@@ -83,24 +80,15 @@ pub(crate) fn one_crash(broker: &mut Broker, load: &Load, random: &mut ChaCha8Rn
 
 fn finish(broker: &mut Broker) -> Tested {
     let ends = await_idle(broker)?;
-    let found = audit(broker.bootstrap())?;
-    println!(
-        "{} input records in {} partitions; {} parts, {} of them duplicates; {} refused, {} of them \
-         duplicates",
-        found.inputs,
-        ends.len(),
-        found.parts,
-        found.parts_doubled,
-        found.refused,
-        found.refused_doubled
-    );
+    let found = until("all outputs", || audit(broker.bootstrap()))?;
+    println!("{} partitions: {found:?}", ends.len());
     show_positions(broker, &ends)?;
     // After a clean stop, nothing is processed again.
     let status = broker.terminate()?;
     assert!(status.success(), "{status}");
     broker.restart()?;
     assert_eq!(await_idle(broker)?, ends);
-    assert_eq!(audit(broker.bootstrap())?, found, "a clean stop was followed by repetitions");
+    assert_eq!(audit(broker.bootstrap())?, Some(found), "a clean stop was followed by repetitions");
     Ok(())
 }
 
@@ -114,8 +102,10 @@ fn await_idle(broker: &Broker) -> Tested<Vec<i64>> {
         let output = process::succeed(&mut command, b"", COMMAND_DEADLINE)?;
         let status: Value = serde_json::from_str(&output.stdout)?;
         let tasks = status["tasks"].as_array().ok_or("a list of tasks")?;
-        let is_idle =
-            |task: &Value| task["lag"] == 0 && task["position"] == task["committable_offset"];
+        let is_idle = |task: &Value| {
+            let is_through = task["lag"] == 0 && task["position"] == task["committable_offset"];
+            is_through && task["standby"] != true
+        };
         if status["state"] == "running" && tasks.iter().all(is_idle) {
             let end = |task: &Value| Ok(task["committable_offset"].as_i64().ok_or("a number")?);
             return tasks.iter().map(end).collect();
@@ -148,13 +138,12 @@ fn show_positions(broker: &Broker, ends: &[i64]) -> Tested {
 struct Found {
     inputs: usize,
     parts: usize,
-    parts_doubled: usize,
     refused: usize,
-    refused_doubled: usize,
 }
 
-/// Reads the input and all outputs, and compares them.
-fn audit(bootstrap: &str) -> Tested<Found> {
+/// Reads the input and all outputs, and compares them. `None` while outputs are missing: a task that has just
+/// started may still deliver some from its changelog.
+fn audit(bootstrap: &str) -> Tested<Option<Found>> {
     let mut client = RawClient::connect(bootstrap)?;
     let mut expected: HashSet<Part> = HashSet::new();
     let mut letters: HashMap<String, RawRecord> = HashMap::new();
@@ -170,26 +159,22 @@ fn audit(bootstrap: &str) -> Tested<Found> {
             inputs += 1;
         }
     }
-    let mut found: HashMap<Part, usize> = HashMap::new();
+    let mut found = HashSet::new();
     for (at, topic) in PARTS.iter().enumerate() {
         audit_order(&mut client, topic, at, &mut found)?;
     }
-    let lost = expected.iter().filter(|part| !found.contains_key(part)).count();
-    let invented = found.keys().filter(|part| !expected.contains(part)).count();
-    assert_eq!((lost, invented), (0, 0), "of {} parts: lost, invented", expected.len());
-    let refused = audit_letters(&mut client, &letters)?;
-    let parts: usize = found.values().sum();
-    let (parts_doubled, refused_doubled) = (parts - expected.len(), refused - letters.len());
-    Ok(Found { inputs, parts, parts_doubled, refused, refused_doubled })
+    assert_eq!(found.difference(&expected).next(), None, "a part was invented");
+    let (parts, refused) = (found.len(), audit_letters(&mut client, &letters)?);
+    let is_complete = (parts, refused) == (expected.len(), letters.len());
+    Ok(is_complete.then_some(Found { inputs, parts, refused }))
 }
 
-/// Counts the parts in a topic. Each must belong there, and the parts of each key must be in order once
-/// duplicates are removed.
+/// Collects the parts in a topic. Each must belong there, and the parts of each key must be in order.
 fn audit_order(
     client: &mut RawClient,
     topic: &str,
     at: usize,
-    found: &mut HashMap<Part, usize>,
+    found: &mut HashSet<Part>,
 ) -> Tested {
     let mut last: BTreeMap<String, (i32, Part)> = BTreeMap::new();
     for partition in 0..PARTITIONS {
@@ -199,11 +184,7 @@ fn audit_order(
             let part = part.ok_or(format!("{place}: {record:?}"))?;
             assert_eq!(record.key.as_deref(), Some(part.key().as_bytes()), "{place}: {part}");
             assert_eq!(part.topic(), at, "{place}: {part} is of another topic");
-            let count = found.entry(part).or_default();
-            *count += 1;
-            if *count > 1 {
-                continue;
-            }
+            assert!(found.insert(part), "{place}: {part} comes twice");
             if let Some((of, before)) = last.insert(part.key(), (partition, part)) {
                 assert_eq!(of, partition, "{place}: the key was elsewhere");
                 assert!(before < part, "{place}: {part} after {before}");
@@ -213,9 +194,9 @@ fn audit_order(
     Ok(())
 }
 
-/// Checks that each rejected record exists with its bytes and the reason. Returns their total number.
+/// Checks that each rejected record has its bytes and the reason, and exists once. Returns their number.
 fn audit_letters(client: &mut RawClient, letters: &HashMap<String, RawRecord>) -> Tested<usize> {
-    let mut found: HashMap<String, usize> = HashMap::new();
+    let mut found = HashSet::new();
     for partition in 0..PARTITIONS {
         for (offset, record) in load::read(client, REFUSED, partition)? {
             let place = format!("{REFUSED} [{partition}] {offset}");
@@ -227,9 +208,8 @@ fn audit_letters(client: &mut RawClient, letters: &HashMap<String, RawRecord>) -
             let origin = header(ORIGIN_HEADER).ok_or(format!("{place}: no origin"))?;
             let letter = letters.get(&origin).ok_or(format!("{place}: {origin} was good"))?;
             assert_eq!((&record.key, &record.value), (&letter.key, &letter.value), "{place}");
-            *found.entry(origin).or_default() += 1;
+            assert!(found.insert(origin), "{place}: it comes twice");
         }
     }
-    assert_eq!(found.len(), letters.len(), "refused records are lost");
-    Ok(found.values().sum())
+    Ok(found.len())
 }

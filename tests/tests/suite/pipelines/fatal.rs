@@ -37,7 +37,7 @@ fn is_through(bootstrap: &str, name: &str) -> Tested<Option<()>> {
     let reason = reason.and_then(|(_, reason)| reason.as_deref()).unwrap_or_default();
     assert!(String::from_utf8_lossy(reason).contains("crashed twice"));
     let (_, survived) = load::read_from_leader(bootstrap, &survived(name), 0)?;
-    // Without state, earlier records may be processed again after a crash.
+    assert!(survived.len() <= BEFORE as usize + 1, "{} outputs", survived.len());
     Ok((survived.len() > BEFORE as usize).then_some(()))
 }
 

@@ -123,7 +123,7 @@ fn await_idle(pipeline: &Pipeline) -> Tested<PipelineStatus> {
         let status = pipeline.status();
         let is_idle = status.tasks.iter().all(|task| {
             let is_through = task.lag == 0 || task.stopped.is_some();
-            is_through && task.position == task.committable_offset
+            !task.standby && is_through && task.position == task.committable_offset
         });
         Ok(is_idle.then_some(status))
     })
