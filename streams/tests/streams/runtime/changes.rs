@@ -107,3 +107,32 @@ fn committed_offsets_without_a_changelog_stop_the_pipeline_until_a_reset() {
     reset(&pipeline);
     until("all numbers again", || log.values("out") == ["1 a", "1 a", "2 b"]);
 }
+
+#[test]
+fn standby_with_another_version_of_a_store_reports_it() {
+    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let version = |version: u32| {
+        let t = Topology::new("t");
+        let counts = t.stream("in", (utf8(), raw())).count("seen").version(version);
+        counts.map_values(utf8(), |it, out| out.text(&it.value.to_string())).to("out");
+        t
+    };
+    let old = start(version(1), &log, &threads);
+    log.set("in", "k", Some("a"));
+    until("the count", || log.values("out") == ["1"]);
+    drop(old);
+    log.follow("__streams.t.in", true);
+    let new = start(version(2), &log, &threads);
+    let task = || new.status().tasks.remove(0);
+    until("the report", || task().stopped.is_some_and(|it| it.contains("cannot take over")));
+    assert!(task().standby);
+    // The steps of the guide.
+    new.pause();
+    log.follow("__streams.t.in", false);
+    until("the task", || !task().standby);
+    new.forget("seen").unwrap();
+    new.resume();
+    log.set("in", "k", Some("b"));
+    until("a new count", || log.values("out") == ["1", "1"]);
+    assert_eq!(new.status().state, "running");
+}

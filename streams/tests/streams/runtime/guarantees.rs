@@ -1,8 +1,15 @@
 //! Pipelines without state: exactly once by default, at least once on request.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
-use vltava_streams::{BuildError, Topology, raw, utf8};
+use vltava_protocol::ids::Offset;
+use vltava_streams::log_access::Position;
+use vltava_streams::{
+    BuildError, OnFault, RawRecord, Sink, SinkConnection, SinkError, SinkSource, Topology, raw,
+    utf8,
+};
 
 use super::changes::reset;
 use super::memory_log::MemoryLog;
@@ -83,7 +90,9 @@ fn offsets_that_were_reset_while_it_was_stopped_are_applied_once() {
     // Back, which clears the state; no reset; forward, which keeps it.
     for (offset, new) in [(None, "1 a"), (Some(0), "1 a,2 b"), (None, "3 c"), (Some(4), "")] {
         log.set("in", "k", Some(new.rsplit(' ').next().unwrap()));
-        offset.into_iter().for_each(|offset| log.reset_offset("numbering", "in", offset));
+        if let Some(offset) = offset {
+            log.reset_offset("numbering", "in", offset);
+        }
         let pipeline = start(numbering(), &log, &threads);
         until("the task", || !pipeline.status().tasks[0].standby);
         until("the records", || pipeline.status().tasks[0].lag == 0);
@@ -103,7 +112,47 @@ fn merge_of_unequal_topics_and_a_renamed_source_start() {
         let [one, other] = sources.map(|topic| t.stream(topic, (raw(), utf8())));
         one.merge(other).to("out");
         let _pipeline = start(t, &log, &threads);
-        sources.into_iter().for_each(|topic| log.append(topic, 0, topic));
+        for topic in sources {
+            log.append(topic, 0, topic);
+        }
         until("the outputs", || log.values("out").len() == outputs);
+    }
+}
+
+/// Rejects each record, and is interrupted whenever it should move its position. Counts these attempts.
+#[derive(Clone)]
+struct Interrupted(Arc<AtomicU32>);
+
+impl Sink for Interrupted {
+    fn connect(&self, _: &SinkSource<'_>) -> Result<Box<dyn SinkConnection>, SinkError> {
+        Ok(Box::new(self.clone()))
+    }
+}
+
+impl SinkConnection for Interrupted {
+    fn begin(&mut self) -> Result<Position, SinkError> {
+        Ok(Position::at(Offset::ZERO))
+    }
+
+    fn commit(&mut self, changes: &[RawRecord<'_>], _: Position) -> Result<(), SinkError> {
+        if let Some(record) = changes.first() {
+            return Err(SinkError::Record { offset: Some(record.offset), reason: "bad".into() });
+        }
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Err(SinkError::Transient("interrupted".into()))
+    }
+}
+
+#[test]
+fn dead_letter_of_an_interrupted_sink_is_written_once() {
+    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    log.set("in", "k", Some("a"));
+    for _ in 0..2 {
+        let t = Topology::new("t").on_fault(OnFault::DeadLetter("dead".into()));
+        let attempts = Arc::new(AtomicU32::new(0));
+        t.sink("table", "in", Interrupted(attempts.clone()));
+        let _pipeline = start(t, &log, &threads);
+        until("the transaction after the letter", || attempts.load(Ordering::Relaxed) > 0);
+        assert_eq!(log.values("dead"), ["a"]);
     }
 }

@@ -66,6 +66,8 @@ struct State {
     late_refusals: Vec<AppendError>,
     /// Whether its topic was deleted.
     is_gone: bool,
+    /// Whether another node leads.
+    is_follower: bool,
     /// While commits are held: who waits for them.
     held: Option<Vec<Waker>>,
     /// The most bytes that were read at once.
@@ -340,6 +342,13 @@ impl MemoryLog {
         committed.insert((application.to_owned(), tp), offset);
     }
 
+    /// Lets another node lead a topic's first partition, or this one.
+    pub(crate) fn follow(&self, topic: &str, is_follower: bool) {
+        let partition = self.partition(topic, 0).unwrap();
+        partition.state.lock().is_follower = is_follower;
+        partition.wake();
+    }
+
     /// The number of batches in a topic's first partition.
     pub(crate) fn batches(&self, topic: &str) -> usize {
         self.partition(topic, 0).unwrap().state.lock().batches.len()
@@ -514,7 +523,11 @@ impl PartitionAccess for Replica {
             tombstones_dropped: Offset::ZERO,
             high_watermark: Offset(state.end),
             leader_epoch: state.epoch(),
-            role: if state.is_gone { Role::Offline } else { Role::Leader },
+            role: match () {
+                () if state.is_gone => Role::Offline,
+                () if state.is_follower => Role::Follower,
+                () => Role::Leader,
+            },
             is_current: !state.is_gone,
         }
     }

@@ -127,7 +127,7 @@ fn new_partition_stops_all_tasks_with_keyed_state() {
     let (log, threads) = (MemoryLog::new(&[("items", 2), ("out", 1)]), runtime());
     let stops = |pipeline: &Pipeline| {
         let stopped =
-            || Vec::from_iter(pipeline.status().tasks.into_iter().flat_map(|it| it.stopped));
+            || pipeline.status().tasks.into_iter().filter_map(|it| it.stopped).collect::<Vec<_>>();
         until("the reasons", || stopped().len() == 3);
         assert!(stopped()[0].contains("items have changed from 2 to 3"), "{:?}", stopped());
         assert!(stopped()[0].contains("vltava pipeline reset minutes --to-earliest"));
