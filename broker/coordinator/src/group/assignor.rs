@@ -141,13 +141,16 @@ fn uniform(members: &[Candidate<'_>], topics: &PartitionCounts) -> Vec<Assignmen
         balance.change(from, |part| _ = part.remove(&partition));
         balance.change(to, |part| _ = part.insert(partition));
     }
-    exchange_by_rack(members, &mut balance.parts);
+    // An exchange can give a member a partition of a rack that the pass has visited already. Each exchange
+    // adds a partition that is read in its rack, so this ends.
+    while exchange_by_rack(members, &mut balance.parts) {}
     balance.parts
 }
 
 /// Lets pairs of members exchange partitions, so that more of them are read in a rack that has them. No load
-/// changes.
-fn exchange_by_rack(members: &[Candidate<'_>], parts: &mut [Assignment]) {
+/// changes. Returns whether there was an exchange.
+fn exchange_by_rack(members: &[Candidate<'_>], parts: &mut [Assignment]) -> bool {
+    let mut has_exchanged = false;
     let with_racks = members.iter().enumerate().filter(|(_, member)| !member.in_rack.is_empty());
     for (at, member) in members.iter().enumerate() {
         let mut remote: Assignment = parts[at].difference(member.in_rack).copied().collect();
@@ -161,6 +164,7 @@ fn exchange_by_rack(members: &[Candidate<'_>], parts: &mut [Assignment]) {
                 is_no_worse && member.topics.contains(&partition.0)
             });
             for (given, taken) in wanted.copied().zip(offered.copied()).collect::<Vec<_>>() {
+                has_exchanged = true;
                 remote.remove(&given);
                 if !member.in_rack.contains(&taken) {
                     remote.insert(taken);
@@ -172,6 +176,7 @@ fn exchange_by_rack(members: &[Candidate<'_>], parts: &mut [Assignment]) {
             }
         }
     }
+    has_exchanged
 }
 
 #[cfg(test)]
@@ -263,6 +268,24 @@ mod tests {
         let before: Vec<_> = group.iter().map(|member| member.2.clone()).collect();
         assign(Assignor::Uniform, &mut group, &[(1, 9)]);
         assert!(group.iter().map(|member| &member.2).eq(&before), "nothing is gained by a move");
+    }
+
+    #[test]
+    fn uniform_gives_each_member_its_rack_whatever_the_order_of_joins() {
+        const ORDERS: [[usize; 3]; 6] =
+            [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
+        for (racks, joins) in ORDERS.iter().flat_map(|racks| ORDERS.map(|joins| (racks, joins))) {
+            let mut group = Vec::new();
+            for at in joins {
+                let in_rack = partitions_of(topic(1), 9).skip(3 * racks[at]).take(3).collect();
+                let topics = [topic(1)].into();
+                group.push(Member(format!("m{at}").into(), topics, Assignment::new(), in_rack));
+                group.sort_by(|a, b| a.0.cmp(&b.0));
+                assign(Assignor::Uniform, &mut group, &[(1, 9)]);
+            }
+            let is_local = |Member(_, _, part, in_rack): &Member| part == in_rack;
+            assert!(group.iter().all(is_local), "racks {racks:?}, joins {joins:?}");
+        }
     }
 
     #[test]
