@@ -59,7 +59,8 @@ pub(super) fn start(site: Arc<Site>, workloads: Arc<Workloads>) -> Worker {
     Worker::spawn(move |stop| {
         let (begun, mut watch) = (Instant::now(), Watch::default());
         while !stop.load(Ordering::Relaxed) {
-            watch.sample(workloads.progress()?, begun.elapsed(), || doctor(&site))?;
+            let sampled = watch.sample(workloads.progress()?, begun.elapsed(), || doctor(&site));
+            sampled.inspect_err(|_| print!("{}", workloads.recent_events()))?;
             std::thread::sleep(SAMPLE_INTERVAL);
         }
         let (counter, longest) = watch.longest;

@@ -32,6 +32,11 @@ trait Workload: Send + Sync {
     /// Checks the history so far. The clients continue meanwhile, and all nodes run.
     fn audit(&self, site: &Site) -> Tested;
 
+    /// What its clients have met recently, oldest first, to diagnose a stall.
+    fn recent_events(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Stops the clients, waits until their work is complete, checks it, and says how much it was.
     fn finish(self: Box<Self>, site: &Site) -> Tested<String>;
 }
@@ -110,6 +115,17 @@ impl Workloads {
             }
         }
         Ok(progress)
+    }
+
+    /// One line for each recent event of each workload.
+    pub(super) fn recent_events(&self) -> String {
+        let events = self.0.iter().flat_map(|(kind, workload)| {
+            workload
+                .recent_events()
+                .into_iter()
+                .map(|event| [kind.name, ": ", &event, "\n"].concat())
+        });
+        events.collect()
     }
 
     pub(super) fn audit(&self, site: &Site) -> Tested {

@@ -4,8 +4,9 @@
 
 mod member;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 
@@ -18,6 +19,7 @@ use crate::torment::message;
 use crate::torment::site::{Change, Site};
 
 const MEMBERS: usize = 2;
+const EVENTS_MAX: usize = 100;
 /// No record may be set aside, however often faults interrupt its delivery.
 const SETTINGS: &str = "--set share.auto.offset.reset=earliest --set share.delivery.count.limit=1000 \
                         --set share.record.lock.duration.ms=10000";
@@ -46,11 +48,20 @@ struct Ledger {
     newest: Option<HashMap<(i32, u32), i64>>,
     deliveries: usize,
     violation: Option<String>,
+    /// The last requests that have failed or were slow.
+    events: VecDeque<(Instant, String)>,
 }
 
 impl Ledger {
     fn ordered() -> Self {
         Self { newest: Some(HashMap::new()), ..Self::default() }
+    }
+
+    fn note_event(&mut self, event: String) {
+        if self.events.len() == EVENTS_MAX {
+            self.events.pop_front();
+        }
+        self.events.push_back((Instant::now(), event));
     }
 
     /// A logical time: the number of confirmed acceptances.
@@ -155,6 +166,11 @@ impl Workload for Queue {
     fn audit(&self, site: &Site) -> Tested {
         self.input.audit(site)?;
         self.ledger.lock().check(&self.input.acknowledged()).map(drop)
+    }
+
+    fn recent_events(&self) -> Vec<String> {
+        let line = |(at, event): &(Instant, String)| format!("{:.1?} ago: {event}", at.elapsed());
+        self.ledger.lock().events.iter().map(line).collect()
     }
 
     fn finish(self: Box<Self>, _: &Site) -> Tested<String> {

@@ -23,10 +23,12 @@ use vltava_protocol::ErrorCode;
 
 use super::Ledger;
 use crate::harness::{RawClient, Tested, batch, load, requests};
+use crate::torment::message;
 use crate::torment::site::User;
 use crate::torment::workloads::PAUSE;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+const SLOW: Duration = Duration::from_secs(1);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// `AcknowledgeType`s.
 const ACCEPT: i8 = 1;
@@ -81,13 +83,14 @@ impl Member {
         let mut next_heartbeat = Instant::now();
         while !stop.load(Ordering::Relaxed) {
             if Instant::now() >= next_heartbeat {
-                self.coordinator = self.heartbeat().ok();
+                self.coordinator = self.attempt("heartbeat", Self::heartbeat);
                 next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
             }
             self.sessions.retain(|address, it| self.leaders.get(address) == Some(&it.partitions));
             let mut is_idle = true;
             for (address, partitions) in self.leaders.clone() {
-                if let Ok(has_records) = self.work(&address, partitions) {
+                let what = format!("{partitions:?} at {address}");
+                if let Some(has_records) = self.attempt(&what, |it| it.work(&address, partitions)) {
                     is_idle &= !has_records;
                 } else {
                     self.sessions.remove(&address);
@@ -102,10 +105,24 @@ impl Member {
         Ok(())
     }
 
+    /// Runs some requests, and notes an event if they fail or are slow.
+    fn attempt<T>(&mut self, what: &str, run: impl FnOnce(&mut Self) -> Tested<T>) -> Option<T> {
+        let begun = Instant::now();
+        let (result, took) = (run(self), begun.elapsed());
+        if result.is_err() || took > SLOW {
+            let outcome = result.as_ref().map_or_else(message, |_| "done");
+            let member = &self.identity.member;
+            self.ledger.lock().note_event(format!("{member} {what}: {outcome} after {took:.1?}"));
+        }
+        result.ok()
+    }
+
     /// Updates the assignment and its leaders. Returns the connection to the coordinator.
     fn heartbeat(&mut self) -> Tested<RawClient> {
+        // A response with an assignment may have been lost. The subscription requests it again (KIP-848).
+        let has_failed = self.coordinator.is_none();
         let mut client = self.coordinator.take().map_or_else(|| self.find_coordinator(), Ok)?;
-        let topics = (self.epoch == 0).then(|| vec![requests::topic_name(&self.user.name)]);
+        let topics = has_failed.then(|| vec![requests::topic_name(&self.user.name)]);
         let request = ShareGroupHeartbeatRequest::default()
             .with_group_id(self.identity.group.clone())
             .with_member_id(self.identity.member.clone())
@@ -158,10 +175,13 @@ impl Member {
         };
         let (fetched_at, mut has_records) = (self.ledger.lock().now(), false);
         for partition in session.fetch(&self.identity)? {
+            let (index, code) = (partition.partition_index, partition.error_code);
+            if code != 0 {
+                self.ledger.lock().note_event(format!("[{index}] at {address}: error {code}"));
+            }
             let decisions = decide(&partition, fetched_at, &mut self.ledger.lock());
             if !decisions.is_empty() {
                 has_records = true;
-                let index = partition.partition_index;
                 session.acknowledge(&self.identity, index, &decisions)?;
                 let mut ledger = self.ledger.lock();
                 for (offset, _) in decisions.into_iter().filter(|(_, kind)| *kind == ACCEPT) {
