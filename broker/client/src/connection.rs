@@ -99,6 +99,11 @@ impl Connection {
         Ok(connection)
     }
 
+    /// Whether the last exchange did not complete.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.is_abandoned
+    }
+
     /// Logs in, if a login is configured.
     async fn log_in(&mut self, limit: Duration) -> Result<(), ClientError> {
         let Some(login) = self.security.login.clone() else { return Ok(()) };

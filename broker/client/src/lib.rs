@@ -254,12 +254,16 @@ impl Client {
         self.timeout
     }
 
-    /// Sends a request to the broker that answered first. `build` receives the version.
+    /// Sends a request to the broker that answered first. `build` receives the version. If the last request
+    /// to that broker has failed, another known one replaces it, because it may never return.
     pub async fn ask<R: Request>(
         &mut self,
         versions: Versions,
         build: impl FnOnce(i16) -> R,
     ) -> Result<R::Response, ClientError> {
+        if self.first.is_abandoned() {
+            self.use_next_broker(None).await;
+        }
         self.first.call(versions, self.timeout, build).await
     }
 

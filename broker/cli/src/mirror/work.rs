@@ -27,6 +27,8 @@ const BLOCKED_PAUSE: Duration = Duration::from_secs(2);
 /// The first and the longest backoff of a topic that fails.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(20);
+/// The longest one after an error that ends by itself, such as an election.
+const BACKOFF_TRANSIENT_MAX: Duration = Duration::from_secs(4);
 
 /// A topic between two fetches.
 struct Job {
@@ -181,11 +183,11 @@ impl Work {
     }
 
     fn back_off(&self, job: &mut Job, error: &CommandError) {
-        let backoff =
-            BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(job.failures)).min(BACKOFF_MAX);
-        job.due = Instant::now() + backoff;
-        job.failures += 1;
         let is_transient = matches!(error, CommandError::Client(error) if error.is_transient());
+        let backoff = BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(job.failures));
+        let backoff_max = if is_transient { BACKOFF_TRANSIENT_MAX } else { BACKOFF_MAX };
+        job.due = Instant::now() + backoff.min(backoff_max);
+        job.failures += 1;
         let problem = Problem { reason: error.to_string(), is_transient };
         self.progress.change(&job.name, |topic| topic.problem = Some(problem));
     }

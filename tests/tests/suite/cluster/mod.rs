@@ -27,6 +27,7 @@ mod lags;
 mod links;
 mod moves;
 mod offsets;
+mod own_client;
 mod racks;
 mod recovery;
 mod reports;
@@ -70,6 +71,7 @@ const WITHOUT_LOAD: &[PlainTest] = &[
     ("replica_with_a_flipped_bit_is_replaced", flipped_bit),
     ("consumers_read_from_their_own_rack", racks::reading),
     ("members_get_the_partitions_of_their_own_rack", racks::assigning),
+    ("own_client_continues_without_its_first_broker", own_client::first_broker_fails),
     ("min_insync_replicas_above_the_majority_is_enforced", all_copies),
     ("every_node_reports_the_lag_of_a_group", lags::all_partitions),
     ("recreated_topic_has_no_offsets_if_the_coordinator_was_down", offsets::recreated_topic),

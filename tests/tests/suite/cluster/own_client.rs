@@ -1,0 +1,22 @@
+//! The client of the command line, on which a mirror runs for months.
+
+use vltava_client::Client;
+use vltava_client::coordinator::CoordinatorKey;
+use vltava_tests::harness::{Cluster, Tested};
+
+use super::{NODES, TIMEOUT};
+use crate::suite::BINARY;
+
+/// The client was given one address, and that node never returns.
+pub(super) fn first_broker_fails() -> Tested {
+    let mut cluster = Cluster::start(BINARY, NODES)?;
+    cluster.await_coordinators()?;
+    let first = cluster.node(1).bootstrap().to_owned();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut client = runtime.block_on(Client::connect(&first, TIMEOUT))?;
+    assert_eq!(runtime.block_on(client.cluster(Some(&[]), false))?.nodes.len(), NODES);
+    cluster.node(1).kill9()?;
+    runtime.block_on(client.coordinator(CoordinatorKey::Group("any")))?;
+    assert_ne!(client.bootstrap(), first);
+    Ok(())
+}
