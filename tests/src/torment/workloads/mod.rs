@@ -1,6 +1,7 @@
 //! The clients of a round. To add one, implement [`Workload`] in a file here, and add a row to [`KINDS`].
 
 mod compacted;
+mod events;
 mod groups;
 mod mirror;
 mod pipeline;

@@ -4,13 +4,13 @@
 
 mod member;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::time::Instant;
 
 use parking_lot::Mutex;
 
 use self::member::Member;
+use super::events::Events;
 use super::producers::Producers;
 use super::{Counters, Started, Workload, by_partition};
 use crate::harness::load::{Acknowledged, producer_config};
@@ -19,7 +19,6 @@ use crate::torment::message;
 use crate::torment::site::{Change, Site};
 
 const MEMBERS: usize = 2;
-const EVENTS_MAX: usize = 100;
 /// No record may be set aside, however often faults interrupt its delivery.
 const SETTINGS: &str = "--set share.auto.offset.reset=earliest --set share.delivery.count.limit=1000 \
                         --set share.record.lock.duration.ms=10000";
@@ -49,19 +48,12 @@ struct Ledger {
     deliveries: usize,
     violation: Option<String>,
     /// The last requests that have failed or were slow.
-    events: VecDeque<(Instant, String)>,
+    events: Events,
 }
 
 impl Ledger {
     fn ordered() -> Self {
         Self { newest: Some(HashMap::new()), ..Self::default() }
-    }
-
-    fn note_event(&mut self, event: String) {
-        if self.events.len() == EVENTS_MAX {
-            self.events.pop_front();
-        }
-        self.events.push_back((Instant::now(), event));
     }
 
     /// A logical time: the number of confirmed acceptances.
@@ -169,8 +161,7 @@ impl Workload for Queue {
     }
 
     fn recent_events(&self) -> Vec<String> {
-        let line = |(at, event): &(Instant, String)| format!("{:.1?} ago: {event}", at.elapsed());
-        self.ledger.lock().events.iter().map(line).collect()
+        self.ledger.lock().events.lines()
     }
 
     fn finish(self: Box<Self>, _: &Site) -> Tested<String> {

@@ -14,6 +14,7 @@ use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 use rdkafka::{Offset, TopicPartitionList};
 
+use super::events::Events;
 use super::{Counters, PAUSE, Started, Workload, by_partition};
 use crate::harness::load::{self, producer_config};
 use crate::harness::reader::{self, Reader, Records, reader_config};
@@ -46,7 +47,7 @@ struct History {
     transactions: Vec<Transaction>,
     /// How often the producer was replaced after an error.
     restarts: usize,
-    last_error: Option<String>,
+    errors: Events,
 }
 
 struct Transactions {
@@ -101,7 +102,8 @@ impl Writer {
             if let Err(error) = result {
                 let mut history = self.history.lock();
                 history.restarts += 1;
-                history.last_error = Some(error.to_string());
+                let transactions = history.transactions.len();
+                history.errors.note(format!("after {transactions} transactions: {error}"));
             }
         }
         Ok(())
@@ -160,6 +162,10 @@ impl Workload for Transactions {
         check(&self.history.lock().transactions, &read, offset).map(drop)
     }
 
+    fn recent_events(&self) -> Vec<String> {
+        self.history.lock().errors.lines()
+    }
+
     fn finish(self: Box<Self>, site: &Site) -> Tested<String> {
         self.writer.finish()?;
         let (history, name) = (self.history.lock(), &self.topic.name);
@@ -174,11 +180,9 @@ impl Workload for Transactions {
         }
         let [committed, aborted, unknown] =
             [Outcome::Committed, Outcome::Aborted, Outcome::Unknown].map(|it| history.count(it));
-        let error =
-            history.last_error.as_ref().map(|it| format!(", last for: {it}")).unwrap_or_default();
         let restarts = history.restarts;
         Ok(format!(
-            "{committed} committed, {aborted} aborted, {unknown} unknown, {restarts} restarts{error}"
+            "{committed} committed, {aborted} aborted, {unknown} unknown, {restarts} restarts"
         ))
     }
 }

@@ -112,7 +112,7 @@ impl Member {
         if result.is_err() || took > SLOW {
             let outcome = result.as_ref().map_or_else(message, |_| "done");
             let member = &self.identity.member;
-            self.ledger.lock().note_event(format!("{member} {what}: {outcome} after {took:.1?}"));
+            self.ledger.lock().events.note(format!("{member} {what}: {outcome} after {took:.1?}"));
         }
         result.ok()
     }
@@ -177,7 +177,7 @@ impl Member {
         for partition in session.fetch(&self.identity)? {
             let (index, code) = (partition.partition_index, partition.error_code);
             if code != 0 {
-                self.ledger.lock().note_event(format!("[{index}] at {address}: error {code}"));
+                self.ledger.lock().events.note(format!("[{index}] at {address}: error {code}"));
             }
             let decisions = decide(&partition, fetched_at, &mut self.ledger.lock());
             if !decisions.is_empty() {
