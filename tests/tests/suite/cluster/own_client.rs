@@ -14,7 +14,10 @@ pub(super) fn first_broker_fails() -> Tested {
     let first = cluster.node(1).bootstrap().to_owned();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut client = runtime.block_on(Client::connect(&first, TIMEOUT))?;
-    assert_eq!(runtime.block_on(client.cluster(Some(&[]), false))?.nodes.len(), NODES);
+    cluster.await_that(|_| {
+        let view = runtime.block_on(client.cluster(Some(&[]), false))?;
+        Ok((view.nodes.len() == NODES).then_some(()))
+    })?;
     cluster.node(1).kill9()?;
     runtime.block_on(client.coordinator(CoordinatorKey::Group("any")))?;
     assert_ne!(client.bootstrap(), first);
