@@ -10,6 +10,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use self::member::Member;
+use super::events::Events;
 use super::producers::Producers;
 use super::{Counters, Started, Workload, by_partition};
 use crate::harness::load::{Acknowledged, producer_config};
@@ -46,6 +47,8 @@ struct Ledger {
     newest: Option<HashMap<(i32, u32), i64>>,
     deliveries: usize,
     violation: Option<String>,
+    /// The last requests that have failed or were slow.
+    events: Events,
 }
 
 impl Ledger {
@@ -155,6 +158,10 @@ impl Workload for Queue {
     fn audit(&self, site: &Site) -> Tested {
         self.input.audit(site)?;
         self.ledger.lock().check(&self.input.acknowledged()).map(drop)
+    }
+
+    fn recent_events(&self) -> Vec<String> {
+        self.ledger.lock().events.lines()
     }
 
     fn finish(self: Box<Self>, _: &Site) -> Tested<String> {
