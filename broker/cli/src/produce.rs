@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Rows that arrive together are sent together, as one batch per partition, and acknowledged before the next
-//! ones. So a file is sent in large batches, while a typed line is sent at once. If the command stops at a bad
-//! row, all rows before it are written, and none after it.
+//! ones. So a file is sent in large batches, while a typed line is sent at once. If the command stops at a
+//! bad row, all rows before it are written, and none after it.
 
 mod csv;
 mod limits;

@@ -1,7 +1,7 @@
 //! Reads CSV (RFC 4180), and converts its rows to JSON objects.
 //!
-//! `csv_core` accepts any input, so one stray quote would merge rows unnoticed. Here a cell that begins with a
-//! quote must end with one, and the quotes inside it must be doubled.
+//! `csv_core` accepts any input, so one stray quote would merge rows unnoticed. Here a cell that begins with
+//! a quote must end with one, and the quotes inside it must be doubled.
 
 use std::io::Read;
 
@@ -29,8 +29,8 @@ impl Parser {
         Self { reader, cells: Vec::new(), ends: vec![0; COLUMNS_MAX] }
     }
 
-    /// Returns the cells of the row whose first line is `raw`. Appends its further lines, if a quoted cell has
-    /// line breaks.
+    /// Returns the cells of the row whose first line is `raw`. Appends its further lines, if a quoted cell
+    /// has line breaks.
     pub(super) fn parse(
         &mut self,
         raw: &mut Vec<u8>,
