@@ -64,7 +64,7 @@ impl LeaderTable {
 
     /// Returns what `node` sends to a newly connected node: the partitions that it leads, and those that
     /// have no leader as far as it knows.
-    pub fn told_by(&self, node: NodeId) -> Vec<Leader> {
+    pub fn announced_by(&self, node: NodeId) -> Vec<Leader> {
         let known = self.known.read();
         known.values().filter(|it| it.node == node || it.node == NOBODY).cloned().collect()
     }
@@ -97,9 +97,9 @@ mod tests {
         assert!(!table.hear(leader(5, 0, 1)));
         assert!(table.hear(leader(5, 1, 1)));
         assert_eq!(table.get(topic, partition), Some(leader(5, 1, 1)));
-        assert_eq!(table.told_by(NodeId(1)), [leader(5, 1, 1)]);
+        assert_eq!(table.announced_by(NodeId(1)), [leader(5, 1, 1)]);
         assert!(table.hear(leader(6, 0, 2)));
-        assert_eq!(table.told_by(NodeId(1)), []);
+        assert_eq!(table.announced_by(NodeId(1)), []);
         table.depose(NodeId(2));
         assert_eq!(table.get(topic, partition).map(|it| it.node), Some(NOBODY));
         assert!(!table.hear(leader(6, 0, 2)), "from before its restart");

@@ -10,5 +10,5 @@ pub(super) async fn handle(
     _: ListLeaders,
 ) -> Result<Vec<Announcement>, PeerRefusal> {
     let node = cx.node()?;
-    Ok(node.peers.leaders.told_by(node.node_id).into_iter().map(Announcement::from).collect())
+    Ok(node.peers.leaders.announced_by(node.node_id).into_iter().map(Announcement::from).collect())
 }

@@ -62,7 +62,7 @@ pub(super) async fn run(
                     && let Some(peers) = peers.upgrade()
                 {
                     peers.on_answer(node, None);
-                    outbox.announce(peers.leaders.told_by(peers.own_id()));
+                    outbox.announce(peers.leaders.announced_by(peers.own_id()));
                 }
                 let begun = Instant::now();
                 let failure = tokio::select! {

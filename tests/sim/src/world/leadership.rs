@@ -64,7 +64,7 @@ impl World {
             return unsent;
         }
         link.boot = boot;
-        let mut led = broker.leaders.table.told_by(ids::NodeId(from as i32));
+        let mut led = broker.leaders.table.announced_by(ids::NodeId(from as i32));
         // The table is unordered, but a seed must give one history.
         led.sort_unstable_by_key(|leader| (leader.topic, leader.partition));
         led
