@@ -17,7 +17,9 @@ use vltava_protocol::messages::describe_share_group_offsets_request::{
 };
 use vltava_protocol::messages::extensions::{REDRIVE_TAG, RESTART_MEMBERS_TAG};
 use vltava_protocol::messages::share::lag_of;
-use vltava_protocol::messages::{AlterShareGroupOffsetsResponse, ShareGroupDescribeRequest};
+use vltava_protocol::messages::{
+    AlterShareGroupOffsetsResponse, Request, ShareGroupDescribeRequest, StrBytes,
+};
 
 use super::protocol::Partitions;
 use super::{Committed, GroupDescription, GroupMember, Offsets};
@@ -156,18 +158,12 @@ impl Client {
         let topic = |name: &String| {
             DeleteShareGroupOffsetsRequestTopic::default().with_topic_name(text(name).into())
         };
-        let build = |_| {
-            DeleteShareGroupOffsetsRequest::default()
-                .with_group_id(text(group).into())
-                .with_topics(topics.keys().map(topic).collect())
-        };
+        let request = DeleteShareGroupOffsetsRequest::default()
+            .with_group_id(text(group).into())
+            .with_topics(topics.keys().map(topic).collect());
         let response = self
-            .ask_coordinator(CoordinatorKey::Group(group), Versions::of(0, 0), build, |response| {
-                response.error_code
-            })
+            .change_share_group(group, &request, |it| (it.error_code, it.error_message.as_ref()))
             .await?;
-        let what = || format!("share group {group}");
-        ClientError::check(what, response.error_code, response.error_message.as_ref())?;
         let answers = response.responses.iter().flat_map(|answer| {
             let name = answer.topic_name.to_string();
             let partitions = topics.get(&name).into_iter().flatten();
@@ -199,20 +195,31 @@ impl Client {
             .with_group_id(text(group).into())
             .with_topics(topics.into_iter().map(topic).collect())
             .with_unknown_tagged_field(tag, Bytes::new());
-        let build = |_| request.clone();
         let response = self
-            .ask_coordinator(CoordinatorKey::Group(group), Versions::of(0, 0), build, |response| {
-                response.error_code
-            })
+            .change_share_group(group, &request, |it| (it.error_code, it.error_message.as_ref()))
             .await?;
-        let what = || format!("share group {group}");
-        ClientError::check(what, response.error_code, response.error_message.as_ref())?;
         for topic in &response.responses {
             for partition in &topic.partitions {
                 let what = || format!("{}-{}", *topic.topic_name, partition.partition_index);
                 ClientError::check(what, partition.error_code, partition.error_message.as_ref())?;
             }
         }
+        Ok(response)
+    }
+
+    /// Sends a request to the coordinator of a share group. Fails with the code and the message that `error`
+    /// finds in the response.
+    async fn change_share_group<R: Request + Clone>(
+        &mut self,
+        group: &str,
+        request: &R,
+        error: fn(&R::Response) -> (i16, Option<&StrBytes>),
+    ) -> Result<R::Response, ClientError> {
+        let (key, build) = (CoordinatorKey::Group(group), |_| request.clone());
+        let response =
+            self.ask_coordinator(key, Versions::of(0, 0), build, |it| error(it).0).await?;
+        let (code, message) = error(&response);
+        ClientError::check(|| format!("share group {group}"), code, message)?;
         Ok(response)
     }
 }
