@@ -172,7 +172,8 @@ impl Schema {
         let known = self.types.get(&column.name.to_lowercase());
         let (name, kind) = known.map_or(("", &Kind::Any), |(name, kind)| (name, kind));
         let is_text = ["char", "text"].iter().any(|text| name.contains(text));
-        let is_number = *kind == Kind::Integer || *kind == Kind::Any && !is_text;
+        let is_number =
+            matches!(kind, Kind::Integer | Kind::Decimal(_)) || *kind == Kind::Any && !is_text;
         let is_true = row.cells[at].and_then(Json::as_bool);
         if let Some(is_true) = is_true.filter(|_| is_number) {
             return Ok(Value::Int(is_true.into()));
@@ -197,7 +198,7 @@ impl Kind {
     fn of(name: &str, whole: &str) -> Self {
         match name {
             "tinyint" | "smallint" | "mediumint" | "int" | "bigint" => Self::Integer,
-            "decimal" if whole.contains(",0)") => Self::Integer,
+            "decimal" | "float" | "double" => Self::with_scale(whole),
             "date" => Self::Date,
             "time" => Self::TimeOfDay,
             "datetime" | "timestamp" => Self::Timestamp,
@@ -349,7 +350,16 @@ fn no_positions(error: mysql::Error) -> SinkError {
 }
 
 fn error(error: mysql::Error) -> SinkError {
-    let text = error.to_string();
+    // The error's own text wraps its cause in the name of the variant.
+    let text = match &error {
+        mysql::Error::MySqlError(cause) => format!("{} ({})", cause.message, cause.code),
+        mysql::Error::IoError(cause) => cause.to_string(),
+        mysql::Error::CodecError(cause) => cause.to_string(),
+        mysql::Error::DriverError(cause) => cause.to_string(),
+        mysql::Error::UrlError(cause) => cause.to_string(),
+        mysql::Error::TlsError(cause) => cause.to_string(),
+        mysql::Error::FromValueError(_) | mysql::Error::FromRowError(_) => error.to_string(),
+    };
     match error {
         mysql::Error::MySqlError(error) => kind_of(&error, text),
         mysql::Error::DriverError(DriverError::PacketTooLarge) => {
@@ -389,6 +399,17 @@ mod tests {
         assert_eq!(lengths(1000, 512), [512, 256, 128, 64, 32, 8]);
         assert_eq!(lengths(7, 5), [4, 2, 1]);
         assert_eq!(lengths(0, 512), [0; 0]);
+    }
+
+    #[test]
+    fn reason_is_the_message_of_the_cause() {
+        let (state, message) = ("22001".to_owned(), "Data too long".to_owned());
+        let refused = error(MySqlError { state, message, code: 1406 }.into());
+        assert!(
+            matches!(refused, SinkError::Record { reason, .. } if reason == "Data too long (1406)")
+        );
+        let broken = error(std::io::Error::other("reset").into());
+        assert!(matches!(broken, SinkError::Transient(reason) if reason == "reset"));
     }
 
     #[test]

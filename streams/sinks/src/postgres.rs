@@ -200,7 +200,7 @@ fn kind_of(name: &str) -> Kind {
         "smallint" | "integer" | "bigint" => Kind::Integer,
         "date" => Kind::Date,
         "json" | "jsonb" => Kind::Json,
-        _ if name.starts_with("numeric(") && name.ends_with(",0)") => Kind::Integer,
+        _ if name.starts_with("numeric") => Kind::with_scale(name),
         _ if name.starts_with("timestamp") => Kind::Timestamp,
         _ if name.starts_with("time") && !name.ends_with("with time zone") => Kind::TimeOfDay,
         _ => Kind::Any,

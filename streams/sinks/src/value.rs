@@ -11,6 +11,8 @@ use crate::table::text_of;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
     Integer,
+    /// A number with this many decimal places. Servers round to them.
+    Decimal(i32),
     Date,
     TimeOfDay,
     /// A moment. The sessions' time is UTC, so a column without a zone has that.
@@ -22,6 +24,18 @@ pub(crate) enum Kind {
     OneOf(Vec<String>),
     /// What the server makes of the text.
     Any,
+}
+
+impl Kind {
+    /// What a type of numbers takes, such as `decimal(10,2)` or `double`.
+    pub(crate) fn with_scale(name: &str) -> Self {
+        let scale = name.split_once(',').and_then(|(_, rest)| rest.split_once(')')?.0.parse().ok());
+        match scale {
+            None => Self::Any,
+            Some(0) => Self::Integer,
+            Some(scale) => Self::Decimal(scale),
+        }
+    }
 }
 
 /// What numbers mean that are times.
@@ -50,6 +64,12 @@ pub(crate) fn text_in<'a>(
             Some(Err(())) => refused("is not an integer"),
             None => Ok(text),
         },
+        Kind::Decimal(scale)
+            if decimal(&text)
+                .is_some_and(|(_, digits, power)| !digits.is_empty() && power < -scale) =>
+        {
+            refused("has more decimal places than the column")
+        }
         Kind::Date | Kind::Timestamp => {
             let micros = match unit {
                 Some(unit) if is_number => micros_of(&text, unit),
@@ -100,11 +120,13 @@ fn list(cell: Json<'_>, kind: &Kind, unit: Option<Unit>) -> Result<String, Strin
 
 /// A number as its digits, without zeros at the end, times a power of ten; `None` for any other text.
 fn decimal(text: &str) -> Option<(bool, String, i32)> {
-    let unsigned = text.strip_prefix('-').unwrap_or(text);
+    // Servers also take ` +.5` for a number.
+    let text = text.trim();
+    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     let (mantissa, power) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let is_number = |digits: &str| digits.bytes().all(|digit| digit.is_ascii_digit());
-    if whole.is_empty() || !is_number(whole) || !is_number(fraction) {
+    if whole.len() + fraction.len() == 0 || !is_number(whole) || !is_number(fraction) {
         return None;
     }
     let digits = format!("{whole}{fraction}");
@@ -112,7 +134,7 @@ fn decimal(text: &str) -> Option<(bool, String, i32)> {
     let rest = digits.trim_end_matches('0');
     let power = power.checked_add(i32::try_from(digits.len() - rest.len()).ok()?)?;
     let rest = rest.trim_start_matches('0');
-    Some((unsigned.len() < text.len(), rest.to_owned(), if rest.is_empty() { 0 } else { power }))
+    Some((text.starts_with('-'), rest.to_owned(), if rest.is_empty() { 0 } else { power }))
 }
 
 /// A whole number without point and power; an error if it has a fraction, `None` for any other text.
@@ -276,6 +298,15 @@ mod tests {
         check(&Kind::Integer, None, "-0.0", Some("0"));
         check(&Kind::Integer, None, "9223372036854775807", Some("9223372036854775807"));
         check(&Kind::Integer, None, "0.1", None);
+        check(&Kind::Integer, None, r#"" +.5""#, None);
+        check(&Kind::Integer, None, r#""+5""#, Some("5"));
+        let cents = Kind::with_scale("decimal(10,2) unsigned");
+        check(&cents, None, "12.340", Some("12.340"));
+        check(&cents, None, "12.345", None);
+        check(&cents, None, "1e-3", None);
+        check(&Kind::with_scale("numeric(5,-2)"), None, "150", None);
+        check(&Kind::with_scale("numeric(5,-2)"), None, "0", Some("0"));
+        check(&Kind::with_scale("numeric"), None, "12.345", Some("12.345"));
         let texts = Kind::List(Box::new(Kind::Any));
         check(&texts, None, r#"["a\"\\",null,"null",[1]]"#, Some(r#"{"a\"\\",NULL,"null",{"1"}}"#));
         check(&Kind::List(Box::new(Kind::Integer)), None, "[1.0,2.5]", None);
