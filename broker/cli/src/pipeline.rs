@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
 use vltava_findings::text::{duration, plural};
 use vltava_metadata::shell;
-use vltava_streams::{Missing, PipelineStatus};
+use vltava_streams::{Missing, PipelineStatus, Quantiles};
 
 use super::{CommandError, output};
 use crate::admin::{error_of, get, percent_encoded, post, read};
@@ -280,17 +280,8 @@ fn describe(
             plural(node.scattered, "record")
         ))?;
     }
-    let ms = |micros: u64| micros as f64 / 1000.0;
-    for (name, measured) in [("latency", &status.latency_us), ("turnaround", &status.turnaround_us)]
-    {
-        output::line(&format!(
-            "{name} of {}: p50 {} ms, p99 {} ms, max {} ms",
-            plural(measured.count, "record"),
-            ms(measured.p50),
-            ms(measured.p99),
-            ms(measured.max),
-        ))?;
-    }
+    output::line(&measured("latency", &status.latency_us))?;
+    output::line(&measured("turnaround", &status.turnaround_us))?;
     let nodes = status.nodes.iter().zip(&before.nodes).map(|(node, before)| {
         let counts = [node.records, node.bytes, node.rejects, node.faults];
         let counts = counts.iter().map(ToString::to_string);
@@ -317,4 +308,16 @@ fn describe(
     let header =
         ["SOURCE", "BROKER", "POSITION", "COMMITTABLE", "LAG", "LAG MS", "KEPT", "STOPPED"];
     output::table(&header, tasks.collect())
+}
+
+/// A line with the quantiles of a time in microseconds.
+fn measured(name: &str, micros: &Quantiles) -> String {
+    if micros.count == 0 {
+        return format!("{name}: no outputs on this node yet");
+    }
+    let [p50, p99, max] = [micros.p50, micros.p99, micros.max].map(|micros| match micros {
+        ..10_000_000 => format!("{} ms", micros as f64 / 1000.0),
+        _ => duration((micros / 1000) as i64),
+    });
+    format!("{name} of {}: p50 {p50}, p99 {p99}, max {max}", plural(micros.count, "record"))
 }

@@ -23,8 +23,8 @@ use crate::topology::Program;
 const STOP_WAIT: Duration = Duration::from_secs(10);
 /// How long it then waits for its sinks, which may be blocked by another system.
 const SINK_WAIT: Duration = Duration::from_secs(2);
-/// The longest latency recorded, one minute, in microseconds.
-const LATENCY_US_MAX: u64 = 60_000_000;
+/// The longest latency recorded, in microseconds: a century, because a pipeline may read old records.
+const LATENCY_US_MAX: u64 = 100 * 365 * 24 * 3_600_000_000;
 
 /// What a pipeline shares with its jobs: the tasks, the committer and the task manager.
 pub(crate) struct Shared {

@@ -320,7 +320,10 @@ impl StatefulExecutor {
         self.has_changes |= has_plain && self.delivery.bytes() == 0;
         for output in delivered {
             self.task.state().put(&output.delivered(), Some(&output.end().to_be_bytes()));
-            self.pipeline.observe(output.first_timestamp, self.since.elapsed(), output.records);
+            // An earlier run has written a replayed output, and has usually delivered it, too.
+            if !output.is_replayed() {
+                self.pipeline.observe(output.first_timestamp, self.since.elapsed(), output.records);
+            }
         }
         failure
     }

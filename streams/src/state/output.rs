@@ -83,6 +83,11 @@ impl Output {
         own.key(&self.tp)
     }
 
+    /// Whether it was read from the changelog, and not written by this task.
+    pub(crate) fn is_replayed(&self) -> bool {
+        self.step == 0
+    }
+
     /// The epoch of the task's producer when the batch was numbered.
     pub(crate) fn producer_epoch(&self) -> ProducerEpoch {
         ProducerEpoch((self.first / EPOCH_SEQUENCES) as i16)

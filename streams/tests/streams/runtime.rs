@@ -12,6 +12,7 @@ use vltava_streams::{
 
 mod disk;
 mod faults;
+mod latency;
 mod memory_log;
 mod mining;
 mod patterns;
