@@ -10,7 +10,7 @@ use serde_json::Value;
 use vltava_client::{Client, ClientError, ConsumedRecord, StartOffset};
 use vltava_streams::Pipeline;
 
-use crate::pipeline::{ALARMS, GROUPS, REVENUE, TOGETHER};
+use crate::pipeline::{ALARMS, GROUPS, INCOMING, REVENUE, TOGETHER};
 
 const SECONDS: usize = 600;
 const MINUTES: usize = 10;
@@ -94,7 +94,8 @@ impl Now {
         }
         shown.orders = orders;
         shown.refused = node("receive").map_or(0, |receive| receive.rejects);
-        shown.waiting = status.tasks.iter().map(|task| task.lag).sum();
+        let incoming = status.tasks.iter().filter(|task| task.topic == INCOMING);
+        shown.waiting = incoming.map(|task| task.lag).sum();
         shown.p50_ms = status.latency_us.p50 as f64 / 1000.0;
         shown.p99_ms = status.latency_us.p99 as f64 / 1000.0;
     }
