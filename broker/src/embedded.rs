@@ -27,7 +27,6 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::runtime::{self, Runtime};
 use tokio::sync::oneshot;
-use tracing_appender::non_blocking::WorkerGuard;
 use vltava_kafka::connection::DRAIN_MS_MAX;
 use vltava_metadata::config::broker;
 use vltava_metadata::config::broker::{BrokerConfig, ClusterFlags, Flags, HostPort};
@@ -39,7 +38,7 @@ use vltava_node::security::setup;
 use vltava_node::security::setup::Setup;
 use vltava_node::stream_port::NodeLogs;
 use vltava_node::telemetry::logging;
-use vltava_node::telemetry::logging::{LogFormat, LoggingError};
+use vltava_node::telemetry::logging::{LogFormat, LogQueue, LoggingError};
 use vltava_protocol::ids::NodeId;
 use vltava_streams::log_access::LogAccess;
 use vltava_streams::{Host, Keys, Pipeline};
@@ -53,6 +52,11 @@ const DROP_GRACE: Duration = Duration::from_millis(200);
 const DATA: &str = "data";
 /// The default id of the node.
 const NODE_ID: NodeId = NodeId(1);
+/// Where the commands of `vltava` look for a broker by default, and for its admin listener.
+const DEFAULT_PORT: u16 = 9092;
+const DEFAULT_ADMIN: &str = "127.0.0.1:9644";
+/// The log level, or the address of the admin listener, that means none.
+const OFF: &str = "off";
 
 /// A broker in this process. Several can run side by side.
 ///
@@ -117,11 +121,12 @@ enum End {
 }
 
 /// The configuration of a [`Broker`]. By default, it has a temporary directory, a free port of the loopback
-/// address, no other listeners, and the default value of each key.
+/// address, no other listeners, and the default value of each key. It writes warnings and errors to standard
+/// error.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
     data_dir: Option<PathBuf>,
-    log_level: Option<String>,
+    log_level: String,
     listen: String,
     advertise: Option<HostPort>,
     admin: Option<String>,
@@ -133,6 +138,7 @@ pub struct Config {
     workers: Option<usize>,
     sets: Vec<String>,
     is_secure: bool,
+    security_dir: Option<PathBuf>,
 }
 
 /// Why a broker did not start, or had to stop.
@@ -155,6 +161,14 @@ pub enum BrokerError {
     /// Keys contradict each other.
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// The files of [`Config::secure`] cannot be read or created.
+    #[error("cannot prepare the security directory {}: {error}", dir.display())]
+    Security {
+        /// The directory.
+        dir: PathBuf,
+        /// The system's error.
+        error: std::io::Error,
+    },
     /// The temporary directory, the thread or the runtime could not be created.
     #[error("cannot set up the broker: {0}")]
     SetUp(#[source] std::io::Error),
@@ -177,7 +191,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             data_dir: None,
-            log_level: None,
+            log_level: "warn".to_owned(),
             listen: "127.0.0.1:0".to_owned(),
             advertise: None,
             admin: None,
@@ -189,6 +203,7 @@ impl Default for Config {
             workers: None,
             sets: Vec::new(),
             is_secure: false,
+            security_dir: None,
         }
     }
 }
@@ -207,12 +222,14 @@ impl Config {
         Self { data_dir: Some(path.into()), ..self }
     }
 
-    /// Writes log lines to standard error, beginning with this level: `info`, `warn` and so on, like
-    /// `--log-level` of `vltava serve`. If the program has already set up `tracing`, the lines go there
-    /// instead. Without either, nothing is logged.
+    /// Writes log lines to standard error, beginning with this level: `info`, `warn` (the default) and so on,
+    /// like `--log-level` of `vltava serve`.
+    ///
+    /// A process has only one subscriber of `tracing`. If the program has set up its own, the lines go there
+    /// instead. To set one up after the broker's start, choose `off`, which installs none.
     #[must_use]
     pub fn log_level(self, level: &str) -> Self {
-        Self { log_level: Some(level.to_owned()), ..self }
+        Self { log_level: level.to_owned(), ..self }
     }
 
     /// Listens for Kafka clients on an address such as `0.0.0.0:9092`; port 0 takes a free one.
@@ -227,7 +244,11 @@ impl Config {
         Self { advertise: Some((host.to_owned(), port)), ..self }
     }
 
-    /// Serves the console, metrics and health over HTTP on this address; port 0 takes a free one.
+    /// Serves the console, metrics and health over HTTP on this address; port 0 takes a free one, and `off`
+    /// serves nothing.
+    ///
+    /// A broker that [listens](Self::listen) on port 9092 uses `127.0.0.1:9644` by default, like
+    /// `vltava serve`, so that all commands of `vltava` find it. On other ports the default is `off`.
     #[must_use]
     pub fn admin(self, address: impl fmt::Display) -> Self {
         Self { admin: Some(address.to_string()), ..self }
@@ -240,10 +261,17 @@ impl Config {
     }
 
     /// Requires TLS and a login, like `vltava serve --secure`. The first user can connect with
-    /// [`Broker::client_settings`].
+    /// [`Broker::client_settings`]. Keys and certificates are in `security` in the data directory.
     #[must_use]
     pub fn secure(self) -> Self {
         Self { is_secure: true, ..self }
+    }
+
+    /// Like [`Config::secure`], with keys and certificates in `dir`, as with `vltava serve --secure DIR`.
+    /// Missing files are created. All nodes of a cluster need copies of the same directory.
+    #[must_use]
+    pub fn secure_with(self, dir: impl Into<PathBuf>) -> Self {
+        Self { security_dir: Some(dir.into()), ..self.secure() }
     }
 
     /// Seals values that arrive for `topic` over HTTP before they are written, so that no disk contains the
@@ -311,27 +339,30 @@ impl Config {
 
     /// Returns the complete configuration, with the data in `data_dir`.
     fn read(&self, data_dir: &Path) -> Result<BrokerConfig, BrokerError> {
-        let address = |address: &String| {
-            let refused = |reason| BrokerError::Address { address: address.clone(), reason };
+        let address = |address: &str| {
+            let refused = |reason| BrokerError::Address { address: address.to_owned(), reason };
             broker::address(address).map_err(refused)
         };
-        let http = self.http.as_ref().map(address).transpose()?;
-        let listen_peers = self.listen_peers.as_ref().map(address).transpose()?;
+        let http = self.http.as_deref().map(address).transpose()?;
+        let listen_peers = self.listen_peers.as_deref().map(address).transpose()?;
+        let listen = address(&self.listen)?;
+        let admin =
+            self.admin.as_deref().or((listen.port() == DEFAULT_PORT).then_some(DEFAULT_ADMIN));
         let flags = Flags {
             node_id: self.node_id,
             data_dir: data_dir.to_owned(),
-            listen: address(&self.listen)?,
+            listen,
             advertise: self.advertise.clone(),
             advertise_external: None,
-            admin: self.admin.as_ref().map(address).transpose()?,
+            admin: admin.filter(|admin| *admin != OFF).map(address).transpose()?,
             http,
             cluster: ClusterFlags { listen_peers, ..self.cluster.clone() },
         };
         let mut settings = Settings::collect(None, [], &self.sets)?.settings;
         if self.is_secure {
-            let setup =
-                Setup::prepare(&data_dir.join(setup::DIR), &start::advertised_hosts(&flags));
-            let setup = setup.map_err(BrokerError::SetUp)?;
+            let dir = self.security_dir.clone().unwrap_or_else(|| data_dir.join(setup::DIR));
+            let setup = Setup::prepare(&dir, &start::advertised_hosts(&flags));
+            let setup = setup.map_err(|error| BrokerError::Security { dir, error })?;
             let defaults = setup.defaults(flags.listen, &[flags.admin, flags.http]);
             settings.set_defaults(&defaults, "Config::secure")?;
         }
@@ -341,9 +372,10 @@ impl Config {
 
 impl Broker {
     /// Starts a broker for a test, with a temporary directory and a free port, in tens of milliseconds. Its
-    /// data is deleted in the end, so nothing is synced: `log.durability` is `page-cache`.
+    /// data is deleted in the end, so nothing is synced: `log.durability` is `page-cache`. It sets up no
+    /// logging.
     pub fn ephemeral() -> Result<Self, BrokerError> {
-        Self::start(Config::new().set("log.durability", "page-cache"))
+        Self::start(Config::new().log_level(OFF).set("log.durability", "page-cache"))
     }
 
     /// Starts a broker and waits until clients can connect. Can be called from anywhere. On an async
@@ -540,13 +572,13 @@ struct Started {
     runtime: Runtime,
     scratch: Option<TempDir>,
     /// Writes the last log lines when it is dropped.
-    lines: Option<WorkerGuard>,
+    lines: Option<LogQueue>,
 }
 
 fn set_up(config: &Config) -> Result<Started, BrokerError> {
-    let lines = match &config.log_level {
-        None => None,
-        Some(level) => match logging::init(level, LogFormat::Text) {
+    let lines = match config.log_level.as_str() {
+        OFF => None,
+        level => match logging::init(level, LogFormat::Text) {
             Err(LoggingError::AlreadySet(_)) => None,
             set => Some(set?),
         },

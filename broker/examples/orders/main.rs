@@ -90,7 +90,6 @@ async fn run(args: Args) -> Result<(), Failure> {
     let keys = args.keys.as_ref().map_or_else(|| Keys::parse(KEYS), Keys::from_file)?;
     let anywhere = SocketAddr::from(([127, 0, 0, 1], 0));
     let config = Config::new().set("log.durability", "page-cache").admin(anywhere).http(anywhere);
-    let config = config.log_level("warn");
     // Incoming orders contain card numbers.
     let config = config.seal(pipeline::INCOMING, &keys);
     let config = match &args.data_dir {

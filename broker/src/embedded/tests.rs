@@ -47,6 +47,44 @@ async fn secure_broker_accepts_only_its_first_user() {
     assert!(client.unwrap().topic("rivers", true).await.is_ok());
 }
 
+#[tokio::test]
+async fn brokers_with_one_security_directory_accept_the_same_login() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config::new().secure_with(dir.path());
+    let first = Broker::start_async(config.clone()).await.unwrap();
+    let settings = std::fs::read_to_string(dir.path().join("admin.properties")).unwrap();
+    for broker in [first, Broker::start_async(config).await.unwrap()] {
+        assert!(!broker.data_dir().join(setup::DIR).exists());
+        assert!(Client::connect(&broker.bootstrap(), LIMIT).await.is_err());
+        let security = ClientSecurity::from_properties(&settings).unwrap();
+        Client::connect_with(&broker.bootstrap(), LIMIT, security).await.unwrap();
+    }
+    let file = Config::new().secure_with(dir.path().join("ca.pem"));
+    let error = Broker::start_async(file).await.unwrap_err().to_string();
+    assert!(error.contains("security directory") && error.contains("ca.pem"), "{error}");
+}
+
+#[test]
+fn broker_on_the_default_port_has_the_default_admin_listener() {
+    let usual = || Config::new().listen("0.0.0.0:9092");
+    for (config, expected) in [
+        (Config::new(), None),
+        (Config::new().listen("127.0.0.1:9192"), None),
+        (usual(), Some("127.0.0.1:9644")),
+        (usual().admin("127.0.0.1:7"), Some("127.0.0.1:7")),
+        (usual().admin("off"), None),
+    ] {
+        let admin = config.read(Path::new("unused")).unwrap().flags.admin;
+        assert_eq!(admin.map(|it| it.to_string()).as_deref(), expected, "{config:?}");
+    }
+}
+
+#[test]
+fn broker_logs_errors_by_default() {
+    let _broker = Broker::start(Config::new()).unwrap();
+    assert!(tracing::enabled!(tracing::Level::WARN) && !tracing::enabled!(tracing::Level::INFO));
+}
+
 /// Checks that the port is closed and the directory removed.
 fn assert_gone(addr: SocketAddr, data_dir: &Path) {
     assert!(std::net::TcpStream::connect(addr).is_err(), "{addr} still listens");

@@ -8,9 +8,11 @@
 
 use std::io::IsTerminal;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::writer::MakeWriterExt;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::reload;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
@@ -27,6 +29,20 @@ mod repeats;
 const QUEUED_LINES_MAX: usize = 4_000;
 
 static DROPPED: OnceLock<ErrorCounter> = OnceLock::new();
+static IS_QUEUE_CLOSED: AtomicBool = AtomicBool::new(false);
+
+/// The queue of log lines. Dropping it writes them. Later lines, such as those of another broker in the same
+/// process, are written directly.
+#[derive(Debug)]
+pub struct LogQueue {
+    _worker: WorkerGuard,
+}
+
+impl Drop for LogQueue {
+    fn drop(&mut self) {
+        IS_QUEUE_CLOSED.store(true, Ordering::Relaxed);
+    }
+}
 
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,13 +76,15 @@ pub fn dropped_lines() -> u64 {
     DROPPED.get().map_or(0, |dropped| dropped.dropped_lines() as u64)
 }
 
-/// Sends log lines of `level` and above to standard error. Dropping the guard flushes the queue.
-pub fn init(level: &str, format: LogFormat) -> Result<WorkerGuard, LoggingError> {
+/// Sends log lines of `level` and above to standard error.
+pub fn init(level: &str, format: LogFormat) -> Result<LogQueue, LoggingError> {
     let (filter, handle) = reload::Layer::new(parse(level)?);
     let registry = tracing_subscriber::registry().with(filter);
     let queue = NonBlockingBuilder::default().lossy(true).buffered_lines_limit(QUEUED_LINES_MAX);
     let (writer, guard) = queue.thread_name("log").finish(std::io::stderr());
     let dropped = writer.error_counter();
+    let is_open = |_: &tracing::Metadata<'_>| !IS_QUEUE_CLOSED.load(Ordering::Relaxed);
+    let writer = writer.with_filter(is_open).or_else(std::io::stderr);
     let lines = tracing_subscriber::fmt::layer().with_writer(writer);
     match format {
         LogFormat::Text => {
@@ -83,7 +101,7 @@ pub fn init(level: &str, format: LogFormat) -> Result<WorkerGuard, LoggingError>
     }
     let _ = DROPPED.set(dropped);
     loggers::install(level, handle);
-    Ok(guard)
+    Ok(LogQueue { _worker: guard })
 }
 
 fn parse(level: &str) -> Result<Targets, LoggingError> {
