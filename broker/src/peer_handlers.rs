@@ -34,14 +34,17 @@ use vltava_node::peers::messages::{
     Heartbeat, JoinCluster, Lags, LogEnds, PipelineOffsets, QueryPipeline, RecoverUnclean,
     ReportCompaction, ResumePipeline, SkipMetadata, TransferLeadership,
 };
+use vltava_node::peers::reads::Read;
 use vltava_node::peers::request::relay::Relay;
 use vltava_node::peers::request::{Call, PeerApi, PeerRefusal, PeerRequest, Reply};
 use vltava_node::peers::{Peers, membership};
 use vltava_node::stream_port::partition_access::append_for;
+use vltava_node::stream_port::remote::open_for;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::NodeId;
 use vltava_replication::replica::message::PeerMessage;
 use vltava_storage::log::Durability;
+use vltava_streams::log_access::PartitionAccess;
 use vltava_web::collect::{Collector, queries};
 use vltava_web::console::{RecordQuery, Search};
 
@@ -283,6 +286,10 @@ impl PeerService for PeerHandlers {
             Some((node, _)) => append_for(node, append),
             None => Err(STARTING),
         }
+    }
+
+    fn open(&self, read: &Read) -> Option<Arc<dyn PartitionAccess>> {
+        open_for(&self.running.get()?.0, read)
     }
 
     async fn is_member(&self, node: &NodeIdentity) -> bool {

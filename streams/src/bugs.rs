@@ -42,6 +42,14 @@ pub(crate) enum Bug {
     InputWithoutContactIgnored,
     /// After an input has lost its end and grown again, the task continues at the same offset.
     LostEndIgnored,
+    /// An input counts as empty while its leader on another node has not responded.
+    PendingReadIsEmpty,
+    /// An input counts as silent while its leader on another node cannot be reached.
+    CutIsSilence,
+    /// A read from another node does not check whether the log has lost its end.
+    RemoteEpochUnchecked,
+    /// A writer stays idle if its input has no replica in sync on this node.
+    RemoteWriterNotSeen,
     /// An idle task does not report that it still has open windows.
     IdleThoughDue,
     /// A writer counts as idle though it has received records since it reported this.
@@ -85,6 +93,10 @@ impl Bug {
         Self::ReplayedTwice,
         Self::InputWithoutContactIgnored,
         Self::LostEndIgnored,
+        Self::PendingReadIsEmpty,
+        Self::CutIsSilence,
+        Self::RemoteEpochUnchecked,
+        Self::RemoteWriterNotSeen,
         Self::IdleThoughDue,
         Self::NewInputOfIdleWriterIgnored,
         Self::OthersForgotten,

@@ -55,6 +55,8 @@
 //! - **Time belongs to the task**, so a filter does not stop it. Timers run before the first record with a
 //!   later timestamp. After `group_by`, watermarks between the records carry the time of every writing task,
 //!   and the slowest one counts.
+//! - **An input without a replica in sync is read from its leader.** Until the leader confirms that it has
+//!   nothing more, the task waits: other inputs do not overtake it, and time does not pass.
 //! - **Equal keys must be in one task.** Producers have different partitioners, so operators count the keys
 //!   in the wrong partition, and fail a record that could never meet equal ones.
 //! - **A changed program stops before it loses state.** The changelog contains the name and the shape of
@@ -109,6 +111,7 @@ pub use record::{RawRecord, Record};
 pub use runtime::pipeline::{Host, Pipeline, PipelineWatch, RunError};
 pub use runtime::query::{Answered, Kept, QueryError, ROWS_MAX, StoreReader};
 pub use runtime::status::{Missing, NodeStatus, PipelineStatus, Quantiles, TaskInfo};
+pub use runtime::waits::{Wait, WaitReason};
 pub use runtime::{Runtime, RuntimeConfig, TaskBudget};
 pub use state::output::OutputBatch;
 pub use task::StreamTask;

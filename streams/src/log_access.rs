@@ -2,8 +2,9 @@
 //!
 //! No method blocks, except reads from the disk. Slow operations return a [`Ticket`] or call a [`Waker`]
 //! later, so tasks run on plain threads and a simulator can drive them. A broker implements this for its own
-//! partitions: reads are slices of mapped segments, appends go to the partition's leader. It must also report
-//! changes of topics: see [`PipelineWatch::refresh`](crate::PipelineWatch::refresh).
+//! partitions: reads are slices of mapped segments, or come from [another node](remote), and appends go to
+//! the partition's leader. It must also report changes of topics: see
+//! [`PipelineWatch::refresh`](crate::PipelineWatch::refresh).
 
 use std::sync::Arc;
 use std::task::{Poll, Waker};
@@ -16,8 +17,10 @@ use vltava_protocol::ids::{
     TopicPartition,
 };
 
+use self::remote::{ReadError, RemoteRead};
 use crate::crash_notes::CrashNotes;
 
+pub mod remote;
 pub(crate) mod truncation;
 
 /// The logs of one node.
@@ -147,18 +150,23 @@ impl Position {
     }
 }
 
-/// One partition.
+/// One partition. All methods but `read_remote` and `append` use the replica on this node.
 pub trait PartitionAccess: Send + Sync {
     /// The id of its topic.
     fn topic_id(&self) -> TopicId;
 
-    /// What is readable now.
+    /// What is readable now. Without a replica, the log looks empty and is not in sync.
     fn view(&self) -> View;
 
     /// Reads whole batches, from the one that contains `from` up to the high watermark: about `bytes_max`,
     /// but at least one if there is any. It may block on the disk, so do not call it on threads that serve
     /// clients.
     fn read(&self, from: Offset, bytes_max: usize) -> Result<Vec<Bytes>, ErrorCode>;
+
+    /// Starts a read at the leader on another node, which responds with [`remote::ReadState::of`].
+    fn read_remote(&self, _from: Position, _bytes_max: usize) -> Box<dyn RemoteRead> {
+        Box::new(ReadError::NoLeader)
+    }
 
     /// The start of the records from leaders after `epoch`, if any of them are committed here.
     fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> Option<Offset>;
@@ -189,7 +197,7 @@ pub trait PartitionAccess: Send + Sync {
 /// Keeps a watch alive.
 pub type Watch = Box<dyn Send + Sync>;
 
-/// The state of a local replica.
+/// The state of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct View {
     /// The first offset that can be read.
@@ -198,13 +206,38 @@ pub struct View {
     pub tombstones_dropped: Offset,
     /// The offset after the last record that can be read.
     pub high_watermark: Offset,
+    /// The number of offsets after that which an open transaction holds back.
+    pub withheld: i64,
     /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
     /// The replica's role.
     pub role: Role,
-    /// Whether there was nothing more to read a moment ago: the replica leads, or has contact with the
-    /// leader.
-    pub is_current: bool,
+    /// Whether it had all records a moment ago: it leads, or has contact with the leader and keeps up.
+    pub is_in_sync: bool,
+}
+
+impl View {
+    /// There is no replica.
+    pub const NONE: Self = Self {
+        log_start_offset: Offset::ZERO,
+        tombstones_dropped: Offset::ZERO,
+        high_watermark: Offset::ZERO,
+        withheld: 0,
+        leader_epoch: LeaderEpoch::NONE,
+        role: Role::Follower,
+        is_in_sync: false,
+    };
+
+    /// Whether there was nothing more to read a moment ago. Records of an open transaction may still follow,
+    /// with older timestamps than those of later ones.
+    pub fn is_current(&self) -> bool {
+        self.is_in_sync && self.withheld == 0
+    }
+
+    /// The offset after the last record, whether it can be read yet or not.
+    pub(crate) fn end(&self) -> Offset {
+        Offset(self.high_watermark.0.saturating_add(self.withheld))
+    }
 }
 
 /// The role of a replica.

@@ -7,8 +7,7 @@
 //! A writer without input reports itself as idle, and readers do not wait for it. **Invariant:** time does
 //! not pass anything that an idle writer will still emit, such as a window: its watermark says when that is
 //! due. It counts as idle only until it receives a record, or until another writer has seen an input that it
-//! has not. If this node has no replica of the idle writer's input, it cannot check that, and time advances
-//! with a [delay](UNSEEN_MS).
+//! has not. A reader that cannot check this, because the writer's input has no leader, waits.
 //!
 //! ```text
 //! watermark    time: the task's
@@ -34,12 +33,6 @@ const WATERMARK: &[u8] = b"vltava.time";
 const INTERVAL: Duration = Duration::from_millis(20);
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const INTERVAL_MAX: Duration = Duration::from_secs(2);
-
-/// The end of a partition that has no replica on this node.
-pub(crate) const UNSEEN: Offset = Offset(i64::MIN);
-/// How far time stays behind if a writer is idle and may have received a record that this node cannot see,
-/// because a leader has just failed.
-pub(crate) const UNSEEN_MS: i64 = 2000;
 
 pub(crate) fn name_of(application: &str, name: &str) -> String {
     format!("{REPARTITION_PREFIX}{application}.{name}")
@@ -140,8 +133,8 @@ pub(crate) struct InputWatermark {
     pub(crate) limit: Timestamp,
     /// All writers are idle.
     pub(crate) is_idle: bool,
-    /// A writer is idle, and this node cannot see what it reads.
-    pub(crate) is_unseen: bool,
+    /// The writer with the oldest time among those that are not idle.
+    pub(crate) slowest: Option<(Timestamp, i32)>,
 }
 
 impl RepartitionInput {
@@ -162,7 +155,7 @@ impl RepartitionInput {
         // A writer that has not seen what another one has may still receive records as old as its own time.
         let newest_upstream = writers.iter().map(|(_, (_, progress))| progress.upstream).max();
         let (newest, limit) = (Timestamp::NONE, Timestamp(i64::MAX));
-        let mut all = InputWatermark { newest, read: 0, limit, is_idle: true, is_unseen: false };
+        let mut all = InputWatermark { newest, read: 0, limit, is_idle: true, slowest: None };
         for (task, (time, Progress { upstream, read, idle })) in writers {
             let is_current = Some(upstream) == newest_upstream;
             let ends = self.ends.get(task as usize).map_or(&[][..], Vec::as_slice);
@@ -171,11 +164,21 @@ impl RepartitionInput {
             all.newest = all.newest.max(time);
             all.read = all.read.wrapping_add(read);
             all.is_idle &= idle.is_some();
-            all.is_unseen |= idle.is_some() && ends.contains(&UNSEEN);
+            all.slowest =
+                all.slowest.into_iter().chain(idle.is_none().then_some((time, task))).min();
             let limit = idle.map_or(time, |idle| Timestamp(idle.due.0.saturating_sub(1)));
             all.limit = all.limit.min(limit);
         }
         Some(all)
+    }
+
+    /// The writer that holds back time, if one does, and how much it has read.
+    pub(crate) fn slowest_writer(&self, rows: &StateStore) -> Option<(i32, i64)> {
+        let task = match self.watermark(rows) {
+            Some(all) => all.slowest?.1,
+            None => (0..self.writers).find(|task| self.progress_of(rows, *task).is_none())?,
+        };
+        Some((task, self.progress_of(rows, task).map_or(0, |(_, progress)| progress.read)))
     }
 }
 
@@ -256,12 +259,9 @@ fn interval(partitions: usize) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use vltava_protocol::ids::PartitionIndex;
 
     use super::*;
-    use crate::task::outputs::Outputs;
 
     #[test]
     fn time_follows_the_slowest_writer() {
@@ -320,42 +320,6 @@ mod tests {
         assert!(is_idle_after(1, 5));
         assert!(!is_idle_after(0, 6), "the other one may still get what came of it");
         assert!(is_idle_after(1, 6));
-    }
-
-    #[test]
-    fn wait_for_an_unobservable_writer_is_bounded() {
-        let source = TopicPartition::new("t", PartitionIndex(0));
-        let mut outputs = Outputs::new(Arc::default());
-        let ends = vec![vec![UNSEEN], vec![Offset(7)]];
-        outputs.repartition_inputs.push(RepartitionInput {
-            source: source.clone(),
-            writers: 2,
-            ends,
-        });
-        let idle = Some(Idle { due: Timestamp(i64::MAX), positions: vec![Offset(7)] });
-        let progress = Progress { upstream: (Timestamp::NONE, 0), read: 0, idle };
-        store_watermark(
-            &mut outputs.state,
-            &source,
-            ProducerId(0),
-            Timestamp(5000),
-            &progress.encode(),
-        );
-        let progress = Progress { idle: None, ..progress };
-        store_watermark(
-            &mut outputs.state,
-            &source,
-            ProducerId(1),
-            Timestamp(9000),
-            &progress.encode(),
-        );
-        outputs.apply_watermarks();
-        assert_eq!(outputs.time, Timestamp(9000 - UNSEEN_MS));
-        // While all are silent, the clock advances from there.
-        assert_eq!(outputs.time_max, Timestamp(9000));
-        outputs.repartition_inputs[0].ends[0] = vec![Offset(7)];
-        outputs.apply_watermarks();
-        assert_eq!(outputs.time, Timestamp(9000));
     }
 
     #[test]

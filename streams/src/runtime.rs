@@ -40,6 +40,7 @@ mod output_topics;
 pub(crate) mod pipeline;
 mod purger;
 pub(crate) mod query;
+mod reader;
 mod shared;
 mod silence;
 mod sink;
@@ -51,6 +52,7 @@ mod store_request;
 mod table_repair;
 mod task_manager;
 mod task_status;
+pub(crate) mod waits;
 
 /// The pause before a task retries: see [`Pause::Retry`].
 const RETRY: Duration = Duration::from_millis(100);
@@ -128,6 +130,7 @@ pub(crate) enum Turn {
 }
 
 /// Why a turn ends early.
+#[derive(Clone, Copy)]
 pub(crate) enum Pause {
     /// A waker will call the task.
     Woken,
@@ -135,6 +138,19 @@ pub(crate) enum Pause {
     Retry,
     /// A timer is due at this time.
     Until(Instant),
+}
+
+impl Turn {
+    /// The next turn of a task, which may have more to do, and needs one at `due` in any case.
+    fn after(advanced: Result<bool, Pause>, now: Instant, due: Option<Instant>) -> Self {
+        let until = match advanced {
+            Ok(true) => return Self::Again,
+            Ok(false) | Err(Pause::Woken) => None,
+            Err(Pause::Until(until)) => Some(until),
+            Err(Pause::Retry) => Some(now + RETRY),
+        };
+        until.into_iter().chain(due).min().map_or(Self::Wait, Self::WaitUntil)
+    }
 }
 
 pub(crate) trait Job: Send {

@@ -1,9 +1,9 @@
 //! Simulates stateful pipelines on several nodes, in one thread and in virtual time.
 //!
 //! The executors, the task manager, the committer and the purger are the real ones. The logs below them are
-//! simulated: their leaders change, their disks fill up, and their messages arrive late or never. Each seed
-//! gives one history. [`checker`] has the invariants, [`programs`] the expected results after all faults have
-//! ended.
+//! simulated: their leaders change, their disks fill up, and their messages arrive late or never. On five
+//! nodes, their replicas also [move](moves). Each seed gives one history. [`checker`] has the invariants,
+//! [`programs`] the expected results after all faults have ended.
 //!
 //! `cargo test -p vltava-streams --lib simulation` always runs the same seeds. Variables select others:
 //!
@@ -39,9 +39,12 @@ use replica::Partition;
 
 mod checker;
 mod cluster;
+mod moves;
 mod programs;
+mod reads;
 mod replica;
 mod traffic;
+mod waits;
 
 /// Every test run tries the seeds below this.
 const SEEDS: u64 = 60;
@@ -56,7 +59,7 @@ const DAY_MS: u64 = 24 * 3_600_000;
 /// A running node. The threads are dropped first, so that a crash leaves work unfinished.
 struct Process {
     runtime: Runtime,
-    _pipeline: Pipeline,
+    pipeline: Pipeline,
 }
 
 struct World {
@@ -80,6 +83,8 @@ struct World {
     pace_ms: u64,
     /// The rate of each kind of fault: one in this many steps; 0 for never.
     faults: [u32; 12],
+    /// The same for moves, and for reads that are cut or slow.
+    remote_faults: [u32; 3],
 }
 
 impl World {
@@ -87,7 +92,7 @@ impl World {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let program = draw_program(&mut random);
         let partitions = random.random_range(1..=2);
-        let nodes = if random.random_ratio(1, 5) { 1 } else { 3 };
+        let nodes = [1, 3, 3, moves::NODES, moves::NODES][random.random_range(0..5)];
         let built = program.build();
         let mut topics: Vec<_> = built.topics().into_iter().collect();
         topics.extend(["out", "trace", "news"].map(TopicName::new));
@@ -95,6 +100,7 @@ impl World {
         let log_of = |first: &TopicName| changelog::name_of(built.name(), first);
         topics.extend(firsts.iter().map(log_of));
         let cluster = Cluster::new(seed, nodes, &topics, partitions);
+        cluster.0.lock().scatter();
         {
             let State { partitions: all, checker, topics, .. } = &mut *cluster.0.lock();
             for first in &firsts {
@@ -105,8 +111,9 @@ impl World {
                 }
             }
         }
-        let faults =
-            std::array::from_fn(|_| if random.random() { random.random_range(50..500) } else { 0 });
+        let mut rate = |_| if random.random() { random.random_range(50..500) } else { 0 };
+        let faults = std::array::from_fn(&mut rate);
+        let remote_faults = [rate(0) / 10, rate(0), rate(0)];
         let sizes = [1, 200, 1 << 20];
         let budget = TaskBudget {
             pinned_bytes: sizes[random.random_range(0..3)],
@@ -134,6 +141,7 @@ impl World {
             preferred_leader: None,
             pace_ms,
             faults,
+            remote_faults,
         }
     }
 
@@ -148,7 +156,7 @@ impl World {
         let is_upgraded = self.program != Program::Upgraded || self.is_upgraded;
         let program = self.program.build_version(is_upgraded || self.random.random());
         let pipeline = Pipeline::start(program, logs, &runtime).expect("all is there");
-        self.processes[node] = Some(Process { runtime, _pipeline: pipeline });
+        self.processes[node] = Some(Process { runtime, pipeline });
     }
 
     fn crash(&mut self, node: usize) {
@@ -176,6 +184,7 @@ impl World {
         let other = self.random.random_range(0..self.processes.len());
         let arriving = self.random.random_range(0..4);
         let skew = self.random.random_range(-(DAY_MS as i64)..=DAY_MS as i64);
+        self.draw_remote_faults(node, until);
         if happens[10] {
             self.suspend();
         }
@@ -283,6 +292,7 @@ impl World {
 
     /// Gives the tasks up to `most` turns on each node, then checks the invariants.
     fn turns(&mut self, most: usize) -> Result<bool, String> {
+        self.connect_nodes();
         let mut is_idle = true;
         for (node, process) in self.processes.iter().enumerate() {
             let Some(process) = process else { continue };
@@ -345,8 +355,8 @@ impl World {
         self.finish()
     }
 
-    /// Checks that a follower of an input without contact to the leader does not count as silent, while
-    /// nothing else happens.
+    /// Checks that an input without contact to its leader does not count as silent, while nothing else
+    /// happens.
     fn run_quiet_phase(&mut self) -> Result<(), String> {
         self.start_all();
         // Few records are sent, because delayed ones would be late.
@@ -356,14 +366,8 @@ impl World {
             state.has_mid_turn_faults = false;
             let replicas = state.partitions.iter_mut().flat_map(|it| &mut it.replicas);
             replicas.for_each(|replica| replica.stuck = 0);
-            let inputs = &state.topics[&TopicName::new("in")].1;
-            let input = inputs[self.random.random_range(0..inputs.len())];
-            let node = self.random.random_range(0..state.nodes.len());
-            let replica = &mut state.partitions[input].replicas[node];
-            if !replica.is_leader {
-                replica.stuck = state.now + 30_000;
-            }
         }
+        self.isolate_input();
         for _ in 0..150 {
             self.cluster.0.lock().now += self.random.random_range(1..=400);
             if self.random.random_ratio(1, 20) {
@@ -384,7 +388,7 @@ impl World {
         }
     }
 
-    /// Ends all faults, except that one of three nodes may stay suspended forever, and waits until everything
+    /// Ends all faults, except that one of several nodes may stay suspended forever, and waits until everything
     /// is processed.
     fn finish(&mut self) -> Result<(), String> {
         self.is_upgraded = true;
@@ -395,6 +399,7 @@ impl World {
         let silent = self.random.random_range(0..2 * self.processes.len());
         for (node, machine) in self.cluster.0.lock().nodes.iter_mut().enumerate() {
             (machine.frozen, machine.cut, machine.full, machine.unreadable) = (0, 0, 0, 0);
+            (machine.reads_cut, machine.reads_slow) = (0, 0);
             if node == silent && self.processes.len() > 1 {
                 machine.frozen = u64::MAX;
             }
@@ -411,7 +416,7 @@ impl World {
                 self.cluster.0.lock().exchange();
                 is_idle = self.turns(1000)?;
             }
-            let result = self.check_results();
+            let result = self.check_results().and_then(|()| self.check_status());
             if result.is_ok() && is_idle {
                 self.check_tasks();
                 return self.turns(0).map(drop);

@@ -415,9 +415,9 @@ impl StreamTask {
         }
     }
 
-    /// The inputs that are repartition topics.
-    pub(crate) fn repartition_inputs(&mut self) -> &mut [RepartitionInput] {
-        &mut self.outputs.repartition_inputs
+    /// The inputs that are repartition topics, and the rows with the watermarks of their writers.
+    pub(crate) fn repartition_inputs(&mut self) -> (&mut [RepartitionInput], &StateStore) {
+        (&mut self.outputs.repartition_inputs, &self.outputs.state)
     }
 
     /// Whether all tasks that write to its inputs are idle.

@@ -37,6 +37,7 @@ use self::identity::NodeIdentity;
 use self::liveness::{Heard, Pauses};
 use self::messages::{Heartbeat, HeartbeatResponse};
 use self::outbox::{Lane, Outbox};
+use self::reads::Reads;
 use self::tls::NodeTls;
 use crate::clock::Clock;
 use crate::tasks;
@@ -54,6 +55,7 @@ mod liveness;
 pub mod membership;
 pub mod messages;
 pub mod outbox;
+pub mod reads;
 pub mod request;
 pub mod tls;
 
@@ -76,6 +78,7 @@ pub struct Peers {
     /// Records at which pipelines have crashed other nodes. Received before anything else from a node.
     pub crashes: Arc<CrashNotes>,
     appends: Appends,
+    reads: Reads,
     /// Nodes whose disks are full, possibly including this one. They should not lead any partition.
     full: RwLock<BTreeSet<NodeId>>,
     /// The maximum rate at which logs are copied to one node with new replicas, in bytes per second.
@@ -148,6 +151,7 @@ impl Peers {
             leaders: LeaderTable::default(),
             crashes,
             appends: Appends::default(),
+            reads: Reads::default(),
             full: RwLock::default(),
             chunk_rate: AtomicU64::new(u64::MAX),
             is_old_copy: watch::Sender::new(false),

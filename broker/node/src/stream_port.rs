@@ -1,5 +1,5 @@
-//! Connects the stream runtime to the broker: pipelines read local replicas, and append to leaders on any
-//! node, without a socket if the leader is local.
+//! Connects the stream runtime to the broker: pipelines read local replicas or leaders on other nodes, and
+//! append to leaders on any node, without a socket if the leader is local.
 //!
 //! A stream thread only blocks on reads of cold data. Everything else that takes time runs on the
 //! node's own runtime.
@@ -29,6 +29,7 @@ use crate::clock::Clock;
 pub mod offsets;
 pub mod partition_access;
 mod queries;
+pub mod remote;
 
 /// The caller on whose behalf pipelines read and write.
 const PIPELINES: Caller = Caller::system("pipelines");

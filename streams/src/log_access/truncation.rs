@@ -13,7 +13,7 @@ use crate::log_access::{PartitionAccess, Position, Role};
 
 /// How a log continues at a position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Continuity {
+pub enum Continuity {
     /// All records that were read are still there.
     Whole,
     /// The records that were read from this offset on are lost. The log continues there.
@@ -95,12 +95,11 @@ mod tests {
 
         fn view(&self) -> View {
             View {
-                log_start_offset: Offset(0),
-                tombstones_dropped: Offset(0),
                 high_watermark: Offset(self.end),
                 leader_epoch: LeaderEpoch(self.epochs.last().unwrap().0),
                 role: self.role,
-                is_current: true,
+                is_in_sync: true,
+                ..View::NONE
             }
         }
 

@@ -85,11 +85,16 @@ impl Delivery {
 
     /// The first step with undelivered outputs.
     pub(crate) fn oldest_step(&self) -> Option<u64> {
+        self.oldest().map(|output| output.step)
+    }
+
+    /// The first undelivered output of that step.
+    pub(crate) fn oldest(&self) -> Option<&Output> {
         let outputs = self.senders.values().flat_map(|sender| {
             let sent = sender.sent.iter().map(|(output, _)| output);
             sender.passed.iter().chain(sent).chain(&sender.waiting)
         });
-        outputs.map(|output| output.step).min()
+        outputs.min_by_key(|output| output.step)
     }
 }
 

@@ -30,7 +30,8 @@ use crate::runtime::output_topics::OutputTopics;
 use crate::runtime::shared::Shared;
 use crate::runtime::stamp::Stamp;
 use crate::runtime::task_status::TaskStatus;
-use crate::runtime::{Job, Pause, RETRY, TaskBudget, Turn};
+use crate::runtime::waits::{Cause, WaitReason, WaitSchedule};
+use crate::runtime::{Job, Pause, TaskBudget, Turn};
 use crate::state::output::OutputBatch;
 use crate::task::StreamTask;
 
@@ -67,6 +68,9 @@ pub(crate) struct TaskExecutor {
     leader_epoch: Option<LeaderEpoch>,
     /// The request for the committed offset, while the group's coordinator has not answered.
     asked: Option<Committed>,
+    /// Its last read has failed.
+    is_unreadable: bool,
+    wait_schedule: WaitSchedule,
 }
 
 enum InFlight {
@@ -112,6 +116,8 @@ impl TaskExecutor {
             watched: 0,
             leader_epoch,
             asked: None,
+            is_unreadable: false,
+            wait_schedule: WaitSchedule::default(),
         }
     }
 
@@ -312,6 +318,7 @@ impl TaskExecutor {
         let mut batches = Vec::new();
         if position.offset < view.high_watermark {
             let read = self.source.read(position.offset, self.budget.pinned_bytes);
+            self.is_unreadable = read.is_err();
             batches = read.map_err(|code| {
                 tracing::warn!(pipeline, %source, ?code, "cannot read");
                 Pause::Retry
@@ -357,6 +364,32 @@ impl TaskExecutor {
             self.stop(&stop.to_string());
         }
         Ok(true)
+    }
+
+    /// Reports what the task waits for. Returns when it needs another turn for that.
+    fn report(&mut self, now: Instant) -> Option<Instant> {
+        if let Some(postponed) = self.wait_schedule.postpone(now) {
+            return Some(postponed);
+        }
+        let (source, view, position) =
+            (&self.status.tp, self.source.view(), self.status.position());
+        let sent = self.in_flight.iter().find_map(|in_flight| match in_flight {
+            InFlight::Batch(sent) => Some(&sent.batch),
+            InFlight::Position(_) => None,
+        });
+        let committable = self.status.committable_offset().0;
+        let output = self.unsent.front().or(sent);
+        let is_unreadable =
+            view.role == Role::Offline || self.is_unreadable && position < view.high_watermark;
+        let causes = [
+            output.map(|batch| Cause::new(WaitReason::Output, &batch.tp, committable)),
+            self.task.unknown_topics().next().map(Cause::missing_output),
+            is_unreadable.then(|| Cause::new(WaitReason::Unreadable, source, position.0)),
+            Cause::transaction(source, &view, position).filter(|_| !self.pipeline.is_paused()),
+        ];
+        let is_active = !self.status.is_standby();
+        self.status.waits.set(causes.into_iter().flatten().filter(|_| is_active), now);
+        None
     }
 
     fn stop(&self, reason: &str) {
@@ -409,12 +442,7 @@ impl Job for TaskExecutor {
         if self.is_over() {
             return Turn::Done;
         }
-        match advanced {
-            Ok(true) => Turn::Again,
-            Ok(false) | Err(Pause::Woken) => Turn::Wait,
-            Err(Pause::Retry) => Turn::WaitUntil(now + RETRY),
-            Err(Pause::Until(due)) => Turn::WaitUntil(due),
-        }
+        Turn::after(advanced, now, self.report(now))
     }
 }
 

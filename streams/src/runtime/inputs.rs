@@ -2,19 +2,23 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::task::Waker;
+use std::time::Instant;
 
 use bytes::Bytes;
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicName, TopicPartition};
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
 
 use crate::bugs::{Bug, planted};
-use crate::log_access::truncation::{Continuity, epoch_of};
-use crate::log_access::{Position, Role, View, Watch};
+use crate::log_access::remote::{Continuity, Fetched};
+use crate::log_access::{Position, View, Watch};
 use crate::repartition::is_repartition;
+use crate::runtime::reader::{ReadContext, Reader, Response};
 use crate::runtime::shared::Shared;
 use crate::runtime::stamp::Stamp;
 use crate::runtime::table_repair::TableRepair;
-use crate::runtime::task_status::TaskStatus;
+use crate::runtime::task_status::{Location, TaskStatus};
+use crate::runtime::waits::{Cause, WaitReason};
 use crate::state::changelog::{STEP_BYTES_MAX, name_of};
 use crate::state::store::StateStore;
 use crate::state::store::budget::StateBudget;
@@ -26,10 +30,18 @@ pub(crate) struct Inputs {
     all: Vec<Input>,
     /// The memory budget of its state store.
     state: Arc<StateBudget>,
+    cx: ReadContext,
+    /// At the last read, the other inputs had to wait for the global tables.
+    awaits_tables: bool,
 }
 
 struct Input {
     status: Arc<TaskStatus>,
+    reader: Reader,
+    /// Finds the end of the partition for its lag, also while the task does not read.
+    probe: Reader,
+    /// The turn of its last read, and whether that has failed.
+    read_at: Option<(Instant, bool)>,
     /// It contains a global table.
     is_table: bool,
     /// Of records with equal timestamps, the one with the lowest rank comes first.
@@ -64,9 +76,35 @@ impl Inputs {
             let (is_table, rank) = (program.is_broadcast(topic), program.rank(topic));
             let (ahead, next) = (VecDeque::new(), Timestamp::NONE);
             let (tables, dropped) = (program.tables_of(topic), Offset::ZERO);
-            Input { status, is_table, rank, ahead, next, tables, dropped, repair: None }
+            let [reader, probe] = [(); 2].map(|()| Reader::new(status.access().clone()));
+            let (read_at, repair) = (None, None);
+            Input {
+                status,
+                reader,
+                probe,
+                read_at,
+                is_table,
+                rank,
+                ahead,
+                next,
+                tables,
+                dropped,
+                repair,
+            }
         };
-        Self { all: statuses.into_iter().map(input).collect(), state: state.clone() }
+        let all = statuses.into_iter().map(input).collect();
+        let cx = ReadContext { now: Instant::now(), waker: Waker::noop().clone() };
+        Self { all, state: state.clone(), cx, awaits_tables: false }
+    }
+
+    /// Call this at the start of each turn.
+    pub(crate) fn begin_turn(&mut self, now: Instant, waker: &Waker) {
+        self.cx.now = now;
+        self.cx.waker.clone_from(waker);
+    }
+
+    pub(crate) fn context(&self) -> &ReadContext {
+        &self.cx
     }
 
     /// The inputs with global tables.
@@ -125,15 +163,18 @@ impl Inputs {
     pub(crate) fn forget(&mut self) {
         for input in &mut self.all {
             input.ahead.clear();
+            input.reader.cancel();
+            input.probe.cancel();
             (input.dropped, input.repair) = (Offset::ZERO, None);
         }
     }
 
     /// Continues a [`TableRepair`]. Returns whether there was one; then nothing may be read in this turn.
     pub(crate) fn repair_tables(&mut self, task: &mut StreamTask) -> Result<bool, Unreadable> {
-        for Input { status, repair, .. } in &mut self.all {
+        for Input { status, reader, read_at, repair, .. } in &mut self.all {
             let Some(running) = repair else { continue };
-            let is_complete = running.advance(&status.tp, status.access().as_ref(), task);
+            let is_complete = running.advance(&status.tp, reader, &self.cx, task);
+            *read_at = Some((self.cx.now, is_complete.is_none()));
             if is_complete.ok_or(Unreadable::Now)? {
                 *repair = None;
             }
@@ -146,11 +187,11 @@ impl Inputs {
     pub(crate) fn are_silent(&self, task: &StreamTask) -> Option<bool> {
         let mut is_all = true;
         for (at, input) in self.all.iter().enumerate() {
-            let view = input.status.access().view();
+            let view = input.reader.view();
             if task.position(at) < view.high_watermark {
                 return None;
             }
-            is_all &= view.is_current || planted(Bug::SilenceOfFollower);
+            is_all &= view.is_current() || planted(Bug::SilenceOfFollower);
         }
         Some(is_all)
     }
@@ -164,14 +205,42 @@ impl Inputs {
         bytes_max: usize,
         are_tables_read: bool,
     ) -> Result<bool, Unreadable> {
+        self.awaits_tables = !are_tables_read;
         for (at, input) in self.all.iter_mut().enumerate() {
             if input.ahead.is_empty() && (input.is_table || are_tables_read) {
-                input.read(at, task, pipeline, bytes_max)?;
+                let read = input.read(at, task, pipeline, bytes_max, &self.cx);
+                input.read_at = Some((self.cx.now, read.is_err()));
+                read?;
             }
         }
         let waits =
             |input: &Input| (input.is_table || are_tables_read) && input.is_out_of_contact();
         Ok(self.all.iter().any(|input| !input.ahead.is_empty()) && !self.all.iter().any(waits))
+    }
+
+    /// Whether the other inputs wait until the global tables have been read.
+    pub(crate) fn awaits_tables(&self) -> bool {
+        self.awaits_tables
+    }
+
+    /// Finds the ends of the inputs of an active task, for its lag. Returns when the task must read again,
+    /// even if it is not woken.
+    pub(crate) fn observe(&mut self) -> Option<Instant> {
+        self.all.iter_mut().for_each(|input| input.observe(&self.cx));
+        let readers = self.all.iter().flat_map(|input| [&input.reader, &input.probe]);
+        readers.filter_map(|reader| reader.due(self.cx.now)).min()
+    }
+
+    /// Why the task has got no records from an input in this turn, unless there are none.
+    pub(crate) fn cause(&self, at: usize, task: &StreamTask) -> Option<Cause> {
+        let Input { status, reader, read_at, ahead, .. } = &self.all[at];
+        let (_, has_failed) =
+            read_at.filter(|(turn, _)| *turn == self.cx.now && ahead.is_empty())?;
+        let reason = reader.error().map(WaitReason::from);
+        match reason.or(has_failed.then_some(WaitReason::Unreadable)) {
+            Some(reason) => Some(Cause::new(reason, &status.tp, task.position(at).0)),
+            None => Cause::transaction(&status.tp, &reader.view(), task.position(at)),
+        }
     }
 
     /// Feeds the task, oldest records first, until an input must be read again.
@@ -194,7 +263,7 @@ impl Inputs {
             }
             input.ahead.pop_front();
             input.peek_timestamp();
-            let view = input.status.access().view();
+            let view = input.reader.view();
             let has_more = task.position(at) < view.high_watermark || input.is_out_of_contact();
             if input.ahead.is_empty() && has_more {
                 return;
@@ -213,11 +282,28 @@ fn fewest_partitions<'t>(
 }
 
 impl Input {
-    /// Whether nothing is read ahead and this node has no contact with the leader. Then records may still
-    /// arrive that are older than those of the other inputs.
+    /// Whether nothing is read ahead, and the leader has not confirmed that there is nothing else. Then
+    /// records may still arrive that are older than those of the other inputs.
     fn is_out_of_contact(&self) -> bool {
         let is_ignored = planted(Bug::InputWithoutContactIgnored);
-        self.ahead.is_empty() && !self.status.access().view().is_current && !is_ignored
+        self.ahead.is_empty() && !self.reader.view().is_current() && !is_ignored
+    }
+
+    fn observe(&mut self, cx: &ReadContext) {
+        if self.probe.local_view(cx).is_some() {
+            return self.status.set_location(Location::Local);
+        }
+        self.probe.sample(self.status.committable_offset(), cx);
+        let (probed, read) = (self.probe.response(), self.reader.response().and_then(Result::ok));
+        // A probe may be a second old, and the last read much older if the task is paused.
+        let is_reading = self.read_at.is_some_and(|(turn, _)| turn == cx.now);
+        let response = match (probed.and_then(Result::ok), read) {
+            (Some(probed), Some(read)) if read.view.end() > probed.view.end() => {
+                Some(Response { view: read.view, ..probed })
+            }
+            (probed, read) => probed.or(read.filter(|_| is_reading)),
+        };
+        self.status.set_location(Location::Remote(response));
     }
 
     fn read(
@@ -226,43 +312,37 @@ impl Input {
         task: &mut StreamTask,
         pipeline: &str,
         bytes_max: usize,
+        cx: &ReadContext,
     ) -> Result<(), Unreadable> {
-        let (access, source) = (self.status.access(), &self.status.tp);
-        let View { log_start_offset, tombstones_dropped, high_watermark, role, .. } = access.view();
-        let position = task.position(at);
-        if role == Role::Offline {
-            return Err(Unreadable::Now);
-        }
-        if position < log_start_offset {
-            self.status.on_deleted_unread(pipeline, position, log_start_offset);
+        let (source, position) = (&self.status.tp, task.read_up_to(at));
+        let fetched = self.reader.read(position, bytes_max, cx).map_err(|code| {
+            tracing::warn!(pipeline, %source, ?code, "cannot read");
+            Unreadable::Now
+        })?;
+        let Some(Fetched { view, batches, continuity, .. }) = fetched else { return Ok(()) };
+        let View { log_start_offset, tombstones_dropped: dropped, high_watermark, .. } = view;
+        if position.offset < log_start_offset {
+            self.status.on_deleted_unread(pipeline, position.offset, log_start_offset);
             task.skip_to(at, log_start_offset);
+            return self.read(at, task, pipeline, bytes_max, cx);
         }
-        let position = task.read_up_to(at);
-        if position.offset <= log_start_offset && position.leader_epoch == LeaderEpoch::NONE {
+        if position.offset == log_start_offset && position.leader_epoch == LeaderEpoch::NONE {
             // The task has read nothing, so it has no rows for those tombstones to delete.
-            self.dropped = tombstones_dropped;
+            self.dropped = dropped;
         }
-        let mut batches = Vec::new();
-        if position.offset < high_watermark {
-            batches = access.read(position.offset, bytes_max).map_err(|code| {
-                tracing::warn!(pipeline, %source, ?code, "cannot read");
-                Unreadable::Now
-            })?;
-            // After the read, because a compaction may just have ended.
-            let dropped = access.view().tombstones_dropped;
-            if position.offset.max(self.dropped) < dropped && !planted(Bug::TableKeptOverDropped) {
-                tracing::warn!(
-                    pipeline, %source, from = %position.offset, to = %dropped,
-                    "tombstones were compacted away unread: tables of this topic drop those keys, other state does not"
-                );
-                self.dropped = dropped;
-                if !self.tables.is_empty() {
-                    self.repair = Some(TableRepair::new(self.tables.clone(), dropped));
-                    return Err(Unreadable::Now);
-                }
+        let has_missed = !batches.is_empty() && position.offset.max(self.dropped) < dropped;
+        if has_missed && !planted(Bug::TableKeptOverDropped) {
+            tracing::warn!(
+                pipeline, %source, from = %position.offset, to = %dropped,
+                "tombstones were compacted away unread: tables of this topic drop those keys, other state does not"
+            );
+            self.dropped = dropped;
+            if !self.tables.is_empty() {
+                self.repair = Some(TableRepair::new(self.tables.clone(), dropped));
+                return Err(Unreadable::Now);
             }
         }
-        match position.continuity(access.as_ref(), epoch_of(&batches)) {
+        match continuity {
             Continuity::Whole => {
                 self.ahead.extend(batches);
                 self.peek_timestamp();
@@ -271,7 +351,7 @@ impl Input {
             Continuity::LostFrom(offset) => {
                 self.status.on_lost_end(pipeline, offset, position.offset);
                 task.go_to(at, Position { offset, ..position });
-                self.read(at, task, pipeline, bytes_max)
+                self.read(at, task, pipeline, bytes_max, cx)
             }
             Continuity::Behind => Err(Unreadable::Now),
             Continuity::Beyond => Err(Unreadable::Lost(format!(

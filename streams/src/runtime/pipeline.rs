@@ -299,7 +299,12 @@ impl Pipeline {
 
     /// What the pipeline has done so far.
     pub fn status(&self) -> PipelineStatus {
-        PipelineStatus::of(&self.shared)
+        self.status_at(Instant::now())
+    }
+
+    /// The status at a time of the runtime's clock.
+    pub(crate) fn status_at(&self, now: Instant) -> PipelineStatus {
+        PipelineStatus::of(&self.shared, now)
     }
 }
 

@@ -33,7 +33,8 @@ use crate::runtime::silence::{Silence, TICK};
 use crate::runtime::stamp::Stamp;
 use crate::runtime::store_request::StoreReply;
 use crate::runtime::task_status::TaskStatus;
-use crate::runtime::{Job, Pause, RETRY, TaskBudget, Turn};
+use crate::runtime::waits::WaitSchedule;
+use crate::runtime::{Job, Pause, TaskBudget, Turn};
 use crate::state::changelog;
 use crate::state::compactor::ChangelogCompactor;
 use crate::state::output::{self, Output, OutputBatch};
@@ -41,6 +42,7 @@ use crate::state::store::budget::StateBudget;
 use crate::task::StreamTask;
 
 mod leadership;
+mod report;
 mod restore;
 mod steps;
 mod stores;
@@ -87,7 +89,8 @@ pub(crate) struct StatefulExecutor {
     silence: Option<Silence>,
     watermarks: WatermarkSchedule,
     /// The source partitions of the tasks that write to its inputs.
-    writers: Option<writers::Writers>,
+    writers: writers::Writers,
+    wait_schedule: WaitSchedule,
     /// The task time in the last entry.
     written_time: Timestamp,
     compactor: ChangelogCompactor,
@@ -147,7 +150,8 @@ impl StatefulExecutor {
             reported_loss: None,
             silence: None,
             watermarks: WatermarkSchedule::new(),
-            writers: None,
+            writers: writers::Writers::default(),
+            wait_schedule: WaitSchedule::default(),
             written_time: Timestamp::NONE,
             compactor: ChangelogCompactor::default(),
             fault: None,
@@ -530,9 +534,11 @@ impl StatefulExecutor {
 impl Job for StatefulExecutor {
     fn turn(&mut self, now: Instant, waker: &Waker) -> Turn {
         self.now = now;
+        self.inputs.begin_turn(now, waker);
         if self.watched != self.pipeline.changes() {
             self.watched = self.pipeline.changes();
-            (self.watch, self.writers) = (None, None);
+            self.watch = None;
+            self.writers.invalidate();
             self.inputs.count_writers(&self.pipeline, &mut self.task);
         }
         self.watch.get_or_insert_with(|| {
@@ -550,12 +556,7 @@ impl Job for StatefulExecutor {
         if self.is_over(waker) {
             return Turn::Done;
         }
-        match advanced {
-            Ok(true) => Turn::Again,
-            Ok(false) | Err(Pause::Woken) => Turn::Wait,
-            Err(Pause::Until(due)) => Turn::WaitUntil(due),
-            Err(Pause::Retry) => Turn::WaitUntil(now + RETRY),
-        }
+        Turn::after(advanced, now, self.report())
     }
 
     #[cfg(test)]

@@ -1,11 +1,14 @@
 //! What a pipeline and its tasks have done so far, for metrics, tools and the pipeline itself.
 
+use std::time::{Duration, Instant};
+
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
-use vltava_protocol::ids::Timestamp;
 
+use crate::log_access::{LogAccess, Role};
 use crate::runtime::shared::Shared;
-use crate::runtime::task_status::{MissingRecords, TaskStatus};
+use crate::runtime::task_status::{Location, MissingRecords, TaskStatus};
+use crate::runtime::waits::{Cause, Wait, WaitReason};
 use crate::task::placement::scattered;
 use crate::task::processor::{Meter, ProcessorId};
 
@@ -17,8 +20,8 @@ const STUCK_MS: u64 = 10_000;
 pub struct PipelineStatus {
     /// The topology's name.
     pub name: String,
-    /// `running`, `paused`, `stopped` if one of its tasks has stopped, or `stuck` if one has worked on its
-    /// last read for more than ten seconds.
+    /// `running`, `paused`, `stopped` if one of its tasks has stopped, `stuck` if one has worked on its last
+    /// read for more than ten seconds, or `waiting` if one has [waited](TaskInfo::waits) for that long.
     pub state: String,
     /// Its nodes, in the order in which they were defined.
     pub nodes: Vec<NodeStatus>,
@@ -89,8 +92,19 @@ pub struct TaskInfo {
     pub position: i64,
     /// The outputs of all records before this offset are committed.
     pub committable_offset: i64,
-    /// The number of records whose outputs are not all committed.
+    /// The number of records whose outputs are not all committed, including those that an open transaction
+    /// holds back. Only a lower bound if it is unknown.
     pub lag: i64,
+    /// No node knows the lag: the input's leader does not respond, or no node runs the task at the moment.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_lag_unknown: bool,
+    /// The task reads this input from its leader, because this node has no replica of it in sync.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub remote: bool,
+    /// Why it cannot continue, if it has not stopped. What concerns a whole task is reported with its first
+    /// input.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waits: Option<Wait>,
     /// The age of the oldest of these records, in milliseconds; 0 if there is none.
     pub lag_ms: i64,
     /// How long it has worked on its last read, in milliseconds; 0 if it is done.
@@ -164,12 +178,8 @@ impl Quantiles {
 }
 
 impl PipelineStatus {
-    pub(crate) fn of(shared: &Shared) -> Self {
-        let now = shared.access().now();
-        let info = |task: &TaskStatus| TaskInfo {
-            node: shared.access().leader(&task.led()).map(|node| node.0),
-            ..TaskInfo::of(task, now)
-        };
+    pub(crate) fn of(shared: &Shared, now: Instant) -> Self {
+        let info = |task: &TaskStatus| TaskInfo::of(task, shared.access().as_ref(), now);
         let mut tasks: Vec<_> = shared.tasks().iter().map(|task| info(task)).collect();
         tasks.extend(shared.sinks.all().iter().map(|sink| TaskInfo {
             sink: Some(sink.sink.clone()),
@@ -205,6 +215,7 @@ impl PipelineStatus {
                 () if tasks.iter().any(|task| task.stopped.is_some()) => "stopped",
                 () if tasks.iter().any(TaskInfo::is_stuck) => "stuck",
                 () if shared.is_paused() => "paused",
+                () if tasks.iter().any(TaskInfo::is_waiting) => "waiting",
                 () => "running",
             }
             .to_owned(),
@@ -226,26 +237,57 @@ impl TaskInfo {
         self.working_ms > STUCK_MS
     }
 
-    fn of(task: &TaskStatus, now: Timestamp) -> Self {
-        let view = task.access().view();
-        let committable = task.committable_offset();
-        let standby = task.is_standby();
-        let lag = if standby { 0 } else { (view.high_watermark.0 - committable.0).max(0) };
-        let oldest = (lag > 0).then(|| task.access().waits_since(committable)).flatten();
+    /// Whether it has been unable to continue for more than ten seconds.
+    pub fn is_waiting(&self) -> bool {
+        self.waits.as_ref().is_some_and(Wait::is_long)
+    }
+
+    fn of(task: &TaskStatus, logs: &dyn LogAccess, now: Instant) -> Self {
+        let (committable, standby, led) =
+            (task.committable_offset(), task.is_standby(), task.led());
+        let node = logs.leader(&led);
+        // Without a leader there is no task that could report it.
+        let is_vacant = standby && node.is_none();
+        task.vacancy.set(is_vacant.then(|| Cause::new(WaitReason::NoLeader, &led, 0)), now);
+        let location = Some(task.location()).filter(|_| !standby);
+        let view = match location {
+            Some(Location::Local) => Some(task.access().view()),
+            Some(Location::Remote(response)) => response.map(|response| response.view),
+            None => None,
+        };
+        let lag = view.map_or(0, |view| view.end().0.saturating_sub(committable.0).max(0));
+        let oldest = match location {
+            _ if lag == 0 => None,
+            Some(Location::Remote(response)) => response.and_then(|it| it.waits_since),
+            _ => task.access().waits_since(committable),
+        };
+        let is_restoring = || logs.open(&led).is_some_and(|log| log.view().role == Role::Leader);
+        let is_lag_unknown = if standby {
+            is_vacant || is_restoring()
+        } else {
+            !view.is_some_and(|it| it.is_in_sync)
+        };
+        let stopped = task.stop_reason();
+        // While user code runs, the task does not notice that a wait is over.
+        let is_waiting = stopped.is_none() && task.working_time() < Duration::from_secs(1);
+        let waits = task.waits.get(now).or(task.vacancy.get(now)).filter(|_| is_waiting);
         Self {
             topic: task.tp.topic.to_string(),
             partition: task.tp.partition.0,
             position: task.position().0,
             committable_offset: committable.0,
             lag,
-            lag_ms: oldest.map_or(0, |oldest| now.0.saturating_sub(oldest.0).max(0)),
+            is_lag_unknown,
+            remote: matches!(location, Some(Location::Remote(_))),
+            waits,
+            lag_ms: oldest.map_or(0, |oldest| logs.now().0.saturating_sub(oldest.0).max(0)),
             working_ms: task.working_time().as_millis() as u64,
             kept_bytes: task.kept_bytes(),
-            node: None,
+            node: node.map(|node| node.0),
             standby,
             sink: None,
             error: None,
-            stopped: task.stop_reason(),
+            stopped,
             deleted_unread: Missing::of(&task.deleted_unread),
             lost_after_reading: Missing::of(&task.lost_after_reading),
         }

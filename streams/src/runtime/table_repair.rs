@@ -15,8 +15,10 @@ use bytes::Bytes;
 use vltava_protocol::ids::{Offset, TopicPartition};
 use vltava_protocol::record::batch::split_batches;
 
-use crate::log_access::PartitionAccess;
+use crate::log_access::Position;
+use crate::log_access::remote::Fetched;
 use crate::operators::table::key_of_version;
+use crate::runtime::reader::{ReadContext, Reader};
 use crate::state::changelog::{global_prefix, store_prefix};
 use crate::task::StreamTask;
 use crate::topology::{SourceTable, TableKind};
@@ -50,26 +52,29 @@ impl TableRepair {
     pub(crate) fn advance(
         &mut self,
         source: &TopicPartition,
-        log: &dyn PartitionAccess,
+        reader: &mut Reader,
+        cx: &ReadContext,
         task: &mut StreamTask,
     ) -> Option<bool> {
         match self.next {
-            Some(next) => self.read_keys(log, next)?,
+            Some(next) => self.read_keys(reader, next, cx)?,
             None => self.remove_rows(source, task),
         }
         Some(self.tables.is_empty())
     }
 
-    fn read_keys(&mut self, log: &dyn PartitionAccess, next: Offset) -> Option<()> {
-        // Until the end as it is now: a key whose record was just compacted away has a later one.
-        let view = log.view();
-        let from = next.max(view.log_start_offset);
-        if from >= view.high_watermark.max(self.dropped) {
-            self.next = None;
-            return Some(());
+    fn read_keys(&mut self, reader: &mut Reader, next: Offset, cx: &ReadContext) -> Option<()> {
+        let Fetched { view, batches, .. } =
+            reader.read(Position::at(next), READ_BYTES, cx).ok()??;
+        let end = view.high_watermark.max(self.dropped);
+        if batches.is_empty() && (view.log_start_offset..end).contains(&next) {
+            return None;
         }
-        let read = log.read(from, READ_BYTES).ok().filter(|read| !read.is_empty())?;
-        read.iter().try_for_each(|batches| self.add_keys(batches))
+        self.next = Some(next.max(view.log_start_offset));
+        batches.iter().try_for_each(|batches| self.add_keys(batches))?;
+        // Until the end as of this read: a key whose record was compacted away before has a later one.
+        self.next.take_if(|next| *next >= end);
+        Some(())
     }
 
     fn add_keys(&mut self, batches: &Bytes) -> Option<()> {

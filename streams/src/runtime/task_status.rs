@@ -8,7 +8,9 @@ use parking_lot::Mutex;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicId, TopicName, TopicPartition};
 
 use crate::log_access::{LogAccess, PartitionAccess, Position, TopicIdPartition};
+use crate::runtime::reader::Response;
 use crate::runtime::store_request::PendingRequest;
+use crate::runtime::waits::Waits;
 
 /// What a task shares with its pipeline. One input partition.
 pub(crate) struct TaskStatus {
@@ -27,6 +29,11 @@ pub(crate) struct TaskStatus {
     is_retired: AtomicBool,
     /// Another node leads the partition and runs the task.
     is_standby: AtomicBool,
+    /// Where the task reads this input.
+    location: Mutex<Location>,
+    pub(crate) waits: Waits,
+    /// Like `waits`, for a task that no node runs.
+    pub(crate) vacancy: Waits,
     /// The size of its state store.
     kept_bytes: AtomicU64,
     /// Requests about its stores that the task has not taken yet.
@@ -35,6 +42,15 @@ pub(crate) struct TaskStatus {
     log: OnceLock<(TopicName, TopicId)>,
     pub(crate) deleted_unread: MissingRecords,
     pub(crate) lost_after_reading: MissingRecords,
+}
+
+/// Where a task reads an input.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Location {
+    /// From the replica on this node.
+    Local,
+    /// From the leader on another node. `None` if that does not respond.
+    Remote(Option<Response>),
 }
 
 impl TaskStatus {
@@ -61,6 +77,9 @@ impl TaskStatus {
             works_since: Mutex::new(None),
             is_retired: AtomicBool::new(false),
             is_standby: AtomicBool::new(false),
+            location: Mutex::new(Location::Local),
+            waits: Waits::default(),
+            vacancy: Waits::default(),
             kept_bytes: AtomicU64::new(0),
             requests: Mutex::default(),
             log: OnceLock::new(),
@@ -189,6 +208,14 @@ impl TaskStatus {
 
     pub(crate) fn is_standby(&self) -> bool {
         self.is_standby.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn location(&self) -> Location {
+        *self.location.lock()
+    }
+
+    pub(crate) fn set_location(&self, location: Location) {
+        *self.location.lock() = location;
     }
 
     pub(crate) fn kept_bytes(&self) -> u64 {

@@ -12,12 +12,15 @@ use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{
-    CHANGELOG_PREFIX, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicName,
+    CHANGELOG_PREFIX, LeaderEpoch, NodeId, Offset, PartitionIndex, Timestamp, TopicId, TopicName,
     TopicPartition,
 };
+use vltava_protocol::record::batch::BatchHeader;
 
 use super::checker::Checker;
+use super::reads::Read;
 use super::replica::{Answer, Partition, Run};
+use crate::log_access::remote::RemoteRead;
 use crate::log_access::{
     AppendError, Committed, LogAccess, PartitionAccess, Pending, Position, Role, Ticket, Topic,
     TopicIdPartition, View, Watch,
@@ -48,6 +51,9 @@ pub(super) struct State {
     pub(super) late: VecDeque<Frame>,
     /// Appends whose responses are in transit.
     asked: Vec<(usize, usize, Answer)>,
+    pub(super) reads: Vec<Read>,
+    /// Replicas were added or removed, and the pipelines do not know it yet.
+    pub(super) is_reassigned: bool,
     pub(super) checker: Checker,
 }
 
@@ -62,6 +68,10 @@ pub(super) struct Machine {
     pub(super) full: u64,
     /// Reads from the disk fail until this time.
     pub(super) unreadable: u64,
+    /// Its reads from other nodes get no response until this time.
+    pub(super) reads_cut: u64,
+    /// Its reads from other nodes get no records until this time.
+    pub(super) reads_slow: u64,
     /// The error of its wall clock.
     pub(super) skew_ms: i64,
 }
@@ -87,6 +97,8 @@ impl Cluster {
             frames: BTreeMap::new(),
             late: VecDeque::new(),
             asked: Vec::new(),
+            reads: Vec::new(),
+            is_reassigned: false,
             checker: Checker::default(),
         };
         for topic in topics {
@@ -243,16 +255,13 @@ impl LogAccess for NodeLogs {
     }
 
     fn open(&self, tp: &TopicPartition) -> Option<Arc<dyn PartitionAccess>> {
+        let at = self.cluster.0.lock().partition_of(tp)?;
+        Some(Arc::new(Handle::open(&self.cluster, (at, self.node))))
+    }
+
+    fn leader(&self, tp: &TopicPartition) -> Option<NodeId> {
         let state = self.cluster.0.lock();
-        let at = state.partition_of(tp)?;
-        let id = state.partitions[at].id;
-        Some(Arc::new(Handle {
-            node: self.node,
-            cluster: self.cluster.clone(),
-            at,
-            id,
-            way: OnceLock::new(),
-        }))
+        Some(NodeId(state.partitions[state.partition_of(tp)?].leader()? as i32))
     }
 
     fn committed(&self, _: &str, partitions: &[TopicIdPartition]) -> Committed {
@@ -279,12 +288,19 @@ impl LogAccess for NodeLogs {
 }
 
 /// A partition as seen by one node. It keeps writing to the node that led when it first wrote.
-struct Handle {
+pub(super) struct Handle {
     node: usize,
     cluster: Arc<Cluster>,
     at: usize,
     id: TopicId,
     way: OnceLock<Option<(usize, Run)>>,
+}
+
+impl Handle {
+    pub(super) fn open(cluster: &Arc<Cluster>, (at, node): (usize, usize)) -> Self {
+        let id = cluster.0.lock().partitions[at].id;
+        Self { node, cluster: cluster.clone(), at, id, way: OnceLock::new() }
+    }
 }
 
 impl PartitionAccess for Handle {
@@ -295,15 +311,23 @@ impl PartitionAccess for Handle {
     fn view(&self) -> View {
         let mut state = self.cluster.0.lock();
         state.meanwhile((self.at, self.node));
-        let replica = &state.partitions[self.at].replicas[self.node];
-        let is_in_touch = replica.current + IN_TOUCH_MS > state.now;
+        let partition = &state.partitions[self.at];
+        if !partition.is_on(self.node) {
+            return View::NONE;
+        }
+        let (replica, is_voter) =
+            (&partition.replicas[self.node], partition.voters.contains(&self.node));
+        let is_in_touch = is_voter && replica.current + IN_TOUCH_MS > state.now;
+        let end = replica.high_watermark();
+        let high_watermark = partition.undecided.map_or(end, |undecided| undecided.min(end));
         View {
             log_start_offset: replica.start,
-            tombstones_dropped: state.partitions[self.at].dropped,
-            high_watermark: replica.high_watermark(),
+            tombstones_dropped: partition.dropped,
+            high_watermark,
+            withheld: end.0 - high_watermark.0,
             leader_epoch: LeaderEpoch(replica.epoch),
             role: if replica.is_confirmed() { Role::Leader } else { Role::Follower },
-            is_current: replica.is_confirmed() || !replica.is_leader && is_in_touch,
+            is_in_sync: replica.is_confirmed() || !replica.is_leader && is_in_touch,
         }
     }
 
@@ -313,12 +337,20 @@ impl PartitionAccess for Handle {
         if state.nodes[self.node].unreadable > state.now {
             return Err(ErrorCode::KafkaStorageError);
         }
-        let replica = &state.partitions[self.at].replicas[self.node];
+        let partition = &state.partitions[self.at];
+        if !partition.is_on(self.node) {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        let replica = &partition.replicas[self.node];
         if from < replica.start {
             return Err(ErrorCode::OffsetOutOfRange);
         }
         let (mut batches, mut bytes) = (Vec::new(), 0);
-        for batch in replica.batches_from(from) {
+        let is_decided = |batch: &&Bytes| {
+            let end = || BatchHeader::parse(batch).expect("a builder has built it").end_offset();
+            partition.undecided.is_none_or(|undecided| end() <= undecided)
+        };
+        for batch in replica.batches_from(from).take_while(is_decided) {
             if bytes > 0 && bytes + batch.len() > bytes_max {
                 break;
             }
@@ -326,6 +358,10 @@ impl PartitionAccess for Handle {
             batches.push(batch.clone());
         }
         Ok(batches)
+    }
+
+    fn read_remote(&self, from: Position, bytes_max: usize) -> Box<dyn RemoteRead> {
+        self.cluster.0.lock().begin_read((self.at, self.node), from, bytes_max)
     }
 
     fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> Option<Offset> {
@@ -348,9 +384,14 @@ impl PartitionAccess for Handle {
             return Err(AppendError::Invalid(ErrorCode::MessageTooLarge));
         }
         state.checker.on_append(&state.partitions, self.at, batch);
-        let replica = &state.partitions[self.at].replicas[self.node];
+        let partition = &state.partitions[self.at];
         if epoch.is_none() && self.way.get().is_none() {
-            let leader = if replica.is_leader { Some(self.node) } else { replica.leader };
+            let replica = &partition.replicas[self.node];
+            let leader = match () {
+                () if replica.is_leader => Some(self.node),
+                () if partition.voters.contains(&self.node) => replica.leader,
+                () => partition.leader(),
+            };
             let leader = leader.ok_or(AppendError::Elsewhere(None))?;
             let way = (leader != self.node).then(|| (leader, Run::default()));
             self.way.get_or_init(|| way);

@@ -290,7 +290,14 @@ impl Replica {
 pub(super) struct Partition {
     pub(super) tp: TopicPartition,
     pub(super) id: TopicId,
+    /// By node. Empty on nodes that do not have the partition.
     pub(super) replicas: Vec<Replica>,
+    /// The nodes whose replicas vote.
+    pub(super) voters: Vec<usize>,
+    /// A voter, and the node that will replace it when it has copied the log.
+    pub(super) moving: Option<(usize, usize)>,
+    /// The first offset of an open transaction.
+    pub(super) undecided: Option<Offset>,
     pub(super) losses: Vec<Loss>,
     /// Tombstones before this offset are removed.
     pub(super) dropped: Offset,
@@ -314,9 +321,37 @@ impl Partition {
             tp,
             id,
             replicas: (0..nodes).map(|_| Replica::new(nodes)).collect(),
+            voters: (0..nodes).collect(),
+            moving: None,
+            undecided: None,
             losses: Vec::new(),
             dropped: Offset::ZERO,
         }
+    }
+
+    /// Whether a node has a replica.
+    pub(super) fn is_on(&self, node: usize) -> bool {
+        self.voters.contains(&node) || self.moving.is_some_and(|(_, to)| to == node)
+    }
+
+    /// Ends a move if the new replica has all that the leader has. Returns whether it did.
+    pub(super) fn complete_move(&mut self) -> bool {
+        let (Some((from, to)), Some(node)) = (self.moving, self.leader()) else { return false };
+        let (leader, new) = (&self.replicas[node], &self.replicas[to]);
+        let state = |it: &Replica| (it.epoch, it.last(), it.committed, it.start);
+        if !leader.is_confirmed() || leader.epoch < self.epoch() || state(leader) != state(new) {
+            return false;
+        }
+        self.voters.retain(|voter| *voter != from);
+        self.voters.push(to);
+        self.moving = None;
+        // A deposed leader must not count what it has once sent there.
+        self.replicas.iter_mut().for_each(|replica| replica.matched[to] = 0);
+        let empty = Replica::new(self.replicas.len());
+        let mut old = std::mem::replace(&mut self.replicas[from], empty);
+        old.become_follower(old.epoch, None);
+        old.wake();
+        true
     }
 
     /// All replicas lose everything after the first `kept` entries. The next leader continues after a gap.
@@ -337,7 +372,8 @@ impl Partition {
         }
         let batches = truth.batches_from(Offset::ZERO).cloned().collect();
         self.losses.push(Loss { epoch, end, next, batches });
-        for replica in &mut self.replicas {
+        for node in (0..self.replicas.len()).filter(|node| self.is_on(*node)).collect::<Vec<_>>() {
+            let replica = &mut self.replicas[node];
             replica.log.clone_from(&log);
             (replica.committed, replica.current) = (log.len(), 0);
             replica.become_follower(epoch, None);
@@ -347,8 +383,12 @@ impl Partition {
 
     /// Compacts what all replicas have committed, and removes the tombstones there.
     pub(super) fn compact(&mut self) {
-        let entries = self.replicas.iter().map(|it| it.committed).min().unwrap_or_default();
-        let mut log = self.replicas[0].log[..entries].to_vec();
+        if self.moving.is_some() {
+            return;
+        }
+        let committed = self.voters.iter().map(|node| self.replicas[*node].committed);
+        let (entries, first) = (committed.min().unwrap_or_default(), self.voters[0]);
+        let mut log = self.replicas[first].log[..entries].to_vec();
         let mut newest = BTreeMap::new();
         for batch in log.iter().filter_map(|entry| entry.batch.as_ref()) {
             let (header, records) = parse(batch);
@@ -368,8 +408,10 @@ impl Partition {
             let fields = BatchFields { base_offset, leader_epoch, ..BatchFields::default() };
             *batch = builder.build_spanning(&fields, last_offset_delta).expect("not compressed");
         }
-        self.replicas.iter_mut().for_each(|it| it.log[..entries].clone_from_slice(&log));
-        self.dropped = self.replicas[0].end_of(entries);
+        for node in &self.voters {
+            self.replicas[*node].log[..entries].clone_from_slice(&log);
+        }
+        self.dropped = self.replicas[first].end_of(entries);
     }
 
     /// The last value of each key that is not deleted.
@@ -440,12 +482,12 @@ impl Partition {
         leaders.max_by_key(|(_, replica)| replica.epoch).map(|(node, _)| node)
     }
 
-    /// Starts an election among the nodes that the candidate can reach, including itself. Returns whether it
+    /// Starts an election among the voters that the candidate can reach, including itself. Returns whether it
     /// wins.
     pub(super) fn elect(&mut self, candidate: usize, reachable: &[usize], now: u64) -> bool {
         let last = self.replicas[candidate].last();
         let votes = reachable.iter().filter(|node| self.replicas[**node].last() <= last).count();
-        if votes * 2 <= self.replicas.len() {
+        if votes * 2 <= self.voters.len() {
             return false;
         }
         let epochs = reachable.iter().map(|node| self.replicas[*node].epoch);
@@ -520,7 +562,7 @@ impl Partition {
     fn count(&mut self, node: usize) {
         let leader = &mut self.replicas[node];
         leader.matched[node] = leader.log.len();
-        let mut matched = leader.matched.clone();
+        let mut matched: Vec<_> = self.voters.iter().map(|voter| leader.matched[*voter]).collect();
         matched.sort_unstable_by(|one, other| other.cmp(one));
         let most = matched[matched.len() / 2];
         if most > 0 && leader.log[most - 1].epoch == leader.epoch {

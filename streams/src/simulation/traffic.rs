@@ -82,8 +82,8 @@ impl State {
 
     /// Starts an election for a node.
     pub(super) fn elect(&mut self, at: usize, node: usize) {
-        let nodes = 0..self.nodes.len();
-        let reachable: Vec<_> = nodes.filter(|other| self.hears(at, node, *other)).collect();
+        let voters = self.partitions[at].voters.iter().copied();
+        let reachable: Vec<_> = voters.filter(|other| self.hears(at, node, *other)).collect();
         if reachable.contains(&node) {
             self.partitions[at].elect(node, &reachable, self.now);
         }
@@ -91,31 +91,35 @@ impl State {
 
     /// Followers copy missing entries, and elect a new leader if there is none.
     fn replicate(&mut self, at: usize) {
-        let (now, nodes) = (self.now, self.nodes.len());
+        let (now, nodes, voters) = (self.now, self.nodes.len(), self.partitions[at].voters.clone());
         for from in 0..nodes {
             if !self.partitions[at].replicas[from].is_leader || !self.works(from) {
                 continue;
             }
             for to in (0..nodes).filter(|to| *to != from) {
-                if self.hears(at, from, to) && self.random.random_ratio(2, 3) {
+                if self.partitions[at].is_on(to)
+                    && self.hears(at, from, to)
+                    && self.random.random_ratio(2, 3)
+                {
                     let most = [1, 3, 1000][self.random.random_range(0..3)];
                     let is_answered = self.random.random_ratio(9, 10);
                     self.partitions[at].copy(from, to, most, is_answered, now);
                 }
             }
             let leader = &self.partitions[at].replicas[from];
-            let heard = leader.heard.iter().enumerate();
-            let heard = heard.filter(|(to, at)| *to == from || **at + IN_TOUCH_MS > now).count();
-            if leader.is_leader && heard * 2 <= nodes && self.random.random_ratio(1, 10) {
+            let is_heard = |to: &&usize| **to == from || leader.heard[**to] + IN_TOUCH_MS > now;
+            let heard = voters.iter().filter(is_heard).count();
+            if leader.is_leader && heard * 2 <= voters.len() && self.random.random_ratio(1, 10) {
                 self.partitions[at].resign(from);
             }
         }
         let is_led = self.partitions[at].leader().is_some_and(|leader| {
-            (0..nodes).filter(|node| self.hears(at, leader, *node)).count() * 2 > nodes
+            voters.iter().filter(|node| self.hears(at, leader, **node)).count() * 2 > voters.len()
         });
         if !is_led && self.random.random_ratio(1, 20) {
-            let node = self.random.random_range(0..nodes);
+            let node = voters[self.random.random_range(0..voters.len())];
             self.elect(at, node);
         }
+        self.is_reassigned |= self.partitions[at].complete_move();
     }
 }

@@ -15,9 +15,7 @@ use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::record::{Header, Record as WireRecord, Records};
 
 use crate::record::RawRecord;
-use crate::repartition::{
-    InputWatermark, Progress, RepartitionInput, UNSEEN_MS, is_repartition, watermark,
-};
+use crate::repartition::{InputWatermark, Progress, RepartitionInput, is_repartition, watermark};
 use crate::state::output::OutputBatch;
 use crate::state::store::StateStore;
 use crate::task::placement::Placement;
@@ -65,8 +63,6 @@ pub struct Outputs {
     pub(crate) time: Timestamp,
     /// The upper limit of the task's time: writers to its inputs may still emit records that are this old.
     pub(crate) time_max: Timestamp,
-    /// How far time stays behind the writers' watermarks: see [`UNSEEN_MS`].
-    unseen_ms: i64,
     /// The newest time of the writers, and how much they had read by then.
     pub(crate) upstream: (Timestamp, i64),
     /// The inputs that are repartition topics.
@@ -139,7 +135,6 @@ impl Outputs {
             state: StateStore::default(),
             time: NEVER,
             time_max: Timestamp(i64::MAX),
-            unseen_ms: 0,
             upstream: (Timestamp::NONE, 0),
             repartition_inputs: Vec::new(),
             bytes: 0,
@@ -293,7 +288,7 @@ impl Outputs {
 
     /// The time that is certain after a record or watermark with this timestamp.
     fn certain(&self, time: Timestamp) -> Timestamp {
-        Timestamp(time.0.saturating_sub(self.unseen_ms)).min(self.time_max)
+        time.min(self.time_max)
     }
 
     /// The task's time, or the record's if there is none yet.
@@ -311,7 +306,6 @@ impl Outputs {
         let newest = all.iter().map(|input| input.newest).max();
         let limit = all.iter().map(|input| input.limit).min();
         self.time_max = limit.unwrap_or(Timestamp(i64::MAX));
-        self.unseen_ms = if all.iter().any(|it| it.is_unseen) { UNSEEN_MS } else { 0 };
         if let Some(newest) = newest {
             let read = all.iter().map(|input| input.read).fold(0, i64::wrapping_add);
             self.upstream = (newest, read);

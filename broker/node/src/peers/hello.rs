@@ -44,6 +44,8 @@ pub enum Purpose {
     Reads,
     /// Batches for partitions that the listener leads.
     Appends,
+    /// Reads by pipelines, of partitions that the listener leads.
+    PipelineReads,
 }
 
 /// The dialer's message.

@@ -15,6 +15,7 @@ use vltava_client::stream::Stream;
 use vltava_protocol::ids::NodeId;
 use vltava_replication::codec::{EpochFilter, PeerFrame, decode};
 use vltava_replication::replica::message::PeerMessage;
+use vltava_streams::log_access::PartitionAccess;
 
 use super::appends::{self, Append, Appending, Refused};
 use super::directory_key::{Side, proven_key};
@@ -22,13 +23,14 @@ use super::hello::{Answer, HELLO_MAX, Hello, NO_CLUSTER_YET, Purpose, Refusal};
 use super::identity::NodeIdentity;
 use super::intake::{Intake, READ_BYTES};
 use super::outbox::Lane;
+use super::reads::{self, Read};
 use super::{Peers, hello, tls};
 use crate::limits::connections::{ActiveRequest, ConnectionLimit, Slot, SlotGuard};
 use crate::limits::request_memory::RequestMemory;
 use crate::tasks;
 
 /// The maximum number of connections that one member may use for requests. It has one more for each
-/// lane, and one for appends.
+/// lane, one for appends, and one for the reads of pipelines.
 pub(super) const REQUESTS_MAX: usize = 8;
 /// The same for requests that may wait for records, and must not hold up the others.
 pub(super) const READS_MAX: usize = 1024;
@@ -63,6 +65,9 @@ pub trait PeerService: Send + Sync + 'static {
 
     /// Appends a batch to a partition that this node leads.
     fn append(&self, append: Append) -> Result<Appending, Refused>;
+
+    /// The local replica that a pipeline of another node wants to read.
+    fn open(&self, read: &Read) -> Option<Arc<dyn PartitionAccess>>;
 
     /// Whether the cluster has a member with exactly this identity.
     fn is_member(&self, node: &NodeIdentity) -> impl Future<Output = bool> + Send;
@@ -273,6 +278,10 @@ async fn serve_connection(
         },
         Purpose::Appends => {
             appends::receive(stream, intake, |append| shared.service.append(append)).await
+        }
+        Purpose::PipelineReads => {
+            let open = |read: &Read| shared.service.open(read);
+            reads::server::serve(stream, intake, shared.peers.timeout(), open).await
         }
         Purpose::Frames(lane) => {
             shared.peers.add_member(&hello.from);

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use vltava_replication::codec::FRAME_VERSION;
+use vltava_streams::log_access::PartitionAccess;
 
 use super::appends::{Append, Appending, Refused};
 use super::directory_key::DirectoryKey;
@@ -13,6 +14,7 @@ use super::hello::{Answer, receive_hello};
 use super::intake::Intake;
 use super::listener::{PeerListener, PeerService};
 use super::messages::DiscardMetadata;
+use super::reads::Read;
 use super::request::PeerRefusal;
 use super::*;
 use crate::limits::request_memory::RequestMemory;
@@ -135,6 +137,10 @@ impl PeerService for Counting {
         Err(Refused { code: 1, value: 0 })
     }
 
+    fn open(&self, _: &Read) -> Option<Arc<dyn PartitionAccess>> {
+        None
+    }
+
     async fn is_member(&self, _: &NodeIdentity) -> bool {
         true
     }
@@ -199,7 +205,12 @@ async fn secret_alone_cannot_impersonate_a_node() {
     let members = [row(1, &first), row(2, &second)];
     let (_listener, peers, address) = listen_with(&Arc::default(), Some(first)).await;
     peers.learn_keys(&members);
-    for purpose in [Purpose::Requests, Purpose::Appends, Purpose::Frames(Lane::Control)] {
+    for purpose in [
+        Purpose::Requests,
+        Purpose::Appends,
+        Purpose::PipelineReads,
+        Purpose::Frames(Lane::Control),
+    ] {
         let hello = Hello::new(identity(2), purpose);
         let (_, found) = hello::dial(&address, &hello, Some(&second)).await.unwrap();
         assert_eq!(found.key.as_ref(), Some(&members[0].key));

@@ -1,5 +1,5 @@
-//! One partition as pipelines see it: reads use the local replica, and appends go to the leader on any node.
-//! The leader validates the batches like those of clients.
+//! One partition as pipelines see it: reads use the local replica or the leader, and appends go to the
+//! leader on any node. The leader validates the batches like those of clients.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -18,17 +18,20 @@ use vltava_protocol::record::batch::BatchHeader;
 use vltava_replication::replica::AppendRefused;
 use vltava_storage::log::ReadError;
 use vltava_storage::producers::ProducerError;
+use vltava_streams::log_access::remote::{ReadError, RemoteRead};
 use vltava_streams::log_access::{
-    AppendError, PartitionAccess, Pending, Role, Ticket, View, Watch,
+    AppendError, PartitionAccess, Pending, Position, Role, Ticket, View, Watch,
 };
 
+use super::remote::begin_read;
 use crate::Node;
 use crate::partition::admission::{Appended, Writer};
 use crate::partition::committed::read_committed;
 use crate::partition::{AckFuture, Partition, Waiter};
 use crate::peers::appends::{Append, AppendSession, Appending, Refused};
+use crate::peers::reads::Read;
 
-/// A pipeline's handle of a partition: reads the local replica, and appends at the leader on any node.
+/// A pipeline's handle of a partition.
 pub(super) struct ClusterPartition {
     node: Weak<Node>,
     topic_id: TopicId,
@@ -83,29 +86,23 @@ impl PartitionAccess for ClusterPartition {
     }
 
     fn view(&self) -> View {
+        let leader = || self.node.upgrade()?.peers.leaders.get(self.topic_id, self.tp.partition);
         let Some(local) = self.local() else {
-            return View {
-                log_start_offset: Offset::ZERO,
-                tombstones_dropped: Offset::ZERO,
-                high_watermark: Offset::ZERO,
-                leader_epoch: LeaderEpoch::NONE,
-                role: Role::Follower,
-                is_current: false,
-            };
+            // A new task starts there. Otherwise it would report earlier records as deleted unread.
+            let log_start_offset = leader().map_or(Offset::ZERO, |it| it.log_start_offset);
+            return View { log_start_offset, ..View::NONE };
         };
         // Read the leadership first, so that the view includes everything that it has confirmed.
         let (leadership, view) = (local.leadership(), local.view());
         let is_reachable = || {
-            let node = self.node.upgrade()?;
-            let leader = node.peers.leaders.get(self.topic_id, self.tp.partition)?;
+            let (node, leader) = (self.node.upgrade()?, leader()?);
             // A lagging replica could mistake its log for the complete one.
             Some(leader.in_sync.contains(&node.node_id) && node.peers.is_alive(leader.node))
         };
         View {
-            // Records of an open transaction may follow, with older timestamps than those of later ones.
-            is_current: view.last_stable_offset == view.high_watermark
-                && (leadership.confirmed
-                    || !leadership.is_leader && is_reachable().unwrap_or(false)),
+            is_in_sync: leadership.confirmed
+                || !leadership.is_leader && is_reachable().unwrap_or(false),
+            withheld: view.high_watermark.0 - view.last_stable_offset.0,
             log_start_offset: view.log_start_offset,
             tombstones_dropped: view.tombstones_dropped,
             high_watermark: view.last_stable_offset,
@@ -121,6 +118,14 @@ impl PartitionAccess for ClusterPartition {
     fn read(&self, from: Offset, bytes_max: usize) -> Result<Vec<Bytes>, ErrorCode> {
         let view = self.local().ok_or(ErrorCode::NotLeaderOrFollower)?.view();
         read_committed(&view, from, bytes_max).map_err(|error| read_code(&error))
+    }
+
+    fn read_remote(&self, from: Position, bytes_max: usize) -> Box<dyn RemoteRead> {
+        let Some(node) = self.node.upgrade() else { return Box::new(ReadError::Unreachable) };
+        begin_read(
+            &node,
+            Read { topic: self.topic_id, partition: self.tp.partition, from, bytes_max },
+        )
     }
 
     fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> Option<Offset> {

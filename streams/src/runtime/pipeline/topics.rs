@@ -144,7 +144,7 @@ fn is_written(access: &dyn LogAccess, name: &TopicName, topic: Topic) -> bool {
     (0..topic.partitions).any(|partition| {
         let tp = TopicPartition::new(name.clone(), PartitionIndex(partition));
         let view = access.open(&tp).map(|partition| partition.view());
-        view.is_none_or(|view| !view.is_current || view.high_watermark > Offset::ZERO)
+        view.is_none_or(|view| !view.is_current() || view.high_watermark > Offset::ZERO)
     })
 }
 

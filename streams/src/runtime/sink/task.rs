@@ -18,6 +18,7 @@ use crate::record::RawRecord;
 use crate::runtime::blocking::{Signal, wait};
 use crate::runtime::shared::Shared;
 use crate::runtime::sink_status::SinkStatus;
+use crate::runtime::waits::Cause;
 use crate::task::outputs::Outputs;
 use crate::task::panic_message;
 use crate::task::processor::{OnFault, ProcessorId};
@@ -110,7 +111,10 @@ impl SinkTask {
         let is_leader = view.role == Role::Leader;
         // Two writers would do no harm, but one is enough.
         self.status.task.set_standby(!is_leader);
-        if !is_leader || self.pipeline.is_paused() {
+        let is_resting = !is_leader || self.pipeline.is_paused();
+        let transaction = Cause::transaction(&self.status.task.tp, &view, self.narrowing.position);
+        self.status.task.waits.set(transaction.filter(|_| !is_resting), Instant::now());
+        if is_resting {
             (self.connection, self.polled_at) = (None, None);
             if !is_leader {
                 // An error on this node does not matter any more.

@@ -2,48 +2,99 @@
 //! are still idle. A writer that has reported itself as idle may have new input since, and be slow or without
 //! a leader. Then time waits for it.
 
-use std::sync::Arc;
-
-use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicName, TopicPartition};
+use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 
 use super::StatefulExecutor;
 use crate::bugs::{Bug, planted};
-use crate::log_access::PartitionAccess;
-use crate::repartition::{RepartitionInput, UNSEEN, is_repartition};
+use crate::repartition::{RepartitionInput, is_repartition};
+use crate::runtime::reader::{ReadContext, Reader};
 use crate::runtime::shared::Shared;
+use crate::runtime::waits::{Cause, WaitReason};
 
-/// For each repartition input and each of its writers: the user partitions that the writer reads.
-pub(super) struct Writers(Vec<Vec<Vec<Arc<dyn PartitionAccess>>>>);
-
-/// The end of a partition without contact to its leader: there may be more records.
+/// The end of a partition that may have more records.
 const UNSURE: Offset = Offset(i64::MAX);
 
+/// Watches what the writers of a task read.
+#[derive(Default)]
+pub(super) struct Writers {
+    /// For each repartition input and each of its writers: the user partitions that the writer reads.
+    sources: Vec<Vec<Vec<Source>>>,
+    /// Topics have not changed since these were opened.
+    is_valid: bool,
+}
+
+struct Source {
+    tp: TopicPartition,
+    /// `None` if the partition does not exist.
+    reader: Option<Reader>,
+}
+
+/// The topics that the writers of a repartition topic read.
+fn topics_before<'p>(pipeline: &'p Shared, input: &RepartitionInput) -> &'p [TopicName] {
+    let program = pipeline.program();
+    program.written_from(&input.source.topic).map_or(&[], |from| program.read_with(&from))
+}
+
 impl Writers {
-    fn open(pipeline: &Shared, inputs: &[RepartitionInput]) -> Self {
-        let (program, access) = (pipeline.program(), pipeline.access());
-        let of_input = |input: &RepartitionInput| {
-            let from = program.written_from(&input.source.topic);
-            let read = from.map_or(&[][..], |from| program.read_with(&from));
-            let read: Vec<_> = read.iter().filter(|topic| !is_repartition(topic)).collect();
-            let of_task = |task| {
-                let tp =
-                    |topic: &TopicName| TopicPartition::new(topic.clone(), PartitionIndex(task));
-                read.iter().filter_map(|topic| access.open(&tp(topic))).collect()
-            };
-            (0..input.writers).map(of_task).collect()
-        };
-        Self(inputs.iter().map(of_input).collect())
+    /// Call this when topics have changed.
+    pub(super) fn invalidate(&mut self) {
+        self.is_valid = false;
+    }
+
+    /// Cancels all reads from other nodes.
+    pub(super) fn cancel(&mut self) {
+        *self = Self::default();
+    }
+
+    /// Opens the partitions. Reads in progress are kept: without them, time would stop at each change of an
+    /// unrelated topic.
+    fn open(&mut self, pipeline: &Shared, inputs: &[RepartitionInput]) {
+        self.sources.resize_with(inputs.len(), Vec::new);
+        for (input, tasks) in inputs.iter().zip(&mut self.sources) {
+            tasks.resize_with(input.writers as usize, Vec::new);
+            for (sources, task) in tasks.iter_mut().zip(0..) {
+                let mut known = std::mem::take(sources).into_iter();
+                let topics = topics_before(pipeline, input).iter();
+                for topic in topics.filter(|topic| !is_repartition(topic)) {
+                    let tp = TopicPartition::new(topic.clone(), PartitionIndex(task));
+                    let known = known.next().and_then(|source| source.reader);
+                    let reader = pipeline.access().open(&tp).map(|access| {
+                        let is_same = |it: &Reader| it.access().topic_id() == access.topic_id();
+                        known.filter(is_same).unwrap_or_else(|| Reader::new(access))
+                    });
+                    sources.push(Source { tp, reader });
+                }
+            }
+        }
+        self.is_valid = true;
     }
 }
 
-/// The end of a partition, as far as this node knows.
-fn end_of(partition: &dyn PartitionAccess) -> Offset {
-    let view = partition.view();
-    match view.leader_epoch {
-        // There is no replica here.
-        LeaderEpoch::NONE => UNSEEN,
-        _ if !view.is_current => UNSURE,
-        _ => view.high_watermark,
+impl Source {
+    /// The end of the partition, as far as this node knows. A leader on another node is asked only whether
+    /// there is anything after the position at which the writer has reported itself as idle.
+    fn end(&mut self, idle_at: impl FnOnce() -> Option<Offset>, cx: &ReadContext) -> Offset {
+        let Some(reader) = &mut self.reader else { return Offset::ZERO };
+        let view = reader.local_view(cx).unwrap_or_else(|| {
+            match idle_at() {
+                Some(position) => reader.probe(position, cx),
+                None => reader.cancel(),
+            }
+            reader.view()
+        });
+        match () {
+            () if reader.is_remote() && planted(Bug::RemoteWriterNotSeen) => Offset::ZERO,
+            () if view.is_current() => view.high_watermark,
+            () => UNSURE,
+        }
+    }
+
+    /// Why the writer cannot count as idle, if this partition is the reason.
+    fn cause(&self) -> Option<Cause> {
+        let reader = self.reader.as_ref()?;
+        let (view, error) = (reader.view(), reader.error());
+        let error = error.map(|error| Cause::new(error.into(), &self.tp, view.high_watermark.0));
+        error.or_else(|| Cause::transaction(&self.tp, &view, view.high_watermark))
     }
 }
 
@@ -51,21 +102,42 @@ impl StatefulExecutor {
     /// Looks up how much the writers still have to read, and applies their watermarks. Call this before
     /// applying watermarks that were just read or replayed, so that the ends are at least as new as these.
     pub(super) fn update_writers(&mut self) {
-        let inputs = self.task.repartition_inputs();
+        let (inputs, rows) = self.task.repartition_inputs();
         if inputs.is_empty() {
             return;
         }
         if planted(Bug::NewInputOfIdleWriterIgnored) {
             return self.task.apply_watermarks();
         }
-        let writers = self.writers.get_or_insert_with(|| Writers::open(&self.pipeline, inputs));
-        for (input, tasks) in inputs.iter_mut().zip(&writers.0) {
-            let ends = |read: &Vec<Arc<dyn PartitionAccess>>| {
-                read.iter().map(|partition| end_of(partition.as_ref())).collect()
+        if !self.writers.is_valid {
+            self.writers.open(&self.pipeline, inputs);
+        }
+        let cx = self.inputs.context();
+        for (input, tasks) in inputs.iter_mut().zip(&mut self.writers.sources) {
+            let ends = |(sources, task): (&mut Vec<Source>, i32)| {
+                let idle_at =
+                    |at: usize| input.progress_of(rows, task)?.1.idle?.positions.get(at).copied();
+                let sources = sources.iter_mut().enumerate();
+                sources.map(|(at, source)| source.end(|| idle_at(at), cx)).collect()
             };
-            input.ends = tasks.iter().map(ends).collect();
+            input.ends = tasks.iter_mut().zip(0..).map(ends).collect();
         }
         self.task.apply_watermarks();
+    }
+
+    /// The writer that holds back time while a timer or a join with a global table waits for it.
+    pub(super) fn slowest_writer(&mut self) -> Option<Cause> {
+        if self.task.next_due().is_none() && !self.inputs.awaits_tables() {
+            return None;
+        }
+        let (inputs, rows) = self.task.repartition_inputs();
+        inputs.iter().zip(&self.writers.sources).find_map(|(input, tasks)| {
+            let (task, read) = input.slowest_writer(rows)?;
+            let topic = topics_before(&self.pipeline, input).first()?;
+            let tp = TopicPartition::new(topic.clone(), PartitionIndex(task));
+            let cause = tasks.get(task as usize)?.iter().find_map(Source::cause);
+            Some(cause.unwrap_or_else(|| Cause::new(WaitReason::Writer, &tp, read)))
+        })
     }
 
     /// Adds watermarks to the outputs of an entry.
@@ -79,7 +151,7 @@ impl StatefulExecutor {
 
     /// Whether to check again later, because no waker is called when the contact to a leader returns.
     pub(super) fn is_unsure_of_writers(&mut self) -> bool {
-        let inputs = self.task.repartition_inputs().iter();
+        let inputs = self.task.repartition_inputs().0.iter();
         inputs.flat_map(|input| &input.ends).flatten().any(|end| *end == UNSURE)
     }
 }

@@ -488,7 +488,8 @@ impl PartitionAccess for Replica {
             high_watermark: Offset(state.end),
             leader_epoch: state.epoch(),
             role: if state.is_gone { Role::Offline } else { Role::Leader },
-            is_current: !state.is_gone,
+            is_in_sync: !state.is_gone,
+            withheld: 0,
         }
     }
 

@@ -1,0 +1,180 @@
+//! Serves the reads of another node's pipelines.
+//!
+//! **Invariant:** a read does not stay [`ReadState::Waiting`] when there are records. If the disk or the
+//! connection delays them, the read becomes pending again.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Wake;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufWriter};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::{AbortHandle, JoinSet};
+use vltava_streams::log_access::PartitionAccess;
+use vltava_streams::log_access::remote::{ReadError, ReadState};
+
+use super::READS_MAX;
+use super::frames::{PING, READ_BYTES, Read, Request, encode_response};
+use crate::peers::intake::Intake;
+use crate::tasks;
+
+/// The limit for the records that are being read or sent to one node. It is not shared, so that a node that
+/// stalls holds up no other.
+const TRANSIT_BYTES_MAX: usize = 16 << 20;
+/// Each read of the disk takes at least this much of the limit, which also bounds their threads.
+const TRANSIT_BYTES_MIN: usize = 1 << 20;
+/// Responses that wait to be sent. Beyond this, reads wait.
+const QUEUED_MAX: usize = 1024;
+/// After this time without its records, a waiting read is reported as pending.
+const SLOW: Duration = Duration::from_millis(50);
+/// Pings per node timeout.
+const PINGS: u32 = 2;
+
+/// A response, and the share of the limit that it holds until it is sent.
+type Queued = (u64, ReadState, Option<OwnedSemaphorePermit>);
+
+/// What the reads of one connection share.
+#[derive(Clone)]
+struct Responder {
+    queue: mpsc::Sender<Queued>,
+    capacity: Arc<Semaphore>,
+}
+
+/// Is woken when a partition changes.
+#[derive(Default)]
+struct Changed(Notify);
+
+impl Wake for Changed {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}
+
+/// Serves the reads that arrive from another node, until its connection ends. `timeout` is the node timeout,
+/// and `open` returns the local replica of a partition.
+pub(in crate::peers) async fn serve(
+    stream: impl AsyncRead + AsyncWrite,
+    mut intake: Intake,
+    timeout: Duration,
+    open: impl Fn(&Read) -> Option<Arc<dyn PartitionAccess>>,
+) -> io::Result<()> {
+    let (mut reader, writer) = tokio::io::split(stream);
+    let (queue, queued) = mpsc::channel(QUEUED_MAX);
+    let responder = Responder { queue, capacity: Arc::new(Semaphore::new(TRANSIT_BYTES_MAX)) };
+    let receiving = async {
+        // Aborted when the connection ends.
+        let mut tasks = JoinSet::new();
+        let mut reads: HashMap<u64, AbortHandle> = HashMap::new();
+        let mut ping = tokio::time::interval(timeout / PINGS);
+        ping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                frame = intake.frame(&mut reader, |_| READ_BYTES) => match Request::decode(&frame?)? {
+                    Request::Cancel(id) => reads.remove(&id).iter().for_each(AbortHandle::abort),
+                    Request::Read(id, read) => {
+                        // Reads that the other node has seen end may still be counted here.
+                        if reads.len() >= 2 * READS_MAX || reads.contains_key(&id) {
+                            return Err(io::Error::other("too many reads, or two with one id"));
+                        }
+                        reads.insert(id, tasks.spawn(responder.clone().run(id, read, open(&read))));
+                    }
+                },
+                Some(ended) = tasks.join_next() => match ended {
+                    Ok(id) => drop(reads.remove(&id)),
+                    Err(error) if error.is_cancelled() => {}
+                    Err(error) => return Err(io::Error::other(error)),
+                },
+                // If the queue is full, other bytes are on their way.
+                _ = ping.tick(), if !reads.is_empty() => {
+                    drop(responder.queue.try_send((PING, ReadState::Pending, None)));
+                }
+            }
+        }
+    };
+    let Err(error): io::Result<Infallible> = tokio::select! {
+        failure = receiving => failure,
+        failure = send(writer, queued) => failure,
+    };
+    if error.kind() == io::ErrorKind::UnexpectedEof { Ok(()) } else { Err(error) }
+}
+
+/// Sends the queued responses, in their order.
+async fn send(
+    writer: impl AsyncWrite + Unpin,
+    mut queued: mpsc::Receiver<Queued>,
+) -> io::Result<Infallible> {
+    let mut writer = BufWriter::new(writer);
+    loop {
+        let (id, response, _capacity) = queued.recv().await.ok_or(io::ErrorKind::NotConnected)?;
+        let (head, batches) = encode_response(id, response);
+        writer.write_all(&head).await?;
+        for batch in batches {
+            writer.write_all(&batch).await?;
+        }
+        if queued.is_empty() {
+            writer.flush().await?;
+        }
+    }
+}
+
+impl Responder {
+    /// Responds to a read until it is done. Returns its id.
+    async fn run(self, id: u64, read: Read, log: Option<Arc<dyn PartitionAccess>>) -> u64 {
+        let Some(log) = log else {
+            self.send((id, ReadState::Done(Err(ReadError::NoLeader)), None)).await;
+            return id;
+        };
+        let changed = Arc::new(Changed::default());
+        let _watch = log.watch(changed.clone().into());
+        let mut sent = ReadState::Pending;
+        loop {
+            let mut reading = pin!(self.read(&log, read));
+            let (state, capacity) = tokio::select! {
+                biased;
+                read = &mut reading => read,
+                () = tokio::time::sleep(SLOW), if sent != ReadState::Pending => {
+                    sent = ReadState::Pending;
+                    self.send((id, ReadState::Pending, None)).await;
+                    reading.await
+                }
+            };
+            if matches!(state, ReadState::Done(_)) {
+                self.send((id, state, capacity)).await;
+                return id;
+            }
+            drop(capacity);
+            if state != sent {
+                sent = state.clone();
+                self.send((id, state, None)).await;
+            }
+            changed.0.notified().await;
+        }
+    }
+
+    /// Reads the partition, within the limit and on a thread that may block.
+    async fn read(
+        &self,
+        log: &Arc<dyn PartitionAccess>,
+        Read { from, bytes_max, .. }: Read,
+    ) -> (ReadState, Option<OwnedSemaphorePermit>) {
+        if let Some(state) = ReadState::without_records(log.as_ref(), from, bytes_max) {
+            return (state, None);
+        }
+        let bytes = bytes_max.max(TRANSIT_BYTES_MIN) as u32;
+        let capacity = self.capacity.clone().acquire_many_owned(bytes).await.ok();
+        let log = log.clone();
+        // The thread holds the capacity, because it continues if the read is canceled.
+        let read =
+            tasks::spawn_blocking(move || (ReadState::of(log.as_ref(), from, bytes_max), capacity));
+        read.await.unwrap_or((ReadState::Done(Err(ReadError::Unreadable)), None))
+    }
+
+    async fn send(&self, response: Queued) {
+        // This fails only when the connection has ended.
+        drop(self.queue.send(response).await);
+    }
+}

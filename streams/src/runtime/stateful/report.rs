@@ -1,0 +1,58 @@
+//! Reports the lag of a stateful task, and what it waits for.
+
+use std::time::Instant;
+
+use vltava_protocol::ids::TopicPartition;
+
+use super::StatefulExecutor;
+use crate::runtime::waits::{Cause, WaitReason};
+
+impl StatefulExecutor {
+    /// Call this at the end of each turn. Returns when the task needs its next one at the latest.
+    pub(super) fn report(&mut self) -> Option<Instant> {
+        let is_active = !self.inputs.first().is_standby();
+        let due = if is_active {
+            self.inputs.observe()
+        } else {
+            // Only active tasks read from other nodes.
+            self.writers.cancel();
+            None
+        };
+        let postponed = self.wait_schedule.postpone(self.now);
+        if postponed.is_none() {
+            self.list_causes(is_active);
+        }
+        due.into_iter().chain(postponed).min()
+    }
+
+    fn list_causes(&mut self, is_active: bool) {
+        let first = self.inputs.first().clone();
+        let is_restoring = !is_active && self.leadership.epoch().is_some();
+        let is_reading = is_active && !self.pipeline.is_paused() && !self.is_stopped();
+        let mut causes = Vec::new();
+        if is_restoring {
+            causes.push(Cause::new(WaitReason::Restore, &first.led(), 0));
+        } else if is_active {
+            self.list_writes(&first.led(), &mut causes);
+        }
+        if is_reading {
+            causes.extend(self.slowest_writer());
+        }
+        // The first input stands for the task.
+        for (at, status) in self.inputs.statuses().enumerate() {
+            causes.extend(self.inputs.cause(at, &self.task).filter(|_| is_reading));
+            status.waits.set(causes.drain(..), self.now);
+        }
+    }
+
+    /// Lists what the task has written, and is not committed.
+    fn list_writes(&self, log: &TopicPartition, causes: &mut Vec<Cause>) {
+        if !self.steps.are_committed() {
+            causes.push(Cause::new(WaitReason::Changelog, log, self.steps.committed() as i64));
+        }
+        if let Some(output) = self.delivery.oldest() {
+            causes.push(Cause::new(WaitReason::Output, &output.tp, output.first));
+        }
+        causes.extend(self.task.unknown_topics().next().map(Cause::missing_output));
+    }
+}
