@@ -18,7 +18,7 @@ use vltava_protocol::record::batch::BatchHeader;
 use vltava_replication::replica::AppendRefused;
 use vltava_storage::log::ReadError;
 use vltava_storage::producers::ProducerError;
-use vltava_streams::log_access::remote::{ReadError, RemoteRead};
+use vltava_streams::log_access::remote::{self, RemoteRead};
 use vltava_streams::log_access::{
     AppendError, PartitionAccess, Pending, Position, Role, Ticket, View, Watch,
 };
@@ -121,7 +121,9 @@ impl PartitionAccess for ClusterPartition {
     }
 
     fn read_remote(&self, from: Position, bytes_max: usize) -> Box<dyn RemoteRead> {
-        let Some(node) = self.node.upgrade() else { return Box::new(ReadError::Unreachable) };
+        let Some(node) = self.node.upgrade() else {
+            return Box::new(remote::ReadError::Unreachable);
+        };
         begin_read(
             &node,
             Read { topic: self.topic_id, partition: self.tp.partition, from, bytes_max },

@@ -92,7 +92,7 @@ impl Source {
     /// Why the writer cannot count as idle, if this partition is the reason.
     fn cause(&self) -> Option<Cause> {
         let reader = self.reader.as_ref()?;
-        let (view, error) = (reader.view(), reader.error());
+        let (view, error) = (reader.view(), reader.response().and_then(Result::err));
         let error = error.map(|error| Cause::new(error.into(), &self.tp, view.high_watermark.0));
         error.or_else(|| Cause::transaction(&self.tp, &view, view.high_watermark))
     }
