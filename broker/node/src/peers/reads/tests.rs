@@ -169,7 +169,8 @@ fn invalid_responses_are_errors() {
 #[tokio::test]
 async fn invalid_requests_end_the_connection_with_an_error() {
     let mut twice = BytesMut::new();
-    [1, 1].into_iter().for_each(|id| Request::Read(id, read(10)).put(&mut twice));
+    Request::Read(1, read(10)).put(&mut twice);
+    Request::Read(1, read(20)).put(&mut twice);
     let mut short = BytesMut::new();
     short.put_u32(9);
     short.put_bytes(0, 9);
