@@ -2,7 +2,7 @@
 
 use vltava_client::Client;
 use vltava_client::coordinator::CoordinatorKey;
-use vltava_tests::harness::{Cluster, Tested};
+use vltava_tests::harness::{Cluster, Tested, eventually};
 
 use super::{NODES, TIMEOUT};
 use crate::suite::BINARY;
@@ -14,9 +14,9 @@ pub(super) fn first_broker_fails() -> Tested {
     let first = cluster.node(1).bootstrap().to_owned();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut client = runtime.block_on(Client::connect(&first, TIMEOUT))?;
-    cluster.await_that(|_| {
+    eventually("the client knows all nodes", || {
         let view = runtime.block_on(client.cluster(Some(&[]), false))?;
-        Ok((view.nodes.len() == NODES).then_some(()))
+        Ok(view.nodes.len() == NODES)
     })?;
     cluster.node(1).kill9()?;
     runtime.block_on(client.coordinator(CoordinatorKey::Group("any")))?;
