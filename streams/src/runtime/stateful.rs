@@ -34,7 +34,8 @@ use crate::runtime::silence::{Silence, TICK};
 use crate::runtime::stamp::Stamp;
 use crate::runtime::store_request::StoreReply;
 use crate::runtime::task_status::TaskStatus;
-use crate::runtime::{Job, Pause, RETRY, TaskBudget, Turn};
+use crate::runtime::waits::WaitSchedule;
+use crate::runtime::{Job, Pause, TaskBudget, Turn};
 use crate::state::changelog;
 use crate::state::compactor::ChangelogCompactor;
 use crate::state::output::{self, Output, OutputBatch};
@@ -43,6 +44,7 @@ use crate::task::StreamTask;
 
 mod leadership;
 mod progress;
+mod report;
 mod restore;
 mod start;
 mod steps;
@@ -96,7 +98,8 @@ pub(crate) struct StatefulExecutor {
     silence: Option<Silence>,
     watermarks: WatermarkSchedule,
     /// The source partitions of the tasks that write to its inputs.
-    writers: Option<writers::Writers>,
+    writers: writers::Writers,
+    wait_schedule: WaitSchedule,
     /// The task time in the last entry.
     written_time: Timestamp,
     compactor: ChangelogCompactor,
@@ -160,7 +163,8 @@ impl StatefulExecutor {
             reported_loss: None,
             silence: None,
             watermarks: WatermarkSchedule::new(),
-            writers: None,
+            writers: writers::Writers::default(),
+            wait_schedule: WaitSchedule::default(),
             written_time: Timestamp::NONE,
             compactor: ChangelogCompactor::default(),
             fault: None,
@@ -328,7 +332,10 @@ impl StatefulExecutor {
         }
         for output in delivered {
             self.task.state().put(&output.delivered(), Some(&output.end().to_be_bytes()));
-            self.pipeline.observe(output.first_timestamp, self.since.elapsed(), output.records);
+            // An earlier run has written a replayed output, and has usually delivered it, too.
+            if !output.is_replayed() {
+                self.pipeline.observe(output.first_timestamp, self.since.elapsed(), output.records);
+            }
         }
         failure
     }
@@ -547,9 +554,11 @@ impl StatefulExecutor {
 impl Job for StatefulExecutor {
     fn turn(&mut self, now: Instant, waker: &Waker) -> Turn {
         self.now = now;
+        self.inputs.begin_turn(now, waker);
         if self.watched != self.pipeline.changes() {
             self.watched = self.pipeline.changes();
-            (self.watch, self.writers) = (None, None);
+            self.watch = None;
+            self.writers.invalidate();
             self.inputs.count_writers(&self.pipeline, &mut self.task);
         }
         self.watch.get_or_insert_with(|| {
@@ -568,12 +577,7 @@ impl Job for StatefulExecutor {
             return Turn::Done;
         }
         let entry_due = self.progress.due().filter(|_| self.leadership.epoch().is_some());
-        match advanced {
-            Ok(true) => Turn::Again,
-            Ok(false) | Err(Pause::Woken) => entry_due.map_or(Turn::Wait, Turn::WaitUntil),
-            Err(Pause::Until(due)) => Turn::WaitUntil(entry_due.map_or(due, |it| it.min(due))),
-            Err(Pause::Retry) => Turn::WaitUntil(now + RETRY),
-        }
+        Turn::after(advanced, now, self.report().into_iter().chain(entry_due).min())
     }
 
     #[cfg(test)]

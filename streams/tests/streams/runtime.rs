@@ -14,6 +14,7 @@ mod changes;
 mod disk;
 mod faults;
 mod guarantees;
+mod latency;
 mod memory_log;
 mod mining;
 mod patterns;

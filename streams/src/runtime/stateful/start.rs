@@ -27,6 +27,8 @@ use crate::state::changelog;
 pub(super) struct Start {
     /// An operator may have set offsets that are not applied yet.
     may_be_reset: bool,
+    /// It has asked the coordinator, and has no answer yet.
+    pub(super) needs_coordinator: bool,
     asked: Option<Committed>,
     /// The operator's offsets by input, from the coordinator's answer until the start ends.
     reset: Option<Vec<Option<Position>>>,
@@ -107,6 +109,7 @@ impl StatefulExecutor {
         waker: &Waker,
     ) -> Result<Vec<Option<Position>>, Pause> {
         let (access, pipeline) = (self.pipeline.access(), self.pipeline.name());
+        self.start.needs_coordinator = true;
         let asked = self.start.asked.get_or_insert_with(|| {
             let partitions: Vec<_> = self.inputs.statuses().map(|it| it.partition()).collect();
             if of_operator {
@@ -116,7 +119,7 @@ impl StatefulExecutor {
             }
         });
         let Poll::Ready(offsets) = asked.poll(waker) else { return Err(Pause::Woken) };
-        self.start.asked = None;
+        (self.start.asked, self.start.needs_coordinator) = (None, offsets.is_err());
         offsets.map_err(|code| {
             tracing::debug!(pipeline, ?code, "cannot read the committed offsets");
             Pause::Retry
@@ -133,6 +136,7 @@ impl StatefulExecutor {
             return Err(Pause::Retry);
         }
         let (access, pipeline) = (self.pipeline.access(), self.pipeline.name());
+        self.start.needs_coordinator = true;
         let commit = self.start.commit.get_or_insert_with(|| {
             let positions = self.inputs.statuses().map(|it| (it.partition(), it.committable()));
             let is_skipped = planted(Bug::ResetAppliedTwice);

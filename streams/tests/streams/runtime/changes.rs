@@ -20,7 +20,7 @@ fn assert_stopped(pipeline: &Pipeline, words: &str) {
     for task in pipeline.status().tasks {
         assert!(task.stopped.as_ref().is_some_and(|it| it.contains(words)), "{task:?}");
     }
-    assert!(!pipeline.is_running());
+    until("offsets that an operator may set", || !pipeline.is_running());
 }
 
 /// Counts the records of `source`, which it may join with a table and merge with another topic.

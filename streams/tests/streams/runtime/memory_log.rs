@@ -528,7 +528,8 @@ impl PartitionAccess for Replica {
                 () if state.is_follower => Role::Follower,
                 () => Role::Leader,
             },
-            is_current: !state.is_gone,
+            is_in_sync: !state.is_gone,
+            withheld: 0,
         }
     }
 
