@@ -1,4 +1,4 @@
-//! Simulates stateful pipelines on several nodes, in one thread and in virtual time.
+//! Simulates pipelines on several nodes, in one thread and in virtual time.
 //!
 //! The executors, the task manager, the committer and the purger are the real ones. The logs below them are
 //! simulated: their leaders change, their disks fill up, and their messages arrive late or never. On five
@@ -39,6 +39,7 @@ use replica::Partition;
 
 mod checker;
 mod cluster;
+mod guarantees;
 mod moves;
 mod programs;
 mod reads;
@@ -100,6 +101,7 @@ impl World {
         let log_of = |first: &TopicName| changelog::name_of(built.name(), first);
         topics.extend(firsts.iter().map(log_of));
         let cluster = Cluster::new(seed, nodes, &topics, partitions);
+        cluster.0.lock().prepare_changes(program);
         cluster.0.lock().scatter();
         {
             let State { partitions: all, checker, topics, .. } = &mut *cluster.0.lock();
@@ -107,12 +109,16 @@ impl World {
                 for partition in 0..partitions as usize {
                     let at = |topic: &TopicName| topics[topic].1[partition];
                     let inputs = built.read_with(first).iter().map(at).collect();
-                    checker.add_task(all, at(&log_of(first)), inputs);
+                    checker.add_task(all, at(&log_of(first)), inputs, program);
                 }
             }
         }
         let mut rate = |_| if random.random() { random.random_range(50..500) } else { 0 };
-        let faults = std::array::from_fn(&mut rate);
+        let mut faults = std::array::from_fn(&mut rate);
+        if program.moves_offsets() {
+            // Offsets without an epoch cannot follow an input that loses its end.
+            faults[11] = 0;
+        }
         let remote_faults = [rate(0) / 10, rate(0), rate(0)];
         let sizes = [1, 200, 1 << 20];
         let budget = TaskBudget {
@@ -149,12 +155,16 @@ impl World {
         self.begun + Duration::from_millis(self.cluster.0.lock().now)
     }
 
-    fn start(&mut self, node: usize) {
+    fn start_process(&mut self, node: usize) {
         self.cluster.0.lock().nodes[node].is_up = true;
         let runtime = Runtime::manual(self.budget);
         let logs = Arc::new(NodeLogs { node, cluster: self.cluster.clone() });
-        let is_upgraded = self.program != Program::Upgraded || self.is_upgraded;
-        let program = self.program.build_version(is_upgraded || self.random.random());
+        let is_new = match self.program {
+            Program::Upgraded => self.is_upgraded || self.random.random(),
+            Program::Switched => self.is_upgraded && self.random.random(),
+            _ => true,
+        };
+        let program = self.program.build_version(is_new);
         let pipeline = Pipeline::start(program, logs, &runtime).expect("all is there");
         self.processes[node] = Some(Process { runtime, pipeline });
     }
@@ -293,6 +303,7 @@ impl World {
     /// Gives the tasks up to `most` turns on each node, then checks the invariants.
     fn turns(&mut self, most: usize) -> Result<bool, String> {
         self.connect_nodes();
+        self.spread_metadata();
         let mut is_idle = true;
         for (node, process) in self.processes.iter().enumerate() {
             let Some(process) = process else { continue };
@@ -339,6 +350,7 @@ impl World {
             let passed = if self.random.random_ratio(1, 20) { 200 } else { self.pace_ms };
             self.cluster.0.lock().now += self.random.random_range(1..=passed);
             self.draw_faults();
+            self.draw_changes(step);
             let often = if self.unsent.is_empty() { 1 + self.batch_max as u32 / 20 } else { 1 };
             if self.random.random_ratio(1, 3 * often) {
                 self.produce();
@@ -429,6 +441,9 @@ impl World {
 
     /// Returns what is wrong or missing, if anything.
     fn check_results(&self) -> Result<(), String> {
+        if self.program.is_changed() {
+            return self.check_changed();
+        }
         if self.program != Program::Tables {
             return self.program.check(&self.found());
         }
@@ -470,14 +485,20 @@ fn number_in(variable: &str) -> Option<u64> {
 
 /// The first draw of a history.
 fn draw_program(random: &mut ChaCha8Rng) -> Program {
-    Program::ALL[random.random_range(0..Program::ALL.len())]
+    match Program::ALL[random.random_range(0..Program::ALL.len())] {
+        Program::Counts if random.random() => Program::Stateless,
+        Program::Upgraded if random.random() => Program::Switched,
+        Program::Dedup if random.random() => Program::Reset,
+        program => program,
+    }
 }
 
 /// Seeds that differ from run to run.
 fn random_seeds(count: u64) -> Vec<u64> {
     let name = std::env::var("VLTAVA_SIM_PROGRAM").ok();
     let only = name.map(|name| {
-        let found = Program::ALL.into_iter().find(|program| format!("{program:?}") == name);
+        let mut drawn = (0..1000).map(|seed| draw_program(&mut ChaCha8Rng::seed_from_u64(seed)));
+        let found = drawn.find(|program| format!("{program:?}") == name);
         found.expect("VLTAVA_SIM_PROGRAM is the name of a program")
     });
     let is_wanted = |seed: &u64| {

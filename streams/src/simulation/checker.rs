@@ -15,6 +15,8 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerId, Timestamp, TopicPart
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader};
 use vltava_protocol::record::record::Records;
 
+use super::guarantees::Starts;
+use super::programs::Program;
 use super::replica::Partition;
 use crate::log_access::Position;
 use crate::state::changelog;
@@ -36,6 +38,8 @@ pub(super) struct Checker {
     tasks: Vec<Task>,
     /// How many committed entries of each partition were checked.
     seen: Vec<usize>,
+    /// Tasks may run without a changelog, and then write batches without a producer.
+    is_at_least_once: bool,
     pub(super) violation: Option<String>,
 }
 
@@ -47,6 +51,8 @@ struct Task {
     inputs: Vec<usize>,
     /// Each input record leaves a trace.
     is_traced: bool,
+    /// Its input and where it may start there, if that is not only the log start.
+    starts: Option<(TopicPartition, Starts)>,
     rows: StateStore,
     /// The hash of its state after each entry.
     folds: BTreeMap<Offset, u64>,
@@ -81,7 +87,9 @@ pub(super) fn records<'a>(batches: impl Iterator<Item = &'a Bytes>) -> Vec<(Offs
         let header = BatchHeader::parse(batch).expect("a builder has built it");
         for record in Records::new(&batch[BATCH_HEADER_BYTES..], header.record_count) {
             let record = record.expect("a builder has built it");
-            let (Some(key), Some(value)) = (record.key, record.value) else { continue };
+            let (key, Some(value)) = (record.key.unwrap_or_default(), record.value) else {
+                continue;
+            };
             let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
             let time = header.timestamp_of(record.timestamp_delta);
             let offset = header.offset_of(record.offset_delta);
@@ -107,13 +115,23 @@ fn hash_all(rows: &StateStore) -> u64 {
 }
 
 impl Checker {
-    pub(super) fn add_task(&mut self, partitions: &[Partition], log: usize, inputs: Vec<usize>) {
+    pub(super) fn add_task(
+        &mut self,
+        partitions: &[Partition],
+        log: usize,
+        inputs: Vec<usize>,
+        program: Program,
+    ) {
+        self.is_at_least_once = program == Program::Switched;
         let Partition { tp, id, .. } = &partitions[log];
         let is_traced =
             inputs.iter().all(|at| !partitions[*at].tp.topic.as_str().starts_with("__"));
         self.tasks.push(Task {
             producer: output::producer_of(*id, tp.partition),
             log,
+            starts: program
+                .moves_offsets()
+                .then(|| (partitions[inputs[0]].tp.clone(), Starts::new())),
             inputs,
             is_traced,
             rows: StateStore::default(),
@@ -123,6 +141,27 @@ impl Checker {
             long: (0, None, 0),
         });
         self.seen.resize(partitions.len(), 0);
+    }
+
+    /// The inputs of the tasks that may start elsewhere, and where.
+    pub(super) fn starts(&mut self) -> impl Iterator<Item = (&TopicPartition, &mut Starts)> {
+        self.tasks.iter_mut().filter_map(|task| task.starts.as_mut()).map(|(tp, it)| (&*tp, it))
+    }
+
+    /// Checks that the tasks have read their inputs to the end, and delivered all outputs.
+    pub(super) fn check_complete(&self, partitions: &[Partition]) -> Result<(), String> {
+        for task in &self.tasks {
+            for input in task.inputs.iter().map(|at| &partitions[*at]) {
+                let read = changelog::position(&task.rows, &input.tp, input.id);
+                if read.map_or(Offset::ZERO, |it| it.offset) != input.truth().high_watermark() {
+                    return Err(format!("{} is read up to {read:?}", input.tp));
+                }
+            }
+            if let Some((tp, _)) = task.outputs.iter().find(|(_, (all, done))| *done < all.len()) {
+                return Err(format!("{tp} lacks outputs"));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn fail(&mut self, what: String) {
@@ -184,6 +223,9 @@ impl Checker {
         }
         self.apply_committed(partitions);
         let (tp, header) = (&partitions[at].tp, BatchHeader::parse(batch).expect("it was built"));
+        if self.is_at_least_once && !header.has_producer() {
+            return;
+        }
         let task = self.tasks.iter().find(|task| task.producer == header.producer_id);
         let outputs = task.and_then(|task| task.outputs.get(tp));
         let (outputs, delivered) =
@@ -332,7 +374,9 @@ impl Task {
             let found = inputs.map(|it| changelog::position(rows, &it.tp, it.id));
             found.map(|it| it.unwrap_or(Position::at(Offset::ZERO))).collect()
         };
-        let before = positions(&self.rows);
+        let mut before = positions(&self.rows);
+        let first = &partitions[self.inputs[0]];
+        let last = changelog::position(&self.rows, &first.tp, first.id);
         let mut sum = *self.folds.values().next_back().expect("there is the first");
         let header = BatchHeader::parse(batch).expect("a builder has built it");
         let mut outputs = Vec::new();
@@ -347,6 +391,9 @@ impl Task {
         }
         self.folds.insert(end, sum);
         let after = positions(&self.rows);
+        if let Some((_, starts)) = &mut self.starts {
+            before[0] = starts.on_entry((last, after[0]), header.leader_epoch, &outputs)?;
+        }
         let (mut consumed, mut traced) = (Vec::new(), Vec::new());
         for ((input, from), to) in self.inputs.iter().zip(before).zip(after) {
             let read = partitions[*input].read_between(from, to);

@@ -18,6 +18,7 @@ use vltava_protocol::ids::{
 use vltava_protocol::record::batch::BatchHeader;
 
 use super::checker::Checker;
+use super::guarantees::Changes;
 use super::reads::Read;
 use super::replica::{Answer, Partition, Run};
 use crate::log_access::remote::RemoteRead;
@@ -44,7 +45,8 @@ pub(super) struct State {
     pub(super) nodes: Vec<Machine>,
     pub(super) topics: BTreeMap<TopicName, (TopicId, Vec<usize>)>,
     pub(super) partitions: Vec<Partition>,
-    committed: BTreeMap<TopicPartition, Position>,
+    pub(super) committed: BTreeMap<TopicPartition, Position>,
+    pub(super) changes: Changes,
     /// Frames in transit between nodes, in the order of each connection.
     pub(super) frames: BTreeMap<(usize, usize), VecDeque<Frame>>,
     /// Frames whose sender has timed out, but which still arrive.
@@ -94,6 +96,7 @@ impl Cluster {
             topics: BTreeMap::new(),
             partitions: Vec::new(),
             committed: BTreeMap::new(),
+            changes: Changes::default(),
             frames: BTreeMap::new(),
             late: VecDeque::new(),
             asked: Vec::new(),
@@ -109,7 +112,7 @@ impl Cluster {
 }
 
 impl State {
-    fn create(&mut self, topic: &TopicName, partitions: i32) {
+    pub(super) fn create(&mut self, topic: &TopicName, partitions: i32) {
         let number = self.topics.len() + 1;
         let id: TopicId = format!("{number:A>21}A").parse().expect("it has 22 digits");
         let first = self.partitions.len();
@@ -233,7 +236,7 @@ impl LogAccess for NodeLogs {
     fn topic(&self, name: &TopicName) -> Option<Topic> {
         let state = self.cluster.0.lock();
         let (id, partitions) = state.topics.get(name)?;
-        let partitions = partitions.len() as i32;
+        let partitions = state.changes.partitions(self.node, name, partitions.len() as i32)?;
         Some(Topic { id: *id, partitions, batch_bytes_max: BATCH_BYTES_MAX })
     }
 
@@ -252,7 +255,7 @@ impl LogAccess for NodeLogs {
     }
 
     fn create_changelog(&self, _: &TopicName, _: i32, _: &TopicName) -> Pending<ErrorCode> {
-        known(Err(ErrorCode::UnknownTopicOrPartition))
+        known(self.cluster.0.lock().create_changelog(self.node))
     }
 
     fn delete_topics(&self, _: &[TopicName]) -> Pending<ErrorCode> {
@@ -260,6 +263,7 @@ impl LogAccess for NodeLogs {
     }
 
     fn open(&self, tp: &TopicPartition) -> Option<Arc<dyn PartitionAccess>> {
+        self.topic(&tp.topic).filter(|topic| tp.partition.0 < topic.partitions)?;
         let at = self.cluster.0.lock().partition_of(tp)?;
         Some(Arc::new(Handle::open(&self.cluster, (at, self.node))))
     }
@@ -270,21 +274,15 @@ impl LogAccess for NodeLogs {
     }
 
     fn committed(&self, _: &str, partitions: &[TopicIdPartition]) -> Committed {
-        let state = self.cluster.0.lock();
-        let position = |it: &TopicIdPartition| state.committed.get(&it.tp).copied();
-        known(Ok(partitions.iter().map(position).collect()))
+        known(self.cluster.0.lock().offsets(self.node, partitions, false))
     }
 
     fn operator_offsets(&self, _: &str, partitions: &[TopicIdPartition]) -> Committed {
-        known(Ok(vec![None; partitions.len()]))
+        known(self.cluster.0.lock().offsets(self.node, partitions, true))
     }
 
     fn commit(&self, _: &str, positions: &[(TopicIdPartition, Position)]) -> Pending<ErrorCode> {
-        let mut state = self.cluster.0.lock();
-        for (TopicIdPartition { tp, .. }, position) in positions {
-            state.committed.insert(tp.clone(), *position);
-        }
-        known(Ok(()))
+        known(self.cluster.0.lock().commit(self.node, positions))
     }
 
     fn offset_retention(&self) -> Duration {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use vltava_protocol::ids::Timestamp;
 
 use super::checker::Plain;
+use super::guarantees::GROWING;
 use crate::task::chain::Root;
 use crate::{Event, Stream, Topology, Utf8, int64, raw, tumbling, utf8, within};
 
@@ -45,6 +46,12 @@ pub(super) enum Program {
     Upgraded,
     /// Keeps a compacted topic as a table, and as a global one. Its tombstones are removed early.
     Tables,
+    /// Has no state. Gives each record a random key or none, and writes it to a topic that grows.
+    Stateless,
+    /// Like `Stateless`, but at least once until a node starts with the newer version.
+    Switched,
+    /// Like `Counts`, with offsets that are reset while no node runs.
+    Reset,
 }
 
 /// The final results.
@@ -82,6 +89,18 @@ fn number(records: Stream<Root<Utf8, Utf8>>) {
         out.text(&format!("{number} {draw} {}", count.unwrap_or(0) + 1));
     });
     counted.to("out");
+}
+
+/// Gives the records a key that differs if they are processed again, or none.
+fn spread(records: Stream<Root<Utf8, Utf8>>) {
+    let keyed = records.flat_map((raw(), utf8()), |record, out| {
+        let key = DRAWN.get() % 7;
+        out.emit(
+            (key > 1).then(|| key.to_string()).as_deref().map(str::as_bytes),
+            Some(record.value.as_bytes()),
+        );
+    });
+    keyed.to(GROWING);
 }
 
 /// Groups the records by another key, so that each task gets some from each partition.
@@ -159,6 +178,16 @@ impl Program {
         Self::Tables,
     ];
 
+    /// Whether an operator changes its topics or its offsets: see [`super::guarantees`].
+    pub(super) fn is_changed(self) -> bool {
+        self == Self::Stateless || self.moves_offsets()
+    }
+
+    /// Whether its tasks start at offsets that are not in their changelog.
+    pub(super) fn moves_offsets(self) -> bool {
+        matches!(self, Self::Switched | Self::Reset)
+    }
+
     pub(super) fn sources(self) -> &'static [&'static str] {
         if matches!(self, Self::Merged | Self::Joined) { &["in", "other"] } else { &["in"] }
     }
@@ -173,7 +202,8 @@ impl Program {
         let records = || traced(&t, "in");
         match self {
             Self::Tables => tables(&t),
-            Self::Counts => number(records()),
+            Self::Counts | Self::Reset => number(records()),
+            Self::Stateless | Self::Switched => spread(records()),
             Self::Groups => number(grouped(records())),
             Self::Merged => number(records().merge(traced(&t, "other"))),
             Self::Windows => {
@@ -215,6 +245,7 @@ impl Program {
                 }
             }
         }
+        let t = if self == Self::Switched && !is_new { t.at_least_once() } else { t };
         t.build().expect("it is right")
     }
 
@@ -234,6 +265,12 @@ impl Program {
         };
         match self {
             Self::Tables => unreachable!("the checker has their rows"),
+            Self::Switched | Self::Reset => unreachable!("they may read records twice"),
+            Self::Stateless => {
+                let made: BTreeMap<_, _> = outputs.iter().map(|(_, value)| parts(value)).collect();
+                count(all.len())?;
+                (made == draws).then_some(()).ok_or("the outputs differ from the traces".to_owned())
+            }
             Self::Counts | Self::Groups | Self::Merged | Self::Upgraded => {
                 let mut counts = BTreeMap::new();
                 for (key, value) in &outputs {
