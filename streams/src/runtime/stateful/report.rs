@@ -53,6 +53,8 @@ impl StatefulExecutor {
         if let Some(output) = self.delivery.oldest() {
             causes.push(Cause::new(WaitReason::Output, &output.tp, output.first));
         }
-        causes.extend(self.task.unknown_topics().next().map(Cause::missing_output));
+        // Topics are looked up before an entry is written.
+        let unknown = self.task.unknown_topics().next().filter(|_| self.has_changes);
+        causes.extend(unknown.map(Cause::missing_output));
     }
 }
