@@ -271,6 +271,10 @@ impl TaskInfo {
         // While user code runs, the task does not notice that a wait is over.
         let is_waiting = stopped.is_none() && task.working_time() < Duration::from_secs(1);
         let waits = task.waits.get(now).or(task.vacancy.get(now)).filter(|_| is_waiting);
+        // Records of an open transaction cannot be read, but they are at least as old as the wait for them.
+        let waited_ms = waits.as_ref().filter(|_| lag > 0).map_or(0, |wait| wait.ms as i64);
+        let lag_ms =
+            oldest.map_or(waited_ms, |oldest| logs.now().0.saturating_sub(oldest.0).max(0));
         Self {
             topic: task.tp.topic.to_string(),
             partition: task.tp.partition.0,
@@ -280,7 +284,7 @@ impl TaskInfo {
             is_lag_unknown,
             remote: matches!(location, Some(Location::Remote(_))),
             waits,
-            lag_ms: oldest.map_or(0, |oldest| logs.now().0.saturating_sub(oldest.0).max(0)),
+            lag_ms,
             working_ms: task.working_time().as_millis() as u64,
             kept_bytes: task.kept_bytes(),
             node: node.map(|node| node.0),
