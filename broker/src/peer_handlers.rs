@@ -37,6 +37,7 @@ use vltava_node::peers::messages::{
 use vltava_node::peers::request::relay::Relay;
 use vltava_node::peers::request::{Call, PeerApi, PeerRefusal, PeerRequest, Reply};
 use vltava_node::peers::{Peers, membership};
+use vltava_node::stream_port::find_offset::FindOffset;
 use vltava_node::stream_port::partition_access::append_for;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::NodeId;
@@ -52,6 +53,7 @@ mod console;
 mod describe_node;
 mod describe_pipeline;
 mod discard_metadata;
+mod find_offset;
 mod heartbeat;
 mod join_cluster;
 mod lags;
@@ -147,6 +149,7 @@ static HANDLERS: &[Handler] = &[
     handler!(console, queries::History).up_to(LIST_BYTES_MAX),
     handler!(relay, Relay),
     handler!(list_leaders, ListLeaders),
+    handler!(find_offset, FindOffset),
 ];
 
 /// Provides this node's services to other nodes.

@@ -54,6 +54,10 @@ pub(crate) enum Bug {
     TableKeptOverDropped,
     /// A task notes in its state that it has read its global tables, but appends no entry for that.
     TablesReadNotWritten,
+    /// A task without input reports that its readers need not wait for its event time.
+    IdleTaskReleasesEventTime,
+    /// A new leader does not restore the newest event time that its task has read.
+    ClocksNotRestored,
 }
 
 #[cfg(test)]
@@ -90,6 +94,8 @@ impl Bug {
         Self::OthersForgotten,
         Self::OthersTimersDropped,
         Self::TableKeptOverDropped,
+        Self::IdleTaskReleasesEventTime,
+        Self::ClocksNotRestored,
         Self::TablesReadNotWritten,
     ];
 }

@@ -4,6 +4,7 @@
 use std::fmt::{Debug, Display, Formatter, Result};
 
 use crate::operators::encryption::KeyError;
+use crate::runtime::backfill::FinishError;
 use crate::runtime::pipeline::RunError;
 use crate::runtime::query::QueryError;
 use crate::topology::plan::BuildError;
@@ -18,4 +19,4 @@ macro_rules! as_displayed {
     )+};
 }
 
-as_displayed!(BuildError, KeyError, QueryError, RunError);
+as_displayed!(BuildError, FinishError, KeyError, QueryError, RunError);

@@ -54,7 +54,9 @@
 //!   rebuilt from the changelog.
 //! - **Time belongs to the task**, so a filter does not stop it. Timers run before the first record with a
 //!   later timestamp. After `group_by`, watermarks between the records carry the time of every writing task,
-//!   and the slowest one counts.
+//!   and the slowest one counts. Tables that are only looked up have no part in it.
+//! - **Event time never follows the wall clock.** `timed` decides which records are late, from the order in
+//!   their partition alone, and no task's time passes that of a `timed` before it.
 //! - **Equal keys must be in one task.** Producers have different partitioners, so operators count the keys
 //!   in the wrong partition, and fail a record that could never meet equal ones.
 //! - **A changed program stops before it loses state.** The changelog contains the name and the shape of
@@ -99,13 +101,14 @@ pub use format::{
 pub use operators::encryption::{KeyError, Keys};
 pub use operators::{
     Clusters, Event, Excess, GlobalTable, Items, JoinWindow, Rate, Reject, Rules, Store, Table,
-    Tried, Windowed, Work, expiring, k_means, linked, per_second, rules, within,
+    Timed, Tried, Windowed, Work, expiring, k_means, linked, per_second, rules, within,
 };
 pub use pattern::{
     AfterMatch, Candidate, Found, Pattern, PatternError, Seen, Taken, Times, in_any_order, one_of,
     step,
 };
 pub use record::{RawRecord, Record};
+pub use runtime::backfill::FinishError;
 pub use runtime::pipeline::{Host, Pipeline, PipelineWatch, RunError};
 pub use runtime::query::{Answered, Kept, QueryError, ROWS_MAX, StoreReader};
 pub use runtime::status::{Missing, NodeStatus, PipelineStatus, Quantiles, TaskInfo};
@@ -120,10 +123,12 @@ pub use topology::operator::Function;
 pub use topology::plan::BuildError;
 pub use topology::sink::{Sink, SinkConnection, SinkError, SinkSource};
 pub use topology::stream::{BoxedStream, End, Stream};
+pub use topology::timing::Start;
 pub use topology::{Program, Topology};
 pub use typed::{Parsed, Typed, typed};
 pub use vltava_protocol::ids::Timestamp;
+pub use windows::zone::ZoneError;
 pub use windows::{
-    RecordWindows, SessionWindows, TimeWindows, WINDOW_HEADER, Window, hopping, records, sessions,
-    sliding, tumbling,
+    PARTIAL_HEADER, RecordWindows, SessionWindows, TimeWindows, WINDOW_HEADER, Window, hopping,
+    records, sessions, sliding, tumbling,
 };

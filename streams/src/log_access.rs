@@ -58,6 +58,14 @@ pub trait LogAccess: Send + Sync {
     /// Like [`Self::committed`], but only offsets to which an operator has reset the application.
     fn operator_offsets(&self, application: &str, partitions: &[TopicIdPartition]) -> Committed;
 
+    /// Asks the leader of a partition for the offset of the first committed record at or after `time`. If
+    /// there is none, or without a time, the result is the end of the committed records.
+    fn find_offset(
+        &self,
+        tp: &TopicPartition,
+        time: Option<Timestamp>,
+    ) -> Box<dyn Ticket<Result<Offset, ErrorCode>>>;
+
     /// Commits the positions of an application.
     fn commit(
         &self,

@@ -8,7 +8,7 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::record::{Headers, Records};
 
 use crate::format::{Format, Malformed};
-use crate::windows::Window;
+use crate::windows::{PARTIAL_HEADER, Window};
 
 /// The bytes of a record, without formats, and its origin.
 ///
@@ -98,6 +98,11 @@ impl<'a, K: Format, V: Format> Record<'a, K, V> {
         Record { key: self.key, value, raw: RawRecord { value: bytes, ..self.raw } }
     }
 
+    /// The record with another timestamp.
+    pub(crate) fn with_timestamp(self, timestamp: Timestamp) -> Self {
+        Self { raw: RawRecord { timestamp, ..self.raw }, ..self }
+    }
+
     /// The same record with a shorter lifetime, to combine it with data made from it.
     pub(crate) fn shorten<'short>(self) -> Record<'short, K, V>
     where
@@ -112,7 +117,7 @@ impl<'a, K: Format, V: Format> Record<'a, K, V> {
         self.raw
     }
 
-    /// The timestamp of the input record.
+    /// The timestamp of the input record, or the time that [`timed`](crate::Stream::timed) has read from it.
     pub fn timestamp(&self) -> Timestamp {
         self.raw.timestamp
     }
@@ -135,6 +140,12 @@ impl<'a, K: Format, V: Format> Record<'a, K, V> {
     /// The window, if this record is the result of one. It is also available after a topic.
     pub fn window(&self) -> Option<Window> {
         Window::read(self.raw.headers)
+    }
+
+    /// Whether this record is the result of a window that may lack records, because the window began before
+    /// the pipeline's [start](crate::Topology::start_at), or before the time to which it was reset.
+    pub fn is_partial(&self) -> bool {
+        self.raw.headers.iter().any(|header| header.key == PARTIAL_HEADER.as_bytes())
     }
 }
 

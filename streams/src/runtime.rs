@@ -29,6 +29,7 @@ use crate::state::store::budget::StateBudget;
 #[cfg_attr(all(target_os = "linux", not(feature = "portable")), path = "runtime/linux.rs")]
 mod unix;
 
+pub(crate) mod backfill;
 mod blocking;
 mod committer;
 mod delivery;

@@ -29,11 +29,14 @@ use crate::task::outputs::Outputs;
 use crate::task::processor::{
     Fault, FaultCause, InputBatch, Meter, Policy, Rest, Run, Stage, Stop, TaskContext,
 };
+use crate::task::time::InputTime;
 
 pub(crate) mod chain;
+pub(crate) mod clocks;
 pub(crate) mod outputs;
 pub(crate) mod placement;
 pub(crate) mod processor;
+pub(crate) mod time;
 
 /// The size to which the buffer for decompressed records shrinks after each batch.
 const SCRATCH_BYTES_KEPT_MAX: usize = 4 << 20;
@@ -62,6 +65,7 @@ pub(crate) struct Input {
     /// The leader epoch of the last batch that was started.
     leader_epoch: LeaderEpoch,
     pub(crate) stages: Vec<Box<dyn Stage>>,
+    time: InputTime,
     /// The rest of a partly processed batch, by its first offset.
     rest: Option<(Offset, Rest)>,
     /// A buffer for the decompressed records of one batch.
@@ -73,9 +77,10 @@ impl Input {
         source: TopicPartition,
         position: Offset,
         stages: Vec<Box<dyn Stage>>,
+        time: InputTime,
     ) -> Self {
         let leader_epoch = LeaderEpoch::NONE;
-        Self { source, position, leader_epoch, stages, rest: None, scratch: Vec::new() }
+        Self { source, position, leader_epoch, stages, time, rest: None, scratch: Vec::new() }
     }
 }
 
@@ -237,13 +242,14 @@ impl StreamTask {
         until: Timestamp,
     ) -> Option<Rest> {
         let Self { inputs, outputs, policy, meters, stop, step_bytes_max, notes } = self;
-        let Input { source, position, stages, .. } = &mut inputs[input];
+        let Input { source, position, stages, time, .. } = &mut inputs[input];
         let mut notes = notes.get_mut(input);
         let has_watermarks = outputs.repartition_inputs.iter().any(|input| input.source == *source);
         let mut run = |stage: &mut dyn Stage, batch: &InputBatch<'_>, from, is_first| {
             let mut run = Run::new(outputs, meters, policy, from);
             (run.until, run.bytes_max) = (until, *step_bytes_max);
             (run.has_watermarks, run.is_first) = (has_watermarks, is_first);
+            run.time = *time;
             run.notes = notes.as_deref_mut();
             run_stage(stage, batch, &mut run);
             (run.rest, run.has_failed, run.stop)
@@ -317,6 +323,7 @@ impl StreamTask {
     /// for the next operators. Returns whether there were any.
     pub(crate) fn fire(&mut self) -> bool {
         self.leave();
+        self.outputs.apply_clocks();
         let (now, mut fired) = (self.outputs.time, 0);
         while fired < FIRED_MAX && self.stop.is_none() && !self.is_full() {
             self.outputs.begin_record();
@@ -422,17 +429,20 @@ impl StreamTask {
 
     /// Whether all tasks that write to its inputs are idle.
     pub(crate) fn are_writers_idle(&self) -> bool {
-        let mut inputs = self.outputs.repartition_inputs.iter();
+        let mut inputs = self.outputs.streamed_inputs();
         inputs.all(|input| input.watermark(&self.outputs.state).is_some_and(|it| it.is_idle))
     }
 
     /// The progress that its watermarks report.
     pub(crate) fn progress(&self) -> Progress {
         let Outputs { upstream, time_max, state, .. } = &self.outputs;
-        // Records that its writers still emit may pass through this task.
+        let is_released = planted(Bug::IdleTaskReleasesEventTime);
+        let time_max = if is_released { *time_max } else { self.time_max() };
+        // Records that its writers still emit may pass through this task, and so may those that `timed` accepts.
         let due = state.next_due.map_or(i64::MAX, |due| due.0).min(time_max.0.saturating_add(1));
         let due = if planted(Bug::IdleThoughDue) { i64::MAX } else { due };
         let inputs = self.inputs.iter().filter(|input| !is_repartition(&input.source.topic));
+        let inputs = inputs.filter(|input| input.time != InputTime::LookedUp);
         let positions: Vec<_> = inputs.map(|input| input.position).collect();
         let read = positions.iter().fold(upstream.1, |sum, position| sum.wrapping_add(position.0));
         Progress { upstream: *upstream, read, idle: Some(Idle { due: Timestamp(due), positions }) }
@@ -445,7 +455,7 @@ impl StreamTask {
         all.is_some_and(|all| all.is_idle || all.limit >= began)
     }
 
-    /// The number of records read, without watermarks.
+    /// The number of records read, without watermarks and without tables that are only looked up.
     pub(crate) fn records(&self) -> u64 {
         self.outputs.records
     }
@@ -465,9 +475,9 @@ impl StreamTask {
         self.outputs.time
     }
 
-    /// How far time may advance, by the watermarks of the inputs.
+    /// How far time may advance, by the watermarks of the inputs and by the clocks.
     pub(crate) fn time_max(&self) -> Timestamp {
-        self.outputs.time_max
+        self.outputs.time_limit()
     }
 
     /// All timers before this time have run.
@@ -493,7 +503,10 @@ impl StreamTask {
 
     /// Takes over the time and the stop of another task.
     pub(crate) fn continue_from(&mut self, from: &mut Self) {
-        self.outputs.time = from.outputs.time;
+        let Outputs { time, time_max, clocks, .. } = &from.outputs;
+        self.outputs.time = self.outputs.clocks.restore(&clocks.encode(*time));
+        self.outputs.clocks.copy_idle(clocks);
+        self.outputs.time_max = *time_max;
         self.stop = from.stop.take();
     }
 

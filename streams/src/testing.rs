@@ -25,7 +25,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tempfile::TempDir;
@@ -42,7 +42,9 @@ use crate::state::schema::reconcile;
 use crate::state::store::StateStore;
 use crate::state::store::budget::StateBudget;
 use crate::task::StreamTask;
+use crate::task::clocks::NEVER;
 use crate::task::processor::{Meter, Stop};
+use crate::task::time::InputTime;
 use crate::topology::Program;
 
 /// A record in a test. It owns its bytes.
@@ -116,6 +118,8 @@ pub struct TestDriver {
     tasks: BTreeMap<(TopicName, PartitionIndex), StreamTask>,
     topics: BTreeMap<TopicName, Topic>,
     now: Timestamp,
+    /// Stands for the time 0 where tasks need an instant.
+    origin: Instant,
     is_crashing: bool,
     /// The memory budget of the tasks, and the directory for the rest, if they spill to the disk.
     state: Option<(Arc<StateBudget>, TempDir)>,
@@ -137,7 +141,7 @@ impl TestDriver {
         let (tasks, topics) = (BTreeMap::new(), BTreeMap::new());
         let meters = vec![Meter::default(); program.nodes().len()];
         let (now, is_crashing, state) = (Timestamp(0), false, None);
-        Self { program, tasks, topics, now, is_crashing, state, meters }
+        Self { program, tasks, topics, now, origin: Instant::now(), is_crashing, state, meters }
     }
 
     /// Keeps the tasks' state on the disk, as if there were no memory for it. The results must be the same.
@@ -158,6 +162,9 @@ impl TestDriver {
         task.set_place(partition, topic.map_or(0, |topic| topic.partitions.len() as i32));
         if let Some((state, _)) = &self.state {
             *task.state() = StateStore::within(state);
+        }
+        if inputs.first().is_some_and(|(first, _)| self.timed_writers(first).next().is_some()) {
+            task.follow_writers(NEVER, NEVER);
         }
         task
     }
@@ -182,25 +189,77 @@ impl TestDriver {
         self
     }
 
-    /// Advances the driver's time without a record, and runs the timers that become due.
+    /// Advances the driver's time without a record, and runs the timers that become due. Event time does not
+    /// advance, unless its streams become [idle](crate::Timed::idle_after).
     pub fn advance(&mut self, time: Duration) {
         let passed =
             i64::try_from(time.as_millis()).expect("a test ends before the year 292 million");
         let end = self.now.0 + passed;
         while self.now.0 < end {
             // A timer that runs first may set one in another task.
-            let awake = |task: &&mut StreamTask| task.time() >= Timestamp(0);
+            let awake =
+                |task: &&mut StreamTask| (Timestamp(0)..task.time_max()).contains(&task.time());
             let due = self.tasks.values_mut().filter(awake);
             let due = due.filter_map(|task| Some(task.next_due()?.0 - task.time().0));
             // A stopped task runs no timers.
             let step = due.filter(|left| *left > 0).min().unwrap_or(i64::MAX);
             let step = step.min(end - self.now.0);
             self.now.0 += step;
+            self.update_idle();
             for task in self.tasks.values_mut().filter(awake) {
-                task.pass_time(Timestamp(task.time().0 + step));
+                task.pass_time(Timestamp(task.time().0 + step).min(task.time_max()));
             }
             self.run();
         }
+    }
+
+    /// Declares that all records before `until` have been sent, which closes the windows up to then. See
+    /// [`Pipeline::finish`](crate::Pipeline::finish).
+    pub fn finish(&mut self, until: Timestamp) {
+        self.tasks.values_mut().for_each(|task| _ = task.finish(until));
+        self.run();
+    }
+
+    fn update_idle(&mut self) {
+        let now = self.origin + Duration::from_millis(self.now.0.unsigned_abs());
+        for ((first, partition), task) in &mut self.tasks {
+            let inputs = self.program.read_with(first);
+            let end = |at: usize| self.topics[&inputs[at]].partitions[partition.0 as usize].1;
+            task.update_idle(now, |input| Some(end(input)));
+        }
+    }
+
+    /// The first topics of the tasks that write in event time to those with this first topic.
+    fn timed_writers(&self, first: &TopicName) -> impl Iterator<Item = &TopicName> {
+        let program = &self.program;
+        let inputs = program.read_with(first).iter().filter(|topic| {
+            program.input_time(topic) == InputTime::Events && !program.waits_for_itself(topic)
+        });
+        inputs.filter_map(|topic| program.read_with(&program.written_from(topic)?).first())
+    }
+
+    /// Does what watermarks do for event time, once all records are processed. Returns whether any task's time
+    /// or its limit has changed.
+    fn follow_writers(&mut self) -> bool {
+        let mut has_changed = false;
+        for key in self.tasks.keys().cloned().collect::<Vec<_>>() {
+            let (mut newest, mut limit) = (None, Timestamp(i64::MAX));
+            for first in self.timed_writers(&key.0) {
+                if !self.topics.contains_key(first) {
+                    (newest, limit) = (newest.max(Some(NEVER)), NEVER);
+                }
+                for (_, writer) in self.tasks.iter().filter(|((topic, _), _)| topic == first) {
+                    let due = writer.next_due().map(|due| Timestamp(due.0.saturating_sub(1)));
+                    newest = newest.max(Some(writer.time()));
+                    limit = limit.min(writer.time_max()).min(due.unwrap_or(limit));
+                }
+            }
+            let Some((newest, task)) = newest.zip(self.tasks.get_mut(&key)) else { continue };
+            let before = (task.time(), task.time_max());
+            task.follow_writers(newest, limit);
+            has_changed |= before != (task.time(), task.time_max());
+        }
+        has_changed
     }
 
     /// The driver's time.
@@ -364,8 +423,11 @@ impl TestDriver {
         loop {
             let mut outputs = Vec::new();
             let mut unknown = Vec::new();
+            self.update_idle();
             for ((topic, partition), task) in &mut self.tasks {
-                for (input, topic) in self.program.read_with(topic).iter().enumerate() {
+                let mut inputs: Vec<_> = self.program.read_with(topic).iter().enumerate().collect();
+                inputs.sort_by_key(|(_, topic)| !self.program.is_read_first(topic));
+                for (input, topic) in inputs {
                     let (batches, end) = &self.topics[topic].partitions[partition.0 as usize];
                     let position = task.position(input);
                     if position < *end {
@@ -387,7 +449,8 @@ impl TestDriver {
                     task.set_topic(topic, count, usize::MAX);
                 }
             }
-            if outputs.is_empty() && unknown.is_empty() {
+            if outputs.is_empty() && unknown.is_empty() && !self.follow_writers() {
+                self.update_idle();
                 if self.is_crashing {
                     self.fail_over();
                 }

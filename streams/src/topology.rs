@@ -20,17 +20,20 @@ use crate::task::processor::{
     Entry, Fault, InputBatch, Meter, OnFault, Policy, ProcessorId, ProcessorNode, Run, Stage,
     TaskContext,
 };
+use crate::task::time::InputTime;
 use crate::task::{Input, StreamTask};
 use crate::topology::explain::Explanation;
 use crate::topology::plan::{BuildError, Plan, PlanNode, Store};
 use crate::topology::sink::SinkNode;
 use crate::topology::stream::Stream;
+use crate::topology::timing::Timing;
 
 pub(crate) mod explain;
 pub(crate) mod operator;
 pub(crate) mod plan;
 pub(crate) mod sink;
 pub(crate) mod stream;
+pub(crate) mod timing;
 
 /// Defines a topology.
 ///
@@ -75,6 +78,7 @@ pub struct Program {
     groups: Vec<Vec<TopicName>>,
     /// See [`plan::ranks`].
     ranks: BTreeMap<TopicName, usize>,
+    timing: Timing,
 }
 
 /// A node that reads a topic.
@@ -194,10 +198,11 @@ impl Topology {
             plan::groups(&plan.nodes, &topics)
         } else {
             // Without state, nothing is lost if each topic has its own tasks.
-            let topics: BTreeSet<_> = topics.into_iter().map(|(_, topic)| topic).collect();
+            let topics: BTreeSet<_> = topics.iter().map(|(_, topic)| topic.clone()).collect();
             topics.into_iter().map(|topic| vec![topic]).collect()
         };
         Ok(Program {
+            timing: Timing::of(&plan, &topics, &groups)?,
             groups,
             ranks,
             has_state,
@@ -461,14 +466,21 @@ impl Program {
         };
         outputs.stops_on_fault = policy == Policy::Stop;
         outputs.placement.nodes = self.by_key.clone();
-        let mut input = |(topic, position): &(TopicName, Offset)| {
+        let mut input = |(at, (topic, position)): (usize, &(TopicName, Offset))| {
+            let (time, clocks) = (self.input_time(topic), outputs.clocks.count());
             let readers = self.sources.iter().filter(|source| source.topic == topic.as_str());
             let stages: Vec<_> = readers.map(|source| (source.start)(&mut outputs)).collect();
             assert!(!stages.is_empty(), "{topic} is not a source of {}", self.name);
             let source = TopicPartition::new(topic.clone(), partition);
-            Input::new(source, *position, stages)
+            outputs.is_event_time |= time == InputTime::Events;
+            match time {
+                InputTime::Events => outputs.clocks.follow(clocks, at),
+                InputTime::LookedUp => outputs.looked_up.push(source.clone()),
+                InputTime::Timestamps => {}
+            }
+            Input::new(source, *position, stages, time)
         };
-        let inputs = inputs.iter().map(&mut input).collect();
+        let inputs = inputs.iter().enumerate().map(&mut input).collect();
         StreamTask::new(inputs, outputs, policy, self.nodes.len())
     }
 }

@@ -5,6 +5,17 @@ use std::time::Duration;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::record::{Header, Headers};
 
+use crate::windows::zone::{Zone, ZoneError};
+
+pub(crate) mod zone;
+
+/// The least distance between the starts of windows in a time zone. Shorter ones would not fit the hour that a
+/// local clock repeats.
+const ZONED_ADVANCE_MS_MIN: i64 = 3_600_000;
+
+/// The header of a window's result that may lack records: see [`Record::is_partial`](crate::Record::is_partial).
+/// Its value is `true`.
+pub const PARTIAL_HEADER: &str = "vltava.partial";
 /// The header of a window's result: `start/end`, in milliseconds since 1970.
 pub const WINDOW_HEADER: &str = "vltava.window";
 
@@ -25,9 +36,15 @@ impl Window {
 
     /// Writes the window to `out`, as the only header.
     pub(crate) fn write(self, out: &mut Vec<u8>) -> Headers<'_> {
+        self.write_result(false, out)
+    }
+
+    /// Writes the headers of the window's result to `out`.
+    pub(crate) fn write_result(self, is_partial: bool, out: &mut Vec<u8>) -> Headers<'_> {
         let text = format!("{}/{}", self.start, self.end);
         let header = Header { key: WINDOW_HEADER.as_bytes(), value: Some(text.as_bytes()) };
-        Headers::write(&[header], out)
+        let partial = Header { key: PARTIAL_HEADER.as_bytes(), value: Some(b"true") };
+        Headers::write(&[header, partial][..=usize::from(is_partial)], out)
     }
 
     pub(crate) fn read(headers: Headers<'_>) -> Option<Self> {
@@ -38,16 +55,18 @@ impl Window {
 }
 
 /// Windows of one length: [`tumbling`], [`hopping`] or [`sliding`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TimeWindows {
     /// All in milliseconds.
     pub(crate) size: i64,
     /// The distance between two starts. `None` if the windows start at records.
     pub(crate) advance: Option<i64>,
     pub(crate) grace: i64,
+    /// `None` for UTC. The build reports an error.
+    zone: Option<Result<Zone, ZoneError>>,
 }
 
-/// Windows without gaps or overlaps, aligned to 1970: each record is in exactly one.
+/// Windows without gaps or overlaps, aligned to 1970 in UTC: each record is in exactly one.
 pub fn tumbling(size: Duration) -> TimeWindows {
     hopping(size, size)
 }
@@ -56,13 +75,13 @@ pub fn tumbling(size: Duration) -> TimeWindows {
 pub fn hopping(size: Duration, advance: Duration) -> TimeWindows {
     let size = millis(size).max(1);
     let advance = Some(millis(advance).clamp(1, size));
-    TimeWindows { size, advance, grace: 0 }
+    TimeWindows { size, advance, grace: 0, zone: None }
 }
 
 /// A window for each set of records that are at most `time` apart: one ends with each record, and one starts
 /// right after each (like `SlidingWindows` in Kafka Streams).
 pub fn sliding(time: Duration) -> TimeWindows {
-    TimeWindows { size: millis(time).saturating_add(1), advance: None, grace: 0 }
+    TimeWindows { size: millis(time).saturating_add(1), advance: None, grace: 0, zone: None }
 }
 
 impl TimeWindows {
@@ -72,13 +91,49 @@ impl TimeWindows {
         Self { grace: millis(grace), ..self }
     }
 
+    /// Aligns the windows to the local clock of a time zone: windows of 24 hours are its calendar days, and
+    /// last 23 or 25 hours when the clock is set forward or back. A window starts when the clock first shows
+    /// its start or a later time, so the repeated hour belongs to the window that is open when it begins.
+    ///
+    /// `zone` is a name from the machine's time zone database, such as `America/New_York`, or a POSIX rule
+    /// with summer time, such as `EST5EDT,M3.2.0,M11.1.0`. The rules are read now; all nodes need the same
+    /// ones. The build fails with a [`ZoneError`] if the zone or the database is missing, or if the windows
+    /// are sliding or start less than an hour apart.
+    #[must_use]
+    pub fn in_zone(self, zone: &str) -> Self {
+        let fits = self.advance.is_some_and(|advance| advance >= ZONED_ADVANCE_MS_MIN);
+        Self { zone: Some(if fits { Zone::named(zone) } else { Err(ZoneError::Windows) }), ..self }
+    }
+
+    /// Why they cannot follow their time zone, if they cannot.
+    pub(crate) fn zone_error(&self) -> Option<ZoneError> {
+        self.zone.clone()?.err()
+    }
+
+    fn zone(&self) -> Option<&Zone> {
+        self.zone.as_ref()?.as_ref().ok()
+    }
+
     /// Describes their length and alignment, to distinguish them from other windows.
     pub(crate) fn shape(&self) -> String {
-        format!("{} ms, {:?}", self.size, self.advance)
+        let zone = self.zone().map(|zone| format!(" in {}", zone.name)).unwrap_or_default();
+        format!("{} ms, {:?}{zone}", self.size, self.advance)
     }
 
     pub(crate) fn at(&self, start: i64) -> Window {
-        Window { start: Timestamp(start), end: Timestamp(start.saturating_add(self.size)) }
+        let end = match self.zone() {
+            None => start.saturating_add(self.size),
+            Some(zone) => {
+                zone.first_instant(self.floor(zone.latest_local(start)).saturating_add(self.size))
+            }
+        };
+        Window { start: Timestamp(start), end: Timestamp(end) }
+    }
+
+    /// The last start at or before a time of the local clock.
+    fn floor(&self, time: i64) -> i64 {
+        let advance = self.advance.unwrap_or(self.size);
+        time.div_euclid(advance).saturating_mul(advance)
     }
 
     /// When a window stops accepting records.
@@ -88,10 +143,21 @@ impl TimeWindows {
 
     /// The starts of the windows that contain a time, if they do not depend on records.
     pub(crate) fn starts(&self, time: i64) -> impl Iterator<Item = i64> + use<> {
+        let (zone, advance) = (self.zone().cloned(), self.advance.unwrap_or(self.size));
+        let local = zone.as_ref().map_or(time, |zone| zone.latest_local(time));
+        self.local_starts(local).filter_map(move |local| {
+            let Some(zone) = &zone else { return Some(local) };
+            let start = zone.first_instant(local);
+            // Of several starts that the clock passes at once, only the last one has a window.
+            (zone.latest_local(start).saturating_sub(local) < advance).then_some(start)
+        })
+    }
+
+    /// The same on the local clock.
+    fn local_starts(&self, time: i64) -> impl Iterator<Item = i64> + use<> {
         let advance = self.advance.unwrap_or(self.size);
-        let floor = |time: i64| time.div_euclid(advance).saturating_mul(advance);
-        let last = floor(time);
-        let first = floor(time.saturating_sub(self.size)).saturating_add(advance);
+        let last = self.floor(time);
+        let first = self.floor(time.saturating_sub(self.size)).saturating_add(advance);
         // No window starts before 1970, except for older records.
         let first = if time >= 0 { first.max(0) } else { first };
         // A record can have the highest possible timestamp: no start may overflow.

@@ -11,6 +11,7 @@ use vltava_streams::{Missing, PipelineStatus};
 use super::{CommandError, output};
 use crate::admin::{error_of, get, percent_encoded, post, read};
 
+mod event_time;
 mod reset;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,6 +48,13 @@ pub enum PipelineCommand {
   vltava pipeline reset shop --to-earliest
   vltava pipeline reset shop --to-datetime 2026-11-24T18:30:00")]
     Reset(reset::ResetArgs),
+    /// End a backfill: process all records that the input topics have now, then close the windows that have
+    /// ended. Waits until the results are written. The pipeline keeps running, and older records are late
+    /// from then on.
+    #[command(after_help = "Examples:
+  vltava pipeline finish flights
+  vltava pipeline finish flights --until 2014-01-01T05:00:00Z")]
+    Finish(event_time::FinishArgs),
     /// Delete a state store that the running version of a pipeline does not use, or wants to replace.
     #[command(after_help = "Example:
   vltava pipeline forget shop revenue")]
@@ -168,6 +176,7 @@ pub async fn run(command: PipelineCommand) -> Result<(), CommandError> {
         PipelineCommand::Pause(args) => control(&args, "pause").await,
         PipelineCommand::Resume(args) => control(&args, "resume").await,
         PipelineCommand::Reset(args) => reset::run(args).await,
+        PipelineCommand::Finish(args) => event_time::finish(args).await,
         PipelineCommand::Forget(ForgetArgs { name, store, list }) => {
             let (pipeline, kept) = (percent_encoded(&name), percent_encoded(&store));
             let path = format!("/pipelines/{pipeline}/forget/{kept}");
@@ -280,6 +289,7 @@ fn describe(
             plural(node.scattered, "record")
         ))?;
     }
+    event_time::describe(status)?;
     let ms = |micros: u64| micros as f64 / 1000.0;
     for (name, measured) in [("latency", &status.latency_us), ("turnaround", &status.turnaround_us)]
     {
@@ -292,15 +302,24 @@ fn describe(
         ))?;
     }
     let nodes = status.nodes.iter().zip(&before.nodes).map(|(node, before)| {
-        let counts = [node.records, node.bytes, node.rejects, node.faults];
+        let counts = [node.records, node.bytes, node.rejects, node.faults, node.dropped];
         let counts = counts.iter().map(ToString::to_string);
         let added = node.records.saturating_sub(before.records) as f64;
         let measured = [format!("{:.0}", added / passed.as_secs_f64()), node.micros.to_string()];
         let names = [node.name.clone(), node.operator.clone()];
         names.into_iter().chain(counts).chain(measured).collect()
     });
-    let header =
-        ["NODE", "OPERATOR", "RECORDS", "BYTES", "REJECTS", "FAULTS", "RECORDS/S", "US/RECORD"];
+    let header = [
+        "NODE",
+        "OPERATOR",
+        "RECORDS",
+        "BYTES",
+        "REJECTS",
+        "FAULTS",
+        "DROPPED",
+        "RECORDS/S",
+        "US/RECORD",
+    ];
     output::table(&header, nodes.collect())?;
     let tasks = status.tasks.iter().map(|task| {
         let numbers = [task.position, task.committable_offset, task.lag, task.lag_ms];

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use vltava_metadata::decide::{ControlError, MorePartitions, NewTopic, TopicRef};
 use vltava_metadata::security::{Caller, Operation};
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp, TopicName, TopicPartition};
+use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, Timestamp, TopicName, TopicPartition};
 use vltava_streams::CrashNotes;
 use vltava_streams::log_access::{
     Committed, LogAccess, PartitionAccess, Position, Ticket, Topic, TopicIdPartition,
@@ -26,6 +26,7 @@ use crate::Node;
 use crate::access::Access;
 use crate::clock::Clock;
 
+pub mod find_offset;
 pub mod offsets;
 pub mod partition_access;
 mod queries;
@@ -189,6 +190,11 @@ impl LogAccess for NodeLogs {
     fn operator_offsets(&self, application: &str, partitions: &[TopicIdPartition]) -> Committed {
         let (application, partitions) = (application.to_owned(), partitions.to_vec());
         self.spawn(|node| offsets::committed(node, application, partitions, true))
+    }
+
+    fn find_offset(&self, tp: &TopicPartition, time: Option<Timestamp>) -> Answer<Offset> {
+        let tp = tp.clone();
+        self.spawn(move |node| find_offset::find(node, tp, time))
     }
 
     fn commit(&self, application: &str, positions: &[(TopicIdPartition, Position)]) -> Answer<()> {

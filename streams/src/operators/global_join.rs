@@ -230,6 +230,7 @@ where
         (self.write)(record.shorten(), found, &mut self.out);
         let bytes = self.out.get();
         if bytes.is_none() {
+            next.meter.dropped += 1;
             return Ok(());
         }
         let value = self.value.view(bytes).map_err(|malformed| next.fault(malformed))?;

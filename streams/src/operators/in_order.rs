@@ -15,7 +15,8 @@ use crate::topology::stream::Stream;
 impl<C: Chain> Stream<C> {
     /// Sorts records by timestamp. After [`group_by`](Stream::group_by), records arrive from several tasks,
     /// in any order. So each record waits until all these tasks have passed its timestamp, which takes about
-    /// a tenth of a second longer. A record that arrives even later is emitted at once.
+    /// a tenth of a second longer. After [`timed`](Stream::timed), it also waits for the disorder. A record
+    /// that arrives even later is emitted at once.
     ///
     /// A [pattern](Stream::pattern) sorts its records itself. Use this for closures that depend on the order,
     /// for example in [`process`](Stream::process) and [`reduce`](Stream::reduce), and for operators that
@@ -63,8 +64,7 @@ impl Waiting {
     pub(super) fn hold(&self, record: &RawRecord<'_>, outputs: &mut Outputs) -> bool {
         let at = record.timestamp.0;
         let due = Timestamp(at.saturating_add(self.delay_ms));
-        let has_writers = outputs.repartition_inputs.iter().any(|input| input.writers > 0);
-        if !has_writers || due <= outputs.time {
+        if !outputs.is_behind_records() || due <= outputs.time {
             return false;
         }
         let place = [ordered(at), record.offset.0.to_be_bytes()].concat();

@@ -11,9 +11,9 @@ use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::topology::stream::Stream;
 
 impl<C: Chain> Stream<C> {
-    /// An inner join: writes a new value for each record whose key is in the table, and drops the others.
-    /// Both topics must have the same number of partitions. Of the records that have arrived on both sides,
-    /// the older ones are read first.
+    /// An inner join: writes a new value for each record whose key is in the table, and drops the others,
+    /// which it counts. Both topics must have the same number of partitions. Of the records that have arrived
+    /// on both sides, the older ones are read first, unless the table is [read first](Table::read_first).
     ///
     /// # Panics
     /// If the table is of another topology.
@@ -121,6 +121,7 @@ where
         let found = found.transpose().map_err(|malformed| next.fault(malformed))?;
         self.out.clear();
         if !(self.write)(record.shorten(), found, &mut self.out) {
+            next.meter.dropped += 1;
             return Ok(());
         }
         let bytes = self.out.get();

@@ -216,20 +216,22 @@ impl<C: Chain> Windowed<C, TimeWindows> {
         T: Finding,
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut Items) + Function,
     {
-        let (windows, late) = (self.windows, self.late());
+        let (windows, late) = (self.windows.clone(), self.late());
         let counted = format!("{store}.counted");
         let kept = self.store(&counted, bytes());
         assert!(windows.advance.is_some(), "{name} takes tumbling or hopping windows");
         assert!(!kept.emits_updates, "{name} has nothing to say before a window closes");
         let one = store.as_bytes().to_vec();
         let (items, parts) = ((items, Items::default()), Vec::new());
-        let count = Count { windows, kept, finding: finding.clone(), one, items, parts };
+        let count =
+            Count { windows: windows.clone(), kept, finding: finding.clone(), one, items, parts };
         let parts =
             self.stream.then("count_items", count).keeps_windows(&counted, &windows.shape(), late);
+        parts.node.check_zone(windows.zone_error());
         let parts = parts.repartition(&format!("{store}.parts")).window(windows.grace(PARTS_WAIT));
-        let (windows, kept) = (parts.windows, parts.store(store, bytes()));
+        let (windows, kept) = (parts.windows.clone(), parts.store(store, bytes()));
         let (searches, found) = (Searches::default(), Results::default());
-        let combine = Combine { windows, kept, finding, searches, found };
+        let combine = Combine { windows: windows.clone(), kept, finding, searches, found };
         parts.stream.then(name, combine).keeps_windows(store, &windows.shape(), None)
     }
 }
@@ -316,9 +318,10 @@ impl<K: Format, V: Format> WindowStore<K, V> {
 }
 
 /// The record that stands for a window: at its last millisecond, with the window in a header.
-fn record_of<'a>(window: Window, origin: RawRecord<'a>, headers: &'a mut Vec<u8>) -> RawRecord<'a> {
+fn record_of<'a>(window: Window, cx: &TaskContext<'a>, headers: &'a mut Vec<u8>) -> RawRecord<'a> {
     let timestamp = Timestamp(window.end.0.saturating_sub(1));
-    RawRecord { timestamp, headers: window.write(headers), ..origin }
+    let headers = window.write_result(window.start < cx.outputs.clocks.start, headers);
+    RawRecord { timestamp, headers, ..cx.origin }
 }
 
 impl<K: Format, V: Format, T: Finding, F> Operator<K, V> for Count<K, T, F>
@@ -404,7 +407,7 @@ where
         self.kept.remove_some(cx.outputs, start);
         cx.outputs.savepoint();
         let mut headers = Vec::new();
-        let raw = record_of(self.windows.at(start), cx.origin, &mut headers);
+        let raw = record_of(self.windows.at(start), cx, &mut headers);
         for part in &self.parts {
             next.process_due(
                 next.record((bytes(), bytes()), raw.with(Some(&self.one), Some(part)))?,
@@ -478,7 +481,7 @@ impl<T: Finding> Operator<Blob, Blob> for Combine<T> {
             self.kept.remove_some(cx.outputs, start);
         }
         let mut headers = Vec::new();
-        let raw = record_of(self.windows.at(start), cx.origin, &mut headers);
+        let raw = record_of(self.windows.at(start), cx, &mut headers);
         self.found.pass_on(raw, next, cx)?;
         Ok(true)
     }

@@ -34,7 +34,8 @@ impl<C: Chain> Windowed<C, SessionWindows> {
         F: for<'a> FnMut(Option<V::View<'a>>, Record<'a, C::Key, C::Value>, &mut Buffer) + Function,
         M: for<'a> FnMut(V::View<'a>, V::View<'a>, &mut Buffer) + Function,
     {
-        let (kept, late) = (self.store(store, value), self.late());
+        let (mut kept, late) = (self.store(store, value), self.late());
+        kept.gap_ms = self.windows.gap_ms;
         let shape = format!("{} ms", self.windows.gap_ms);
         let operator = SessionAggregate { windows: self.windows, kept, update, merge };
         self.stream.then("sessions", operator).keeps_windows(store, &shape, late)

@@ -443,9 +443,13 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
-        let Some(value) = raw.value else { return Ok(()) };
+        let Some(value) = raw.value else {
+            next.meter.dropped += 1;
+            return Ok(());
+        };
         let Some(key) = raw.key else {
             if !self.is_passed_on_alone(side) {
+                next.meter.dropped += 1;
                 return Ok(());
             }
             return self.pass_on(side, raw, (value, None), next, cx, false);
@@ -463,6 +467,8 @@ where
             rows.set_timer(ends, &self.prefix, &row[self.prefix.len()..]);
         } else if met.is_empty() && self.is_passed_on_alone(side) {
             return self.pass_on(side, raw, (value, None), next, cx, false);
+        } else if met.is_empty() {
+            next.meter.dropped += 1;
         }
         let Some((first, others)) = met.split_first() else { return Ok(()) };
         if !others.is_empty() {
@@ -490,6 +496,7 @@ where
             return Ok(true);
         };
         if !self.is_passed_on_alone(*side) {
+            next.meter.dropped += 1;
             return Ok(true);
         }
         let (key, at) =

@@ -38,11 +38,23 @@ impl<K, V> Table<K, V> {
         self.node.set_partitions(partitions);
         self
     }
+
+    /// Reads the table to its end before any record that is joined with it, whatever their timestamps: at the
+    /// first start, after a reset, and whenever it has new records. So each record finds the newest row.
+    ///
+    /// Without this, a table and its stream are read in the order of their timestamps, and a record does not
+    /// find a row that was written after it. Use it for reference data, and for a backfill with a table that
+    /// is compacted or was loaded after the records.
+    #[must_use]
+    pub fn read_first(self) -> Self {
+        self.node.plan.lock().read_first.push(self.node.id);
+        self
+    }
 }
 
 impl Topology {
     /// Reads a topic as a table: a record sets the value of its key, and a null deletes it. Streams can be
-    /// [joined](crate::Stream::join) with it.
+    /// [joined](crate::Stream::join) with it. Its timestamps do not advance the time of those streams.
     #[track_caller]
     pub fn table<K: Format, V: Format>(&self, topic: &str, formats: (K, V)) -> Table<K, V> {
         self.read_table(topic, formats, None)

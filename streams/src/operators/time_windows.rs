@@ -37,8 +37,11 @@ impl<C: Chain> Windowed<C, TimeWindows> {
     {
         let (kept, late) = (self.store(store, value), self.late());
         let shape = self.windows.shape();
+        let zone_error = self.windows.zone_error();
         let operator = TimeAggregate { windows: self.windows, kept, update };
-        self.stream.then("window", operator).keeps_windows(store, &shape, late)
+        let stream = self.stream.then("window", operator).keeps_windows(store, &shape, late);
+        stream.node.check_zone(zone_error);
+        stream
     }
 
     /// Counts the records per key and window.

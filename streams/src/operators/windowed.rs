@@ -22,8 +22,9 @@ impl<C: Chain> Stream<C> {
     ///
     /// A window is emitted once, when it closes: when its end and the grace period have passed. Time is the
     /// timestamp of the newest record that the task has read, whatever its key; it advances if no records
-    /// arrive. The result has the plain key, the timestamp of the window's last millisecond, and the window
-    /// itself: [`Record::window`](crate::Record::window). In topics, the window is a header.
+    /// arrive. After [`timed`](Stream::timed) it is event time instead. The result has the plain key, the
+    /// timestamp of the window's last millisecond, and the window itself:
+    /// [`Record::window`](crate::Record::window). In topics, the window is a header.
     pub fn window<W>(self, windows: W) -> Windowed<C, W> {
         Windowed { stream: self, windows, late: None, emits_updates: false }
     }
@@ -67,6 +68,7 @@ impl<C: Chain, W> Windowed<C, W> {
         WindowStore {
             formats: (self.stream.chain.formats().0, value),
             delay_ms: self.stream.chain.delay_ms(),
+            gap_ms: 0,
             name: store.to_owned(),
             late_topic: self.late.clone(),
             late: None,
@@ -102,6 +104,8 @@ pub(super) struct WindowStore<K, V> {
     formats: (K, V),
     /// How far the operator's records lag behind the task's time.
     delay_ms: i64,
+    /// A record this long before the start of a window could have extended it.
+    pub(super) gap_ms: i64,
     name: String,
     pub(super) late_topic: Option<String>,
     late: Option<OutputId>,
@@ -325,13 +329,14 @@ impl<K: Format, V: Format> WindowStore<K, V> {
             return Ok(None);
         }
         let start = self.row.len() - size_of::<i64>();
+        let is_partial = window.start.0.saturating_sub(self.gap_ms) < cx.outputs.clocks.start.0;
         let raw = RawRecord {
             source: cx.origin.source,
             offset: cx.origin.offset,
             timestamp: held.at.into(),
             key: Some(&self.row[self.prefix.len() + size_of::<u32>()..start]),
             value: value_bytes,
-            headers: window.write(&mut self.headers),
+            headers: window.write_result(is_partial, &mut self.headers),
         };
         next.record((key, value), raw).map(Some)
     }

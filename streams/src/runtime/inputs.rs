@@ -30,8 +30,10 @@ pub(crate) struct Inputs {
 
 struct Input {
     status: Arc<TaskStatus>,
-    /// It contains a global table.
+    /// It contains a table that other tasks write, and that must be complete before the first join.
     is_table: bool,
+    /// Its records come before those of the other inputs, whatever their timestamps.
+    is_first: bool,
     /// Of records with equal timestamps, the one with the lowest rank comes first.
     rank: usize,
     /// Batches that were read but not processed, and the timestamp of the next record.
@@ -61,10 +63,11 @@ impl Inputs {
     ) -> Self {
         let input = |status: Arc<TaskStatus>| {
             let topic = &status.tp.topic;
-            let (is_table, rank) = (program.is_broadcast(topic), program.rank(topic));
+            let (is_first, rank) = (program.is_read_first(topic), program.rank(topic));
+            let is_table = program.is_broadcast(topic) || is_first && is_repartition(topic);
             let (ahead, next) = (VecDeque::new(), Timestamp::NONE);
             let (tables, dropped) = (program.tables_of(topic), Offset::ZERO);
-            Input { status, is_table, rank, ahead, next, tables, dropped, repair: None }
+            Input { status, is_table, is_first, rank, ahead, next, tables, dropped, repair: None }
         };
         Self { all: statuses.into_iter().map(input).collect(), state: state.clone() }
     }
@@ -142,6 +145,12 @@ impl Inputs {
         Ok(false)
     }
 
+    /// The end of an input, if this node is in contact with its leader.
+    pub(crate) fn current_end(&self, input: usize) -> Option<Offset> {
+        let view = self.all[input].status.access().view();
+        view.is_current.then_some(view.high_watermark)
+    }
+
     /// `None` if there is more to read here; otherwise whether this node is in contact with the leaders.
     pub(crate) fn are_silent(&self, task: &StreamTask) -> Option<bool> {
         let mut is_all = true;
@@ -178,12 +187,14 @@ impl Inputs {
     pub(crate) fn feed(&mut self, task: &mut StreamTask) {
         while task.stopped().is_none() && !task.is_full() {
             let waiting = self.all.iter().enumerate().filter(|(_, input)| !input.ahead.is_empty());
-            let place = |(at, input): (usize, &Input)| (input.next, input.rank, at);
+            let place =
+                |(at, input): (usize, &Input)| (!input.is_first, input.next, input.rank, at);
             let mut waiting: Vec<_> = waiting.map(place).collect();
             waiting.sort_unstable();
-            let Some((_, rank, at)) = waiting.first().copied() else { return };
+            let Some((is_merged, _, rank, at)) = waiting.first().copied() else { return };
+            let other = waiting.get(1).filter(|other| other.0 == is_merged);
             // Of two records with equal timestamps, the one with the lower rank comes first.
-            let until = waiting.get(1).map_or(i64::MAX, |(next, other_rank, other)| {
+            let until = other.map_or(i64::MAX, |(_, next, other_rank, other)| {
                 next.0.saturating_sub(i64::from((rank, at) > (*other_rank, *other)))
             });
             let input = &mut self.all[at];

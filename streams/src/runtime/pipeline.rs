@@ -10,6 +10,7 @@ use vltava_protocol::ids::{TopicName, TopicPartition};
 
 use crate::log_access::{LogAccess, Position, TopicIdPartition};
 use crate::runtime::Runtime;
+use crate::runtime::backfill::commit_start;
 use crate::runtime::blocking::wait;
 use crate::runtime::committer::Committer;
 use crate::runtime::purger::Purger;
@@ -114,6 +115,14 @@ pub enum RunError {
     /// The node cannot start its stream threads.
     #[error("cannot start the stream threads: {0}")]
     Threads(#[from] io::Error),
+    /// The offsets for [`Topology::start_at`] cannot be found or committed.
+    #[error("cannot find and commit the offsets at which {application:?} starts: {code:?}")]
+    Start {
+        /// The topology's name.
+        application: String,
+        /// The last response of a partition's leader, or of the group's coordinator.
+        code: ErrorCode,
+    },
     /// The committed offsets cannot be read.
     #[error("cannot read the committed offsets of {application:?}: {code:?}")]
     CommittedOffsets {
@@ -172,7 +181,8 @@ impl Pipeline {
     fn new(program: Program, access: Arc<dyn LogAccess>) -> Result<Self, RunError> {
         let partitions = source_partitions(&program, access.as_ref())?;
         create_changelogs(&program, access.as_ref())?;
-        let committed = committed(program.name(), access.as_ref(), &partitions)?;
+        let mut committed = committed(program.name(), access.as_ref(), &partitions)?;
+        commit_start(&program, access.as_ref(), &partitions, &mut committed)?;
         let mut tasks = Vec::with_capacity(partitions.len());
         for (partition, committed) in partitions.into_iter().zip(committed) {
             let task = TaskStatus::open(access.as_ref(), &partition, committed);

@@ -162,7 +162,7 @@ impl Pipeline {
     }
 
     /// Sends a request to the task of a partition, on whichever node it runs.
-    fn ask_anywhere(
+    pub(super) fn ask_anywhere(
         &self,
         tp: &TopicPartition,
         request: &StoreRequest,

@@ -40,6 +40,7 @@ use crate::state::output::{self, Output, OutputBatch};
 use crate::state::store::budget::StateBudget;
 use crate::task::StreamTask;
 
+mod event_time;
 mod leadership;
 mod restore;
 mod steps;
@@ -277,9 +278,7 @@ impl StatefulExecutor {
         let rows = self.task.state();
         self.is_clearing =
             rows.get(changelog::CLEARING).or_else(|| rows.get(changelog::RETURNING)).is_some();
-        let time = rows.get(changelog::TIME).map(|_| changelog::number(rows, changelog::TIME));
-        let time = Timestamp(time.unwrap_or(i64::MIN));
-        self.task.pass_time(time);
+        let time = self.restore_time();
         self.fired_before = self.task.fired_before();
         self.update_writers();
         (self.written_time, self.silence, self.watermarks) = (time, None, WatermarkSchedule::new());
@@ -349,15 +348,18 @@ impl StatefulExecutor {
                 return Err(Pause::Retry);
             }
         }
-        self.silence = None;
+        self.update_clocks();
         self.update_writers();
         self.since = Instant::now();
         let records = self.task.records();
         self.inputs.first().set_works_since(Some(self.since));
         self.task.noted(&mut self.notes, |task| self.inputs.feed(task));
-        // If all writers are idle, watermarks alone do not count: this task may have caused them.
-        if self.task.records() > records || !self.task.are_writers_idle() {
-            self.watermarks.on_read();
+        if self.has_read_streams(&before) {
+            self.silence = None;
+            // If all writers are idle, watermarks alone do not count: this task may have caused them.
+            if self.task.records() > records || !self.task.are_writers_idle() {
+                self.watermarks.on_read();
+            }
         }
         self.inputs.first().set_works_since(None);
         self.pipeline.collect(&mut self.task, self.since.elapsed());
@@ -399,8 +401,8 @@ impl StatefulExecutor {
         self.task.take_outputs(&mut batches);
         let fired_before = self.task.fired_before();
         self.written_time = self.task.time();
+        self.task.save_time();
         let rows = self.task.state();
-        rows.put(changelog::TIME, Some(&self.written_time.0.to_be_bytes()));
         let is_at_least_once = self.pipeline.program().is_at_least_once();
         let leaves_early = |tp: &TopicPartition| is_at_least_once && !is_repartition(&tp.topic);
         let producer = (self.producer, self.leadership.producer_epoch());

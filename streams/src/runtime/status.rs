@@ -64,6 +64,9 @@ pub struct NodeStatus {
     pub rejects: u64,
     /// Records that failed: malformed, or the user's code panicked.
     pub faults: u64,
+    /// Records for which a join has emitted nothing, because they found no match.
+    #[serde(default)]
+    pub dropped: u64,
     /// If the node stores or looks up something by key: records that are not in the partition of their key.
     /// Equal keys can be in several partitions because their producers have different partitioners.
     #[serde(default, skip_serializing_if = "is_none")]
@@ -97,6 +100,10 @@ pub struct TaskInfo {
     pub working_ms: u64,
     /// The size of its state, including its own metadata.
     pub kept_bytes: u64,
+    /// If its stream is `timed` and not idle: windows wait at this time until it has newer records. In
+    /// milliseconds since 1970; -1 before the first record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub event_time: Option<i64>,
     /// The id of the node that runs the task, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<i32>,
@@ -196,6 +203,7 @@ impl PipelineStatus {
             bytes: meter.bytes,
             rejects: meter.rejects,
             faults: meter.faults,
+            dropped: meter.dropped,
             scattered: scattered[at],
             micros: micros(at, meter),
         });
@@ -241,6 +249,7 @@ impl TaskInfo {
             lag_ms: oldest.map_or(0, |oldest| now.0.saturating_sub(oldest.0).max(0)),
             working_ms: task.working_time().as_millis() as u64,
             kept_bytes: task.kept_bytes(),
+            event_time: task.event_time().filter(|_| !standby).map(|time| time.0.max(-1)),
             node: None,
             standby,
             sink: None,

@@ -3,7 +3,7 @@
 use std::sync::mpsc::SyncSender;
 
 use serde::{Deserialize, Serialize};
-use vltava_protocol::ids::{Offset, TopicPartition};
+use vltava_protocol::ids::{Offset, Timestamp, TopicPartition};
 
 use crate::state::store::StateStore;
 
@@ -14,6 +14,10 @@ pub(crate) enum StoreRequest {
     Rows(RowRange),
     /// Remove the store of this name. The reply has one row if it existed.
     Forget(String),
+    /// Once the inputs have been read up to these offsets, by topic, advance time to `until`.
+    Finish { ends: Vec<(String, Offset)>, until: Option<Timestamp> },
+    /// Records before this time are skipped.
+    Start(Timestamp),
 }
 
 /// The rows between two keys, both inclusive.
@@ -47,7 +51,7 @@ impl RowRange {
         };
         let position =
             |(tp, at): (&TopicPartition, Offset)| (tp.topic.to_string(), tp.partition.0, at.0);
-        StoreReply { rows, positions: positions.map(position).collect(), refusal: None }
+        StoreReply { rows, positions: positions.map(position).collect(), ..StoreReply::default() }
     }
 }
 
@@ -67,6 +71,9 @@ pub(crate) struct StoreReply {
     pub(crate) positions: Vec<(String, i32, i64)>,
     /// Why the task has rejected the request.
     pub(crate) refusal: Option<String>,
+    /// A [`StoreRequest::Finish`] is complete, and its outputs are committed.
+    #[serde(default)]
+    pub(crate) is_finished: bool,
 }
 
 #[cfg(test)]

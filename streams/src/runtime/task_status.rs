@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use vltava_protocol::ids::{Offset, PartitionIndex, TopicId, TopicName, TopicPartition};
+use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId, TopicName, TopicPartition};
 
 use crate::log_access::{LogAccess, PartitionAccess, Position, TopicIdPartition};
 use crate::runtime::store_request::PendingRequest;
@@ -29,6 +29,8 @@ pub(crate) struct TaskStatus {
     is_standby: AtomicBool,
     /// The size of its state store.
     kept_bytes: AtomicU64,
+    /// The event time of the input, while windows wait for it.
+    event_time: Mutex<Option<Timestamp>>,
     /// Requests about its stores that the task has not taken yet.
     requests: Mutex<Vec<PendingRequest>>,
     /// The changelog topic of its task, if it has state.
@@ -62,6 +64,7 @@ impl TaskStatus {
             is_retired: AtomicBool::new(false),
             is_standby: AtomicBool::new(false),
             kept_bytes: AtomicU64::new(0),
+            event_time: Mutex::default(),
             requests: Mutex::default(),
             log: OnceLock::new(),
             deleted_unread: MissingRecords::default(),
@@ -197,6 +200,14 @@ impl TaskStatus {
 
     pub(crate) fn set_kept_bytes(&self, bytes: usize) {
         self.kept_bytes.store(bytes as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn event_time(&self) -> Option<Timestamp> {
+        *self.event_time.lock()
+    }
+
+    pub(crate) fn set_event_time(&self, time: Option<Timestamp>) {
+        *self.event_time.lock() = time;
     }
 
     pub(crate) fn ask(&self, request: PendingRequest) {

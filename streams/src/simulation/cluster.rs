@@ -213,6 +213,14 @@ impl LogAccess for NodeLogs {
         known(Err(ErrorCode::NotLeaderOrFollower))
     }
 
+    fn find_offset(
+        &self,
+        _: &TopicPartition,
+        _: Option<Timestamp>,
+    ) -> Box<dyn Ticket<Result<Offset, ErrorCode>>> {
+        known(Err(ErrorCode::NotLeaderOrFollower))
+    }
+
     fn now(&self) -> Timestamp {
         let state = self.cluster.0.lock();
         Timestamp(BEGUN_MS + state.now as i64 + state.nodes[self.node].skew_ms)

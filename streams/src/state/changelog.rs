@@ -8,7 +8,7 @@
 //! row      key: 0 | p, s or d | partition i32 | topic    position, next sequence, delivered sequence
 //!          key: 0 | S or D | partition i32 | topic       the last two for outputs without a producer
 //!          key: 0 | w | partition i32 | topic | 0 | i64  the last watermark of a writer to an input
-//!          key: 0 | t                                    the task's time
+//!          key: 0 | t                                    the task's time and its clocks
 //!          key: 1 | length u8 | store | key              a row of a store
 //!          key: 3 | due i64 | length u8 | store | key    a timer of a store
 //!          key: 4 | length u8 | store | key              a row of a global table

@@ -20,6 +20,7 @@ use crate::repartition::{
 };
 use crate::state::output::OutputBatch;
 use crate::state::store::StateStore;
+use crate::task::clocks::{ClockId, Clocks, NEVER};
 use crate::task::placement::Placement;
 use crate::task::processor::{Fault, FaultCause, ProcessorId, ProcessorNode};
 
@@ -30,8 +31,6 @@ const BATCH_BYTES: usize = 256 << 10;
 /// The most bytes that one record may produce. They are written to the changelog in one entry, which takes
 /// twice as many.
 const RECORD_BYTES_MAX: usize = 32 << 20;
-/// Earlier than every record.
-const NEVER: Timestamp = Timestamp(i64::MIN);
 /// The most bytes of a record besides its key, value and headers.
 const RECORD_HEADER_BYTES: usize = 64;
 
@@ -63,6 +62,8 @@ pub struct Outputs {
     pub(crate) state: StateStore,
     /// The task's time: the timestamp of the newest record read, or later if its inputs are silent.
     pub(crate) time: Timestamp,
+    /// The event times that it has read.
+    pub(crate) clocks: Clocks,
     /// The upper limit of the task's time: writers to its inputs may still emit records that are this old.
     pub(crate) time_max: Timestamp,
     /// How far time stays behind the writers' watermarks: see [`UNSEEN_MS`].
@@ -71,9 +72,13 @@ pub struct Outputs {
     pub(crate) upstream: (Timestamp, i64),
     /// The inputs that are repartition topics.
     pub(crate) repartition_inputs: Vec<RepartitionInput>,
+    /// The inputs that are only looked up.
+    pub(crate) looked_up: Vec<TopicPartition>,
+    /// Whether its streams are `timed`, here or in the tasks that write them.
+    pub(crate) is_event_time: bool,
     /// Bytes written since batches were last returned.
     bytes: usize,
-    /// Records read, without watermarks.
+    /// Records read, without watermarks and without tables that are only looked up.
     pub(crate) records: u64,
     /// Bytes written for the current record.
     record_bytes: usize,
@@ -138,10 +143,13 @@ impl Outputs {
             record: 0,
             state: StateStore::default(),
             time: NEVER,
+            clocks: Clocks::default(),
             time_max: Timestamp(i64::MAX),
             unseen_ms: 0,
             upstream: (Timestamp::NONE, 0),
             repartition_inputs: Vec::new(),
+            looked_up: Vec::new(),
+            is_event_time: false,
             bytes: 0,
             records: 0,
             record_bytes: 0,
@@ -285,15 +293,42 @@ impl Outputs {
         }
     }
 
-    /// The task's time when a record is read. With `has_watermarks`, only watermarks advance it.
+    /// The task's time when a record is read, given its timestamp if that advances time.
     #[inline]
-    pub(crate) fn time_with(&self, record: Timestamp, has_watermarks: bool) -> Timestamp {
-        if has_watermarks { self.time } else { self.time.max(self.certain(record)) }
+    pub(crate) fn time_with(&self, record: Option<Timestamp>) -> Timestamp {
+        self.time.max(self.certain(self.clocks.newest().max(record.unwrap_or(NEVER))))
+    }
+
+    /// Advances time as far as the clocks allow.
+    pub(crate) fn apply_clocks(&mut self) {
+        self.time = self.time_with(None);
+    }
+
+    /// Notes an event time of the current record.
+    #[inline]
+    pub(crate) fn observe(&mut self, clock: ClockId, time: Timestamp) {
+        self.clocks.observe(clock, time, self.record);
+    }
+
+    /// How far time may advance, by the watermarks of the inputs and by the clocks.
+    #[inline]
+    pub(crate) fn time_limit(&self) -> Timestamp {
+        self.time_max.min(self.clocks.limit())
+    }
+
+    /// Whether time stays behind the records, because older ones may follow.
+    pub(crate) fn is_behind_records(&self) -> bool {
+        self.is_event_time || self.streamed_inputs().any(|input| input.writers > 0)
+    }
+
+    /// The inputs that are repartition topics, except those that are only looked up.
+    pub(crate) fn streamed_inputs(&self) -> impl Iterator<Item = &RepartitionInput> {
+        self.repartition_inputs.iter().filter(|input| !self.looked_up.contains(&input.source))
     }
 
     /// The time that is certain after a record or watermark with this timestamp.
     fn certain(&self, time: Timestamp) -> Timestamp {
-        Timestamp(time.0.saturating_sub(self.unseen_ms)).min(self.time_max)
+        Timestamp(time.0.saturating_sub(self.unseen_ms)).min(self.time_limit())
     }
 
     /// The task's time, or the record's if there is none yet.
@@ -303,7 +338,7 @@ impl Outputs {
 
     /// Advances time as far as the stored watermarks allow.
     pub(crate) fn apply_watermarks(&mut self) {
-        let all = self.repartition_inputs.iter().map(|input| input.watermark(&self.state));
+        let all = self.streamed_inputs().map(|input| input.watermark(&self.state));
         let Some(all) = all.collect::<Option<Vec<InputWatermark>>>() else {
             self.time_max = self.time;
             return;
@@ -342,6 +377,7 @@ impl Outputs {
     /// Removes what the current record has written.
     pub(crate) fn roll_back(&mut self) {
         self.state.roll_back();
+        self.clocks.roll_back(self.record);
         for (id, at, before) in self.touched.drain(..) {
             let slot = &mut self.topics[id.0].slots[at];
             slot.builder.truncate(before.mark);

@@ -19,6 +19,7 @@ use crate::record::{RawRecord, Record};
 use crate::repartition::{read_watermark, store_watermark};
 use crate::state::timers::Timer;
 use crate::task::outputs::{OutputId, Outputs};
+use crate::task::time::InputTime;
 
 /// The index of a node in [`Program::nodes`](crate::Program::nodes).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -107,6 +108,8 @@ pub struct Meter {
     pub rejects: u64,
     /// Records that failed: malformed, or the user's code panicked.
     pub faults: u64,
+    /// Records for which a join has emitted nothing, because they found no match.
+    pub dropped: u64,
     /// Records whose processing time was measured. The time includes all later nodes.
     pub timed: u64,
     /// The sum of the measured times, in nanoseconds.
@@ -153,12 +156,22 @@ impl Meter {
 
     /// Moves these counts to `sum`.
     pub(crate) fn drain_to(&mut self, sum: &mut Self) {
-        let Self { records, bytes, rejects, faults, timed, spent_ns, not_kafkas, not_librdkafkas } =
-            std::mem::take(self);
+        let Self {
+            records,
+            bytes,
+            rejects,
+            faults,
+            dropped,
+            timed,
+            spent_ns,
+            not_kafkas,
+            not_librdkafkas,
+        } = std::mem::take(self);
         sum.records += records;
         sum.bytes += bytes;
         sum.rejects += rejects;
         sum.faults += faults;
+        sum.dropped += dropped;
         sum.timed += timed;
         sum.spent_ns += spent_ns;
         sum.not_kafkas += not_kafkas;
@@ -212,7 +225,8 @@ pub trait Processor<K: Format, V: Format>: Send {
                 continue;
             }
             if run.is_first {
-                let now = run.outputs.time_with(raw.timestamp, run.has_watermarks);
+                let moves_time = run.time == InputTime::Timestamps && !run.has_watermarks;
+                let now = run.outputs.time_with(moves_time.then_some(raw.timestamp));
                 // A record that is not processed yet must not advance time.
                 let is_early = raw.timestamp > run.until;
                 let is_due = !is_early && run.outputs.state.next_due.is_some_and(|due| due <= now);
@@ -245,7 +259,7 @@ pub trait Processor<K: Format, V: Format>: Send {
                 continue;
             }
             run.taken.count(&raw);
-            run.outputs.records += u64::from(run.is_first);
+            run.outputs.records += u64::from(run.is_first && run.time != InputTime::LookedUp);
             let is_admitted = run.notes.as_mut().is_none_or(|notes| notes.admit(raw.offset));
             let record = if is_admitted {
                 Record::new(entry.key, entry.value, raw).map_err(FaultCause::from)
@@ -396,6 +410,8 @@ pub struct Run<'r> {
     pub(crate) rest: Option<Rest>,
     /// Only watermarks advance time, because the source is a repartition topic.
     pub(crate) has_watermarks: bool,
+    /// What the records mean for the task's time.
+    pub(crate) time: InputTime,
     /// This is the first chain that processes these records.
     pub(crate) is_first: bool,
     /// If the step has more bytes than this, the next record and all after it are left for another run.
@@ -449,6 +465,7 @@ impl<'r> Run<'r> {
             until: Timestamp(i64::MAX),
             rest: None,
             has_watermarks: false,
+            time: InputTime::Timestamps,
             is_first: true,
             bytes_max: usize::MAX,
             has_failed: false,

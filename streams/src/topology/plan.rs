@@ -15,6 +15,8 @@ use crate::task::processor::{ProcessorId, ProcessorNode, Site};
 use crate::topology::Source;
 use crate::topology::sink::SinkNode;
 use crate::topology::stream::Stream;
+use crate::topology::timing::Start;
+use crate::windows::zone::ZoneError;
 
 /// Why a topology cannot run. Each error names the node and where it was defined.
 #[derive(Clone, thiserror::Error)]
@@ -93,6 +95,41 @@ pub enum BuildError {
         /// What is wrong with it.
         error: PatternError,
     },
+    /// The windows cannot follow their time zone.
+    #[error("node {node:?}, defined at {site}: {error}")]
+    Zone {
+        /// The node.
+        node: String,
+        /// Where it was made.
+        site: Site,
+        /// What is wrong with the zone.
+        error: ZoneError,
+    },
+    /// A `timed` follows an operator that uses time or changes the order of records.
+    #[error(
+        "node {node:?}, defined at {site}, comes after {after:?}: call `timed` once, before `merge`, \
+         `group_by` and all operators with state"
+    )]
+    TimedTooLate {
+        /// The node.
+        node: String,
+        /// Where it was made.
+        site: Site,
+        /// The node that must not come before it.
+        after: String,
+    },
+    /// An operator runs in event time, but some of its records have none.
+    #[error(
+        "node {node:?}, defined at {site}, runs in the same task as a timed stream, but gets records that \
+         are not timed: call `timed` on their stream too, with `|record| Ok(record.timestamp())` if their \
+         timestamps are right"
+    )]
+    Untimed {
+        /// The node.
+        node: String,
+        /// Where it was made.
+        site: Site,
+    },
 }
 
 /// A store of a node, or a name that it gives to a topic.
@@ -115,6 +152,10 @@ pub(crate) struct Plan {
     open: Vec<ProcessorId>,
     unknown_formats: Vec<(ProcessorId, UnknownFormat)>,
     impossible_patterns: Vec<(ProcessorId, PatternError)>,
+    invalid_zones: Vec<(ProcessorId, ZoneError)>,
+    /// The tables that are read before their streams.
+    pub(crate) read_first: Vec<ProcessorId>,
+    pub(crate) start: Start,
     /// The stores of its nodes.
     pub(crate) stores: Vec<Store>,
     /// The number of partitions with which topics are created, where the program sets it.
@@ -132,6 +173,9 @@ impl Plan {
             open: Vec::new(),
             unknown_formats: Vec::new(),
             impossible_patterns: Vec::new(),
+            invalid_zones: Vec::new(),
+            read_first: Vec::new(),
+            start: Start::default(),
             stores: Vec::new(),
             partitions: BTreeMap::new(),
         }
@@ -164,6 +208,10 @@ impl Plan {
         if let Some((id, error)) = self.impossible_patterns.first().cloned() {
             let ProcessorNode { name, site, .. } = &self.nodes[id.0];
             return Err(BuildError::Pattern { node: name.clone(), site, error });
+        }
+        if let Some((id, error)) = self.invalid_zones.first().cloned() {
+            let ProcessorNode { name, site, .. } = &self.nodes[id.0];
+            return Err(BuildError::Zone { node: name.clone(), site, error });
         }
         if let Some(store) = self.stores.iter().find(|store| !is_store_name(&store.name)) {
             let site = self.nodes[store.node.0].site;
@@ -353,6 +401,11 @@ impl PlanNode {
         let mut plan = self.plan.lock();
         plan.nodes[self.id.0].pattern = Some(pattern);
         plan.impossible_patterns.extend(error.map(|error| (self.id, error)));
+    }
+
+    /// Records why this node's windows cannot follow their time zone, if they cannot.
+    pub(crate) fn check_zone(&self, error: Option<ZoneError>) {
+        self.plan.lock().invalid_zones.extend(error.map(|error| (self.id, error)));
     }
 
     /// Records the formats of this node that do not exist.

@@ -95,6 +95,12 @@ impl TargetArgs {
     pub(crate) fn is_earliest(&self) -> bool {
         self.to_earliest
     }
+
+    /// The time before which records are skipped, if the target is a time or the end.
+    pub(crate) fn time(&self, now: Timestamp) -> Option<Timestamp> {
+        let ago_ms = self.by_duration.or(self.to_latest.then_some(0));
+        self.to_datetime.or(ago_ms.map(|ago_ms| Timestamp(now.0.saturating_sub(ago_ms))))
+    }
 }
 
 type TopicPartition = (String, PartitionIndex);
@@ -105,6 +111,13 @@ pub(crate) struct Reset {
     before: Option<Offset>,
     after: Offset,
     note: String,
+}
+
+impl Reset {
+    /// The topic, if the new offset is after the first record that its partition ever had.
+    pub(crate) fn skipped_topic(&self) -> Option<&str> {
+        (self.after > Offset::ZERO).then_some(&self.tp.0)
+    }
 }
 
 /// What was requested for a partition. The offset may have to be looked up.

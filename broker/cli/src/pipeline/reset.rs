@@ -7,12 +7,17 @@ use serde::{Deserialize, Serialize};
 use vltava_client::admin::Resource;
 use vltava_client::{Client, ClientError, ClusterTopic, LATEST};
 use vltava_metadata::image::TopicKind;
+use vltava_metadata::time;
+use vltava_node::clock::Clock;
 use vltava_protocol::ErrorCode;
-use vltava_streams::PipelineStatus;
+use vltava_protocol::ids::Timestamp;
+use vltava_streams::{PARTIAL_HEADER, PipelineStatus};
 
 use super::{TIMEOUT, change_state, read};
 use crate::admin::{get, percent_encoded, post};
-use crate::group::reset::{OffsetJson, ReadFrom, TargetArgs, as_json, execute, plan_all, table};
+use crate::group::reset::{
+    OffsetJson, ReadFrom, Reset, TargetArgs, as_json, execute, plan_all, table,
+};
 use crate::{ClientArgs, CommandError, output};
 
 /// `vltava pipeline reset`.
@@ -27,6 +32,10 @@ pub struct ResetArgs {
     /// are chosen record by record must be given.
     #[arg(long, value_name = "TOPIC,...", num_args = 0.., require_equals = true, value_delimiter = ',')]
     drop_outputs: Option<Vec<String>>,
+    /// With --drop-outputs, also delete results that will not be computed again, because their input is
+    /// skipped or no longer exists.
+    #[arg(long, requires = "drop_outputs")]
+    force: bool,
     /// Admin listener of any broker that runs the pipeline.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
     admin: String,
@@ -55,7 +64,7 @@ struct Cluster {
 }
 
 pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
-    let ResetArgs { name, target, drop_outputs, admin, client } = args;
+    let ResetArgs { name, target, drop_outputs, force, admin, client } = args;
     let path = format!("/pipelines/{}", percent_encoded(&name));
     let known = get(&admin, &path, TIMEOUT).await?;
     let mut connected = client.connect().await?;
@@ -84,8 +93,19 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
         None => Vec::new(),
     };
     change_state(&admin, &name, "pause").await?;
-    let moved = match plan_all(&mut connected, &name, &sources, &target).await {
-        Ok(moved) => moved,
+    let planned = plan_all(&mut connected, &name, &sources, &target).await.and_then(|moved| {
+        let is_stream = |topic: &&str| sources[*topic] == ReadFrom::Target;
+        let skipped = moved.iter().filter_map(Reset::skipped_topic).find(is_stream);
+        match skipped {
+            Some(topic) if !outputs.is_empty() && !force => Err(CommandError::Failed(format!(
+                "--drop-outputs would also delete the results of earlier records of {topic}, which are not \
+                 processed again: leave it out, or add --force. Nothing was changed"
+            ))),
+            _ => Ok((skipped.is_some(), moved)),
+        }
+    });
+    let (skips, moved) = match planned {
+        Ok(planned) => planned,
         Err(error) => {
             if status.state != "paused" {
                 change_state(&admin, &name, "resume").await?;
@@ -93,6 +113,8 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
             return Err(error);
         }
     };
+    let start = target.time(Clock::default().now()).filter(|_| skips);
+    let query = start.map(|start| format!("?start={}", start.0)).unwrap_or_default();
     let begun = async {
         // Records that are written after this point are not deleted.
         let mut before = Vec::new();
@@ -102,7 +124,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
             before.push((topic, ends));
         }
         execute(&mut connected, &name, &moved).await?;
-        let begun = post(&admin, &format!("{path}/reset"), TIMEOUT).await?;
+        let begun = post(&admin, &format!("{path}/reset{query}"), TIMEOUT).await?;
         read::<PipelineStatus>(&admin, &begun)?;
         for (topic, ends) in &before {
             connected.delete_records(topic, ends).await?;
@@ -115,11 +137,30 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
         ))
     })?;
     let status = change_state(&admin, &name, "resume").await?;
+    if skips {
+        warn_of_partial_windows(&status, start);
+    }
     if client.json {
         return output::json(&ResetJson { pipeline: status, offsets: as_json(&moved) });
     }
     table(&moved)?;
     output::line(&format!("{name} was reset, and is {}", status.state))
+}
+
+/// Warns that the first windows lack the records that a reset skips.
+fn warn_of_partial_windows(status: &PipelineStatus, start: Option<Timestamp>) {
+    if !status.nodes.iter().any(|node| WINDOWS.contains(&node.operator.as_str())) {
+        return;
+    }
+    output::warn(&match start {
+        Some(start) => format!(
+            "windows that began before {} may lack records: their results have the header {PARTIAL_HEADER}",
+            time::show(start)
+        ),
+        None => "the first windows may lack the records before the new offsets, and their results are not \
+                 marked: only a reset to a time marks them"
+            .to_owned(),
+    });
 }
 
 /// Deletes what is left of a pipeline that does not run anywhere. If it is started again, it begins with
@@ -202,5 +243,7 @@ async fn outputs(
     Ok(topics)
 }
 
+/// Operators with windows of time.
+const WINDOWS: [&str; 3] = ["window", "sessions", "count_items"];
 /// Operators that read a topic as a table.
 const TABLES: [&str; 3] = ["table", "versioned_table", "broadcast"];

@@ -67,6 +67,7 @@ pub enum PeerApi {
     ConsoleHistory = 28,
     Relay = 29,
     ListLeaders = 30,
+    FindOffset = 31,
 }
 
 /// A request to another node. Defined by the module that needs the response.

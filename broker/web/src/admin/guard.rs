@@ -101,7 +101,7 @@ fn needed<'a>(method: &Method, route: &str, name: &'a str) -> (Operation, Resour
     let group = Resource::Group(name);
     match rest {
         Some("stores") => (Operation::Read, ALL_TOPICS),
-        Some("reset" | "forget") => (Operation::Delete, group),
+        Some("reset" | "forget" | "finish") => (Operation::Delete, group),
         _ if *method == Method::POST => (Operation::AlterConfigs, group),
         _ => (Operation::Describe, group),
     }
@@ -121,6 +121,7 @@ mod tests {
             (Method::GET, "/pipelines/{name}", Operation::Describe, group),
             (Method::POST, "/pipelines/{name}/pause", Operation::AlterConfigs, group),
             (Method::POST, "/pipelines/{name}/reset", Operation::Delete, group),
+            (Method::POST, "/pipelines/{name}/finish", Operation::Delete, group),
             (Method::POST, "/pipelines/{name}/forget/{store}", Operation::Delete, group),
             (Method::GET, "/pipelines/{name}/stores/{store}/{key}", Operation::Read, ALL_TOPICS),
         ] {

@@ -28,6 +28,9 @@ const NODE_METRICS: &[NodeMetric] = &[
     ("pipeline_node_bytes", "Key and value bytes that an operator received", |node| node.bytes),
     ("pipeline_node_rejects", "Records that an operator rejected", |node| node.rejects),
     ("pipeline_node_faults", "Records that failed in an operator", |node| node.faults),
+    ("pipeline_node_dropped", "Records that a join dropped because they found no match", |node| {
+        node.dropped
+    }),
 ];
 
 /// Name, help and value of a metric of a pipeline.

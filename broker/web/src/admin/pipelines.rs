@@ -24,7 +24,7 @@ use vltava_node::tasks::spawn_blocking;
 use vltava_protocol::ids::{
     CHANGELOG_PREFIX, Offset, REPARTITION_PREFIX, Timestamp, TopicPartition,
 };
-use vltava_streams::{Kept, Pipeline, PipelineStatus, QueryError, RunError};
+use vltava_streams::{FinishError, Kept, Pipeline, PipelineStatus, QueryError, RunError};
 
 use super::blocking;
 use crate::collect::visible::{hide_pipeline_topics, hide_stop_reason, sees_pipeline_topic};
@@ -49,6 +49,12 @@ const REMOTE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// `{"deleted": […]}` then lists its internal topics. `POST /pipelines/<name>/forget/<store>` deletes a
 /// store that only another version of the pipeline uses.
 ///
+/// `POST /pipelines/<name>/reset?start=` names the time, in milliseconds, before which the new offsets skip
+/// records: the results of windows that began earlier are marked as partial.
+///
+/// `POST /pipelines/<name>/finish` ends a backfill: see [`Pipeline::finish`]. `?until=` is a time in
+/// milliseconds. The status is 202 if tasks are still working; repeat the request then.
+///
 /// `GET /pipelines/<name>/stores/<store>/<key>` queries a state store for a key (`?at=` a time, in
 /// milliseconds), or without the key for a range (`?from=`, `?to=`): `{"kept": [{"key", "start", "value"}],
 /// "positions": […]}`.
@@ -60,6 +66,7 @@ pub(super) fn routes(node: &Arc<Node>) -> Router {
         .route("/pipelines/{name}/pause", post(pause))
         .route("/pipelines/{name}/resume", post(resume))
         .route("/pipelines/{name}/reset", post(reset))
+        .route("/pipelines/{name}/finish", post(finish))
         .route("/pipelines/{name}/forget/{store}", post(forget))
         .route("/pipelines/{name}/stores/{store}", get(range))
         .route("/pipelines/{name}/stores/{store}/{key}", get(key))
@@ -77,6 +84,8 @@ enum ChangeError {
     Metadata(#[from] ControlError),
     #[error(transparent)]
     Reset(#[from] RunError),
+    #[error(transparent)]
+    Start(#[from] QueryError),
     #[error("an internal task has failed")]
     Task(#[from] JoinError),
 }
@@ -172,9 +181,42 @@ async fn reset(
     State(node): State<Arc<Node>>,
     Extension(access): Extension<Access>,
     Path(name): Path<String>,
+    query: Result<Query<TimeQuery>, QueryRejection>,
 ) -> Response {
+    let Ok(Query(TimeQuery { start, .. })) = query else { return not_a_time() };
     let Some(pipeline) = node.pipelines.get(&name) else { return remove(&node, &name).await };
-    changed(&pipeline, &access, wait_for_reset(&node, &pipeline).await)
+    changed(&pipeline, &access, wait_for_reset(&node, &pipeline, start).await)
+}
+
+async fn finish(
+    State(node): State<Arc<Node>>,
+    Extension(access): Extension<Access>,
+    Path(name): Path<String>,
+    query: Result<Query<TimeQuery>, QueryRejection>,
+) -> Response {
+    let Ok(Query(TimeQuery { until, .. })) = query else { return not_a_time() };
+    let Some(pipeline) = node.pipelines.get(&name) else { return no_pipeline(&name) };
+    blocking(move || {
+        let code = match pipeline.finish(until, CHANGE_WAIT) {
+            Ok(()) => StatusCode::OK,
+            Err(FinishError::TimedOut) => StatusCode::ACCEPTED,
+            Err(error) => return conflict(&error.to_string()),
+        };
+        (code, Json(status(&pipeline, &access))).into_response()
+    })
+    .await
+}
+
+/// The parameters of `reset` and `finish`.
+#[derive(Debug, Deserialize)]
+struct TimeQuery {
+    start: Option<Timestamp>,
+    until: Option<Timestamp>,
+}
+
+fn not_a_time() -> Response {
+    let error = json!({ "error": "a time must be a number of milliseconds since 1970" });
+    (StatusCode::BAD_REQUEST, Json(error)).into_response()
 }
 
 /// The status of a pipeline, as far as the caller may see it.
@@ -219,7 +261,11 @@ async fn wait_for_pause(
 }
 
 /// Resets a pipeline. Returns when its state is deleted and its tasks have restarted.
-async fn wait_for_reset(node: &Node, pipeline: &Pipeline) -> Result<(), ChangeError> {
+async fn wait_for_reset(
+    node: &Node,
+    pipeline: &Pipeline,
+    start: Option<Timestamp>,
+) -> Result<(), ChangeError> {
     let name = pipeline.name();
     if pipeline.is_running() || runs_elsewhere(node, name).await {
         return Err(ChangeError::Running(name.to_owned()));
@@ -227,7 +273,9 @@ async fn wait_for_reset(node: &Node, pipeline: &Pipeline) -> Result<(), ChangeEr
     let handle = pipeline.clone();
     spawn_blocking(move || handle.reset()).await??;
     let restarted = timeout(CHANGE_WAIT, until(|| pipeline.is_whole())).await;
-    restarted.map_err(|_| ChangeError::Restarting(name.to_owned()))
+    restarted.map_err(|_| ChangeError::Restarting(name.to_owned()))?;
+    let handle = pipeline.clone();
+    Ok(spawn_blocking(move || handle.mark_start(start)).await??)
 }
 
 /// Resumes a pipeline. Returns when its tasks make progress, or have stopped again.

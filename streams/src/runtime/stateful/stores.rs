@@ -29,6 +29,12 @@ impl StatefulExecutor {
         for PendingRequest { request, reply } in self.inputs.first().take_requests() {
             let found = match request {
                 StoreRequest::Forget(store) => self.forget(&store),
+                StoreRequest::Finish { ends, until } => self.finish(&ends, until),
+                StoreRequest::Start(start) => {
+                    self.task.set_start(start);
+                    self.has_changes = true;
+                    StoreReply::default()
+                }
                 StoreRequest::Rows(range) => {
                     let positions = self.positions().into_iter().map(|position| position.offset);
                     let inputs = self.inputs.statuses().map(|status| &status.tp).zip(positions);

@@ -1,7 +1,7 @@
 //! Timers, silent inputs, and what a task has to wait for before it continues to read.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use vltava_protocol::ids::TopicPartition;
 
@@ -20,9 +20,18 @@ impl StatefulExecutor {
     /// do now, and when to call it again. A node without contact to a leader does not know whether an input
     /// is silent.
     pub(super) fn pass_time(&mut self) -> (bool, Option<Instant>) {
+        let next_idle = self.update_clocks();
+        let (has_more, next) = self.run_timers();
+        (has_more, next.into_iter().chain(next_idle).min())
+    }
+
+    fn run_timers(&mut self) -> (bool, Option<Instant>) {
         self.update_writers();
         let has_fired = self.task.noted(&mut self.notes, StreamTask::fire);
         self.has_changes |= has_fired;
+        if has_fired {
+            self.pipeline.collect(&mut self.task, Duration::ZERO);
+        }
         if let Some(stop) = self.task.stopped() {
             self.stop(&stop.to_string());
             return (false, None);

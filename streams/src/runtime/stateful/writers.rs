@@ -24,7 +24,9 @@ impl Writers {
         let of_input = |input: &RepartitionInput| {
             let from = program.written_from(&input.source.topic);
             let read = from.map_or(&[][..], |from| program.read_with(&from));
-            let read: Vec<_> = read.iter().filter(|topic| !is_repartition(topic)).collect();
+            let is_stream =
+                |topic: &&TopicName| !is_repartition(topic) && !program.is_looked_up(topic);
+            let read: Vec<_> = read.iter().filter(is_stream).collect();
             let of_task = |task| {
                 let tp =
                     |topic: &TopicName| TopicPartition::new(topic.clone(), PartitionIndex(task));

@@ -446,6 +446,18 @@ impl LogAccess for MemoryLog {
         known(Err(ErrorCode::NotLeaderOrFollower))
     }
 
+    fn find_offset(
+        &self,
+        tp: &TopicPartition,
+        time: Option<Timestamp>,
+    ) -> Box<dyn Ticket<Result<Offset, ErrorCode>>> {
+        let partition = self.partition(tp.topic.as_str(), tp.partition.0).unwrap();
+        let state = partition.state.lock();
+        let mut headers = state.batches.iter().map(|batch| BatchHeader::parse(batch).unwrap());
+        let found = headers.find(|header| time.is_some_and(|time| header.max_timestamp >= time));
+        known(Ok(found.map_or(Offset(state.end), |header| header.base_offset)))
+    }
+
     fn offset_retention(&self) -> Duration {
         let is_forgetful = self.is_forgetful.load(Ordering::Relaxed);
         Duration::from_secs(if is_forgetful { 1 } else { 3_600 })

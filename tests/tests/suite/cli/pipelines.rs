@@ -70,7 +70,7 @@ fn listed_described_and_paused() -> Tested {
     assert!(described[1].starts_with("latency of 4 records: p50 "), "{described:#?}");
     assert!(described[2].starts_with("turnaround of 4 records: p50 "), "{described:#?}");
     let starts = [
-        "NODE OPERATOR RECORDS BYTES REJECTS FAULTS RECORDS/S US/RECORD",
+        "NODE OPERATOR RECORDS BYTES REJECTS FAULTS DROPPED RECORDS/S US/RECORD",
         "stream-0 stream 3 ",
         "try_map-1 try_map 3 ",
         "rejects-2 rejects ",

@@ -11,6 +11,8 @@ pub(super) struct Differences<'a> {
     name: &'a str,
     /// The timestamp of the newest record.
     newest: i64,
+    /// The same without the records of a table, which do not advance time.
+    newest_streamed: i64,
     /// The rows of a table, or sessions, with their values.
     rows: BTreeMap<String, String>,
     /// The records that wait in a stream join, by value: until when, and what they emit if they find no
@@ -32,6 +34,7 @@ impl<'a> Differences<'a> {
         Self {
             name,
             newest: 0,
+            newest_streamed: i64::MIN,
             rows: BTreeMap::new(),
             waiting: BTreeMap::new(),
             passed_on: values.map(ToOwned::to_owned).collect(),
@@ -131,22 +134,26 @@ impl<'a> Differences<'a> {
     /// them. Here, a row counts unless a newer one is also too old, and lookups find everything that was not
     /// deleted.
     fn look_up(&mut self, sent: &Sent, theirs: Vec<Made>) -> Vec<Made> {
-        let Some(key) = sent.key else { return theirs };
-        let since = self.newest - HISTORY.as_millis() as i64;
+        if sent.topic != "other" {
+            self.newest_streamed = self.newest_streamed.max(sent.at);
+        }
+        let since = self.newest_streamed.saturating_sub(HISTORY.as_millis() as i64);
+        let their_since = self.newest - HISTORY.as_millis() as i64;
         self.forget_versions(since);
+        let Some(key) = sent.key else { return theirs };
         if sent.topic == "other" {
             let newer = (key, sent.at + 1)..(key, since.max(sent.at) + 1);
             if self.versions.range(newer).next().is_none() {
                 self.versions.insert((key, sent.at), sent.value.clone());
             }
-            if sent.at < since {
+            if sent.at < their_since {
                 self.came_late.insert(key);
             }
             self.forget_versions(since);
             return theirs;
         }
         let Some(value) = sent.value.as_deref() else { return theirs };
-        if sent.at >= since && !self.came_late.contains(key) {
+        if sent.at >= their_since && !self.came_late.contains(key) {
             return theirs;
         }
         let row = self.versions.range((key, i64::MIN)..=(key, sent.at)).next_back();

@@ -1,0 +1,73 @@
+//! `vltava pipeline finish`, and what `describe` says about event time.
+
+use std::time::Duration;
+
+use clap::Args;
+use vltava_metadata::time;
+use vltava_protocol::ids::Timestamp;
+use vltava_streams::PipelineStatus;
+
+use super::NameArgs;
+use crate::admin::{percent_encoded, post, read};
+use crate::{CommandError, output};
+
+/// Longer than the broker waits for its tasks in one request.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The status of a response while tasks are still working.
+const ACCEPTED: u16 = 202;
+
+/// `vltava pipeline finish`.
+#[derive(Debug, Args)]
+pub struct FinishArgs {
+    #[command(flatten)]
+    pipeline: NameArgs,
+    /// The input is complete up to this time: only windows that end by then are closed. The default is now.
+    #[arg(long, value_name = "YYYY-MM-DDThh:mm:ss", value_parser = time::datetime)]
+    until: Option<Timestamp>,
+}
+
+pub(super) async fn finish(FinishArgs { pipeline, until }: FinishArgs) -> Result<(), CommandError> {
+    let NameArgs { name, list } = pipeline;
+    let query = until.map(|until| format!("?until={}", until.0)).unwrap_or_default();
+    let path = format!("/pipelines/{}/finish{query}", percent_encoded(&name));
+    let mut answer = post(&list.admin, &path, TIMEOUT).await?;
+    if answer.status == ACCEPTED {
+        output::warn(&format!(
+            "{name} has not finished yet, still waiting: `vltava pipeline describe` shows its progress"
+        ));
+    }
+    while answer.status == ACCEPTED {
+        answer = post(&list.admin, &path, TIMEOUT).await?;
+    }
+    let status: PipelineStatus = read(&list.admin, &answer)?;
+    if list.json {
+        return output::json(&status);
+    }
+    let until = until.map_or_else(|| "now".to_owned(), time::show);
+    output::line(&format!("{name} has processed its input, and closed the windows up to {until}"))
+}
+
+/// Names the partition that windows wait for, and the joins that find no match at all.
+pub(super) fn describe(status: &PipelineStatus) -> Result<(), CommandError> {
+    let times = status.tasks.iter().filter_map(|task| Some((task.event_time?, task)));
+    if let Some((time, task)) = times.min_by_key(|(time, _)| *time) {
+        let source = format!("{}-{}", task.topic, task.partition);
+        output::line(&if time < 0 {
+            format!(
+                "event time waits for the first record of {source}, so no window closes: see `idle_after`, \
+                 or `vltava pipeline finish`"
+            )
+        } else {
+            format!("event time waits for {source}, at {}", time::show(Timestamp(time)))
+        })?;
+    }
+    let joins = status.nodes.iter().filter(|node| node.operator == "join");
+    for node in joins.filter(|node| node.dropped > 0 && node.dropped == node.records) {
+        output::line(&format!(
+            "{} has dropped all its records, because its table had no row for them. If the rows are newer \
+             than the records, call `read_first` on the table",
+            node.name
+        ))?;
+    }
+    Ok(())
+}

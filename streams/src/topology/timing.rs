@@ -1,0 +1,209 @@
+//! What the plan says about time: which topics are only looked up, and which tasks run in event time.
+//!
+//! A task has one time. So if any of its streams is `timed`, all that reach an operator with state must be.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use vltava_protocol::ids::{REPARTITION_PREFIX, Timestamp, TopicName};
+
+use crate::task::processor::{ProcessorId, ProcessorNode};
+use crate::task::time::InputTime;
+use crate::topology::plan::{BuildError, Plan};
+use crate::topology::{Program, Topology};
+
+/// Operators that fill a table, and emit nothing to a stream.
+const TABLES: [&str; 4] = ["broadcast", "global_table", "table", "versioned_table"];
+/// Operators whose second input is a table that they look up.
+const LOOKUPS: [&str; 3] = ["join", "join_global", "left_join"];
+
+/// Where a pipeline starts to read a topic for which it has no committed offsets.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, serde::Serialize, serde::Deserialize)]
+pub enum Start {
+    /// At the first record.
+    #[default]
+    Beginning,
+    /// After the last record.
+    End,
+    /// At the first record whose timestamp in the log is this or later; at the end if there is none.
+    Time(Timestamp),
+}
+
+impl Topology {
+    /// Sets where the pipeline starts the first time that it reads a topic. From then on it continues at its
+    /// offsets. Tables and sinks are always read from the beginning, and so are partitions that are added
+    /// later.
+    ///
+    /// Windows that began before the start may lack records. Their results are marked: see
+    /// [`Record::is_partial`](crate::Record::is_partial).
+    #[must_use]
+    pub fn start_at(self, start: Start) -> Self {
+        self.plan.lock().start = start;
+        self
+    }
+}
+
+/// The part of a program that concerns time.
+#[derive(Debug)]
+pub(crate) struct Timing {
+    inputs: BTreeMap<TopicName, InputTime>,
+    /// The topics from which a table is filled.
+    tables: BTreeSet<TopicName>,
+    /// The topics that are read before all others of their task.
+    first: BTreeSet<TopicName>,
+    start: Start,
+}
+
+impl Timing {
+    /// `topics` are those of the sources, with their nodes; `groups` those that the same tasks read.
+    pub(super) fn of(
+        plan: &Plan,
+        topics: &[(ProcessorId, TopicName)],
+        groups: &[Vec<TopicName>],
+    ) -> Result<Self, BuildError> {
+        let (nodes, stateful) = (&plan.nodes[..], plan.stateful_nodes());
+        let is_table = |at: &usize| TABLES.contains(&nodes[*at].operator);
+        let is_timed = |at: &usize| nodes[*at].operator == "timed";
+        let after = |topic: &TopicName| {
+            let sources = topics.iter().filter(|(_, other)| other == topic);
+            reach(nodes, sources.map(|(id, _)| id.0), Across::Task, |_| false)
+        };
+        let only_fills_tables = |topic: &TopicName| {
+            let after = after(topic);
+            let is_end = |at: usize| !nodes.iter().any(|node| inputs(node).any(|it| it == at));
+            // An aggregate is the only operator with state that never holds a record back.
+            let needs_time = |at: usize| match nodes[at].operator {
+                "aggregate" | "late" | "rejects" => false,
+                _ => stateful.contains(&at) || is_end(at),
+            };
+            after.iter().all(|at| is_table(at) || !needs_time(*at))
+        };
+        let timed_nodes: Vec<_> = (0..nodes.len()).filter(is_timed).collect();
+        for at in &timed_nodes {
+            check_place(nodes, &stateful, *at)?;
+        }
+        let timed = reach(nodes, timed_nodes.into_iter(), Across::Pipeline, |_| false);
+        let sources = topics.iter().map(|(id, _)| id.0).filter(|at| !is_internal(&nodes[*at]));
+        let untimed = reach(nodes, sources, Across::Pipeline, |at| is_timed(&at));
+        let mut all = BTreeMap::new();
+        for group in groups {
+            let (tables, streams): (Vec<_>, Vec<_>) =
+                group.iter().partition(|topic| only_fills_tables(topic));
+            let members: BTreeSet<_> = streams.iter().flat_map(|topic| after(topic)).collect();
+            let is_event_time = !members.is_disjoint(&timed);
+            let uses_time = |at: &&usize| {
+                stateful.contains(at) && !is_table(at) || nodes[**at].operator == "repartition"
+            };
+            if let Some(at) =
+                members.intersection(&untimed).find(uses_time).filter(|_| is_event_time)
+            {
+                let ProcessorNode { name, site, .. } = &nodes[*at];
+                return Err(BuildError::Untimed { node: name.clone(), site });
+            }
+            // Without a stream, the tables have their own time, so that old versions expire.
+            let of_tables =
+                if streams.is_empty() { InputTime::Timestamps } else { InputTime::LookedUp };
+            let of_streams = if is_event_time { InputTime::Events } else { InputTime::Timestamps };
+            all.extend(tables.into_iter().map(|topic| (topic.clone(), of_tables)));
+            all.extend(streams.into_iter().map(|topic| (topic.clone(), of_streams)));
+        }
+        let leading_to = |is_wanted: &dyn Fn(&usize) -> bool| {
+            all.keys().filter(|topic| after(topic).iter().any(is_wanted)).cloned().collect()
+        };
+        let is_read_as_table = |at: &usize| {
+            is_table(at) && nodes[*at].input.is_some_and(|input| nodes[input.0].input.is_none())
+        };
+        let tables = leading_to(&is_read_as_table);
+        let first = leading_to(&|at| plan.read_first.contains(&ProcessorId(*at)));
+        Ok(Self { inputs: all, tables, first, start: plan.start })
+    }
+}
+
+impl Program {
+    /// What the records of a topic mean for the time of their task.
+    pub(crate) fn input_time(&self, topic: &TopicName) -> InputTime {
+        self.timing.inputs.get(topic).copied().unwrap_or_default()
+    }
+
+    /// Whether a topic only fills tables that other inputs of its task look up.
+    pub(crate) fn is_looked_up(&self, topic: &TopicName) -> bool {
+        self.input_time(topic) == InputTime::LookedUp
+    }
+
+    /// Whether a topic's records come before those of the other inputs of its task, whatever their timestamps.
+    pub(crate) fn is_read_first(&self, topic: &TopicName) -> bool {
+        self.timing.first.contains(topic)
+    }
+
+    /// See [`Topology::start_at`].
+    pub(crate) fn start(&self) -> Start {
+        self.timing.start
+    }
+
+    /// Where a topic is read from if it has no committed offsets.
+    pub(crate) fn start_of(&self, topic: &TopicName) -> Start {
+        let is_whole = self.timing.tables.contains(topic)
+            || self.is_looked_up(topic)
+            || topic.as_str().starts_with(REPARTITION_PREFIX);
+        if is_whole { Start::Beginning } else { self.timing.start }
+    }
+}
+
+/// How far records are followed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Across {
+    Task,
+    /// Also through repartition topics.
+    Pipeline,
+}
+
+/// The nodes whose records a node receives.
+fn inputs(node: &ProcessorNode) -> impl Iterator<Item = usize> {
+    let with = node.with.filter(|_| !LOOKUPS.contains(&node.operator));
+    node.input.into_iter().chain(with).map(|id| id.0)
+}
+
+fn is_internal(node: &ProcessorNode) -> bool {
+    node.topic.as_deref().is_some_and(|topic| topic.starts_with(REPARTITION_PREFIX))
+}
+
+/// The nodes that records from these reach, including them, without passing a barrier.
+fn reach(
+    nodes: &[ProcessorNode],
+    from: impl Iterator<Item = usize>,
+    across: Across,
+    is_barrier: impl Fn(usize) -> bool,
+) -> BTreeSet<usize> {
+    let (mut found, mut next) = (BTreeSet::new(), from.collect::<Vec<_>>());
+    while let Some(at) = next.pop() {
+        if is_barrier(at) || !found.insert(at) {
+            continue;
+        }
+        let writes = across == Across::Pipeline && nodes[at].operator == "repartition";
+        let follows = |node: &ProcessorNode| {
+            inputs(node).any(|input| input == at)
+                || writes && node.input.is_none() && node.topic == nodes[at].topic
+        };
+        next.extend((0..nodes.len()).filter(|other| follows(&nodes[*other])));
+    }
+    found
+}
+
+/// Checks that a `timed` gets the records of one partition in their order, before anything that uses time.
+fn check_place(
+    nodes: &[ProcessorNode],
+    stateful: &BTreeSet<usize>,
+    timed: usize,
+) -> Result<(), BuildError> {
+    let before = std::iter::successors(nodes[timed].input, |id| nodes[id.0].input);
+    let is_wrong = |(at, node): &(usize, &ProcessorNode)| {
+        stateful.contains(at)
+            || node.operator == "timed"
+            || inputs(node).count() > 1
+            || is_internal(node)
+    };
+    let Some((_, after)) = before.map(|id| (id.0, &nodes[id.0])).find(is_wrong) else {
+        return Ok(());
+    };
+    let ProcessorNode { name, site, .. } = &nodes[timed];
+    Err(BuildError::TimedTooLate { node: name.clone(), site, after: after.name.clone() })
+}
