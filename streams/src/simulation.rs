@@ -41,6 +41,7 @@ mod checker;
 mod cluster;
 mod programs;
 mod replica;
+mod timed;
 mod traffic;
 
 /// Every test run tries the seeds below this.
@@ -210,7 +211,7 @@ impl World {
             if self.random.random_ratio(1, 20) {
                 state.partitions[inputs[self.random.random_range(0..inputs.len())]].compact();
             }
-        } else if happens[11] && self.program != Program::Nested {
+        } else if happens[11] && !matches!(self.program, Program::Nested | Program::Timed) {
             let sources = self.program.sources();
             let source = TopicName::new(sources[self.random.random_range(0..sources.len())]);
             let inputs = &state.topics[&source].1;
@@ -447,7 +448,13 @@ impl World {
             let lost = partitions.flat_map(|at| state.partitions[*at].lost());
             of(topic).into_iter().chain(lost.filter(|it| read.contains(it.number()))).collect()
         });
-        Found { inputs: inputs.collect(), outputs: of("out"), traces, news: of("news") }
+        Found {
+            partitions: self.partitions,
+            inputs: inputs.collect(),
+            outputs: of("out"),
+            traces,
+            news: of("news"),
+        }
     }
 }
 
@@ -465,14 +472,20 @@ fn number_in(variable: &str) -> Option<u64> {
 
 /// The first draw of a history.
 fn draw_program(random: &mut ChaCha8Rng) -> Program {
-    Program::ALL[random.random_range(0..Program::ALL.len())]
+    match Program::ALL[random.random_range(0..Program::ALL.len())] {
+        Program::Nested if random.random() => Program::Timed,
+        program => program,
+    }
 }
 
 /// Seeds that differ from run to run.
 fn random_seeds(count: u64) -> Vec<u64> {
     let name = std::env::var("VLTAVA_SIM_PROGRAM").ok();
     let only = name.map(|name| {
-        let found = Program::ALL.into_iter().find(|program| format!("{program:?}") == name);
+        let found = Program::ALL
+            .into_iter()
+            .chain([Program::Timed])
+            .find(|program| format!("{program:?}") == name);
         found.expect("VLTAVA_SIM_PROGRAM is the name of a program")
     });
     let is_wanted = |seed: &u64| {

@@ -472,9 +472,11 @@ impl Program {
             let stages: Vec<_> = readers.map(|source| (source.start)(&mut outputs)).collect();
             assert!(!stages.is_empty(), "{topic} is not a source of {}", self.name);
             let source = TopicPartition::new(topic.clone(), partition);
-            outputs.is_event_time |= time == InputTime::Events;
             match time {
-                InputTime::Events => outputs.clocks.follow(clocks, at),
+                InputTime::Events => {
+                    outputs.stream_time = time;
+                    outputs.clocks.follow(clocks, at);
+                }
                 InputTime::LookedUp => outputs.looked_up.push(source.clone()),
                 InputTime::Timestamps => {}
             }

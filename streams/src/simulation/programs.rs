@@ -7,6 +7,7 @@ use std::time::Duration;
 use vltava_protocol::ids::Timestamp;
 
 use super::checker::Plain;
+use super::timed;
 use crate::task::chain::Root;
 use crate::{Event, Stream, Topology, Utf8, int64, raw, tumbling, utf8, within};
 
@@ -37,6 +38,8 @@ pub(super) enum Program {
     Windows,
     /// Counts by another key and window, then combines these windows in larger ones without grace.
     Nested,
+    /// Counts by another key and window in event time. It takes half of the seeds of `Nested`.
+    Timed,
     /// Joins two topics.
     Joined,
     /// Drops duplicates.
@@ -49,6 +52,7 @@ pub(super) enum Program {
 
 /// The final results.
 pub(super) struct Found {
+    pub(super) partitions: i32,
     /// The records of each source.
     pub(super) inputs: Vec<Vec<Plain>>,
     pub(super) traces: Vec<Plain>,
@@ -192,6 +196,7 @@ impl Program {
                     });
                 sums.map_values(utf8(), |it, out| out.text(&it.value.to_string())).to("out");
             }
+            Self::Timed => timed::count(records()),
             Self::Joined => {
                 let near = within(Duration::from_millis(NEAR_MS as u64)).grace(GRACE);
                 let (records, other) = (records(), traced(&t, "other"));
@@ -264,6 +269,7 @@ impl Program {
                 }
                 count(windows.len())
             }
+            Self::Timed => timed::check(found),
             Self::Joined => {
                 let mut pairs = BTreeSet::new();
                 for one in &found.inputs[0] {

@@ -23,6 +23,7 @@ use crate::state::store::StateStore;
 use crate::task::clocks::{ClockId, Clocks, NEVER};
 use crate::task::placement::Placement;
 use crate::task::processor::{Fault, FaultCause, ProcessorId, ProcessorNode};
+use crate::task::time::InputTime;
 
 /// The most topics that a task may write to. More would probably be a mistake in a topic's name.
 const TOPICS_MAX: usize = 10_000;
@@ -74,8 +75,8 @@ pub struct Outputs {
     pub(crate) repartition_inputs: Vec<RepartitionInput>,
     /// The inputs that are only looked up.
     pub(crate) looked_up: Vec<TopicPartition>,
-    /// Whether its streams are `timed`, here or in the tasks that write them.
-    pub(crate) is_event_time: bool,
+    /// What advances the time of its other inputs.
+    pub(crate) stream_time: InputTime,
     /// Bytes written since batches were last returned.
     bytes: usize,
     /// Records read, without watermarks and without tables that are only looked up.
@@ -149,7 +150,7 @@ impl Outputs {
             upstream: (Timestamp::NONE, 0),
             repartition_inputs: Vec::new(),
             looked_up: Vec::new(),
-            is_event_time: false,
+            stream_time: InputTime::Timestamps,
             bytes: 0,
             records: 0,
             record_bytes: 0,
@@ -318,7 +319,8 @@ impl Outputs {
 
     /// Whether time stays behind the records, because older ones may follow.
     pub(crate) fn is_behind_records(&self) -> bool {
-        self.is_event_time || self.streamed_inputs().any(|input| input.writers > 0)
+        self.stream_time == InputTime::Events
+            || self.streamed_inputs().any(|input| input.writers > 0)
     }
 
     /// The inputs that are repartition topics, except those that are only looked up.

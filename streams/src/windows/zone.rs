@@ -126,6 +126,7 @@ mod tests {
     use crate::windows::hopping;
 
     #[test]
+    #[allow(clippy::disallowed_methods)] // The file is no part of a log.
     fn missing_zone_or_database_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
         let database = Some(directory.path());

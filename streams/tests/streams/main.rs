@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+mod event_time;
 mod joins;
 mod kafka_joins;
 mod mining;

@@ -10,6 +10,7 @@ use vltava_streams::{
     OnFault, Pipeline, RunError, Runtime, RuntimeConfig, TaskBudget, Topology, raw, utf8,
 };
 
+mod backfill;
 mod disk;
 mod faults;
 mod memory_log;

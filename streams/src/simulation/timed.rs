@@ -1,0 +1,80 @@
+//! A program in event time, and its results by a plain loop. Its records are from 2013, and out of order.
+//! Neither the faults nor the clocks of the nodes may change which of them are late, or which windows close.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use vltava_protocol::ids::Timestamp;
+use vltava_protocol::record::partitioner::partition_of_key;
+
+use super::checker::Plain;
+use super::programs::Found;
+use crate::task::chain::Root;
+use crate::{Stream, Utf8, tumbling, utf8};
+
+const HOUR_MS: i64 = 3_600_000;
+/// 2013-03-09T00:00:00Z.
+const FIRST_MS: i64 = 1_362_787_200_000;
+const DISORDER_MS: i64 = 2 * HOUR_MS;
+const WINDOW_MS: i64 = 6 * HOUR_MS;
+
+/// The number that the producer has given a record.
+fn number_of(value: &str) -> i64 {
+    value.split(':').next().and_then(|number| number.parse().ok()).unwrap_or_default()
+}
+
+/// Records are 20 minutes apart, and each is up to four hours behind.
+fn time_of(value: &str) -> i64 {
+    let number = number_of(value);
+    FIRST_MS + (number - number * 7919 % 13) * HOUR_MS / 3
+}
+
+/// Counts by another key and window. Late records go to `news`.
+pub(super) fn count(records: Stream<Root<Utf8, Utf8>>) {
+    let millis = |ms: i64| Duration::from_millis(ms.unsigned_abs());
+    records
+        .timed("events", millis(DISORDER_MS), |record| Ok(Timestamp(time_of(record.value))))
+        .rejects_to("news")
+        .group_by("by-number", utf8(), |record, key| write!(key, "{}", number_of(record.value) % 5))
+        .window(tumbling(millis(WINDOW_MS)))
+        .count("windows")
+        .map_values(utf8(), |it, out| out.text(&it.value.to_string()))
+        .to("out");
+}
+
+/// Returns what is wrong or missing, if anything.
+pub(super) fn check(found: &Found) -> Result<(), String> {
+    let mut clocks = vec![i64::MIN; found.partitions as usize];
+    let (mut late, mut windows) = (Vec::new(), BTreeMap::new());
+    for record in &found.inputs[0] {
+        let partition = partition_of_key(record.key.as_bytes(), found.partitions);
+        let (clock, time) = (&mut clocks[partition.0 as usize], time_of(&record.value));
+        if time < *clock {
+            late.push(record.number());
+            continue;
+        }
+        *clock = (*clock).max(time - DISORDER_MS);
+        let last = (time / WINDOW_MS + 1) * WINDOW_MS - 1;
+        *windows.entry(((number_of(&record.value) % 5).to_string(), last)).or_insert(0) += 1;
+    }
+    let slowest = clocks.into_iter().min().unwrap_or(i64::MIN);
+    let closed = windows.into_iter().filter(|((_, last), _)| *last < slowest);
+    let closed = closed.map(|((key, last), count)| (key, last, count.to_string())).collect();
+    let emitted = found.outputs.iter().map(|it| (it.key.clone(), it.time.0, it.value.clone()));
+    compare("late records", found.news.iter().map(Plain::number).collect(), late)?;
+    compare("windows", emitted.collect(), closed)
+}
+
+fn compare<T: Ord + std::fmt::Debug>(
+    what: &str,
+    mut found: Vec<T>,
+    mut expected: Vec<T>,
+) -> Result<(), String> {
+    found.sort_unstable();
+    expected.sort_unstable();
+    if found == expected {
+        return Ok(());
+    }
+    let first = found.iter().zip(&expected).find(|(found, expected)| found != expected);
+    Err(format!("{} {what} instead of {}; they differ at {first:?}", found.len(), expected.len()))
+}
