@@ -254,11 +254,16 @@ fn identifier(text: &str) -> &str {
 fn pipeline_guide_quotes_the_tested_example() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ has a parent");
     let read = |path| std::fs::read_to_string(root.join(path)).expect("the tree can be read");
-    let (guide, example) = (read("docs/develop/pipelines.md"), read("broker/examples/floods.rs"));
-    let parts = guide.split("```rust\n").skip(1).map(|rest| rest.split("```").next());
-    let parts: Vec<&str> = parts.flatten().collect();
-    assert_eq!(parts.len(), 2);
-    for part in parts {
-        assert!(example.contains(part), "not in the example:\n{part}");
+    for (guide, example, count) in [
+        ("docs/develop/pipelines.md", "broker/examples/floods.rs", 2),
+        ("docs/develop/event-time.md", "broker/examples/flights/main.rs", 1),
+    ] {
+        let (guide, example) = (read(guide), read(example));
+        let parts = guide.split("```rust\n").skip(1).map(|rest| rest.split("```").next());
+        let parts: Vec<&str> = parts.flatten().collect();
+        assert_eq!(parts.len(), count);
+        for part in parts {
+            assert!(example.contains(part), "not in the example:\n{part}");
+        }
     }
 }

@@ -60,5 +60,5 @@ pub async fn find_here(access: &Access, request: FindOffset) -> Result<Offset, E
     let Some(time) = request.time else { return Ok(end) };
     let found = spawn_blocking(move || view.offset_for_timestamp(time)).await;
     let found = found.ok().and_then(Result::ok).ok_or(ErrorCode::KafkaStorageError)?;
-    Ok(found.map_or(end, |found| found.offset.min(end)))
+    Ok(found.map_or(end, |(offset, ..)| offset.min(end)))
 }
