@@ -57,6 +57,8 @@
 //!   and the slowest one counts. Tables that are only looked up have no part in it.
 //! - **Event time never follows the wall clock.** `timed` decides which records are late, from the order in
 //!   their partition alone, and no task's time passes that of a `timed` before it.
+//! - **An input without a replica in sync is read from its leader.** Until the leader confirms that it has
+//!   nothing more, the task waits: other inputs do not overtake it, and time does not pass.
 //! - **Equal keys must be in one task.** Producers have different partitioners, so operators count the keys
 //!   in the wrong partition, and fail a record that could never meet equal ones.
 //! - **A changed program stops before it loses state.** The changelog contains the name and the shape of
@@ -112,6 +114,7 @@ pub use runtime::backfill::FinishError;
 pub use runtime::pipeline::{Host, Pipeline, PipelineWatch, RunError};
 pub use runtime::query::{Answered, Kept, QueryError, ROWS_MAX, StoreReader};
 pub use runtime::status::{Missing, NodeStatus, PipelineStatus, Quantiles, TaskInfo};
+pub use runtime::waits::{Wait, WaitReason};
 pub use runtime::{Runtime, RuntimeConfig, TaskBudget};
 pub use state::output::OutputBatch;
 pub use task::StreamTask;

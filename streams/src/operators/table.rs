@@ -60,7 +60,7 @@ impl Topology {
         self.read_table(topic, formats, None)
     }
 
-    /// Like [`Topology::table`], but also keeps earlier values for `history` (by the records' timestamps). A
+    /// Like [`Topology::table`], but also keeps earlier values for `history` (by the time of the streams). A
     /// joined record finds the table's value at its own time, however late either of them arrives (like
     /// `VersionedKeyValueStore` in Kafka Streams).
     #[track_caller]

@@ -33,7 +33,8 @@ use crate::runtime::silence::{Silence, TICK};
 use crate::runtime::stamp::Stamp;
 use crate::runtime::store_request::StoreReply;
 use crate::runtime::task_status::TaskStatus;
-use crate::runtime::{Job, Pause, RETRY, TaskBudget, Turn};
+use crate::runtime::waits::WaitSchedule;
+use crate::runtime::{Job, Pause, TaskBudget, Turn};
 use crate::state::changelog;
 use crate::state::compactor::ChangelogCompactor;
 use crate::state::output::{self, Output, OutputBatch};
@@ -42,6 +43,7 @@ use crate::task::StreamTask;
 
 mod event_time;
 mod leadership;
+mod report;
 mod restore;
 mod steps;
 mod stores;
@@ -88,7 +90,8 @@ pub(crate) struct StatefulExecutor {
     silence: Option<Silence>,
     watermarks: WatermarkSchedule,
     /// The source partitions of the tasks that write to its inputs.
-    writers: Option<writers::Writers>,
+    writers: writers::Writers,
+    wait_schedule: WaitSchedule,
     /// The task time in the last entry.
     written_time: Timestamp,
     compactor: ChangelogCompactor,
@@ -148,7 +151,8 @@ impl StatefulExecutor {
             reported_loss: None,
             silence: None,
             watermarks: WatermarkSchedule::new(),
-            writers: None,
+            writers: writers::Writers::default(),
+            wait_schedule: WaitSchedule::default(),
             written_time: Timestamp::NONE,
             compactor: ChangelogCompactor::default(),
             fault: None,
@@ -532,9 +536,11 @@ impl StatefulExecutor {
 impl Job for StatefulExecutor {
     fn turn(&mut self, now: Instant, waker: &Waker) -> Turn {
         self.now = now;
+        self.inputs.begin_turn(now, waker);
         if self.watched != self.pipeline.changes() {
             self.watched = self.pipeline.changes();
-            (self.watch, self.writers) = (None, None);
+            self.watch = None;
+            self.writers.invalidate();
             self.inputs.count_writers(&self.pipeline, &mut self.task);
         }
         self.watch.get_or_insert_with(|| {
@@ -552,12 +558,7 @@ impl Job for StatefulExecutor {
         if self.is_over(waker) {
             return Turn::Done;
         }
-        match advanced {
-            Ok(true) => Turn::Again,
-            Ok(false) | Err(Pause::Woken) => Turn::Wait,
-            Err(Pause::Until(due)) => Turn::WaitUntil(due),
-            Err(Pause::Retry) => Turn::WaitUntil(now + RETRY),
-        }
+        Turn::after(advanced, now, self.report())
     }
 
     #[cfg(test)]
