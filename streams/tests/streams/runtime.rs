@@ -13,6 +13,7 @@ use vltava_streams::{
 mod backfill;
 mod disk;
 mod faults;
+mod latency;
 mod memory_log;
 mod mining;
 mod patterns;
