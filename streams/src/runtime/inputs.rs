@@ -42,8 +42,10 @@ struct Input {
     probe: Reader,
     /// The turn of its last read, and whether that has failed.
     read_at: Option<(Instant, bool)>,
-    /// It contains a global table.
+    /// It contains a table that other tasks write, and that must be complete before the first join.
     is_table: bool,
+    /// Its records come before those of the other inputs, whatever their timestamps.
+    is_first: bool,
     /// Of records with equal timestamps, the one with the lowest rank comes first.
     rank: usize,
     /// Batches that were read but not processed, and the timestamp of the next record.
@@ -73,7 +75,8 @@ impl Inputs {
     ) -> Self {
         let input = |status: Arc<TaskStatus>| {
             let topic = &status.tp.topic;
-            let (is_table, rank) = (program.is_broadcast(topic), program.rank(topic));
+            let (is_first, rank) = (program.is_read_first(topic), program.rank(topic));
+            let is_table = program.is_broadcast(topic) || is_first && is_repartition(topic);
             let (ahead, next) = (VecDeque::new(), Timestamp::NONE);
             let (tables, dropped) = (program.tables_of(topic), Offset::ZERO);
             let [reader, probe] = [(); 2].map(|()| Reader::new(status.access().clone()));
@@ -84,6 +87,7 @@ impl Inputs {
                 probe,
                 read_at,
                 is_table,
+                is_first,
                 rank,
                 ahead,
                 next,
@@ -183,6 +187,12 @@ impl Inputs {
         Ok(false)
     }
 
+    /// The end of an input, if this node is in contact with its leader.
+    pub(crate) fn current_end(&self, input: usize) -> Option<Offset> {
+        let view = self.all[input].reader.view();
+        view.is_current().then_some(view.high_watermark)
+    }
+
     /// `None` if there is more to read here; otherwise whether this node is in contact with the leaders.
     pub(crate) fn are_silent(&self, task: &StreamTask) -> Option<bool> {
         let mut is_all = true;
@@ -206,8 +216,14 @@ impl Inputs {
         are_tables_read: bool,
     ) -> Result<bool, Unreadable> {
         self.awaits_tables = !are_tables_read;
-        for (at, input) in self.all.iter_mut().enumerate() {
-            if input.ahead.is_empty() && (input.is_table || are_tables_read) {
+        let count = self.all.len();
+        // A table that comes first is read last, so that it is at least as new as the other inputs.
+        for (is_first, at) in
+            [false, true].into_iter().flat_map(|it| (0..count).map(move |at| (it, at)))
+        {
+            let input = &mut self.all[at];
+            let is_due = input.is_first == is_first && (input.is_table || are_tables_read);
+            if is_due && input.ahead.is_empty() {
                 let read = input.read(at, task, pipeline, bytes_max, &self.cx);
                 input.read_at = Some((self.cx.now, read.is_err()));
                 read?;
@@ -247,12 +263,14 @@ impl Inputs {
     pub(crate) fn feed(&mut self, task: &mut StreamTask) {
         while task.stopped().is_none() && !task.is_full() {
             let waiting = self.all.iter().enumerate().filter(|(_, input)| !input.ahead.is_empty());
-            let place = |(at, input): (usize, &Input)| (input.next, input.rank, at);
+            let place =
+                |(at, input): (usize, &Input)| (!input.is_first, input.next, input.rank, at);
             let mut waiting: Vec<_> = waiting.map(place).collect();
             waiting.sort_unstable();
-            let Some((_, rank, at)) = waiting.first().copied() else { return };
+            let Some((is_merged, _, rank, at)) = waiting.first().copied() else { return };
+            let other = waiting.get(1).filter(|other| other.0 == is_merged);
             // Of two records with equal timestamps, the one with the lower rank comes first.
-            let until = waiting.get(1).map_or(i64::MAX, |(next, other_rank, other)| {
+            let until = other.map_or(i64::MAX, |(_, next, other_rank, other)| {
                 next.0.saturating_sub(i64::from((rank, at) > (*other_rank, *other)))
             });
             let input = &mut self.all[at];
