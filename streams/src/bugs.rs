@@ -68,6 +68,10 @@ pub(crate) enum Bug {
     StaleStartOffset,
     /// A task reads on after a reset before it has replaced the operator's offsets by its own.
     ResetAppliedTwice,
+    /// A task without input reports that its readers need not wait for its event time.
+    IdleTaskReleasesEventTime,
+    /// A new leader does not restore the newest event time that its task has read.
+    ClocksNotRestored,
 }
 
 #[cfg(test)]
@@ -111,6 +115,8 @@ impl Bug {
         Self::BothExecutorsRun,
         Self::StaleStartOffset,
         Self::ResetAppliedTwice,
+        Self::IdleTaskReleasesEventTime,
+        Self::ClocksNotRestored,
         Self::TablesReadNotWritten,
     ];
 }

@@ -44,6 +44,7 @@ mod moves;
 mod programs;
 mod reads;
 mod replica;
+mod timed;
 mod traffic;
 mod waits;
 
@@ -229,7 +230,7 @@ impl World {
             if self.random.random_ratio(1, 20) {
                 state.partitions[inputs[self.random.random_range(0..inputs.len())]].compact();
             }
-        } else if happens[11] && self.program != Program::Nested {
+        } else if happens[11] && !matches!(self.program, Program::Nested | Program::Timed) {
             let sources = self.program.sources();
             let source = TopicName::new(sources[self.random.random_range(0..sources.len())]);
             let inputs = &state.topics[&source].1;
@@ -467,7 +468,13 @@ impl World {
             let lost = partitions.flat_map(|at| state.partitions[*at].lost());
             of(topic).into_iter().chain(lost.filter(|it| read.contains(it.number()))).collect()
         });
-        Found { inputs: inputs.collect(), outputs: of("out"), traces, news: of("news") }
+        Found {
+            partitions: self.partitions,
+            inputs: inputs.collect(),
+            outputs: of("out"),
+            traces,
+            news: of("news"),
+        }
     }
 }
 
@@ -489,6 +496,7 @@ fn draw_program(random: &mut ChaCha8Rng) -> Program {
         Program::Counts if random.random() => Program::Stateless,
         Program::Upgraded if random.random() => Program::Switched,
         Program::Dedup if random.random() => Program::Reset,
+        Program::Nested if random.random() => Program::Timed,
         program => program,
     }
 }

@@ -10,6 +10,7 @@ use vltava_protocol::ids::{Offset, TopicName, TopicPartition};
 
 use crate::log_access::{Committed, LogAccess, Position};
 use crate::runtime::Runtime;
+use crate::runtime::backfill::commit_start;
 use crate::runtime::blocking::wait;
 use crate::runtime::committer::Committer;
 use crate::runtime::purger::Purger;
@@ -104,6 +105,14 @@ pub enum RunError {
     /// The node cannot start its stream threads.
     #[error("cannot start the stream threads: {0}")]
     Threads(#[from] io::Error),
+    /// The offsets for [`Topology::start_at`] cannot be found or committed.
+    #[error("cannot find and commit the offsets at which {application:?} starts: {code:?}")]
+    Start {
+        /// The topology's name.
+        application: String,
+        /// The last response of a partition's leader, or of the group's coordinator.
+        code: ErrorCode,
+    },
     /// The committed offsets cannot be read.
     #[error("cannot read the committed offsets of {application:?}: {code:?}")]
     CommittedOffsets {
@@ -165,13 +174,15 @@ impl Pipeline {
     fn new(mut program: Program, access: Arc<dyn LogAccess>) -> Result<Self, RunError> {
         program.adopt_changelogs(|log| access.topic(log).is_some());
         let (name, partitions) = (program.name(), source_partitions(&program, access.as_ref())?);
-        let committed = offsets(name, || access.committed(name, &partitions))?;
+        let mut committed = offsets(name, || access.committed(name, &partitions))?;
         let resets = offsets(name, || access.operator_offsets(name, &partitions))?;
         let read = partitions.iter().zip(&committed);
         let read = read.filter(|(_, at)| at.is_some_and(|at| at.offset > Offset::ZERO));
         if !would_lose_state(&program, access.as_ref(), read.map(|(it, _)| &it.tp.topic)) {
             create_changelogs(&program, access.as_ref())?;
         }
+        // After the changelogs, so that these offsets are never taken for those of lost state.
+        commit_start(&program, access.as_ref(), &partitions, &mut committed)?;
         let mut tasks = Vec::with_capacity(partitions.len());
         for ((partition, committed), reset) in partitions.into_iter().zip(committed).zip(resets) {
             let task = TaskStatus::open(access.as_ref(), &partition, committed);

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use vltava_protocol::ids::{Offset, PartitionIndex, TopicId, TopicName, TopicPartition};
+use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId, TopicName, TopicPartition};
 
 use crate::log_access::{LogAccess, PartitionAccess, Position, TopicIdPartition};
 use crate::runtime::reader::Response;
@@ -44,6 +44,8 @@ pub(crate) struct TaskStatus {
     pub(crate) vacancy: Waits,
     /// The size of its state store.
     kept_bytes: AtomicU64,
+    /// The event time of the input, while windows wait for it.
+    event_time: Mutex<Option<Timestamp>>,
     /// Requests about its stores that the task has not taken yet.
     requests: Mutex<Vec<PendingRequest>>,
     /// The changelog topic of its task, if it has one.
@@ -93,6 +95,7 @@ impl TaskStatus {
             waits: Waits::default(),
             vacancy: Waits::default(),
             kept_bytes: AtomicU64::new(0),
+            event_time: Mutex::default(),
             requests: Mutex::default(),
             log: OnceLock::new(),
             deleted_unread: MissingRecords::default(),
@@ -275,6 +278,14 @@ impl TaskStatus {
 
     pub(crate) fn set_kept_bytes(&self, bytes: usize) {
         self.kept_bytes.store(bytes as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn event_time(&self) -> Option<Timestamp> {
+        *self.event_time.lock()
+    }
+
+    pub(crate) fn set_event_time(&self, time: Option<Timestamp>) {
+        *self.event_time.lock() = time;
     }
 
     pub(crate) fn ask(&self, request: PendingRequest) {

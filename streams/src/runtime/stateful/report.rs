@@ -35,7 +35,7 @@ impl StatefulExecutor {
         } else if is_restoring && !self.start.is_reset() {
             causes.push(Cause::new(WaitReason::Restore, &first.led(), 0));
         } else if is_active || is_restoring {
-            self.list_writes(&first.led(), &mut causes);
+            self.list_writes(&first.led(), is_reading, &mut causes);
         }
         if is_reading {
             causes.extend(self.slowest_writer());
@@ -48,13 +48,15 @@ impl StatefulExecutor {
     }
 
     /// Lists what the task has written, and is not committed.
-    fn list_writes(&self, log: &TopicPartition, causes: &mut Vec<Cause>) {
+    fn list_writes(&self, log: &TopicPartition, is_reading: bool, causes: &mut Vec<Cause>) {
         if !self.steps.are_committed() {
             causes.push(Cause::new(WaitReason::Changelog, log, self.steps.committed() as i64));
         }
         if let Some(output) = self.delivery.oldest() {
             causes.push(Cause::new(WaitReason::Output, &output.tp, output.first));
         }
-        causes.extend(self.task.unknown_topics().next().map(Cause::missing_output));
+        // Topics are looked up before a read, and before an entry is written.
+        let unknown = self.task.unknown_topics().next().filter(|_| is_reading || self.has_changes);
+        causes.extend(unknown.map(Cause::missing_output));
     }
 }

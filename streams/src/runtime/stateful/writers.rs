@@ -55,6 +55,7 @@ impl Writers {
             for (sources, task) in tasks.iter_mut().zip(0..) {
                 let mut known = std::mem::take(sources).into_iter();
                 let topics = topics_before(pipeline, input).iter();
+                let topics = topics.filter(|topic| !pipeline.program().is_looked_up(topic));
                 for topic in topics.filter(|topic| !is_repartition(topic)) {
                     let tp = TopicPartition::new(topic.clone(), PartitionIndex(task));
                     let known = known.next().and_then(|source| source.reader);
