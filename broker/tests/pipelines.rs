@@ -306,3 +306,56 @@ async fn operators_see_and_pause_pipelines() {
     assert_eq!(answer.status, 404);
     end(pipeline);
 }
+
+/// Numbers the records by their value.
+fn numbering() -> Topology {
+    let t = Topology::new("numbering");
+    let counts = t.stream("in", (raw(), utf8())).select_key(utf8(), |r| r.value).count("seen");
+    counts.map_values(utf8(), |r, out| write!(out, "{}{}", r.key, r.value)).to("out");
+    t
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn added_partitions_stop_keyed_tasks_only_after_their_first_record() {
+    let broker = Broker::ephemeral().unwrap();
+    let mut client = connect(&broker).await;
+    let pipeline = run(numbering(), &broker).unwrap();
+    client.create_partitions("in", 2, false).await.unwrap();
+    send_to(&broker, &mut client, PartitionIndex(1), &["a"], Codec::None).await;
+    assert_eq!(receive(&mut client, 1).await, ["a1"]);
+
+    client.create_partitions("in", 3, false).await.unwrap();
+    send(&broker, &mut client, &["a"], Codec::None).await;
+    until(&pipeline, "three tasks that have stopped", |status| {
+        status.tasks.iter().filter(|task| task.stopped.is_some()).count() == 3
+    })
+    .await;
+    assert_eq!(pipeline.status().nodes[0].records, 1);
+    end(pipeline);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn offsets_that_were_set_before_a_start_are_never_ignored() {
+    let broker = Broker::start(Config::new().admin("127.0.0.1:0")).unwrap();
+    let admin = broker.admin_addr().unwrap().to_string();
+    let mut client = connect(&broker).await;
+    let offsets =
+        |offset| [(("in".to_owned(), PartitionIndex(0)), Offset(offset))].into_iter().collect();
+    send(&broker, &mut client, &["a", "a"], Codec::None).await;
+    // As a mirror does, which copies no changelog.
+    client.set_offsets("numbering", &offsets(1)).await.unwrap();
+    let pipeline = run(numbering(), &broker).unwrap();
+    assert_eq!(pipeline.status().state, "stopped");
+    for change in ["pause", "reset", "resume"] {
+        let path = format!("/pipelines/numbering/{change}");
+        let answer = http::post(&admin, &path, TIMEOUT, &ClientSecurity::default()).await.unwrap();
+        assert_eq!(answer.status, 200, "{change}");
+    }
+    assert_eq!(receive(&mut client, 1).await, ["a1"]);
+    end(pipeline);
+
+    client.set_offsets("numbering", &offsets(0)).await.unwrap();
+    let pipeline = run(numbering(), &broker).unwrap();
+    assert_eq!(receive(&mut client, 3).await, ["a1", "a1", "a2"]);
+    end(pipeline);
+}

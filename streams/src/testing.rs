@@ -308,7 +308,7 @@ impl TestDriver {
         meters
     }
 
-    /// Restarts all tasks at the start of their topics, as after a crash before the first commit. All outputs
+    /// Restarts all tasks at the start of their topics, as after a reset to the first record. All outputs
     /// appear again.
     pub fn restart(&mut self) {
         self.tasks.clear();

@@ -16,7 +16,7 @@ use crate::runtime::shared::Shared;
 use crate::runtime::task_status::TaskStatus;
 use crate::runtime::{Job, Turn};
 
-/// The time between two commits. About this much is processed again after a crash.
+/// The time between two commits. Without a changelog, about this much is processed again after a crash.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The job that commits a pipeline's offsets.

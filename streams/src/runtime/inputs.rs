@@ -1,4 +1,4 @@
-//! The inputs of a stateful task: one partition of each of its topics, merged by timestamp.
+//! The inputs of a task with a changelog: one partition of each of its topics, merged by timestamp.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
