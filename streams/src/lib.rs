@@ -61,8 +61,8 @@
 //! # At least once
 //!
 //! A topology without state can run without a changelog: see [`Topology::at_least_once`]. A task then runs on
-//! the leader of its source, and an offset is committed when all outputs of the records before it are. Whether
-//! a changelog exists decides how a task runs, so nodes with different versions never run it both ways.
+//! the leader of its source, and an offset is committed when all outputs of the records before it are.
+//! Whether a changelog exists decides how a task runs, so nodes with different versions agree on that.
 //!
 //! # Sinks
 //!

@@ -128,8 +128,8 @@ impl Topology {
     /// the offset committed under the topology's name, or else at the start of the log. Blocks until the node
     /// has responded, so do not call it on an async worker.
     ///
-    /// If the topology does not fit the state in the cluster, that is not an error here, because only a running
-    /// broker can reset it. The pipeline is then `stopped`, and its [status](Pipeline::status) says why.
+    /// If the topology does not fit the state in the cluster, that is not an error here, because only a
+    /// running broker can reset it. The pipeline is then `stopped`, and [`Pipeline::status`] says why.
     pub fn run_in(self, host: &impl Host) -> Result<Pipeline, RunError> {
         let (program, runtime) = (self.build()?, host.runtime()?);
         let pipeline = Pipeline::new(program, host.log_access())?;

@@ -404,7 +404,8 @@ impl StatefulExecutor {
         if self.topics.find(&self.pipeline, &mut self.task, waker)? {
             return Ok(());
         }
-        // The limit of a topic was just looked up, and a record is too large for it. It fails alone next time.
+        // The limit of a topic was just looked up, and a record is too large for it. Next time only that
+        // record fails.
         self.resign();
         Err(Pause::Retry)
     }

@@ -1,8 +1,8 @@
 //! What operators do to a pipeline under faults, and what must hold then:
 //!
 //! - [`Program::Stateless`]: its output topic grows. Each output still appears once.
-//! - [`Program::Switched`]: a node creates a changelog for a pipeline that ran at least once. No record is lost,
-//!   tasks start at a current offset, and once all nodes know the changelog, no output is repeated.
+//! - [`Program::Switched`]: a node creates a changelog for a pipeline that ran at least once. No record is
+//!   lost, tasks start at a current offset, and once all nodes know the changelog, no output is repeated.
 //! - [`Program::Reset`]: its offsets are reset while no node runs. That is applied once, before any record.
 //!
 //! Nodes learn of changed topics at different times, and those without contact do not reach the coordinator.
