@@ -6,6 +6,13 @@
 /// A bug that the simulator must find.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Bug {
+    /// What a timer emits is an effect of the record before it. This and the next two are found by the model
+    /// of `TestDriver::why`.
+    TimerOutputTraced,
+    /// A record is explained although some of its effects were pushed out of the trace.
+    PartialTraceBelieved,
+    /// A record that has failed keeps the effects that were rolled back.
+    RolledBackEffectsTraced,
     /// Outputs are sent when their entry is appended, not when it is committed.
     OutputBeforeCommit,
     /// A task keeps its state when it loses its leadership, though some of it may not be in the changelog.

@@ -32,6 +32,9 @@
 //! the log. A record's outputs appear completely or not at all: if it fails on the way, they are rolled back,
 //! and `on_fault` decides what happens next. A panic in user code counts as such a failure.
 //!
+//! A task notes the effects of its newest records in a ring in memory, so [`Pipeline::why`] can say where one
+//! has ended without running a closure again.
+//!
 //! Every node that runs the pipeline has a task for each partition. Only the one on the partition's leader is
 //! active. A closure that blocks delays only its own task.
 //!
@@ -113,6 +116,7 @@ pub use runtime::{Runtime, RuntimeConfig, TaskBudget};
 pub use state::output::OutputBatch;
 pub use task::StreamTask;
 pub use task::chain::Chain;
+pub use task::outcome::{Effect, EffectKind, InputRecord, Outcome, OutputRecord, RecordId};
 pub use task::outputs::{NODE_HEADER, ORIGIN_HEADER, REASON_HEADER};
 pub use task::processor::{InputBatch, Meter, OnFault, ProcessorId, ProcessorNode, Site, Stop};
 pub use topology::explain::Explanation;

@@ -51,6 +51,7 @@ mod store_request;
 mod table_repair;
 mod task_manager;
 mod task_status;
+mod why;
 
 /// The pause before a task retries: see [`Pause::Retry`].
 const RETRY: Duration = Duration::from_millis(100);

@@ -25,15 +25,19 @@ use crate::repartition::{Idle, Progress, RepartitionInput, is_repartition};
 use crate::state::output::OutputBatch;
 use crate::state::store::{StateStore, TableError};
 use crate::state::timers::Timer;
+use crate::task::outcome::{InputRecord, Outcome};
 use crate::task::outputs::Outputs;
+use crate::task::outputs::traced::NextId;
 use crate::task::processor::{
     Fault, FaultCause, InputBatch, Meter, Policy, Rest, Run, Stage, Stop, TaskContext,
 };
 
 pub(crate) mod chain;
+pub(crate) mod outcome;
 pub(crate) mod outputs;
 pub(crate) mod placement;
 pub(crate) mod processor;
+mod trace;
 
 /// The size to which the buffer for decompressed records shrinks after each batch.
 const SCRATCH_BYTES_KEPT_MAX: usize = 4 << 20;
@@ -129,8 +133,23 @@ impl StreamTask {
 
     /// Sets the position of a new task, or of one whose input was truncated below it.
     pub(crate) fn go_to(&mut self, input: usize, Position { offset, leader_epoch }: Position) {
+        self.outputs.trace.clear();
         let input = &mut self.inputs[input];
         (input.position, input.leader_epoch, input.rest) = (offset, leader_epoch, None);
+    }
+
+    /// What it has done with a record of an input.
+    pub(crate) fn outcome(&self, input: usize, record: InputRecord, next_id: NextId<'_>) -> Outcome {
+        let offset = match record {
+            InputRecord::At(offset) => Some(Offset(offset)),
+            InputRecord::Passed(id) => self.outputs.trace.offset_of(input, id),
+        };
+        let Some((offset, read)) = offset.zip(self.inputs.get(input)) else { return Outcome::Unknown };
+        match self.outputs.effects(input, offset, next_id) {
+            effects if !effects.is_empty() => Outcome::Processed(effects),
+            _ if offset >= read.position => Outcome::NotRead,
+            _ => Outcome::Unknown,
+        }
     }
 
     /// Why the task has stopped, if it has.
@@ -188,6 +207,9 @@ impl StreamTask {
             this.position = header.end_offset();
             return None;
         }
+        if is_repartition(&this.source.topic) {
+            self.outputs.trace.note_batch(input, header);
+        }
         let known = this.rest.take().filter(|(batch, _)| *batch == header.base_offset);
         let mut scratch = std::mem::take(&mut this.scratch);
         let is_plain = header.attributes.codec() == Some(Codec::None);
@@ -244,7 +266,7 @@ impl StreamTask {
             let mut run = Run::new(outputs, meters, policy, from);
             (run.until, run.bytes_max) = (until, *step_bytes_max);
             (run.has_watermarks, run.is_first) = (has_watermarks, is_first);
-            run.notes = notes.as_deref_mut();
+            (run.input, run.notes) = (input, notes.as_deref_mut());
             run_stage(stage, batch, &mut run);
             (run.rest, run.has_failed, run.stop)
         };
@@ -508,7 +530,7 @@ impl StreamTask {
         &mut self.outputs.state
     }
 
-    #[cfg(test)]
+    /// The state store, for reading.
     pub(crate) fn known(&self) -> &StateStore {
         &self.outputs.state
     }

@@ -45,6 +45,8 @@ use crate::task::StreamTask;
 use crate::task::processor::{Meter, Stop};
 use crate::topology::Program;
 
+mod why;
+
 /// A record in a test. It owns its bytes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct TestRecord {
@@ -121,6 +123,7 @@ pub struct TestDriver {
     state: Option<(Arc<StateBudget>, TempDir)>,
     /// The counters of tasks that have ended.
     meters: Vec<Meter>,
+    producers: why::Producers,
 }
 
 #[derive(Debug)]
@@ -137,7 +140,7 @@ impl TestDriver {
         let (tasks, topics) = (BTreeMap::new(), BTreeMap::new());
         let meters = vec![Meter::default(); program.nodes().len()];
         let (now, is_crashing, state) = (Timestamp(0), false, None);
-        Self { program, tasks, topics, now, is_crashing, state, meters }
+        Self { program, tasks, topics, now, is_crashing, state, meters, producers: why::Producers::default() }
     }
 
     /// Keeps the tasks' state on the disk, as if there were no memory for it. The results must be the same.
@@ -378,7 +381,11 @@ impl TestDriver {
                 }
                 while task.fire() {}
                 unknown.extend(task.unknown_topics().cloned());
+                let earlier = outputs.len();
                 task.take_outputs(&mut outputs);
+                for batch in &mut outputs[earlier..] {
+                    self.producers.number((topic.clone(), *partition), batch);
+                }
             }
             for topic in &unknown {
                 self.create(topic, self.program.partitions_of(topic).unwrap_or(1));

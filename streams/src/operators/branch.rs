@@ -52,8 +52,11 @@ where
 {
     fn process(&mut self, record: Record<'_, K, V>, cx: &mut TaskContext<'_>) -> Result<(), Fault> {
         self.meter.count(&record.raw());
+        let scope = cx.outputs.enter(self.node);
         let next = if (self.predicate)(record) { &mut self.accepted } else { &mut self.others };
-        next.process(record, cx)
+        let done = next.process(record, cx);
+        cx.outputs.leave(scope);
+        done
     }
 
     fn on_timer(&mut self, timer: Timer<'_>, cx: &mut TaskContext<'_>) -> Result<bool, Fault> {

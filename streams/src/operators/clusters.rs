@@ -321,6 +321,7 @@ where
         let features = (self.features)(record);
         if !features.iter().all(|feature| feature.abs() <= FEATURE_MAX) {
             next.meter.rejects += 1;
+            cx.outputs.trace.note_rejected("a feature is too large or not a number");
             return Ok(());
         }
         let now = self.centres.now(cx.outputs);

@@ -18,6 +18,7 @@ use crate::record::Record;
 use crate::repartition::name_of;
 use crate::state::changelog::global_prefix;
 use crate::task::chain::{Chain, Root};
+use crate::task::outcome::EffectKind;
 use crate::task::outputs::{OutputId, Outputs};
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::topology::plan::{Plan, PlanNode};
@@ -227,9 +228,11 @@ where
         let found = found.map(|_| self.table.view(Some(&self.found))).transpose();
         self.out.clear();
         let found = found.map_err(|malformed| next.fault(malformed))?;
+        let kind = if found.is_some() { EffectKind::Dropped } else { EffectKind::NoMatch };
         (self.write)(record.shorten(), found, &mut self.out);
         let bytes = self.out.get();
         if bytes.is_none() {
+            cx.outputs.trace.note(kind);
             return Ok(());
         }
         let value = self.value.view(bytes).map_err(|malformed| next.fault(malformed))?;

@@ -6,6 +6,7 @@ use crate::buffer::Buffer;
 use crate::format::Format;
 use crate::record::Record;
 use crate::task::chain::Chain;
+use crate::task::outcome::EffectKind;
 use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::topology::stream::Stream;
@@ -121,6 +122,7 @@ where
         let found = found.transpose().map_err(|malformed| next.fault(malformed))?;
         self.out.clear();
         if !(self.write)(record.shorten(), found, &mut self.out) {
+            cx.outputs.trace.note(EffectKind::NoMatch);
             return Ok(());
         }
         let bytes = self.out.get();

@@ -147,6 +147,7 @@ impl<K: Format, V: Format> Operator<K, V> for RateLimit<K, V> {
         }
         if over > 0 {
             next.meter.rejects += 1;
+            cx.outputs.trace.note_rejected("over the rate");
             if let Some(output) = self.over {
                 cx.outputs.write_dead_letter(output, &cx.origin, next.node, "over the rate");
             }

@@ -130,6 +130,7 @@ where
         self.value.clear();
         if let Err(reject) = (self.write)(record, &mut self.value) {
             next.meter.rejects += 1;
+            cx.outputs.trace.note_rejected(reject.reason());
             if let Some(output) = self.rejects {
                 let value = self.keys.as_ref().zip(cx.origin.value);
                 let sealed = value.and_then(|(keys, value)| {

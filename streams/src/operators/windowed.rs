@@ -10,6 +10,7 @@ use crate::state::changelog::store_prefix;
 use crate::state::store::StateStore;
 use crate::state::timers::{from_ordered, ordered};
 use crate::task::chain::Chain;
+use crate::task::outcome::EffectKind;
 use crate::task::outputs::{OutputId, Outputs};
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::topology::stream::{End, IsStream, Stream};
@@ -280,6 +281,8 @@ impl<K: Format, V: Format> WindowStore<K, V> {
     /// Handles a record that is too late for all its windows.
     pub(super) fn reject_late<N>(&self, next: &mut Next<'_, N>, cx: &mut TaskContext<'_>) {
         next.meter.rejects += 1;
+        next.meter.late += 1;
+        cx.outputs.trace.note(EffectKind::Late);
         if let Some(output) = self.late {
             cx.outputs.write_dead_letter(output, &cx.origin, next.node, "too late for its window");
         }

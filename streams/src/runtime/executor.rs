@@ -29,6 +29,7 @@ use crate::log_access::{AppendError, Committed, PartitionAccess, Pending, Positi
 use crate::runtime::output_topics::OutputTopics;
 use crate::runtime::shared::Shared;
 use crate::runtime::stamp::Stamp;
+use crate::runtime::store_request::{PendingRequest, StoreReply, StoreRequest};
 use crate::runtime::task_status::TaskStatus;
 use crate::runtime::{Job, Pause, RETRY, TaskBudget, Turn};
 use crate::state::output::OutputBatch;
@@ -127,6 +128,7 @@ impl TaskExecutor {
             self.begin_again();
         }
         self.topics.refresh(&self.pipeline, &mut self.task);
+        self.reply();
         self.send()?;
         let position = self.task.read_up_to(INPUT);
         if self.queued != position {
@@ -181,6 +183,17 @@ impl TaskExecutor {
             Err(code) => {
                 tracing::debug!(pipeline = name, ?code, "cannot read the committed offset");
                 Err(Pause::Retry)
+            }
+        }
+    }
+
+    /// Explains records. It has no stores, so it drops other requests.
+    fn reply(&self) {
+        for PendingRequest { request, reply } in self.status.take_requests() {
+            if let StoreRequest::Why { input, record } = request {
+                let outcome = Some(self.task.outcome(input, record, &|_| None));
+                // The caller may have timed out.
+                reply.send(StoreReply { outcome, ..StoreReply::default() }).ok();
             }
         }
     }

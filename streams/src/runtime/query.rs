@@ -142,7 +142,7 @@ impl Pipeline {
         was_there.then_some(()).ok_or_else(|| QueryError::Nothing(store.to_owned()))
     }
 
-    fn ask_here(
+    pub(super) fn ask_here(
         &self,
         tp: &TopicPartition,
         request: StoreRequest,

@@ -62,6 +62,9 @@ pub struct NodeStatus {
     pub bytes: u64,
     /// Records that the user's code rejected.
     pub rejects: u64,
+    /// Those of the rejects that came too late.
+    #[serde(default, skip_serializing_if = "is_none")]
+    pub late: u64,
     /// Records that failed: malformed, or the user's code panicked.
     pub faults: u64,
     /// If the node stores or looks up something by key: records that are not in the partition of their key.
@@ -195,6 +198,7 @@ impl PipelineStatus {
             records: meter.records,
             bytes: meter.bytes,
             rejects: meter.rejects,
+            late: meter.late,
             faults: meter.faults,
             scattered: scattered[at],
             micros: micros(at, meter),

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::{Offset, TopicPartition};
 
 use crate::state::store::StateStore;
+use crate::task::outcome::{InputRecord, Outcome};
 
 /// A request about the stores of a task.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -14,6 +15,8 @@ pub(crate) enum StoreRequest {
     Rows(RowRange),
     /// Remove the store of this name. The reply has one row if it existed.
     Forget(String),
+    /// Explain a record of the input with this index.
+    Why { input: usize, record: InputRecord },
 }
 
 /// The rows between two keys, both inclusive.
@@ -47,7 +50,7 @@ impl RowRange {
         };
         let position =
             |(tp, at): (&TopicPartition, Offset)| (tp.topic.to_string(), tp.partition.0, at.0);
-        StoreReply { rows, positions: positions.map(position).collect(), refusal: None }
+        StoreReply { rows, positions: positions.map(position).collect(), ..StoreReply::default() }
     }
 }
 
@@ -67,6 +70,8 @@ pub(crate) struct StoreReply {
     pub(crate) positions: Vec<(String, i32, i64)>,
     /// Why the task has rejected the request.
     pub(crate) refusal: Option<String>,
+    /// The answer to [`StoreRequest::Why`].
+    pub(crate) outcome: Option<Outcome>,
 }
 
 #[cfg(test)]

@@ -101,6 +101,12 @@ impl Output {
     }
 }
 
+/// The epoch and the sequence that follow a task's last record for a partition, if there is one.
+pub(crate) fn next_sequence(rows: &StateStore, tp: &TopicPartition) -> Option<(ProducerEpoch, Sequence)> {
+    let next = Some(number(rows, &MetadataRow::Sequence.key(tp))).filter(|next| *next > 0)?;
+    Some((ProducerEpoch((next / EPOCH_SEQUENCES) as i16), Sequence((next % SEQUENCES) as i32)))
+}
+
 /// The producer id of a task. Partitions never expire it.
 pub(crate) fn producer_of(log: TopicId, partition: PartitionIndex) -> ProducerId {
     let bits = 62 - PARTITION_BITS;

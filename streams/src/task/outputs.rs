@@ -22,6 +22,9 @@ use crate::state::output::OutputBatch;
 use crate::state::store::StateStore;
 use crate::task::placement::Placement;
 use crate::task::processor::{Fault, FaultCause, ProcessorId, ProcessorNode};
+use crate::task::trace::Trace;
+
+pub(crate) mod traced;
 
 /// The most topics that a task may write to. More would probably be a mistake in a topic's name.
 const TOPICS_MAX: usize = 10_000;
@@ -88,6 +91,8 @@ pub struct Outputs {
     /// Processes have crashed at the current timer: the records that it emits fail, and its state is removed.
     pub(crate) is_refused: bool,
     pub(crate) placement: Placement,
+    /// What has happened to the newest input records.
+    pub(crate) trace: Trace,
 }
 
 #[derive(Debug)]
@@ -111,6 +116,8 @@ struct Slot {
     first_timestamp: Timestamp,
     /// The number of the last record that wrote here.
     record: u64,
+    /// The number of records in its closed batches.
+    closed_records: u64,
 }
 
 /// What is needed to roll a slot back.
@@ -123,7 +130,7 @@ struct Before {
 impl Slot {
     fn new() -> Self {
         let builder = BatchBuilder::new(Codec::None, None);
-        Self { builder, first_timestamp: Timestamp::NONE, record: 0 }
+        Self { builder, first_timestamp: Timestamp::NONE, record: 0, closed_records: 0 }
     }
 }
 
@@ -151,6 +158,7 @@ impl Outputs {
             panic: None,
             is_refused: false,
             placement: Placement::default(),
+            trace: Trace::default(),
         }
     }
 
@@ -256,7 +264,7 @@ impl Outputs {
         if waiting.builder.is_empty() {
             return true;
         }
-        let mut takes_all = true;
+        let (mut takes_all, mut places) = (true, Vec::new());
         let batch = waiting.builder.build(&BatchFields::default());
         let batch = batch.expect("nothing is compressed");
         let (header, payload) = crate::record::split(&batch).expect("it was just built");
@@ -265,6 +273,10 @@ impl Outputs {
             self.begin_record();
             let timestamp = header.timestamp_of(record.timestamp_delta);
             takes_all &= self.append(id, timestamp, &record).is_ok();
+            places.extend(self.touched.first().map(|(_, at, _)| self.newest(id, *at)));
+        }
+        if takes_all {
+            self.trace.place(id.0 as u16, &places);
         }
         self.begin_record();
         takes_all
@@ -277,6 +289,7 @@ impl Outputs {
         self.record += 1;
         self.record_bytes = 0;
         self.state.begin_record();
+        self.trace.end();
         while let Some((id, at, _)) = self.touched.pop() {
             let topic = &mut self.topics[id.0];
             if topic.is_known && topic.slots[at].builder.bytes() >= BATCH_BYTES {
@@ -381,6 +394,7 @@ impl Outputs {
             if builder.bytes() > most {
                 return Err(FaultCause::TooLarge);
             }
+            self.trace.note_written(self.newest(id, at));
         }
         Ok(())
     }
@@ -393,6 +407,18 @@ impl Outputs {
         node: ProcessorId,
         reason: &str,
     ) {
+        let at = self.write_untraced_letter(id, record, node, reason);
+        self.trace.note_written(self.newest(id, at));
+    }
+
+    /// Like [`Self::write_dead_letter`], for something that was made from earlier records. Returns its slot.
+    pub(crate) fn write_untraced_letter(
+        &mut self,
+        id: OutputId,
+        record: &RawRecord<'_>,
+        node: ProcessorId,
+        reason: &str,
+    ) -> usize {
         let (nodes, source) = (self.nodes.clone(), record.source);
         let origin = format!("{}/{}/{}", source.topic, source.partition, record.offset);
         let added = [
@@ -420,6 +446,7 @@ impl Outputs {
             builder.truncate(before);
             builder.append(record.timestamp, None, None, &added);
         }
+        at
     }
 
     /// The builder of a slot for a record. The slot's previous state is remembered for a rollback. The
@@ -484,6 +511,7 @@ impl Topic {
     fn close(&mut self, at: usize) -> OutputBatch {
         let slot = &mut self.slots[at];
         let records = slot.builder.record_count() as u32;
+        slot.closed_records += u64::from(records);
         let bytes = slot.builder.build(&BatchFields::default()).expect("nothing is compressed");
         let first_timestamp = std::mem::replace(&mut slot.first_timestamp, Timestamp::NONE);
         if at == self.sticky {

@@ -105,6 +105,8 @@ pub struct Meter {
     pub bytes: u64,
     /// Records that the user's code rejected.
     pub rejects: u64,
+    /// Those of the rejects that came too late.
+    pub late: u64,
     /// Records that failed: malformed, or the user's code panicked.
     pub faults: u64,
     /// Records whose processing time was measured. The time includes all later nodes.
@@ -153,7 +155,8 @@ impl Meter {
 
     /// Moves these counts to `sum`.
     pub(crate) fn drain_to(&mut self, sum: &mut Self) {
-        let Self { records, bytes, rejects, faults, timed, spent_ns, not_kafkas, not_librdkafkas } =
+        sum.late += self.late;
+        let Self { records, bytes, rejects, faults, timed, spent_ns, not_kafkas, not_librdkafkas, late: _ } =
             std::mem::take(self);
         sum.records += records;
         sum.bytes += bytes;
@@ -243,6 +246,9 @@ pub trait Processor<K: Format, V: Format>: Send {
                     run.outputs.apply_watermarks();
                 }
                 continue;
+            }
+            if run.is_first {
+                run.outputs.begin_trace(run.input, raw.offset);
             }
             run.taken.count(&raw);
             run.outputs.records += u64::from(run.is_first);
@@ -388,6 +394,8 @@ pub struct Run<'r> {
     /// Counts faults at once. Other counts stay in the chain until it reports.
     pub(crate) meters: &'r mut [Meter],
     pub(crate) policy: &'r Policy,
+    /// The index of the input among those of the task.
+    pub(crate) input: usize,
     /// Records before this offset are done.
     pub(crate) from: Offset,
     /// The first record later than this, and all after it, are left for another run.
@@ -445,6 +453,7 @@ impl<'r> Run<'r> {
             outputs,
             meters,
             policy,
+            input: 0,
             from,
             until: Timestamp(i64::MAX),
             rest: None,
@@ -462,6 +471,7 @@ impl<'r> Run<'r> {
     /// Rolls back what was written for the record, then applies the policy.
     pub(crate) fn fail(&mut self, record: &RawRecord<'_>, node: ProcessorId, reason: &str) {
         self.outputs.roll_back();
+        self.outputs.trace.note_failed(node.0, reason);
         self.meters[node.0].faults += 1;
         self.has_failed = true;
         match self.policy {

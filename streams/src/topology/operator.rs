@@ -189,7 +189,9 @@ where
             return Err(Fault { node: self.node, cause: FaultCause::Elsewhere });
         }
         let mut next = Next { node: self.node, meter: &mut self.meter, processor: &mut self.next };
+        let scope = cx.outputs.enter(self.node);
         let done = self.operator.process(record, &mut next, cx);
+        cx.outputs.leave(scope);
         self.meter.end(begun);
         done
     }

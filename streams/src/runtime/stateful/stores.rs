@@ -1,8 +1,12 @@
 //! Checks the task's stores against those that the program expects, and answers queries.
 
+use vltava_protocol::ids::TopicPartition;
+
 use super::StatefulExecutor;
 use crate::runtime::store_request::{PendingRequest, StoreReply, StoreRequest};
+use crate::state::output::next_sequence;
 use crate::state::schema::{self, SchemaChange};
+use crate::task::outcome::RecordId;
 
 impl StatefulExecutor {
     /// Takes over the stores, which another version of the program may have written.
@@ -29,6 +33,10 @@ impl StatefulExecutor {
         for PendingRequest { request, reply } in self.inputs.first().take_requests() {
             let found = match request {
                 StoreRequest::Forget(store) => self.forget(&store),
+                StoreRequest::Why { input, record } => {
+                    let outcome = self.task.outcome(input, record, &|tp| self.next_id(tp));
+                    StoreReply { outcome: Some(outcome), ..StoreReply::default() }
+                }
                 StoreRequest::Rows(range) => {
                     let positions = self.positions().into_iter().map(|position| position.offset);
                     let inputs = self.inputs.statuses().map(|status| &status.tp).zip(positions);
@@ -45,6 +53,12 @@ impl StatefulExecutor {
             // The caller may have timed out.
             reply.send(rows).ok();
         }
+    }
+
+    /// The id of its next record for a partition that it has written to.
+    fn next_id(&self, tp: &TopicPartition) -> Option<RecordId> {
+        let (epoch, sequence) = next_sequence(self.task.known(), tp)?;
+        Some(RecordId { producer: self.producer.0, epoch: epoch.0, sequence: sequence.0 })
     }
 
     /// Removes a store that the program does not use.
