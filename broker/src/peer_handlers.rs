@@ -42,8 +42,9 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::NodeId;
 use vltava_replication::replica::message::PeerMessage;
 use vltava_storage::log::Durability;
+use vltava_web::admin::PipelineRequest;
 use vltava_web::collect::{Collector, queries};
-use vltava_web::console::{RecordQuery, Search};
+use vltava_web::console::{OutputQuery, RecordQuery, Search};
 
 mod append_metadata;
 mod check_transactions;
@@ -58,6 +59,7 @@ mod lags;
 mod list_leaders;
 mod log_ends;
 mod pipeline_offsets;
+mod pipeline_request;
 mod query_pipeline;
 mod read_records;
 mod recover_unclean;
@@ -147,6 +149,9 @@ static HANDLERS: &[Handler] = &[
     handler!(console, queries::History).up_to(LIST_BYTES_MAX),
     handler!(relay, Relay),
     handler!(list_leaders, ListLeaders),
+    handler!(console, queries::Pipelines),
+    handler!(console, OutputQuery),
+    handler!(pipeline_request, PipelineRequest),
 ];
 
 /// Provides this node's services to other nodes.

@@ -111,6 +111,7 @@ pub use pattern::{
 pub use record::{RawRecord, Record};
 pub use runtime::pipeline::{Host, Pipeline, PipelineWatch, RunError};
 pub use runtime::query::{Answered, Kept, QueryError, ROWS_MAX, StoreReader};
+pub use runtime::report::PipelineReport;
 pub use runtime::status::{Missing, NodeStatus, PipelineStatus, Quantiles, TaskInfo};
 pub use runtime::{Runtime, RuntimeConfig, TaskBudget};
 pub use state::output::OutputBatch;

@@ -40,6 +40,7 @@ mod output_topics;
 pub(crate) mod pipeline;
 mod purger;
 pub(crate) mod query;
+pub(crate) mod report;
 mod shared;
 mod silence;
 mod sink;

@@ -139,12 +139,19 @@ impl StreamTask {
     }
 
     /// What it has done with a record of an input.
-    pub(crate) fn outcome(&self, input: usize, record: InputRecord, next_id: NextId<'_>) -> Outcome {
+    pub(crate) fn outcome(
+        &self,
+        input: usize,
+        record: InputRecord,
+        next_id: NextId<'_>,
+    ) -> Outcome {
         let offset = match record {
             InputRecord::At(offset) => Some(Offset(offset)),
             InputRecord::Passed(id) => self.outputs.trace.offset_of(input, id),
         };
-        let Some((offset, read)) = offset.zip(self.inputs.get(input)) else { return Outcome::Unknown };
+        let Some((offset, read)) = offset.zip(self.inputs.get(input)) else {
+            return Outcome::Unknown;
+        };
         match self.outputs.effects(input, offset, next_id) {
             effects if !effects.is_empty() => Outcome::Processed(effects),
             _ if offset >= read.position => Outcome::NotRead,

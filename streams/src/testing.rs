@@ -140,7 +140,16 @@ impl TestDriver {
         let (tasks, topics) = (BTreeMap::new(), BTreeMap::new());
         let meters = vec![Meter::default(); program.nodes().len()];
         let (now, is_crashing, state) = (Timestamp(0), false, None);
-        Self { program, tasks, topics, now, is_crashing, state, meters, producers: why::Producers::default() }
+        Self {
+            program,
+            tasks,
+            topics,
+            now,
+            is_crashing,
+            state,
+            meters,
+            producers: why::Producers::default(),
+        }
     }
 
     /// Keeps the tasks' state on the disk, as if there were no memory for it. The results must be the same.

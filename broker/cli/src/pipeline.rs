@@ -4,14 +4,16 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
+use serde::{Deserialize, Serialize};
 use vltava_findings::text::{duration, plural};
 use vltava_metadata::shell;
-use vltava_streams::{Missing, PipelineStatus};
+use vltava_streams::{Missing, PipelineReport, PipelineStatus};
 
 use super::{CommandError, output};
 use crate::admin::{error_of, get, percent_encoded, post, read};
 
 mod reset;
+mod why;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to count records for their rate.
@@ -20,11 +22,11 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// `vltava pipeline`.
 #[derive(Debug, Subcommand)]
 pub enum PipelineCommand {
-    /// List the pipelines of a broker.
+    /// List the pipelines of all nodes.
     #[command(after_help = "Example:
   vltava pipeline list --admin 127.0.0.1:9644")]
     List(ListArgs),
-    /// Show the operators and tasks of a pipeline, with throughput and lag.
+    /// Show the operators and tasks of a pipeline, with throughput and lag, summed over all nodes.
     #[command(after_help = "Example:
   vltava pipeline describe orders --json")]
     Describe(NameArgs),
@@ -56,12 +58,17 @@ pub enum PipelineCommand {
   vltava pipeline query orders revenue sku-17
   vltava pipeline query orders revenue --from sku-1 --to sku-2")]
     Query(QueryArgs),
+    /// Show what a pipeline has done with an input record: which operator dropped, stored or rejected it, and
+    /// which outputs it made. A task remembers only its newest records.
+    #[command(after_help = "Example:
+  vltava pipeline why floods levels/0/2")]
+    Why(why::WhyArgs),
 }
 
 /// `vltava pipeline list`, and the options that the other subcommands share.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Admin listener of the broker.
+    /// Admin listener of any broker.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
     admin: String,
     /// Print JSON instead of tables.
@@ -117,7 +124,7 @@ pub struct QueryArgs {
     /// Last key of a range.
     #[arg(long, value_name = "KEY", conflicts_with = "key")]
     to: Option<String>,
-    /// Admin listener of any broker that runs the pipeline.
+    /// Admin listener of any broker.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
     admin: String,
 }
@@ -143,14 +150,15 @@ pub async fn run(command: PipelineCommand) -> Result<(), CommandError> {
         PipelineCommand::Describe(args) => {
             let path = format!("/pipelines/{}", percent_encoded(&args.name));
             let admin = &args.list.admin;
-            let before: PipelineStatus = read(admin, &get(admin, &path, TIMEOUT).await?)?;
+            let before: PipelineReport = read(admin, &get(admin, &path, TIMEOUT).await?)?;
             if args.list.json {
                 return output::json(&before);
             }
             let begun = Instant::now();
             tokio::time::sleep(SAMPLE_INTERVAL).await;
-            let now = read(admin, &get(admin, &path, TIMEOUT).await?)?;
-            describe(&before, &now, begun.elapsed())
+            let now: PipelineReport = read(admin, &get(admin, &path, TIMEOUT).await?)?;
+            warn_of_unanswered(&now.unanswered);
+            describe(&before.status, &now.status, begun.elapsed())
         }
         PipelineCommand::Explain(ExplainArgs { pipeline, mermaid }) => {
             let form = match () {
@@ -178,6 +186,7 @@ pub async fn run(command: PipelineCommand) -> Result<(), CommandError> {
             }
             output::line(&format!("store {store} of {name} deleted"))
         }
+        PipelineCommand::Why(args) => why::run(args).await,
         PipelineCommand::Query(args) => {
             let answer = get(&args.admin, &args.path(), TIMEOUT).await?;
             output::json(&read::<serde_json::Value>(&args.admin, &answer)?)
@@ -185,12 +194,30 @@ pub async fn run(command: PipelineCommand) -> Result<(), CommandError> {
     }
 }
 
+/// The response of `/pipelines`, and the JSON of `vltava pipeline list`.
+#[derive(Serialize, Deserialize)]
+struct PipelineList {
+    pipelines: Vec<PipelineReport>,
+    unanswered: Vec<i32>,
+}
+
+fn warn_of_unanswered(nodes: &[i32]) {
+    if !nodes.is_empty() {
+        output::warn(&format!(
+            "{} did not answer, so this may be incomplete",
+            output::nodes(nodes)
+        ));
+    }
+}
+
 async fn list(args: &ListArgs) -> Result<(), CommandError> {
     let answer = get(&args.admin, "/pipelines", TIMEOUT).await?;
-    let pipelines: Vec<PipelineStatus> = read(&args.admin, &answer)?;
+    let list: PipelineList = read(&args.admin, &answer)?;
     if args.json {
-        return output::json(&pipelines);
+        return output::json(&list);
     }
+    warn_of_unanswered(&list.unanswered);
+    let pipelines: Vec<_> = list.pipelines.into_iter().map(|report| report.status).collect();
     let row = |pipeline: &PipelineStatus| {
         let lag: i64 = pipeline.tasks.iter().map(|task| task.lag).sum();
         let (name, state) = (pipeline.name.clone(), pipeline.state.clone());
@@ -272,6 +299,9 @@ fn describe(
             ))?;
         }
     }
+    for node in status.nodes.iter().filter(|node| node.late > 0) {
+        output::line(&format!("{}: {} came too late", node.name, plural(node.late, "record")))?;
+    }
     for node in status.nodes.iter().filter(|node| node.scattered > 0) {
         output::line(&format!(
             "{}: equal keys are in different partitions, for at least {}. Use the same partitioner \
@@ -291,7 +321,8 @@ fn describe(
             ms(measured.max),
         ))?;
     }
-    let nodes = status.nodes.iter().zip(&before.nodes).map(|(node, before)| {
+    let nodes = status.nodes.iter().map(|node| {
+        let before = before.nodes.iter().find(|it| it.name == node.name).unwrap_or(node);
         let counts = [node.records, node.bytes, node.rejects, node.faults];
         let counts = counts.iter().map(ToString::to_string);
         let added = node.records.saturating_sub(before.records) as f64;

@@ -120,14 +120,7 @@ impl Cluster {
 
     /// The pipelines of all nodes, by name. Each node does a part of the work.
     pub fn pipelines(&self) -> Vec<PipelineStats> {
-        let mut all: Vec<PipelineStats> = Vec::new();
-        for part in self.nodes.iter().flat_map(|node| &node.pipelines) {
-            match all.binary_search_by(|it| it.name.cmp(&part.name)) {
-                Ok(at) => add(&mut all[at], part),
-                Err(at) => all.insert(at, part.clone()),
-            }
-        }
-        all
+        all_pipelines(&self.nodes)
     }
 
     /// The clients of all nodes, the busiest first.
@@ -193,9 +186,27 @@ fn growth_ms_per_min(group: &GroupStats) -> Option<i64> {
     Some((MINUTE_MS * (1.0 - share)) as i64)
 }
 
+/// The pipelines of these nodes, by name.
+pub(crate) fn all_pipelines(nodes: &[NodeStats]) -> Vec<PipelineStats> {
+    let mut all: Vec<PipelineStats> = Vec::new();
+    for part in nodes.iter().flat_map(|node| &node.pipelines) {
+        match all.binary_search_by(|it| it.name.cmp(&part.name)) {
+            Ok(at) => add(&mut all[at], part),
+            Err(at) => all.insert(at, part.clone()),
+        }
+    }
+    all
+}
+
 /// Adds the part of another node to a pipeline.
 fn add(whole: &mut PipelineStats, part: &PipelineStats) {
-    whole.stopped = whole.stopped.take().or_else(|| part.stopped.clone());
+    if whole.stopped.is_none() {
+        (whole.stopped, whole.needs_decision) = (part.stopped.clone(), part.needs_decision);
+    }
+    if part.rejects_per_s > whole.rejects_per_s {
+        whole.keeps_rejects = part.keeps_rejects;
+        whole.dead_letter_topic.clone_from(&part.dead_letter_topic);
+    }
     if part.state != PipelineState::Running {
         whole.state = part.state;
     }
@@ -219,9 +230,10 @@ fn add(whole: &mut PipelineStats, part: &PipelineStats) {
         whole.reasons.clone_from(&part.reasons);
     }
     for (whole, part) in whole.nodes.iter_mut().zip(&part.nodes) {
-        let PipelineNode { records_per_s, rejects_per_s, .. } = part;
+        let PipelineNode { records_per_s, rejects_per_s, late_per_s, .. } = part;
         whole.records_per_s += records_per_s;
         whole.rejects_per_s += rejects_per_s;
+        whole.late_per_s += late_per_s;
     }
 }
 

@@ -14,16 +14,18 @@ use vltava_metadata::shell::{argument, word};
 pub use self::rule::Rule;
 use crate::action::Action;
 use crate::health::{HealthProblem, ProblemKind};
+use crate::overview::all_pipelines;
 use crate::stats::{
     GroupKind, NodeStats, PipelineState, PipelineStats, TransactionStats, UnevenTopic, all_clients,
 };
-use crate::text::{duration, list, name, plural};
+use crate::text::{duration, list, name, plural, printable};
 
 mod clients;
 mod disks;
 mod groups;
 mod nodes;
 mod queues;
+mod rejects;
 mod rule;
 mod space;
 
@@ -163,6 +165,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
         found.extend(groups.flat_map(|it| groups::group(it, commands)));
         found.extend(node.pipelines.iter().flat_map(|it| pipeline(it, commands)));
     }
+    found.extend(all_pipelines(nodes).iter().flat_map(|it| rejects::pipeline(it, commands)));
     found.extend(all_clients(nodes).iter().flat_map(|it| clients::client(it, commands)));
     found.extend(nodes::cluster(nodes, down, commands));
     found.sort_unstable_by(|a, b| {
@@ -268,6 +271,18 @@ fn sentence(line: &str) -> String {
     format!("{first}{}.", chars.as_str().trim_end_matches('.'))
 }
 
+/// What to do about a pipeline that has stopped.
+pub fn restart_step(pipeline: &PipelineStats, commands: &Commands) -> Step {
+    if pipeline.needs_decision {
+        let text = "Resuming does not help. The command in the reason discards state, so first see which \
+                    tasks have stopped:";
+        return step(text, commands.about("pipeline describe", &pipeline.name));
+    }
+    let text = "Fix the cause, and resume the pipeline where it stopped:";
+    step(text, commands.about("pipeline resume", &pipeline.name))
+        .with_action(Action::ResumePipeline { pipeline: pipeline.name.clone() })
+}
+
 fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
     let shown = name(&pipeline.name);
     let about = About::Pipeline(pipeline.name.clone());
@@ -277,14 +292,8 @@ fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
             level: Level::Critical,
             rule: Rule::PipelineStopped,
             title: format!("{shown} has stopped"),
-            cause: sentence(&name(stopped)),
-            steps: vec![
-                step(
-                    "Fix the cause, and resume the pipeline where it stopped:",
-                    commands.about("pipeline resume", &pipeline.name),
-                )
-                .with_action(Action::ResumePipeline { pipeline: pipeline.name.clone() }),
-            ],
+            cause: sentence(&printable(stopped)),
+            steps: vec![restart_step(pipeline, commands)],
             about: about.clone(),
         });
     } else if pipeline.state == PipelineState::Stuck {
@@ -335,11 +344,6 @@ fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
             about: about.clone(),
         });
     }
-    let per_minute = (pipeline.rejects_per_s * 60.0).round() as i64;
-    // A record at which it has stopped is counted, too, but was not set aside.
-    if per_minute > 0 && pipeline.stopped.is_none() {
-        found.push(rejects(pipeline, per_minute, about, commands));
-    }
     found
 }
 
@@ -371,44 +375,6 @@ fn missing(pipeline: &PipelineStats, commands: &Commands) -> impl Iterator<Item 
         steps: vec![step("To see which partitions are affected:", command.clone())],
         about: about.clone(),
     })
-}
-
-fn rejects(
-    pipeline: &PipelineStats,
-    per_minute: i64,
-    about: About,
-    commands: &Commands,
-) -> Finding {
-    let share = 100.0 * pipeline.rejects_per_s / pipeline.records_per_s.max(pipeline.rejects_per_s);
-    let total: u64 = pipeline.reasons.iter().map(|(_, times)| times).sum();
-    let reason = |(reason, times): &(String, u64)| {
-        format!("“{}” ({} %)", name(reason), (100 * times + total / 2) / total.max(1))
-    };
-    let reasons: Vec<_> = pipeline.reasons.iter().take(2).map(reason).collect();
-    let because =
-        if reasons.is_empty() { String::new() } else { format!(": {}", reasons.join(", ")) };
-    let steps = match &pipeline.dead_letter_topic {
-        Some(topic) => vec![step(
-            "Fix their producer. To see them, with the reasons:",
-            commands.about("consume --from-beginning --format '%h %v'", topic),
-        )],
-        None => vec![step(
-            "They are not kept. To see where they are rejected:",
-            commands.about("pipeline describe", &pipeline.name),
-        )],
-    };
-    Finding {
-        level: Level::Info,
-        rule: Rule::PipelineRejects,
-        title: format!(
-            "{} rejects {} per minute",
-            name(&pipeline.name),
-            plural(per_minute, "record")
-        ),
-        cause: format!("That is {share:.1} % of its input{because}."),
-        steps,
-        about,
-    }
 }
 
 /// A transaction that blocks readers.

@@ -250,14 +250,19 @@ pub struct PipelineStats {
     pub state: PipelineState,
     /// Why it has stopped, if it has.
     pub stopped: Option<String>,
+    /// `resume` would not help: the reason names what would.
+    pub needs_decision: bool,
     /// Consumers are members of its group, so it cannot commit offsets.
     pub group_taken: bool,
     pub lag_records: i64,
     pub lag_ms: i64,
+    /// Input records, without those that its tasks pass to each other.
     pub records_per_s: f64,
-    /// Records that were rejected or failed.
+    /// Records that were rejected or failed, without late ones.
     pub rejects_per_s: f64,
-    /// The topic that keeps them, if there is one.
+    /// Whether a topic keeps them, even if the caller may not see its name.
+    pub keeps_rejects: bool,
+    /// That topic. Of several, the one that gets the most.
     pub dead_letter_topic: Option<String>,
     /// The reasons of the newest ones, with their counts, the most frequent first.
     pub reasons: Vec<(String, u64)>,
@@ -307,6 +312,8 @@ pub struct PipelineNode {
     pub topic: Option<String>,
     pub records_per_s: f64,
     pub rejects_per_s: f64,
+    /// Records that came too late. They do not count as rejects.
+    pub late_per_s: f64,
 }
 
 /// One client id on one node.

@@ -25,6 +25,7 @@ use vltava_node::tasks::spawn_blocking;
 use vltava_node::telemetry::metrics::Metrics;
 
 use self::guard::Guard;
+pub use self::pipelines::forward::{Page, PipelineRequest};
 use crate::collect::{Collector, health_problems};
 use crate::console;
 use crate::http::login::HttpLogin;
@@ -62,7 +63,7 @@ pub fn start(
     pipeline_metrics::register(node);
     let (access, login) = (collector.access().clone(), HttpLogin::default());
     let console = console::routes(collector.clone(), login.clone());
-    let pipelines = pipelines::routes(node);
+    let pipelines = pipelines::routes(node, collector);
     let metrics = Arc::clone(&node.metrics);
     let node = Arc::clone(node);
     let problems: HealthProblems = Arc::new(move || health_problems(&node));

@@ -21,7 +21,8 @@ use vltava_node::access::Access;
 use vltava_node::peers::request::PeerRequest;
 use vltava_node::tasks::{Tasks, spawn_blocking};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{NodeId, Offset, PartitionIndex};
+use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicPartition};
+use vltava_streams::{InputRecord, Outcome};
 
 pub use self::health::health_problems;
 use self::history::{Event, HistoryPart, LateGroups};
@@ -236,7 +237,18 @@ impl Collector {
         offsets
     }
 
-    fn may_describe_group(&self, group: &str) -> bool {
+    /// What a pipeline has done with a record, if its task runs here and the caller may describe it. Blocks.
+    pub(crate) fn why(
+        &self,
+        pipeline: &str,
+        source: &TopicPartition,
+        record: InputRecord,
+    ) -> Option<Outcome> {
+        let pipeline = self.shared.node.pipelines.get(pipeline);
+        pipeline.filter(|it| self.may_describe_group(it.name()))?.why(source, record)
+    }
+
+    pub(crate) fn may_describe_group(&self, group: &str) -> bool {
         self.access.metadata().may(Operation::Describe, Resource::Group(group))
     }
 

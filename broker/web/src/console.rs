@@ -17,7 +17,7 @@
 use axum::Router;
 
 use self::context::ConsoleState;
-pub use self::record::RecordQuery;
+pub use self::record::{OutputQuery, RecordQuery};
 pub use self::search::Search;
 use crate::collect::Collector;
 use crate::http::login::HttpLogin;

@@ -115,6 +115,9 @@ pub struct TaskInfo {
     /// Why it has stopped, if it has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped: Option<String>,
+    /// `resume` would not help: the reason names what would, and that loses state or records.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_decision: bool,
     /// Records that were deleted before the task had read them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deleted_unread: Option<Missing>,
@@ -250,6 +253,7 @@ impl TaskInfo {
             sink: None,
             error: None,
             stopped: task.stop_reason(),
+            needs_decision: task.needs_decision(),
             deleted_unread: Missing::of(&task.deleted_unread),
             lost_after_reading: Missing::of(&task.lost_after_reading),
         }

@@ -276,6 +276,7 @@ pub(crate) fn start_task(pipeline: &Arc<Shared>, status: Arc<TaskStatus>, thread
             }
             let (source, name) = (&status.tp, pipeline.name());
             status.stop(&keys_have_moved(name));
+            status.require_decision();
             tracing::error!(pipeline = name, %source, "cannot start a task: its partition has no changelog");
             return;
         };

@@ -21,6 +21,8 @@ pub(crate) struct TaskStatus {
     /// The position to which an operator has reset the task.
     moved_to: Mutex<Option<Position>>,
     stop: Mutex<Option<String>>,
+    /// A restart would stop it for the same reason.
+    needs_decision: AtomicBool,
     /// The start of its work on the last read, while it is working.
     works_since: Mutex<Option<Instant>>,
     /// Its topic was deleted.
@@ -58,6 +60,7 @@ impl TaskStatus {
             committed: Mutex::new(Position::NONE),
             moved_to: Mutex::default(),
             stop: Mutex::new(None),
+            needs_decision: AtomicBool::new(false),
             works_since: Mutex::new(None),
             is_retired: AtomicBool::new(false),
             is_standby: AtomicBool::new(false),
@@ -215,6 +218,16 @@ impl TaskStatus {
         is_new
     }
 
+    /// Records that a restart would not help the stopped task: an operator has to discard its state or its
+    /// position, as the reason says.
+    pub(crate) fn require_decision(&self) {
+        self.needs_decision.store(self.is_stopped(), Ordering::Release);
+    }
+
+    pub(crate) fn needs_decision(&self) -> bool {
+        self.needs_decision.load(Ordering::Acquire)
+    }
+
     pub(crate) fn stop_reason(&self) -> Option<String> {
         self.stop.lock().clone()
     }
@@ -228,6 +241,7 @@ impl TaskStatus {
     pub(crate) fn begin_again(&self) {
         if !self.is_retired() {
             *self.stop.lock() = None;
+            self.needs_decision.store(false, Ordering::Release);
         }
     }
 

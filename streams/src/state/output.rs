@@ -102,7 +102,10 @@ impl Output {
 }
 
 /// The epoch and the sequence that follow a task's last record for a partition, if there is one.
-pub(crate) fn next_sequence(rows: &StateStore, tp: &TopicPartition) -> Option<(ProducerEpoch, Sequence)> {
+pub(crate) fn next_sequence(
+    rows: &StateStore,
+    tp: &TopicPartition,
+) -> Option<(ProducerEpoch, Sequence)> {
     let next = Some(number(rows, &MetadataRow::Sequence.key(tp))).filter(|next| *next > 0)?;
     Some((ProducerEpoch((next / EPOCH_SEQUENCES) as i16), Sequence((next % SEQUENCES) as i32)))
 }

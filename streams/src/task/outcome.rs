@@ -114,7 +114,8 @@ impl RecordId {
 
     /// Its offset, if it is in this batch of the log.
     pub fn offset_in(self, batch: &BatchHeader) -> Option<i64> {
-        let index = self.index_from(Self::first_in(batch), batch.last_offset_delta.checked_add(1)?)?;
+        let index =
+            self.index_from(Self::first_in(batch), batch.last_offset_delta.checked_add(1)?)?;
         Some(batch.offset_of(index).0)
     }
 }

@@ -156,8 +156,17 @@ impl Meter {
     /// Moves these counts to `sum`.
     pub(crate) fn drain_to(&mut self, sum: &mut Self) {
         sum.late += self.late;
-        let Self { records, bytes, rejects, faults, timed, spent_ns, not_kafkas, not_librdkafkas, late: _ } =
-            std::mem::take(self);
+        let Self {
+            records,
+            bytes,
+            rejects,
+            faults,
+            timed,
+            spent_ns,
+            not_kafkas,
+            not_librdkafkas,
+            late: _,
+        } = std::mem::take(self);
         sum.records += records;
         sum.bytes += bytes;
         sum.rejects += rejects;

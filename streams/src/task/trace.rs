@@ -169,7 +169,8 @@ impl Trace {
     }
 
     fn add(&mut self, kind: EffectKind, Place { topic, partition, number }: Place) {
-        let (true, Some(node), Some((input, first))) = (self.is_active, self.node, self.record) else {
+        let (true, Some(node), Some((input, first))) = (self.is_active, self.node, self.record)
+        else {
             return;
         };
         let kind = if self.effects == EFFECTS_MAX { EffectKind::More } else { kind };
@@ -235,7 +236,8 @@ impl Trace {
     /// The offset of a record from another task, if its batch is still known.
     pub(super) fn offset_of(&self, input: usize, id: RecordId) -> Option<Offset> {
         let mut batches = self.batches.iter().rev().filter(|it| usize::from(it.input) == input);
-        batches.find_map(|it| Some(it.base_offset + i64::from(id.index_from(it.first, it.records)?)))
+        batches
+            .find_map(|it| Some(it.base_offset + i64::from(id.index_from(it.first, it.records)?)))
     }
 
     /// Replaces the places of the outputs that have waited for a topic's number of partitions.
@@ -288,8 +290,12 @@ impl Span {
 
     fn of_record(&self, input: usize, offset: Offset) -> Option<Self> {
         let index = u16::try_from(offset.0.checked_sub(self.first)?).ok()?;
-        (usize::from(self.input) == input && index < self.count)
-            .then(|| Self { first: offset.0, number: self.number_at(index), count: 1, ..*self })
+        (usize::from(self.input) == input && index < self.count).then(|| Self {
+            first: offset.0,
+            number: self.number_at(index),
+            count: 1,
+            ..*self
+        })
     }
 }
 
@@ -316,7 +322,10 @@ mod tests {
         }
         assert_eq!((trace.spans.len(), trace.reasons.len(), size_of::<Span>()), (4, 1, 32));
         let effects = trace.effects(0, Offset(70_000));
-        assert_eq!((trace.reason(effects[0].number), effects[1].number), (Some("no price"), 70_005));
+        assert_eq!(
+            (trace.reason(effects[0].number), effects[1].number),
+            (Some("no price"), 70_005)
+        );
         assert_eq!(trace.effects(1, Offset(70_000)), []);
     }
 
@@ -329,7 +338,9 @@ mod tests {
         });
         let kinds = |offset| trace.effects(0, Offset(offset)).into_iter().map(|it| it.kind);
         assert!(kinds(0).eq([EffectKind::Dropped]));
-        assert!(kinds(1).eq([EffectKind::Written; EFFECTS_MAX].into_iter().chain([EffectKind::More])));
+        assert!(
+            kinds(1).eq([EffectKind::Written; EFFECTS_MAX].into_iter().chain([EffectKind::More]))
+        );
     }
 
     #[test]

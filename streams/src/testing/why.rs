@@ -45,7 +45,8 @@ impl TestDriver {
         let Some(input) = group.iter().position(|it| *it == topic) else { return Outcome::NotRead };
         let key = (group[0].clone(), PartitionIndex(partition));
         let Some(task) = self.tasks.get(&key) else { return Outcome::NotRead };
-        let next_id = |tp: &TopicPartition| self.producers.0.get(&(key.clone(), tp.clone())).copied();
+        let next_id =
+            |tp: &TopicPartition| self.producers.0.get(&(key.clone(), tp.clone())).copied();
         let mut effects = match task.outcome(input, record, &next_id) {
             Outcome::Processed(effects) => effects,
             other => return other,

@@ -74,6 +74,13 @@ pub struct RawBatch {
 }
 
 impl RawBatch {
+    /// One record with this value.
+    pub fn of_value(value: &str, timestamp: i64) -> RawBatch {
+        let mut batch = RawBatch::of(1, timestamp);
+        batch.records[0].value = Some(value.into());
+        batch
+    }
+
     /// A valid batch of `count` small records with keys and this timestamp.
     pub fn of(count: i32, timestamp: i64) -> RawBatch {
         let record = |delta: i32| RawRecord {

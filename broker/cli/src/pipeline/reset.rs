@@ -27,7 +27,7 @@ pub struct ResetArgs {
     /// are chosen record by record must be given.
     #[arg(long, value_name = "TOPIC,...", num_args = 0.., require_equals = true, value_delimiter = ',')]
     drop_outputs: Option<Vec<String>>,
-    /// Admin listener of any broker that runs the pipeline.
+    /// Admin listener of any broker.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
     admin: String,
     #[command(flatten)]
@@ -70,7 +70,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
     if known.status == NOT_FOUND {
         if !target.is_earliest() || drop_outputs.is_some() {
             let reason = format!(
-                "{name} does not run on {admin}, so its topics are unknown: only --to-earliest works, \
+                "{name} does not run on any node that answers, so its topics are unknown: only --to-earliest works, \
                  without --drop-outputs"
             );
             return Err(CommandError::Failed(reason));

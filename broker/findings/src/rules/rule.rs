@@ -104,6 +104,8 @@ rules! {
         "Records with equal keys reach an operator of a pipeline from different partitions.",
     PipelineRejects [Info]:
         "A pipeline rejects records, or fails to process them.",
+    PipelineRecordsLate [Info]:
+        "Records reach a window of a pipeline after it has closed, so they are in no result.",
     ConsumerFailsAtRecord [Warning]:
         "A consumer restarts repeatedly, and never gets past its committed offset.",
     ConsumerHangs [Warning, Info]:

@@ -67,6 +67,9 @@ pub enum PeerApi {
     ConsoleHistory = 28,
     Relay = 29,
     ListLeaders = 30,
+    ConsolePipelines = 31,
+    ConsoleOutputs = 32,
+    PipelineRequest = 33,
 }
 
 /// A request to another node. Defined by the module that needs the response.

@@ -3,9 +3,10 @@
 //! | page | right |
 //! | --- | --- |
 //! | `/health` | none; the reasons need that of `/metrics` |
-//! | `/metrics`, `/pipelines` | describe the cluster |
+//! | `/metrics` | describe the cluster |
+//! | `/pipelines` | a login; it lists those whose group the user may describe, or all with the cluster |
 //! | `/pipelines/{name}` | describe the group of this name; its topics, too, to see their names |
-//! | its stores | read all topics, because they hold records; see also [`shows_records`] |
+//! | its stores | read that group and the pipeline's input topics; see also [`shows_records`] |
 //! | changes | alter the configuration of that group; delete it for `reset` and `forget` |
 
 use axum::extract::rejection::RawPathParamsRejection;
@@ -13,7 +14,8 @@ use axum::extract::{MatchedPath, RawPathParams, Request, State};
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use vltava_metadata::security::acl::WILDCARD;
+use vltava_findings::text;
+use vltava_metadata::security::acl::{ResourceType, command};
 use vltava_metadata::security::{Operation, Principal, Resource, TopicKey};
 use vltava_node::access::Access;
 
@@ -42,7 +44,7 @@ pub(super) async fn authorize(
     let name = names.ok().and_then(|names| Some(names.iter().next()?.1.to_owned()));
     let name = name.unwrap_or_default();
     let (operation, resource) = needed(request.method(), route, &name);
-    if resource == ALL_TOPICS && !shows_records(&guard.access) {
+    if operation == Operation::Read && !shows_records(&guard.access) {
         return refuse(StatusCode::FORBIDDEN, RECORDS_HIDDEN.to_owned());
     }
     if !guard.access.has_authorizer() {
@@ -68,20 +70,15 @@ pub(super) async fn authorize(
     };
     let is_anonymous = caller.principal == Principal::Anonymous;
     let access = guard.access.acting_as(caller);
-    let reads_all = resource != ALL_TOPICS || access.metadata().may_all_topics(operation);
-    let checked = access.metadata().check(operation, resource);
-    match checked {
-        Ok(()) if reads_all => {
-            request.extensions_mut().insert(access);
-            next.run(request).await
-        }
-        _ if is_anonymous => refuse(StatusCode::UNAUTHORIZED, "this page needs a login".to_owned()),
-        Ok(()) => {
-            refuse(StatusCode::FORBIDDEN, "this page needs the right to read all topics".to_owned())
-        }
-        Err(code) => {
-            refuse(StatusCode::FORBIDDEN, format!("not authorized to use this page ({code})"))
-        }
+    // The list is filtered.
+    let is_open = route == "/pipelines" && !is_anonymous;
+    if is_open || access.metadata().check(operation, resource).is_ok() {
+        request.extensions_mut().insert(access);
+        next.run(request).await
+    } else if is_anonymous {
+        refuse(StatusCode::UNAUTHORIZED, "this page needs a login".to_owned())
+    } else {
+        refuse(StatusCode::FORBIDDEN, missing_right(operation, resource))
     }
 }
 
@@ -89,7 +86,18 @@ fn without_reasons(status: StatusCode) -> &'static str {
     if status.is_success() { "ok\n" } else { "not ok\n" }
 }
 
-const ALL_TOPICS: Resource<'static> = Resource::Topic(TopicKey::Name(WILDCARD));
+/// Names a right that the caller lacks, in the words of `vltava acl`.
+pub(super) fn missing_right(operation: Operation, resource: Resource<'_>) -> String {
+    let (kind, name) = match resource {
+        Resource::Group(name) => (ResourceType::Group, name),
+        Resource::Topic(TopicKey::Name(name)) => (ResourceType::Topic, name),
+        _ => (ResourceType::Cluster, ""),
+    };
+    format!(
+        "not authorized: this needs the right `{}`",
+        command::right(operation, kind, &text::name(name))
+    )
+}
 
 /// The right that a request of this route needs, for the pipeline of this name.
 fn needed<'a>(method: &Method, route: &str, name: &'a str) -> (Operation, Resource<'a>) {
@@ -100,7 +108,7 @@ fn needed<'a>(method: &Method, route: &str, name: &'a str) -> (Operation, Resour
     }
     let group = Resource::Group(name);
     match rest {
-        Some("stores") => (Operation::Read, ALL_TOPICS),
+        Some("stores") => (Operation::Read, group),
         Some("reset" | "forget") => (Operation::Delete, group),
         _ if *method == Method::POST => (Operation::AlterConfigs, group),
         _ => (Operation::Describe, group),
@@ -122,7 +130,7 @@ mod tests {
             (Method::POST, "/pipelines/{name}/pause", Operation::AlterConfigs, group),
             (Method::POST, "/pipelines/{name}/reset", Operation::Delete, group),
             (Method::POST, "/pipelines/{name}/forget/{store}", Operation::Delete, group),
-            (Method::GET, "/pipelines/{name}/stores/{store}/{key}", Operation::Read, ALL_TOPICS),
+            (Method::GET, "/pipelines/{name}/stores/{store}/{key}", Operation::Read, group),
         ] {
             assert_eq!(needed(&method, route, "orders"), (operation, resource), "{route}");
         }

@@ -1,4 +1,4 @@
-//! Admin pages of the pipelines in this process.
+//! Admin pages of the pipelines in the cluster. Every node serves them, whether it has the pipeline or not.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,25 +9,28 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::task::JoinError;
 use tokio::time::timeout;
 use vltava_metadata::decide::{ControlError, TopicRef};
-use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::Node;
 use vltava_node::access::Access;
-use vltava_node::peers::messages::DescribePipeline;
-use vltava_node::peers::request::PeerRequest;
+use vltava_node::peers::messages::{DescribePipeline, PipelineState};
 use vltava_node::tasks::spawn_blocking;
 use vltava_protocol::ids::{
-    CHANGELOG_PREFIX, Offset, REPARTITION_PREFIX, Timestamp, TopicPartition,
+    CHANGELOG_PREFIX, NodeId, Offset, REPARTITION_PREFIX, Timestamp, TopicPartition,
 };
 use vltava_streams::{Kept, Pipeline, PipelineStatus, QueryError, RunError};
 
+use self::forward::anywhere;
 use super::blocking;
-use crate::collect::visible::{hide_pipeline_topics, hide_stop_reason, sees_pipeline_topic};
+use super::guard::missing_right;
+use crate::collect::Collector;
+use crate::collect::visible::{hide_in_status, sees_pipeline_topic, sources};
+
+pub(super) mod forward;
 
 /// How long a request waits for a pipeline to pause, resume or restart.
 const CHANGE_WAIT: Duration = Duration::from_secs(8);
@@ -38,9 +41,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The same for the state on other nodes.
 const REMOTE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// `GET /pipelines`, `GET /pipelines/<name>`, `POST /pipelines/<name>/pause`, `…/resume` and
-/// `…/reset`: each responds with a [`PipelineStatus`] as JSON, the first with a list of them. Changes
-/// apply to all nodes.
+/// `GET /pipelines/<name>` responds with a [`PipelineReport`](vltava_streams::PipelineReport) of all nodes as
+/// JSON, and `GET /pipelines` with `{"pipelines": [those], "unanswered": [node ids]}`.
+///
+/// `POST /pipelines/<name>/pause`, `…/resume` and `…/reset` apply to all nodes, and respond with the
+/// [`PipelineStatus`] of one.
 ///
 /// `GET /pipelines/<name>/explain` draws the topology as text, with `?as=mermaid` as a Mermaid diagram, and
 /// with `?as=json` as JSON.
@@ -52,7 +57,7 @@ const REMOTE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// `GET /pipelines/<name>/stores/<store>/<key>` queries a state store for a key (`?at=` a time, in
 /// milliseconds), or without the key for a range (`?from=`, `?to=`): `{"kept": [{"key", "start", "value"}],
 /// "positions": […]}`.
-pub(super) fn routes(node: &Arc<Node>) -> Router {
+pub(super) fn routes(node: &Arc<Node>, collector: &Collector) -> Router {
     Router::new()
         .route("/pipelines", get(list))
         .route("/pipelines/{name}", get(describe))
@@ -63,7 +68,24 @@ pub(super) fn routes(node: &Arc<Node>) -> Router {
         .route("/pipelines/{name}/forget/{store}", post(forget))
         .route("/pipelines/{name}/stores/{store}", get(range))
         .route("/pipelines/{name}/stores/{store}/{key}", get(key))
-        .with_state(node.clone())
+        .with_state(Context { node: node.clone(), collector: collector.clone() })
+}
+
+#[derive(Clone)]
+struct Context {
+    node: Arc<Node>,
+    collector: Collector,
+}
+
+/// What needs the program of a pipeline.
+#[derive(Debug, Serialize, Deserialize)]
+enum Action {
+    Explain(Format),
+    Query { store: String, key: Option<String>, query: StoreQuery },
+    Forget(String),
+    Pause,
+    Resume,
+    Reset,
 }
 
 /// Why a pipeline was not paused, resumed or reset.
@@ -81,124 +103,148 @@ enum ChangeError {
     Task(#[from] JoinError),
 }
 
-async fn list(State(node): State<Arc<Node>>, Extension(access): Extension<Access>) -> Response {
-    let all = node.pipelines.all();
-    Json(all.iter().map(|pipeline| status(pipeline, &access)).collect::<Vec<_>>()).into_response()
+async fn list(State(cx): State<Context>, Extension(access): Extension<Access>) -> Response {
+    let collector = cx.collector.acting_as(access.caller().clone());
+    let (pipelines, unanswered) = collector.pipeline_reports(None).await;
+    Json(json!({ "pipelines": pipelines, "unanswered": unanswered })).into_response()
 }
 
 async fn describe(
-    State(node): State<Arc<Node>>,
+    State(cx): State<Context>,
     Extension(access): Extension<Access>,
     Path(name): Path<String>,
 ) -> Response {
-    let Some(pipeline) = node.pipelines.get(&name) else { return no_pipeline(&name) };
-    Json(status(&pipeline, &access)).into_response()
+    let collector = cx.collector.acting_as(access.caller().clone());
+    let (reports, unanswered) = collector.pipeline_reports(Some(name.clone())).await;
+    reports.first().map_or_else(|| no_pipeline(&name, &unanswered), |it| Json(it).into_response())
 }
 
 async fn explain(
-    State(node): State<Arc<Node>>,
+    State(cx): State<Context>,
     Extension(access): Extension<Access>,
     Path(name): Path<String>,
     query: Result<Query<ExplainQuery>, QueryRejection>,
 ) -> Response {
     // The rejection would repeat the value as plain text, with its control characters.
     let Ok(Query(query)) = query else {
-        let error = json!({ "error": "`as` must be text, mermaid or json" });
-        return (StatusCode::BAD_REQUEST, Json(error)).into_response();
+        return failed(StatusCode::BAD_REQUEST, "`as` must be text, mermaid or json");
     };
-    let Some(pipeline) = node.pipelines.get(&name) else { return no_pipeline(&name) };
+    anywhere(&cx.node, access, name, Action::Explain(query.format)).await
+}
+
+async fn key(
+    State(cx): State<Context>,
+    Extension(access): Extension<Access>,
+    Path((name, store, key)): Path<(String, String, String)>,
+    Query(query): Query<StoreQuery>,
+) -> Response {
+    anywhere(&cx.node, access, name, Action::Query { store, key: Some(key), query }).await
+}
+
+async fn range(
+    State(cx): State<Context>,
+    Extension(access): Extension<Access>,
+    Path((name, store)): Path<(String, String)>,
+    Query(query): Query<StoreQuery>,
+) -> Response {
+    anywhere(&cx.node, access, name, Action::Query { store, key: None, query }).await
+}
+
+async fn forget(
+    State(cx): State<Context>,
+    Extension(access): Extension<Access>,
+    Path((name, store)): Path<(String, String)>,
+) -> Response {
+    anywhere(&cx.node, access, name, Action::Forget(store)).await
+}
+
+async fn pause(
+    State(cx): State<Context>,
+    Extension(access): Extension<Access>,
+    Path(name): Path<String>,
+) -> Response {
+    anywhere(&cx.node, access, name, Action::Pause).await
+}
+
+async fn resume(
+    State(cx): State<Context>,
+    Extension(access): Extension<Access>,
+    Path(name): Path<String>,
+) -> Response {
+    anywhere(&cx.node, access, name, Action::Resume).await
+}
+
+async fn reset(
+    State(cx): State<Context>,
+    Extension(access): Extension<Access>,
+    Path(name): Path<String>,
+) -> Response {
+    anywhere(&cx.node, access, name, Action::Reset).await
+}
+
+/// Executes an action for a pipeline of this node. The caller has the right to its group.
+async fn execute(node: &Node, access: Access, pipeline: Pipeline, action: Action) -> Response {
+    match action {
+        Action::Explain(format) => draw(&pipeline, &access, format),
+        Action::Query { store, key, query } => {
+            blocking(move || query_store(&pipeline, &access, &store, key.as_deref(), &query)).await
+        }
+        Action::Forget(store) => {
+            blocking(move || match pipeline.forget(&store) {
+                Ok(()) => changed(&pipeline, &access, Ok(())),
+                Err(error) => query_failed(&error),
+            })
+            .await
+        }
+        Action::Pause => {
+            changed(&pipeline, &access, wait_for_pause(node, &access, &pipeline).await)
+        }
+        Action::Resume => changed(&pipeline, &access, wait_for_resume(&access, &pipeline).await),
+        Action::Reset => changed(&pipeline, &access, wait_for_reset(node, &pipeline).await),
+    }
+}
+
+fn draw(pipeline: &Pipeline, access: &Access, format: Format) -> Response {
     let mut topics = pipeline.status().nodes.into_iter().filter_map(|node| node.topic);
     if !topics.all(|topic| sees_pipeline_topic(&topic, &access.metadata())) {
-        let error =
-            json!({ "error": "this page needs the right to describe the pipeline's topics" });
-        return (StatusCode::FORBIDDEN, Json(error)).into_response();
+        let error = "this page needs the right to describe the pipeline's topics";
+        return failed(StatusCode::FORBIDDEN, error);
     }
     let explanation = pipeline.explain();
-    match query.format {
+    match format {
         Format::Text => explanation.to_string().into_response(),
         Format::Mermaid => explanation.to_mermaid().into_response(),
         Format::Json => explanation.to_json().into_response(),
     }
 }
 
-async fn key(
-    State(node): State<Arc<Node>>,
-    Path((name, store, key)): Path<(String, String, String)>,
-    Query(query): Query<StoreQuery>,
-) -> Response {
-    blocking(move || query_store(&node, &name, &store, Some(&key), &query)).await
-}
-
-async fn range(
-    State(node): State<Arc<Node>>,
-    Path((name, store)): Path<(String, String)>,
-    Query(query): Query<StoreQuery>,
-) -> Response {
-    blocking(move || query_store(&node, &name, &store, None, &query)).await
-}
-
-async fn forget(
-    State(node): State<Arc<Node>>,
-    Extension(access): Extension<Access>,
-    Path((name, store)): Path<(String, String)>,
-) -> Response {
-    let Some(pipeline) = node.pipelines.get(&name) else { return no_pipeline(&name) };
-    blocking(move || match pipeline.forget(&store) {
-        Ok(()) => Json(status(&pipeline, &access)).into_response(),
-        Err(error) => query_failed(&error),
+/// The right that the caller lacks to see a pipeline's state, which is made from its input records.
+fn missing_input(pipeline: &Pipeline, access: &Access) -> Option<String> {
+    let (status, metadata) = (pipeline.status(), access.metadata());
+    let is_denied =
+        |topic: &&str| metadata.check(Operation::Read, Resource::Topic((*topic).into())).is_err();
+    let topic = sources(&status).find(is_denied)?;
+    Some(if sees_pipeline_topic(topic, &metadata) {
+        missing_right(Operation::Read, Resource::Topic(topic.into()))
+    } else {
+        "not authorized: this needs the right `read` on an input topic of the pipeline that you may not \
+         describe; the log of the node names it"
+            .to_owned()
     })
-    .await
 }
 
-async fn pause(
-    State(node): State<Arc<Node>>,
-    Extension(access): Extension<Access>,
-    Path(name): Path<String>,
-) -> Response {
-    let Some(pipeline) = node.pipelines.get(&name) else { return no_pipeline(&name) };
-    changed(&pipeline, &access, wait_for_pause(&node, &access, &pipeline).await)
-}
-
-async fn resume(
-    State(node): State<Arc<Node>>,
-    Extension(access): Extension<Access>,
-    Path(name): Path<String>,
-) -> Response {
-    let Some(pipeline) = node.pipelines.get(&name) else { return no_pipeline(&name) };
-    changed(&pipeline, &access, wait_for_resume(&access, &pipeline).await)
-}
-
-async fn reset(
-    State(node): State<Arc<Node>>,
-    Extension(access): Extension<Access>,
-    Path(name): Path<String>,
-) -> Response {
-    let Some(pipeline) = node.pipelines.get(&name) else { return remove(&node, &name).await };
-    changed(&pipeline, &access, wait_for_reset(&node, &pipeline).await)
-}
-
-/// The status of a pipeline, as far as the caller may see it.
-fn status(pipeline: &Pipeline, access: &Access) -> PipelineStatus {
-    let (mut status, metadata) = (pipeline.status(), access.metadata());
-    let may_read = |topic: &str| metadata.may(Operation::Read, Resource::Topic(topic.into()));
-    let sources = status.tasks.iter().map(|task| task.topic.as_str());
-    if !sources.filter(|topic| !TopicKind::of(topic).is_internal()).all(may_read) {
-        status.tasks.iter_mut().for_each(|task| hide_stop_reason(&mut task.stopped));
-    }
-    hide_pipeline_topics(&mut status, &metadata);
-    status
-}
-
-/// The response to a change.
+/// The response to a change: the status on this node, as far as the caller may see it.
 fn changed(pipeline: &Pipeline, access: &Access, done: Result<(), ChangeError>) -> Response {
-    match done {
-        Ok(()) => Json(status(pipeline, access)).into_response(),
-        Err(error) => conflict(&error.to_string()),
+    if let Err(error) = done {
+        return failed(StatusCode::CONFLICT, &error.to_string());
     }
+    let mut status = pipeline.status();
+    hide_in_status(&mut status, access);
+    Json(status).into_response()
 }
 
-fn conflict(error: &str) -> Response {
-    (StatusCode::CONFLICT, Json(json!({ "error": error }))).into_response()
+fn failed(status: StatusCode, error: &str) -> Response {
+    (status, Json(json!({ "error": error }))).into_response()
 }
 
 /// Pauses a pipeline. Returns when its pending work is delivered and committed, or after [`CHANGE_WAIT`].
@@ -239,23 +285,21 @@ async fn wait_for_resume(access: &Access, pipeline: &Pipeline) -> Result<(), Cha
     Ok(())
 }
 
-/// The state of a pipeline on each other node that is up.
-async fn describe_elsewhere(
-    node: &Node,
-    name: &str,
-) -> Vec<<DescribePipeline as PeerRequest>::Response> {
+/// The state of a pipeline on each other node; `None` if the node is down or does not answer.
+async fn describe_elsewhere(node: &Node, name: &str) -> Vec<(NodeId, Option<PipelineState>)> {
     let request = DescribePipeline { pipeline: name.to_owned() };
     let (image, mut responses) = (node.controller.image(), Vec::new());
-    for &other in image.brokers.keys() {
-        if other != node.node_id && node.peers.is_alive(other) {
-            responses.extend(node.peers.ask(other, &request).await.ok());
-        }
+    for &other in image.brokers.keys().filter(|other| **other != node.node_id) {
+        let is_up = node.peers.is_alive(other);
+        responses
+            .push((other, if is_up { node.peers.ask(other, &request).await.ok() } else { None }));
     }
     responses
 }
 
 async fn runs_elsewhere(node: &Node, name: &str) -> bool {
-    describe_elsewhere(node, name).await.iter().any(|other| other.is_running)
+    let others = describe_elsewhere(node, name).await;
+    others.into_iter().filter_map(|(_, state)| state).any(|state| state.is_running)
 }
 
 /// Whether every task has made progress, has nothing to do, or has stopped.
@@ -283,7 +327,7 @@ struct ExplainQuery {
     format: Format,
 }
 
-#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Format {
     #[default]
@@ -293,7 +337,7 @@ enum Format {
 }
 
 /// The parameters of a query.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct StoreQuery {
     /// If the key has several values, the one at this time.
     at: Option<i64>,
@@ -303,13 +347,17 @@ struct StoreQuery {
 
 /// Queries a store for a key or a range, and formats the values.
 fn query_store(
-    node: &Node,
-    name: &str,
+    pipeline: &Pipeline,
+    access: &Access,
     store: &str,
     key: Option<&str>,
     query: &StoreQuery,
 ) -> Response {
-    let Some(pipeline) = node.pipelines.get(name) else { return no_pipeline(name) };
+    let refusal =
+        || missing_input(pipeline, access).map(|right| failed(StatusCode::FORBIDDEN, &right));
+    if let Some(refusal) = refusal() {
+        return refusal;
+    }
     let found = pipeline.store(store).and_then(|store| {
         let found = match (key, query.at) {
             (Some(key), Some(at)) => store.get_at(key.as_bytes(), Timestamp(at)),
@@ -321,6 +369,10 @@ fn query_store(
         };
         Ok((found?, store.format()))
     });
+    // The query has waited for its task, and the right may have been revoked meanwhile.
+    if let Some(refusal) = refusal() {
+        return refusal;
+    }
     let (found, format) = match found {
         Ok(found) => found,
         Err(error) => return query_failed(&error),
@@ -351,29 +403,23 @@ fn query_failed(error: &QueryError) -> Response {
         QueryError::Refused(_) => StatusCode::CONFLICT,
         QueryError::Unanswered => StatusCode::SERVICE_UNAVAILABLE,
     };
-    (code, Json(json!({ "error": error.to_string() }))).into_response()
+    failed(code, &error.to_string())
 }
 
 /// Deletes the internal topics of a pipeline that does not run on any node, because it was
 /// rejected or no longer exists.
-async fn remove(node: &Node, name: &str) -> Response {
-    let others = describe_elsewhere(node, name).await;
-    if others.iter().any(|other| other.is_known) {
-        return conflict(&format!(
-            "{name} runs on another node: use the admin listener of that node"
-        ));
-    }
+async fn remove(node: &Node, name: &str, unanswered: &[i32]) -> Response {
     let image = node.follower.image();
     let is_own = |topic: &&str| owner_of(topic) == Some(name);
     let topics: Vec<_> =
         image.topics().map(|topic| &*topic.name).filter(is_own).map(ToOwned::to_owned).collect();
     if topics.is_empty() {
-        return no_pipeline(name);
+        return no_pipeline(name, unanswered);
     }
     let deleted = topics.iter().cloned().map(TopicRef::Name).collect();
     let deleted = node.controller.delete_topics(deleted).await;
     match deleted.into_iter().find_map(Result::err) {
-        Some(error) => conflict(&error.to_string()),
+        Some(error) => failed(StatusCode::CONFLICT, &error.to_string()),
         None => Json(json!({ "deleted": topics })).into_response(),
     }
 }
@@ -386,7 +432,11 @@ fn owner_of(topic: &str) -> Option<&str> {
     Some(rest.split_once('.')?.0)
 }
 
-fn no_pipeline(name: &str) -> Response {
-    let error = json!({ "error": format!("pipeline {name} does not exist") });
-    (StatusCode::NOT_FOUND, Json(error)).into_response()
+fn no_pipeline(name: &str, unanswered: &[i32]) -> Response {
+    let nodes: Vec<_> = unanswered.iter().map(|node| format!("node {node}")).collect();
+    let unless = match &nodes[..] {
+        [] => String::new(),
+        nodes => format!(" on the nodes that answered; {} did not", nodes.join(" and ")),
+    };
+    failed(StatusCode::NOT_FOUND, &format!("pipeline {name} does not exist{unless}"))
 }

@@ -20,7 +20,8 @@ const DEAD_LETTERS_BYTES: u64 = 64 << 10;
 const DEAD_LETTER_PARTITIONS_MAX: usize = 8;
 /// Reasons that are shown, the most frequent ones.
 const REASONS_MAX: usize = 10;
-const REASON_BYTES_MAX: usize = 400;
+/// Anybody who may write to the topic chooses its headers, so even a reason has a limit.
+const REASON_BYTES_MAX: usize = 4 << 10;
 
 /// How long missing records are reported.
 const MISSING_SHOWN_MS: u64 = 24 * 3_600_000;
@@ -49,34 +50,28 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
     let per_s = |of: &dyn Fn(&PipelineCounts) -> u64| {
         window.per_s(now.map_or(0, of).saturating_sub(before.map_or(0, of)))
     };
+    let of_node =
+        |at: usize, of: fn(&NodeStatus) -> u64| per_s(&|it| it.nodes.get(at).map_or(0, of));
     let rates = |(at, node): (usize, &NodeStatus)| PipelineNode {
         name: node.name.clone(),
         operator: node.operator.clone(),
         input: node.input.clone(),
         topic: node.topic.clone(),
-        records_per_s: per_s(&|it| it.nodes.get(at).map_or(0, |(records, _)| *records)),
-        rejects_per_s: per_s(&|it| it.nodes.get(at).map_or(0, |(_, rejects)| *rejects)),
+        records_per_s: of_node(at, |it| it.records),
+        rejects_per_s: of_node(at, |it| it.rejects - it.late + it.faults),
+        late_per_s: of_node(at, |it| it.late),
     };
     let mut nodes: Vec<PipelineNode> = status.nodes.iter().enumerate().map(rates).collect();
-    // Rejected records are counted where they are rejected, so derive the rate of their outlet.
-    for at in 0..nodes.len() {
-        if nodes[at].operator == "rejects" {
-            let input = nodes.iter().find(|node| Some(&node.name) == nodes[at].input.as_ref());
-            nodes[at].records_per_s = input.map_or(0.0, |input| input.rejects_per_s);
-        }
-    }
+    let dead_letter_topic = outlets(&mut nodes, &of_node);
     let tasks = &status.tasks;
+    let stopped = tasks.iter().find(|task| task.stopped.is_some());
     let is_data = |topic: &&String| !TopicKind::of(topic).is_internal();
     let reads = distinct(tasks.iter().map(|task| &task.topic).filter(is_data).cloned().collect());
     let topics = status.nodes.iter().filter_map(|node| node.topic.as_ref());
     let writes = topics.chain(&status.outputs).filter(is_data).filter(|it| !reads.contains(*it));
-    let is_dead_letters =
-        |node: &&NodeStatus| ["rejects", "dead_letters"].contains(&&*node.operator);
-    let dead_letter_topic =
-        status.nodes.iter().filter(is_dead_letters).find_map(|node| node.topic.clone());
     let rejects_per_s = rounded(nodes.iter().map(|node| node.rejects_per_s).sum());
     let reasons = match &dead_letter_topic {
-        Some(topic) if rejects_per_s > 0.0 => reasons(node, topic, &reads),
+        Some(topic) if rejects_per_s > 0.0 => reasons(node, topic, tasks),
         _ => Vec::new(),
     };
     let missing = |of: fn(&TaskInfo) -> Option<Missing>| {
@@ -86,12 +81,15 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
     let scattered = status.nodes.iter().filter(|node| node.scattered > 0);
     let inputs =
         nodes.iter().filter(|node| node.input.is_none() && node.operator != "dead_letters");
+    let inputs = inputs.filter(|node| node.topic.as_ref().is_some_and(|topic| is_data(&topic)));
     PipelineStats {
-        stopped: tasks.iter().find_map(|task| task.stopped.clone()),
+        stopped: stopped.and_then(|task| task.stopped.clone()),
+        needs_decision: stopped.is_some_and(|task| task.needs_decision),
         lag_records: tasks.iter().map(|task| task.lag).sum(),
         lag_ms: tasks.iter().map(|task: &TaskInfo| task.lag_ms).max().unwrap_or(0),
         records_per_s: rounded(inputs.map(|node| node.records_per_s).sum()),
         rejects_per_s,
+        keeps_rejects: dead_letter_topic.is_some(),
         dead_letter_topic,
         reasons,
         p50_us: status.turnaround_us.p50,
@@ -116,8 +114,34 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
     }
 }
 
-/// The reasons for which the newest records from these topics were rejected, with their counts.
-fn reasons(node: &Node, dead_letter_topic: &str, sources: &[String]) -> Vec<(String, u64)> {
+/// Sets the rates of the nodes that stand for rejected and late records, which are counted where they are
+/// rejected. `per_s` is the rate of a counter of the node with an index. Returns the topic that keeps the
+/// most frequent kind of rejected records, if one does.
+fn outlets(
+    nodes: &mut [PipelineNode],
+    per_s: &dyn Fn(usize, fn(&NodeStatus) -> u64) -> f64,
+) -> Option<String> {
+    let rejects = |at| per_s(at, |it| it.rejects - it.late);
+    let mut kinds: Vec<_> = (0..nodes.len()).map(|at| (rejects(at), None)).collect();
+    let mut faults = ((0..nodes.len()).map(|at| per_s(at, |it| it.faults)).sum(), None);
+    for at in 0..nodes.len() {
+        let input = nodes.iter().position(|node| Some(&node.name) == nodes[at].input.as_ref());
+        match (nodes[at].operator.as_str(), input) {
+            ("late", Some(input)) => nodes[at].records_per_s = nodes[input].late_per_s,
+            ("rejects" | "over" | "timed_out", Some(input)) => {
+                nodes[at].records_per_s = rejects(input);
+                kinds[input].1.clone_from(&nodes[at].topic);
+            }
+            ("dead_letters", _) => faults.1.clone_from(&nodes[at].topic),
+            _ => {}
+        }
+    }
+    let kinds = kinds.into_iter().chain([faults]);
+    kinds.max_by(|a, b| a.0.total_cmp(&b.0).then(a.1.is_some().cmp(&b.1.is_some())))?.1
+}
+
+/// The reasons for which the newest records from these tasks were rejected, with their counts.
+fn reasons(node: &Node, dead_letter_topic: &str, sources: &[TaskInfo]) -> Vec<(String, u64)> {
     let image = node.follower.image();
     let Some(topic) = image.topic(dead_letter_topic) else { return Vec::new() };
     let mut counts = HashMap::new();
@@ -131,7 +155,7 @@ fn reasons(node: &Node, dead_letter_topic: &str, sources: &[String]) -> Vec<(Str
     reasons
 }
 
-fn count_reasons(partition: &Partition, sources: &[String], counts: &mut HashMap<String, u64>) {
+fn count_reasons(partition: &Partition, sources: &[TaskInfo], counts: &mut HashMap<String, u64>) {
     let view = partition.view();
     let Some(step) = view.step_back(view.high_watermark, DEAD_LETTERS_BYTES) else { return };
     let most = 2 * DEAD_LETTERS_BYTES as usize;
@@ -149,7 +173,8 @@ fn count_reasons(partition: &Partition, sources: &[String], counts: &mut HashMap
                 let origin =
                     header_value(ORIGIN_HEADER).and_then(|origin| origin.split('/').next());
                 if let Some(reason) = header_value(REASON_HEADER)
-                    && origin.is_some_and(|origin| sources.iter().any(|source| source == origin))
+                    && origin
+                        .is_some_and(|origin| sources.iter().any(|source| source.topic == origin))
                 {
                     let reason = &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)];
                     *counts.entry(reason.to_owned()).or_default() += 1;

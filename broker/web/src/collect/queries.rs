@@ -1,4 +1,4 @@
-//! The queries for statistics, topics, groups and the history. The console adds those that read records.
+//! The queries for statistics, topics, groups, pipelines and the history. The console adds those that read records.
 
 use std::ops::RangeInclusive;
 
@@ -9,6 +9,7 @@ use vltava_findings::stats::NodeStats;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
 use vltava_node::peer_request;
 use vltava_protocol::error_code::ErrorCode;
+use vltava_streams::{Pipeline, PipelineReport, PipelineStatus};
 
 use super::history::HistoryPart;
 use super::topics::{self, TopicPart, TopicRow};
@@ -53,6 +54,14 @@ pub struct History {
     pub(crate) late: RangeInclusive<i64>,
 }
 
+/// The status of one pipeline or of all, as far as the caller may describe them, with the id of the node. The
+/// node that started the query removes the topics and the reasons that its caller may not see.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Pipelines {
+    name: Option<String>,
+}
+
+peer_request!(Pipelines -> Vec<(i32, PipelineStatus)>, QUERY_TIMEOUT, ConsolePipelines);
 peer_request!(Stats -> NodeStats, QUERY_TIMEOUT, ConsoleStats);
 peer_request!(Topics -> Vec<TopicRow>, QUERY_TIMEOUT, ConsoleTopics);
 peer_request!(TopicsNamed -> Vec<TopicRow>, QUERY_TIMEOUT, ConsoleTopicsNamed);
@@ -132,7 +141,35 @@ impl ClusterQuery for History {
     }
 }
 
+impl ClusterQuery for Pipelines {
+    fn run(&self, collector: &Collector, _: &Cancellation) -> Vec<(i32, PipelineStatus)> {
+        let sees_all = collector.access.metadata().may(Operation::Describe, Resource::Cluster);
+        let is_wanted = |pipeline: &&Pipeline| {
+            self.name.as_deref().is_none_or(|name| name == pipeline.name())
+                && (sees_all || collector.may_describe_group(pipeline.name()))
+        };
+        let (all, node) = (collector.shared.node.pipelines.all(), collector.access.node_id().0);
+        all.iter().filter(is_wanted).map(|pipeline| (node, pipeline.status())).collect()
+    }
+}
+
 impl Collector {
+    /// The reports on one pipeline or on all, from all nodes, and the nodes that did not answer.
+    pub(crate) async fn pipeline_reports(
+        &self,
+        name: Option<String>,
+    ) -> (Vec<PipelineReport>, Vec<i32>) {
+        let responses = self.query_all(Pipelines { name }).await;
+        let mut unanswered = responses.missing();
+        unanswered.sort_unstable();
+        let mut reports =
+            PipelineReport::combine(responses.parts.into_iter().flatten(), &unanswered);
+        for report in &mut reports {
+            visible::hide_in_status(&mut report.status, &self.access);
+        }
+        (reports, unanswered)
+    }
+
     /// The report on a group from its coordinator, whichever node that is. Errors: `GROUP_ID_NOT_FOUND`,
     /// also for a group that the caller may not describe; `NOT_COORDINATOR` if no node coordinates it.
     pub(crate) async fn group_report(&self, name: &str) -> Result<GroupReport, ErrorCode> {

@@ -12,7 +12,7 @@ use vltava_findings::stats::rounded;
 use vltava_node::partition::Partition;
 use vltava_node::telemetry::metrics::clients::ClientCounts;
 use vltava_protocol::ids::TopicName;
-use vltava_streams::PipelineStatus;
+use vltava_streams::{NodeStatus, PipelineStatus};
 
 use super::progress::GroupProgress;
 
@@ -57,8 +57,8 @@ pub(super) struct GroupCounts {
 
 /// What went through a pipeline.
 pub(super) struct PipelineCounts {
-    /// Records, and those that were rejected, by node of the topology.
-    pub(super) nodes: Vec<(u64, u64)>,
+    /// The counters of each node of the topology.
+    pub(super) nodes: Vec<NodeStatus>,
     pub(super) busy_ms: u64,
 }
 
@@ -110,8 +110,7 @@ impl GroupCounts {
 
 impl PipelineCounts {
     pub(super) fn of(status: &PipelineStatus) -> Self {
-        let nodes = status.nodes.iter().map(|node| (node.records, node.rejects + node.faults));
-        Self { nodes: nodes.collect(), busy_ms: (status.busy_seconds * 1e3) as u64 }
+        Self { nodes: status.nodes.clone(), busy_ms: (status.busy_seconds * 1e3) as u64 }
     }
 }
 

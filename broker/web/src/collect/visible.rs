@@ -53,7 +53,7 @@ pub(crate) fn hide_records(stats: &mut NodeStats, may_read: impl Fn(&str) -> boo
 }
 
 /// Replaces the reason why a task has stopped: its code or its sink may have quoted a record in it.
-pub(crate) fn hide_stop_reason(stopped: &mut Option<String>) {
+fn hide_stop_reason(stopped: &mut Option<String>) {
     if let Some(reason) = stopped {
         STOP_REASON_HIDDEN.clone_into(reason);
     }
@@ -114,8 +114,26 @@ pub(crate) fn sees_pipeline_topic(topic: &str, metadata: &Metadata<'_>) -> bool 
         || metadata.may(Operation::Describe, Resource::Topic(topic.into()))
 }
 
+/// The topics that a pipeline reads, without its internal ones.
+pub(crate) fn sources(status: &PipelineStatus) -> impl Iterator<Item = &str> {
+    let topics =
+        status.nodes.iter().filter(|node| node.input.is_none() && node.operator != "dead_letters");
+    let topics = topics.filter_map(|node| node.topic.as_deref());
+    let topics = topics.chain(status.tasks.iter().map(|task| task.topic.as_str()));
+    topics.filter(|topic| !TopicKind::of(topic).is_internal())
+}
+
+/// Removes what the caller may not see from the status of a pipeline.
+pub(crate) fn hide_in_status(status: &mut PipelineStatus, access: &Access) {
+    let metadata = access.metadata();
+    if !sources(status).all(|topic| metadata.may(Operation::Read, Resource::Topic(topic.into()))) {
+        status.tasks.iter_mut().for_each(|task| hide_stop_reason(&mut task.stopped));
+    }
+    hide_pipeline_topics(status, &metadata);
+}
+
 /// Replaces the names of the topics that the caller may not see in the status of a pipeline.
-pub(crate) fn hide_pipeline_topics(status: &mut PipelineStatus, metadata: &Metadata<'_>) {
+fn hide_pipeline_topics(status: &mut PipelineStatus, metadata: &Metadata<'_>) {
     let topics = status.nodes.iter_mut().filter_map(|node| node.topic.as_mut());
     let topics = topics.chain(status.tasks.iter_mut().map(|task| &mut task.topic));
     for topic in topics.chain(&mut status.outputs).chain(&mut status.named_outputs) {

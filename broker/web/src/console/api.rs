@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use vltava_findings::action::Action;
 use vltava_findings::group_report::ErrorReport;
 use vltava_findings::overview::group_steps;
-use vltava_findings::rules::{About, Step};
+use vltava_findings::rules::{About, Step, restart_step};
 use vltava_findings::stats::{PipelineState, PipelineStats};
 use vltava_findings::text::plural;
 use vltava_metadata::image::{TopicImage, TopicKind};
@@ -255,21 +255,26 @@ async fn topic(cx: RequestContext, Path(name): Path<String>) -> Result<Response,
 }
 
 async fn pipelines(cx: RequestContext) -> Response {
-    let (cluster, _) = cx.cluster().await;
+    let (cluster, unresponsive) = cx.cluster().await;
     let commands = cx.commands();
     let with_command = |pipeline: PipelineStats| {
         let name = pipeline.name.clone();
-        let (text, what, action) = if pipeline.state == PipelineState::Running {
-            ("To pause it:", "pipeline pause", Action::PausePipeline { pipeline: name })
-        } else {
-            ("To resume it:", "pipeline resume", Action::ResumePipeline { pipeline: name })
-        };
-        let step = Step::new(text, commands.about(what, &pipeline.name)).with_action(action);
-        let mut steps = [step];
+        let step = |text, what| Step::new(text, commands.about(what, &pipeline.name));
+        let mut steps = [match pipeline.state {
+            _ if pipeline.stopped.is_some() => restart_step(&pipeline, &commands),
+            PipelineState::Paused => step("To resume it:", "pipeline resume")
+                .with_action(Action::ResumePipeline { pipeline: name }),
+            _ => step("To pause it:", "pipeline pause")
+                .with_action(Action::PausePipeline { pipeline: name }),
+        }];
         cx.remove_forbidden_actions(&mut steps);
         json!({ "pipeline": pipeline, "steps": steps })
     };
-    Json(cluster.pipelines().into_iter().map(with_command).collect::<Value>()).into_response()
+    let pipelines: Value = cluster.pipelines().into_iter().map(with_command).collect();
+    let mut unanswered = [&unresponsive[..], &cluster.down].concat();
+    unanswered.sort_unstable();
+    unanswered.dedup();
+    Json(json!({ "pipelines": pipelines, "unanswered": unanswered })).into_response()
 }
 
 /// The data flow map: the busiest topics, with their producers and readers.

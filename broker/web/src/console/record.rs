@@ -1,23 +1,29 @@
 //! A record, and what happened to it: which groups have read it, and what pipelines made of it.
 
+use std::time::Instant;
+
 use serde::{Deserialize, Serialize};
 use vltava_findings::stats::PipelineStats;
-use vltava_metadata::security::Operation;
+use vltava_metadata::security::{Operation, Resource};
 use vltava_node::peer_request;
-use vltava_protocol::ids::{Offset, PartitionIndex};
-use vltava_streams::{NODE_HEADER, ORIGIN_HEADER, REASON_HEADER};
+use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
+use vltava_streams::{InputRecord, ORIGIN_HEADER, Outcome};
 
+pub use self::effects::OutputQuery;
+use self::effects::{PipelineTrace, WORK_MAX, follow};
 use super::error::ApiError;
 use super::search::{RecordView, Search, SearchResult, record_at};
 use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT, queries};
+
+mod effects;
 
 /// The most bytes of the value that are shown.
 const VALUE_BYTES_MAX: usize = 128 << 10;
 /// The same for values that pipelines made from it.
 const OUTPUT_BYTES_MAX: usize = 400;
-/// Limits of the search for outputs of pipelines.
-const OUTPUTS_MAX: usize = 50;
-const OUTPUTS_BUDGET_MS: u64 = 1_000;
+/// Limits of the search for dead letters.
+const DEAD_LETTERS_MAX: usize = 10;
+const DEAD_LETTERS_BUDGET_MS: u64 = 1_000;
 
 /// The position of a record: `record?topic=&partition=&offset=`, and the query that each node runs for it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -39,8 +45,8 @@ pub struct RecordPart {
     record: Option<RecordView>,
     /// The next offset of each group that reads the partition.
     readers: Vec<(String, i64)>,
-    /// Pipelines that read the partition here, and whether they have processed the record.
-    pipelines: Vec<(String, bool)>,
+    /// Pipelines that read the partition here, and what they have done with the record.
+    pipelines: Vec<(String, Outcome)>,
 }
 
 /// A record, and what happened to it.
@@ -49,6 +55,8 @@ pub(super) struct RecordTrace {
     record: RecordView,
     readers: Vec<GroupTrace>,
     pipelines: Vec<PipelineTrace>,
+    /// Only searched for if a pipeline does not know the record.
+    dead_letters: Vec<RecordView>,
 }
 
 /// Whether a group has read a record.
@@ -61,18 +69,6 @@ struct GroupTrace {
     has_members: bool,
 }
 
-/// What a pipeline made of a record.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-struct PipelineTrace {
-    pipeline: String,
-    is_done: bool,
-    /// Why it rejected the record, if it did, and in which operator.
-    reason: Option<String>,
-    node: Option<String>,
-    /// Records with the same key and time in topics that it writes to.
-    outputs: Vec<RecordView>,
-}
-
 impl ClusterQuery for RecordQuery {
     fn run(&self, collector: &Collector, _: &Cancellation) -> RecordPart {
         let (partition, offset) = (PartitionIndex(self.partition), Offset(self.offset));
@@ -83,12 +79,25 @@ impl ClusterQuery for RecordQuery {
             let next = *reader.offsets.get(&partition.0)?;
             Some((reader.group, next))
         });
+        let source = TopicPartition::new(TopicName::new(&self.topic), partition);
+        let deadline = Instant::now() + WORK_MAX;
+        let outcome = |(name, processed): (String, Offset)| {
+            let ask = || collector.why(&name, &source, InputRecord::At(self.offset));
+            let answer = (Instant::now() < deadline).then(ask).flatten();
+            // A sink, or a task that does not answer.
+            let otherwise = if processed > offset { Outcome::Unknown } else { Outcome::NotRead };
+            (name, answer.unwrap_or(otherwise))
+        };
+        let may_read = collector
+            .access()
+            .metadata()
+            .may(Operation::Read, Resource::Topic(self.topic.as_str().into()));
         let pipelines = collector.pipeline_offsets(&self.topic, partition).into_iter();
         RecordPart {
             is_leader: led.is_some(),
             record: led.and_then(|partition| record_at(&partition, offset, VALUE_BYTES_MAX)),
             readers: readers.collect(),
-            pipelines: pipelines.map(|(name, processed)| (name, processed > offset)).collect(),
+            pipelines: pipelines.filter(|_| may_read).map(outcome).collect(),
         }
     }
 }
@@ -115,87 +124,67 @@ pub(super) async fn trace(
     }
     let record = parts.iter().find_map(|part| part.record.clone()).ok_or_else(not_found)?;
     let nodes = collector.query_all(queries::Stats).await.parts;
-    let mut processed: Vec<_> = parts.iter().flat_map(|part| &part.pipelines).collect();
-    // While leadership moves, two nodes may report the same pipeline.
-    processed.sort_unstable();
-    processed.dedup_by(|a, b| a.0 == b.0);
     let stats: Vec<_> = nodes.iter().flat_map(|node| &node.pipelines).collect();
-    let outputs =
-        if processed.is_empty() { Vec::new() } else { outputs(collector, &record, &stats).await };
-    // The search may have waited for others, and the right may have been revoked meanwhile.
+    let is_reader = |it: &&&PipelineStats| {
+        it.reads.contains(&record.topic) && collector.may_describe_group(&it.name)
+    };
+    let reading: Vec<_> = stats.iter().filter(is_reader).copied().collect();
+    let mut outcomes: Vec<_> = parts.iter().flat_map(|part| part.pipelines.clone()).collect();
+    // The node with the task may not have answered.
+    outcomes.extend(reading.iter().map(|it| (it.name.clone(), Outcome::Unknown)));
+    // While leadership moves, two nodes may report the same pipeline.
+    outcomes.sort_unstable_by_key(|(name, outcome)| {
+        (name.clone(), !matches!(outcome, Outcome::Processed(_)), *outcome == Outcome::Unknown)
+    });
+    outcomes.dedup_by(|a, b| a.0 == b.0);
+    let is_unknown = outcomes.iter().any(|(_, outcome)| *outcome == Outcome::Unknown);
+    let mut dead_letters =
+        if is_unknown { dead_letters(collector, &record, &reading).await } else { Vec::new() };
+    let pipelines = follow(collector, outcomes, &stats).await;
+    // The queries have waited for others, and rights may have been revoked meanwhile.
     collector.access().topic(Operation::Read, record.topic.as_str()).map_err(|_| not_found())?;
-    let pipelines = processed
-        .iter()
-        .map(|(name, is_done)| trace_pipeline(name, *is_done, &record, &stats, &outputs));
+    let metadata = collector.access().metadata();
+    dead_letters
+        .retain(|it| metadata.may(Operation::Read, Resource::Topic(it.topic.as_str().into())));
     let groups = || nodes.iter().flat_map(|node| &node.groups);
     let readers = parts.iter().flat_map(|part| &part.readers);
-    let readers = readers.filter(|(group, _)| processed.iter().all(|(name, _)| name != group));
+    let readers = readers.filter(|(group, _)| pipelines.iter().all(|it| it.pipeline != *group));
     let readers = readers.map(|(group, next)| GroupTrace {
         group: group.clone(),
         has_read: *next > record.offset,
         unread_before: (record.offset - next.max(&0)).max(0),
         has_members: groups().any(|it| it.name == *group && it.members > 0),
     });
-    Ok(RecordTrace { readers: readers.collect(), pipelines: pipelines.collect(), record })
+    let readers = readers.collect();
+    Ok(RecordTrace { record, readers, pipelines, dead_letters })
 }
 
-/// Records that pipelines may have made from this one: they have the same key and time.
-async fn outputs(
+/// The copies of a record that pipelines have set aside. They name their original, and outlast what a task
+/// remembers. They do not name their pipeline.
+async fn dead_letters(
     collector: &Collector,
     record: &RecordView,
     pipelines: &[&PipelineStats],
 ) -> Vec<RecordView> {
-    let pipelines = pipelines.iter().filter(|it| it.reads.contains(&record.topic));
-    let topics: Vec<_> = pipelines.flat_map(|it| it.writes.iter().cloned()).collect();
+    let topics: Vec<_> = pipelines.iter().flat_map(|it| it.writes.iter().cloned()).collect();
     if topics.is_empty() {
         return Vec::new();
     }
+    let RecordView { topic, partition, offset, time_ms, .. } = record;
     let search = Search {
-        key: record.key.clone(),
-        text: record.key.is_none().then(|| origin(record)),
-        header: None,
+        key: None,
+        text: None,
+        header: Some(format!("{ORIGIN_HEADER}={topic}/{partition}/{offset}")),
         topics,
-        from_ms: Some(record.time_ms),
-        to_ms: Some(record.time_ms),
-        limit: OUTPUTS_MAX,
-        budget_ms: OUTPUTS_BUDGET_MS,
+        from_ms: Some(*time_ms),
+        to_ms: Some(*time_ms),
+        limit: DEAD_LETTERS_MAX,
+        budget_ms: DEAD_LETTERS_BUDGET_MS,
         value_bytes: OUTPUT_BYTES_MAX,
     };
     let parts = collector.query_all(search).await.parts;
-    let mut found = SearchResult::merge(parts, OUTPUTS_MAX).matches;
-    found.retain(|it| it.topic != record.topic);
+    let mut found = SearchResult::merge(parts, DEAD_LETTERS_MAX).matches;
+    // What fails in a timer names the next record of its task.
+    found.retain(|it| (&it.key, it.value_bytes) == (&record.key, record.value_bytes));
     found
-}
-
-/// The form in which dead letters name their original record.
-fn origin(record: &RecordView) -> String {
-    format!("{}/{}/{}", record.topic, record.partition, record.offset)
-}
-
-fn trace_pipeline(
-    name: &str,
-    is_done: bool,
-    record: &RecordView,
-    stats: &[&PipelineStats],
-    outputs: &[RecordView],
-) -> PipelineTrace {
-    let writes =
-        |topic: &String| stats.iter().any(|it| it.name == name && it.writes.contains(topic));
-    let header_value = |of: &RecordView, name: &str| {
-        of.headers.iter().find(|(header, _)| header == name).map(|(_, value)| value.clone())
-    };
-    let own = origin(record);
-    // Dead letters name their record. Others are only recognized by key and time.
-    let is_its_output =
-        |it: &&RecordView| header_value(it, ORIGIN_HEADER).is_none_or(|origin| origin == own);
-    let outputs: Vec<_> =
-        outputs.iter().filter(|it| writes(&it.topic)).filter(is_its_output).cloned().collect();
-    let dead_letter = outputs.iter().find(|it| header_value(it, REASON_HEADER).is_some());
-    PipelineTrace {
-        pipeline: name.to_owned(),
-        is_done,
-        reason: dead_letter.and_then(|it| header_value(it, REASON_HEADER)),
-        node: dead_letter.and_then(|it| header_value(it, NODE_HEADER)),
-        outputs,
-    }
 }

@@ -24,7 +24,10 @@ impl StatefulExecutor {
                     );
                 }
             }
-            Err(reason) => self.stop(&reason),
+            Err(reason) => {
+                self.stop(&reason);
+                self.inputs.statuses().for_each(|status| status.require_decision());
+            }
         }
     }
 

@@ -55,7 +55,8 @@ impl Outputs {
             let has_reason = matches!(span.kind, EffectKind::Rejected | EffectKind::Failed);
             let reason = self.trace.reason(span.number).filter(|_| has_reason).map(str::to_owned);
             let output = (span.kind == EffectKind::Written).then(|| self.output(span, next_id));
-            let is_passed = output.is_some() && is_repartition(&self.topics[span.topic as usize].name);
+            let is_passed =
+                output.is_some() && is_repartition(&self.topics[span.topic as usize].name);
             let kind = if is_passed { EffectKind::Passed } else { span.kind };
             Effect { node: self.nodes[span.node as usize].name.clone(), kind, reason, output }
         };

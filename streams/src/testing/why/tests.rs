@@ -64,7 +64,11 @@ fn extend(
         Step::Reject(of) => {
             let tried = stream.try_map(utf8(), move |it, out| {
                 out.text(it.value);
-                if is(it.value, of) { Err(Reject::new(format!("bad {}", it.value))) } else { Ok(()) }
+                if is(it.value, of) {
+                    Err(Reject::new(format!("bad {}", it.value)))
+                } else {
+                    Ok(())
+                }
             });
             tried.drop_rejects().named(name).boxed()
         }
@@ -91,7 +95,9 @@ fn extend(
             parts.named(name).boxed()
         }
         Step::Regroup => stream.group_by(name, utf8(), |it, out| out.text(other_key(it.key))),
-        Step::Join => stream.join(table, utf8(), |it, _, out| out.text(it.value)).named(name).boxed(),
+        Step::Join => {
+            stream.join(table, utf8(), |it, _, out| out.text(it.value)).named(name).boxed()
+        }
         Step::Sum => stream
             .aggregate(name, utf8(), |sum, it, out| {
                 out.text(&(sum.map_or(0, number) + number(it.value)).to_string());
@@ -222,7 +228,8 @@ fn driver_of(model: &Model) -> TestDriver {
 
 /// The topic, the key and the value of the record that has an output's id.
 fn written(driver: &TestDriver, output: &OutputRecord) -> Option<String> {
-    let (batches, _) = &driver.topics[&TopicName::new(&output.topic)].partitions[output.partition as usize];
+    let (batches, _) =
+        &driver.topics[&TopicName::new(&output.topic)].partitions[output.partition as usize];
     batches.iter().find_map(|batch| {
         let (header, payload) = split(batch).unwrap();
         let index = output.id?.offset_in(&header)? - header.base_offset.0;
@@ -261,7 +268,9 @@ fn check(seed: u64) -> Result<BTreeSet<EffectKind>, String> {
         };
         if found != expected {
             let steps = &model.steps;
-            return Err(format!("seed {seed}, {steps:?}, offset {offset}: {found:?}, not {expected:?}"));
+            return Err(format!(
+                "seed {seed}, {steps:?}, offset {offset}: {found:?}, not {expected:?}"
+            ));
         }
         kinds.extend(found.iter().map(|(_, kind, _)| *kind));
     }

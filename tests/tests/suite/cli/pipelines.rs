@@ -3,9 +3,11 @@
 
 use std::net::TcpListener;
 
-use serde_json::Value;
-use vltava_tests::harness::{Broker, BrokerOptions, Tested, eventually};
-use vltava_tests::numbers::{COUNTED, COUNTS, NUMBERS, SECONDS};
+use serde_json::{Value, json};
+use vltava_tests::harness::{
+    Broker, BrokerOptions, RawBatch, Tested, eventually, now_ms, requests,
+};
+use vltava_tests::numbers::{COUNTED, COUNTS, LATE, NUMBERS, REASON, REFUSED, SECONDS};
 
 use super::commands::on;
 use super::run;
@@ -15,6 +17,8 @@ use crate::suite::{BINARY, PIPELINES_BINARY, PlainTest};
 pub(crate) const TESTS: &[PlainTest] = &[
     ("pipelines_are_listed_described_and_paused", listed_described_and_paused),
     ("status_is_printed_as_json", printed_as_json),
+    ("why_names_the_operator_and_only_the_own_outputs", why_names_the_operator),
+    ("late_records_are_called_late", late_records_are_called_late),
     ("state_stores_are_printed", state_stores_are_printed),
     ("reset_deletes_the_state", reset_deletes_the_state),
     ("missing_pipeline_is_named", missing_pipeline_is_named),
@@ -107,7 +111,7 @@ fn listed_described_and_paused() -> Tested {
 
 fn printed_as_json() -> Tested {
     let broker = program_with_records()?;
-    let listed = document(&broker, &["list"])?;
+    let listed = document(&broker, &["list"])?["pipelines"].take();
     assert_eq!(listed.as_array().map(Vec::len), Some(1), "{listed:#}");
     let described = document(&broker, &["describe", NUMBERS])?;
     for status in [&listed[0], &described] {
@@ -131,6 +135,57 @@ fn printed_as_json() -> Tested {
     assert_eq!(document(&broker, &["describe", NUMBERS])?["state"], "paused");
     assert_eq!(document(&broker, &["resume", NUMBERS])?["state"], "running");
     Ok(())
+}
+
+/// All records have the same key, and probably the same timestamp.
+fn why_names_the_operator() -> Tested {
+    let broker = Broker::start(BrokerOptions::new(PIPELINES_BINARY).argument("--counts"))?;
+    send(&broker, "k:1 0\nk:1 0\nk:1 7\n")?;
+    let rejected = format!("try_map-1 rejected it: {REASON}");
+    let letter = [format!("try_map-1 wrote to {REFUSED}"), format!("{REFUSED}/0/0 1 7")];
+    let counted = [format!("to-4 wrote to {COUNTED}"), format!("{COUNTED}/0/0 ")];
+    let stored = |node| format!("it went into the state of {node}");
+    let dropped = || "seen (dedup) dropped it".to_owned();
+    let passed = "repartition-2 passed it to another task".to_owned();
+    for (pipeline, offset, effects) in [
+        (NUMBERS, 2, [&[rejected][..], &letter].concat()),
+        (
+            COUNTS,
+            0,
+            [&[stored("seen (dedup)"), dropped(), stored("counts (aggregate)")][..], &counted]
+                .concat(),
+        ),
+        (COUNTS, 1, vec![dropped()]),
+        (SECONDS, 1, vec![passed, stored("a-second (window)")]),
+    ] {
+        eventually(&format!("{pipeline} explains offset {offset} with {effects:?}"), || {
+            let lines = lines(&broker, &["why", pipeline, &format!("{NUMBERS}/0/{offset}")])?;
+            let mut pairs = lines[1..].iter().zip(&effects);
+            Ok(lines.len() == effects.len() + 1
+                && pairs.all(|(line, start)| line.starts_with(start)))
+        })?;
+    }
+    fails(&["why", "nobody", "numbers/0/0"], broker.admin(), "has a pipeline nobody")?;
+    fails(&["why", NUMBERS, "numbers/0/3"], broker.admin(), "does not exist")
+}
+
+fn late_records_are_called_late() -> Tested {
+    let broker = Broker::start(BrokerOptions::new(PIPELINES_BINARY).argument("--counts"))?;
+    let mut leader = requests::leader(broker.bootstrap(), NUMBERS, 0)?;
+    let (now, mut sent) = (now_ms(), 0);
+    // A rate needs records between two samples, and time advances only with the next watermark.
+    eventually("doctor and why report a late record", || {
+        for timestamp in [now, now - 3_600_000] {
+            requests::produce(&mut leader, NUMBERS, RawBatch::of_value("5 0", timestamp).encode())?;
+        }
+        sent += 2;
+        let findings = run(&["doctor", "--json", "--admin", broker.admin()], "")?.stdout;
+        assert!(!findings.contains("rejects"), "{findings}");
+        let why = lines(&broker, &["why", SECONDS, &format!("{NUMBERS}/0/{}", (sent - 3).max(1))])?;
+        Ok(findings.contains(&format!("They are kept in the topic {LATE}."))
+            && why.contains(&"it was too late for a-second (window)".to_owned())
+            && why.iter().any(|line| line.starts_with(&format!("{LATE}/0/"))))
+    })
 }
 
 fn state_stores_are_printed() -> Tested {
@@ -215,7 +270,7 @@ fn missing_pipeline_is_named() -> Tested {
     // A broker without pipelines has nothing to list.
     let broker = Broker::start(BrokerOptions::new(BINARY))?;
     assert_eq!(lines(&broker, &["list"])?, ["PIPELINE STATE TASKS LAG"]);
-    assert_eq!(document(&broker, &["list"])?, Value::Array(Vec::new()));
+    assert_eq!(document(&broker, &["list"])?, json!({ "pipelines": [], "unanswered": [] }));
     for name in ["nobody", "a/b c", "ü"] {
         for command in ["describe", "pause", "resume"] {
             let cause = format!("pipeline {name} does not exist");

@@ -90,6 +90,24 @@ pub(crate) fn defective_node() -> Tested {
             }
         }
     }
+    let id = json!({ "producer": i64::MIN, "epoch": -1, "sequence": i32::MIN });
+    let effect = |kind: &str| {
+        let output = json!({ "topic": "__consumer_offsets", "partition": 0, "id": id });
+        json!(["\0", { "node": "", "kind": kind, "output": output }])
+    };
+    for (api, request) in [
+        (PeerApi::ConsolePipelines, json!({ "name": "x".repeat(100_000) })),
+        (PeerApi::ConsoleOutputs, json!([effect("written"), effect("passed")])),
+        (PeerApi::PipelineRequest, json!({ "name": "", "action": "Reset" })),
+    ] {
+        let invalid = json!([[[-1]]]);
+        for (from, request, key) in
+            [(&outsider, &request, "Err"), (&second, &invalid, "Err"), (&second, &request, "Ok")]
+        {
+            let answer = ask(&addresses[0], from, api, request)?;
+            assert!(answer.get(key).is_some(), "{api:?}: {answer}");
+        }
+    }
     // A node may report this epoch for itself, but it is ignored: the node's real epoch is still accepted
     // later.
     let ok = json!({ "Ok": "Ok" });

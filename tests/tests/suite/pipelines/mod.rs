@@ -11,6 +11,7 @@ mod reference;
 mod reset;
 mod state;
 mod tables;
+mod teams;
 
 use vltava_tests::harness::{Need, Suite, Tested};
 
@@ -20,6 +21,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite
         .add("missed_tombstone_deletes_its_row", compacted::a_missed_tombstone_deletes_its_row)
         .takes(3, 30);
+    suite.add("any_node_answers_for_the_pipelines_of_all", teams::any_node_answers).takes(3, 40);
     suite.add("operators_read_by_librdkafka", operators::read_by_librdkafka).takes(5, 30);
     suite.add("fatal_record_is_skipped_after_two_crashes", fatal::one_node_comes_back).takes(2, 50);
     for (name, test) in [

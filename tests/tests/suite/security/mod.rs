@@ -6,6 +6,7 @@ mod hostile_http;
 mod indirect;
 mod login;
 mod pages;
+mod pipelines;
 mod programs;
 mod revoked;
 pub(super) mod rights;
@@ -53,6 +54,7 @@ pub(super) fn add(suite: &mut Suite) {
     for (name, test) in indirect::TESTS.iter().chain(revoked::TESTS) {
         suite.add_with(&other, name, test).takes(1, 30);
     }
+    suite.add("user_sees_and_queries_only_own_pipelines", pipelines::own_pipeline).takes(1, 30);
     for (name, test) in hostile_http::TESTS.iter().chain(start::TESTS) {
         suite.add(name, test).takes(1, 60);
     }

@@ -30,13 +30,12 @@ pub(super) enum Listener {
     Rest,
 }
 
-const CASES: [Case; 14] = [
+const CASES: [Case; 13] = [
     (Listener::Admin, "GET /metrics", (CLUSTER, DESCRIBE), 403, 200),
-    (Listener::Admin, "GET /pipelines", (CLUSTER, DESCRIBE), 403, 200),
     // With the right, there is no such pipeline.
     (Listener::Admin, "GET /pipelines/NAME", (GROUP, DESCRIBE), 403, 404),
     (Listener::Admin, "GET /pipelines/NAME/explain", (GROUP, DESCRIBE), 403, 404),
-    (Listener::Admin, "GET /pipelines/NAME/stores/s", (TOPIC, READ), 403, 404),
+    (Listener::Admin, "GET /pipelines/NAME/stores/s", (GROUP, READ), 403, 404),
     (Listener::Admin, "POST /pipelines/NAME/pause", (GROUP, ALTER_CONFIGS), 403, 404),
     (Listener::Admin, "POST /pipelines/NAME/reset", (GROUP, DELETE), 403, 404),
     (Listener::Admin, "GET /groups/NAME", (GROUP, DESCRIBE), 404, 200),

@@ -18,7 +18,7 @@ use crate::peers::Peers;
 use crate::peers::hello::Purpose;
 
 /// The requests that may be relayed.
-const QUERIES: [PeerApi; 10] = [
+const QUERIES: [PeerApi; 12] = [
     PeerApi::ListLeaders,
     PeerApi::DescribeNode,
     PeerApi::ConsoleStats,
@@ -29,6 +29,8 @@ const QUERIES: [PeerApi; 10] = [
     PeerApi::ConsoleSearch,
     PeerApi::ConsoleRecord,
     PeerApi::ConsoleHistory,
+    PeerApi::ConsolePipelines,
+    PeerApi::ConsoleOutputs,
 ];
 /// How many nodes are asked to relay a request.
 const RELAYS_MAX: usize = 3;

@@ -137,25 +137,36 @@ function shape(text) {
   }
 }
 
-function pipelineTrace(trace, query) {
-  const made = trace.outputs.length;
-  const done = made ? `wrote ${plural(made, "record")} from it` : "filtered it out";
-  const outcome = trace.reason ? `rejected it: ${trace.reason}` : trace.is_done ? done : "has not read it yet";
-  const output = (record) =>
-    h(
-      "li",
-      null,
-      h("a", { href: withRecord(query, position(record)) }, record.topic),
-      h("span", { class: "snip" }, record.value ?? "(deleted)"),
-    );
+function outputTrace(record, query) {
   return h(
     "li",
     null,
-    sign(trace.reason ? "info" : trace.is_done ? "ok" : "pending"),
-    h("a", { href: "#/pipelines" }, trace.pipeline),
-    ` ${outcome}`,
-    made > 0 && h("ul", null, trace.outputs.map(output)),
+    h("a", { href: withRecord(query, position(record)) }, record.topic),
+    h("span", { class: "snip" }, record.value ?? "(deleted)"),
   );
+}
+
+/** Effects that somebody should know about. */
+const LOSSES = ["no_match", "late", "rejected", "failed"];
+const FORGOTTEN = ": a task remembers only its newest records, since it started on its node";
+
+function pipelineTrace(trace, query) {
+  const effect = (it) => [h("li", null, it.text), it.output && outputTrace(it.output, query)];
+  const isFine = trace.outcome === "processed" && !trace.effects.some((it) => LOSSES.includes(it.kind));
+  return h(
+    "li",
+    null,
+    sign(trace.outcome === "not_read" ? "pending" : isFine ? "ok" : "info"),
+    h("a", { href: "#/pipelines" }, trace.pipeline),
+    ` ${trace.text}${trace.outcome === "unknown" ? FORGOTTEN : ""}`,
+    trace.effects.length > 0 && h("ul", null, trace.effects.map(effect)),
+  );
+}
+
+function deadLetterTrace(record, query) {
+  const [, reason] = record.headers.findLast(([name]) => name === "vltava.reason") ?? [];
+  const text = `A dead letter names it${reason ? `: ${reason}` : ""}`;
+  return h("li", null, sign("info"), text, h("ul", null, outputTrace(record, query)));
 }
 
 function readerTrace(trace) {
@@ -217,6 +228,7 @@ async function record(where, query) {
         "ul",
         { class: "trace" },
         trace.pipelines.map((one) => pipelineTrace(one, query)),
+        trace.dead_letters.map((one) => deadLetterTrace(one, query)),
         trace.readers.map(readerTrace),
       ),
     ],

@@ -15,6 +15,7 @@ const DESCRIPTIONS = {
   filter: "filters",
   rejects: "rejected records",
   dead_letters: "dead letters",
+  late: "late records",
 };
 const DEEPEST = 4;
 
@@ -62,17 +63,20 @@ function node(pipeline, most) {
         { class: "why" },
         hasRejects &&
           h("span", { class: "info" }, `rejects ${rate(it.rejects_per_s)}${reasons ? `: ${reasons}` : ""}`),
+        it.late_per_s * 60 >= 0.5 && h("span", { class: "info" }, ` too late: ${rate(it.late_per_s)}`),
       ),
     );
   };
 }
 
 export async function pipelines() {
-  const all = await api("pipelines");
+  const { pipelines: all, unanswered } = await api("pipelines");
+  const silent = `${unanswered.length > 1 ? "Nodes" : "Node"} ${unanswered.join(", ")}`;
   return [
     "Pipelines",
     h("h1", null, "Pipelines"),
     h("p", { class: "lead" }, "They run inside the brokers, next to the partitions that they read."),
+    unanswered.length > 0 && note(`${silent} did not answer, so pipelines may be missing or incomplete.`),
     !all.length && note("No pipelines. They are started by programs that embed the broker."),
     all.map(({ pipeline, steps: todo }) => {
       const most = Math.max(...pipeline.nodes.map((it) => it.records_per_s), 0.1);

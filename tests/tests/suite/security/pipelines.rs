@@ -1,0 +1,55 @@
+//! A user with rights on one pipeline and its topics sees and queries it, and nothing else.
+
+use serde_json::Value;
+use vltava_tests::harness::broker::Addresses;
+use vltava_tests::harness::{
+    Broker, BrokerOptions, RawBatch, Tested, eventually, now_ms, requests,
+};
+use vltava_tests::numbers::{COUNTED, COUNTS, NUMBERS};
+
+use super::pages::{Listener, basic, request_as};
+use super::rights::{DESCRIBE, GROUP, READ, Rules, TOPIC};
+use super::{PASSWORD, new_user};
+use crate::suite::PIPELINES_BINARY;
+
+pub(super) fn own_pipeline() -> Tested {
+    let (addresses, keys) = (Addresses::choose()?, tempfile::tempdir()?);
+    let options = BrokerOptions::new(PIPELINES_BINARY).secured_at(&addresses, keys.path());
+    let broker = Broker::start(options.argument("--counts"))?;
+    let batch = RawBatch::of_value("5 0", now_ms()).encode();
+    requests::produce(&mut requests::leader(broker.bootstrap(), NUMBERS, 0)?, NUMBERS, batch)?;
+    let user = new_user(&broker)?;
+    let (mut rules, credentials) = (Rules::of(&broker, &user)?, basic(&user, PASSWORD));
+    let get =
+        |path: &str| request_as(&broker, Listener::Admin, &format!("GET {path}"), &credentials);
+    let names = |list: Value| -> Vec<Value> {
+        list["pipelines"].as_array().into_iter().flatten().map(|it| it["name"].clone()).collect()
+    };
+    assert_eq!(names(get("/pipelines")?.json()?), [""; 0]);
+
+    let store = format!("/pipelines/{COUNTS}/stores/counts");
+    for (missing, resource, name, operation) in [
+        ("`read --group counts`", GROUP, COUNTS, READ),
+        ("an input topic of the pipeline that you may not describe", TOPIC, NUMBERS, DESCRIBE),
+        ("`read --topic numbers`", TOPIC, NUMBERS, READ),
+    ] {
+        let refused = get(&store)?;
+        assert!(refused.status == 403 && refused.body.contains(missing), "{}", refused.body);
+        rules.allow_on(resource, name, operation)?;
+    }
+    eventually("the record is counted", || Ok(get(&store)?.json()?["kept"][0]["value"] == 1))?;
+    assert_eq!(names(get("/pipelines")?.json()?), [COUNTS]);
+    assert_eq!(get(&format!("/pipelines/{COUNTS}"))?.status, 200);
+
+    // The story of the record has only that pipeline, and its output only with the right to read it.
+    let story = || -> Tested<String> {
+        let story =
+            get(&format!("/console/api/record?topic={NUMBERS}&partition=0&offset=0"))?.json()?;
+        assert_eq!(story["pipelines"].as_array().map(Vec::len), Some(1), "{story}");
+        Ok(story["pipelines"][0].to_string())
+    };
+    eventually("the output is hidden", || Ok(story()?.contains("a topic that you may not see")))?;
+    assert!(!story()?.contains(COUNTED));
+    rules.allow_on(TOPIC, COUNTED, READ)?;
+    eventually("the output is shown", || Ok(story()?.contains(&format!(r#""topic":"{COUNTED}""#))))
+}
