@@ -70,7 +70,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
     if known.status == NOT_FOUND {
         if !target.is_earliest() || drop_outputs.is_some() {
             let reason = format!(
-                "{name} does not run on any node that answers, so its topics are unknown: only --to-earliest works, \
+                "{name} runs on no node that answers, so its topics are unknown: only --to-earliest works, \
                  without --drop-outputs"
             );
             return Err(CommandError::Failed(reason));

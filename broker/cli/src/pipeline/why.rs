@@ -66,8 +66,8 @@ pub(super) async fn run(args: WhyArgs) -> Result<(), CommandError> {
     let RecordTrace { pipelines, dead_letters } = read(&admin, &response)?;
     let Some(trace) = pipelines.into_iter().find(|it| it["pipeline"] == *name) else {
         return Err(CommandError::Failed(format!(
-            "{admin}: no node that answered has a pipeline {name} that reads {topic}, and whose group you may \
-             describe"
+            "{admin}: no node that answered has a pipeline {name} that reads {topic}, and whose group \
+             you may describe"
         )));
     };
     if json {

@@ -1,4 +1,5 @@
-//! The queries for statistics, topics, groups, pipelines and the history. The console adds those that read records.
+//! The queries for statistics, topics, groups, pipelines and the history. The console adds those that read
+//! records.
 
 use std::ops::RangeInclusive;
 
