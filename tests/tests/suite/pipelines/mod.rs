@@ -21,7 +21,6 @@ pub(super) fn add(suite: &mut Suite) {
     suite
         .add("missed_tombstone_deletes_its_row", compacted::a_missed_tombstone_deletes_its_row)
         .takes(3, 30);
-    suite.add("any_node_answers_for_the_pipelines_of_all", teams::any_node_answers).takes(3, 40);
     suite.add("operators_read_by_librdkafka", operators::read_by_librdkafka).takes(5, 30);
     suite.add("fatal_record_is_skipped_after_two_crashes", fatal::one_node_comes_back).takes(2, 50);
     for (name, test) in [
@@ -30,6 +29,7 @@ pub(super) fn add(suite: &mut Suite) {
         ("suspended_node_blocks_no_task", cluster::a_silent_node_holds_up_nobody),
         ("fatal_record_is_skipped_after_it_crashed_two_nodes", fatal::a_cluster_comes_back),
         ("counts_are_exact_through_failovers_and_resets", state::another_node_counts_on),
+        ("any_node_answers_for_the_pipelines_of_all", teams::any_node_answers),
         ("five_nodes_count_with_three_replicas", state::more_nodes_than_replicas),
     ] {
         suite.add(name, test).system().takes(15, 80);
