@@ -8,7 +8,8 @@ use crate::runtime::status::{Missing, NodeStatus, PipelineStatus, Quantiles, Tas
 #[derive(Clone, Serialize, Deserialize, Debug)]
 pub struct PipelineReport {
     /// Counters are sums, and quantiles are the greatest of any node. Each task is listed once, as its node
-    /// reports it. One that is still on [standby](TaskInfo::standby) runs on none of these nodes.
+    /// reports it. One that is still on [standby](TaskInfo::standby) runs on none of these nodes, so its
+    /// lag is unknown.
     #[serde(flatten)]
     pub status: PipelineStatus,
     /// The ids of the nodes that have the pipeline.
@@ -36,6 +37,9 @@ impl PipelineReport {
                     reports.insert(at, Self { status, runs_on: vec![node], unanswered });
                 }
             }
+        }
+        for task in reports.iter_mut().flat_map(|report| &mut report.status.tasks) {
+            task.is_lag_unknown |= task.standby;
         }
         reports
     }
@@ -105,6 +109,9 @@ fn add_task(whole: &mut TaskInfo, mut other: TaskInfo) {
     if (!other.standby, other.committable_offset) > (!whole.standby, whole.committable_offset) {
         std::mem::swap(whole, &mut other);
     }
+    if whole.standby {
+        whole.waits = whole.waits.take().or(other.waits);
+    }
     if whole.stopped.is_none() {
         (whole.stopped, whole.needs_decision) = (other.stopped, other.needs_decision);
     }
@@ -169,7 +176,8 @@ mod tests {
             let [bank, shop] = &reports[..] else { panic!("{reports:?}") };
             assert_eq!((&bank.runs_on, &shop.runs_on), (&vec![2], &vec![1, 2]));
             assert_eq!((shop.status.state.as_str(), &shop.unanswered), ("stuck", &vec![3]));
-            let tasks: Vec<_> = shop.status.tasks.iter().map(|it| (it.lag, it.standby)).collect();
+            let tasks: Vec<_> =
+                shop.status.tasks.iter().map(|it| (it.lag, it.is_lag_unknown)).collect();
             assert_eq!(tasks, [(10, false), (11, false), (0, true)]);
             let node = &shop.status.nodes[0];
             assert_eq!((node.records, node.micros.to_string().as_str()), (10, "0.5"));
