@@ -86,6 +86,7 @@ fn is_none(count: &u64) -> bool {
 
 /// The progress of a task.
 #[derive(Clone, Serialize, Deserialize, Debug)]
+#[allow(clippy::struct_excessive_bools)] // Independent facts, each a field of the JSON.
 pub struct TaskInfo {
     /// Its input topic.
     pub topic: String,
