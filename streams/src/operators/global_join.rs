@@ -232,6 +232,7 @@ where
         (self.write)(record.shorten(), found, &mut self.out);
         let bytes = self.out.get();
         if bytes.is_none() {
+            next.meter.dropped += 1;
             cx.outputs.trace.note(kind);
             return Ok(());
         }

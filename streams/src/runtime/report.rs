@@ -100,6 +100,7 @@ fn add_node(whole: &mut NodeStatus, part: &NodeStatus) {
     whole.rejects += part.rejects;
     whole.late += part.late;
     whole.faults += part.faults;
+    whole.dropped += part.dropped;
     whole.scattered += part.scattered;
 }
 

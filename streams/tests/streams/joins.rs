@@ -219,6 +219,8 @@ fn versioned_table_returns_the_row_as_of_a_timestamp() {
     assert_eq!(shown(&mut driver), found.map(|it| format!("tea@{it}")));
     // What was so more than a hundred milliseconds ago is forgotten, and cannot be said any more.
     send(&mut driver, "prices", 135, "tea", "four");
+    send(&mut driver, "orders", 135, "tea", "");
+    assert_eq!(shown(&mut driver), ["tea@135=four"]);
     send(&mut driver, "prices", 15, "tea", "late");
     for at in [5, 19, 40, 140] {
         send(&mut driver, "orders", at, "tea", "");

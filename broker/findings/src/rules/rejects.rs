@@ -63,21 +63,15 @@ fn late(pipeline: &PipelineStats, node: &PipelineNode, commands: &Commands) -> O
     let (kept, step) = match pipeline.nodes.iter().find(is_outlet).map(|it| it.topic.as_ref()) {
         Some(Some(topic)) => (
             format!("They are kept in the topic {}", name(topic)),
-            consume(
-                "Lengthen the grace period, or send records in order. To see them:",
-                topic,
-                commands,
-            ),
+            consume("Allow more delay, or send records in order. To see them:", topic, commands),
         ),
         Some(None) => (
             "They are kept in a topic that you may not see".to_owned(),
-            describe("Lengthen the grace period, or send records in order. To see their number:"),
+            describe("Allow more delay, or send records in order. To see their number:"),
         ),
         None => (
             "They are not kept".to_owned(),
-            describe(
-                "Lengthen the grace period, or keep them with `late_to`. To see their number:",
-            ),
+            describe("Allow more delay, or keep them with `late_to`. To see their number:"),
         ),
     };
     Some(Finding {
@@ -85,8 +79,7 @@ fn late(pipeline: &PipelineStats, node: &PipelineNode, commands: &Commands) -> O
         rule: Rule::PipelineRecordsLate,
         title: format!("{} gets {records} per minute", name(&pipeline.name)),
         cause: format!(
-            "{:.1} % of the records that reach {} come after their windows have closed, and are in no \
-             result. {kept}.",
+            "{:.1} % of the records that reach {} come too late, and are in no result. {kept}.",
             percent(node.late_per_s, node.records_per_s),
             name(&node.name)
         ),

@@ -105,7 +105,7 @@ rules! {
     PipelineRejects [Info]:
         "A pipeline rejects records, or fails to process them.",
     PipelineRecordsLate [Info]:
-        "Records reach a window of a pipeline after it has closed, so they are in no result.",
+        "Records come too late for a pipeline's windows, so they are in no result.",
     ConsumerFailsAtRecord [Warning]:
         "A consumer restarts repeatedly, and never gets past its committed offset.",
     ConsumerHangs [Warning, Info]:

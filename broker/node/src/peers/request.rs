@@ -67,9 +67,10 @@ pub enum PeerApi {
     ConsoleHistory = 28,
     Relay = 29,
     ListLeaders = 30,
-    ConsolePipelines = 31,
-    ConsoleOutputs = 32,
-    PipelineRequest = 33,
+    FindOffset = 31,
+    ConsolePipelines = 32,
+    ConsoleOutputs = 33,
+    PipelineRequest = 34,
 }
 
 /// A request to another node. Defined by the module that needs the response.

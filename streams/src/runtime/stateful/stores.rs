@@ -36,6 +36,12 @@ impl StatefulExecutor {
         for PendingRequest { request, reply } in self.inputs.first().take_requests() {
             let found = match request {
                 StoreRequest::Forget(store) => self.forget(&store),
+                StoreRequest::Finish { ends, until } => self.finish(&ends, until),
+                StoreRequest::Start(start) => {
+                    self.task.set_start(start);
+                    self.has_changes = true;
+                    StoreReply::default()
+                }
                 StoreRequest::Why { input, record } => {
                     let outcome = self.task.outcome(input, record, &|tp| self.next_id(tp));
                     StoreReply { outcome: Some(outcome), ..StoreReply::default() }

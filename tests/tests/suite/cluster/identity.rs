@@ -98,7 +98,7 @@ pub(crate) fn defective_node() -> Tested {
     for (api, request) in [
         (PeerApi::ConsolePipelines, json!({ "name": "x".repeat(100_000) })),
         (PeerApi::ConsoleOutputs, json!([effect("written"), effect("passed")])),
-        (PeerApi::PipelineRequest, json!({ "name": "", "action": "Reset" })),
+        (PeerApi::PipelineRequest, json!({ "name": "", "action": "Pause" })),
     ] {
         let invalid = json!([[[-1]]]);
         for (from, request, key) in

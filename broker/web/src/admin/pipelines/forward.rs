@@ -53,7 +53,7 @@ impl PipelineRequest {
             Action::Explain(_) => Operation::Describe,
             Action::Query { .. } => Operation::Read,
             Action::Pause | Action::Resume => Operation::AlterConfigs,
-            Action::Reset | Action::Forget(_) => Operation::Delete,
+            Action::Reset { .. } | Action::Finish { .. } | Action::Forget(_) => Operation::Delete,
         };
         let group = Resource::Group(&self.name);
         let is_allowed = access.metadata().check(operation, group).is_ok();
@@ -96,7 +96,7 @@ pub(super) async fn anywhere(
         let silent = others.iter().filter(|(_, state)| state.is_none());
         let unanswered: Vec<_> = silent.map(|(other, _)| other.0).collect();
         return match action {
-            Action::Reset => remove(node, &name, &unanswered).await,
+            Action::Reset { .. } => remove(node, &name, &unanswered).await,
             _ => no_pipeline(&name, &unanswered),
         };
     };
