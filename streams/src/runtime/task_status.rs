@@ -314,7 +314,7 @@ impl TaskStatus {
     }
 
     pub(crate) fn needs_decision(&self) -> bool {
-        self.needs_decision.load(Ordering::Acquire)
+        self.has_obstacle() || self.needs_decision.load(Ordering::Acquire)
     }
 
     pub(crate) fn stop_reason(&self) -> Option<String> {

@@ -14,8 +14,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 impl Pipeline {
     /// What the task that reads `source` has done with a record. `None` if no such task runs on this node.
     ///
-    /// A task that works exactly once answers only with what is committed. Blocks for up to a second, so do
-    /// not call it on an async worker.
+    /// A task that works exactly once reports only state and outputs that are committed. Blocks for up to a
+    /// second, so do not call it on an async worker.
     pub fn why(&self, source: &TopicPartition, record: InputRecord) -> Option<Outcome> {
         let group = self.program().group_of(&source.topic);
         let input = group.iter().position(|topic| *topic == source.topic)?;

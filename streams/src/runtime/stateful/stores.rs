@@ -38,11 +38,14 @@ impl StatefulExecutor {
                     );
                 }
             }
-            Err(reason) => {
-                self.stop(&reason);
-                self.inputs.statuses().for_each(|status| status.require_decision());
-            }
+            Err(reason) => self.stop_for_decision(&reason),
         }
+    }
+
+    /// Stops because its stores do not fit the program, which a restart would not change.
+    fn stop_for_decision(&self, reason: &str) {
+        self.stop(reason);
+        self.inputs.statuses().for_each(|status| status.require_decision());
     }
 
     /// Reports a follower as stopped if it could not take over the stores. Otherwise a rollout would look
@@ -61,7 +64,7 @@ impl StatefulExecutor {
             self.standby_check = StandbyCheck { schemas, conflict };
         }
         if let Some(conflict) = &self.standby_check.conflict {
-            self.stop(conflict);
+            self.stop_for_decision(conflict);
         }
     }
 
