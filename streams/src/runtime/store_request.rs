@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::{Offset, Timestamp, TopicPartition};
 
 use crate::state::store::StateStore;
+use crate::task::outcome::{InputRecord, Outcome};
 
 /// A request about the stores of a task.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -18,6 +19,8 @@ pub(crate) enum StoreRequest {
     Finish { ends: Vec<(String, Offset)>, until: Option<Timestamp> },
     /// Records before this time are skipped.
     Start(Timestamp),
+    /// Explain a record of the input with this index.
+    Why { input: usize, record: InputRecord },
 }
 
 /// The rows between two keys, both inclusive.
@@ -74,6 +77,8 @@ pub(crate) struct StoreReply {
     /// A [`StoreRequest::Finish`] is complete, and its outputs are committed.
     #[serde(default)]
     pub(crate) is_finished: bool,
+    /// The answer to [`StoreRequest::Why`].
+    pub(crate) outcome: Option<Outcome>,
 }
 
 #[cfg(test)]

@@ -31,6 +31,8 @@ pub(crate) struct TaskStatus {
     /// Why the task cannot run with the topics as they are. Unlike a stop, it ends when its cause does.
     obstacle: Mutex<Option<String>>,
     stop: Mutex<Option<String>>,
+    /// A restart would stop it for the same reason.
+    needs_decision: AtomicBool,
     /// The start of its work on the last read, while it is working.
     works_since: Mutex<Option<Instant>>,
     /// Its topic was deleted.
@@ -88,6 +90,7 @@ impl TaskStatus {
             has_executor: AtomicBool::new(false),
             obstacle: Mutex::new(None),
             stop: Mutex::new(None),
+            needs_decision: AtomicBool::new(false),
             works_since: Mutex::new(None),
             is_retired: AtomicBool::new(false),
             is_standby: AtomicBool::new(false),
@@ -304,6 +307,16 @@ impl TaskStatus {
         is_new
     }
 
+    /// Records that a restart would not help the stopped task: an operator has to discard its state or its
+    /// position, as the reason says.
+    pub(crate) fn require_decision(&self) {
+        self.needs_decision.store(self.is_stopped(), Ordering::Release);
+    }
+
+    pub(crate) fn needs_decision(&self) -> bool {
+        self.has_obstacle() || self.needs_decision.load(Ordering::Acquire)
+    }
+
     pub(crate) fn stop_reason(&self) -> Option<String> {
         let obstacle = self.obstacle.lock().clone();
         obstacle.or_else(|| self.stop.lock().clone())
@@ -318,6 +331,7 @@ impl TaskStatus {
     pub(crate) fn begin_again(&self) {
         if !self.is_retired() {
             *self.stop.lock() = None;
+            self.needs_decision.store(false, Ordering::Release);
         }
     }
 

@@ -97,6 +97,15 @@ impl Output {
     }
 }
 
+/// The epoch and the sequence that follow a task's last record for a partition, if there is one.
+pub(crate) fn next_sequence(
+    rows: &StateStore,
+    tp: &TopicPartition,
+) -> Option<(ProducerEpoch, Sequence)> {
+    let next = Some(number(rows, &MetadataRow::Sequence.key(tp))).filter(|next| *next > 0)?;
+    Some((ProducerEpoch((next / EPOCH_SEQUENCES) as i16), Sequence((next % SEQUENCES) as i32)))
+}
+
 /// The producer id of the task with this partition of a changelog. The task may send a batch again after any
 /// time, so partitions must not expire the id while the changelog exists.
 pub fn producer_of(log: TopicId, partition: PartitionIndex) -> ProducerId {

@@ -1,12 +1,16 @@
 //! Checks the task's stores against those that the program expects, and answers queries.
 
+use vltava_protocol::ids::TopicPartition;
+
 use super::StatefulExecutor;
 use crate::repartition::is_repartition;
 use crate::runtime::Pause;
 use crate::runtime::store_request::{PendingRequest, StoreReply, StoreRequest};
 use crate::state::changelog::SCHEMAS;
+use crate::state::output::next_sequence;
 use crate::state::schema::{self, SchemaChange};
 use crate::state::store::StateStore;
+use crate::task::outcome::RecordId;
 
 /// Whether a follower could take over the stores in its changelog.
 #[derive(Default)]
@@ -34,8 +38,14 @@ impl StatefulExecutor {
                     );
                 }
             }
-            Err(reason) => self.stop(&reason),
+            Err(reason) => self.stop_for_decision(&reason),
         }
+    }
+
+    /// Stops because its stores do not fit the program, which a restart would not change.
+    fn stop_for_decision(&self, reason: &str) {
+        self.stop(reason);
+        self.inputs.statuses().for_each(|status| status.require_decision());
     }
 
     /// Reports a follower as stopped if it could not take over the stores. Otherwise a rollout would look
@@ -54,7 +64,7 @@ impl StatefulExecutor {
             self.standby_check = StandbyCheck { schemas, conflict };
         }
         if let Some(conflict) = &self.standby_check.conflict {
-            self.stop(conflict);
+            self.stop_for_decision(conflict);
         }
     }
 
@@ -93,6 +103,10 @@ impl StatefulExecutor {
                     self.has_changes = true;
                     StoreReply::default()
                 }
+                StoreRequest::Why { input, record } => {
+                    let outcome = self.task.outcome(input, record, &|tp| self.next_id(tp));
+                    StoreReply { outcome: Some(outcome), ..StoreReply::default() }
+                }
                 StoreRequest::Rows(range) => {
                     let positions = self.positions().into_iter().map(|position| position.offset);
                     let inputs = self.inputs.statuses().map(|status| &status.tp).zip(positions);
@@ -109,6 +123,12 @@ impl StatefulExecutor {
             // The caller may have timed out.
             reply.send(rows).ok();
         }
+    }
+
+    /// The id of its next record for a partition that it has written to.
+    fn next_id(&self, tp: &TopicPartition) -> Option<RecordId> {
+        let (epoch, sequence) = next_sequence(self.task.known(), tp)?;
+        Some(RecordId { producer: self.producer.0, epoch: epoch.0, sequence: sequence.0 })
     }
 
     /// Removes a store that the program does not use.
