@@ -14,6 +14,7 @@ use vltava_client::{
 };
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
 use vltava_protocol::record::Codec;
+use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_streams::log_access::AppendError;
 use vltava_streams::{Host, Pipeline, PipelineStatus, RunError, Topology, raw, utf8};
 
@@ -186,7 +187,10 @@ async fn an_append_can_be_bound_to_an_epoch() {
     let tp = TopicPartition::new("in", PartitionIndex(0));
     let partition = broker.log_access().open(&tp).unwrap();
     let epoch = partition.view().leader_epoch;
-    let batch = partition.read(Offset::ZERO, 1).unwrap().remove(0);
+    // Without a producer, so that it is no duplicate the second time.
+    let mut builder = BatchBuilder::new(Codec::None, None);
+    builder.append(broker.node().clock.now(), None, Some(b"b"), &[]);
+    let batch = builder.build(&BatchFields::default()).unwrap();
     for (append_in, expected) in [
         (None, Ok(())),
         (Some(epoch), Ok(())),

@@ -37,6 +37,7 @@ use cluster::{BEGUN_MS, Cluster, NodeLogs, State};
 use programs::{Found, Program};
 use replica::Partition;
 
+mod changes;
 mod checker;
 mod cluster;
 mod guarantees;
@@ -110,7 +111,7 @@ impl World {
                 for partition in 0..partitions as usize {
                     let at = |topic: &TopicName| topics[topic].1[partition];
                     let inputs = built.read_with(first).iter().map(at).collect();
-                    checker.add_task(all, at(&log_of(first)), inputs, program);
+                    checker.add_task(all, at(&log_of(first)), inputs, program.moves_offsets());
                 }
             }
         }

@@ -6,7 +6,7 @@
 //! A replica that cannot be opened because of a lack of file descriptors or space is retried. If it is
 //! damaged and the only one, its intact part can be read.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -17,7 +17,9 @@ use vltava_metadata::config::broker::BrokerConfig;
 use vltava_metadata::config::layers::Overrides;
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::image::{PartitionImage, TopicImage, TopicKind};
-use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp, TopicId, TopicName, TopicPartition};
+use vltava_protocol::ids::{
+    NodeId, PartitionIndex, ProducerId, Timestamp, TopicId, TopicName, TopicPartition,
+};
 use vltava_replication::replica::Replica;
 use vltava_replication::replica::raft_node::GroupConfig;
 use vltava_storage::disk::LogsMax;
@@ -577,10 +579,9 @@ impl Partitions {
         }
     }
 
-    /// Removes expired producers from all local partitions.
-    pub fn expire_producers(&self, steady: Timestamp, image: &MetadataImage) {
-        let tasks = crate::pipelines::task_producers(image);
-        self.all().iter().for_each(|partition| partition.expire_producers(steady, &tasks));
+    /// Removes expired producers from all local partitions. Those of `tasks` do not expire.
+    pub fn expire_producers(&self, steady: Timestamp, tasks: &HashSet<ProducerId>) {
+        self.all().iter().for_each(|partition| partition.expire_producers(steady, tasks));
     }
 
     /// Applies retention, based on the wall clock `now`, on all local partitions.

@@ -221,7 +221,7 @@ async fn retry_is_deduplicated_after_the_clock_jumps_forward() {
         assert_eq!((answer.error_code, answer.base_offset), (0, 1));
         let node = broker.node();
         node.clock.jump(DAYS_MS);
-        node.partitions.expire_producers(node.clock.steady(), &node.follower.image());
+        node.partitions.expire_producers(node.clock.steady(), &std::collections::HashSet::new());
     }
 }
 

@@ -9,7 +9,6 @@ use std::sync::mpsc::sync_channel;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName, TopicPartition};
 use vltava_protocol::record::partitioner::{librdkafka_partition_of_key, partition_of_key};
 
@@ -17,7 +16,9 @@ use crate::operators::{Held, window_rows, windows_between};
 use crate::repartition::is_repartition;
 use crate::runtime::blocking::wait;
 use crate::runtime::pipeline::Pipeline;
-use crate::runtime::store_request::{PendingRequest, RowRange, StoreReply, StoreRequest};
+use crate::runtime::store_request::{
+    ForwardedRequest, PendingRequest, RowRange, StoreReply, StoreRequest, forwarded,
+};
 use crate::state::changelog::{global_prefix, name_of, store_prefix};
 
 /// How long to wait for an answer: a task may be replaying its changelog.
@@ -77,21 +78,6 @@ pub struct StoreReader<'p> {
     prefix: Vec<u8>,
     has_several: bool,
     format: &'static str,
-}
-
-/// A request to another node.
-#[derive(Serialize, Deserialize)]
-struct ForwardedRequest {
-    topic: String,
-    partition: i32,
-    request: StoreRequest,
-}
-
-/// The text with which another node is asked about the task of a partition.
-pub(crate) fn forwarded(tp: &TopicPartition, request: StoreRequest) -> String {
-    let (topic, partition) = (tp.topic.to_string(), tp.partition.0);
-    let forwarded = ForwardedRequest { topic, partition, request };
-    serde_json::to_string(&forwarded).expect("texts and numbers are JSON")
 }
 
 impl Pipeline {

@@ -58,6 +58,21 @@ impl RowRange {
     }
 }
 
+/// A request to another node.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ForwardedRequest {
+    pub(crate) topic: String,
+    pub(crate) partition: i32,
+    pub(crate) request: StoreRequest,
+}
+
+/// The text with which another node is asked about the task of a partition.
+pub(crate) fn forwarded(tp: &TopicPartition, request: StoreRequest) -> String {
+    let (topic, partition) = (tp.topic.to_string(), tp.partition.0);
+    let forwarded = ForwardedRequest { topic, partition, request };
+    serde_json::to_string(&forwarded).expect("texts and numbers are JSON")
+}
+
 /// A request to a task on this node.
 #[derive(Debug)]
 pub(crate) struct PendingRequest {

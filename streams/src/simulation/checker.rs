@@ -15,8 +15,7 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerId, Timestamp, TopicPart
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader};
 use vltava_protocol::record::record::Records;
 
-use super::guarantees::Starts;
-use super::programs::Program;
+use super::changes::Starts;
 use super::replica::Partition;
 use crate::log_access::Position;
 use crate::state::changelog;
@@ -39,7 +38,7 @@ pub(super) struct Checker {
     /// How many committed entries of each partition were checked.
     seen: Vec<usize>,
     /// Tasks may run without a changelog, and then write batches without a producer.
-    is_at_least_once: bool,
+    pub(super) is_at_least_once: bool,
     pub(super) violation: Option<String>,
 }
 
@@ -120,18 +119,15 @@ impl Checker {
         partitions: &[Partition],
         log: usize,
         inputs: Vec<usize>,
-        program: Program,
+        moves_offsets: bool,
     ) {
-        self.is_at_least_once = program == Program::Switched;
         let Partition { tp, id, .. } = &partitions[log];
         let is_traced =
             inputs.iter().all(|at| !partitions[*at].tp.topic.as_str().starts_with("__"));
         self.tasks.push(Task {
             producer: output::producer_of(*id, tp.partition),
             log,
-            starts: program
-                .moves_offsets()
-                .then(|| (partitions[inputs[0]].tp.clone(), Starts::new())),
+            starts: moves_offsets.then(|| (partitions[inputs[0]].tp.clone(), Starts::new())),
             inputs,
             is_traced,
             rows: StateStore::default(),
@@ -392,7 +388,13 @@ impl Task {
         self.folds.insert(end, sum);
         let after = positions(&self.rows);
         if let Some((_, starts)) = &mut self.starts {
-            before[0] = starts.on_entry((last, after[0]), header.leader_epoch, &outputs)?;
+            let made = |topic: &str| {
+                let outputs = outputs.iter().filter(|output| output.tp.topic.as_str() == topic);
+                records(outputs.map(|output| &output.bytes))
+            };
+            let counted = made("out").into_iter().map(|(_, it)| (it.key, it.value));
+            let (moved, read) = ((last, after[0]), made("trace").len());
+            before[0] = starts.on_entry(moved, header.leader_epoch, read, counted)?;
         }
         let (mut consumed, mut traced) = (Vec::new(), Vec::new());
         for ((input, from), to) in self.inputs.iter().zip(before).zip(after) {

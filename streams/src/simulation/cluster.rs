@@ -17,8 +17,8 @@ use vltava_protocol::ids::{
 };
 use vltava_protocol::record::batch::BatchHeader;
 
+use super::changes::Changes;
 use super::checker::Checker;
-use super::guarantees::Changes;
 use super::reads::Read;
 use super::replica::{Answer, Partition, Run};
 use crate::log_access::remote::RemoteRead;

@@ -14,56 +14,13 @@ use rand_chacha::ChaCha8Rng;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{CHANGELOG_PREFIX, LeaderEpoch, Offset, TopicName, TopicPartition};
 
+use super::changes::{GROWING, GROWN, Metadata, Reset, Starts};
 use super::checker::{Plain, records};
 use super::cluster::State;
 use super::programs::Program;
 use super::{STEPS, World, draw_program, run};
 use crate::bugs::{Bug, plant};
 use crate::log_access::{Position, TopicIdPartition};
-use crate::state::output::Output;
-
-/// The output topic that grows, and its final number of partitions.
-pub(super) const GROWING: &str = "growing";
-const GROWN: i32 = 4;
-
-/// The topics that change, as a node knows them.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Metadata {
-    has_changelog: bool,
-    /// The partitions of [`GROWING`].
-    partitions: i32,
-}
-
-/// The state of the cluster that operators change. By default, they change nothing.
-#[derive(Default)]
-pub(super) struct Changes {
-    /// The newest metadata, and that of each node.
-    metadata: Option<(Metadata, Vec<Metadata>)>,
-    /// The partitions whose committed offset is an operator's.
-    reset: BTreeSet<TopicPartition>,
-    /// A node is starting, which blocks until the coordinator responds.
-    is_starting: bool,
-    /// How many records had been sent when the last node learned of the changelog.
-    switched_after: Option<u64>,
-    /// Nodes crash often until this time.
-    unsteady: u64,
-}
-
-impl Changes {
-    fn lacks_changelog(&self) -> bool {
-        self.metadata.as_ref().is_some_and(|(newest, _)| !newest.has_changelog)
-    }
-
-    /// How many of a topic's partitions a node knows. `None` if it does not know the topic.
-    pub(super) fn partitions(&self, node: usize, topic: &TopicName, all: i32) -> Option<i32> {
-        let Some((_, nodes)) = &self.metadata else { return Some(all) };
-        match topic.as_str() {
-            GROWING => Some(nodes[node].partitions),
-            name if name.starts_with(CHANGELOG_PREFIX) => nodes[node].has_changelog.then_some(all),
-            _ => Some(all),
-        }
-    }
-}
 
 impl State {
     /// Fails if a node does not reach the coordinator.
@@ -126,73 +83,11 @@ impl State {
     /// Adds what a program needs besides the usual topics.
     pub(super) fn prepare_changes(&mut self, program: Program) {
         if program.is_changed() {
+            self.checker.is_at_least_once = program == Program::Switched;
             self.create(&TopicName::new(GROWING), GROWN);
             let metadata = Metadata { has_changelog: program != Program::Switched, partitions: 1 };
             self.changes.metadata = Some((metadata, vec![metadata; self.nodes.len()]));
         }
-    }
-}
-
-/// Where a task with one input may start, other than at its last position.
-pub(super) struct Starts {
-    /// The offsets that were committed since its changelog exists.
-    committed: BTreeSet<Offset>,
-    /// An operator's offset, until the task has read on from there.
-    reset: Option<Reset>,
-    /// The last count of each key, if it counts.
-    counts: BTreeMap<String, u64>,
-}
-
-struct Reset {
-    to: Offset,
-    /// Entries up to this epoch were written before it.
-    after: LeaderEpoch,
-    is_applied: bool,
-}
-
-impl Starts {
-    pub(super) fn new() -> Self {
-        Self { committed: BTreeSet::from([Offset::ZERO]), reset: None, counts: BTreeMap::new() }
-    }
-
-    /// Checks an entry that moves the task from its `last` position `to` another one. Returns the position
-    /// from which it has read.
-    pub(super) fn on_entry(
-        &mut self,
-        (last, to): (Option<Position>, Position),
-        epoch: LeaderEpoch,
-        outputs: &[Output],
-    ) -> Result<Position, String> {
-        let made = |topic: &str| {
-            let outputs = outputs.iter().filter(|output| output.tp.topic.as_str() == topic);
-            records(outputs.map(|output| &output.bytes))
-        };
-        let read = made("trace").len() as i64;
-        let from = Offset(to.offset.0 - read);
-        match self.reset.as_mut().filter(|reset| reset.after < epoch) {
-            Some(reset) if read == 0 && to.offset == reset.to => {
-                if last.is_some_and(|last| reset.to < last.offset) {
-                    self.counts.clear();
-                }
-                reset.is_applied = true;
-                return Ok(to);
-            }
-            Some(Reset { is_applied: false, to, .. }) => {
-                return Err(format!("it ignores the reset to {to}"));
-            }
-            Some(_) => self.reset = None,
-            None => {}
-        }
-        for (_, Plain { key, value, .. }) in made("out") {
-            let count = self.counts.entry(key).and_modify(|count| *count += 1).or_insert(1);
-            if !value.ends_with(&format!(" {count}")) {
-                return Err(format!("{value:?} is number {count} of its key"));
-            }
-        }
-        if last.is_none() && !self.committed.contains(&from) {
-            return Err(format!("it starts at {from}, and not at one of {:?}", self.committed));
-        }
-        Ok(last.unwrap_or(Position::at(from)))
     }
 }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use vltava_protocol::ids::Timestamp;
 
+use super::changes::GROWING;
 use super::checker::Plain;
-use super::guarantees::GROWING;
 use super::timed;
 use crate::task::chain::Root;
 use crate::{Event, Stream, Topology, Utf8, int64, raw, tumbling, utf8, within};

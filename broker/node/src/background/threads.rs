@@ -24,6 +24,7 @@ use crate::coordinator::hanging::HangingTransactions;
 use crate::log_dir::LogDir;
 use crate::log_dir::append_quota::AppendQuota;
 use crate::partitions::Partitions;
+use crate::pipelines::task_producers;
 use crate::telemetry::metrics::Metrics;
 use crate::{Node, tasks};
 
@@ -331,7 +332,8 @@ async fn expire_producers(node: Arc<Node>) {
         checks.tick().await;
         let node = Arc::clone(&node);
         let work = tasks::spawn_blocking(move || {
-            node.partitions.expire_producers(node.clock.steady(), &node.follower.image());
+            let tasks = task_producers(&node.follower.image());
+            node.partitions.expire_producers(node.clock.steady(), &tasks);
         });
         if let Err(failure) = work.await {
             tracing::error!(%failure, "cannot remove expired producers");

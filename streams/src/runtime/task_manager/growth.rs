@@ -12,9 +12,10 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, TopicName, TopicPartition};
 
 use crate::log_access::{Ticket, Topic};
-use crate::runtime::query::forwarded;
 use crate::runtime::shared::Shared;
-use crate::runtime::store_request::{PendingRequest, RowRange, StoreReply, StoreRequest};
+use crate::runtime::store_request::{
+    PendingRequest, RowRange, StoreReply, StoreRequest, forwarded,
+};
 
 /// How long tasks may wait for the result before they are reported as stopped.
 const UNREPORTED_MAX: Duration = Duration::from_secs(10);
