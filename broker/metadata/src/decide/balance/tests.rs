@@ -109,7 +109,12 @@ impl Scene {
             {
                 let (from, to) = (old.target_nodes(), new.target_nodes());
                 let is_drained = from.iter().any(|node| self.drained.contains(node));
-                assert!(self.racks(&to) >= self.racks(&from) || is_drained, "{from:?} to {to:?}");
+                let adds_rack = |node| self.racks(&[&to[..], &[node]].concat()) > self.racks(&to);
+                let may_lose_rack = is_drained && !balance.receivers.iter().copied().any(adds_rack);
+                assert!(
+                    self.racks(&to) >= self.racks(&from) || may_lose_rack,
+                    "{from:?} to {to:?}"
+                );
                 assert!(to.len() >= from.len() || is_drained, "{from:?} to {to:?}");
                 for node in to.iter().filter(|node| !from.contains(node)) {
                     assert!(balance.receivers.contains(node), "{from:?} to {to:?}");

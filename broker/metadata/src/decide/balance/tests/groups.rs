@@ -119,6 +119,8 @@ struct History {
     scene: Scene,
     rng: ChaCha8Rng,
     racks: i32,
+    /// The most partitions and replicas of a new topic. With few, one unit is a large part of a node's load.
+    size_max: usize,
     /// The topic that each existing topic follows.
     follows: BTreeMap<String, Option<String>>,
     /// Partitions that users have moved away from their groups, and that must stay on these nodes.
@@ -132,14 +134,15 @@ impl History {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let racks = rng.random_range(0..=3);
         let scene = Scene::new(rng.random_range(1..=6), racks);
+        let size_max = *[1, 2, 4, 4].choose(&mut rng).unwrap();
         let (follows, pinned, moved) = Default::default();
-        let mut history = Self { scene, rng, racks, follows, pinned, moved };
-        (0..history.rng.random_range(2..20)).for_each(|_| history.create());
+        let mut history = Self { scene, rng, racks, size_max, follows, pinned, moved };
+        (0..history.rng.random_range(2..30)).for_each(|_| history.create());
         history
     }
 
     fn name(&mut self) -> String {
-        format!("t{}", self.rng.random_range(0..14))
+        format!("t{}", self.rng.random_range(0..20))
     }
 
     fn existing(&mut self) -> String {
@@ -159,8 +162,9 @@ impl History {
         let name = self.name();
         let other =
             (!self.follows.is_empty() && self.rng.random_bool(0.85)).then(|| self.existing());
-        let factor = self.rng.random_range(1..=self.scene.image.brokers.len().min(4)) as i32;
-        let topic = counts(&name, self.rng.random_range(1..=4), factor);
+        let factor =
+            self.rng.random_range(1..=self.scene.image.brokers.len().min(self.size_max)) as i32;
+        let topic = counts(&name, self.rng.random_range(1..=self.size_max) as i32, factor);
         let is_valid =
             !self.follows.contains_key(&name) && self.may_follow(&name, other.as_deref());
         assert_eq!(self.scene.create_topic(topic, other.as_deref()).is_ok(), is_valid);
@@ -285,7 +289,7 @@ impl History {
 /// Moves end, groups end up together unless they are apart or would lose a rack, and no move undoes a user's.
 #[test]
 fn groups_stay_together_in_random_histories() {
-    for seed in 0..120 {
+    for seed in 0..100 {
         println!("seed {seed}");
         let mut history = History::new(seed);
         for _ in 0..20 {
