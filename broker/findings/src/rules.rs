@@ -23,6 +23,7 @@ mod clients;
 mod disks;
 mod groups;
 mod nodes;
+mod placement;
 mod queues;
 mod rule;
 mod space;
@@ -164,6 +165,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
         found.extend(node.pipelines.iter().flat_map(|it| pipeline(it, commands)));
     }
     found.extend(all_clients(nodes).iter().flat_map(|it| clients::client(it, commands)));
+    found.extend(placement::apart_inputs(nodes, commands));
     found.extend(nodes::cluster(nodes, down, commands));
     found.sort_unstable_by(|a, b| {
         (a.level, a.rule, &a.title, &a.about, &a.cause)

@@ -52,6 +52,8 @@ pub struct NodeStats {
     pub uneven: Vec<UnevenTopic>,
     /// Transactions that this node coordinates and that have been open for a long time, the oldest first.
     pub transactions: Vec<TransactionStats>,
+    /// Inputs of the pipelines here that some tasks, on any node, must read from other nodes.
+    pub apart_inputs: Vec<ApartInput>,
 }
 
 /// The disk of a node.
@@ -384,6 +386,30 @@ pub struct TransactionStats {
     /// Time until its timeout aborts it.
     pub left_ms: i64,
     pub topics: Vec<String>,
+}
+
+/// An input of a pipeline that is placed apart from its tasks.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ApartInput {
+    pub pipeline: String,
+    pub input: String,
+    /// Its partitions without a replica on the preferred node of their task.
+    pub partitions: u64,
+    pub changes: Vec<PlacementChange>,
+}
+
+/// What it would move to set `placement.follows` of a topic.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlacementChange {
+    pub topic: String,
+    pub follows: String,
+    /// The partitions that would move, also of the topics that follow this one.
+    pub partitions: u64,
+    /// Those of them that this node leads, and the size of all their new replicas.
+    pub led_partitions: u64,
+    pub led_bytes: u64,
 }
 
 /// A topic whose records are unevenly spread.

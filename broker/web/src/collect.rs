@@ -43,6 +43,7 @@ mod journal;
 mod metrics;
 mod mirror;
 mod pipelines;
+mod placement;
 pub(crate) mod progress;
 pub mod queries;
 mod queues;

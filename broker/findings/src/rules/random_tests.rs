@@ -40,6 +40,7 @@ const HARMLESS: &[&str] = &[
     "vltava log repair ",
     "vltava pipeline describe ",
     "vltava pipeline resume ",
+    "vltava topic alter --config placement.follows=",
     "vltava topic alter --config retention.bytes=-1 ",
     "vltava topic describe ",
     "vltava topic explain ",

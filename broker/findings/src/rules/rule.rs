@@ -134,6 +134,9 @@ rules! {
         "A share group has set records aside, because they were rejected or failed too often.",
     PartitionsUneven [Info]:
         "One partition of a topic has far more records than the others.",
+    PipelineInputRemote [Info]:
+        "A pipeline reads an input from other nodes, because topics that it reads together are \
+         placed apart.",
 }
 
 #[cfg(test)]

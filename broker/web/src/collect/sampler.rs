@@ -142,6 +142,7 @@ impl Sampler {
             pipelines: pipelines::stats(node, statuses, &window, &survey.sizes),
             clients: clients::stats(node, &window, &mut state.formats),
             transactions: transactions::stats(node),
+            apart_inputs: super::placement::apart_inputs(node),
         });
     }
 }

@@ -80,6 +80,7 @@ pub(crate) fn hide_names(stats: &mut NodeStats, metadata: &Metadata<'_>) {
         transaction.topics.retain(|topic| sees_topic(topic));
     }
     (stats.blocked_compactions, stats.blocked_replicas) = (None, None);
+    stats.apart_inputs.clear();
     stats.clients.clear();
     stats.problems.clear();
     stats.disk = DiskStats::default();
