@@ -28,6 +28,8 @@ enum Command {
         #[arg(long, value_delimiter = ',')]
         peers: Vec<String>,
         #[arg(long)]
+        join: Option<String>,
+        #[arg(long)]
         listen_peers: Option<SocketAddr>,
         /// The directory with the keys of the cluster.
         #[arg(long)]
@@ -35,6 +37,9 @@ enum Command {
         /// Also run the pipelines that count.
         #[arg(long)]
         counts: bool,
+        /// Also run a filter and a join.
+        #[arg(long)]
+        parts: bool,
         /// Also run the pipelines that crash at some records.
         #[arg(long)]
         fragile: bool,
@@ -52,9 +57,11 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
         admin,
         node_id,
         peers,
+        join,
         listen_peers,
         secure,
         counts,
+        parts,
         fragile,
         sets,
     } = Command::parse();
@@ -67,7 +74,7 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     let peers = peers.collect::<Result<Vec<_>, Box<dyn std::error::Error>>>()?;
     if let Some(address) = listen_peers {
         // This is the only way to set the address. The list of peers replaces the node to join.
-        config = config.join("", address);
+        config = config.join(&join.unwrap_or_default(), address);
     }
     if !peers.is_empty() {
         config = config.peers(peers);
@@ -85,6 +92,8 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     let _pipeline = numbers::topology().run_in(&broker)?;
     let _counting = counts.then(|| numbers::counts().run_in(&broker)).transpose()?;
     let _by_the_second = counts.then(|| numbers::seconds().run_in(&broker)).transpose()?;
+    let _filter = parts.then(|| numbers::parts::filter().run_in(&broker)).transpose()?;
+    let _join = parts.then(|| numbers::parts::join().run_in(&broker)).transpose()?;
     let names = fragile::FRAGILE.iter().filter(|_| fragile);
     let fragile = names.map(|name| fragile::topology(name).run_in(&broker));
     let _fragile = fragile.collect::<Result<Vec<_>, _>>()?;

@@ -6,6 +6,7 @@
 //! producer and one input partition, so its order is known.
 
 pub mod audit;
+pub mod parts;
 
 use std::fmt;
 use std::time::Duration;
@@ -31,6 +32,7 @@ pub const COUNTED: &str = "numbers.counts";
 pub const SECONDS: &str = "seconds";
 pub const PER_SECOND: &str = "numbers.per-second";
 pub const LATE: &str = "numbers.late";
+const WINDOW_MS: i64 = 1000;
 
 /// Longer than a producer may retry, because duplicates after this time are not recognized.
 const DEDUP_TIME: Duration = Duration::from_mins(5);
@@ -148,7 +150,10 @@ pub fn seconds() -> Topology {
                 load::parse(r.value.as_bytes()).expect("producers write nothing else");
             key.text(&producer.to_string());
         })
-        .window(tumbling(Duration::from_secs(1)).grace(Duration::from_secs(10)))
+        .window(
+            tumbling(Duration::from_millis(WINDOW_MS.unsigned_abs()))
+                .grace(Duration::from_secs(10)),
+        )
         .late_to(LATE)
         .count("a-second")
         .to(PER_SECOND);

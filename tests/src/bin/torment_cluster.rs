@@ -6,8 +6,8 @@
 //! torment_cluster --minutes 0 --seed 42    the steps of one round again, but with other timing
 //! ```
 //!
-//! Each round has a new cluster and the next seed. With an even seed, three nodes also run pipelines. With an
-//! odd one, the cluster grows from one node to five and back.
+//! Each round has a new cluster and the next seed. It grows to five nodes and back: from one node with an odd
+//! seed, and with an even one from three, whose links are also cut.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};

@@ -16,7 +16,7 @@ use rdkafka::message::Message;
 use rdkafka::producer::{BaseRecord, DeliveryResult, Producer, ProducerContext, ThreadedProducer};
 use rdkafka::types::RDKafkaErrorCode;
 
-use super::{Failed, RawClient, RawRecord, Tested, Worker, batch, requests};
+use super::{Failed, RawClient, RawRecord, Tested, Worker, batch, now_ms, requests};
 
 /// How long the producers may take to deliver pending records once the broker is up.
 const FLUSH_DEADLINE: Duration = Duration::from_mins(1);
@@ -40,6 +40,8 @@ pub struct Acknowledged {
     pub producer: u32,
     /// How many records the same producer has made before it.
     pub number: u64,
+    /// The time from its timestamp to its acknowledgement.
+    pub delay_ms: i64,
 }
 
 /// All responses to the producers, in the order in which they arrived.
@@ -106,7 +108,8 @@ impl ProducerContext for Context {
                     return;
                 };
                 let (partition, offset) = (message.partition(), message.offset());
-                let record = Acknowledged { topic, partition, offset, producer, number };
+                let delay_ms = message.timestamp().to_millis().map_or(0, |at| now_ms() - at);
+                let record = Acknowledged { topic, partition, offset, producer, number, delay_ms };
                 ledger.acknowledged.push(record);
                 *ledger.counts.entry(partition).or_default() += 1;
             }
@@ -368,7 +371,8 @@ pub fn read_from_leader(
     }
 }
 
-/// All records of a partition with their offsets. Fails if there is a gap.
+/// All records of a partition with their offsets. Their `timestamp_delta` is relative to 1970. Fails if there
+/// is a gap.
 pub fn read(client: &mut RawClient, topic: &str, partition: i32) -> Tested<Vec<(i64, RawRecord)>> {
     let mut records = Vec::new();
     if read_to_end(client, topic, partition, &mut records)? {
@@ -402,7 +406,8 @@ fn read_to_end(
                 let got = batch.base_offset;
                 return Err(Failed::from(format!("{topic} [{partition}]: {got} follows {next}")));
             }
-            for (record, offset) in batch.records()?.into_iter().zip(next..) {
+            for (mut record, offset) in batch.records()?.into_iter().zip(next..) {
+                record.timestamp_delta += batch.base_timestamp;
                 records.push((offset, record));
             }
             next = batch.end_offset();
@@ -441,7 +446,8 @@ mod tests {
         for (offset, number, is_right) in
             [(1, 5, true), (-1, 5, true), (0, 5, false), (2, 6, false), (-1, 6, false)]
         {
-            let record = Acknowledged { topic: 0, partition: 0, offset, producer: 7, number };
+            let record =
+                Acknowledged { topic: 0, partition: 0, offset, producer: 7, number, delay_ms: 0 };
             assert_eq!(
                 check_acknowledged(&log(&[4, 5]), &[record]).is_ok(),
                 is_right,

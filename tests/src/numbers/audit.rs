@@ -1,12 +1,13 @@
 //! Compares the outputs of the counting pipelines with their input. Each count must exist once and in order,
-//! and each record must be in one window.
+//! and each record must be in the window of its timestamp, or late.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
 use vltava_streams::WINDOW_HEADER;
 
-use super::{COUNTED, LATE, NUMBERS, PER_SECOND, Part};
+use super::{COUNTED, LATE, NUMBERS, PER_SECOND, Part, WINDOW_MS};
 use crate::harness::{Failed, RawRecord, Tested, load};
 
 /// The value of `num.partitions` that the audits expect.
@@ -15,74 +16,105 @@ pub const PARTITIONS: i32 = 3;
 const DEADLINE: Duration = Duration::from_mins(1);
 /// How often to check the counts.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const DIFFERENCES_SHOWN: usize = 20;
+
+/// A record of a producer, without its partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Made {
+    pub producer: u32,
+    pub number: u64,
+    /// Milliseconds since 1970.
+    pub timestamp: i64,
+}
+
+/// A number of records by their producer and the start of their window.
+pub type Windows = BTreeMap<(u32, i64), i64>;
 
 /// Waits until everything produced is counted.
 pub fn await_counts(bootstrap: &str) -> Tested {
-    let made = await_all(|| read_counts(bootstrap))?;
+    let made: i64 = await_equal(|| read_counts(bootstrap))?.values().sum();
     println!("{made} records, each counted once");
     Ok(())
 }
 
 /// Waits until all windows are closed, because the inputs are silent, and contain everything produced.
 pub fn await_windows(bootstrap: &str) -> Tested {
-    let mut late = 0;
-    let made = await_all(|| {
-        let (made, counted, too_late) = read_windows(bootstrap)?;
-        late = too_late;
-        Ok((made, counted))
-    })?;
-    println!("{made} records in windows, {late} of them too late");
+    let made: i64 = await_equal(|| read_windows(bootstrap))?.values().sum();
+    println!("{made} records, each in its window or too late");
     Ok(())
 }
 
-/// Waits until the counts match what was produced. Returns the total.
-fn await_all(mut read_counts: impl FnMut() -> Tested<(Counts, Counts)>) -> Tested<i64> {
+/// Waits until the expected numbers equal those that were found, and returns them.
+pub(super) fn await_equal<K: Ord + Debug>(
+    mut read: impl FnMut() -> Tested<(BTreeMap<K, i64>, BTreeMap<K, i64>)>,
+) -> Tested<BTreeMap<K, i64>> {
     let end = Instant::now() + DEADLINE;
     loop {
-        let (made, counted) = read_counts()?;
-        if made == counted {
-            return Ok(made.values().sum());
+        let (expected, found) = read()?;
+        if expected == found {
+            return Ok(expected);
         }
         if Instant::now() >= end {
-            return Err(Failed::from(format!("made {made:?}, counted {counted:?}")));
+            let keys: BTreeSet<_> = expected.keys().chain(found.keys()).collect();
+            let all = keys.into_iter().map(|key| (key, expected.get(key), found.get(key)));
+            let wrong: Vec<_> = all.filter(|(_, expected, found)| expected != found).collect();
+            let (count, first) = (wrong.len(), &wrong[..wrong.len().min(DIFFERENCES_SHOWN)]);
+            return Err(Failed::from(format!("{count} differ (key, expected, found): {first:?}")));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// All records of a partition, from its leader.
-fn read(bootstrap: &str, topic: &str, partition: i32) -> Tested<Vec<(i64, RawRecord)>> {
+pub(super) fn read(bootstrap: &str, topic: &str, partition: i32) -> Tested<Vec<(i64, RawRecord)>> {
     Ok(load::read_from_leader(bootstrap, topic, partition)?.1)
 }
 
-/// How many records each producer has produced, how many of them are in windows or late, and how many are
-/// late.
-fn read_windows(bootstrap: &str) -> Tested<(Counts, Counts, i64)> {
-    let (mut made, mut counted, mut late) = (Counts::new(), Counts::new(), 0);
-    let mut windows = BTreeSet::new();
-    let producer = |value: Option<&[u8]>| -> Tested<String> {
-        let (producer, _) = value.and_then(load::parse).ok_or("a record that nobody made")?;
-        Ok(producer.to_string())
-    };
+fn read_made(bootstrap: &str, topic: &str) -> Tested<Vec<Made>> {
+    let mut made = Vec::new();
     for partition in 0..PARTITIONS {
-        for (offset, record) in read(bootstrap, PER_SECOND, partition)? {
-            let key = String::from_utf8(record.key.ok_or("a count without a key")?)?;
-            let value = record.value.and_then(|value| value.try_into().ok());
-            *counted.entry(key.clone()).or_default() +=
-                i64::from_be_bytes(value.ok_or("a count is eight bytes")?);
-            let window = record.headers.into_iter().find(|(name, _)| name == WINDOW_HEADER);
-            let is_new = windows.insert((key, window));
-            assert!(is_new, "{PER_SECOND} [{partition}] {offset}: a window comes twice");
-        }
-        for (_, record) in read(bootstrap, LATE, partition)? {
-            *counted.entry(producer(record.value.as_deref())?).or_default() += 1;
-            late += 1;
-        }
-        for (_, record) in read(bootstrap, NUMBERS, partition)? {
-            *made.entry(producer(record.value.as_deref())?).or_default() += 1;
+        for (_, record) in read(bootstrap, topic, partition)? {
+            let parsed = record.value.as_deref().and_then(load::parse);
+            let (producer, number) = parsed.ok_or("a record that nobody made")?;
+            made.push(Made { producer, number, timestamp: record.timestamp_delta });
         }
     }
-    Ok((made, counted, late))
+    Ok(made)
+}
+
+/// The records that came too late for their window.
+pub fn read_late(bootstrap: &str) -> Tested<Vec<Made>> {
+    read_made(bootstrap, LATE)
+}
+
+/// How many records were produced for each window, and how many of them it has counted or were late. No
+/// window may come twice, or have too many.
+pub fn read_windows(bootstrap: &str) -> Tested<(Windows, Windows)> {
+    let (mut made, mut counted) = (Windows::new(), Windows::new());
+    for partition in 0..PARTITIONS {
+        for (offset, record) in read(bootstrap, PER_SECOND, partition)? {
+            let (key, count) = parse_count(record.key.as_deref(), record.value.as_deref())?;
+            let header = record.headers.into_iter().find(|(name, _)| name == WINDOW_HEADER);
+            let window = String::from_utf8(header.and_then(|it| it.1).ok_or("no window")?)?;
+            let start = window.split('/').next().unwrap_or_default().parse()?;
+            if counted.insert((key.parse()?, start), count).is_some() {
+                return Err(
+                    format!("{PER_SECOND} [{partition}] {offset}: a window comes twice").into()
+                );
+            }
+        }
+    }
+    for (topic, windows) in [(LATE, &mut counted), (NUMBERS, &mut made)] {
+        for Made { producer, timestamp, .. } in read_made(bootstrap, topic)? {
+            *windows.entry((producer, timestamp - timestamp % WINDOW_MS)).or_default() += 1;
+        }
+    }
+    match counted.iter().find(|(window, count)| made.get(window).is_none_or(|it| it < count)) {
+        Some((window, count)) => {
+            Err(format!("the window {window:?} has {count} of {:?}", made.get(window)).into())
+        }
+        None => Ok((made, counted)),
+    }
 }
 
 /// A number of records by key.

@@ -34,9 +34,9 @@ use crate::harness::{Failed, Tested, Worker, eventually};
 /// The programs that a round starts.
 #[derive(Clone, Copy, Debug)]
 pub struct Binaries<'a> {
-    /// Runs [`under_test::main`](crate::under_test::main).
+    /// Runs [`under_test::main`](crate::under_test::main): commands, and the brokers of the mirrors.
     pub vltava: &'a str,
-    /// Runs [`embedded::main`](crate::embedded::main).
+    /// Runs [`embedded::main`](crate::embedded::main): the nodes.
     pub pipelines: &'a str,
 }
 
@@ -46,8 +46,9 @@ pub struct Binaries<'a> {
 pub fn run(binaries: Binaries<'_>, schedule: &Schedule) -> Tested {
     let Schedule { seed, layout, steps } = schedule;
     println!("seed {seed}: {layout:?}, {} steps", steps.len());
-    let site = Arc::new(Site::new(binaries.vltava, *layout)?);
-    let mut nodes = Nodes::start(binaries, &site)?;
+    let joining = steps.iter().filter(|step| **step == Step::Grow).count();
+    let site = Arc::new(Site::new(binaries.vltava, layout.founders() + joining)?);
+    let mut nodes = Nodes::start(binaries.pipelines, &site, *layout)?;
     run_on(&site, &mut nodes, steps).map_err(|failed| {
         let saved = nodes.save_logs(*seed).map(|path| path.display().to_string());
         let logs = saved.unwrap_or_else(|failed| format!("not saved: {}", message(&failed)));

@@ -9,7 +9,7 @@ use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 
 use super::schedule::{Fault, Layout, REPLICAS};
 use super::site::{PARTITIONS, Site};
-use super::{Binaries, operator, watchdog};
+use super::{operator, watchdog};
 use crate::harness::{BrokerOptions, Cluster, Failed, PeerProxy, Tested, paths};
 
 /// Long enough for the watchdog to ask `vltava doctor`, and for its answer.
@@ -33,24 +33,24 @@ const SETTINGS: [(&str, &str); 11] = [
 
 pub(super) struct Nodes {
     site: Arc<Site>,
+    layout: Layout,
     cluster: Cluster,
-    /// In front of the nodes of the fixed layout.
+    /// In front of the [first nodes](Layout::proxied).
     proxy: Option<PeerProxy>,
     /// The nodes that have joined and were not removed.
     members: Vec<usize>,
 }
 
 impl Nodes {
-    pub(super) fn start(binaries: Binaries<'_>, site: &Arc<Site>) -> Tested<Self> {
-        let count = site.layout.first_nodes();
-        let proxy = (site.layout == Layout::Fixed).then(|| PeerProxy::start(count)).transpose()?;
+    pub(super) fn start(binary: &str, site: &Arc<Site>, layout: Layout) -> Tested<Self> {
+        let count = layout.founders();
+        let proxy = (layout.proxied() > 0).then(|| PeerProxy::start(count)).transpose()?;
+        let options = |it, node| options(site, it, node);
         let cluster = match &proxy {
-            Some(proxy) => Cluster::start_behind(binaries.pipelines, proxy, |it, node| {
-                options(site, it, node).argument("--counts")
-            }),
-            None => Cluster::start_with(binaries.vltava, count, |it, node| options(site, it, node)),
+            Some(proxy) => Cluster::start_behind(binary, proxy, options),
+            None => Cluster::start_with(binary, count, options),
         }?;
-        Ok(Self { site: Arc::clone(site), cluster, proxy, members: (1..=count).collect() })
+        Ok(Self { site: Arc::clone(site), layout, cluster, proxy, members: (1..=count).collect() })
     }
 
     pub(super) fn members(&self) -> &[usize] {
@@ -119,7 +119,7 @@ impl Nodes {
         // Three replicas do not survive the loss of two disks at once.
         self.await_redundant()?;
         self.cluster.node(node).wipe()?;
-        if self.site.layout == Layout::Elastic {
+        if node > self.layout.proxied() {
             // With its first command line, it would found a new cluster, or ask a node that was removed.
             let member = self.others(node).next().expect("a redundant cluster has other nodes");
             let [member, own] = [member, node].map(|it| self.cluster.peer_address(it).to_owned());
@@ -209,6 +209,7 @@ impl Nodes {
 
 fn options(site: &Site, options: BrokerOptions, node: usize) -> BrokerOptions {
     let options = site.secure(options, &site.addresses[node - 1]);
+    let options = options.argument("--counts").argument("--parts");
     let options = options.set("num.partitions", &PARTITIONS.to_string());
     SETTINGS.iter().fold(options, |options, (key, value)| options.set(key, value))
 }

@@ -15,10 +15,7 @@ use super::message;
 use super::schedule::{Command, REPLICAS};
 use super::site::{Change, Site, Topic};
 use crate::harness::{Failed, RawClient, Tested, requests, until};
-use crate::numbers::NUMBERS;
 
-/// The prefixes of the topics of pipelines. A stateful task stops if they move apart.
-const PIPELINE_TOPICS: [&str; 2] = [NUMBERS, "__streams"];
 /// Keys, and values that lose no record and refuse none.
 const TOPIC_SETTINGS: [(&str, [&str; 2]); 4] = [
     ("durability", ["fsync", "page-cache"]),
@@ -62,10 +59,13 @@ impl Operator<'_> {
         let mut request = AlterPartitionReassignmentsRequest::default();
         let mut topics = all_topics(&self.site.plain())?;
         topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        // Half of the moves give all topics the same nodes, so that placement groups are together again. The
+        // others scatter them, so that tasks read from other nodes.
+        let (is_aligned, first) = (random.random::<bool>(), random.clone());
         for topic in topics {
             let name = topic.name.ok_or("a topic without a name")?;
-            if PIPELINE_TOPICS.iter().any(|prefix| name.starts_with(prefix)) {
-                continue;
+            if is_aligned {
+                *random = first.clone();
             }
             let partitions = (0..topic.partitions.len() as i32).map(|index| {
                 let nodes = self.members.sample(random, REPLICAS).map(|it| BrokerId(*it as i32));

@@ -15,11 +15,10 @@ const PAUSE_MS: RangeInclusive<u64> = 0..=3_000;
 /// How the number of nodes changes in a round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Layout {
-    /// Three nodes that also run pipelines. None is drained, because a stateful task stops if its topics move
-    /// apart.
-    Fixed,
     /// One node grows to five, and these shrink to one, which need not be the first.
-    Elastic,
+    FromOne,
+    /// Three nodes grow to five, and shrink to the first three again, whose links can be cut.
+    FromThree,
 }
 
 /// Something that happens to nodes. All of them run again afterwards.
@@ -65,7 +64,7 @@ pub enum Fault {
 /// Something that the operator does over the network. `choice` selects among topics, settings or nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Command {
-    /// Assigns all partitions, except those of pipelines, to other nodes, with up to three replicas.
+    /// Assigns all partitions to other nodes, with up to three replicas.
     Move {
         choice: u16,
     },
@@ -111,18 +110,18 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Draws `count` steps, besides those that add and remove nodes. An even seed has the fixed layout.
+    /// Draws `count` steps, besides those that add and remove nodes. An even seed starts with three nodes.
     pub fn new(seed: u64, count: usize) -> Self {
-        let layout = if seed.is_multiple_of(2) { Layout::Fixed } else { Layout::Elastic };
+        let layout = if seed.is_multiple_of(2) { Layout::FromThree } else { Layout::FromOne };
         let mut planner = Planner {
             random: ChaCha8Rng::seed_from_u64(seed),
             layout,
-            members: (1..=layout.first_nodes()).collect(),
-            is_redundant: layout == Layout::Fixed,
+            members: (1..=layout.founders()).collect(),
+            is_redundant: layout.founders() >= REPLICAS,
             deck: Vec::new(),
             steps: Vec::new(),
         };
-        let resizes = if layout == Layout::Fixed { 0 } else { 2 * (NODES_MAX - 1) };
+        let resizes = 2 * (NODES_MAX - layout.founders());
         for stage in 0..=resizes {
             let until = |stage| count * stage / (resizes + 1);
             (until(stage)..until(stage + 1)).for_each(|_| planner.draw());
@@ -138,8 +137,14 @@ impl Schedule {
 
 impl Layout {
     /// The number of nodes that found the cluster.
-    pub fn first_nodes(self) -> usize {
-        if self == Self::Fixed { REPLICAS } else { 1 }
+    pub fn founders(self) -> usize {
+        if self == Self::FromThree { REPLICAS } else { 1 }
+    }
+
+    /// The number of the first nodes that are behind a proxy. They are never removed. A node that joins
+    /// cannot be behind one: it has no address for the others but the one at which it listens.
+    pub fn proxied(self) -> usize {
+        if self == Self::FromThree { REPLICAS } else { 0 }
     }
 }
 
@@ -156,9 +161,8 @@ const SHORT_FAULTS: [fn(&mut Planner) -> Option<Fault>; 6] = [
     |it| Some(Fault::Terminate { node: it.node(), ms: it.pause_ms() }),
     |it| Some(Fault::Suspend { node: it.node(), ms: 3 * it.pause_ms() }),
     |it| {
-        // A node that joins has no address for the others but the one at which it listens.
-        let has_proxy = it.layout == Layout::Fixed;
-        has_proxy.then(|| Fault::CutInbound { node: it.node(), ms: 3 * it.pause_ms() })
+        let node = *it.members[..it.layout.proxied()].choose(&mut it.random)?;
+        Some(Fault::CutInbound { node, ms: 3 * it.pause_ms() })
     },
 ];
 
@@ -219,7 +223,9 @@ impl Planner {
     }
 
     fn shrink(&mut self) {
-        let (node, fault) = (self.node(), self.fault());
+        let removable = &self.members[self.layout.proxied()..];
+        let node = *removable.choose(&mut self.random).expect("a node has joined");
+        let fault = self.fault();
         self.members.retain(|member| *member != node);
         self.is_redundant &= self.members.len() >= REPLICAS;
         self.steps.push(Step::Shrink { node, fault });
@@ -231,7 +237,7 @@ impl Planner {
     }
 
     fn drain(&mut self) -> Option<Step> {
-        let is_possible = self.layout == Layout::Elastic && self.members.len() > 1;
+        let is_possible = self.members.len() > 1;
         is_possible.then(|| Step::DrainAndUndrain { node: self.node(), fault: self.fault() })
     }
 
@@ -261,10 +267,13 @@ mod tests {
     }
 
     #[test]
-    fn elastic_cluster_grows_to_five_and_back_and_loses_no_single_copy() {
-        for seed in (1..200).step_by(2) {
-            let (mut members, mut most, mut replicas) = (vec![1], 1, 1);
-            for step in Schedule::new(seed, 30).steps {
+    fn cluster_grows_to_five_and_back_and_loses_no_single_copy() {
+        for seed in 0..200 {
+            let Schedule { layout, steps, .. } = Schedule::new(seed, 30);
+            let founders = layout.founders();
+            let mut members: Vec<_> = (1..=founders).collect();
+            let (mut most, mut replicas) = (founders, founders);
+            for step in steps {
                 match step {
                     Step::Grow => members.push(members.len() + 1),
                     Step::Shrink { node, .. } => members.retain(|member| *member != node),
@@ -276,15 +285,7 @@ mod tests {
                 }
                 (most, replicas) = (most.max(members.len()), replicas.min(members.len()));
             }
-            assert_eq!((most, members.len()), (NODES_MAX, 1), "seed {seed}");
+            assert_eq!((most, members.len()), (NODES_MAX, founders), "seed {seed}");
         }
-    }
-
-    #[test]
-    fn cluster_with_pipelines_keeps_its_nodes() {
-        let changes_nodes = |step: &Step| {
-            matches!(step, Step::Grow | Step::Shrink { .. } | Step::DrainAndUndrain { .. })
-        };
-        assert!(!Schedule::new(2, 100).steps.iter().any(changes_nodes));
     }
 }

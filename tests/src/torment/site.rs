@@ -14,7 +14,6 @@ use rdkafka::ClientConfig;
 use tempfile::TempDir;
 use vltava_node::security::setup::Setup;
 
-use super::schedule::{Layout, NODES_MAX};
 use crate::harness::broker::Addresses;
 use crate::harness::{BrokerOptions, RawClient, Tested, paths, process};
 
@@ -25,7 +24,6 @@ pub(super) const COMMAND_DEADLINE: Duration = Duration::from_mins(2);
 const PASSWORD: &str = "pencil";
 
 pub(super) struct Site {
-    pub layout: Layout,
     binary: String,
     keys: TempDir,
     /// The client settings of the first user.
@@ -76,13 +74,12 @@ impl Topic {
 }
 
 impl Site {
-    pub(super) fn new(binary: &str, layout: Layout) -> Tested<Self> {
+    pub(super) fn new(binary: &str, nodes: usize) -> Tested<Self> {
         let keys = paths::fresh("keys")?;
         let admin_settings = Setup::prepare(keys.path(), &[])?.client_settings();
-        let nodes = if layout == Layout::Fixed { layout.first_nodes() } else { NODES_MAX };
         let addresses = (0..nodes).map(|_| Addresses::choose()).collect::<Tested<_>>()?;
         let (binary, topics) = (binary.to_owned(), Mutex::default());
-        Ok(Self { layout, binary, keys, admin_settings, addresses, topics })
+        Ok(Self { binary, keys, admin_settings, addresses, topics })
     }
 
     /// Secures a broker with the keys of the cluster.

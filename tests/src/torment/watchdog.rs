@@ -47,6 +47,8 @@ impl Finding {
     fn names(&self, counter: &Counter) -> bool {
         match &self.about {
             About::Node(_) | About::Cluster => self.level == "critical",
+            // Such as rejected records, or inputs on other nodes: the pipeline should continue.
+            About::Pipeline(_) if self.level == "info" => false,
             About::Group(name)
             | About::Topic(name)
             | About::Pipeline(name)

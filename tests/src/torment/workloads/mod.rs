@@ -15,7 +15,6 @@ use std::time::Duration;
 use std::{fmt, thread};
 
 use super::message;
-use super::schedule::Layout;
 use super::site::Site;
 use crate::harness::{Failed, Tested};
 
@@ -43,15 +42,13 @@ struct Kind {
     name: &'static str,
     /// How the names of its topics, groups, pipelines and clients begin.
     prefixes: &'static [&'static str],
-    /// The only layout in which it runs.
-    layout: Option<Layout>,
     start: fn(&Site, &str) -> Started,
 }
 
 impl Kind {
-    /// A workload for all layouts, with the first prefix as its name.
+    /// A workload with the first prefix as its name.
     const fn new(prefixes: &'static [&'static str], start: fn(&Site, &str) -> Started) -> Self {
-        Self { name: prefixes[0], prefixes, layout: None, start }
+        Self { name: prefixes[0], prefixes, start }
     }
 
     fn failed(&self, failed: &Failed) -> Failed {
@@ -71,7 +68,7 @@ const KINDS: &[Kind] = &[
     Kind::new(&["recreated"], recreated::start),
     Kind::new(&["mirror-in"], mirror::start_inbound),
     Kind::new(&["mirror-out"], mirror::start_outbound),
-    Kind { layout: Some(Layout::Fixed), ..Kind::new(pipeline::PREFIXES, pipeline::start) },
+    Kind::new(pipeline::PREFIXES, pipeline::start),
 ];
 
 /// Something that must keep growing.
@@ -96,8 +93,7 @@ pub(super) struct Workloads(Vec<(&'static Kind, Box<dyn Workload>)>);
 
 impl Workloads {
     pub(super) fn start(site: &Site) -> Tested<Self> {
-        let kinds = KINDS.iter().filter(|kind| kind.layout.is_none_or(|it| it == site.layout));
-        side_by_side(kinds.map(|kind| (kind, ())), |kind, ()| (kind.start)(site, kind.name))
+        side_by_side(KINDS.iter().map(|kind| (kind, ())), |kind, ()| (kind.start)(site, kind.name))
             .map(Self)
     }
 

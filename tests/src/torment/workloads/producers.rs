@@ -14,7 +14,9 @@ use crate::torment::site::{Change, Site, Topic};
 /// Small segments, so that faults meet new and sealed ones.
 const SEGMENTS: &str = "internal.segment.bytes=100000";
 
-/// A producer for all partitions of a topic. Other workloads use it as their input.
+pub(super) const PRODUCERS: u32 = 2;
+
+/// Producers for all partitions of a topic. Other workloads use them as their input.
 pub(super) struct Producers {
     pub topic: Topic,
     load: Load,
@@ -48,7 +50,7 @@ impl Producers {
         let (topics, partitions) = (vec![topic.name.clone()], Arc::clone(&topic.partitions));
         let load = Load::start_with(
             config,
-            &Shape { topics, partitions, producers: 2, pause: 2 * PAUSE },
+            &Shape { topics, partitions, producers: PRODUCERS, pause: 2 * PAUSE },
         )?;
         let is_idempotent = config.get("enable.idempotence") == Some("true");
         Ok(Self { audit: Audit { bootstrap, topic: topic.clone(), is_idempotent }, topic, load })

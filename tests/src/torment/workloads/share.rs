@@ -178,7 +178,7 @@ mod tests {
 
     const PLACE: Place = (0, 3);
     const RECORD: Acknowledged =
-        Acknowledged { topic: 0, partition: 0, offset: 3, producer: 1, number: 2 };
+        Acknowledged { topic: 0, partition: 0, offset: 3, producer: 1, number: 2, delay_ms: 0 };
 
     fn accepted() -> Ledger {
         let mut ledger = Ledger::default();

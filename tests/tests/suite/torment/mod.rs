@@ -1,14 +1,10 @@
 //! A short round of [`vltava_tests::torment`]. The program `torment_cluster` runs long ones.
 
 use vltava_tests::harness::{Suite, Tested};
-use vltava_tests::torment::schedule::Schedule;
+use vltava_tests::torment::schedule::{Command, Fault, Layout, Schedule, Step};
 use vltava_tests::torment::{self, Binaries};
 
 use crate::suite::{BINARY, PIPELINES_BINARY};
-
-/// Balances leaders, recreates a topic during a SIGKILL, and moves partitions during a SIGTERM.
-const SEED: u64 = 4;
-const STEPS: usize = 3;
 
 pub(super) fn add(suite: &mut Suite) {
     // It checks for progress, which nodes cannot make while other tests take the processor.
@@ -17,5 +13,13 @@ pub(super) fn add(suite: &mut Suite) {
 
 fn short_round() -> Tested {
     let binaries = Binaries { vltava: BINARY, pipelines: PIPELINES_BINARY };
-    torment::run(binaries, &Schedule::new(SEED, STEPS))
+    let steps = vec![
+        Step::Command(Command::BalanceLeaders, None),
+        Step::Command(Command::RecreateTopics, Some(Fault::Kill { node: 2, ms: 2730 })),
+        Step::Command(
+            Command::Move { choice: 51448 },
+            Some(Fault::Terminate { node: 1, ms: 2590 }),
+        ),
+    ];
+    torment::run(binaries, &Schedule { seed: 0, layout: Layout::FromThree, steps })
 }
