@@ -9,7 +9,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::{Encodable, Request};
 use vltava_metadata::config::resource::DEAD_LETTER_TOPIC;
-use vltava_metadata::config::topic::DEAD_LETTERS_ENABLED;
+use vltava_metadata::config::topic::{DEAD_LETTERS_ENABLED, PLACEMENT_FOLLOWS};
 use vltava_tests::harness::http::request;
 use vltava_tests::harness::{
     Broker, RawBatch, RawClient, Tested, eventually, now_ms, requests, until,
@@ -26,6 +26,7 @@ use crate::suite::share_groups::consumer::{Consumer, REJECT};
 
 pub(super) const TESTS: &[BrokerTest] = &[
     ("right_to_all_topics_does_not_change_internal_ones", internal_topics),
+    ("right_to_all_topics_does_not_move_them_by_a_setting", placement),
     ("dead_letters_are_copied_with_the_rights_of_their_owner", dead_letters),
     ("reset_of_a_similar_name_keeps_the_state_of_a_pipeline", similar_pipeline),
     ("denied_write_is_reported_without_text_of_the_client", denied_write),
@@ -84,6 +85,27 @@ fn internal_topics(broker: &Broker) -> Tested {
     rules.allow(CLUSTER, ALTER)?;
     // No right allows the retention or the partitions, with which a pipeline would lose its state.
     assert_eq!(change()?, [0, 40, 17, 0]);
+    Ok(())
+}
+
+fn placement(broker: &Broker) -> Tested {
+    let user = new_user(broker)?;
+    let mut rules = Rules::of(broker, &user)?;
+    rules.allow(TOPIC, ALL)?;
+    let client = &mut connect_as(broker, &user)?;
+    let followed = requests::create_topic(client, "bills", 1, &[])?;
+    let existing = requests::create_topic(client, "payments", 1, &[])?;
+    let setting = [(PLACEMENT_FOLLOWS, followed.as_str())];
+    let create = requests::create_topic_request(&requests::unique("refunds"), 1, &setting);
+    let mut follow = || -> Tested<[i16; 2]> {
+        Ok([
+            client.call(7, &create)?.topics[0].error_code,
+            set_config(client, (TOPIC, &existing), PLACEMENT_FOLLOWS, &followed)?,
+        ])
+    };
+    assert_eq!(follow()?, [31; 2]);
+    rules.allow(CLUSTER, ALTER)?;
+    assert_eq!(follow()?, [0; 2]);
     Ok(())
 }
 
