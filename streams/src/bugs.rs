@@ -62,6 +62,16 @@ pub(crate) enum Bug {
     TableKeptOverDropped,
     /// A task notes in its state that it has read its global tables, but appends no entry for that.
     TablesReadNotWritten,
+    /// A task without a changelog continues although another node has created one.
+    BothExecutorsRun,
+    /// A task without a position in its changelog starts at the offset from the start of its process.
+    StaleStartOffset,
+    /// A task reads on after a reset before it has replaced the operator's offsets by its own.
+    ResetAppliedTwice,
+    /// A task without input reports that its readers need not wait for its event time.
+    IdleTaskReleasesEventTime,
+    /// A new leader does not restore the newest event time that its task has read.
+    ClocksNotRestored,
 }
 
 #[cfg(test)]
@@ -102,6 +112,11 @@ impl Bug {
         Self::OthersForgotten,
         Self::OthersTimersDropped,
         Self::TableKeptOverDropped,
+        Self::BothExecutorsRun,
+        Self::StaleStartOffset,
+        Self::ResetAppliedTwice,
+        Self::IdleTaskReleasesEventTime,
+        Self::ClocksNotRestored,
         Self::TablesReadNotWritten,
     ];
 }

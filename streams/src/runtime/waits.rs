@@ -51,6 +51,8 @@ pub enum WaitReason {
     Output,
     /// The output topic does not exist, and cannot be created.
     MissingOutput,
+    /// The task reads it, and needs the coordinator of the pipeline's group to know where it starts.
+    Coordinator,
     /// It is the changelog from which the task restores its state.
     Restore,
     /// Another task reads it, and writes to this one. Time does not pass that task.
@@ -59,7 +61,7 @@ pub enum WaitReason {
 
 impl WaitReason {
     /// All reasons.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::NoLeader,
         Self::Unreachable,
         Self::Unreadable,
@@ -67,6 +69,7 @@ impl WaitReason {
         Self::Changelog,
         Self::Output,
         Self::MissingOutput,
+        Self::Coordinator,
         Self::Restore,
         Self::Writer,
     ];
@@ -81,6 +84,7 @@ impl WaitReason {
             Self::Changelog => "changelog",
             Self::Output => "output",
             Self::MissingOutput => "missing_output",
+            Self::Coordinator => "coordinator",
             Self::Restore => "restore",
             Self::Writer => "writer",
         }
@@ -116,6 +120,9 @@ impl fmt::Display for Wait {
             WaitReason::Changelog => write!(f, "the changelog {tp} accepts no records"),
             WaitReason::Output => write!(f, "the output {tp} accepts no records"),
             WaitReason::MissingOutput => write!(f, "the output topic {topic} cannot be created"),
+            WaitReason::Coordinator => {
+                write!(f, "the coordinator with the offset of {tp} does not respond")
+            }
             WaitReason::Restore => write!(f, "state is being restored from {tp}"),
             WaitReason::Writer => write!(f, "the task that reads {tp} holds back event time"),
         }
