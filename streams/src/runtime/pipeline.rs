@@ -312,12 +312,9 @@ impl Pipeline {
 
     /// Each input topic, with the name of the changelog whose leaders read it. That topic may not exist.
     pub fn changelogs_by_input(&self) -> Vec<(TopicName, TopicName)> {
-        let (program, mut pairs) = (self.program(), Vec::new());
-        for first in program.first_topics() {
-            let log = crate::state::changelog::name_of(program.name(), &first);
-            pairs.extend(program.read_with(&first).iter().map(|it| (it.clone(), log.clone())));
-        }
-        pairs
+        let program = self.program();
+        let inputs = program.topics().into_iter();
+        inputs.map(|input| (input.clone(), program.changelog_of(&input))).collect()
     }
 
     /// What the pipeline has done so far.
