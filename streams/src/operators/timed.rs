@@ -10,6 +10,7 @@ use crate::format::json::Json;
 use crate::record::Record;
 use crate::task::chain::Chain;
 use crate::task::clocks::ClockId;
+use crate::task::outcome::EffectKind;
 use crate::task::outputs::{OutputId, Outputs};
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::topology::stream::{End, IsStream, Stream};
@@ -218,8 +219,15 @@ where
                     cx.outputs.observe(self.clock, time);
                     return next.process(record.with_timestamp(time), cx);
                 }
-                Ok(_) => (self.late, Reject::new(LATE)),
-                Err(reject) => (self.rejects, reject),
+                Ok(_) => {
+                    next.meter.late += 1;
+                    cx.outputs.trace.note(EffectKind::Late);
+                    (self.late, Reject::new(LATE))
+                }
+                Err(reject) => {
+                    cx.outputs.trace.note_rejected(reject.reason());
+                    (self.rejects, reject)
+                }
             };
         next.meter.rejects += 1;
         if let Some(output) = output {
