@@ -33,6 +33,9 @@ struct Arguments {
     /// The steps of a round, in addition to those that add and remove nodes.
     #[arg(long, default_value_t = 18)]
     steps: usize,
+    /// Run only the workload with this name, such as `pipeline`.
+    #[arg(long)]
+    only: Option<String>,
     /// Only print the steps of the first round.
     #[arg(long)]
     dry_run: bool,
@@ -63,7 +66,8 @@ fn run(arguments: &Arguments) -> Tested {
         return Ok(());
     }
     for seed in first.. {
-        report::capture(|| torment::run(binaries, &Schedule::new(seed, arguments.steps)))?;
+        let schedule = Schedule::new(seed, arguments.steps);
+        report::capture(|| torment::run(binaries, &schedule, arguments.only.as_deref()))?;
         if Instant::now() >= end {
             println!("seeds {first} to {seed} passed");
             break;

@@ -40,25 +40,26 @@ pub struct Binaries<'a> {
     pub pipelines: &'a str,
 }
 
-/// Runs one round on a new cluster, and prints its steps and what each workload has done.
+/// Runs one round on a new cluster, and prints its steps and what each workload has done. With
+/// `only`, the workload with that name runs alone.
 ///
 /// Errors: a check has failed. The error names the directory with the logs of the nodes.
-pub fn run(binaries: Binaries<'_>, schedule: &Schedule) -> Tested {
+pub fn run(binaries: Binaries<'_>, schedule: &Schedule, only: Option<&str>) -> Tested {
     let Schedule { seed, layout, steps } = schedule;
     println!("seed {seed}: {layout:?}, {} steps", steps.len());
     let joining = steps.iter().filter(|step| **step == Step::Grow).count();
     let site = Arc::new(Site::new(binaries.vltava, layout.founders() + joining)?);
     let mut nodes = Nodes::start(binaries.pipelines, &site, *layout)?;
-    run_on(&site, &mut nodes, steps).map_err(|failed| {
+    run_on(&site, &mut nodes, steps, only).map_err(|failed| {
         let saved = nodes.save_logs(*seed).map(|path| path.display().to_string());
         let logs = saved.unwrap_or_else(|failed| format!("not saved: {}", message(&failed)));
         Failed::from(format!("seed {seed}: {}\nlogs: {logs}", message(&failed)))
     })
 }
 
-fn run_on(site: &Arc<Site>, nodes: &mut Nodes, steps: &[Step]) -> Tested {
+fn run_on(site: &Arc<Site>, nodes: &mut Nodes, steps: &[Step], only: Option<&str>) -> Tested {
     let begun = Instant::now();
-    let workloads = Arc::new(Workloads::start(site)?);
+    let workloads = Arc::new(Workloads::start(site, only)?);
     let watchdog = watchdog::start(Arc::clone(site), Arc::clone(&workloads));
     let mut round = Round { site, nodes, workloads: &workloads, watchdog: &watchdog };
     round.await_progress()?;

@@ -98,8 +98,12 @@ pub(super) type Progress = BTreeMap<Counter, u64>;
 pub(super) struct Workloads(Vec<(&'static Kind, Box<dyn Workload>)>);
 
 impl Workloads {
-    pub(super) fn start(site: &Site) -> Tested<Self> {
-        side_by_side(KINDS.iter().map(|kind| (kind, ())), |kind, ()| (kind.start)(site, kind.name))
+    pub(super) fn start(site: &Site, only: Option<&str>) -> Tested<Self> {
+        if let Some(name) = only.filter(|name| KINDS.iter().all(|kind| kind.name != *name)) {
+            return Err(format!("there is no workload {name}").into());
+        }
+        let kinds = KINDS.iter().filter(|kind| only.is_none_or(|name| kind.name == name));
+        side_by_side(kinds.map(|kind| (kind, ())), |kind, ()| (kind.start)(site, kind.name))
             .map(Self)
     }
 

@@ -21,5 +21,5 @@ fn short_round() -> Tested {
             Some(Fault::Terminate { node: 1, ms: 2590 }),
         ),
     ];
-    torment::run(binaries, &Schedule { seed: 0, layout: Layout::FromThree, steps })
+    torment::run(binaries, &Schedule { seed: 0, layout: Layout::FromThree, steps }, None)
 }
