@@ -294,3 +294,28 @@ fn planted_bugs_of_the_trace_are_caught() {
         assert!(is_caught, "{bug:?}");
     }
 }
+
+#[test]
+fn event_time_names_late_and_rejected_records() {
+    let app = Topology::new("why");
+    app.stream("in", (utf8(), utf8()))
+        .timed("at", Duration::ZERO, |it| {
+            it.value.parse().map(Timestamp).map_err(|_| Reject::new("no time"))
+        })
+        .drop_rejects()
+        .to("out");
+    let mut driver = TestDriver::new(app.build().unwrap());
+    for (offset, value, kind, reason) in [
+        (0, "50", EffectKind::Written, None),
+        (1, "49", EffectKind::Late, None),
+        (2, "soon", EffectKind::Rejected, Some("no time")),
+    ] {
+        driver.send("in", TestRecord::new("a", value));
+        let Outcome::Processed(effects) = driver.why("in", 0, offset) else { panic!("{value}") };
+        assert!(
+            effects.iter().map(|it| (it.kind, it.reason.as_deref())).eq([(kind, reason)]),
+            "{effects:?}"
+        );
+    }
+    assert_eq!(driver.meters()[1].late, 1);
+}

@@ -144,13 +144,13 @@ fn why_names_the_operator() -> Tested {
     let broker = Broker::start(BrokerOptions::new(PIPELINES_BINARY).argument("--counts"))?;
     send(&broker, "k:1 0\nk:1 0\nk:1 7\n")?;
     let rejected = format!("try_map-1 rejected it: {REASON}");
-    let letter = format!("try_map-1 wrote to {REFUSED}");
+    let letter = [format!("try_map-1 wrote to {REFUSED}"), format!("{REFUSED}/0/0 1 7")];
     let counted = [format!("to-4 wrote to {COUNTED}"), format!("{COUNTED}/0/0 ")];
     let stored = |node| format!("it went into the state of {node}");
     let dropped = || "seen (dedup) dropped it".to_owned();
     let passed = "repartition-2 passed it to another task".to_owned();
     for (pipeline, offset, effects) in [
-        (NUMBERS, 2, vec![rejected, letter]),
+        (NUMBERS, 2, [&[rejected][..], &letter].concat()),
         (
             COUNTS,
             0,
@@ -161,8 +161,7 @@ fn why_names_the_operator() -> Tested {
         (SECONDS, 1, vec![passed, stored("a-second (window)")]),
     ] {
         eventually(&format!("{pipeline} explains offset {offset} with {effects:?}"), || {
-            let mut lines = lines(&broker, &["why", pipeline, &format!("{NUMBERS}/0/{offset}")])?;
-            lines.retain(|line| *line != format!("{REFUSED}/0/0 1 7"));
+            let lines = lines(&broker, &["why", pipeline, &format!("{NUMBERS}/0/{offset}")])?;
             let mut pairs = lines[1..].iter().zip(&effects);
             Ok(lines.len() == effects.len() + 1
                 && pairs.all(|(line, start)| line.starts_with(start)))
