@@ -17,6 +17,7 @@ pub(crate) const TESTS: &[PlainTest] = &[
     ("status_is_printed_as_json", printed_as_json),
     ("state_stores_are_printed", state_stores_are_printed),
     ("reset_deletes_the_state", reset_deletes_the_state),
+    ("reset_that_skips_records_keeps_their_results", skipping_reset_keeps_results),
     ("missing_pipeline_is_named", missing_pipeline_is_named),
 ];
 
@@ -187,6 +188,26 @@ fn reset_deletes_the_state() -> Tested {
     let reset = ["pipeline", "reset", NUMBERS, "--to-earliest", "--drop-outputs"];
     let refused = run(&[&reset[..], &bootstrap, &["--admin", broker.admin()]].concat(), "")?;
     assert!(refused.stderr.contains("record by record"), "{}", refused.stderr);
+    Ok(())
+}
+
+fn skipping_reset_keeps_results() -> Tested {
+    let broker = Broker::start(BrokerOptions::new(PIPELINES_BINARY).argument("--counts"))?;
+    send(&broker, "k:5 0\nk:5 1\n")?;
+    let finished = lines(&broker, &["finish", COUNTS])?;
+    assert_eq!(finished, ["counts has processed its input, and closed the windows up to now"]);
+    fails(&["finish", COUNTS, "--until", "2999-01-01"], broker.admin(), "in the future")?;
+    let reset = |arguments: &[&str]| {
+        let addresses = ["--bootstrap", broker.bootstrap(), "--admin", broker.admin()];
+        run(&[&["pipeline", "reset", "--to-latest"], arguments, &addresses].concat(), "")
+    };
+    let refused = reset(&[COUNTS, "--drop-outputs"])?;
+    assert!(!refused.status.success() && refused.stderr.contains("--force"), "{}", refused.stderr);
+    assert_eq!(document(&broker, &["describe", COUNTS])?["state"], "running");
+    let options = ["--from-beginning", "--max", "2", "--format", "%o"];
+    assert_eq!(on(&broker, &[&["consume", COUNTED][..], &options].concat(), "")?, "0\n1\n");
+    let cut = reset(&[SECONDS])?;
+    assert!(cut.status.success() && cut.stderr.contains("vltava.partial"), "{}", cut.stderr);
     Ok(())
 }
 
