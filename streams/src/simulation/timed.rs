@@ -4,11 +4,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use rand::SeedableRng;
+use rand_chacha::ChaCha8Rng;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::partitioner::partition_of_key;
 
 use super::checker::Plain;
-use super::programs::Found;
+use super::programs::{Found, Program};
+use super::{draw_program, run};
+use crate::bugs::{Bug, plant};
 use crate::task::chain::Root;
 use crate::{Stream, Utf8, tumbling, utf8};
 
@@ -23,10 +27,10 @@ fn number_of(value: &str) -> i64 {
     value.split(':').next().and_then(|number| number.parse().ok()).unwrap_or_default()
 }
 
-/// Records are 20 minutes apart, and each is up to four hours behind.
+/// Records are 20 minutes apart, and each is up to five hours behind.
 fn time_of(value: &str) -> i64 {
     let number = number_of(value);
-    FIRST_MS + (number - number * 7919 % 13) * HOUR_MS / 3
+    FIRST_MS + (number - number.pow(3) % 17) * HOUR_MS / 3
 }
 
 /// Counts by another key and window. Late records go to `news`.
@@ -77,4 +81,22 @@ fn compare<T: Ord + std::fmt::Debug>(
     }
     let first = found.iter().zip(&expected).find(|(found, expected)| found != expected);
     Err(format!("{} {what} instead of {}; they differ at {first:?}", found.len(), expected.len()))
+}
+
+/// Only few seeds run this program, so it has its own.
+#[test]
+fn event_time_does_not_depend_on_faults() {
+    let is_timed =
+        |seed: &u64| draw_program(&mut ChaCha8Rng::seed_from_u64(*seed)) == Program::Timed;
+    let seeds = |count| (0..u64::MAX).filter(is_timed).take(count);
+    for seed in seeds(5) {
+        assert_eq!(run(seed), Ok(()), "seed {seed}");
+    }
+    for bug in [Bug::IdleTaskReleasesEventTime, Bug::ClocksNotRestored] {
+        plant(Some(bug));
+        let caught = seeds(100).find_map(|seed| Some((seed, run(seed).err()?)));
+        plant(None);
+        println!("{bug:?}: {caught:?}");
+        assert!(caught.is_some(), "{bug:?} is not caught");
+    }
 }
