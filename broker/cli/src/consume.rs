@@ -192,7 +192,6 @@ impl Printer {
         if records.is_empty() {
             return Ok(records);
         }
-        self.reset_idle_timer();
         let wanted = usize::try_from(self.left).unwrap_or(usize::MAX).min(records.len());
         let rest = records.split_off(wanted);
         self.left -= wanted as u64;
@@ -205,6 +204,8 @@ impl Printer {
         }
         format::print(&records, &self.format).map_err(CommandError::output)?;
         self.progress.add(wanted as u64);
+        // Only now: a slow reader of the output does not make the topic idle.
+        self.reset_idle_timer();
         Ok(rest)
     }
 }
