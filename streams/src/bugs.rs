@@ -6,6 +6,13 @@
 /// A bug that the simulator must find.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Bug {
+    /// What a timer emits is an effect of the record before it. This and the next two are found by the model
+    /// of `TestDriver::why`.
+    TimerOutputTraced,
+    /// A record is explained although some of its effects were pushed out of the trace.
+    PartialTraceBelieved,
+    /// A record that has failed keeps the effects that were rolled back.
+    RolledBackEffectsTraced,
     /// Outputs are sent when their entry is appended, not when it is committed.
     OutputBeforeCommit,
     /// A task keeps its state when it loses its leadership, though some of it may not be in the changelog.
@@ -62,6 +69,12 @@ pub(crate) enum Bug {
     TableKeptOverDropped,
     /// A task notes in its state that it has read its global tables, but appends no entry for that.
     TablesReadNotWritten,
+    /// A task without a changelog continues although another node has created one.
+    BothExecutorsRun,
+    /// A task without a position in its changelog starts at the offset from the start of its process.
+    StaleStartOffset,
+    /// A task reads on after a reset before it has replaced the operator's offsets by its own.
+    ResetAppliedTwice,
     /// A task without input reports that its readers need not wait for its event time.
     IdleTaskReleasesEventTime,
     /// A new leader does not restore the newest event time that its task has read.
@@ -106,6 +119,9 @@ impl Bug {
         Self::OthersForgotten,
         Self::OthersTimersDropped,
         Self::TableKeptOverDropped,
+        Self::BothExecutorsRun,
+        Self::StaleStartOffset,
+        Self::ResetAppliedTwice,
         Self::IdleTaskReleasesEventTime,
         Self::ClocksNotRestored,
         Self::TablesReadNotWritten,

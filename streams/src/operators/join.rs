@@ -6,6 +6,7 @@ use crate::buffer::Buffer;
 use crate::format::Format;
 use crate::record::Record;
 use crate::task::chain::Chain;
+use crate::task::outcome::EffectKind;
 use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::topology::stream::Stream;
@@ -122,6 +123,7 @@ where
         self.out.clear();
         if !(self.write)(record.shorten(), found, &mut self.out) {
             next.meter.dropped += 1;
+            cx.outputs.trace.note(EffectKind::NoMatch);
             return Ok(());
         }
         let bytes = self.out.get();

@@ -30,10 +30,12 @@ impl StatefulExecutor {
         let is_restoring = !is_active && self.leadership.epoch().is_some();
         let is_reading = is_active && !self.pipeline.is_paused() && !self.is_stopped();
         let mut causes = Vec::new();
-        if is_restoring {
+        if is_restoring && self.start.needs_coordinator {
+            causes.push(Cause::new(WaitReason::Coordinator, &first.tp, 0));
+        } else if is_restoring && !self.start.is_reset() {
             causes.push(Cause::new(WaitReason::Restore, &first.led(), 0));
-        } else if is_active {
-            self.list_writes(&first.led(), &mut causes);
+        } else if is_active || is_restoring {
+            self.list_writes(&first.led(), is_reading, &mut causes);
         }
         if is_reading {
             causes.extend(self.slowest_writer());
@@ -46,15 +48,15 @@ impl StatefulExecutor {
     }
 
     /// Lists what the task has written, and is not committed.
-    fn list_writes(&self, log: &TopicPartition, causes: &mut Vec<Cause>) {
+    fn list_writes(&self, log: &TopicPartition, is_reading: bool, causes: &mut Vec<Cause>) {
         if !self.steps.are_committed() {
             causes.push(Cause::new(WaitReason::Changelog, log, self.steps.committed() as i64));
         }
         if let Some(output) = self.delivery.oldest() {
             causes.push(Cause::new(WaitReason::Output, &output.tp, output.first));
         }
-        // Topics are looked up before an entry is written.
-        let unknown = self.task.unknown_topics().next().filter(|_| self.has_changes);
+        // Topics are looked up before a read, and before an entry is written.
+        let unknown = self.task.unknown_topics().next().filter(|_| is_reading || self.has_changes);
         causes.extend(unknown.map(Cause::missing_output));
     }
 }
