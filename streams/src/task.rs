@@ -472,7 +472,8 @@ impl StreamTask {
         let Outputs { upstream, time_max, state, .. } = &self.outputs;
         let is_released = planted(Bug::IdleTaskReleasesEventTime);
         let time_max = if is_released { *time_max } else { self.time_max() };
-        // Records that its writers still emit may pass through this task, and so may those that `timed` accepts.
+        // Records that its writers still emit may pass through this task, and so may those that `timed`
+        // accepts.
         let due = state.next_due.map_or(i64::MAX, |due| due.0).min(time_max.0.saturating_add(1));
         let due = if planted(Bug::IdleThoughDue) { i64::MAX } else { due };
         let inputs = self.inputs.iter().filter(|input| !is_repartition(&input.source.topic));

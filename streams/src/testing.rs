@@ -251,8 +251,8 @@ impl TestDriver {
         inputs.filter_map(|topic| program.read_with(&program.written_from(topic)?).first())
     }
 
-    /// Does what watermarks do for event time, once all records are processed. Returns whether any task's time
-    /// or its limit has changed.
+    /// Does what watermarks do for event time, once all records are processed. Returns whether any task's
+    /// time or its limit has changed.
     fn follow_writers(&mut self) -> bool {
         let mut has_changed = false;
         for key in self.tasks.keys().cloned().collect::<Vec<_>>() {

@@ -9,12 +9,12 @@ use crate::windows::zone::{Zone, ZoneError};
 
 pub(crate) mod zone;
 
-/// The least distance between the starts of windows in a time zone. Shorter ones would not fit the hour that a
-/// local clock repeats.
+/// The least distance between the starts of windows in a time zone. Shorter ones would not fit the hour that
+/// a local clock repeats.
 const ZONED_ADVANCE_MS_MIN: i64 = 3_600_000;
 
-/// The header of a window's result that may lack records: see [`Record::is_partial`](crate::Record::is_partial).
-/// Its value is `true`.
+/// The header of a window's result that may lack records: see
+/// [`Record::is_partial`](crate::Record::is_partial). Its value is `true`.
 pub const PARTIAL_HEADER: &str = "vltava.partial";
 /// The header of a window's result: `start/end`, in milliseconds since 1970.
 pub const WINDOW_HEADER: &str = "vltava.window";

@@ -45,12 +45,12 @@ impl Pipeline {
     /// Ends a backfill: declares that the input topics now have all records before `until`, by default the
     /// present. The tasks on all nodes process everything that the topics contain, then advance their time to
     /// `until`, which closes the windows and runs the timers up to then. Returns when all resulting outputs
-    /// are committed.
+    /// are committed. It does not wait for sinks.
     ///
     /// The pipeline keeps running. From now on, records before `until` are late, until it is reset.
     ///
-    /// Blocks for up to `timeout`, plus some seconds if a node does not respond, so do not call it on an async
-    /// worker.
+    /// Blocks for up to `timeout`, plus some seconds if a node does not respond, so do not call it on an
+    /// async worker.
     pub fn finish(&self, until: Option<Timestamp>, timeout: Duration) -> Result<(), FinishError> {
         let now = self.access().now();
         let until = until.unwrap_or(now);
@@ -106,9 +106,9 @@ impl Pipeline {
         }
     }
 
-    /// Notifies all tasks that they skip the records before `start`, or none. They mark the results of windows
-    /// that began earlier as [partial](crate::Record::is_partial). Call this after a [reset](Self::reset),
-    /// while the pipeline is still paused. Blocks like a query.
+    /// Notifies all tasks that they skip the records before `start`, or none. They mark the results of
+    /// windows that began earlier as [partial](crate::Record::is_partial). Call this after a
+    /// [reset](Self::reset), while the pipeline is still paused. Blocks like a query.
     pub fn mark_start(&self, start: Option<Timestamp>) -> Result<(), QueryError> {
         let program = self.program();
         let is_default = start.is_none() && program.start() == Start::Beginning;
@@ -127,7 +127,8 @@ impl Pipeline {
     }
 }
 
-/// Commits the program's start for each topic that has no committed offset at all, and adds it to `committed`.
+/// Commits the program's start for each topic that has no committed offset at all, and adds it to
+/// `committed`.
 pub(super) fn commit_start(
     program: &Program,
     access: &dyn LogAccess,

@@ -129,7 +129,8 @@ impl Program {
         self.input_time(topic) == InputTime::LookedUp
     }
 
-    /// Whether a topic's records come before those of the other inputs of its task, whatever their timestamps.
+    /// Whether a topic's records come before those of the other inputs of its task, whatever their
+    /// timestamps.
     pub(crate) fn is_read_first(&self, topic: &TopicName) -> bool {
         self.timing.first.contains(topic)
     }

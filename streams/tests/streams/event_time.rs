@@ -54,7 +54,8 @@ fn day_of(time: i64) -> (i64, i64) {
     (midnight(day), midnight(day + 1))
 }
 
-/// The same records in any interleaving of their partitions, with pauses, fail-overs and updates of the table.
+/// The same records in any interleaving of their partitions, with pauses, fail-overs and updates of the
+/// table.
 #[test]
 fn windows_equal_a_plain_loop_in_any_interleaving() {
     for seed in 0..60 {

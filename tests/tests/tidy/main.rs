@@ -202,6 +202,7 @@ fn only_listed_files_of_the_product_read_the_environment() {
         "broker/cli/src/user.rs",
         "broker/node/src/telemetry/otlp.rs",
         "broker/src/process.rs",
+        "streams/src/windows/zone.rs",
     ];
     let test_modules =
         ["broker/cli/src/docs.rs", "broker/cli/src/mirror/tests.rs", "streams/src/simulation.rs"];
