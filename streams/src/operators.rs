@@ -7,6 +7,7 @@ mod association_rules;
 mod branch;
 mod clusters;
 mod dedup;
+mod disorder;
 pub(crate) mod encryption;
 mod filter;
 mod flat_map;

@@ -2,6 +2,7 @@
 
 use vltava_protocol::ids::Timestamp;
 
+use super::disorder::Disorder;
 use super::{Next, Operator};
 use crate::format::Format;
 use crate::record::{RawRecord, Record};
@@ -16,7 +17,8 @@ impl<C: Chain> Stream<C> {
     /// Sorts records by timestamp. After [`group_by`](Stream::group_by), records arrive from several tasks,
     /// in any order. So each record waits until all these tasks have passed its timestamp, which takes about
     /// a tenth of a second longer. After [`timed`](Stream::timed), it also waits for the disorder. A record
-    /// that arrives even later is emitted at once.
+    /// that arrives even later is emitted at once, and counted as
+    /// [out of order](crate::NodeStatus::out_of_order) if a newer one of its key was emitted before it.
     ///
     /// A [pattern](Stream::pattern) sorts its records itself. Use this for closures that depend on the order,
     /// for example in [`process`](Stream::process) and [`reduce`](Stream::reduce), and for operators that
@@ -31,6 +33,7 @@ impl<C: Chain> Stream<C> {
         let operator = InOrder {
             formats: self.chain.formats(),
             waiting: Waiting::new(self.chain.delay_ms()),
+            disorder: Disorder::default(),
             store: store.to_owned(),
         };
         self.then("in_order", operator).keeping_values(store, C::Value::NAME)
@@ -92,6 +95,7 @@ impl Waiting {
 struct InOrder<K, V> {
     formats: (K, V),
     waiting: Waiting,
+    disorder: Disorder,
     store: String,
 }
 
@@ -116,6 +120,7 @@ impl<K: Format, V: Format> Operator<K, V> for InOrder<K, V> {
         if self.waiting.hold(&record.raw(), cx.outputs) {
             return Ok(());
         }
+        self.disorder.observe(&record.raw(), next.meter);
         next.process(record, cx)
     }
 
@@ -127,6 +132,7 @@ impl<K: Format, V: Format> Operator<K, V> for InOrder<K, V> {
     ) -> Result<bool, Fault> {
         let Some(batch) = self.waiting.take(timer, cx.outputs) else { return Ok(false) };
         let Some(raw) = cx.origin.in_batch(&batch) else { return Ok(true) };
+        self.disorder.observe(&raw, next.meter);
         next.process_due(next.record(self.formats, raw)?, cx)?;
         Ok(true)
     }

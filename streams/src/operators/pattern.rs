@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use vltava_protocol::ids::Timestamp;
 
+use super::disorder::Disorder;
 use super::in_order::Waiting;
 use super::{Function, Next, Operator, Then};
 use crate::buffer::Buffer;
@@ -36,6 +37,10 @@ impl<C: Chain> Stream<C> {
     /// emitted with the key of the records, the time at which the match was complete, and a
     /// [window](Record::window) from its first record to its last. If `write` writes nothing, nothing is
     /// emitted.
+    ///
+    /// A record that is written after a newer one of its key was matched is too late to be sorted. It is
+    /// matched as it arrives, and counted as [out of order](crate::NodeStatus::out_of_order). After
+    /// [`timed`](Stream::timed), records wait for its `disorder`, and matches do not depend on when they arrive.
     ///
     /// After a match, the next one starts after it: see [`Pattern::after_match`]. `store` names the store,
     /// as in [`Stream::aggregate`]. If the program's pattern has changed, partial matches of the old one are
@@ -94,6 +99,7 @@ impl<C: Chain> Stream<C> {
             timed_out: None,
             delay_ms: self.chain.delay_ms(),
             waiting: Waiting::new(self.chain.delay_ms()),
+            disorder: Disorder::default(),
             store: store.to_owned(),
             prefix: Vec::new(),
         };
@@ -132,6 +138,7 @@ pub struct FindPattern<K: Format, V: Format, V2, F> {
     timed_out: Option<OutputId>,
     delay_ms: i64,
     waiting: Waiting,
+    disorder: Disorder,
     store: String,
     prefix: Vec<u8>,
 }
@@ -147,6 +154,7 @@ impl<K: Format, V: Format, V2: Clone, F: Clone> Clone for FindPattern<K, V, V2, 
             timed_out: self.timed_out,
             delay_ms: self.delay_ms,
             waiting: self.waiting.clone(),
+            disorder: self.disorder.clone(),
             store: self.store.clone(),
             prefix: self.prefix.clone(),
         }
@@ -225,6 +233,7 @@ where
     ) -> Result<(), Fault> {
         let raw = record.raw();
         let key = raw.key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
+        self.disorder.observe(&raw, next.meter);
         let (key_prefix, head) = self.open(key, next, cx.outputs);
         let pattern = self.pattern.clone();
         let mut search =

@@ -74,6 +74,10 @@ pub struct NodeStatus {
     /// Equal keys can be in several partitions because their producers have different partitioners.
     #[serde(default, skip_serializing_if = "is_none")]
     pub scattered: u64,
+    /// For `pattern` and `in_order`: records that were processed after a newer one of their key, because they
+    /// arrived too late to be sorted. There may be more: only recent keys are compared.
+    #[serde(default, skip_serializing_if = "is_none")]
+    pub out_of_order: u64,
     /// The average time for a record in this operator, in microseconds, without later ones. One record in 64
     /// is measured.
     pub micros: f64,
@@ -215,6 +219,7 @@ impl PipelineStatus {
             faults: meter.faults,
             dropped: meter.dropped,
             scattered: scattered[at],
+            out_of_order: meter.out_of_order,
             micros: micros(at, meter),
         });
         Self {

@@ -110,6 +110,8 @@ pub struct Meter {
     pub faults: u64,
     /// Records for which a join has emitted nothing, because they found no match.
     pub dropped: u64,
+    /// Records that `pattern` or `in_order` has processed after a newer one of their key; at least so many.
+    pub out_of_order: u64,
     /// Records whose processing time was measured. The time includes all later nodes.
     pub timed: u64,
     /// The sum of the measured times, in nanoseconds.
@@ -162,6 +164,7 @@ impl Meter {
             rejects,
             faults,
             dropped,
+            out_of_order,
             timed,
             spent_ns,
             not_kafkas,
@@ -172,6 +175,7 @@ impl Meter {
         sum.rejects += rejects;
         sum.faults += faults;
         sum.dropped += dropped;
+        sum.out_of_order += out_of_order;
         sum.timed += timed;
         sum.spent_ns += spent_ns;
         sum.not_kafkas += not_kafkas;

@@ -14,6 +14,7 @@ use crate::ms;
 
 mod flink;
 mod nexmark;
+mod order;
 
 type Text = Pattern<Utf8, Utf8>;
 
