@@ -281,6 +281,14 @@ fn describe(
             ))?;
         }
     }
+    for node in status.nodes.iter().filter(|node| node.out_of_order > 0) {
+        output::line(&format!(
+            "{}: at least {} arrived after newer ones of the same key, too late to be sorted. Add `timed` \
+             to the stream, with a disorder that covers the delay",
+            node.name,
+            plural(node.out_of_order, "record")
+        ))?;
+    }
     for node in status.nodes.iter().filter(|node| node.scattered > 0) {
         output::line(&format!(
             "{}: equal keys are in different partitions, for at least {}. Use the same partitioner \

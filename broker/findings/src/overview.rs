@@ -213,6 +213,7 @@ fn add(whole: &mut PipelineStats, part: &PipelineStats) {
     whole.scattered.extend(part.scattered.iter().cloned());
     whole.scattered.sort_unstable();
     whole.scattered.dedup();
+    whole.out_of_order += part.out_of_order;
     whole.p50_us = whole.p50_us.max(part.p50_us);
     whole.p99_us = whole.p99_us.max(part.p99_us);
     if whole.reasons.is_empty() {

@@ -274,6 +274,8 @@ pub struct PipelineStats {
     pub lost_after_reading: u64,
     /// Operators that need equal keys in one partition, and find them in several.
     pub scattered: Vec<String>,
+    /// Records that arrived too late to be sorted for a pattern or by `in_order`, since the start.
+    pub out_of_order: u64,
     /// Its topology, in the order in which the operators were added.
     pub nodes: Vec<PipelineNode>,
     pub reads: Vec<String>,

@@ -299,8 +299,11 @@ impl StatefulExecutor {
             self.end_start();
         }
         let (pipeline, source) = (self.pipeline.name(), &self.inputs.first().tp);
-        let (positions, rows_bytes) = (self.positions(), self.task.state().bytes());
-        tracing::info!(pipeline, %source, ?positions, rows_bytes, "the task is active");
+        let inputs = self.inputs.statuses().zip(self.positions());
+        let positions = inputs.map(|(status, next)| format!("{}@{}", status.tp, next.offset));
+        let positions = positions.collect::<Vec<_>>().join(",");
+        let rows_bytes = self.task.state().bytes();
+        tracing::info!(pipeline, %source, %positions, rows_bytes, "the task is active");
     }
 
     /// Queues the outputs of committed entries for delivery.

@@ -100,6 +100,9 @@ rules! {
     PipelineOffsetsBlocked [Critical]:
         "A pipeline cannot commit its offsets, because consumers have joined the group with its \
          name.",
+    PipelineOutOfOrder [Info]:
+        "Records reach a pattern or `in_order` after newer records of their key, too late to be \
+         sorted.",
     PipelineNotCopartitioned [Warning]:
         "Records with equal keys reach an operator of a pipeline from different partitions.",
     PipelineRejects [Info]:

@@ -280,6 +280,8 @@ fn pipeline_problems_are_reported_with_their_cause() {
         ]
     );
     assert_eq!(titles(&of(&taken)), ["C fulfilment cannot commit its offsets"]);
+    let found = of(&PipelineStats { out_of_order: 3, ..running.clone() });
+    assert_eq!(titles(&found), ["I fulfilment has processed at least 3 records out of order"]);
     let scattered = PipelineStats { scattered: vec!["addressed".to_owned()], ..running.clone() };
     let found = of(&scattered);
     assert_eq!(titles(&found), ["W fulfilment reads topics that are not co-partitioned"]);

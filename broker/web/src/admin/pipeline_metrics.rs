@@ -26,6 +26,9 @@ type NodeMetric = (&'static str, &'static str, fn(&vltava_streams::NodeStatus) -
 const NODE_METRICS: &[NodeMetric] = &[
     ("pipeline_node_records", "Records that an operator received", |node| node.records),
     ("pipeline_node_bytes", "Key and value bytes that an operator received", |node| node.bytes),
+    ("pipeline_node_out_of_order", "Records that arrived too late to be sorted", |node| {
+        node.out_of_order
+    }),
     ("pipeline_node_rejects", "Records that an operator rejected", |node| node.rejects),
     ("pipeline_node_faults", "Records that failed in an operator", |node| node.faults),
     ("pipeline_node_dropped", "Records that a join dropped because they found no match", |node| {
@@ -49,23 +52,28 @@ const PIPELINE_METRICS: &[PipelineMetric] = &[
     (
         "pipeline_latency_p50_seconds",
         "Median latency from the record's timestamp to its readable output",
-        |p| p.latency_us.p50 as f64 / 1e6,
+        |p| seconds(p.latency_us.p50, p.latency_us.count),
     ),
     (
         "pipeline_latency_p99_seconds",
         "99th percentile of the latency from the record's timestamp to its readable output",
-        |p| p.latency_us.p99 as f64 / 1e6,
+        |p| seconds(p.latency_us.p99, p.latency_us.count),
     ),
     ("pipeline_turnaround_p50_seconds", "Median time that a record takes in the pipeline", |p| {
-        p.turnaround_us.p50 as f64 / 1e6
+        seconds(p.turnaround_us.p50, p.turnaround_us.count)
     }),
     (
         "pipeline_turnaround_p99_seconds",
         "99th percentile of the time that a record takes in the pipeline",
-        |p| p.turnaround_us.p99 as f64 / 1e6,
+        |p| seconds(p.turnaround_us.p99, p.turnaround_us.count),
     ),
     ("pipeline_busy_seconds", "Time spent in operators", |p| p.busy_seconds),
 ];
+
+/// A quantile of `count` times. As in a summary of Prometheus, it is NaN if there are none.
+fn seconds(micros: u64, count: u64) -> f64 {
+    if count == 0 { f64::NAN } else { micros as f64 / 1e6 }
+}
 
 impl Collector for PipelineMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {

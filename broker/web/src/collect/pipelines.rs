@@ -84,6 +84,7 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
         missing.map(|missing| missing.records).sum()
     };
     let scattered = status.nodes.iter().filter(|node| node.scattered > 0);
+    let out_of_order = status.nodes.iter().map(|node| node.out_of_order).sum();
     let inputs =
         nodes.iter().filter(|node| node.input.is_none() && node.operator != "dead_letters");
     PipelineStats {
@@ -104,6 +105,7 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
         lost_after_reading: missing(|task| task.lost_after_reading),
         group_taken: status.group_taken,
         scattered: scattered.map(|node| node.name.clone()).collect(),
+        out_of_order,
         nodes,
         name: status.name,
         state: match status.state.as_str() {

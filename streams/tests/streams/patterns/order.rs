@@ -47,7 +47,12 @@ fn find(payments: &[Payment], is_timed: bool) -> (Vec<String>, u64) {
     };
     stream
         .group_by("by-card", utf8(), |payment, key| key.text(payment.key))
-        .pattern("found", |_| on("a").next(on("b")), utf8(), |found, out| out.text(&shown(&found, "ab")))
+        .pattern(
+            "found",
+            |_| on("a").next(on("b")),
+            utf8(),
+            |found, out| out.text(&shown(&found, "ab")),
+        )
         .to("out");
     let mut driver = TestDriver::new(t.build().unwrap()).partitions("in", 2);
     for Payment { at, card, value, partition } in payments {
