@@ -268,6 +268,22 @@ fn sentence(line: &str) -> String {
     format!("{first}{}.", chars.as_str().trim_end_matches('.'))
 }
 
+fn out_of_order(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
+    let (shown, records) = (name(&pipeline.name), plural(pipeline.out_of_order, "record"));
+    (pipeline.out_of_order > 0).then(|| Finding {
+        level: Level::Info,
+        rule: Rule::PipelineOutOfOrder,
+        title: format!("{shown} has processed at least {records} out of order"),
+        cause: "They arrived after newer records of the same key, so a pattern may have missed matches."
+            .to_owned(),
+        steps: vec![step(
+            "Add `timed` to the stream, with a disorder that covers the delay. To see where:",
+            commands.about("pipeline describe", &pipeline.name),
+        )],
+        about: About::Pipeline(pipeline.name.clone()),
+    })
+}
+
 fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
     let shown = name(&pipeline.name);
     let about = About::Pipeline(pipeline.name.clone());
@@ -317,21 +333,7 @@ fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
             about: about.clone(),
         });
     }
-    if pipeline.out_of_order > 0 {
-        let records = plural(pipeline.out_of_order, "record");
-        found.push(Finding {
-            level: Level::Info,
-            rule: Rule::PipelineOutOfOrder,
-            title: format!("{shown} has processed at least {records} out of order"),
-            cause: "They arrived after newer records of the same key, so a pattern may have missed matches."
-                .to_owned(),
-            steps: vec![step(
-                "Add `timed` to the stream, with a disorder that covers the delay. To see where:",
-                commands.about("pipeline describe", &pipeline.name),
-            )],
-            about: about.clone(),
-        });
-    }
+    found.extend(out_of_order(pipeline, commands));
     if !pipeline.scattered.is_empty() {
         found.push(Finding {
             level: Level::Warning,
