@@ -25,7 +25,9 @@ use crate::repartition::{Idle, Progress, RepartitionInput, is_repartition};
 use crate::state::output::OutputBatch;
 use crate::state::store::{StateStore, TableError};
 use crate::state::timers::Timer;
+use crate::task::outcome::{InputRecord, Outcome};
 use crate::task::outputs::Outputs;
+use crate::task::outputs::traced::NextId;
 use crate::task::processor::{
     Fault, FaultCause, InputBatch, Meter, Policy, Rest, Run, Stage, Stop, TaskContext,
 };
@@ -33,10 +35,12 @@ use crate::task::time::InputTime;
 
 pub(crate) mod chain;
 pub(crate) mod clocks;
+pub(crate) mod outcome;
 pub(crate) mod outputs;
 pub(crate) mod placement;
 pub(crate) mod processor;
 pub(crate) mod time;
+mod trace;
 
 /// The size to which the buffer for decompressed records shrinks after each batch.
 const SCRATCH_BYTES_KEPT_MAX: usize = 4 << 20;
@@ -134,8 +138,30 @@ impl StreamTask {
 
     /// Sets the position of a new task, or of one whose input was truncated below it.
     pub(crate) fn go_to(&mut self, input: usize, Position { offset, leader_epoch }: Position) {
+        self.outputs.trace.clear();
         let input = &mut self.inputs[input];
         (input.position, input.leader_epoch, input.rest) = (offset, leader_epoch, None);
+    }
+
+    /// What it has done with a record of an input.
+    pub(crate) fn outcome(
+        &self,
+        input: usize,
+        record: InputRecord,
+        next_id: NextId<'_>,
+    ) -> Outcome {
+        let offset = match record {
+            InputRecord::At(offset) => Some(Offset(offset)),
+            InputRecord::Passed(id) => self.outputs.trace.offset_of(input, id),
+        };
+        let Some((offset, read)) = offset.zip(self.inputs.get(input)) else {
+            return Outcome::Unknown;
+        };
+        match self.outputs.effects(input, offset, next_id) {
+            effects if !effects.is_empty() => Outcome::Processed(effects),
+            _ if offset >= read.position => Outcome::NotRead,
+            _ => Outcome::Unknown,
+        }
     }
 
     /// Why the task has stopped, if it has.
@@ -193,6 +219,9 @@ impl StreamTask {
             this.position = header.end_offset();
             return None;
         }
+        if is_repartition(&this.source.topic) {
+            self.outputs.trace.note_batch(input, header);
+        }
         let known = this.rest.take().filter(|(batch, _)| *batch == header.base_offset);
         let mut scratch = std::mem::take(&mut this.scratch);
         let is_plain = header.attributes.codec() == Some(Codec::None);
@@ -249,7 +278,7 @@ impl StreamTask {
             let mut run = Run::new(outputs, meters, policy, from);
             (run.until, run.bytes_max) = (until, *step_bytes_max);
             (run.has_watermarks, run.is_first) = (has_watermarks, is_first);
-            run.time = *time;
+            (run.input, run.time) = (input, *time);
             run.notes = notes.as_deref_mut();
             run_stage(stage, batch, &mut run);
             (run.rest, run.has_failed, run.stop)
@@ -526,7 +555,7 @@ impl StreamTask {
         &mut self.outputs.state
     }
 
-    #[cfg(test)]
+    /// The state store, for reading.
     pub(crate) fn known(&self) -> &StateStore {
         &self.outputs.state
     }

@@ -40,7 +40,8 @@ impl<C: Chain> Stream<C> {
     ///
     /// A record that is written after a newer one of its key was matched is too late to be sorted. It is
     /// matched as it arrives, and counted as [out of order](crate::NodeStatus::out_of_order). After
-    /// [`timed`](Stream::timed), records wait for its `disorder`, and matches do not depend on when they arrive.
+    /// [`timed`](Stream::timed), records wait for its `disorder`, and matches do not depend on when they
+    /// arrive.
     ///
     /// After a match, the next one starts after it: see [`Pattern::after_match`]. `store` names the store,
     /// as in [`Stream::aggregate`]. If the program's pattern has changed, partial matches of the old one are
@@ -267,7 +268,7 @@ where
             if let Some(reason) = reason {
                 next.meter.rejects += 1;
                 if let Some(output) = self.timed_out {
-                    cx.outputs.write_dead_letter(output, &raw, next.node, reason);
+                    cx.outputs.write_untraced_letter(output, &raw, next.node, reason);
                 }
                 continue;
             }

@@ -106,6 +106,8 @@ pub struct Meter {
     pub bytes: u64,
     /// Records that the user's code rejected.
     pub rejects: u64,
+    /// Those of the rejects that came too late.
+    pub late: u64,
     /// Records that failed: malformed, or the user's code panicked.
     pub faults: u64,
     /// Records for which a join has emitted nothing, because they found no match.
@@ -162,6 +164,7 @@ impl Meter {
             records,
             bytes,
             rejects,
+            late,
             faults,
             dropped,
             out_of_order,
@@ -173,6 +176,7 @@ impl Meter {
         sum.records += records;
         sum.bytes += bytes;
         sum.rejects += rejects;
+        sum.late += late;
         sum.faults += faults;
         sum.dropped += dropped;
         sum.out_of_order += out_of_order;
@@ -261,6 +265,9 @@ pub trait Processor<K: Format, V: Format>: Send {
                     run.outputs.apply_watermarks();
                 }
                 continue;
+            }
+            if run.is_first {
+                run.outputs.begin_trace(run.input, raw.offset);
             }
             run.taken.count(&raw);
             run.outputs.records += u64::from(run.is_first && run.time != InputTime::LookedUp);
@@ -406,6 +413,8 @@ pub struct Run<'r> {
     /// Counts faults at once. Other counts stay in the chain until it reports.
     pub(crate) meters: &'r mut [Meter],
     pub(crate) policy: &'r Policy,
+    /// The index of the input among those of the task.
+    pub(crate) input: usize,
     /// Records before this offset are done.
     pub(crate) from: Offset,
     /// The first record later than this, and all after it, are left for another run.
@@ -465,6 +474,7 @@ impl<'r> Run<'r> {
             outputs,
             meters,
             policy,
+            input: 0,
             from,
             until: Timestamp(i64::MAX),
             rest: None,
@@ -483,6 +493,7 @@ impl<'r> Run<'r> {
     /// Rolls back what was written for the record, then applies the policy.
     pub(crate) fn fail(&mut self, record: &RawRecord<'_>, node: ProcessorId, reason: &str) {
         self.outputs.roll_back();
+        self.outputs.trace.note_failed(node.0, reason);
         self.meters[node.0].faults += 1;
         self.has_failed = true;
         match self.policy {

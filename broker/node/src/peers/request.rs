@@ -68,6 +68,9 @@ pub enum PeerApi {
     Relay = 29,
     ListLeaders = 30,
     FindOffset = 31,
+    ConsolePipelines = 32,
+    ConsoleOutputs = 33,
+    PipelineRequest = 34,
 }
 
 /// A request to another node. Defined by the module that needs the response.
