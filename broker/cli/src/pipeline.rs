@@ -376,7 +376,7 @@ fn print_out_of_order(node: &NodeStatus) -> Result<(), CommandError> {
 /// A line with the quantiles of a time in microseconds.
 fn measured(name: &str, micros: &Quantiles) -> String {
     if micros.count == 0 {
-        return format!("{name}: no outputs on this node yet");
+        return format!("{name}: no outputs yet");
     }
     let [p50, p99, max] = [micros.p50, micros.p99, micros.max].map(|micros| match micros {
         ..10_000_000 => format!("{} ms", micros as f64 / 1000.0),
