@@ -26,6 +26,26 @@ pub(crate) enum Bug {
     SequencesNotCompacted,
     /// A compaction skips timers.
     TimersNotCompacted,
+    /// The mark of a checkpoint is written before its rows, not together with them.
+    MarkBeforeRows,
+    /// A checkpoint is used although the changelog has lost entries that it contains.
+    DivergedCheckpointUsed,
+    /// A replay from a checkpoint ignores the undelivered outputs of earlier entries.
+    OutputsBeforeCheckpointLost,
+    /// A store in memory drops its rows although the checkpoint lacks some of its entries.
+    SpilledTooEarly,
+    /// A row that is loaded from the checkpoint replaces a later change.
+    ChangedRowLoaded,
+    /// A leader deletes entries that its checkpoint lacks.
+    StartPassesCheckpoint,
+    /// A checkpoint continues at the log start after that has passed it.
+    PassedCheckpointContinued,
+    /// The first timer is not looked up in the checkpoint.
+    TimersNotRestored,
+    /// The size of a state does not include its checkpoint.
+    SizeNotRestored,
+    /// A checkpoint that cannot be read is opened again.
+    DamagedCheckpointKept,
     /// A follower that is behind treats this as silence.
     SilenceOfFollower,
     /// A suspended node treats its suspension as silence.
@@ -77,6 +97,16 @@ impl Bug {
         Self::CompactionNotCommitted,
         Self::SequencesNotCompacted,
         Self::TimersNotCompacted,
+        Self::MarkBeforeRows,
+        Self::DivergedCheckpointUsed,
+        Self::OutputsBeforeCheckpointLost,
+        Self::SpilledTooEarly,
+        Self::ChangedRowLoaded,
+        Self::StartPassesCheckpoint,
+        Self::PassedCheckpointContinued,
+        Self::TimersNotRestored,
+        Self::SizeNotRestored,
+        Self::DamagedCheckpointKept,
         Self::SilenceOfFollower,
         Self::SilenceWhileStill,
         Self::WallClock,

@@ -16,7 +16,7 @@
 //! ```text
 //! log_access, crash_notes              the log as tasks see it; records at which processes have crashed
 //! format, typed, windows, record       what closures see
-//! state                                the state of a task: store, timers, changelog
+//! state                                the state of a task: store, timers, changelog, checkpoint
 //! repartition                          topics between tasks, and their watermarks
 //! task                                 processes one partition: batches in, batches out
 //! mining, pattern                      algorithms, independent of topics and tasks
@@ -50,8 +50,9 @@
 //!
 //! - **All state is rows**: windows, timers, the task's time, pending joins. Followers apply the same rows,
 //!   so the next leader has the state already.
-//! - **State beyond the memory budget spills to an LSM tree.** It needs no write-ahead log, because it is
-//!   rebuilt from the changelog.
+//! - **Each replica keeps a checkpoint of a large state**, in an LSM tree to which a background job applies
+//!   the committed changelog. After a restart or a leader change, the task replays only the rest, and loads
+//!   the tree while it works. Beyond the memory budget, it drops the rows that the tree has.
 //! - **Time belongs to the task**, so a filter does not stop it. Timers run before the first record with a
 //!   later timestamp. After `group_by`, watermarks between the records carry the time of every writing task,
 //!   and the slowest one counts.
@@ -109,6 +110,7 @@ pub use record::{RawRecord, Record};
 pub use runtime::pipeline::{Host, Pipeline, PipelineWatch, RunError};
 pub use runtime::query::{Answered, Kept, QueryError, ROWS_MAX, StoreReader};
 pub use runtime::status::{Missing, NodeStatus, PipelineStatus, Quantiles, TaskInfo};
+pub use runtime::task_status::Restoring;
 pub use runtime::{Runtime, RuntimeConfig, TaskBudget};
 pub use state::output::OutputBatch;
 pub use task::StreamTask;

@@ -87,6 +87,16 @@ pub trait LogAccess: Send + Sync {
         Arc::default()
     }
 
+    /// Whether this node is assigned a replica of a partition. A deleted topic has none.
+    fn has_replica(&self, _: TopicId, _: PartitionIndex) -> bool {
+        true
+    }
+
+    /// Whether this node's disk has space for more than it needs to keep running.
+    fn has_space(&self) -> bool {
+        true
+    }
+
     /// Whether all other nodes of the cluster are connected.
     fn are_all_here(&self) -> bool {
         true

@@ -6,6 +6,8 @@
 //! **A closure that blocks delays only its own task.** Users' closures may call a slow service. If no thread
 //! has picked up a ready job for a while, another thread starts, and ends when it has nothing to do.
 //!
+//! **Checkpoints are written by other threads**, because a write or a merge blocks for up to seconds.
+//!
 //! **The broker has priority.** These threads have a lower priority than those that serve clients. If
 //! `cpu_share` is below 1, each thread sleeps in proportion to the time that it has used.
 
@@ -23,6 +25,8 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::log_access::LogAccess;
+use crate::state::checkpoint::CheckpointError;
 use crate::state::store::budget::StateBudget;
 
 /// Thread priorities. `linux.rs` and `unix.rs` have the same function, which has an effect only on Linux.
@@ -30,6 +34,7 @@ use crate::state::store::budget::StateBudget;
 mod unix;
 
 mod blocking;
+mod checkpointer;
 mod committer;
 mod delivery;
 mod executor;
@@ -50,7 +55,7 @@ pub(crate) mod status;
 mod store_request;
 mod table_repair;
 mod task_manager;
-mod task_status;
+pub(crate) mod task_status;
 
 /// The pause before a task retries: see [`Pause::Retry`].
 const RETRY: Duration = Duration::from_millis(100);
@@ -60,6 +65,8 @@ const REST_MIN: Duration = Duration::from_millis(1);
 const STARVED_AFTER: Duration = Duration::from_millis(100);
 /// The most threads, however many are blocked.
 const THREADS_MAX: usize = 64;
+/// The fewest and the most threads for checkpoints. With two, a write need not wait for a merge.
+const DISK_THREADS: (usize, usize) = (2, 4);
 
 /// How a node runs its pipelines.
 #[derive(Clone, PartialEq, Debug)]
@@ -73,11 +80,10 @@ pub struct RuntimeConfig {
     /// The limits of each task.
     pub budget: TaskBudget,
     /// How many bytes of state all tasks together keep in memory. Beyond this, the largest stores spill to
-    /// the disk.
+    /// the disk. Rows that are read from the disk are cached in another eighth of this.
     pub state_memory_bytes: usize,
-    /// The directory to which they spill. No other runtime may use it. Files from an earlier start are
-    /// deleted, because the changelogs have their content. `None`: all state stays in memory, however large
-    /// it is.
+    /// The directory for the checkpoints of the tasks, which speed up a restart and hold spilled state. No
+    /// other runtime may use it. `None`: all state stays in memory, however large it is.
     pub state_directory: Option<PathBuf>,
 }
 
@@ -160,6 +166,8 @@ pub struct Runtime {
 #[derive(Clone, Debug)]
 pub(crate) struct Spawner {
     queue: Arc<Queue>,
+    /// The jobs that block on the disk.
+    disk_queue: Arc<Queue>,
 }
 
 /// State shared by the threads.
@@ -224,18 +232,44 @@ impl Runtime {
     /// Starts the threads.
     pub fn start(config: RuntimeConfig) -> io::Result<Self> {
         let count = config.threads.max(1);
-        let state = Mutex::new(QueueState { threads: count, ..QueueState::default() });
-        let (changed, starved) = (Condvar::new(), Condvar::new());
-        let kept = StateBudget::new(config.state_memory_bytes, config.state_directory.as_deref())?;
-        let queue = Arc::new(Queue { config, kept, state, changed, starved });
-        let spawner = Spawner { queue: queue.clone() };
+        let disk_count = count.clamp(DISK_THREADS.0, DISK_THREADS.1);
+        let disk_count = if config.state_directory.is_some() { disk_count } else { 0 };
+        let kept = StateBudget::new(config.state_memory_bytes, config.state_directory.as_deref());
+        let disk_config = RuntimeConfig { threads: disk_count, ..config.clone() };
+        let disk_queue = Queue::new(disk_config, kept.clone());
+        let queue = Queue::new(RuntimeConfig { threads: count, ..config }, kept);
+        let spawner = Spawner { queue: queue.clone(), disk_queue: disk_queue.clone() };
         let mut runtime = Self { spawner, threads: Vec::with_capacity(count + 1) };
         for _ in 0..count {
-            runtime.threads.push(queue.start_thread()?);
+            runtime.threads.push(queue.start_thread("streams")?);
+        }
+        for _ in 0..disk_count {
+            runtime.threads.push(disk_queue.start_thread("streams-disk")?);
         }
         let watch = thread::Builder::new().name("streams-watch".into());
         runtime.threads.push(watch.spawn(move || queue.watch())?);
         Ok(runtime)
+    }
+
+    /// Deletes the checkpoints of the changelogs of which the node has no replica, unless a task uses them.
+    /// Call it periodically. It blocks on the disk.
+    pub fn remove_unused_checkpoints(&self, access: &dyn LogAccess) {
+        let Some(disk) = self.spawner.state().disk() else { return };
+        let logs = disk.list().unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot list the checkpoints");
+            Vec::new()
+        });
+        for (changelog, partition) in logs.into_iter().filter(|it| !access.has_replica(it.0, it.1)) {
+            match disk.remove((changelog, partition)) {
+                Ok(()) => tracing::info!(
+                    %changelog, %partition, "deleted a checkpoint: this node has no replica of its changelog"
+                ),
+                Err(CheckpointError::InUse) => {}
+                Err(error) => {
+                    tracing::warn!(%changelog, %partition, %error, "cannot delete a checkpoint");
+                }
+            }
+        }
     }
 
     pub(crate) fn spawner(&self) -> &Spawner {
@@ -255,7 +289,15 @@ impl Spawner {
 
     /// Submits a job. It gets its first turn at once, and another one whenever the returned waker is called.
     pub(crate) fn spawn(&self, job: Box<dyn Job>) -> Waker {
-        let queue = &self.queue;
+        Self::spawn_in(&self.queue, job)
+    }
+
+    /// Like [`Self::spawn`], for a job whose turns block on the disk. The runtime must have a directory.
+    pub(crate) fn spawn_on_disk(&self, job: Box<dyn Job>) -> Waker {
+        Self::spawn_in(&self.disk_queue, job)
+    }
+
+    fn spawn_in(queue: &Arc<Queue>, job: Box<dyn Job>) -> Waker {
         let mut state = queue.state.lock();
         let id = state.next_id;
         state.next_id += 1;
@@ -289,16 +331,18 @@ impl Spawner {
 
 impl Drop for Runtime {
     fn drop(&mut self) {
-        let queue = &self.spawner.queue;
-        queue.state.lock().is_ending = true;
-        queue.changed.notify_all();
-        queue.starved.notify_all();
+        let queues = [&self.spawner.queue, &self.spawner.disk_queue];
+        for queue in queues {
+            queue.state.lock().is_ending = true;
+            queue.changed.notify_all();
+            queue.starved.notify_all();
+        }
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
                 tracing::error!("a stream thread ended with a panic");
             }
         }
-        let left = std::mem::take(&mut queue.state.lock().jobs);
+        let left = queues.map(|queue| std::mem::take(&mut queue.state.lock().jobs));
         drop(left);
     }
 }
@@ -350,9 +394,14 @@ impl QueueState {
 }
 
 impl Queue {
-    fn start_thread(self: &Arc<Self>) -> io::Result<JoinHandle<()>> {
+    fn new(config: RuntimeConfig, kept: Arc<StateBudget>) -> Arc<Self> {
+        let state = Mutex::new(QueueState { threads: config.threads, ..QueueState::default() });
+        Arc::new(Self { config, kept, state, changed: Condvar::new(), starved: Condvar::new() })
+    }
+
+    fn start_thread(self: &Arc<Self>, name: &str) -> io::Result<JoinHandle<()>> {
         let queue = self.clone();
-        thread::Builder::new().name("streams".into()).spawn(move || queue.run())
+        thread::Builder::new().name(name.into()).spawn(move || queue.run())
     }
 
     /// Runs one thread: gives turns until the runtime ends, or until enough other threads are free.
@@ -442,7 +491,7 @@ impl Queue {
             state.is_watched = false;
             let is_stuck = state.turns == turns && !state.ready.is_empty();
             if is_stuck && !state.is_ending && state.threads < THREADS_MAX {
-                match self.start_thread() {
+                match self.start_thread("streams") {
                     Ok(thread) => {
                         state.threads += 1;
                         others.retain(|thread| !thread.is_finished());

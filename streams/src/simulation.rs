@@ -1,8 +1,9 @@
 //! Simulates stateful pipelines on several nodes, in one thread and in virtual time.
 //!
 //! The executors, the task manager, the committer and the purger are the real ones. The logs below them are
-//! simulated: their leaders change, their disks fill up, and their messages arrive late or never. Each seed
-//! gives one history. [`checker`] has the invariants, [`programs`] the expected results after all faults have
+//! simulated: their leaders change, their disks fill up, and their messages arrive late or never. So are
+//! the [`disks`] with the checkpoints. Each seed gives one history.
+//! [`checker`] has the invariants, [`programs`] the expected results after all faults have
 //! ended.
 //!
 //! `cargo test -p vltava-streams --lib simulation` always runs the same seeds. Variables select others:
@@ -34,11 +35,13 @@ use crate::runtime::{Runtime, TaskBudget};
 use crate::state::changelog;
 use checker::{Plain, records};
 use cluster::{BEGUN_MS, Cluster, NodeLogs, State};
+use disks::Disks;
 use programs::{Found, Program};
 use replica::Partition;
 
 mod checker;
 mod cluster;
+mod disks;
 mod programs;
 mod replica;
 mod traffic;
@@ -68,6 +71,7 @@ struct World {
     partitions: i32,
     budget: TaskBudget,
     cluster: Arc<Cluster>,
+    disks: Disks,
     processes: Vec<Option<Process>>,
     /// The number of records sent, and the most per batch.
     sent: u64,
@@ -127,6 +131,7 @@ impl World {
             partitions,
             budget,
             cluster,
+            disks: Disks::new(seed, nodes),
             processes,
             sent: 0,
             batch_max,
@@ -143,7 +148,7 @@ impl World {
 
     fn start(&mut self, node: usize) {
         self.cluster.0.lock().nodes[node].is_up = true;
-        let runtime = Runtime::manual(self.budget);
+        let runtime = Runtime::manual(self.budget, self.disks.start(node));
         let logs = Arc::new(NodeLogs { node, cluster: self.cluster.clone() });
         let is_upgraded = self.program != Program::Upgraded || self.is_upgraded;
         let program = self.program.build_version(is_upgraded || self.random.random());
@@ -165,7 +170,7 @@ impl World {
     fn draw_faults(&mut self) {
         let node = self.random.random_range(0..self.processes.len());
         let lasting = [10, 300, 5000][self.random.random_range(0..3)];
-        if self.happens(0) {
+        if self.disks.draw_faults(node, self.processes[node].is_some()) | self.happens(0) {
             self.crash(node);
         }
         if self.processes[node].is_none() && self.random.random_ratio(1, 50) {
@@ -294,6 +299,7 @@ impl World {
             while turns < most
                 && process.runtime.give_turn(now, |of| random.random_range(0..of)).is_ok()
             {
+                self.disks.check_turn(node, &process.runtime, &self.cluster);
                 turns += 1;
             }
             is_idle &= turns < most;
@@ -349,6 +355,7 @@ impl World {
     /// nothing else happens.
     fn run_quiet_phase(&mut self) -> Result<(), String> {
         self.start_all();
+        self.disks.end_faults();
         // Few records are sent, because delayed ones would be late.
         self.unsent.clear();
         {
@@ -388,6 +395,7 @@ impl World {
     /// is processed.
     fn finish(&mut self) -> Result<(), String> {
         self.is_upgraded = true;
+        self.disks.end_faults();
         if self.program == Program::Upgraded {
             (0..self.processes.len()).for_each(|node| self.crash(node));
         }

@@ -1,6 +1,7 @@
-//! The state of a task: its store, and the changelog from which the store is rebuilt.
+//! The state of a task: its store, and the changelog and the checkpoint from which the store is rebuilt.
 
 pub(crate) mod changelog;
+pub(crate) mod checkpoint;
 pub(crate) mod compactor;
 pub(crate) mod output;
 pub(crate) mod schema;

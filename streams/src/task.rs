@@ -23,7 +23,8 @@ use crate::log_access::Position;
 use crate::record::RawRecord;
 use crate::repartition::{Idle, Progress, RepartitionInput, is_repartition};
 use crate::state::output::OutputBatch;
-use crate::state::store::{StateStore, TableError};
+use crate::state::checkpoint::CheckpointError;
+use crate::state::store::StateStore;
 use crate::state::timers::Timer;
 use crate::task::outputs::Outputs;
 use crate::task::processor::{
@@ -498,7 +499,7 @@ impl StreamTask {
     }
 
     /// Why rows of the state store were lost, if any were: see [`StateStore`].
-    pub(crate) fn lost_rows(&self) -> Option<&TableError> {
+    pub(crate) fn lost_rows(&self) -> Option<&CheckpointError> {
         self.outputs.state.failure()
     }
 

@@ -24,11 +24,9 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tempfile::TempDir;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
@@ -39,8 +37,6 @@ use crate::record::split;
 use crate::state::changelog::{encode, prepare_some, replay};
 use crate::state::output::OutputBatch;
 use crate::state::schema::reconcile;
-use crate::state::store::StateStore;
-use crate::state::store::budget::StateBudget;
 use crate::task::StreamTask;
 use crate::task::processor::{Meter, Stop};
 use crate::topology::Program;
@@ -117,8 +113,7 @@ pub struct TestDriver {
     topics: BTreeMap<TopicName, Topic>,
     now: Timestamp,
     is_crashing: bool,
-    /// The memory budget of the tasks, and the directory for the rest, if they spill to the disk.
-    state: Option<(Arc<StateBudget>, TempDir)>,
+    is_spilling: bool,
     /// The counters of tasks that have ended.
     meters: Vec<Meter>,
 }
@@ -136,29 +131,21 @@ impl TestDriver {
     pub fn new(program: Program) -> Self {
         let (tasks, topics) = (BTreeMap::new(), BTreeMap::new());
         let meters = vec![Meter::default(); program.nodes().len()];
-        let (now, is_crashing, state) = (Timestamp(0), false, None);
-        Self { program, tasks, topics, now, is_crashing, state, meters }
+        let (now, is_crashing, is_spilling) = (Timestamp(0), false, false);
+        Self { program, tasks, topics, now, is_crashing, is_spilling, meters }
     }
 
-    /// Keeps the tasks' state on the disk, as if there were no memory for it. The results must be the same.
-    ///
-    /// # Panics
-    /// If the system has no place for temporary files, or the driver has tasks already.
+    /// Moves the tasks' state to a simulated disk after each record, as if there were no memory for it. The
+    /// results must be the same.
     #[must_use]
     pub fn on_disk(self) -> Self {
-        assert!(self.tasks.is_empty(), "say where they keep it before there are tasks");
-        let directory = tempfile::tempdir().expect("there is a place for temporary files");
-        let state = StateBudget::new(0, Some(directory.path())).expect("the directory is empty");
-        Self { state: Some((state, directory)), ..self }
+        Self { is_spilling: true, ..self }
     }
 
     fn task(&self, partition: PartitionIndex, inputs: &[(TopicName, Offset)]) -> StreamTask {
         let mut task = self.program.task(partition, inputs);
         let topic = inputs.first().and_then(|(topic, _)| self.topics.get(topic));
         task.set_place(partition, topic.map_or(0, |topic| topic.partitions.len() as i32));
-        if let Some((state, _)) = &self.state {
-            *task.state() = StateStore::within(state);
-        }
         task
     }
 
@@ -390,6 +377,9 @@ impl TestDriver {
             if outputs.is_empty() && unknown.is_empty() {
                 if self.is_crashing {
                     self.fail_over();
+                }
+                if self.is_spilling {
+                    self.tasks.values_mut().for_each(|task| task.state().spill_to_memory());
                 }
                 return;
             }

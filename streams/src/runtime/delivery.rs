@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-use vltava_protocol::ids::{ProducerEpoch, TopicPartition};
+use vltava_protocol::ids::{Offset, ProducerEpoch, TopicPartition};
 
 use crate::bugs::{Bug, planted};
 use crate::log_access::{AppendError, LogAccess, PartitionAccess, Pending};
@@ -83,13 +83,13 @@ impl Delivery {
         self.bytes
     }
 
-    /// The first step with undelivered outputs.
-    pub(crate) fn oldest_step(&self) -> Option<u64> {
+    /// The offset of the first changelog entry with undelivered outputs.
+    pub(crate) fn oldest_entry(&self) -> Option<Offset> {
         let outputs = self.senders.values().flat_map(|sender| {
             let sent = sender.sent.iter().map(|(output, _)| output);
             sender.passed.iter().chain(sent).chain(&sender.waiting)
         });
-        outputs.map(|output| output.step).min()
+        outputs.map(|output| output.entry).min()
     }
 }
 

@@ -16,16 +16,12 @@ use crate::runtime::stamp::Stamp;
 use crate::runtime::table_repair::TableRepair;
 use crate::runtime::task_status::TaskStatus;
 use crate::state::changelog::{STEP_BYTES_MAX, name_of};
-use crate::state::store::StateStore;
-use crate::state::store::budget::StateBudget;
 use crate::task::StreamTask;
 use crate::topology::{Program, SourceTable};
 
 /// The input partitions of a stateful task, and the batches that were read ahead.
 pub(crate) struct Inputs {
     all: Vec<Input>,
-    /// The memory budget of its state store.
-    state: Arc<StateBudget>,
 }
 
 struct Input {
@@ -56,7 +52,6 @@ impl Inputs {
     /// The inputs of a task, in the task's order.
     pub(crate) fn new(
         statuses: Vec<Arc<TaskStatus>>,
-        state: &Arc<StateBudget>,
         program: &Program,
     ) -> Self {
         let input = |status: Arc<TaskStatus>| {
@@ -66,7 +61,7 @@ impl Inputs {
             let (tables, dropped) = (program.tables_of(topic), Offset::ZERO);
             Input { status, is_table, rank, ahead, next, tables, dropped, repair: None }
         };
-        Self { all: statuses.into_iter().map(input).collect(), state: state.clone() }
+        Self { all: statuses.into_iter().map(input).collect() }
     }
 
     /// The inputs with global tables.
@@ -85,7 +80,6 @@ impl Inputs {
         task.set_place(first.partition, partitions.unwrap_or(0));
         task.set_step_bytes_max(STEP_BYTES_MAX);
         task.enable_search_threads();
-        *task.state() = StateStore::within(&self.state);
         self.count_writers(pipeline, &mut task);
         task
     }

@@ -3,14 +3,12 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use parking_lot::{Condvar, Mutex};
-
-use super::{Job, Queue, QueueState, Runtime, RuntimeConfig, Spawner, TaskBudget};
+use super::{Job, Queue, Runtime, RuntimeConfig, Spawner, TaskBudget};
 use crate::state::store::budget::StateBudget;
 
 impl Runtime {
     /// A runtime whose jobs get their turns from [`Runtime::give_turn`].
-    pub(crate) fn manual(budget: TaskBudget) -> Self {
+    pub(crate) fn manual(budget: TaskBudget, kept: Arc<StateBudget>) -> Self {
         let config = RuntimeConfig {
             threads: 0,
             niceness: 0,
@@ -19,11 +17,8 @@ impl Runtime {
             state_memory_bytes: usize::MAX,
             state_directory: None,
         };
-        let kept = StateBudget::new(config.state_memory_bytes, None).expect("there are no files");
-        let state = Mutex::new(QueueState::default());
-        let (changed, starved) = (Condvar::new(), Condvar::new());
-        let queue = Arc::new(Queue { config, kept, state, changed, starved });
-        Self { spawner: Spawner { queue }, threads: Vec::new() }
+        let queue = Queue::new(config, kept);
+        Self { spawner: Spawner { disk_queue: queue.clone(), queue }, threads: Vec::new() }
     }
 
     /// Gives a turn to one of the ready jobs: `pick` gets their number and returns an index. If none is

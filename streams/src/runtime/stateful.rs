@@ -10,7 +10,7 @@
 //! leader of its changelog. Its outputs are sent when the entry is committed. What is in the changelog is
 //! never computed again, so user code need not be deterministic.
 //!
-//! The [`ChangelogCompactor`] keeps the changelog short.
+//! The [`ChangelogCompactor`] keeps the changelog short, and a checkpoint keeps the replay short.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,14 +32,14 @@ use crate::runtime::shared::Shared;
 use crate::runtime::silence::{Silence, TICK};
 use crate::runtime::stamp::Stamp;
 use crate::runtime::store_request::StoreReply;
-use crate::runtime::task_status::TaskStatus;
-use crate::runtime::{Job, Pause, RETRY, TaskBudget, Turn};
+use crate::runtime::task_status::{Restoring, TaskStatus};
+use crate::runtime::{Job, Pause, RETRY, Spawner, TaskBudget, Turn};
 use crate::state::changelog;
 use crate::state::compactor::ChangelogCompactor;
 use crate::state::output::{self, Output, OutputBatch};
-use crate::state::store::budget::StateBudget;
 use crate::task::StreamTask;
 
+mod checkpoints;
 mod leadership;
 mod restore;
 mod steps;
@@ -47,7 +47,9 @@ mod stores;
 mod time;
 mod writers;
 
+use checkpoints::Checkpoints;
 use leadership::Leadership;
+use restore::Replay;
 use steps::{Step, Steps};
 
 /// How many bytes of keys are removed per entry when stores are cleared.
@@ -69,8 +71,8 @@ pub(crate) struct StatefulExecutor {
     watch: Option<(Arc<Stamp>, Vec<Watch>)>,
     watched: u64,
     leadership: Leadership,
-    /// The replay position and the undelivered outputs so far, while it replays the changelog.
-    replaying: Option<(Position, Vec<Output>)>,
+    /// `None` while it is active.
+    replaying: Option<Replay>,
     /// The positions to which an operator has reset the task, by input.
     reset: Option<Vec<Option<Position>>>,
     /// Stores are being cleared, or parked timers restored.
@@ -91,8 +93,7 @@ pub(crate) struct StatefulExecutor {
     /// The task time in the last entry.
     written_time: Timestamp,
     compactor: ChangelogCompactor,
-    /// Why rows were lost on the disk, until they are restored.
-    fault: Option<String>,
+    checkpoints: Checkpoints,
     /// All timers before this time have run, and that is committed.
     fired_before: Timestamp,
     /// The start of this turn.
@@ -109,10 +110,9 @@ impl StatefulExecutor {
     pub(crate) fn new(
         pipeline: Arc<Shared>,
         inputs: Vec<Arc<TaskStatus>>,
-        budget: TaskBudget,
-        state: &Arc<StateBudget>,
+        threads: &Spawner,
     ) -> Option<Self> {
-        let inputs = Inputs::new(inputs, state, pipeline.program());
+        let inputs = Inputs::new(inputs, pipeline.program());
         let source = &inputs.first().tp;
         let topic = changelog::name_of(pipeline.name(), &source.topic);
         let tp = TopicPartition::new(topic, source.partition);
@@ -121,6 +121,7 @@ impl StatefulExecutor {
         for status in inputs.statuses() {
             status.set_log(&tp.topic, log.topic_id());
             status.set_standby(true);
+            status.set_restoring(Some(Restoring::default()));
         }
         let note = |status: &Arc<TaskStatus>| {
             pipeline.access().crash_notes().open(pipeline.name(), status.notes_key())
@@ -128,16 +129,17 @@ impl StatefulExecutor {
         Some(Self {
             notes: inputs.statuses().map(note).collect(),
             producer: output::producer_of(log.topic_id(), tp.partition),
+            checkpoints: Checkpoints::new(&pipeline, &tp, &log, threads),
             pipeline,
             inputs,
-            budget,
+            budget: threads.budget(),
             task,
             topics: OutputTopics::default(),
             log,
             watch: None,
             watched: 0,
             leadership: Leadership::default(),
-            replaying: None,
+            replaying: Some(Replay::default()),
             reset: None,
             is_clearing: false,
             has_changes: false,
@@ -150,7 +152,6 @@ impl StatefulExecutor {
             writers: None,
             written_time: Timestamp::NONE,
             compactor: ChangelogCompactor::default(),
-            fault: None,
             fired_before: Timestamp::NONE,
             now: Instant::now(),
             since: Instant::now(),
@@ -162,7 +163,7 @@ impl StatefulExecutor {
     fn advance(&mut self, waker: &Waker) -> Result<bool, Pause> {
         self.check_leadership(waker)?;
         if self.replaying.is_some() {
-            if !self.replay()? {
+            if !self.replay(waker)? {
                 self.activate();
             }
             return Ok(true);
@@ -189,6 +190,7 @@ impl StatefulExecutor {
             || self.pipeline.is_ending()
             || self.is_stopped()
             || self.steps.is_full()
+            || self.checkpoints.must_wait()
             || self.delivery.bytes() > self.budget.uncommitted_bytes;
         if self.is_clearing && !is_held {
             self.is_clearing = !changelog::prepare_some(self.task.state(), CLEARED_BYTES);
@@ -230,7 +232,6 @@ impl StatefulExecutor {
                 }
                 self.leadership.begin(view.leader_epoch);
                 // The replay continues where the follower was.
-                self.replaying.get_or_insert((Position::at(view.log_start_offset), Vec::new()));
                 Ok(())
             }
             Role::Follower => {
@@ -240,7 +241,7 @@ impl StatefulExecutor {
                 self.inputs.statuses().for_each(|status| _ = status.take_move());
                 self.reset = None;
                 // A follower that is up to date can take over at once.
-                let has_more = self.replay()?;
+                let has_more = self.replay(waker)?;
                 Err(if has_more { Pause::Until(self.now) } else { Pause::Woken })
             }
             Role::Offline => Err(Pause::Retry),
@@ -249,9 +250,8 @@ impl StatefulExecutor {
 
     /// Starts the task with the replayed state.
     fn activate(&mut self) {
-        self.fault = None;
         self.delivery = Delivery::new(self.leadership.producer_epoch());
-        for output in self.replaying.take().into_iter().flat_map(|(_, outputs)| outputs) {
+        for output in self.replaying.take().into_iter().flat_map(|replay| replay.outputs) {
             self.delivery.add(output);
         }
         let reset = self.reset.take();
@@ -297,6 +297,7 @@ impl StatefulExecutor {
             match self.steps.next_committed(waker) {
                 Ok(None) => return Ok(()),
                 Ok(Some(step)) => {
+                    self.checkpoints.on_committed(step.end, step.entry.len());
                     self.fired_before = step.fired_before;
                     step.outputs.into_iter().for_each(|output| self.delivery.add(output));
                     for (status, position) in self.inputs.statuses().zip(&step.positions) {
@@ -406,12 +407,13 @@ impl StatefulExecutor {
         let producer = (self.producer, self.leadership.producer_epoch());
         let number = |batch: OutputBatch| {
             let producer = Some(producer).filter(|_| !leaves_early(&batch.tp));
-            Output::number(batch, rows, producer, step)
+            Output::number(batch, rows, producer)
         };
         let outputs: Vec<_> = batches.into_iter().map(number).collect();
         for (status, position) in self.inputs.statuses().zip(&positions) {
             changelog::set_position(rows, &status.tp, status.access().topic_id(), *position);
         }
+        rows.put_size();
         rows.begin_record();
         let mut keys = rows.take_changed();
         let row_bytes = keys.iter().map(|key| key.len() + rows.get(key).map_or(0, <[u8]>::len));
@@ -419,13 +421,16 @@ impl StatefulExecutor {
         let new_bytes = row_bytes.chain(output_bytes).sum();
         let log_end = self.log.view().high_watermark;
         self.compactor.rewrite(rows, &mut keys, new_bytes, step, log_end);
+        let end = rows.entry() + (keys.len() + outputs.len()) as i64;
+        rows.set_entry(end);
+        let end = Position { offset: end, leader_epoch: self.leadership.epoch().unwrap_or_default() };
         let keys = keys.iter().map(AsRef::as_ref);
         let entry =
             changelog::encode(self.task.state(), keys, &outputs, self.pipeline.access().now());
         self.check_rows()?;
         let (early, outputs) = outputs.into_iter().partition(|output| leaves_early(&output.tp));
         Vec::into_iter(early).for_each(|output| self.delivery.add(output));
-        self.append(Step { entry, outputs, positions, fired_before })
+        self.append(Step { entry, end, outputs, positions, fired_before })
     }
 
     fn append(&mut self, mut step: Step) -> Result<(), Pause> {
@@ -482,7 +487,7 @@ impl StatefulExecutor {
     )> {
         let is_settled = !self.has_changes && self.steps.are_committed();
         let at = match (&self.replaying, self.leadership.epoch()) {
-            (Some((at, _)), _) => Ok(*at),
+            (Some(replay), _) => Ok(replay.at?),
             (None, Some(epoch)) if is_settled => Err(epoch),
             (None, _) => return None,
         };
@@ -533,6 +538,7 @@ impl Job for StatefulExecutor {
         if self.watched != self.pipeline.changes() {
             self.watched = self.pipeline.changes();
             (self.watch, self.writers) = (None, None);
+            self.check_replica();
             self.inputs.count_writers(&self.pipeline, &mut self.task);
         }
         self.watch.get_or_insert_with(|| {
@@ -546,6 +552,7 @@ impl Job for StatefulExecutor {
         }
         let advanced = self.advance(waker);
         let advanced = self.check_rows().and(advanced);
+        self.maintain_checkpoint(waker);
         self.inputs.first().set_kept_bytes(self.task.state().bytes());
         if self.is_over(waker) {
             return Turn::Done;

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::Timestamp;
 
 use crate::runtime::shared::Shared;
-use crate::runtime::task_status::{MissingRecords, TaskStatus};
+use crate::runtime::task_status::{MissingRecords, Restoring, TaskStatus};
 use crate::task::placement::scattered;
 use crate::task::processor::{Meter, ProcessorId};
 
@@ -103,10 +103,13 @@ pub struct TaskInfo {
     /// Another node runs the task. The offsets are from the last time that it ran here.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub standby: bool,
+    /// How far this node has restored the task's state, while it is more than 4 MiB of the changelog behind.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restoring: Option<Restoring>,
     /// The sink that it writes to, if it belongs to one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sink: Option<String>,
-    /// Why the last transaction with the sink failed, if it did. It is retried.
+    /// Why the last transaction with the sink, or the last write of its checkpoint, failed. It is retried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// Why it has stopped, if it has.
@@ -243,8 +246,9 @@ impl TaskInfo {
             kept_bytes: task.kept_bytes(),
             node: None,
             standby,
+            restoring: task.restoring(),
             sink: None,
-            error: None,
+            error: task.error(),
             stopped: task.stop_reason(),
             deleted_unread: Missing::of(&task.deleted_unread),
             lost_after_reading: Missing::of(&task.lost_after_reading),

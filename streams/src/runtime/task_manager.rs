@@ -258,8 +258,8 @@ pub(crate) fn start_task(pipeline: &Arc<Shared>, status: Arc<TaskStatus>, thread
             }
             return;
         };
-        let (read, state) = (inputs.clone(), threads.state());
-        let Some(executor) = StatefulExecutor::new(pipeline.clone(), inputs, budget, state) else {
+        let read = inputs.clone();
+        let Some(executor) = StatefulExecutor::new(pipeline.clone(), inputs, threads) else {
             let first = &program.read_with(&status.tp.topic)[0];
             let name = changelog::name_of(pipeline.name(), first);
             let log = access.topic(&name);

@@ -29,6 +29,9 @@ pub(crate) struct TaskStatus {
     is_standby: AtomicBool,
     /// The size of its state store.
     kept_bytes: AtomicU64,
+    restoring: Mutex<Option<Restoring>>,
+    /// Why its checkpoint does not advance.
+    error: Mutex<Option<Arc<str>>>,
     /// Requests about its stores that the task has not taken yet.
     requests: Mutex<Vec<PendingRequest>>,
     /// The changelog topic of its task, if it has state.
@@ -62,6 +65,8 @@ impl TaskStatus {
             is_retired: AtomicBool::new(false),
             is_standby: AtomicBool::new(false),
             kept_bytes: AtomicU64::new(0),
+            restoring: Mutex::default(),
+            error: Mutex::default(),
             requests: Mutex::default(),
             log: OnceLock::new(),
             deleted_unread: MissingRecords::default(),
@@ -199,6 +204,23 @@ impl TaskStatus {
         self.kept_bytes.store(bytes as u64, Ordering::Relaxed);
     }
 
+    /// How far it has replayed its changelog, unless it is up to date.
+    pub(crate) fn restoring(&self) -> Option<Restoring> {
+        *self.restoring.lock()
+    }
+
+    pub(crate) fn set_restoring(&self, restoring: Option<Restoring>) {
+        *self.restoring.lock() = restoring;
+    }
+
+    pub(crate) fn error(&self) -> Option<String> {
+        self.error.lock().as_deref().map(str::to_owned)
+    }
+
+    pub(crate) fn set_error(&self, error: Option<Arc<str>>) {
+        *self.error.lock() = error;
+    }
+
     pub(crate) fn ask(&self, request: PendingRequest) {
         self.requests.lock().push(request);
     }
@@ -242,6 +264,16 @@ impl TaskStatus {
     pub(crate) fn is_retired(&self) -> bool {
         self.is_retired.load(Ordering::Acquire)
     }
+}
+
+/// How far a task has restored its state, in records of its changelog. Those that its checkpoint contains do
+/// not count.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
+pub struct Restoring {
+    /// The records that it has replayed.
+    pub replayed: i64,
+    /// These and the remaining ones. `None` until the replay has started.
+    pub total: Option<i64>,
 }
 
 /// Counts the records that are missing in a task's source.

@@ -4,7 +4,7 @@
 //! - No output is sent before its entry is committed. Each output is in its partition exactly once, and in
 //!   order.
 //! - The state of a task, on any node, equals the replay of the committed entries, also when the replay
-//!   starts at a later log start.
+//!   starts at a later log start or at a checkpoint.
 //! - The log start never moves past an undelivered output, and the log is not much longer than the rows.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +20,7 @@ use crate::log_access::Position;
 use crate::state::changelog;
 use crate::state::output::{self, EPOCH_SEQUENCES, Output};
 use crate::state::store::StateStore;
+use crate::state::timers::TIMER;
 
 /// The bytes of a batch before this position, offset and epoch, are set by the leader.
 const PLACED_BYTES: usize = 16;
@@ -251,7 +252,17 @@ impl Checker {
             Err(epoch) if partitions[task.log].epoch() > epoch.0 => return,
             Err(_) => task.folds.values().next_back(),
         };
-        if fold != Some(&hash_all(rows)) {
+        let end = at.ok().or(task.folds.keys().next_back().copied());
+        let bytes = rows.behind(b"").map(|(key, value)| key.len() + value.len()).sum();
+        let timer = rows.starting_at(&[TIMER]).next().map(|(key, _)| key);
+        let derived = (end, bytes, timer.filter(|key| key[0] == TIMER));
+        let known = (Some(rows.entry()), rows.bytes(), rows.first_timer());
+        let is_folded = fold == Some(&hash_all(rows));
+        if rows.failure().is_some() {
+            // Its checkpoint is damaged, which the task notices before it writes anything.
+        } else if is_folded && known != derived {
+            self.fail(format!("{log}: offset, size and first timer are {known:?}, not {derived:?}"));
+        } else if !is_folded {
             let keys = rows.behind(b"").chain(task.rows.behind(b"")).map(|(key, _)| key);
             let differs = |key: &&[u8]| rows.get(key) != task.rows.get(key);
             let keys = keys.filter(|key| !key.starts_with(DELIVERED)).filter(differs);

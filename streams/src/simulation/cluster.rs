@@ -273,6 +273,11 @@ impl LogAccess for NodeLogs {
         known(Ok(()))
     }
 
+    fn has_space(&self) -> bool {
+        let state = self.cluster.0.lock();
+        state.nodes[self.node].full <= state.now
+    }
+
     fn offset_retention(&self) -> Duration {
         Duration::from_hours(24 * 7)
     }

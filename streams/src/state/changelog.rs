@@ -9,6 +9,7 @@
 //!          key: 0 | S or D | partition i32 | topic       the last two for outputs without a producer
 //!          key: 0 | w | partition i32 | topic | 0 | i64  the last watermark of a writer to an input
 //!          key: 0 | t                                    the task's time
+//!          key: 0 | n                                    the size of the state
 //!          key: 1 | length u8 | store | key              a row of a store
 //!          key: 3 | due i64 | length u8 | store | key    a timer of a store
 //!          key: 4 | length u8 | store | key              a row of a global table
@@ -29,6 +30,7 @@ use vltava_protocol::record::record::Records;
 
 use crate::bugs::{Bug, planted};
 use crate::log_access::Position;
+use crate::state::checkpoint::Change;
 use crate::state::output::Output;
 use crate::state::store::StateStore;
 use crate::state::timers::{PARKED, TIMER};
@@ -246,23 +248,54 @@ pub(crate) fn replay(
     outputs: &mut Vec<Output>,
 ) -> Option<Position> {
     let mut end = None;
-    for batch in split_batches(batches) {
-        let (header, bytes) = batch.ok()?;
-        for record in Records::new(&bytes[BATCH_HEADER_BYTES..], header.record_count) {
-            let record = record.ok()?;
-            let key = record.key?;
-            if key.first() == Some(&OUTPUT) {
-                outputs.push(output_of(key, &bytes.slice_ref(record.value?))?);
-            } else {
-                rows.apply(key, record.value);
-            }
-        }
-        end = Some(Position { offset: header.end_offset(), leader_epoch: header.leader_epoch });
+    for entry in entries(std::slice::from_ref(batches)) {
+        let (entry, after) = entry?;
+        rows.set_entry(BatchHeader::parse(&entry).ok()?.base_offset);
+        decode(&entry, |key, value| _ = rows.apply(key, value), Some(outputs))?;
+        rows.set_entry(after.offset);
+        end = Some(after);
     }
+    rows.end_replay();
     end
 }
 
-fn output_of(key: &[u8], bytes: &Bytes) -> Option<Output> {
+/// The entries in a read, each with the position after it. `None` for something else.
+pub(crate) fn entries(found: &[Bytes]) -> impl Iterator<Item = Option<(Bytes, Position)>> {
+    found.iter().flat_map(split_batches).map(|batch| {
+        let (header, entry) = batch.ok()?;
+        Some((entry, Position { offset: header.end_offset(), leader_epoch: header.leader_epoch }))
+    })
+}
+
+/// Collects the changed rows of an entry. `None` if it is something else.
+pub(crate) fn changes<'a>(entry: &'a Bytes, changes: &mut Vec<Change<'a>>) -> Option<()> {
+    decode(entry, |key, value| changes.push((key, value)), None)
+}
+
+/// Collects the outputs of an entry. `None` if it is something else.
+pub(crate) fn outputs(entry: &Bytes, outputs: &mut Vec<Output>) -> Option<()> {
+    decode(entry, |_, _| {}, Some(outputs))
+}
+
+fn decode<'a>(
+    entry: &'a Bytes,
+    mut on_row: impl FnMut(&'a [u8], Option<&'a [u8]>),
+    mut outputs: Option<&mut Vec<Output>>,
+) -> Option<()> {
+    let header = BatchHeader::parse(entry).ok()?;
+    for record in Records::new(&entry[BATCH_HEADER_BYTES..], header.record_count) {
+        let record = record.ok()?;
+        let key = record.key?;
+        if key.first() != Some(&OUTPUT) {
+            on_row(key, record.value);
+        } else if let Some(outputs) = &mut outputs {
+            outputs.push(output_of(key, &entry.slice_ref(record.value?), header.base_offset)?);
+        }
+    }
+    Some(())
+}
+
+fn output_of(key: &[u8], bytes: &Bytes, entry: Offset) -> Option<Output> {
     let (partition, rest) = key.get(1..)?.split_first_chunk()?;
     let (first, topic) = rest.split_first_chunk()?;
     let topic = TopicName::new(std::str::from_utf8(topic).ok()?);
@@ -273,7 +306,7 @@ fn output_of(key: &[u8], bytes: &Bytes) -> Option<Output> {
         records: header.record_count.unsigned_abs(),
         bytes: bytes.clone(),
         first_timestamp: header.base_timestamp,
-        step: 0,
+        entry,
         has_producer: header.has_producer(),
     })
 }

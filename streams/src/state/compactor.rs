@@ -29,7 +29,6 @@ pub(crate) struct ChangelogCompactor {
 struct Compaction {
     /// Where it started. Nothing before this is needed once it is complete.
     from: Offset,
-    first_step: u64,
     /// The last row that was rewritten. After the last row, the step that wrote it.
     at: Result<Vec<u8>, u64>,
     /// Bytes written since it started.
@@ -59,7 +58,7 @@ impl ChangelogCompactor {
             && self.log_bytes > LOG_BYTES_MIN.max(rows.bytes() * LOG_TO_ROWS)
         {
             self.compaction =
-                Some(Compaction { from: log_end, first_step: step, at: Ok(Vec::new()), bytes: 0 });
+                Some(Compaction { from: log_end, at: Ok(Vec::new()), bytes: 0 });
         }
         let Some(Compaction { at: at @ Ok(_), .. }) = &mut self.compaction else { return };
         let from = at.clone().unwrap_or_default();
@@ -80,20 +79,26 @@ impl ChangelogCompactor {
         *at = last.filter(|_| bytes >= most).ok_or(step);
     }
 
-    /// Completes the compaction once its last step is committed and all outputs of earlier steps are
-    /// delivered. Returns the offset before which the changelog can be deleted.
-    pub(crate) fn end(&mut self, committed: u64, undelivered: Option<u64>) -> Option<Offset> {
-        let Some(Compaction { from, first_step, at: Err(last_step), bytes }) = &self.compaction
-        else {
+    /// The offset before which the changelog can be deleted, once the last step of the compaction is committed
+    /// and no `undelivered` entry is before it. Call [`Self::end`] when it is deleted.
+    pub(crate) fn deletable(&self, committed: u64, undelivered: Option<Offset>) -> Option<Offset> {
+        let Some(Compaction { from, at: Err(last_step), .. }) = &self.compaction else {
             return None;
         };
         let is_written = committed >= *last_step || planted(Bug::CompactionNotCommitted);
-        let is_delivered = undelivered.is_none_or(|oldest| oldest >= *first_step);
-        if !is_written || !is_delivered && !planted(Bug::UndeliveredRemoved) {
-            return None;
+        let is_delivered = undelivered.is_none_or(|oldest| oldest >= *from);
+        (is_written && (is_delivered || planted(Bug::UndeliveredRemoved))).then_some(*from)
+    }
+
+    /// Completes the compaction.
+    pub(crate) fn end(&mut self) {
+        if let Some(compaction) = self.compaction.take() {
+            self.log_bytes = compaction.bytes;
         }
-        let from = *from;
-        (self.log_bytes, self.compaction) = (*bytes, None);
-        Some(from)
+    }
+
+    /// The approximate size of the changelog.
+    pub(crate) fn log_bytes(&self) -> usize {
+        self.log_bytes
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use vltava_protocol::ids::{
-    LeaderEpoch, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId,
+    LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId,
     TopicPartition,
 };
 use vltava_protocol::record::batch::BatchHeader;
@@ -43,8 +43,8 @@ pub(crate) struct Output {
     pub(crate) records: u32,
     pub(crate) bytes: Bytes,
     pub(crate) first_timestamp: Timestamp,
-    /// The step that wrote it; 0 if it was replayed from the changelog.
-    pub(crate) step: u64,
+    /// The offset of the changelog entry that contains it.
+    pub(crate) entry: Offset,
     /// It has a producer, so the partition checks its sequence.
     pub(crate) has_producer: bool,
 }
@@ -55,17 +55,16 @@ impl Output {
         batch: OutputBatch,
         rows: &mut StateStore,
         producer: Option<(ProducerId, ProducerEpoch)>,
-        step: u64,
     ) -> Self {
         let OutputBatch { tp, bytes, records, first_timestamp } = batch;
-        let has_producer = producer.is_some();
+        let (has_producer, entry) = (producer.is_some(), rows.entry());
         let own = if has_producer { MetadataRow::Sequence } else { MetadataRow::PlainSequence };
         let key = own.key(&tp);
         let epoch = producer.map_or(0, |(_, epoch)| i64::from(epoch.0));
         let first = number(rows, &key).max(epoch * EPOCH_SEQUENCES);
         rows.put(&key, Some(&(first + i64::from(records)).to_be_bytes()));
         let Some((producer, epoch)) = producer else {
-            return Self { tp, first, records, bytes, first_timestamp, step, has_producer };
+            return Self { tp, first, records, bytes, first_timestamp, entry, has_producer };
         };
         let mut header = BatchHeader::parse(&bytes).expect("it was just built");
         header.producer_id = producer;
@@ -73,7 +72,7 @@ impl Output {
         header.base_sequence = Sequence((first % SEQUENCES) as i32);
         let mut bytes = bytes.to_vec();
         header.seal(&mut bytes);
-        Self { tp, first, records, bytes: bytes.into(), first_timestamp, step, has_producer }
+        Self { tp, first, records, bytes: bytes.into(), first_timestamp, entry, has_producer }
     }
 
     /// The key of the row with the delivered sequence of its partition.
@@ -139,7 +138,7 @@ pub(crate) mod tests {
         }
         let bytes = builder.build(&BatchFields::default()).unwrap();
         let batch = OutputBatch { tp: tp("out"), bytes, records: 3, first_timestamp: Timestamp(7) };
-        Output::number(batch, rows, Some((ProducerId(9), ProducerEpoch(epoch))), 1)
+        Output::number(batch, rows, Some((ProducerId(9), ProducerEpoch(epoch))))
     }
 
     #[test]

@@ -3,113 +3,93 @@
 //! Operators' stores and the task's own metadata (positions, sequences) are rows of the same kind, so one
 //! mechanism logs, restores and compacts all of it.
 //!
-//! Rows stay in memory until the tasks of the node exceed their budget. Then the largest stores spill to the
-//! disk: see [`budget`] and [`disk`]. Callers see no difference: rows that were read from the disk stay in
-//! memory until something changes.
+//! A store is a map in memory. After a restart, or if the tasks of the node exceed their [`budget`], the map
+//! has only some rows, and the others are read from the task's checkpoint: see [`overlay`]. Callers see no
+//! difference: rows that were read from the disk stay in memory until something changes.
 //!
-//! **If the disk fails**, some rows are missing and changes are lost. From then on, [`StateStore::failure`]
-//! returns the error, and no output that was computed from such rows may leave the task. The changelog has
-//! all rows.
+//! **If the disk fails**, some rows are missing. From then on, [`StateStore::failure`] returns the error, and
+//! no output that was computed from such rows may leave the task. The changelog has all rows.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound;
-use std::sync::Arc;
 
 use smallvec::SmallVec;
-use vltava_protocol::ids::Timestamp;
+use vltava_protocol::ids::{Offset, Timestamp};
 
+use crate::bugs::{Bug, planted};
+use crate::state::checkpoint::CheckpointError;
 use crate::state::timers::{TIMER, due_of};
 
 pub(crate) mod budget;
-mod disk;
+mod overlay;
 
-use budget::{Share, StateBudget};
-pub(crate) use disk::TableError;
-use disk::{DiskRange, DiskTable};
+use overlay::{End, Merged, Overlay};
 
 /// Short keys are stored inline, so comparing keys follows no pointers.
 pub(crate) type Key = SmallVec<[u8; 32]>;
 pub(crate) type Value = SmallVec<[u8; 16]>;
 
-/// The approximate memory overhead of a row: its slot in the tree, and the allocator's.
+/// The approximate memory overhead of a row: its slot in the map, and the allocator's.
 const ROW_BYTES: usize = 64;
 
-/// A task's rows, ordered by key: in memory, and on the disk beyond the budget.
-#[derive(Debug)]
+/// The row with the size of the store: `bytes u64 | rows u64`. Without it, a replay would have to look up each
+/// changed row in the checkpoint.
+const SIZE: &[u8] = &[0, b'n'];
+
+/// A task's rows, ordered by key: in memory, or partly in its checkpoint.
+#[derive(Default)]
 pub(crate) struct StateStore {
-    all: Table,
-    /// Bytes of all keys and values.
-    bytes: usize,
-    /// `None` if the store never spills.
-    share: Option<Share>,
-    /// `bytes` at the last check of the share, and how much it may change before the next one.
-    noticed_bytes: usize,
-    unnoticed_bytes: usize,
-    failure: OnceCell<TableError>,
+    map: BTreeMap<Key, Value>,
+    /// Bytes of the keys and values in the map.
+    map_bytes: usize,
+    /// `None` if the map has all rows.
+    overlay: Option<Box<Overlay>>,
+    /// The offset of the changelog entry to which changes belong now.
+    entry: Offset,
+    failure: OnceCell<CheckpointError>,
     /// The keys changed since the last call of [`Self::take_changed`], and the size of these changes.
     changed: Vec<Key>,
     changed_bytes: usize,
     /// The time of the first timer, and its key: see [`crate::state::timers`].
     pub(crate) next_due: Option<Timestamp>,
     first_timer: Option<Key>,
+    /// That timer was removed, and the next one has not been looked up yet.
+    is_timer_removed: bool,
     /// The previous values of the rows that the current record has changed, oldest first.
     touched: Vec<(Key, Option<Value>)>,
 }
 
-enum Table {
-    Memory(BTreeMap<Key, Value>),
-    Disk(Box<DiskTable>),
+/// The bytes of all keys and values, and the number of rows.
+#[derive(Clone, Copy, Default)]
+struct Size {
+    bytes: usize,
+    rows: usize,
 }
 
 /// A range of rows, in order.
 pub(crate) enum Range<'r> {
     Memory(btree_map::Range<'r, Key, Value>),
-    Disk(DiskRange<'r>, &'r OnceCell<TableError>),
-}
-
-impl Default for StateStore {
-    fn default() -> Self {
-        Self {
-            all: Table::Memory(BTreeMap::new()),
-            bytes: 0,
-            share: None,
-            noticed_bytes: 0,
-            unnoticed_bytes: usize::MAX,
-            failure: OnceCell::new(),
-            changed: Vec::new(),
-            changed_bytes: 0,
-            next_due: None,
-            first_timer: None,
-            touched: Vec::new(),
-        }
-    }
+    Merged(Box<Merged<'r>>),
 }
 
 impl StateStore {
-    /// An empty store that spills to the disk when the budget is exceeded.
-    pub(crate) fn within(budget: &Arc<StateBudget>) -> Self {
-        let share = Share::new(budget);
-        let unnoticed_bytes = share.as_ref().map_or(usize::MAX, Share::unnoticed_bytes);
-        Self { share, unnoticed_bytes, ..Self::default() }
-    }
-
     /// Why rows were lost, if any were: see the module.
-    pub(crate) fn failure(&self) -> Option<&TableError> {
+    pub(crate) fn failure(&self) -> Option<&CheckpointError> {
         self.failure.get()
     }
 
     #[inline]
     pub(crate) fn get(&self, key: &[u8]) -> Option<&[u8]> {
-        match &self.all {
-            Table::Memory(rows) => rows.get(key).map(AsRef::as_ref),
-            Table::Disk(table) => noted(table.get(key), &self.failure).flatten(),
+        match self.map.get(key) {
+            Some(value) => Some(value),
+            None => noted(self.overlay.as_ref()?.get(key), &self.failure)?,
         }
     }
 
     /// Sets a row. `None` removes it.
     pub(crate) fn put(&mut self, key: &[u8], value: Option<&[u8]>) {
-        let before = self.apply(key, value);
+        let before = self.replace(key, value);
         self.touched.push((Key::from_slice(key), before));
         self.changed.push(Key::from_slice(key));
         self.changed_bytes += key.len() + value.map_or(0, <[u8]>::len);
@@ -122,70 +102,109 @@ impl StateStore {
         Some(value)
     }
 
-    /// Sets a row from the changelog, without logging it again. Returns the previous value.
-    pub(crate) fn apply(&mut self, key: &[u8], value: Option<&[u8]>) -> Option<Value> {
-        let before = match (&mut self.all, value) {
-            (Table::Memory(rows), Some(value)) => {
-                rows.insert(Key::from_slice(key), Value::from_slice(value))
-            }
-            (Table::Memory(rows), None) => rows.remove(key),
-            (Table::Disk(table), value) => {
-                // After a failure, the disk is not used any more.
-                let is_well = self.failure.get().is_none();
-                let set = is_well.then(|| noted(table.set(key, value), &self.failure));
-                let Some(before) = set.flatten() else {
-                    // The due timer cannot be removed, so it would stay due forever.
-                    self.next_due = None;
-                    return None;
-                };
-                before
-            }
+    /// Sets a row without logging it. Returns the previous value.
+    fn replace(&mut self, key: &[u8], value: Option<&[u8]>) -> Option<Value> {
+        let before = if self.is_in_memory() {
+            self.apply(key, value)
+        } else {
+            self.replace_spilled(key, value)
         };
-        self.bytes += value.map_or(0, |value| key.len() + value.len());
-        self.bytes -= before.as_ref().map_or(0, |before| key.len() + before.len());
+        if self.is_timer_removed {
+            self.find_first_timer();
+        }
+        before
+    }
+
+    fn replace_spilled(&mut self, key: &[u8], value: Option<&[u8]>) -> Option<Value> {
+        let before = self.get(key).map(Value::from_slice);
+        self.release_cache();
+        self.apply(key, value);
+        let size = &mut self.overlay.as_mut()?.size;
+        let bytes = |value: Option<&[u8]>| value.map_or(0, |value| key.len() + value.len());
+        // After a failure, the previous value may be wrong.
+        size.bytes = (size.bytes + bytes(value)).saturating_sub(bytes(before.as_deref()));
+        size.rows = (size.rows + usize::from(value.is_some())).saturating_sub(before.iter().len());
+        before
+    }
+
+    /// Sets a row from the changelog, without reading the disk. Returns the previous value in the map. Call
+    /// [`Self::end_replay`] after the last row.
+    pub(crate) fn apply(&mut self, key: &[u8], value: Option<&[u8]>) -> Option<Value> {
+        let before = match value {
+            Some(value) => self.map.insert(Key::from_slice(key), Value::from_slice(value)),
+            None => self.map.remove(key),
+        };
+        self.map_bytes += value.map_or(0, |value| key.len() + value.len());
+        self.map_bytes -= before.as_ref().map_or(0, |before| key.len() + before.len());
+        if let Some(overlay) = &mut self.overlay {
+            overlay.on_change(key, self.entry);
+        }
         if key.first() == Some(&TIMER) {
             self.note_timer(key, value.is_some());
         }
-        if self.bytes.abs_diff(self.noticed_bytes) > self.unnoticed_bytes {
-            self.notice_bytes();
-        }
         before
+    }
+
+    /// Updates what is derived from the rows, after some were replayed.
+    pub(crate) fn end_replay(&mut self) {
+        if self.is_timer_removed {
+            self.find_first_timer();
+        }
+        if self.is_in_memory() || planted(Bug::SizeNotRestored) {
+            return;
+        }
+        let row = self.get(SIZE).and_then(<[u8]>::first_chunk).copied();
+        let both = row.map_or(0, u128::from_be_bytes);
+        if let Some(overlay) = &mut self.overlay {
+            overlay.size = Size { bytes: (both >> 64) as usize, rows: both as u64 as usize };
+        }
+    }
+
+    /// Updates the row with the size of the store. It must be the last change of each entry.
+    pub(crate) fn put_size(&mut self) {
+        // The first time, the row itself adds to the size.
+        for _ in 0..2 {
+            let Size { bytes, rows } = self.size();
+            let row = ((bytes as u128) << 64 | rows as u128).to_be_bytes();
+            if self.get(SIZE) == Some(&row) {
+                return;
+            }
+            self.put(SIZE, Some(&row));
+        }
+    }
+
+    /// The offset of the changelog entry to which changes belong now. All earlier entries are applied.
+    pub(crate) fn entry(&self) -> Offset {
+        self.entry
+    }
+
+    pub(crate) fn set_entry(&mut self, entry: Offset) {
+        self.entry = entry;
     }
 
     /// Caches the first timer. On the disk, a search would have to skip the tombstones of all earlier ones.
     fn note_timer(&mut self, key: &[u8], is_set: bool) {
         let first = self.first_timer.as_deref();
-        if is_set && first.is_none_or(|first| key < first) {
-            self.first_timer = Some(Key::from_slice(key));
+        if is_set && first.is_none_or(|first| key <= first) {
+            (self.first_timer, self.is_timer_removed) = (Some(Key::from_slice(key)), false);
+            self.next_due = Some(due_of(key));
         } else if !is_set && first == Some(key) {
-            let next = self.behind(key).next().map(|(next, _)| Key::from_slice(next));
-            self.first_timer = next.filter(|next| next.first() == Some(&TIMER));
-        } else {
-            return;
+            self.is_timer_removed = true;
         }
-        self.next_due = self.first_timer.as_deref().map(due_of);
     }
 
-    /// Spills to the disk if the budget is exceeded.
-    #[cold]
-    fn notice_bytes(&mut self) {
-        self.noticed_bytes = self.bytes;
-        let (Table::Memory(rows), Some(share)) = (&mut self.all, &mut self.share) else { return };
-        if !share.is_exceeded_by(self.bytes + rows.len() * ROW_BYTES) {
-            return;
-        }
-        self.unnoticed_bytes = usize::MAX;
-        let rows = std::mem::take(rows);
-        if let Some(table) = noted(share.move_to_disk(rows.into_iter()), &self.failure) {
-            self.all = Table::Disk(Box::new(table));
-        }
+    fn find_first_timer(&mut self) {
+        let removed = self.first_timer.take().unwrap_or_default();
+        let next = self.behind(&removed).next().map(|(next, _)| Key::from_slice(next));
+        self.first_timer = next.filter(|next| next.first() == Some(&TIMER));
+        (self.next_due, self.is_timer_removed) = (self.first_timer.as_deref().map(due_of), false);
     }
 
     /// Drops the cached rows from the disk.
     #[inline]
     pub(crate) fn release_cache(&mut self) {
-        if let Table::Disk(table) = &mut self.all {
-            table.release_cache();
+        if let Some(overlay) = &mut self.overlay {
+            overlay.release_cache();
         }
     }
 
@@ -198,7 +217,7 @@ impl StateStore {
     /// Reverts the changes of the current record.
     pub(crate) fn roll_back(&mut self) {
         for (key, before) in std::mem::take(&mut self.touched).into_iter().rev() {
-            self.apply(&key, before.as_deref());
+            self.replace(&key, before.as_deref());
         }
     }
 
@@ -222,9 +241,10 @@ impl StateStore {
     }
 
     fn range<'r>(&'r self, first: Bound<&[u8]>, last: Bound<&[u8]>) -> Range<'r> {
-        match &self.all {
-            Table::Memory(rows) => Range::Memory(rows.range::<[u8], _>((first, last))),
-            Table::Disk(table) => Range::Disk(table.range(first, last), &self.failure),
+        let map = self.map.range::<[u8], _>((first, last));
+        match &self.overlay {
+            None => Range::Memory(map),
+            Some(overlay) => Range::Merged(overlay.merge(map, (first, last), &self.failure)),
         }
     }
 
@@ -243,9 +263,15 @@ impl StateStore {
         &'r self,
         prefix: &[u8],
     ) -> impl Iterator<Item = (&'r [u8], &'r [u8])> + use<'r> {
-        let rows = self.starting_at(prefix);
-        let prefix = prefix.to_vec();
-        rows.map_while(move |(key, value)| Some((key.strip_prefix(&prefix[..])?, value)))
+        // With an end, a search on the disk does not skip the tombstones of later keys.
+        let end = prefix.iter().rposition(|byte| *byte < u8::MAX).map(|last| {
+            let mut end = Key::from_slice(&prefix[..=last]);
+            end[last] += 1;
+            end
+        });
+        let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let length = prefix.len();
+        self.range(Bound::Included(prefix), end).map(move |(key, value)| (&key[length..], value))
     }
 
     /// The rows between two keys, both inclusive, in order.
@@ -255,12 +281,17 @@ impl StateStore {
 
     /// Bytes of all keys and values.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+        self.size().bytes
+    }
+
+    fn size(&self) -> Size {
+        let in_memory = Size { bytes: self.map_bytes, rows: self.map.len() };
+        self.overlay.as_ref().map_or(in_memory, |overlay| overlay.size)
     }
 }
 
 /// The result, or `None` if the disk has failed. The first error is kept.
-fn noted<T>(result: Result<T, TableError>, failure: &OnceCell<TableError>) -> Option<T> {
+fn noted<T>(result: Result<T, CheckpointError>, failure: &OnceCell<CheckpointError>) -> Option<T> {
     result.map_err(|error| _ = failure.set(error)).ok()
 }
 
@@ -270,7 +301,7 @@ impl<'r> Iterator for Range<'r> {
     fn next(&mut self) -> Option<Self::Item> {
         match self {
             Self::Memory(rows) => rows.next().map(|(key, value)| (key.as_ref(), value.as_ref())),
-            Self::Disk(rows, failure) => noted(rows.next()?, failure),
+            Self::Merged(rows) => rows.take(End::Front),
         }
     }
 }
@@ -281,17 +312,14 @@ impl DoubleEndedIterator for Range<'_> {
             Self::Memory(rows) => {
                 rows.next_back().map(|(key, value)| (key.as_ref(), value.as_ref()))
             }
-            Self::Disk(rows, failure) => noted(rows.next_back()?, failure),
+            Self::Merged(rows) => rows.take(End::Back),
         }
     }
 }
 
-impl std::fmt::Debug for Table {
+impl std::fmt::Debug for StateStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Memory(rows) => write!(f, "{} rows in memory", rows.len()),
-            Self::Disk(_) => f.write_str("rows on the disk"),
-        }
+        write!(f, "{} rows, {} of them in memory", self.size().rows, self.map.len())
     }
 }
 

@@ -15,6 +15,8 @@ const UNCOMMITTED_MAX: usize = 4;
 /// A step whose entry is not committed yet.
 pub(super) struct Step {
     pub(super) entry: Bytes,
+    /// The position in the changelog after the entry.
+    pub(super) end: Position,
     pub(super) outputs: Vec<Output>,
     /// The position after the step, by input.
     pub(super) positions: Vec<Position>,

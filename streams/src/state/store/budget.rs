@@ -1,153 +1,145 @@
-//! The memory budget that the state stores of a node share. Stores beyond it spill to the disk.
+//! The memory budget that the state stores of a node share, and the disk for their checkpoints.
 
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::{fs, io};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use lsm_tree::{Cache, DescriptorTable};
+use crate::state::checkpoint::Disk;
+use crate::state::checkpoint::lsm::LsmDisk;
 
-use super::disk::{DiskTable, TableError};
-use super::{Key, Value};
-
-/// One part in this many of the budget goes to the cache for the disk.
-const CACHE_PART: usize = 4;
-/// A table on the disk buffers changes in memory before it writes a file: one part in this many of a task's
-/// share, within these bounds.
-const BUFFER_PART: usize = 4;
-const BUFFER_BYTES_MIN: usize = 64 << 10;
-const BUFFER_BYTES_MAX: usize = 16 << 20;
-/// The prefix of the tables' directories.
-const TABLE_PREFIX: &str = "rows-";
-/// The most open files.
-const OPEN_FILES_MAX: usize = 256;
+/// The cache for the disk is one part in this many of the budget, in addition to it.
+const CACHE_PART: usize = 8;
+const CACHE_BYTES_MIN: usize = 1 << 20;
+/// A smaller state is replayed so fast that it needs no checkpoint, unless it must spill.
+const CHECKPOINTED_BYTES_MIN: usize = 16 << 20;
 
 /// The memory limit that all state stores of a node share.
 pub(crate) struct StateBudget {
     bytes: usize,
-    /// `None`: everything stays in memory.
-    directory: Option<PathBuf>,
+    /// `None`: there are no checkpoints, and everything stays in memory.
+    disk: Option<Arc<dyn Disk>>,
+    sizes: Sizes,
     /// The memory that tasks use now, and the number of tasks.
     used: AtomicUsize,
     tasks: AtomicUsize,
-    /// Numbers the tables on the disk.
-    tables: AtomicU64,
-    engine: OnceLock<Engine>,
 }
 
-/// What all tables on the disk share.
-#[derive(Clone)]
-pub(super) struct Engine {
-    pub(super) cache: Arc<Cache>,
-    pub(super) files: Arc<DescriptorTable>,
+/// The sizes that decide when checkpoints are written, in bytes. They all follow from the first one, so that
+/// the simulator can scale them down.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sizes {
+    /// The smallest state that gets a checkpoint without having to spill: 16 MiB.
+    pub(crate) state_min: usize,
 }
 
 /// A task's share of the budget.
-#[derive(Debug)]
-pub(super) struct Share {
+pub(crate) struct Share {
     budget: Arc<StateBudget>,
     used: usize,
 }
 
 impl StateBudget {
-    /// Removes the tables that an earlier process has left in `directory`. The changelogs have their rows.
-    pub(crate) fn new(bytes: usize, directory: Option<&Path>) -> io::Result<Arc<Self>> {
-        if let Some(directory) = directory {
-            remove_tables(directory).map_err(|error| {
-                let reason = format!("cannot delete tables in {}: {error}", directory.display());
-                io::Error::new(error.kind(), reason)
-            })?;
-        }
-        Ok(Arc::new(Self {
-            bytes,
-            directory: directory.map(Path::to_owned),
-            used: AtomicUsize::new(0),
-            tasks: AtomicUsize::new(0),
-            tables: AtomicU64::new(0),
-            engine: OnceLock::new(),
-        }))
+    pub(crate) fn new(bytes: usize, directory: Option<&Path>) -> Arc<Self> {
+        let cache_bytes = (bytes / CACHE_PART).max(CACHE_BYTES_MIN);
+        let disk = directory.map(|it| Arc::new(LsmDisk::new(it, cache_bytes)) as Arc<dyn Disk>);
+        Self::with_disk(bytes, disk, Sizes { state_min: CHECKPOINTED_BYTES_MIN })
     }
 
-    fn engine(&self) -> &Engine {
-        self.engine.get_or_init(|| {
-            let bytes = self.bytes / CACHE_PART;
-            self.used.fetch_add(bytes, Ordering::Relaxed);
-            let cache = Arc::new(Cache::with_capacity_bytes(bytes as u64));
-            Engine { cache, files: Arc::new(DescriptorTable::new(OPEN_FILES_MAX)) }
-        })
+    pub(crate) fn with_disk(bytes: usize, disk: Option<Arc<dyn Disk>>, sizes: Sizes) -> Arc<Self> {
+        let (used, tasks) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        Arc::new(Self { bytes, disk, sizes, used, tasks })
     }
 
-    /// How much memory each task may use when the budget is exceeded.
-    fn share(&self) -> usize {
-        self.bytes / self.tasks.load(Ordering::Relaxed).max(1)
+    pub(crate) fn disk(&self) -> Option<&Arc<dyn Disk>> {
+        self.disk.as_ref()
+    }
+
+    pub(crate) fn sizes(&self) -> Sizes {
+        self.sizes
+    }
+}
+
+impl Sizes {
+    /// How much of the changelog one write to a checkpoint covers at most: 64 MiB.
+    pub(crate) fn write_max(self) -> usize {
+        self.state_min * 4
+    }
+
+    /// How many bytes of new entries make a checkpoint due: a quarter of the state, 4 to 64 MiB.
+    pub(crate) fn interval(self, state_bytes: usize) -> usize {
+        (state_bytes.max(self.state_min) / 4).min(self.write_max())
+    }
+
+    /// How much memory a task fills from its checkpoint in one turn: 1 MiB.
+    pub(crate) fn load_slice(self) -> usize {
+        self.state_min / 16
+    }
+
+    /// How much memory a task may use however small the budget is: 64 KiB.
+    fn share_min(self) -> usize {
+        self.state_min / 256
     }
 }
 
 impl Share {
-    /// `None` if nothing ever spills to the disk.
-    pub(super) fn new(budget: &Arc<StateBudget>) -> Option<Self> {
-        budget.directory.as_ref()?;
+    pub(crate) fn new(budget: &Arc<StateBudget>) -> Self {
         budget.tasks.fetch_add(1, Ordering::Relaxed);
-        Some(Self { budget: budget.clone(), used: 0 })
+        Self { budget: budget.clone(), used: 0 }
     }
 
-    /// How many bytes a store may change before it must call [`Self::is_exceeded_by`].
-    pub(super) fn unnoticed_bytes(&self) -> usize {
-        (self.budget.bytes / 1024).min(64 << 10)
-    }
-
-    /// Updates the memory use of a store. Returns whether it must spill: the budget is exceeded, and the
-    /// store has more than its share. If the budget is exceeded, there is always such a store.
-    pub(super) fn is_exceeded_by(&mut self, bytes: usize) -> bool {
+    /// Sets the memory that the task uses.
+    pub(crate) fn set_used(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.used, bytes);
-        let used = &self.budget.used;
-        let all = used.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
-        let all = all.wrapping_add(bytes).wrapping_sub(before);
-        all > self.budget.bytes && bytes > self.budget.share()
-    }
-
-    /// Writes the rows to the disk, sorted by key.
-    pub(super) fn move_to_disk(
-        &mut self,
-        rows: impl Iterator<Item = (Key, Value)>,
-    ) -> Result<DiskTable, TableError> {
-        let number = self.budget.tables.fetch_add(1, Ordering::Relaxed);
-        let directory = self.budget.directory.as_ref().expect("a share is of a budget with one");
-        let buffer = self.budget.share() / BUFFER_PART;
-        let buffer = buffer.clamp(BUFFER_BYTES_MIN, BUFFER_BYTES_MAX);
-        let directory = directory.join(format!("{TABLE_PREFIX}{number}"));
-        let table = DiskTable::create(directory, self.budget.engine(), buffer, rows)?;
-        self.is_exceeded_by(buffer);
-        Ok(table)
-    }
-}
-
-fn remove_tables(directory: &Path) -> io::Result<()> {
-    let entries = match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
-    };
-    for entry in entries {
-        let entry = entry?;
-        if entry.file_name().as_encoded_bytes().starts_with(TABLE_PREFIX.as_bytes()) {
-            fs::remove_dir_all(entry.path())?;
+        if bytes != before {
+            self.budget.used.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
         }
     }
-    Ok(())
+
+    /// Whether the task must spill: the budget is exceeded, and the task uses more than its share. If the
+    /// budget is exceeded, there is always such a task.
+    pub(crate) fn is_exceeded(&self) -> bool {
+        let StateBudget { bytes, sizes, used, tasks, .. } = &*self.budget;
+        used.load(Ordering::Relaxed) > *bytes
+            && self.used > (bytes / tasks.load(Ordering::Relaxed)).max(sizes.share_min())
+    }
+
+    /// Sets the memory that the task uses to `bytes`, if the budget has room for that. A task that has spilled
+    /// must leave a quarter of the budget free, so that it does not spill again at once.
+    pub(crate) fn try_reserve(&mut self, bytes: usize, has_spilled: bool) -> bool {
+        let limit = self.budget.bytes - if has_spilled { self.budget.bytes / 4 } else { 0 };
+        let reserve = |all: usize| (all - self.used).checked_add(bytes).filter(|all| *all <= limit);
+        let reserved = self.budget.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve);
+        if reserved.is_ok() {
+            self.used = bytes;
+        }
+        reserved.is_ok()
+    }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
-        self.budget.used.fetch_sub(self.used, Ordering::Relaxed);
+        self.set_used(0);
         self.budget.tasks.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl std::fmt::Debug for StateBudget {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("StateBudget")
-            .field("bytes", &self.bytes)
-            .field("used", &self.used)
-            .finish_non_exhaustive()
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_tasks_above_their_share_spill() {
+        let budget = StateBudget::new(100 << 20, None);
+        let [mut small, mut large] = [(); 2].map(|()| Share::new(&budget));
+        large.set_used(90 << 20);
+        assert!(!large.is_exceeded(), "the budget has room");
+        small.set_used(20 << 20);
+        assert_eq!((small.is_exceeded(), large.is_exceeded()), (false, true));
+        large.set_used(1 << 20);
+        assert!(!large.try_reserve(90 << 20, false));
+        assert!(!large.try_reserve(70 << 20, true));
+        assert!(large.try_reserve(70 << 20, false));
+        drop(small);
+        assert!(large.try_reserve(100 << 20, false));
     }
 }

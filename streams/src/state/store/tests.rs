@@ -1,7 +1,12 @@
+use std::sync::Arc;
+
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::*;
+use crate::log_access::Position;
+use crate::state::checkpoint::memory::MemoryTree;
+use crate::state::checkpoint::{Checkpoint, Mark, Tree};
 
 fn all(rows: &StateStore) -> Vec<(Vec<u8>, Vec<u8>)> {
     rows.behind(b"").map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
@@ -26,18 +31,51 @@ fn a_record_is_rolled_back_whole() {
     assert_eq!(rows.bytes(), 2);
 }
 
-/// Random changes to two stores, one in memory and one on the disk. Every query must give the same result.
+/// The changed rows of each entry. An entry takes one offset.
+type Entries = Vec<Vec<(Key, Option<Value>)>>;
+
+/// Writes the entries up to `end` to a checkpoint.
+fn advance(tree: &Arc<dyn Tree>, entries: &Entries, from: usize, end: usize) -> Checkpoint {
+    let changes = entries[from..end].iter().flatten();
+    let changes = changes.map(|(key, value)| (&key[..], value.as_deref())).collect();
+    let end = Position::at(Offset(end as i64));
+    let mark = Mark { end, outputs_from: end.offset, log_bytes: 0 };
+    Checkpoint::write(tree.clone(), changes, mark).unwrap()
+}
+
+/// Ends an entry in both stores.
+fn write_entry(mut stores: [&mut StateStore; 2], entries: &mut Entries) {
+    let [one, other] = stores.each_mut().map(|rows| {
+        rows.put_size();
+        rows.begin_record();
+        rows.set_entry(rows.entry().next());
+        let keys = rows.take_changed().into_iter();
+        keys.map(|key| (key.clone(), rows.get(&key).map(Value::from_slice))).collect::<Vec<_>>()
+    });
+    assert_eq!(one, other);
+    entries.push(one);
+}
+
+fn restart(checkpoint: &Checkpoint, entries: &Entries) -> StateStore {
+    let mut rows = StateStore::over(checkpoint);
+    for entry in &entries[checkpoint.mark.end.offset.0 as usize..] {
+        entry.iter().for_each(|(key, value)| _ = rows.apply(key, value.as_deref()));
+        rows.set_entry(rows.entry().next());
+    }
+    rows.end_replay();
+    rows
+}
+
+/// Random changes to two stores. One stays in memory; the other spills, loads and restarts, while its
+/// checkpoint follows at any distance. Every query must give the same result.
 #[test]
-fn rows_behave_the_same_in_memory_and_on_disk() {
-    let directory = tempfile::tempdir().unwrap();
-    let directory = directory.path().join("state");
-    for seed in 0..6 {
+fn rows_behave_the_same_in_memory_and_over_a_checkpoint() {
+    for seed in 0..12 {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        // Depending on the seed, rows spill to the disk at once, later, or rarely.
-        let memory_bytes = [20_000, 2_000, 0][seed as usize % 3];
-        let budget = StateBudget::new(memory_bytes, Some(&directory)).unwrap();
-        let (mut memory, mut disk) = (StateStore::default(), StateStore::within(&budget));
-        let keys = [10, 100, 1_000][random.random_range(0..3)];
+        let (mut memory, mut disk) = (StateStore::default(), StateStore::default());
+        let (tree, mut entries) = (Arc::new(MemoryTree::default()) as Arc<dyn Tree>, Vec::new());
+        let mut saved = advance(&tree, &entries, 0, 0);
+        let keys = [3, 30, 300][seed as usize % 3];
         let key = |random: &mut ChaCha8Rng| {
             let (kind, number) = (random.random_range(1..5), random.random_range(0..keys));
             [&[kind][..], &i64::from(number).to_be_bytes()].concat()
@@ -45,7 +83,7 @@ fn rows_behave_the_same_in_memory_and_on_disk() {
         for _ in 0..3_000 {
             let (one, other) = (key(&mut random), key(&mut random));
             let (first, last) = (one.clone().min(other.clone()), one.clone().max(other));
-            match random.random_range(0..20) {
+            match random.random_range(0..24) {
                 0..10 => {
                     let value = vec![random.random(); random.random_range(0..60)];
                     let value = random.random_ratio(2, 3).then_some(&value[..]);
@@ -54,66 +92,41 @@ fn rows_behave_the_same_in_memory_and_on_disk() {
                 }
                 10 => [&mut memory, &mut disk].into_iter().for_each(StateStore::roll_back),
                 11 => [&mut memory, &mut disk].into_iter().for_each(StateStore::begin_record),
-                12 => assert_eq!(memory.take_changed(), disk.take_changed()),
+                12 => {
+                    write_entry([&mut memory, &mut disk], &mut entries);
+                    if random.random_ratio(1, 10) {
+                        disk = restart(&saved, &entries);
+                    }
+                }
                 13 => assert!(memory.behind(&one).take(20).eq(disk.behind(&one).take(20))),
                 14 => {
                     let place = &one[..random.random_range(1..one.len())];
                     assert!(memory.at(place).eq(disk.at(place)));
                 }
-                15 => {
-                    assert!(memory.between(&first, &last).eq(disk.between(&first, &last)));
+                15 | 16 => {
+                    let mut both = [&memory, &disk].map(|rows| rows.between(&first, &last));
+                    for is_front in (0..30).map(|_| random.random()) {
+                        let next = both.each_mut();
+                        let [one, other] = next.map(|it| if is_front { it.next() } else { it.next_back() });
+                        assert_eq!(one, other, "seed {seed}");
+                    }
                 }
-                16 => {
-                    let [memory, disk] = [&memory, &disk].map(|rows| rows.between(&first, &last));
-                    assert!(memory.rev().eq(disk.rev()));
+                17 => {
+                    let from = saved.mark.end.offset.0 as usize;
+                    saved = advance(&tree, &entries, from, random.random_range(from..=entries.len()));
                 }
+                18 if random.random_ratio(1, 4) => disk.spill(&saved),
+                19 => disk.load_some(keys as usize * 50),
                 _ => assert_eq!(memory.get(&one), disk.get(&one)),
             }
-            assert_eq!(memory.bytes(), disk.bytes());
+            assert_eq!((memory.bytes(), memory.loaded_bytes()), (disk.bytes(), disk.loaded_bytes()));
             assert_eq!(memory.first_timer(), disk.first_timer());
             assert_eq!(memory.next_due, disk.next_due);
         }
         assert_eq!(all(&memory), all(&disk), "seed {seed}");
-        assert!(memory_bytes > 0 || matches!(disk.all, Table::Disk(_)), "{:?}", disk.all);
-        assert!(disk.failure().is_none());
+        write_entry([&mut memory, &mut disk], &mut entries);
+        let from = saved.mark.end.offset.0 as usize;
+        disk.spill(&advance(&tree, &entries, from, entries.len()));
+        assert_eq!((disk.memory_bytes(), all(&disk)), (0, all(&memory)), "seed {seed}");
     }
-    assert_eq!(std::fs::read_dir(directory).unwrap().count(), 0, "nothing is left there");
-}
-
-#[test]
-fn largest_stores_spill_to_disk() {
-    let directory = tempfile::tempdir().unwrap();
-    let budget = StateBudget::new(1 << 20, Some(directory.path())).unwrap();
-    let [mut small, mut large] = [(); 2].map(|()| StateStore::within(&budget));
-    small.put(b"small", Some(&[0; 1_000]));
-    for number in 0..1_100_u32 {
-        assert!(matches!(large.all, Table::Memory(_)) || large.bytes() > 900_000);
-        large.put(&number.to_be_bytes(), Some(&[0; 1_000]));
-    }
-    assert!(matches!(large.all, Table::Disk(_)));
-    // The memory of the store that has spilled is free for others.
-    for number in 0..500_u32 {
-        small.put(&number.to_be_bytes(), Some(&[0; 1_000]));
-    }
-    assert!(matches!(small.all, Table::Memory(_)));
-    assert_eq!(large.behind(b"").count(), 1_100);
-}
-
-#[test]
-fn a_disk_that_fails_is_noticed() {
-    let directory = tempfile::tempdir().unwrap();
-    let budget = StateBudget::new(0, Some(&directory.path().join("file"))).unwrap();
-    // There is a file where the directory for the tables should be.
-    let _file =
-        tempfile::Builder::new().prefix("file").rand_bytes(0).tempfile_in(&directory).unwrap();
-    let mut rows = StateStore::within(&budget);
-    assert!(rows.failure().is_none());
-    rows.put(b"key", Some(b"value"));
-    assert!(matches!(rows.failure(), Some(TableError::Io(_))), "{:?}", rows.failure());
-
-    let budget = StateBudget::new(0, Some(&directory.path().join("state"))).unwrap();
-    let mut rows = StateStore::within(&budget);
-    rows.put(b"key", Some(b"value"));
-    rows.put(&vec![0; 70_000], Some(b"value"));
-    assert!(matches!(rows.failure(), Some(TableError::KeyTooLong(70_000))));
 }

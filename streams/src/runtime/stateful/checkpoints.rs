@@ -1,0 +1,235 @@
+//! Decides when a task's checkpoint advances, when its rows spill, and when they are loaded.
+
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use std::time::Instant;
+
+use vltava_protocol::ids::{Offset, TopicPartition};
+
+use super::StatefulExecutor;
+use super::restore::Replay;
+use crate::bugs::{Bug, planted};
+use crate::log_access::{PartitionAccess, Position};
+use crate::runtime::Spawner;
+use crate::runtime::checkpointer::{Checkpointer, Progress, ROWS_MAX};
+use crate::runtime::shared::Shared;
+use crate::state::checkpoint::{Checkpoint, CheckpointError, Mark};
+use crate::state::store::StateStore;
+use crate::state::store::budget::{Share, Sizes};
+
+/// What a task knows about its checkpoint and its memory.
+pub(super) struct Checkpoints {
+    /// `None` if the node has no disk for state.
+    writer: Option<Checkpointer>,
+    share: Share,
+    sizes: Sizes,
+    /// The checkpoint as of the end of the last turn.
+    progress: Progress,
+    /// The end of the committed entries that the task has applied. `None` until a replay starts.
+    committed: Option<Position>,
+    /// The end of the last mark that was requested, and the bytes of the committed entries since.
+    requested: Offset,
+    new_bytes: usize,
+    /// A compaction waits for the checkpoint to pass this offset.
+    awaited: Option<Offset>,
+    /// The task is over its budget, and the checkpoint lacks rows that it could drop.
+    must_wait: bool,
+    has_spilled: bool,
+}
+
+impl Checkpoints {
+    pub(super) fn new(
+        pipeline: &Arc<Shared>,
+        tp: &TopicPartition,
+        log: &Arc<dyn PartitionAccess>,
+        threads: &Spawner,
+    ) -> Self {
+        Self {
+            writer: Checkpointer::start(pipeline, tp, log, threads),
+            share: Share::new(threads.state()),
+            sizes: threads.state().sizes(),
+            progress: Progress::default(),
+            committed: None,
+            requested: Offset::ZERO,
+            new_bytes: 0,
+            awaited: None,
+            must_wait: false,
+            has_spilled: false,
+        }
+    }
+
+    /// The checkpoint at which a replay can start. It does not advance until the replay does.
+    pub(super) fn halt(&mut self, waker: &Waker) -> Poll<Option<Checkpoint>> {
+        let Some(writer) = &self.writer else { return Poll::Ready(None) };
+        self.progress = std::task::ready!(writer.halt(waker));
+        (self.requested, self.new_bytes) = (self.end().unwrap_or_default(), 0);
+        Poll::Ready(self.progress.saved.clone())
+    }
+
+    /// Records that the task has applied committed entries of this size, up to `end`.
+    pub(super) fn on_committed(&mut self, end: Position, bytes: usize) {
+        self.committed = Some(end);
+        self.new_bytes += bytes;
+    }
+
+    pub(super) fn on_rows_dropped(&mut self) {
+        (self.committed, self.awaited, self.must_wait) = (None, None, false);
+        // The files of a discarded checkpoint are deleted only when nothing refers to its tree.
+        self.progress.saved = None;
+        self.share.set_used(0);
+    }
+
+    pub(super) fn on_read_error(&self, error: &CheckpointError, now: Instant) {
+        if let Some(writer) = &self.writer {
+            writer.on_read_error(self.progress.generation, error, now);
+        }
+    }
+
+    pub(super) fn discard(&mut self, reason: &str) {
+        self.writer.iter().for_each(|writer| writer.discard(reason));
+        self.progress.saved = None;
+    }
+
+    /// Whether the task must not add to its state until the checkpoint has advanced.
+    pub(super) fn must_wait(&self) -> bool {
+        self.must_wait
+    }
+
+    /// Whether the changelog can be deleted before an offset without making the checkpoint useless. If not,
+    /// the checkpoint advances at once.
+    pub(super) fn has_passed(&mut self, offset: Offset) -> bool {
+        let saved = self.writer.as_ref().and_then(|writer| writer.progress().saved);
+        self.awaited = saved.is_some_and(|it| it.mark.end.offset <= offset).then_some(offset);
+        self.awaited.is_none()
+    }
+
+    /// The end of the checkpoint, if there is one.
+    pub(super) fn end(&self) -> Option<Offset> {
+        self.progress.saved.as_ref().map(|saved| saved.mark.end.offset)
+    }
+
+    /// Spills rows if the task is over its budget, and loads some if there is room and `may_load`. Returns
+    /// whether it has loaded any.
+    fn balance(&mut self, rows: &mut StateStore, may_load: bool) -> bool {
+        let used = |rows: &StateStore| {
+            rows.memory_bytes().max(if rows.is_loading() { rows.loaded_bytes() } else { 0 })
+        };
+        self.share.set_used(used(rows));
+        let is_exceeded = self.share.is_exceeded();
+        self.has_spilled |= is_exceeded;
+        if let Some(saved) = &self.progress.saved
+            && (is_exceeded || !rows.is_in_memory() && !rows.is_loading())
+        {
+            rows.spill(saved);
+            self.share.set_used(used(rows));
+        }
+        self.must_wait = self.share.is_exceeded() && self.end().is_none_or(|end| end < rows.entry());
+        if !may_load || is_exceeded || rows.is_in_memory() {
+            return false;
+        }
+        let needed = rows.loaded_bytes().max(rows.memory_bytes());
+        if !rows.is_loading() && !self.share.try_reserve(needed, self.has_spilled) {
+            return false;
+        }
+        rows.load_some(self.sizes.load_slice());
+        true
+    }
+
+    /// Whether the checkpoint has not reached the last requested mark.
+    fn is_pending(&self) -> bool {
+        self.end().unwrap_or_default() < self.requested
+    }
+
+    /// Whether the checkpoint should advance to the committed entries now.
+    fn is_due(&self, rows: &StateStore, committed: Offset) -> bool {
+        if committed <= self.requested {
+            return false;
+        }
+        let is_awaited = self.awaited.is_some_and(|offset| self.requested <= offset);
+        let is_wanted = self.end().is_some() || rows.bytes() >= self.sizes.state_min;
+        let is_old = self.new_bytes >= self.sizes.interval(rows.bytes())
+            || committed >= self.requested + ROWS_MAX;
+        self.must_wait && !self.is_pending() || is_awaited || is_wanted && is_old
+    }
+}
+
+impl StatefulExecutor {
+    /// Keeps the checkpoint close to the task, and the task within its budget. Call it at the end of a turn.
+    pub(super) fn maintain_checkpoint(&mut self, waker: &Waker) {
+        let Some(writer) = &self.checkpoints.writer else { return };
+        let progress = writer.progress();
+        let Some(committed) = self.checkpoints.committed else { return };
+        let former = std::mem::replace(&mut self.checkpoints.progress, progress);
+        if self.checkpoints.progress.generation != former.generation {
+            self.checkpoints.requested = Offset::ZERO;
+            self.checkpoints.new_bytes = self.compactor.log_bytes();
+            if !self.task.state().is_in_memory() {
+                self.resign();
+                self.drop_rows();
+                return waker.wake_by_ref();
+            }
+        }
+        if let Some(reason) = self.why_checkpoint_is_useless() {
+            return self.checkpoints.discard(reason);
+        }
+        let (checkpoints, rows) = (&mut self.checkpoints, self.task.state());
+        let has_waited = checkpoints.must_wait;
+        let has_loaded = checkpoints.balance(rows, self.inputs.first().restoring().is_none());
+        if has_loaded || has_waited && !checkpoints.must_wait {
+            waker.wake_by_ref();
+        }
+        let Some(writer) = &checkpoints.writer else { return };
+        if checkpoints.is_due(rows, committed.offset) {
+            let replayed = self.replaying.iter().filter_map(Replay::oldest_entry);
+            let undelivered = replayed.chain(self.delivery.oldest_entry());
+            let outputs_from = undelivered.fold(committed.offset, Offset::min);
+            let mark = Mark { end: committed, outputs_from, log_bytes: self.compactor.log_bytes() };
+            writer.request(checkpoints.progress.generation, mark);
+            (checkpoints.requested, checkpoints.new_bytes) = (committed.offset, 0);
+        }
+        let error = checkpoints.progress.error.as_ref().filter(|_| checkpoints.is_pending());
+        self.inputs.first().set_error(error.cloned());
+    }
+
+    fn why_checkpoint_is_useless(&mut self) -> Option<&'static str> {
+        let end = self.checkpoints.end()?;
+        let rows = self.task.state();
+        let is_needed = !rows.is_in_memory() || self.checkpoints.must_wait;
+        if !is_needed && rows.bytes() < self.checkpoints.sizes.state_min / 2 {
+            return Some("the state is small");
+        }
+        // A leader waits for its checkpoint before it deletes entries.
+        let is_passed = self.replaying.is_some()
+            && end <= self.log.view().log_start_offset
+            && !planted(Bug::PassedCheckpointContinued);
+        is_passed.then_some("the start of the changelog has passed it")
+    }
+
+    /// The end of its checkpoint, for the simulator.
+    #[cfg(test)]
+    pub(crate) fn checkpoint_end(&self) -> Option<Offset> {
+        self.checkpoints.end()
+    }
+
+    /// The epoch in which it is active, for the simulator.
+    #[cfg(test)]
+    pub(crate) fn active_epoch(&self) -> Option<vltava_protocol::ids::LeaderEpoch> {
+        self.leadership.epoch().filter(|_| self.replaying.is_none())
+    }
+
+    /// Drops the state and the checkpoint if the replica of the changelog has left this node.
+    pub(super) fn check_replica(&mut self) {
+        let (id, partition) = (self.log.topic_id(), self.inputs.first().tp.partition);
+        if self.pipeline.access().has_replica(id, partition) {
+            return;
+        }
+        let writer = self.checkpoints.writer.as_ref();
+        if writer.is_some_and(|writer| writer.progress().saved.is_some()) {
+            self.checkpoints.discard("this node has no replica of the changelog");
+        }
+        if self.task.state().entry() > Offset::ZERO {
+            self.resign();
+            self.drop_rows();
+        }
+    }
+}

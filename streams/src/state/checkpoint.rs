@@ -1,0 +1,166 @@
+//! A checkpoint: the rows of a task as of a position in its changelog, in a sorted tree on the local disk.
+//!
+//! It is a cache. Whatever is wrong with it, it is deleted and built again from the changelog. One row of the
+//! tree, the [`Mark`], says how far it is:
+//!
+//! ```text
+//! key: 0    value: version u8 | end i64 | leader epoch i32 | outputs from i64 | log bytes u64
+//! ```
+//!
+//! **Invariant:** only committed entries reach the tree, in one atomic write with their mark. The task's own
+//! rows never do, because they may belong to a step that is later lost.
+
+use std::io;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut, Bytes};
+use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+
+use crate::bugs::{Bug, planted};
+use crate::log_access::Position;
+
+pub(crate) mod lsm;
+pub(crate) mod memory;
+
+/// The key of the mark. It sorts before all rows.
+pub(crate) const MARK: &[u8] = &[0];
+/// The version of the mark and the rows.
+const VERSION: u8 = 1;
+const MARK_BYTES: usize = 29;
+
+/// A partition of a changelog. Each has at most one checkpoint on a node.
+pub(crate) type LogId = (TopicId, PartitionIndex);
+
+/// The new value of a key. `None` removes the row.
+pub(crate) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
+
+/// A range of keys and their values, in order.
+pub(crate) type TreeRange =
+    Box<dyn DoubleEndedIterator<Item = Result<(Bytes, Bytes), CheckpointError>>>;
+
+/// Why a checkpoint cannot be read or written. The changelog has its rows.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CheckpointError {
+    #[error("the disk fails: {0}")]
+    Io(#[from] io::Error),
+    #[error("its files are damaged: {0}")]
+    Damaged(String),
+    #[error("it has the unknown version {0}")]
+    UnknownVersion(u8),
+    #[error("a key of {0} bytes is too long for the disk, which takes {max}", max = u16::MAX)]
+    KeyTooLong(usize),
+    /// Temporary: the tree is still open.
+    #[error("it is still in use")]
+    InUse,
+}
+
+/// Where a node keeps its checkpoints. A tree that is open cannot be opened again, replaced or removed.
+pub(crate) trait Disk: Send + Sync {
+    /// The tree of a changelog, if there is one.
+    fn open(&self, log: LogId) -> Result<Option<Arc<dyn Tree>>, CheckpointError>;
+
+    /// An empty tree, which replaces any other of this changelog.
+    fn create(&self, log: LogId) -> Result<Arc<dyn Tree>, CheckpointError>;
+
+    /// Deletes the tree of a changelog, if there is one.
+    fn remove(&self, log: LogId) -> Result<(), CheckpointError>;
+
+    /// The changelogs that have a tree.
+    fn list(&self) -> Result<Vec<LogId>, CheckpointError>;
+}
+
+/// Rows, ordered by key. Reads, one write and one merge may run at the same time.
+pub(crate) trait Tree: Send + Sync {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, CheckpointError>;
+
+    fn range(&self, first: Bound<&[u8]>, last: Bound<&[u8]>) -> TreeRange;
+
+    /// Applies changes whose keys are sorted and distinct. A crash leaves all of them or none.
+    fn ingest(&self, changes: &[Change<'_>]) -> Result<(), CheckpointError>;
+
+    /// Merges some files, which changes no row. Returns whether there may be more to merge.
+    fn merge(&self) -> Result<bool, CheckpointError> {
+        Ok(false)
+    }
+
+    /// Whether there are so many files that the next write should wait for a merge.
+    fn is_congested(&self) -> bool {
+        false
+    }
+}
+
+/// How far a checkpoint is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Mark {
+    /// It has the rows of all entries before this position.
+    pub(crate) end: Position,
+    /// The outputs of all entries before this offset are delivered. It is not after `end`.
+    pub(crate) outputs_from: Offset,
+    /// The approximate size of the changelog.
+    pub(crate) log_bytes: usize,
+}
+
+/// A tree, and its mark at some time. The tree may have advanced since.
+#[derive(Clone)]
+pub(crate) struct Checkpoint {
+    pub(crate) tree: Arc<dyn Tree>,
+    pub(crate) mark: Mark,
+}
+
+impl Checkpoint {
+    /// Reads the mark of a tree.
+    pub(crate) fn open(tree: Arc<dyn Tree>) -> Result<Self, CheckpointError> {
+        let mark = Mark::decode(&tree.get(MARK)?.unwrap_or_default())?;
+        Ok(Self { tree, mark })
+    }
+
+    /// Advances a tree to `mark`. `changes` are those of all entries since its last mark, oldest first.
+    pub(crate) fn write(
+        tree: Arc<dyn Tree>,
+        changes: Vec<Change<'_>>,
+        mark: Mark,
+    ) -> Result<Self, CheckpointError> {
+        let (row, mut changes) = (mark.encode(), changes);
+        if planted(Bug::MarkBeforeRows) {
+            tree.ingest(&[(MARK, Some(&row))])?;
+        }
+        changes.push((MARK, Some(&row)));
+        // The sort is stable, so the last change of each key stays last.
+        changes.sort_by_key(|(key, _)| *key);
+        changes.dedup_by(|later, kept| {
+            let is_same = later.0 == kept.0;
+            if is_same {
+                kept.1 = later.1;
+            }
+            is_same
+        });
+        tree.ingest(&changes)?;
+        Ok(Self { tree, mark })
+    }
+}
+
+impl Mark {
+    fn encode(self) -> Vec<u8> {
+        let mut row = vec![VERSION];
+        row.put_i64(self.end.offset.0);
+        row.put_i32(self.end.leader_epoch.0);
+        row.put_i64(self.outputs_from.0);
+        row.put_u64(self.log_bytes as u64);
+        row
+    }
+
+    fn decode(row: &[u8]) -> Result<Self, CheckpointError> {
+        let mut fields = match row {
+            [VERSION, fields @ ..] if row.len() == MARK_BYTES => fields,
+            [] | [VERSION, ..] => return Err(CheckpointError::Damaged("it has no mark".into())),
+            [version, ..] => return Err(CheckpointError::UnknownVersion(*version)),
+        };
+        let (offset, leader_epoch) = (Offset(fields.get_i64()), LeaderEpoch(fields.get_i32()));
+        let (outputs_from, log_bytes) = (Offset(fields.get_i64()), fields.get_u64() as usize);
+        Ok(Self { end: Position { offset, leader_epoch }, outputs_from, log_bytes })
+    }
+}
+
+#[cfg(test)]
+mod tests;

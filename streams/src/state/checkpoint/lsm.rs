@@ -1,0 +1,227 @@
+//! Checkpoints as LSM trees, each in a directory `rows-<changelog id>-<partition>`.
+//!
+//! A write adds sorted files and then replaces the tree's manifest, so it needs no write-ahead log. Every
+//! block has a checksum, which is checked when the block is read.
+
+use std::collections::HashSet;
+use std::io::Write;
+use std::ops::Bound;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use bytes::Bytes;
+use lsm_tree::checksum::ChecksummedWriter;
+use lsm_tree::compaction::Leveled;
+use lsm_tree::config::PinningPolicy;
+use lsm_tree::{
+    AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, SeqNo, SequenceNumberCounter,
+};
+use parking_lot::Mutex;
+use vltava_protocol::ids::PartitionIndex;
+
+use super::{Change, CheckpointError, Disk, LogId, Tree, TreeRange};
+
+/// The prefix of the trees' directories.
+const PREFIX: &str = "rows-";
+/// The longest key that a tree supports.
+const KEY_BYTES_MAX: usize = u16::MAX as usize;
+/// The most open files of all trees.
+const OPEN_FILES_MAX: usize = 256;
+/// The most writes that may wait for a merge. A read may have to check the files of each.
+const UNMERGED_MAX: usize = 32;
+/// Reads the newest version.
+const NOW: SeqNo = SeqNo::MAX;
+
+/// The directory with the checkpoints of a node.
+pub(crate) struct LsmDisk {
+    directory: PathBuf,
+    cache: Arc<Cache>,
+    files: Arc<DescriptorTable>,
+    in_use: Arc<Mutex<HashSet<LogId>>>,
+}
+
+/// The exclusive use of a tree's directory.
+struct Claim {
+    log: LogId,
+    path: PathBuf,
+    in_use: Arc<Mutex<HashSet<LogId>>>,
+}
+
+struct LsmTree {
+    tree: AnyTree,
+    /// Numbers the writes and the merges.
+    sequence: SequenceNumberCounter,
+    /// After the tree, so that it is dropped last.
+    _claim: Claim,
+}
+
+impl LsmDisk {
+    /// All its trees share one cache of `cache_bytes`. The directory is created with the first tree.
+    pub(crate) fn new(directory: &Path, cache_bytes: usize) -> Self {
+        Self {
+            directory: directory.to_owned(),
+            cache: Arc::new(Cache::with_capacity_bytes(cache_bytes as u64)),
+            files: Arc::new(DescriptorTable::new(OPEN_FILES_MAX)),
+            in_use: Arc::default(),
+        }
+    }
+
+    fn claim(&self, log: LogId) -> Result<Claim, CheckpointError> {
+        if !self.in_use.lock().insert(log) {
+            return Err(CheckpointError::InUse);
+        }
+        let path = self.directory.join(format!("{PREFIX}{}-{}", log.0, log.1.0));
+        Ok(Claim { log, path, in_use: self.in_use.clone() })
+    }
+
+    fn open_claimed(&self, claim: Claim) -> Result<Arc<dyn Tree>, CheckpointError> {
+        let sequence = SequenceNumberCounter::default();
+        // With partitioned indexes and filters, the time to open a tree does not depend on its number of
+        // rows, and no block is too large for a small cache.
+        let config = Config::new(&claim.path, sequence.clone(), SequenceNumberCounter::default())
+            .use_cache(self.cache.clone())
+            .use_descriptor_table(Some(self.files.clone()))
+            .index_block_partitioning_policy(PinningPolicy::all(true))
+            .filter_block_partitioning_policy(PinningPolicy::all(true));
+        let tree = guarded(|| config.open())?;
+        // Otherwise, old versions of a row would hide new ones.
+        sequence.set(tree.get_highest_persisted_seqno().map_or(0, |highest| highest + 1));
+        Ok(Arc::new(LsmTree { tree, sequence, _claim: claim }))
+    }
+}
+
+impl Disk for LsmDisk {
+    fn open(&self, log: LogId) -> Result<Option<Arc<dyn Tree>>, CheckpointError> {
+        let claim = self.claim(log)?;
+        if !claim.path.is_dir() {
+            return Ok(None);
+        }
+        check_manifest(&claim.path)?;
+        self.open_claimed(claim).map(Some)
+    }
+
+    fn create(&self, log: LogId) -> Result<Arc<dyn Tree>, CheckpointError> {
+        let claim = self.claim(log)?;
+        claim.remove()?;
+        self.open_claimed(claim)
+    }
+
+    fn remove(&self, log: LogId) -> Result<(), CheckpointError> {
+        Ok(self.claim(log)?.remove()?)
+    }
+
+    fn list(&self) -> Result<Vec<LogId>, CheckpointError> {
+        let entries = match fs::read_dir(&self.directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut logs = Vec::new();
+        for entry in entries {
+            logs.extend(entry?.file_name().to_str().and_then(log_of));
+        }
+        Ok(logs)
+    }
+}
+
+impl Claim {
+    fn remove(&self) -> io::Result<()> {
+        match fs::remove_dir_all(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.in_use.lock().remove(&self.log);
+    }
+}
+
+impl Tree for LsmTree {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
+        Ok(self.tree.get(key, NOW)?.map(Bytes::from))
+    }
+
+    fn range(&self, first: Bound<&[u8]>, last: Bound<&[u8]>) -> TreeRange {
+        // The tree accepts no longer bounds. It has no longer keys either, so these select the same rows.
+        let first = cut(first).map_or(first, Bound::Excluded);
+        let last = cut(last).map_or(last, Bound::Included);
+        Box::new(self.tree.range::<&[u8], _>((first, last), NOW, None).map(|row| {
+            let (key, value) = row.into_inner()?;
+            Ok((key.into(), value.into()))
+        }))
+    }
+
+    fn ingest(&self, changes: &[Change<'_>]) -> Result<(), CheckpointError> {
+        if let Some((key, _)) = changes.iter().find(|(key, _)| key.len() > KEY_BYTES_MAX) {
+            return Err(CheckpointError::KeyTooLong(key.len()));
+        }
+        guarded(|| {
+            let mut files = self.tree.ingestion()?;
+            for (key, value) in changes {
+                match value {
+                    Some(value) => files.write(*key, *value)?,
+                    None => files.write_tombstone(*key)?,
+                }
+            }
+            files.finish()
+        })
+    }
+
+    fn merge(&self) -> Result<bool, CheckpointError> {
+        let before = self.sequence.get();
+        // No reader needs an old version of a row.
+        guarded(|| self.tree.compact(Arc::new(Leveled::default()), NOW))?;
+        Ok(self.sequence.get() != before)
+    }
+
+    fn is_congested(&self) -> bool {
+        self.tree.l0_run_count() >= UNMERGED_MAX
+    }
+}
+
+impl From<lsm_tree::Error> for CheckpointError {
+    fn from(error: lsm_tree::Error) -> Self {
+        match error {
+            lsm_tree::Error::Io(error) => Self::Io(error),
+            error => Self::Damaged(format!("{error:?}")),
+        }
+    }
+}
+
+/// The changelog that a directory with this name belongs to.
+fn log_of(name: &str) -> Option<LogId> {
+    let (topic, partition) = name.strip_prefix(PREFIX)?.rsplit_once('-')?;
+    Some((topic.parse().ok()?, PartitionIndex(partition.parse().ok()?)))
+}
+
+/// The start of a bound that is longer than any key.
+fn cut(bound: Bound<&[u8]>) -> Option<&[u8]> {
+    let (Bound::Included(key) | Bound::Excluded(key)) = bound else { return None };
+    (key.len() > KEY_BYTES_MAX).then(|| &key[..KEY_BYTES_MAX])
+}
+
+/// Calls the library, which panics on some kinds of damage.
+fn guarded<T>(call: impl FnOnce() -> lsm_tree::Result<T>) -> Result<T, CheckpointError> {
+    let result = catch_unwind(AssertUnwindSafe(call));
+    Ok(result.map_err(|_| CheckpointError::Damaged("the tree is inconsistent".into()))??)
+}
+
+/// Compares the manifest with its checksum, which the library writes but does not check. The manifest says
+/// which files are the newer ones.
+///
+/// ```text
+/// current    number of the manifest u64 | its checksum u128 | ...    (little-endian)
+/// ```
+fn check_manifest(tree: &Path) -> Result<(), CheckpointError> {
+    let current = fs::read(tree.join("current"))?;
+    let damaged = || CheckpointError::Damaged("the manifest does not match its checksum".into());
+    let (number, rest) = current.split_first_chunk().ok_or_else(damaged)?;
+    let mut found = ChecksummedWriter::new(io::sink());
+    found.write_all(&fs::read(tree.join(format!("v{}", u64::from_le_bytes(*number))))?)?;
+    let is_intact = rest.starts_with(&found.checksum().into_u128().to_le_bytes());
+    is_intact.then_some(()).ok_or_else(damaged)
+}

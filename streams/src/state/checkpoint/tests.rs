@@ -1,0 +1,155 @@
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+use super::lsm::LsmDisk;
+use super::*;
+
+type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// Its id has a hyphen, like the separator in the name of its directory.
+fn log() -> LogId {
+    ("ASNFZ4mrze_-3LqYdlQyEA".parse().unwrap(), PartitionIndex(7))
+}
+
+fn mark(offset: i64) -> Mark {
+    let end = Position { offset: Offset(offset), leader_epoch: LeaderEpoch(3) };
+    Mark { end, outputs_from: Offset(offset / 2), log_bytes: 99 }
+}
+
+/// Opens the checkpoint as a new process does.
+fn open(directory: &Path) -> Result<Checkpoint, CheckpointError> {
+    Checkpoint::open(LsmDisk::new(directory, 1 << 20).open(log())?.expect("it exists"))
+}
+
+fn rows_of(range: impl Iterator<Item = Result<(Bytes, Bytes), CheckpointError>>) -> Vec<[Vec<u8>; 2]> {
+    let rows = range.map(Result::unwrap).filter(|(key, _)| key != MARK);
+    rows.map(|(key, value)| [key.to_vec(), value.to_vec()]).collect()
+}
+
+/// Random writes, merges and restarts.
+#[test]
+fn lsm_tree_behaves_like_a_map() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut random = ChaCha8Rng::seed_from_u64(1);
+    // Long keys, so that the files have several blocks of indexes.
+    let key = |random: &mut ChaCha8Rng| format!("{:0100}", random.random_range(0..3_000)).into_bytes();
+    let mut tree = LsmDisk::new(directory.path(), 1 << 20).create(log()).unwrap();
+    let mut model = Rows::new();
+    for round in 1..=16 {
+        let changes = (0..[3, 300, 3_000][random.random_range(0..3)]).map(|_| {
+            let value = vec![random.random(); random.random_range(0..300)];
+            (key(&mut random), random.random_ratio(2, 3).then_some(value))
+        });
+        let changes: Vec<_> = changes.collect();
+        for (key, value) in changes.clone() {
+            match value {
+                Some(value) => model.insert(key, value),
+                None => model.remove(&key),
+            };
+        }
+        let changes = changes.iter().map(|(key, value)| (&key[..], value.as_deref())).collect();
+        tree = Checkpoint::write(tree, changes, mark(round)).unwrap().tree;
+        if random.random() {
+            while tree.merge().unwrap() {}
+        }
+        if random.random() {
+            drop(tree);
+            let found = open(directory.path()).unwrap();
+            assert_eq!(found.mark, mark(round));
+            tree = found.tree;
+        }
+        for _ in 0..100 {
+            let key = key(&mut random);
+            assert_eq!(tree.get(&key).unwrap().as_deref(), model.get(&key).map(Vec::as_slice));
+        }
+        let mut ends = [key(&mut random), key(&mut random)];
+        ends.sort_unstable();
+        let some = (Bound::Excluded(&ends[0][..]), Bound::Included(&ends[1][..]));
+        for (first, last) in [some, (Bound::Unbounded, Bound::Unbounded)] {
+            let expected = model.range::<[u8], _>((first, last));
+            let mut expected: Vec<_> = expected.map(|(key, it)| [key.clone(), it.clone()]).collect();
+            assert!(rows_of(tree.range(first, last)) == expected, "round {round}");
+            expected.reverse();
+            assert!(rows_of(tree.range(first, last).rev()) == expected, "round {round}, backward");
+        }
+    }
+}
+
+fn files_in(directory: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    paths.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }).collect()
+}
+
+#[test]
+fn damaged_file_gives_an_error_or_the_right_rows() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut tree = LsmDisk::new(directory.path(), 1 << 20).create(log()).unwrap();
+    for (end, value) in [(1, b"old"), (2, b"new")] {
+        tree = Checkpoint::write(tree, vec![(b"key", Some(value))], mark(end)).unwrap().tree;
+    }
+    drop(tree);
+    let read = || {
+        let Checkpoint { tree, mark } = open(directory.path())?;
+        let last = tree.range(Bound::Unbounded, Bound::Unbounded).next_back().transpose()?;
+        Ok::<_, CheckpointError>((mark, tree.get(b"key")?, last.map(|(_, value)| value)))
+    };
+    let intact = read().unwrap();
+    assert_eq!(intact, (mark(2), Some("new".into()), Some("new".into())));
+    for path in files_in(directory.path()) {
+        let bytes = fs::read(&path).unwrap();
+        let write = |bytes: &[u8]| {
+            let mut file = fs::OpenOptions::new().write(true).open(&path).unwrap();
+            file.write_all(bytes).unwrap();
+            file.set_len(bytes.len() as u64).unwrap();
+        };
+        for at in (0..bytes.len()).step_by(7) {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 1;
+            for damaged in [&flipped, &bytes[..at]] {
+                write(damaged);
+                assert!(read().map_or(true, |found| found == intact), "{path:?}, byte {at}");
+            }
+        }
+        write(&bytes);
+    }
+    assert_eq!(read().unwrap(), intact);
+}
+
+#[test]
+fn tree_without_a_known_mark_is_refused() {
+    let tree = Arc::new(memory::MemoryTree::default());
+    assert!(matches!(Checkpoint::open(tree.clone()), Err(CheckpointError::Damaged(_))));
+    tree.ingest(&[(MARK, Some(&[VERSION + 1]))]).unwrap();
+    assert!(matches!(Checkpoint::open(tree), Err(CheckpointError::UnknownVersion(2))));
+}
+
+#[test]
+fn open_tree_cannot_be_removed() {
+    let directory = tempfile::tempdir().unwrap();
+    let disk = LsmDisk::new(&directory.path().join("streams"), 1 << 20);
+    assert!(disk.open(log()).unwrap().is_none() && disk.list().unwrap().is_empty());
+    let tree = disk.create(log()).unwrap();
+    assert_eq!(disk.list().unwrap(), [log()]);
+    assert!(matches!(disk.remove(log()), Err(CheckpointError::InUse)));
+    drop(tree);
+    disk.remove(log()).unwrap();
+    assert_eq!(disk.list().unwrap(), []);
+}
+
+#[test]
+fn key_too_long_for_the_tree_is_an_error_only_when_written() {
+    let directory = tempfile::tempdir().unwrap();
+    let tree = LsmDisk::new(directory.path(), 1 << 20).create(log()).unwrap();
+    let long = vec![1; 70_000];
+    let written = tree.ingest(&[(&long, Some(b""))]);
+    assert!(matches!(written, Err(CheckpointError::KeyTooLong(70_000))));
+    tree.ingest(&[(&[1], Some(b"")), (&[2], Some(b""))]).unwrap();
+    assert_eq!(tree.get(&long).unwrap(), None);
+    assert_eq!(tree.range(Bound::Included(&long), Bound::Unbounded).count(), 1);
+    assert_eq!(tree.range(Bound::Unbounded, Bound::Excluded(&long)).count(), 1);
+}
