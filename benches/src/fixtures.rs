@@ -47,6 +47,8 @@ pub enum Values {
     Words,
     /// Very short values with this many different keys, for jobs where only the key matters.
     FewKeys(u32),
+    /// The same values, each with its own key.
+    Short,
 }
 
 impl Values {
@@ -73,7 +75,7 @@ impl Values {
                 letters(value, 100);
                 value.extend_from_slice(br#"","valid":true,"sensors":[1,2,3]}"#);
             }
-            Self::FewKeys(_) => letters(value, 10),
+            Self::FewKeys(_) | Self::Short => letters(value, 10),
             Self::Words => {
                 for word in 0..8 {
                     letters(value, 4 + (number >> (8 * word)) as usize % 16);

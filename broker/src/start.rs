@@ -34,6 +34,7 @@ use vltava_metadata::live_config::LiveConfig;
 use vltava_metadata::security::Policy;
 use vltava_node::access::Access;
 use vltava_node::background::cleaner::Cleaner;
+use vltava_node::background::leader_balance;
 use vltava_node::background::scrubber::Scrubber;
 use vltava_node::background::threads::{Housekeeper, Threads};
 use vltava_node::clock::Clock;
@@ -561,6 +562,7 @@ impl RunningNode {
         let (threads, registering, peer_listener) =
             (self.threads, self.registering, self.peer_listener);
         let _lock = self.lock;
+        leader_balance::prepare_shutdown(&node).await;
         // Stop the pipelines first, so that the next leaders of their partitions
         // continue from the last commit.
         let pipelines = node.pipelines.clone();

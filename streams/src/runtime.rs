@@ -259,7 +259,8 @@ impl Runtime {
             tracing::warn!(%error, "cannot list the checkpoints");
             Vec::new()
         });
-        for (changelog, partition) in logs.into_iter().filter(|it| !access.has_replica(it.0, it.1)) {
+        for (changelog, partition) in logs.into_iter().filter(|it| !access.has_replica(it.0, it.1))
+        {
             match disk.remove((changelog, partition)) {
                 Ok(()) => tracing::info!(
                     %changelog, %partition, "deleted a checkpoint: this node has no replica of its changelog"

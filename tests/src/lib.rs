@@ -1,6 +1,7 @@
 //! The harness for tests with real processes, and the pipelines that those tests run. The simulator is the
 //! crate `vltava-sim`.
 
+pub mod ballast;
 pub mod embedded;
 pub mod fragile;
 pub mod harness;

@@ -314,10 +314,25 @@ pub(crate) const STREAM_ROWS: &[Row] = &[
     .quick(),
     Row {
         kinds: Kind::STATEFUL,
-        bar: Some((Metric::Restored, Bar::AtMost(0.1))),
+        bar: Some((Metric::Restored, Bar::AtMost(0.05))),
         ..Row::of(
             "a table of 1 GiB, after kill -9",
-            Work::Alone(Alone::Restore(Restore { mebibytes: 1024 })),
+            Work::Alone(Alone::Restore(Restore::of_gibibytes(1))),
+        )
+    },
+    Row {
+        kinds: Kind::STATEFUL,
+        bar: Some((Metric::Restored, Bar::AtMost(0.05))),
+        ..Row::of(
+            "a table of 4 GiB, after kill -9",
+            Work::Alone(Alone::Restore(Restore::of_gibibytes(4))),
+        )
+    },
+    Row {
+        kinds: Kind::STATEFUL,
+        ..Row::of(
+            "a table of 10 million small rows, after kill -9",
+            Work::Alone(Alone::Restore(Restore::of_small_rows(10_000_000))),
         )
     },
 ];

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
 use vltava_findings::text::{duration, plural};
 use vltava_metadata::shell;
-use vltava_streams::{Missing, PipelineStatus};
+use vltava_streams::{Missing, PipelineStatus, Restoring, TaskInfo};
 
 use super::{CommandError, output};
 use crate::admin::{error_of, get, percent_encoded, post, read};
@@ -227,6 +227,23 @@ async fn change_state(
     }
 }
 
+/// The lines about a task's restoration and about what it retries.
+fn problems_of(task: &TaskInfo) -> Vec<String> {
+    let source = format!("{}-{}", task.topic, task.partition);
+    let restoring = task.restoring.map(|Restoring { replayed, total }| match total {
+        Some(total) => format!(
+            "{source}: this broker is restoring its state: {replayed} of {} of its changelog",
+            plural(total.unsigned_abs(), "record")
+        ),
+        None => format!("{source}: this broker has not started to restore its state yet"),
+    });
+    let error = task.error.as_ref().map(|error| match &task.sink {
+        Some(sink) => format!("cannot write the records of {source} to {sink}: {error}"),
+        None => format!("{source}: {error}"),
+    });
+    restoring.into_iter().chain(error).collect()
+}
+
 /// Prints the status of a pipeline, with rates since `before`.
 fn describe(
     before: &PipelineStatus,
@@ -251,10 +268,7 @@ fn describe(
         ))?;
     }
     for task in status.tasks.iter().filter(|task| task.stopped.is_none()) {
-        if let (Some(sink), Some(error)) = (&task.sink, &task.error) {
-            let source = format!("{}-{}", task.topic, task.partition);
-            output::line(&format!("cannot write the records of {source} to {sink}: {error}"))?;
-        }
+        problems_of(task).iter().try_for_each(|line| output::line(line))?;
     }
     for task in &status.tasks {
         let missing = [

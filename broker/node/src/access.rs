@@ -255,7 +255,7 @@ impl Access {
             false
         } else if leader == Some(self.node.node_id) {
             let partition = self.node.partitions.get_by_id(topic.id, index);
-            partition.is_some_and(|partition| partition.transfer_leadership(|node| node == to))
+            partition.is_some_and(|partition| partition.transfer_leadership_to(to))
         } else if let Some(leader) = leader {
             let request = TransferLeadership { partition: (topic.id, index), to };
             let begun = self.node.peers.ask_as(self.caller.clone(), leader, &request).await;

@@ -35,6 +35,7 @@ pub mod compaction;
 pub mod inflater;
 mod leadership;
 mod peers;
+pub mod successors;
 mod transactions;
 mod waiting;
 
@@ -94,6 +95,7 @@ pub struct Partition {
     in_sync: Mutex<Option<Box<InSync>>>,
     /// When this node was last elected.
     leads_since: Mutex<Instant>,
+    succession: Mutex<successors::Succession>,
     compacted_replicas: Mutex<CompactedReplicas>,
     /// The bytes that a compaction needs and does not find on the disk, or 0.
     compaction_needs: AtomicU64,
@@ -134,6 +136,7 @@ impl Partition {
             is_retired: AtomicBool::new(false),
             in_sync: Mutex::default(),
             leads_since: Mutex::new(Instant::now()),
+            succession: Mutex::default(),
             compacted_replicas: Mutex::default(),
             compaction_needs: AtomicU64::new(0),
         })

@@ -10,6 +10,7 @@ use std::{fmt, io};
 use parking_lot::Mutex;
 use vltava_metadata::config::broker::BrokerConfig;
 use vltava_protocol::ids::TopicName;
+use vltava_streams::log_access::LogAccess;
 use vltava_streams::{Pipeline, PipelineWatch, Runtime, RuntimeConfig, TaskBudget};
 
 use crate::controller::follower::Follower;
@@ -50,6 +51,18 @@ impl Pipelines {
         let runtime = Arc::new(Runtime::start(self.config.clone())?);
         state.runtime = Some(runtime.clone());
         Ok(runtime)
+    }
+
+    /// Deletes the checkpoints of the changelogs of which this node has no replica, even if their pipelines no
+    /// longer run here. It blocks on the disk.
+    pub fn remove_unused_checkpoints(&self, logs: &dyn LogAccess) {
+        let entries = self.config.state_directory.as_ref().and_then(|it| it.read_dir().ok());
+        // A node that has no checkpoints needs no runtime for this.
+        if entries.is_some_and(|mut entries| entries.next().is_some())
+            && let Ok(runtime) = self.runtime()
+        {
+            runtime.remove_unused_checkpoints(logs);
+        }
     }
 
     /// Registers a pipeline by its name. Returns `false` if the name is taken or the node is shutting down.
@@ -138,7 +151,7 @@ impl Pipelines {
     }
 }
 
-/// The subdirectory of the data directory for state that exceeds the pipelines' memory.
+/// The subdirectory of the data directory for the checkpoints of the pipelines' state.
 const STATE_DIR: &str = "streams";
 
 /// The runtime's configuration, from the keys `streams.*`.

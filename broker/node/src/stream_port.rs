@@ -16,7 +16,7 @@ use vltava_metadata::config::topic::PLACEMENT_FOLLOWS;
 use vltava_metadata::decide::{ControlError, MorePartitions, NewTopic, TopicRef};
 use vltava_metadata::security::{Caller, Operation};
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp, TopicName, TopicPartition};
+use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp, TopicId, TopicName, TopicPartition};
 use vltava_streams::CrashNotes;
 use vltava_streams::log_access::{
     Committed, LogAccess, PartitionAccess, Position, Ticket, Topic, TopicIdPartition,
@@ -224,6 +224,18 @@ impl LogAccess for NodeLogs {
 
     fn crash_notes(&self) -> Arc<CrashNotes> {
         self.node.upgrade().map(|node| node.peers.crashes.clone()).unwrap_or_default()
+    }
+
+    fn has_replica(&self, topic: TopicId, partition: PartitionIndex) -> bool {
+        self.node.upgrade().is_none_or(|node| {
+            let image = node.follower.image();
+            let partition = image.topic_by_id(topic).and_then(|topic| topic.partition(partition));
+            partition.is_some_and(|partition| partition.replica_on(node.node_id).is_some())
+        })
+    }
+
+    fn has_space(&self) -> bool {
+        self.node.upgrade().is_some_and(|node| !node.partitions.log_dir().disk.is_short())
     }
 
     fn are_all_here(&self) -> bool {

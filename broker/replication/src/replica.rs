@@ -173,6 +173,8 @@ pub struct Replica<W> {
     target: Box<[ReplicaId]>,
     /// The replicas that should copy the log and never vote.
     observers: Box<[ReplicaId]>,
+    /// The replicas that may take over when the leader is removed. `None`: any.
+    transferees: Option<Box<[ReplicaId]>>,
     unpersisted: Unpersisted,
     pending: Pending<W>,
     sent: SnapshotsSent,

@@ -14,5 +14,6 @@ pub(super) async fn handle(
     Ok(PipelineState {
         is_running: pipeline.as_ref().is_some_and(Pipeline::is_running),
         is_known: pipeline.is_some(),
+        restoring: pipeline.as_ref().map(Pipeline::restoring).unwrap_or_default(),
     })
 }

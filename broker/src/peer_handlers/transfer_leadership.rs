@@ -11,5 +11,5 @@ pub(super) async fn handle(
 ) -> Result<bool, PeerRefusal> {
     let (topic, index) = request.partition;
     let partition = cx.node()?.partitions.get_by_id(topic, index);
-    Ok(partition.is_some_and(|it| it.transfer_leadership(|node| node == request.to)))
+    Ok(partition.is_some_and(|it| it.transfer_leadership_to(request.to)))
 }

@@ -32,12 +32,16 @@ pub(super) const ROWS_MAX: i64 = 500_000;
 /// How many bytes of the changelog are read at once.
 const READ_BYTES: usize = 4 << 20;
 /// The pause after a failure doubles up to this.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const PAUSE_MAX: Duration = Duration::from_mins(1);
 /// How often it checks whether a full disk has space again.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A task's connection to the jobs that write its checkpoint. They end when it is dropped.
-pub(super) struct Checkpointer(Arc<Common>);
+pub(super) struct Checkpointer {
+    common: Arc<Common>,
+    /// The disk was searched for a checkpoint of an earlier task.
+    is_opened: bool,
+}
 
 /// What a task knows about its checkpoint.
 #[derive(Clone, Default)]
@@ -63,8 +67,6 @@ struct State {
     progress: Progress,
     /// How far the checkpoint should advance.
     target: Option<Mark>,
-    /// The disk was searched for a checkpoint of an earlier task.
-    is_opened: bool,
     is_writing: bool,
     /// The files of a discarded checkpoint still exist.
     has_garbage: bool,
@@ -92,39 +94,39 @@ impl Checkpointer {
         let jobs: [Box<dyn Job>; 2] = [Box::new(writer), Box::new(Merger(common.clone()))];
         let jobs = jobs.map(|job| threads.spawn_on_disk(job));
         common.state.lock().jobs = jobs.into();
-        Some(Self(common))
+        Some(Self { common, is_opened: false })
     }
 
     /// Stops the checkpoint where it is, so that a replay can start there. The first call opens it. While it
     /// is pending, call it again later.
-    pub(super) fn halt(&self, waker: &Waker) -> Poll<Progress> {
-        let common = &self.0;
+    pub(super) fn halt(&mut self, waker: &Waker) -> Poll<Progress> {
+        let common = &self.common;
         let mut state = common.state.lock();
         (state.target, state.task) = (None, Some(waker.clone()));
         if state.is_writing {
             return Poll::Pending;
         }
-        if !state.is_opened {
+        if !self.is_opened {
             let found = common.disk.open(common.id());
             match found.and_then(|tree| tree.map(Checkpoint::open).transpose()) {
                 Ok(saved) => state.progress.saved = saved,
                 Err(CheckpointError::InUse) => return Poll::Pending,
                 Err(error) => common.on_error(&mut state, "open", &error),
             }
-            state.is_opened = true;
+            self.is_opened = true;
             state.wake_jobs();
         }
         Poll::Ready(state.progress.clone())
     }
 
     pub(super) fn progress(&self) -> Progress {
-        self.0.state.lock().progress.clone()
+        self.common.state.lock().progress.clone()
     }
 
     /// Makes the checkpoint advance to a mark, unless it was discarded since the task saw `generation`. The
     /// task must have applied the entries before the mark, and they must be committed.
     pub(super) fn request(&self, generation: u64, mark: Mark) {
-        let mut state = self.0.state.lock();
+        let mut state = self.common.state.lock();
         if state.progress.generation == generation {
             state.target = Some(mark);
             state.wake_jobs();
@@ -133,20 +135,20 @@ impl Checkpointer {
 
     /// Deletes the checkpoint, which is intact but of no use.
     pub(super) fn discard(&self, reason: &str) {
-        self.0.discard(&mut self.0.state.lock(), reason);
+        self.common.discard(&mut self.common.state.lock(), reason);
     }
 
     /// Deletes the checkpoint of a generation, because the task cannot read it.
     pub(super) fn on_read_error(&self, generation: u64, error: &CheckpointError, now: Instant) {
         if !planted(Bug::DamagedCheckpointKept) {
-            self.0.fail(generation, "read", error, now);
+            self.common.fail(generation, "read", error, now);
         }
     }
 }
 
 impl Drop for Checkpointer {
     fn drop(&mut self) {
-        let mut state = self.0.state.lock();
+        let mut state = self.common.state.lock();
         (state.is_closed, state.progress.saved) = (true, None);
         state.wake_jobs();
     }

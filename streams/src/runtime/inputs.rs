@@ -50,10 +50,7 @@ pub(crate) enum Unreadable {
 
 impl Inputs {
     /// The inputs of a task, in the task's order.
-    pub(crate) fn new(
-        statuses: Vec<Arc<TaskStatus>>,
-        program: &Program,
-    ) -> Self {
+    pub(crate) fn new(statuses: Vec<Arc<TaskStatus>>, program: &Program) -> Self {
         let input = |status: Arc<TaskStatus>| {
             let topic = &status.tp.topic;
             let (is_table, rank) = (program.is_broadcast(topic), program.rank(topic));

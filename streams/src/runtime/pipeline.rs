@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{TopicName, TopicPartition};
+use vltava_protocol::ids::{PartitionIndex, TopicId, TopicName, TopicPartition};
 
 use crate::log_access::{LogAccess, Position, TopicIdPartition};
 use crate::runtime::Runtime;
@@ -218,6 +218,14 @@ impl Pipeline {
         } else {
             topics.chain(sinks).collect()
         }
+    }
+
+    /// The changelogs of the tasks whose state this node is still restoring: it is more than 4 MiB behind their
+    /// end. Their leadership should not be transferred to it yet.
+    pub fn restoring(&self) -> Vec<(TopicId, PartitionIndex)> {
+        let tasks = self.shared.tasks();
+        let restoring = tasks.iter().filter(|task| task.restoring().is_some());
+        restoring.filter_map(|task| Some((task.log()?.1, task.tp.partition))).collect()
     }
 
     /// Pauses the tasks after they have finished what they have started. Their offsets are committed.

@@ -251,6 +251,7 @@ impl StatefulExecutor {
     /// Starts the task with the replayed state.
     fn activate(&mut self) {
         self.delivery = Delivery::new(self.leadership.producer_epoch());
+        let replayed = self.replaying.as_ref().map_or(0, Replay::records);
         for output in self.replaying.take().into_iter().flat_map(|replay| replay.outputs) {
             self.delivery.add(output);
         }
@@ -288,7 +289,7 @@ impl StatefulExecutor {
         self.notes.iter_mut().for_each(|notes| notes.on_activation(are_all_here));
         let (pipeline, source) = (self.pipeline.name(), &self.inputs.first().tp);
         let (positions, rows_bytes) = (self.positions(), self.task.state().bytes());
-        tracing::info!(pipeline, %source, ?positions, rows_bytes, "the task is active");
+        tracing::info!(pipeline, %source, ?positions, rows_bytes, replayed, "the task is active");
     }
 
     /// Queues the outputs of committed entries for delivery.
@@ -423,7 +424,8 @@ impl StatefulExecutor {
         self.compactor.rewrite(rows, &mut keys, new_bytes, step, log_end);
         let end = rows.entry() + (keys.len() + outputs.len()) as i64;
         rows.set_entry(end);
-        let end = Position { offset: end, leader_epoch: self.leadership.epoch().unwrap_or_default() };
+        let end =
+            Position { offset: end, leader_epoch: self.leadership.epoch().unwrap_or_default() };
         let keys = keys.iter().map(AsRef::as_ref);
         let entry =
             changelog::encode(self.task.state(), keys, &outputs, self.pipeline.access().now());

@@ -103,6 +103,9 @@ pub struct TaskInfo {
     /// Another node runs the task. The offsets are from the last time that it ran here.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub standby: bool,
+    /// The records of its changelog that a restart of this node would replay, if the node has a checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after_checkpoint: Option<i64>,
     /// How far this node has restored the task's state, while it is more than 4 MiB of the changelog behind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restoring: Option<Restoring>,
@@ -233,6 +236,7 @@ impl TaskInfo {
         let view = task.access().view();
         let committable = task.committable_offset();
         let standby = task.is_standby();
+        let checkpoint = task.checkpoint();
         let lag = if standby { 0 } else { (view.high_watermark.0 - committable.0).max(0) };
         let oldest = (lag > 0).then(|| task.access().waits_since(committable)).flatten();
         Self {
@@ -246,9 +250,10 @@ impl TaskInfo {
             kept_bytes: task.kept_bytes(),
             node: None,
             standby,
+            after_checkpoint: checkpoint.rest,
             restoring: task.restoring(),
             sink: None,
-            error: task.error(),
+            error: checkpoint.error.as_deref().map(str::to_owned),
             stopped: task.stop_reason(),
             deleted_unread: Missing::of(&task.deleted_unread),
             lost_after_reading: Missing::of(&task.lost_after_reading),

@@ -30,8 +30,7 @@ pub(crate) struct TaskStatus {
     /// The size of its state store.
     kept_bytes: AtomicU64,
     restoring: Mutex<Option<Restoring>>,
-    /// Why its checkpoint does not advance.
-    error: Mutex<Option<Arc<str>>>,
+    checkpoint: Mutex<CheckpointStatus>,
     /// Requests about its stores that the task has not taken yet.
     requests: Mutex<Vec<PendingRequest>>,
     /// The changelog topic of its task, if it has state.
@@ -66,7 +65,7 @@ impl TaskStatus {
             is_standby: AtomicBool::new(false),
             kept_bytes: AtomicU64::new(0),
             restoring: Mutex::default(),
-            error: Mutex::default(),
+            checkpoint: Mutex::default(),
             requests: Mutex::default(),
             log: OnceLock::new(),
             deleted_unread: MissingRecords::default(),
@@ -213,12 +212,12 @@ impl TaskStatus {
         *self.restoring.lock() = restoring;
     }
 
-    pub(crate) fn error(&self) -> Option<String> {
-        self.error.lock().as_deref().map(str::to_owned)
+    pub(crate) fn checkpoint(&self) -> CheckpointStatus {
+        self.checkpoint.lock().clone()
     }
 
-    pub(crate) fn set_error(&self, error: Option<Arc<str>>) {
-        *self.error.lock() = error;
+    pub(crate) fn set_checkpoint(&self, checkpoint: CheckpointStatus) {
+        *self.checkpoint.lock() = checkpoint;
     }
 
     pub(crate) fn ask(&self, request: PendingRequest) {
@@ -264,6 +263,15 @@ impl TaskStatus {
     pub(crate) fn is_retired(&self) -> bool {
         self.is_retired.load(Ordering::Acquire)
     }
+}
+
+/// The state of a task's checkpoint.
+#[derive(Clone, Default)]
+pub(crate) struct CheckpointStatus {
+    /// The committed records of the changelog after it, if there is one.
+    pub(crate) rest: Option<i64>,
+    /// Why it does not advance, if it should.
+    pub(crate) error: Option<Arc<str>>,
 }
 
 /// How far a task has restored its state, in records of its changelog. Those that its checkpoint contains do

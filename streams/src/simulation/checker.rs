@@ -261,7 +261,9 @@ impl Checker {
         if rows.failure().is_some() {
             // Its checkpoint is damaged, which the task notices before it writes anything.
         } else if is_folded && known != derived {
-            self.fail(format!("{log}: offset, size and first timer are {known:?}, not {derived:?}"));
+            self.fail(format!(
+                "{log}: offset, size and first timer are {known:?}, not {derived:?}"
+            ));
         } else if !is_folded {
             let keys = rows.behind(b"").chain(task.rows.behind(b"")).map(|(key, _)| key);
             let differs = |key: &&[u8]| rows.get(key) != task.rows.get(key);

@@ -35,9 +35,12 @@ pub(super) struct Disks {
 
 #[derive(Default)]
 struct NodeDisk {
-    trees: Mutex<BTreeMap<LogId, (Arc<Files>, Weak<OpenTree>)>>,
+    trees: Mutex<BTreeMap<LogId, Stored>>,
     health: Arc<Mutex<Health>>,
 }
+
+/// The files of a tree, and the tree while it is open.
+type Stored = (Arc<Files>, Weak<OpenTree>);
 
 #[derive(Default)]
 struct Health {

@@ -57,8 +57,7 @@ impl ChangelogCompactor {
         if self.compaction.is_none()
             && self.log_bytes > LOG_BYTES_MIN.max(rows.bytes() * LOG_TO_ROWS)
         {
-            self.compaction =
-                Some(Compaction { from: log_end, at: Ok(Vec::new()), bytes: 0 });
+            self.compaction = Some(Compaction { from: log_end, at: Ok(Vec::new()), bytes: 0 });
         }
         let Some(Compaction { at: at @ Ok(_), .. }) = &mut self.compaction else { return };
         let from = at.clone().unwrap_or_default();

@@ -20,12 +20,11 @@ use crate::compare::rows::EXACTLY_ONCE;
 use crate::compare::target::{Kind, Target};
 use crate::error::BenchError;
 
-const VALUES: Values = Values::Noise(1024);
 const BATCH_BYTES: usize = 64 << 10;
-/// The size of a batch with one record.
+/// The size of a batch with one large record, or a few small ones.
 const PROBE_BYTES: usize = 1200;
 /// The timeout until a pipeline has read or restored the table.
-const TIMEOUT: Duration = Duration::from_mins(10);
+const TIMEOUT: Duration = Duration::from_mins(20);
 /// The time between two new records that are sent until the table is complete, and between two checks of the
 /// output.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -36,11 +35,22 @@ const SETTLE: Duration = Duration::from_secs(2);
 /// Measures the time from `kill -9` until a pipeline with a large state emits new output.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Restore {
-    /// The size of the table.
-    pub(crate) mebibytes: usize,
+    /// The values of the table, and about how many rows it has.
+    values: Values,
+    rows: u64,
 }
 
 impl Restore {
+    /// A table of about this size, with values of 1 KiB.
+    pub(crate) const fn of_gibibytes(gibibytes: u64) -> Self {
+        Self { values: Values::Noise(1024), rows: gibibytes << 20 }
+    }
+
+    /// A table with keys of 8 bytes and values of 10 bytes.
+    pub(crate) const fn of_small_rows(rows: u64) -> Self {
+        Self { values: Values::Short, rows }
+    }
+
     /// Runs it once.
     pub(crate) fn run(self, cx: &Cx<'_>, kind: Kind) -> Result<Vec<Sample>, BenchError> {
         let mut target = Target::start(kind, cx.tools)?;
@@ -50,12 +60,15 @@ impl Restore {
         for topic in [&source, &table, &sink] {
             client.create_lasting_topic(topic, 1)?;
         }
-        let batches = ((self.mebibytes << 20) / BATCH_BYTES) as u64;
-        for at in 0..batches {
-            client.produce(&table, &batch_of(VALUES, at, BATCH_BYTES, Codec::None).bytes)?;
+        let (mut batches, mut rows) = (0, 0);
+        while rows < self.rows {
+            let batch = batch_of(self.values, batches, BATCH_BYTES, Codec::None);
+            client.produce(&table, &batch.bytes)?;
+            (batches, rows) = (batches + 1, rows + batch.records);
         }
         // The key is in the last batch of the table.
-        let probe = a_minute_later(&batch_of(VALUES, batches - 1, PROBE_BYTES, Codec::None)).bytes;
+        let probe =
+            a_minute_later(&batch_of(self.values, batches - 1, PROBE_BYTES, Codec::None)).bytes;
         let start = Start { job, source: &source, sink: &sink, settings: EXACTLY_ONCE };
         let application = Application::start(cx, &target, start)?;
         let begun = Instant::now();

@@ -1,31 +1,44 @@
 //! Moves the leadership of partitions to their preferred replicas, or to a node with a pipeline that reads
 //! them, because a pipeline only reads partitions that its own node leads. A node with a full disk leads
-//! nothing, as long as others have space.
+//! nothing, as long as others have space. The changelog of a task goes to a node that has restored its state.
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use vltava_protocol::ids::{NodeId, TopicName};
+use vltava_protocol::ids::{CHANGELOG_PREFIX, NodeId, TopicName};
 
 use crate::Node;
 use crate::partition::Partition;
+use crate::partition::successors::Successors;
 use crate::partitions::Partitions;
-use crate::peers::messages::{DescribePipeline, TransferLeadership};
+use crate::peers::messages::{DescribePipeline, PipelineState, TransferLeadership};
+
+/// How long a shutdown waits for the other nodes to report on their tasks.
+const SHUTDOWN_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// Which pipelines run on which other nodes, as found during one pass.
 #[derive(Default)]
-struct Elsewhere(HashMap<(NodeId, String), bool>);
+struct Elsewhere(HashMap<(NodeId, String), Option<PipelineState>>);
 
 impl Elsewhere {
-    async fn runs(&mut self, node: &Node, other: NodeId, pipeline: &str) -> bool {
+    /// `None` if the other node does not respond.
+    async fn state(
+        &mut self,
+        node: &Node,
+        other: NodeId,
+        pipeline: &str,
+    ) -> Option<&PipelineState> {
         let key = (other, pipeline.to_owned());
-        if let Some(known) = self.0.get(&key) {
-            return *known;
+        if !self.0.contains_key(&key) {
+            let request = DescribePipeline { pipeline: pipeline.to_owned() };
+            self.0.insert(key.clone(), node.peers.ask(other, &request).await.ok());
         }
-        let request = DescribePipeline { pipeline: pipeline.to_owned() };
-        let runs = node.peers.ask(other, &request).await.is_ok_and(|state| state.is_running);
-        self.0.insert(key, runs);
-        runs
+        self.0[&key].as_ref()
+    }
+
+    async fn runs(&mut self, node: &Node, other: NodeId, pipeline: &str) -> bool {
+        self.state(node, other, pipeline).await.is_some_and(|state| state.is_running)
     }
 }
 
@@ -37,11 +50,47 @@ pub async fn balance(node: &Arc<Node>) {
     }
     let pipelines = node.pipelines.led_topics();
     let mut elsewhere = Elsewhere::default();
+    find_successors(node, &pipelines, &mut elsewhere).await;
     give(node, &pipelines, &mut elsewhere).await;
     claim(node, &pipelines, &mut elsewhere).await;
 }
 
+/// Updates which nodes could take over the tasks of this one. Call it before the pipelines stop for a shutdown.
+pub async fn prepare_shutdown(node: &Node) {
+    let (pipelines, mut elsewhere) = (node.pipelines.led_topics(), Elsewhere::default());
+    // After a timeout, the reports of the last pass count.
+    let found = find_successors(node, &pipelines, &mut elsewhere);
+    let _ = tokio::time::timeout(SHUTDOWN_DELAY_MAX, found).await;
+}
+
 type Sources = [(String, Vec<TopicName>)];
+
+/// For each changelog that this node leads, asks the nodes with in-sync replicas whether they have restored the
+/// state of its task.
+async fn find_successors(node: &Node, pipelines: &Sources, elsewhere: &mut Elsewhere) {
+    for partition in node.partitions.all() {
+        let topic = &partition.tp().topic;
+        let is_led = topic.starts_with(CHANGELOG_PREFIX) && partition.leadership().is_leader;
+        let owner = pipelines.iter().find(|(_, topics)| is_led && topics.contains(topic));
+        let Some((pipeline, _)) = owner else {
+            partition.set_successors(None);
+            continue;
+        };
+        let id = (partition.topic_id(), partition.tp().partition);
+        let mut successors = Successors::default();
+        for other in partition.in_sync_nodes() {
+            if other == node.node_id || !node.peers.is_alive(other) {
+                continue;
+            }
+            match elsewhere.state(node, other, pipeline).await {
+                Some(state) if state.restoring.contains(&id) => successors.restoring.push(other),
+                Some(_) => successors.ready.push(other),
+                None => {}
+            }
+        }
+        partition.set_successors(Some(successors));
+    }
+}
 
 /// Transfers all leaderships to nodes whose disks are not full.
 async fn yield_all(node: &Node) {
@@ -78,7 +127,7 @@ async fn give(node: &Node, pipelines: &Sources, elsewhere: &mut Elsewhere) {
         return;
     }
     Partitions::transfer_each(&given, |partition| {
-        preferred(partition).is_some_and(|it| partition.transfer_leadership(|node| node == it))
+        preferred(partition).is_some_and(|it| partition.transfer_leadership_to(it))
     })
     .await;
     let handed = given.iter().filter(|partition| !partition.leadership().is_leader).count();

@@ -24,6 +24,7 @@ use crate::coordinator::hanging::HangingTransactions;
 use crate::log_dir::LogDir;
 use crate::log_dir::append_quota::AppendQuota;
 use crate::partitions::Partitions;
+use crate::stream_port::NodeLogs;
 use crate::telemetry::metrics::Metrics;
 use crate::{Node, tasks};
 
@@ -268,7 +269,7 @@ impl<F: Fn()> WriteBack<F> {
 /// Retention has its own task, because it must not wait for other nodes: two full disks would otherwise wait
 /// for each other.
 #[derive(Debug)]
-pub struct Housekeeper([tokio::task::JoinHandle<()>; 5]);
+pub struct Housekeeper([tokio::task::JoinHandle<()>; 6]);
 
 impl Housekeeper {
     pub fn start(node: &Arc<Node>) -> Self {
@@ -278,6 +279,7 @@ impl Housekeeper {
         Self([
             tasks::spawn(run_housekeeping(node.clone())),
             tasks::spawn(expire_producers(node.clone())),
+            tasks::spawn(remove_unused_checkpoints(node.clone())),
             tasks::spawn(reconcile_cluster(node.clone())),
             tasks::spawn(node.peers.clone().follow_unreachable()),
             tasks::spawn(hanging.run(Duration::from_millis(every_ms.into()))),
@@ -334,6 +336,20 @@ async fn expire_producers(node: Arc<Node>) {
             tasks::spawn_blocking(move || node.partitions.expire_producers(node.clock.steady()));
         if let Err(failure) = work.await {
             tracing::error!(%failure, "cannot remove expired producers");
+        }
+    }
+}
+
+/// Deletes the checkpoints of changelogs that were deleted or have left this node.
+async fn remove_unused_checkpoints(node: Arc<Node>) {
+    let mut checks = retries();
+    loop {
+        checks.tick().await;
+        let logs = NodeLogs::new(&node, tokio::runtime::Handle::current());
+        let pipelines = node.pipelines.clone();
+        let work = tasks::spawn_blocking(move || pipelines.remove_unused_checkpoints(&logs));
+        if let Err(failure) = work.await {
+            tracing::error!(%failure, "cannot delete unused checkpoints");
         }
     }
 }

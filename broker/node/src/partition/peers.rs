@@ -151,18 +151,22 @@ impl Partition {
         self.in_sync.lock().as_ref().map_or(1, |in_sync| in_sync.nodes.len())
     }
 
-    /// The preferred leader, if it is in sync and this node has led in its place for some time.
+    /// The preferred leader, if it is in sync and not restoring a task's state, and this node has led in its
+    /// place for some time.
     pub fn preferred_transferee(&self) -> Option<NodeId> {
         let in_sync = self.in_sync.lock();
         let in_sync =
             in_sync.as_ref().filter(|_| self.leads_since.lock().elapsed() >= LEADS_MIN)?;
         let preferred = self.assignment.read().first().map(|(_, node)| *node)?;
-        let can_lead = preferred != self.peers.own_id() && in_sync.nodes.contains(&preferred);
+        let can_lead = preferred != self.peers.own_id()
+            && in_sync.nodes.contains(&preferred)
+            && !self.is_restoring_on(preferred);
         can_lead.then_some(preferred)
     }
 
     /// Starts to transfer the leadership to the first other replica that is in sync and on a node that may
-    /// lead. Returns whether there is one.
+    /// lead. Nodes whose disk is full or that are restoring a task's state come last. Returns whether there is
+    /// one.
     pub fn transfer_leadership(&self, may_lead: impl Fn(NodeId) -> bool) -> bool {
         let transferee = {
             let in_sync = self.in_sync.lock();
@@ -172,7 +176,8 @@ impl Partition {
                 |node: NodeId| node != own && in_sync.nodes.contains(&node) && may_lead(node);
             let assignment = self.assignment.read();
             let candidates = assignment.iter().filter(|(_, node)| is_candidate(*node));
-            let transferee = candidates.min_by_key(|(_, node)| !self.peers.has_space(*node));
+            let obstacles = |node| (!self.peers.has_space(node), self.is_restoring_on(node));
+            let transferee = candidates.min_by_key(|(_, node)| obstacles(*node));
             transferee.map(|(replica, _)| *replica)
         };
         let Some(transferee) = transferee else { return false };

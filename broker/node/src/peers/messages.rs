@@ -139,11 +139,14 @@ pub struct DescribePipeline {
 }
 
 /// The state of a pipeline on one node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PipelineState {
     pub is_running: bool,
     /// Whether the node has the pipeline, running or paused.
     pub is_known: bool,
+    /// The changelogs of the tasks whose state the node is still restoring.
+    #[serde(default)]
+    pub restoring: Vec<PartitionId>,
 }
 
 /// Restarts the stopped tasks of a pipeline.

@@ -27,7 +27,7 @@ pub enum MembershipChange {
 }
 
 /// Returns the next step from `current` to the voters `target` and the learners `observers`, or `None` if
-/// there is nothing to do now. `own` is the leader.
+/// there is nothing to do now. `own` is the leader. If it must leave, only one of the `transferees` takes over.
 ///
 /// New replicas start as learners, so that the quorum never includes an empty one. Once every
 /// learner has reached `caught_up`, a single joint step promotes them all and removes the replicas
@@ -38,6 +38,7 @@ pub(super) fn next_change(
     current: &Membership,
     target: &[ReplicaId],
     observers: &[ReplicaId],
+    transferees: &[ReplicaId],
     matched: &[(ReplicaId, LogIndex)],
     caught_up: LogIndex,
 ) -> Option<MembershipChange> {
@@ -74,8 +75,9 @@ pub(super) fn next_change(
     let promotions = promoted.iter().map(|id| (*id, MemberRole::Voter));
     let changes: Vec<_> = promotions.chain(leaving).collect();
     if changes.is_empty() && !target.contains(&own) {
-        let transferees = current.voters.iter().filter(|id| target.contains(id));
-        return transferees.copied().find(has_caught_up).map(MembershipChange::Transfer);
+        let voters =
+            current.voters.iter().filter(|id| target.contains(id) && transferees.contains(id));
+        return voters.copied().find(has_caught_up).map(MembershipChange::Transfer);
     }
     (!changes.is_empty()).then_some(MembershipChange::Roles(changes))
 }
@@ -96,7 +98,7 @@ mod tests {
             .map(|id| (ReplicaId(*id), LogIndex(if behind.contains(id) { 1 } else { 9 })))
             .collect();
         let own = ReplicaId(voters[0]);
-        match next_change(own, &current, &ids(target), &[], &matched, LogIndex(5)) {
+        match next_change(own, &current, &ids(target), &[], &ids(target), &matched, LogIndex(5)) {
             Some(MembershipChange::Transfer(transferee)) => format!("to {transferee}"),
             None => "wait".to_owned(),
             Some(MembershipChange::LeaveJoint) => "leave".to_owned(),
@@ -129,13 +131,25 @@ mod tests {
     }
 
     #[test]
+    fn leaving_leader_waits_for_a_transferee() {
+        let current = Membership { voters: ids(&[1, 2, 3]), ..Membership::default() };
+        let matched = [(ReplicaId(2), LogIndex(9)), (ReplicaId(3), LogIndex(9))];
+        let next = |transferees: &[u64]| {
+            let (target, transferees) = (ids(&[2, 3]), ids(transferees));
+            next_change(ReplicaId(1), &current, &target, &[], &transferees, &matched, LogIndex(5))
+        };
+        assert_eq!(next(&[]), None);
+        assert_eq!(next(&[3]), Some(MembershipChange::Transfer(ReplicaId(3))));
+    }
+
+    #[test]
     fn observers_stay_learners() {
         let next = |voters: &[u64], learners: &[u64], target: &[u64], observers: &[u64]| {
             let (voters, learners) = (ids(voters), ids(learners));
             let current = Membership { voters, learners, ..Membership::default() };
             let matched = [(ReplicaId(2), LogIndex(9)), (ReplicaId(3), LogIndex(9))];
             let (target, observers) = (ids(target), ids(observers));
-            next_change(ReplicaId(1), &current, &target, &observers, &matched, LogIndex(5))
+            next_change(ReplicaId(1), &current, &target, &observers, &target, &matched, LogIndex(5))
         };
         let roles = |roles: &[(u64, MemberRole)]| {
             let roles = roles.iter().map(|(id, role)| (ReplicaId(*id), *role));

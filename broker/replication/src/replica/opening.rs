@@ -67,6 +67,7 @@ impl<W> Replica<W> {
             durability: Durability::Fsync,
             target: Box::default(),
             observers: Box::default(),
+            transferees: None,
             unpersisted: Unpersisted::new(&ReplicaState::default()),
             pending: Pending::default(),
             sent: SnapshotsSent::default(),

@@ -33,6 +33,15 @@ impl<W> Replica<W> {
         });
     }
 
+    /// Sets the replicas to which a leader that is not in the target may transfer its leadership. It stays
+    /// until one of them has caught up. `None`: any.
+    pub fn set_transferees(&mut self, transferees: Option<&[ReplicaId]>) {
+        if self.transferees.as_deref() != transferees {
+            self.transferees = transferees.map(Box::from);
+            self.wake();
+        }
+    }
+
     /// The voters that the group should have. Empty if it keeps its own.
     pub fn target(&self) -> &[ReplicaId] {
         &self.target
@@ -58,7 +67,9 @@ impl<W> Replica<W> {
         let (matched, committed) = (group.matched(), group.log().committed());
         let (target, observers) = (&self.target, &self.observers);
         let members = group.membership();
-        let change = next_change(self.id, members, target, observers, &matched, committed);
+        let transferees = self.transferees.as_deref().unwrap_or(target);
+        let change =
+            next_change(self.id, members, target, observers, transferees, &matched, committed);
         let Some(change) = change else { return };
         tracing::debug!(replica = %self.id, ?change, "changing the membership");
         // A refused change is tried again at the next tick.

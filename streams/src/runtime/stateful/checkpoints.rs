@@ -13,6 +13,7 @@ use crate::log_access::{PartitionAccess, Position};
 use crate::runtime::Spawner;
 use crate::runtime::checkpointer::{Checkpointer, Progress, ROWS_MAX};
 use crate::runtime::shared::Shared;
+use crate::runtime::task_status::CheckpointStatus;
 use crate::state::checkpoint::{Checkpoint, CheckpointError, Mark};
 use crate::state::store::StateStore;
 use crate::state::store::budget::{Share, Sizes};
@@ -60,7 +61,7 @@ impl Checkpoints {
 
     /// The checkpoint at which a replay can start. It does not advance until the replay does.
     pub(super) fn halt(&mut self, waker: &Waker) -> Poll<Option<Checkpoint>> {
-        let Some(writer) = &self.writer else { return Poll::Ready(None) };
+        let Some(writer) = &mut self.writer else { return Poll::Ready(None) };
         self.progress = std::task::ready!(writer.halt(waker));
         (self.requested, self.new_bytes) = (self.end().unwrap_or_default(), 0);
         Poll::Ready(self.progress.saved.clone())
@@ -123,7 +124,8 @@ impl Checkpoints {
             rows.spill(saved);
             self.share.set_used(used(rows));
         }
-        self.must_wait = self.share.is_exceeded() && self.end().is_none_or(|end| end < rows.entry());
+        self.must_wait =
+            self.share.is_exceeded() && self.end().is_none_or(|end| end < rows.entry());
         if !may_load || is_exceeded || rows.is_in_memory() {
             return false;
         }
@@ -187,8 +189,9 @@ impl StatefulExecutor {
             writer.request(checkpoints.progress.generation, mark);
             (checkpoints.requested, checkpoints.new_bytes) = (committed.offset, 0);
         }
-        let error = checkpoints.progress.error.as_ref().filter(|_| checkpoints.is_pending());
-        self.inputs.first().set_error(error.cloned());
+        let error = checkpoints.progress.error.clone().filter(|_| checkpoints.is_pending());
+        let rest = checkpoints.end().map(|end| committed.offset.0 - end.0);
+        self.inputs.first().set_checkpoint(CheckpointStatus { rest, error });
     }
 
     fn why_checkpoint_is_useless(&mut self) -> Option<&'static str> {

@@ -39,6 +39,11 @@ pub(super) struct Replay {
 }
 
 impl Replay {
+    /// The number of records that were replayed.
+    pub(super) fn records(&self) -> i64 {
+        self.at.map_or(0, |at| at.offset.0 - self.from.0)
+    }
+
     /// The first entry whose outputs may be undelivered, if that is before the rows' position.
     pub(super) fn oldest_entry(&self) -> Option<Offset> {
         let unread = Some(self.outputs_at).filter(|at| *at < self.from);
@@ -160,8 +165,8 @@ impl StatefulExecutor {
             *self.task.state() = StateStore::over(&saved);
             self.compactor.on_entry(mark.log_bytes);
             let (pipeline, source) = (self.pipeline.name(), &self.inputs.first().tp);
-            let (offset, end) = (at.offset, view.high_watermark);
-            tracing::info!(pipeline, %source, %offset, %end, "restoring the state from a checkpoint");
+            let offset = at.offset;
+            tracing::info!(pipeline, %source, %offset, "restoring the state from a checkpoint");
         }
         self.task.state().set_entry(at.offset);
         self.checkpoints.on_committed(at, 0);
@@ -185,7 +190,8 @@ impl StatefulExecutor {
             last != end
         } else {
             // A follower that has just started does not know yet how much of its log is committed.
-            let is_lost = matches!(end.continuity(self.log.as_ref(), None), Continuity::LostFrom(_));
+            let is_lost =
+                matches!(end.continuity(self.log.as_ref(), None), Continuity::LostFrom(_));
             (is_lost || view.role == Role::Leader).then_some(true).ok_or(Pause::Woken)?
         };
         let is_lost = is_lost && !planted(Bug::DivergedCheckpointUsed);
@@ -204,7 +210,9 @@ impl StatefulExecutor {
         for entry in changelog::entries(&found) {
             let end = entry.and_then(|(entry, end)| {
                 let is_before = end.offset <= to;
-                if is_before { changelog::outputs(&entry, &mut replay.outputs)? }
+                if is_before {
+                    changelog::outputs(&entry, &mut replay.outputs)?
+                }
                 Some(end.offset)
             });
             let Some(end) = end else { return Err(self.on_unreadable()) };

@@ -3,7 +3,7 @@
 //! A write adds sorted files and then replaces the tree's manifest, so it needs no write-ahead log. Every
 //! block has a checksum, which is checked when the block is read.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -31,22 +31,24 @@ const KEY_BYTES_MAX: usize = u16::MAX as usize;
 const OPEN_FILES_MAX: usize = 256;
 /// The most writes that may wait for a merge. A read may have to check the files of each.
 const UNMERGED_MAX: usize = 32;
+/// The size of the files that a merge writes.
+const FILE_BYTES: u64 = 64 << 20;
 /// Reads the newest version.
 const NOW: SeqNo = SeqNo::MAX;
+
+/// The directories of all [`Claim`]s. It belongs to the process, because a merge may outlast its runtime.
+static IN_USE: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 /// The directory with the checkpoints of a node.
 pub(crate) struct LsmDisk {
     directory: PathBuf,
     cache: Arc<Cache>,
     files: Arc<DescriptorTable>,
-    in_use: Arc<Mutex<HashSet<LogId>>>,
 }
 
 /// The exclusive use of a tree's directory.
 struct Claim {
-    log: LogId,
     path: PathBuf,
-    in_use: Arc<Mutex<HashSet<LogId>>>,
 }
 
 struct LsmTree {
@@ -64,16 +66,15 @@ impl LsmDisk {
             directory: directory.to_owned(),
             cache: Arc::new(Cache::with_capacity_bytes(cache_bytes as u64)),
             files: Arc::new(DescriptorTable::new(OPEN_FILES_MAX)),
-            in_use: Arc::default(),
         }
     }
 
     fn claim(&self, log: LogId) -> Result<Claim, CheckpointError> {
-        if !self.in_use.lock().insert(log) {
+        let path = self.directory.join(format!("{PREFIX}{}-{}", log.0, log.1.0));
+        if !IN_USE.lock().insert(path.clone()) {
             return Err(CheckpointError::InUse);
         }
-        let path = self.directory.join(format!("{PREFIX}{}-{}", log.0, log.1.0));
-        Ok(Claim { log, path, in_use: self.in_use.clone() })
+        Ok(Claim { path })
     }
 
     fn open_claimed(&self, claim: Claim) -> Result<Arc<dyn Tree>, CheckpointError> {
@@ -136,7 +137,7 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        self.in_use.lock().remove(&self.log);
+        IN_USE.lock().remove(&self.path);
     }
 }
 
@@ -172,9 +173,13 @@ impl Tree for LsmTree {
     }
 
     fn merge(&self) -> Result<bool, CheckpointError> {
-        let before = self.sequence.get();
+        let (before, is_congested) = (self.sequence.get(), self.is_congested());
         // No reader needs an old version of a row.
         guarded(|| self.tree.compact(Arc::new(Leveled::default()), NOW))?;
+        if is_congested && self.sequence.get() == before {
+            // The strategy has found nothing to merge, and writes would wait forever.
+            guarded(|| self.tree.major_compact(FILE_BYTES, NOW))?;
+        }
         Ok(self.sequence.get() != before)
     }
 

@@ -26,7 +26,9 @@ fn open(directory: &Path) -> Result<Checkpoint, CheckpointError> {
     Checkpoint::open(LsmDisk::new(directory, 1 << 20).open(log())?.expect("it exists"))
 }
 
-fn rows_of(range: impl Iterator<Item = Result<(Bytes, Bytes), CheckpointError>>) -> Vec<[Vec<u8>; 2]> {
+fn rows_of(
+    range: impl Iterator<Item = Result<(Bytes, Bytes), CheckpointError>>,
+) -> Vec<[Vec<u8>; 2]> {
     let rows = range.map(Result::unwrap).filter(|(key, _)| key != MARK);
     rows.map(|(key, value)| [key.to_vec(), value.to_vec()]).collect()
 }
@@ -37,7 +39,8 @@ fn lsm_tree_behaves_like_a_map() {
     let directory = tempfile::tempdir().unwrap();
     let mut random = ChaCha8Rng::seed_from_u64(1);
     // Long keys, so that the files have several blocks of indexes.
-    let key = |random: &mut ChaCha8Rng| format!("{:0100}", random.random_range(0..3_000)).into_bytes();
+    let key =
+        |random: &mut ChaCha8Rng| format!("{:0100}", random.random_range(0..3_000)).into_bytes();
     let mut tree = LsmDisk::new(directory.path(), 1 << 20).create(log()).unwrap();
     let mut model = Rows::new();
     for round in 1..=16 {
@@ -72,7 +75,8 @@ fn lsm_tree_behaves_like_a_map() {
         let some = (Bound::Excluded(&ends[0][..]), Bound::Included(&ends[1][..]));
         for (first, last) in [some, (Bound::Unbounded, Bound::Unbounded)] {
             let expected = model.range::<[u8], _>((first, last));
-            let mut expected: Vec<_> = expected.map(|(key, it)| [key.clone(), it.clone()]).collect();
+            let mut expected: Vec<_> =
+                expected.map(|(key, it)| [key.clone(), it.clone()]).collect();
             assert!(rows_of(tree.range(first, last)) == expected, "round {round}");
             expected.reverse();
             assert!(rows_of(tree.range(first, last).rev()) == expected, "round {round}, backward");

@@ -59,7 +59,9 @@ fn write_entry(mut stores: [&mut StateStore; 2], entries: &mut Entries) {
 fn restart(checkpoint: &Checkpoint, entries: &Entries) -> StateStore {
     let mut rows = StateStore::over(checkpoint);
     for entry in &entries[checkpoint.mark.end.offset.0 as usize..] {
-        entry.iter().for_each(|(key, value)| _ = rows.apply(key, value.as_deref()));
+        for (key, value) in entry {
+            rows.apply(key, value.as_deref());
+        }
         rows.set_entry(rows.entry().next());
     }
     rows.end_replay();
@@ -107,19 +109,24 @@ fn rows_behave_the_same_in_memory_and_over_a_checkpoint() {
                     let mut both = [&memory, &disk].map(|rows| rows.between(&first, &last));
                     for is_front in (0..30).map(|_| random.random()) {
                         let next = both.each_mut();
-                        let [one, other] = next.map(|it| if is_front { it.next() } else { it.next_back() });
+                        let [one, other] =
+                            next.map(|it| if is_front { it.next() } else { it.next_back() });
                         assert_eq!(one, other, "seed {seed}");
                     }
                 }
                 17 => {
                     let from = saved.mark.end.offset.0 as usize;
-                    saved = advance(&tree, &entries, from, random.random_range(from..=entries.len()));
+                    saved =
+                        advance(&tree, &entries, from, random.random_range(from..=entries.len()));
                 }
                 18 if random.random_ratio(1, 4) => disk.spill(&saved),
                 19 => disk.load_some(keys as usize * 50),
                 _ => assert_eq!(memory.get(&one), disk.get(&one)),
             }
-            assert_eq!((memory.bytes(), memory.loaded_bytes()), (disk.bytes(), disk.loaded_bytes()));
+            assert_eq!(
+                (memory.bytes(), memory.loaded_bytes()),
+                (disk.bytes(), disk.loaded_bytes())
+            );
             assert_eq!(memory.first_timer(), disk.first_timer());
             assert_eq!(memory.next_due, disk.next_due);
         }

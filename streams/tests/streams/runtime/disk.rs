@@ -69,12 +69,33 @@ fn new_leader_restores_spilled_state() {
         append(&log);
         until("the counts", || log.values("out").len() == round * KEYS);
         assert_eq!(log.table("out"), counted(round), "each key once more");
+        until("a checkpoint", || pipeline.status().tasks[0].after_checkpoint.is_some());
         assert_eq!(tables(&node), 1, "it has more than there is memory for");
         assert_eq!((kept(&pipeline, 0), kept(&pipeline, KEYS - 1)), (round as i64, round as i64));
         // Nobody finishes anything.
         drop(threads);
         drop(pipeline);
-        assert_eq!(tables(&node), 0);
+    }
+}
+
+#[test]
+fn restart_needs_only_the_changelog_after_the_checkpoint() {
+    let log = MemoryLog::new(&[("in", 1), ("out", 1)]);
+    let directory = tempfile::tempdir().unwrap();
+    for round in 1..=3 {
+        let threads = runtime(directory.path());
+        let pipeline = start(counting(), &log, &threads);
+        append(&log);
+        until("the counts", || log.values("out").len() == round * KEYS);
+        assert_eq!(log.table("out"), counted(round), "each key once more");
+        // After this query, the status includes the last entry.
+        assert_eq!(kept(&pipeline, 0), round as i64);
+        until("a checkpoint with most rows", || {
+            pipeline.status().tasks[0].after_checkpoint.is_some_and(|rest| rest < KEYS as i64 / 2)
+        });
+        drop((pipeline, threads));
+        // Without the checkpoint, the first keys would be lost.
+        log.expire("__streams.counting.in", round as i64 * KEYS as i64 - KEYS as i64 / 2);
     }
 }
 
@@ -88,11 +109,14 @@ fn task_recovers_after_its_state_disk_is_fixed() {
         tempfile::Builder::new().prefix("state").rand_bytes(0).tempfile_in(&directory).unwrap();
     append(&log);
     let pipeline = start(counting(), &log, &threads);
-    // Only a task that starts over reads more records than there are.
-    until("a second attempt", || pipeline.status().nodes[0].records > KEYS as u64);
+    until("the error", || {
+        let error = pipeline.status().tasks.remove(0).error;
+        error.is_some_and(|it| it.starts_with("cannot write its checkpoint: the disk fails"))
+    });
     assert_eq!(pipeline.status().tasks[0].stopped, None);
     drop(file);
     until("the counts", || log.values("out").len() >= KEYS);
     assert_eq!(log.table("out"), counted(1));
     assert_eq!(log.values("out").len(), KEYS, "each once");
+    until("the end of the error", || pipeline.status().tasks[0].error.is_none());
 }

@@ -1,6 +1,7 @@
 //! Pipelines in a separate process and in this one: killed under load, read by standard clients, and
 //! inspected with Kafka's tools.
 
+mod checkpoints;
 mod cluster;
 mod compacted;
 mod crash;
@@ -25,6 +26,10 @@ pub(super) fn add(suite: &mut Suite) {
     for (name, test) in [
         ("sigterm_repeats_nothing", crash::a_stop_repeats_nothing as fn() -> Tested),
         ("next_leader_continues_after_sigkill", cluster::another_node_goes_on),
+        (
+            "restart_replays_only_what_the_checkpoint_lacks",
+            checkpoints::restart_replays_only_the_rest,
+        ),
         ("suspended_node_blocks_no_task", cluster::a_silent_node_holds_up_nobody),
         ("fatal_record_is_skipped_after_it_crashed_two_nodes", fatal::a_cluster_comes_back),
         ("counts_are_exact_through_failovers_and_resets", state::another_node_counts_on),

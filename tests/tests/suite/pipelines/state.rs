@@ -119,7 +119,7 @@ fn resume(admin: &str, pipeline: &str) -> Tested {
 }
 
 /// A node's response about a pipeline.
-fn request(admin: &str, method: &str, path: &str) -> Tested<String> {
+pub(super) fn request(admin: &str, method: &str, path: &str) -> Tested<String> {
     let mut socket = TcpStream::connect(admin)?;
     let request = format!(
         "{method} /pipelines/{path} HTTP/1.1\r\nhost: {admin}\r\ncontent-type: application/json\r\n\
