@@ -143,6 +143,9 @@ impl Drop for Claim {
 
 impl Tree for LsmTree {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
+        if key.len() > KEY_BYTES_MAX {
+            return Ok(None);
+        }
         Ok(self.tree.get(key, NOW)?.map(Bytes::from))
     }
 
