@@ -25,8 +25,6 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::log_access::LogAccess;
-use crate::state::checkpoint::CheckpointError;
 use crate::state::store::budget::StateBudget;
 
 /// Thread priorities. `linux.rs` and `unix.rs` have the same function, which has an effect only on Linux.
@@ -45,6 +43,7 @@ mod output_topics;
 pub(crate) mod pipeline;
 mod purger;
 pub(crate) mod query;
+mod reader;
 mod shared;
 mod silence;
 mod sink;
@@ -56,6 +55,7 @@ mod store_request;
 mod table_repair;
 mod task_manager;
 pub(crate) mod task_status;
+pub(crate) mod waits;
 
 /// The pause before a task retries: see [`Pause::Retry`].
 const RETRY: Duration = Duration::from_millis(100);
@@ -134,6 +134,7 @@ pub(crate) enum Turn {
 }
 
 /// Why a turn ends early.
+#[derive(Clone, Copy)]
 pub(crate) enum Pause {
     /// A waker will call the task.
     Woken,
@@ -141,6 +142,19 @@ pub(crate) enum Pause {
     Retry,
     /// A timer is due at this time.
     Until(Instant),
+}
+
+impl Turn {
+    /// The next turn of a task, which may have more to do, and needs one at `due` in any case.
+    fn after(advanced: Result<bool, Pause>, now: Instant, due: Option<Instant>) -> Self {
+        let until = match advanced {
+            Ok(true) => return Self::Again,
+            Ok(false) | Err(Pause::Woken) => None,
+            Err(Pause::Until(until)) => Some(until),
+            Err(Pause::Retry) => Some(now + RETRY),
+        };
+        until.into_iter().chain(due).min().map_or(Self::Wait, Self::WaitUntil)
+    }
 }
 
 pub(crate) trait Job: Send {
@@ -249,28 +263,6 @@ impl Runtime {
         let watch = thread::Builder::new().name("streams-watch".into());
         runtime.threads.push(watch.spawn(move || queue.watch())?);
         Ok(runtime)
-    }
-
-    /// Deletes the checkpoints of the changelogs of which the node has no replica, unless a task uses them.
-    /// Call it periodically. It blocks on the disk.
-    pub fn remove_unused_checkpoints(&self, access: &dyn LogAccess) {
-        let Some(disk) = self.spawner.state().disk() else { return };
-        let logs = disk.list().unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot list the checkpoints");
-            Vec::new()
-        });
-        for (changelog, partition) in logs.into_iter().filter(|it| !access.has_replica(it.0, it.1))
-        {
-            match disk.remove((changelog, partition)) {
-                Ok(()) => tracing::info!(
-                    %changelog, %partition, "deleted a checkpoint: this node has no replica of its changelog"
-                ),
-                Err(CheckpointError::InUse) => {}
-                Err(error) => {
-                    tracing::warn!(%changelog, %partition, %error, "cannot delete a checkpoint");
-                }
-            }
-        }
     }
 
     pub(crate) fn spawner(&self) -> &Spawner {

@@ -21,9 +21,9 @@ use vltava_protocol::ids::{Offset, TopicPartition};
 
 use crate::bugs::{Bug, planted};
 use crate::log_access::truncation::{Continuity, epoch_of};
-use crate::log_access::{PartitionAccess, Position};
+use crate::log_access::{LogAccess, PartitionAccess, Position};
 use crate::runtime::shared::Shared;
-use crate::runtime::{Job, RETRY, Spawner, Turn};
+use crate::runtime::{Job, RETRY, Runtime, Spawner, Turn};
 use crate::state::changelog;
 use crate::state::checkpoint::{Checkpoint, CheckpointError, Disk, LogId, Mark};
 
@@ -384,5 +384,29 @@ impl Job for Merger {
             Err(error) => self.0.fail(generation, "merge", &error, now),
         }
         Turn::Wait
+    }
+}
+
+impl Runtime {
+    /// Deletes the checkpoints of the changelogs of which the node has no replica, unless a task uses them.
+    /// Call it periodically. It blocks on the disk.
+    pub fn remove_unused_checkpoints(&self, access: &dyn LogAccess) {
+        let Some(disk) = self.spawner.state().disk() else { return };
+        let logs = disk.list().unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot list the checkpoints");
+            Vec::new()
+        });
+        for (changelog, partition) in logs.into_iter().filter(|it| !access.has_replica(it.0, it.1))
+        {
+            match disk.remove((changelog, partition)) {
+                Ok(()) => tracing::info!(
+                    %changelog, %partition, "deleted a checkpoint: this node has no replica of its changelog"
+                ),
+                Err(CheckpointError::InUse) => {}
+                Err(error) => {
+                    tracing::warn!(%changelog, %partition, %error, "cannot delete a checkpoint");
+                }
+            }
+        }
     }
 }

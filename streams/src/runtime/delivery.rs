@@ -85,11 +85,16 @@ impl Delivery {
 
     /// The offset of the first changelog entry with undelivered outputs.
     pub(crate) fn oldest_entry(&self) -> Option<Offset> {
+        self.oldest().map(|output| output.entry)
+    }
+
+    /// The first undelivered output of that entry.
+    pub(crate) fn oldest(&self) -> Option<&Output> {
         let outputs = self.senders.values().flat_map(|sender| {
             let sent = sender.sent.iter().map(|(output, _)| output);
             sender.passed.iter().chain(sent).chain(&sender.waiting)
         });
-        outputs.map(|output| output.entry).min()
+        outputs.min_by_key(|output| output.entry)
     }
 }
 

@@ -76,6 +76,11 @@ impl Disks {
         Self { random, nodes, sizes, faults, active: BTreeMap::new() }
     }
 
+    /// Nodes that keep all state in memory.
+    pub(super) fn none() -> Self {
+        Self::new(0, 0)
+    }
+
     /// The budget of a new process on a node.
     pub(super) fn start(&mut self, node: usize) -> Arc<StateBudget> {
         let disk = self.nodes.get(node).map(|disk| {
