@@ -53,8 +53,8 @@ impl Pipelines {
         Ok(runtime)
     }
 
-    /// Deletes the checkpoints of the changelogs of which this node has no replica, even if their pipelines no
-    /// longer run here. It blocks on the disk.
+    /// Deletes the checkpoints of the changelogs of which this node has no replica, even if their pipelines
+    /// no longer run here. It blocks on the disk.
     pub fn remove_unused_checkpoints(&self, logs: &dyn LogAccess) {
         let entries = self.config.state_directory.as_ref().and_then(|it| it.read_dir().ok());
         // A node that has no checkpoints needs no runtime for this.

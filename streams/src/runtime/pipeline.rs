@@ -220,8 +220,8 @@ impl Pipeline {
         }
     }
 
-    /// The changelogs of the tasks whose state this node is still restoring: it is more than 4 MiB behind their
-    /// end. Their leadership should not be transferred to it yet.
+    /// The changelogs of the tasks whose state this node is still restoring: it is more than 4 MiB behind
+    /// their end. Their leadership should not be transferred to it yet.
     pub fn restoring(&self) -> Vec<(TopicId, PartitionIndex)> {
         let tasks = self.shared.tasks();
         let restoring = tasks.iter().filter(|task| task.restoring().is_some());

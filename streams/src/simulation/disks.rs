@@ -151,8 +151,8 @@ impl Disks {
 }
 
 impl Files {
-    /// Makes this the checkpoint of a changelog that has lost its end since: it has a row and an epoch that the
-    /// changelog does not have.
+    /// Makes this the checkpoint of a changelog that has lost its end since: it has a row and an epoch that
+    /// the changelog does not have.
     fn diverge(&self) {
         let Ok(Checkpoint { tree, mut mark }) = Checkpoint::open(self.rows.clone()) else { return };
         mark.end.leader_epoch.0 = 0;

@@ -77,7 +77,8 @@ impl World {
         }
     }
 
-    /// Checks that no task reports a wait, a restoration, an error or an unknown lag once everything is processed.
+    /// Checks that no task reports a wait, a restoration, an error or an unknown lag once everything is
+    /// processed.
     pub(super) fn check_status(&self) -> Result<(), String> {
         for (node, process) in self.processes.iter().enumerate() {
             let Some(process) = process.as_ref().filter(|_| self.cluster.0.lock().works(node))

@@ -78,8 +78,8 @@ impl ChangelogCompactor {
         *at = last.filter(|_| bytes >= most).ok_or(step);
     }
 
-    /// The offset before which the changelog can be deleted, once the last step of the compaction is committed
-    /// and no `undelivered` entry is before it. Call [`Self::end`] when it is deleted.
+    /// The offset before which the changelog can be deleted, once the last step of the compaction is
+    /// committed and no `undelivered` entry is before it. Call [`Self::end`] when it is deleted.
     pub(crate) fn deletable(&self, committed: u64, undelivered: Option<Offset>) -> Option<Offset> {
         let Some(Compaction { from, at: Err(last_step), .. }) = &self.compaction else {
             return None;

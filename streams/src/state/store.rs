@@ -33,8 +33,8 @@ pub(crate) type Value = SmallVec<[u8; 16]>;
 /// The approximate memory overhead of a row: its slot in the map, and the allocator's.
 const ROW_BYTES: usize = 64;
 
-/// The row with the size of the store: `bytes u64 | rows u64`. Without it, a replay would have to look up each
-/// changed row in the checkpoint.
+/// The row with the size of the store: `bytes u64 | rows u64`. Without it, a replay would have to look up
+/// each changed row in the checkpoint.
 const SIZE: &[u8] = &[0, b'n'];
 
 /// A task's rows, ordered by key: in memory, or partly in its checkpoint.

@@ -55,7 +55,8 @@ pub async fn balance(node: &Arc<Node>) {
     claim(node, &pipelines, &mut elsewhere).await;
 }
 
-/// Updates which nodes could take over the tasks of this one. Call it before the pipelines stop for a shutdown.
+/// Updates which nodes could take over the tasks of this one. Call it before the pipelines stop for a
+/// shutdown.
 pub async fn prepare_shutdown(node: &Node) {
     let (pipelines, mut elsewhere) = (node.pipelines.led_topics(), Elsewhere::default());
     // After a timeout, the reports of the last pass count.
@@ -65,8 +66,8 @@ pub async fn prepare_shutdown(node: &Node) {
 
 type Sources = [(String, Vec<TopicName>)];
 
-/// For each changelog that this node leads, asks the nodes with in-sync replicas whether they have restored the
-/// state of its task.
+/// For each changelog that this node leads, asks the nodes with in-sync replicas whether they have restored
+/// the state of its task.
 async fn find_successors(node: &Node, pipelines: &Sources, elsewhere: &mut Elsewhere) {
     for partition in node.partitions.all() {
         let topic = &partition.tp().topic;

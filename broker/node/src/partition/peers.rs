@@ -165,8 +165,8 @@ impl Partition {
     }
 
     /// Starts to transfer the leadership to the first other replica that is in sync and on a node that may
-    /// lead. Nodes whose disk is full or that are restoring a task's state come last. Returns whether there is
-    /// one.
+    /// lead. Nodes whose disk is full or that are restoring a task's state come last. Returns whether there
+    /// is one.
     pub fn transfer_leadership(&self, may_lead: impl Fn(NodeId) -> bool) -> bool {
         let transferee = {
             let in_sync = self.in_sync.lock();

@@ -1,5 +1,5 @@
-//! Which replicas of a changelog could take over its task at once. A replica whose log is in sync may still be
-//! restoring the task's state, and the task would stand still until that is done.
+//! Which replicas of a changelog could take over its task at once. A replica whose log is in sync may still
+//! be restoring the task's state, and the task would stand still until that is done.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,8 @@ use super::Partition;
 /// How long a leader whose replica is being removed waits for a node that has restored the state.
 const RESTORE_WAIT_MAX: Duration = Duration::from_mins(5);
 
-/// What the nodes with in-sync replicas have reported about their task. Those in neither list did not respond.
+/// What the nodes with in-sync replicas have reported about their task. Those in neither list did not
+/// respond.
 #[derive(Default, Debug)]
 pub struct Successors {
     /// The nodes that are at most 4 MiB of the changelog behind, or do not run the pipeline.
@@ -52,16 +53,16 @@ impl Partition {
         self.succession.lock().successors.as_ref().is_some_and(|it| it.restoring.contains(&node))
     }
 
-    /// Starts to transfer the leadership to a node, if its replica is in sync and it is not restoring the state
-    /// of a task from it. Returns whether it has started.
+    /// Starts to transfer the leadership to a node, if its replica is in sync and it is not restoring the
+    /// state of a task from it. Returns whether it has started.
     pub fn transfer_leadership_to(&self, to: NodeId) -> bool {
         !self.is_restoring_on(to) && self.transfer_leadership(|node| node == to)
     }
 }
 
 impl Succession {
-    /// Records a report. Returns the nodes to which a leader that is being removed may transfer its leadership,
-    /// or `None` for any.
+    /// Records a report. Returns the nodes to which a leader that is being removed may transfer its
+    /// leadership, or `None` for any.
     fn update(
         &mut self,
         successors: Option<Successors>,

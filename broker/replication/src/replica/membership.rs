@@ -27,7 +27,8 @@ pub enum MembershipChange {
 }
 
 /// Returns the next step from `current` to the voters `target` and the learners `observers`, or `None` if
-/// there is nothing to do now. `own` is the leader. If it must leave, only one of the `transferees` takes over.
+/// there is nothing to do now. `own` is the leader. If it must leave, only one of the `transferees` takes
+/// over.
 ///
 /// New replicas start as learners, so that the quorum never includes an empty one. Once every
 /// learner has reached `caught_up`, a single joint step promotes them all and removes the replicas

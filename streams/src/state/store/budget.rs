@@ -103,8 +103,8 @@ impl Share {
             && self.used > (bytes / tasks.load(Ordering::Relaxed)).max(sizes.share_min())
     }
 
-    /// Sets the memory that the task uses to `bytes`, if the budget has room for that. A task that has spilled
-    /// must leave a quarter of the budget free, so that it does not spill again at once.
+    /// Sets the memory that the task uses to `bytes`, if the budget has room for that. A task that has
+    /// spilled must leave a quarter of the budget free, so that it does not spill again at once.
     pub(crate) fn try_reserve(&mut self, bytes: usize, has_spilled: bool) -> bool {
         let limit = self.budget.bytes - if has_spilled { self.budget.bytes / 4 } else { 0 };
         let reserve = |all: usize| (all - self.used).checked_add(bytes).filter(|all| *all <= limit);

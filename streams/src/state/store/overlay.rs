@@ -7,8 +7,8 @@
 //! ```
 //!
 //! **Invariant:** for a key that has not changed since the last spill, every later state of the tree has the
-//! current value. For a changed key, the map decides: if it lacks the key, the row is removed. So the tree may
-//! advance at any time, as long as it does not pass the task.
+//! current value. For a changed key, the map decides: if it lacks the key, the row is removed. So the tree
+//! may advance at any time, as long as it does not pass the task.
 
 use std::cell::{Cell, OnceCell};
 use std::cmp::Ordering;
@@ -72,8 +72,8 @@ impl StateStore {
         bytes.saturating_add(rows.saturating_mul(ROW_BYTES))
     }
 
-    /// Drops the rows that the checkpoint has, and stops loading. A store in memory does not know when its rows
-    /// were changed or removed, so it does nothing unless the checkpoint has all its entries.
+    /// Drops the rows that the checkpoint has, and stops loading. A store in memory does not know when its
+    /// rows were changed or removed, so it does nothing unless the checkpoint has all its entries.
     pub(crate) fn spill(&mut self, checkpoint: &Checkpoint) {
         let end = checkpoint.mark.end.offset;
         let changed = match &mut self.overlay {
