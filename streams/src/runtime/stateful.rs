@@ -327,7 +327,7 @@ impl StatefulExecutor {
         for output in delivered {
             self.task.state().put(&output.delivered(), Some(&output.end().to_be_bytes()));
             // An earlier run has written a replayed output, and has usually delivered it, too.
-            if !output.is_replayed() {
+            if !output.is_replayed {
                 self.pipeline.observe(output.first_timestamp, self.since.elapsed(), output.records);
             }
         }

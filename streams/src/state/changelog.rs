@@ -307,6 +307,7 @@ fn output_of(key: &[u8], bytes: &Bytes, entry: Offset) -> Option<Output> {
         bytes: bytes.clone(),
         first_timestamp: header.base_timestamp,
         entry,
+        is_replayed: true,
         has_producer: header.has_producer(),
     })
 }

@@ -45,6 +45,8 @@ pub(crate) struct Output {
     pub(crate) first_timestamp: Timestamp,
     /// The offset of the changelog entry that contains it.
     pub(crate) entry: Offset,
+    /// It was read from the changelog, and not written by this task.
+    pub(crate) is_replayed: bool,
     /// It has a producer, so the partition checks its sequence.
     pub(crate) has_producer: bool,
 }
@@ -64,7 +66,16 @@ impl Output {
         let first = number(rows, &key).max(epoch * EPOCH_SEQUENCES);
         rows.put(&key, Some(&(first + i64::from(records)).to_be_bytes()));
         let Some((producer, epoch)) = producer else {
-            return Self { tp, first, records, bytes, first_timestamp, entry, has_producer };
+            return Self {
+                tp,
+                first,
+                records,
+                bytes,
+                first_timestamp,
+                entry,
+                is_replayed: false,
+                has_producer,
+            };
         };
         let mut header = BatchHeader::parse(&bytes).expect("it was just built");
         header.producer_id = producer;
@@ -72,7 +83,16 @@ impl Output {
         header.base_sequence = Sequence((first % SEQUENCES) as i32);
         let mut bytes = bytes.to_vec();
         header.seal(&mut bytes);
-        Self { tp, first, records, bytes: bytes.into(), first_timestamp, entry, has_producer }
+        Self {
+            tp,
+            first,
+            records,
+            bytes: bytes.into(),
+            first_timestamp,
+            entry,
+            is_replayed: false,
+            has_producer,
+        }
     }
 
     /// The key of the row with the delivered sequence of its partition.
@@ -80,11 +100,6 @@ impl Output {
         let own =
             if self.has_producer { MetadataRow::Delivered } else { MetadataRow::PlainDelivered };
         own.key(&self.tp)
-    }
-
-    /// Whether it was read from the changelog, and not written by this task.
-    pub(crate) fn is_replayed(&self) -> bool {
-        self.step == 0
     }
 
     /// The epoch of the task's producer when the batch was numbered.
