@@ -169,9 +169,12 @@ mod tests {
     fn a_joint_configuration_is_left_first() {
         let joint =
             Membership { voters: ids(&[1, 2]), outgoing: ids(&[1, 3]), ..Membership::default() };
-        let step = next_change(ReplicaId(1), &joint, &ids(&[1, 2, 4]), &[], &[], LogIndex(0));
+        let step = next_change(ReplicaId(1), &joint, &ids(&[1, 2, 4]), &[], &[], &[], LogIndex(0));
         assert_eq!(step, Some(MembershipChange::LeaveJoint));
         let auto = Membership { auto_leave: true, ..joint };
-        assert_eq!(next_change(ReplicaId(1), &auto, &ids(&[1, 2, 4]), &[], &[], LogIndex(0)), None);
+        assert_eq!(
+            next_change(ReplicaId(1), &auto, &ids(&[1, 2, 4]), &[], &[], &[], LogIndex(0)),
+            None
+        );
     }
 }

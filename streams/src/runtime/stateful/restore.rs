@@ -211,7 +211,7 @@ impl StatefulExecutor {
             let end = entry.and_then(|(entry, end)| {
                 let is_before = end.offset <= to;
                 if is_before {
-                    changelog::outputs(&entry, &mut replay.outputs)?
+                    changelog::outputs(&entry, &mut replay.outputs)?;
                 }
                 Some(end.offset)
             });
