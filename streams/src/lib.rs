@@ -1,8 +1,7 @@
 //! The stream runtime: pipelines that run in the broker's process, next to the partitions that they read.
 //!
 //! ```text
-//! stateless   source ─read─> task ─outputs─> append ─committed─> the offset can be committed
-//! stateful    source ─read─> task ─entry─> changelog ─committed─> outputs ─append─> their partitions
+//! source ─read─> task ─entry─> changelog ─committed─> outputs ─append─> their partitions
 //! ```
 //!
 //! **Architecture invariant:** this crate does not depend on sockets, Raft or an async runtime. A task is a
@@ -32,15 +31,10 @@
 //! the log. A record's outputs appear completely or not at all: if it fails on the way, they are rolled back,
 //! and `on_fault` decides what happens next. A panic in user code counts as such a failure.
 //!
-//! Every node that runs the pipeline has a task for each partition. Only the one on the partition's leader is
+//! Every node that runs the pipeline has a task for each partition. Only the one on its changelog's leader is
 //! active. A closure that blocks delays only its own task.
 //!
-//! # Stateless tasks work at least once
-//!
-//! An offset is committed when all outputs of the records before it are committed. After a crash, or if an
-//! append is lost, the task continues from there.
-//!
-//! # Stateful tasks work exactly once
+//! # Tasks work exactly once
 //!
 //! Each has a changelog, a partition of `__streams.<application>.<topic>`, and runs on its leader. A step
 //! appends one entry with the changed rows, the new positions and the outputs. The outputs are sent when the
@@ -55,13 +49,21 @@
 //!   the tree while it works. Beyond the memory budget, it drops the rows that the tree has.
 //! - **Time belongs to the task**, so a filter does not stop it. Timers run before the first record with a
 //!   later timestamp. After `group_by`, watermarks between the records carry the time of every writing task,
-//!   and the slowest one counts.
+//!   and the slowest one counts. Tables that are only looked up have no part in it.
+//! - **Event time never follows the wall clock.** `timed` decides which records are late, from the order in
+//!   their partition alone, and no task's time passes that of a `timed` before it.
 //! - **An input without a replica in sync is read from its leader.** Until the leader confirms that it has
 //!   nothing more, the task waits: other inputs do not overtake it, and time does not pass.
 //! - **Equal keys must be in one task.** Producers have different partitioners, so operators count the keys
 //!   in the wrong partition, and fail a record that could never meet equal ones.
 //! - **A changed program stops before it loses state.** The changelog contains the name and the shape of
 //!   every store. State of another version is kept, so nodes can run different versions during an upgrade.
+//!
+//! # At least once
+//!
+//! A topology without state can run without a changelog: see [`Topology::at_least_once`]. A task then runs on
+//! the leader of its source, and an offset is committed when all outputs of the records before it are. Whether
+//! a changelog exists decides how a task runs, so nodes with different versions never run it both ways.
 //!
 //! # Sinks
 //!
@@ -102,20 +104,21 @@ pub use format::{
 pub use operators::encryption::{KeyError, Keys};
 pub use operators::{
     Clusters, Event, Excess, GlobalTable, Items, JoinWindow, Rate, Reject, Rules, Store, Table,
-    Tried, Windowed, Work, expiring, k_means, linked, per_second, rules, within,
+    Timed, Tried, Windowed, Work, expiring, k_means, linked, per_second, rules, within,
 };
 pub use pattern::{
     AfterMatch, Candidate, Found, Pattern, PatternError, Seen, Taken, Times, in_any_order, one_of,
     step,
 };
 pub use record::{RawRecord, Record};
+pub use runtime::backfill::FinishError;
 pub use runtime::pipeline::{Host, Pipeline, PipelineWatch, RunError};
 pub use runtime::query::{Answered, Kept, QueryError, ROWS_MAX, StoreReader};
 pub use runtime::status::{Missing, NodeStatus, PipelineStatus, Quantiles, TaskInfo};
 pub use runtime::task_status::Restoring;
 pub use runtime::waits::{Wait, WaitReason};
 pub use runtime::{Runtime, RuntimeConfig, TaskBudget};
-pub use state::output::OutputBatch;
+pub use state::output::{OutputBatch, producer_of};
 pub use task::StreamTask;
 pub use task::chain::Chain;
 pub use task::outputs::{NODE_HEADER, ORIGIN_HEADER, REASON_HEADER};
@@ -125,10 +128,12 @@ pub use topology::operator::Function;
 pub use topology::plan::BuildError;
 pub use topology::sink::{Sink, SinkConnection, SinkError, SinkSource};
 pub use topology::stream::{BoxedStream, End, Stream};
+pub use topology::timing::Start;
 pub use topology::{Program, Topology};
 pub use typed::{Parsed, Typed, typed};
 pub use vltava_protocol::ids::Timestamp;
+pub use windows::zone::ZoneError;
 pub use windows::{
-    RecordWindows, SessionWindows, TimeWindows, WINDOW_HEADER, Window, hopping, records, sessions,
-    sliding, tumbling,
+    PARTIAL_HEADER, RecordWindows, SessionWindows, TimeWindows, WINDOW_HEADER, Window, hopping,
+    records, sessions, sliding, tumbling,
 };

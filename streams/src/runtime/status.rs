@@ -67,6 +67,9 @@ pub struct NodeStatus {
     pub rejects: u64,
     /// Records that failed: malformed, or the user's code panicked.
     pub faults: u64,
+    /// Records for which a join has emitted nothing, because they found no match.
+    #[serde(default)]
+    pub dropped: u64,
     /// If the node stores or looks up something by key: records that are not in the partition of their key.
     /// Equal keys can be in several partitions because their producers have different partitioners.
     #[serde(default, skip_serializing_if = "is_none")]
@@ -111,6 +114,10 @@ pub struct TaskInfo {
     pub working_ms: u64,
     /// The size of its state, including its own metadata.
     pub kept_bytes: u64,
+    /// If its stream is `timed` and not idle: windows wait at this time until it has newer records. In
+    /// milliseconds since 1970; -1 before the first record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub event_time: Option<i64>,
     /// The id of the node that runs the task, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<i32>,
@@ -212,6 +219,7 @@ impl PipelineStatus {
             bytes: meter.bytes,
             rejects: meter.rejects,
             faults: meter.faults,
+            dropped: meter.dropped,
             scattered: scattered[at],
             micros: micros(at, meter),
         });
@@ -278,6 +286,10 @@ impl TaskInfo {
         let is_waiting = stopped.is_none() && task.working_time() < Duration::from_secs(1);
         let waits = task.waits.get(now).or(task.vacancy.get(now)).filter(|_| is_waiting);
         let checkpoint = task.checkpoint();
+        // Records of an open transaction cannot be read, but they are at least as old as the wait for them.
+        let waited_ms = waits.as_ref().filter(|_| lag > 0).map_or(0, |wait| wait.ms as i64);
+        let lag_ms =
+            oldest.map_or(waited_ms, |oldest| logs.now().0.saturating_sub(oldest.0).max(0));
         Self {
             topic: task.tp.topic.to_string(),
             partition: task.tp.partition.0,
@@ -287,9 +299,10 @@ impl TaskInfo {
             is_lag_unknown,
             remote: matches!(location, Some(Location::Remote(_))),
             waits,
-            lag_ms: oldest.map_or(0, |oldest| logs.now().0.saturating_sub(oldest.0).max(0)),
+            lag_ms,
             working_ms: task.working_time().as_millis() as u64,
             kept_bytes: task.kept_bytes(),
+            event_time: task.event_time().filter(|_| !standby).map(|time| time.0.max(-1)),
             node: node.map(|node| node.0),
             standby,
             after_checkpoint: checkpoint.rest,

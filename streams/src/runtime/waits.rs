@@ -53,6 +53,8 @@ pub enum WaitReason {
     MissingOutput,
     /// It is the task's changelog. The state exceeds the memory budget, and its checkpoint does not advance.
     Checkpoint,
+    /// The task reads it, and needs the coordinator of the pipeline's group to know where it starts.
+    Coordinator,
     /// It is the changelog from which the task restores its state.
     Restore,
     /// Another task reads it, and writes to this one. Time does not pass that task.
@@ -61,7 +63,7 @@ pub enum WaitReason {
 
 impl WaitReason {
     /// All reasons.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::NoLeader,
         Self::Unreachable,
         Self::Unreadable,
@@ -70,6 +72,7 @@ impl WaitReason {
         Self::Output,
         Self::MissingOutput,
         Self::Checkpoint,
+        Self::Coordinator,
         Self::Restore,
         Self::Writer,
     ];
@@ -85,6 +88,7 @@ impl WaitReason {
             Self::Output => "output",
             Self::MissingOutput => "missing_output",
             Self::Checkpoint => "checkpoint",
+            Self::Coordinator => "coordinator",
             Self::Restore => "restore",
             Self::Writer => "writer",
         }
@@ -122,6 +126,9 @@ impl fmt::Display for Wait {
             WaitReason::MissingOutput => write!(f, "the output topic {topic} cannot be created"),
             WaitReason::Checkpoint => {
                 write!(f, "the state of {tp} exceeds the memory, and is not on the disk yet")
+            }
+            WaitReason::Coordinator => {
+                write!(f, "the coordinator with the offset of {tp} does not respond")
             }
             WaitReason::Restore => write!(f, "state is being restored from {tp}"),
             WaitReason::Writer => write!(f, "the task that reads {tp} holds back event time"),
