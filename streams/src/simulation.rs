@@ -442,7 +442,19 @@ impl World {
                 return self.turns(0).map(drop);
             }
             if self.cluster.0.lock().now > end {
+                self.print_tasks();
                 return result.and(Err("a task is never idle".to_owned()));
+            }
+        }
+    }
+
+    /// Prints the status of the tasks on all nodes that are running.
+    fn print_tasks(&self) {
+        for (node, process) in self.processes.iter().enumerate() {
+            if let Some(process) = process.as_ref().filter(|_| self.cluster.0.lock().works(node)) {
+                let tasks = process.pipeline.status_at(self.now()).tasks;
+                let tasks = tasks.iter().map(|task| serde_json::to_string(task).unwrap());
+                tasks.for_each(|task| println!("node {node}: {task}"));
             }
         }
     }
