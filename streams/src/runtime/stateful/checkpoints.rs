@@ -111,7 +111,7 @@ impl Checkpoints {
 
     /// Spills rows if the task is over its budget, and loads some if there is room and `may_load`. Returns
     /// whether it has loaded any.
-    fn balance(&mut self, rows: &mut StateStore, may_load: bool) -> bool {
+    fn balance(&mut self, rows: &mut StateStore, committed: Offset, may_load: bool) -> bool {
         let used = |rows: &StateStore| {
             rows.memory_bytes().max(if rows.is_loading() { rows.loaded_bytes() } else { 0 })
         };
@@ -124,8 +124,10 @@ impl Checkpoints {
             rows.spill(saved);
             self.share.set_used(used(rows));
         }
-        self.must_wait =
-            self.share.is_exceeded() && self.end().is_none_or(|end| end < rows.entry());
+        // Only the first spill needs all entries. Later, the uncommitted ones are not worth a wait: they are
+        // few.
+        let awaited = if rows.is_in_memory() { rows.entry() } else { committed };
+        self.must_wait = self.share.is_exceeded() && self.end().is_none_or(|end| end < awaited);
         if !may_load || is_exceeded || rows.is_in_memory() {
             return false;
         }
@@ -176,7 +178,8 @@ impl StatefulExecutor {
         }
         let (checkpoints, rows) = (&mut self.checkpoints, self.task.state());
         let has_waited = checkpoints.must_wait;
-        let has_loaded = checkpoints.balance(rows, self.inputs.first().restoring().is_none());
+        let may_load = self.inputs.first().restoring().is_none();
+        let has_loaded = checkpoints.balance(rows, committed.offset, may_load);
         if has_loaded || has_waited && !checkpoints.must_wait {
             waker.wake_by_ref();
         }
