@@ -43,6 +43,8 @@ use crate::task::processor::{Meter, Stop};
 use crate::task::time::InputTime;
 use crate::topology::Program;
 
+mod why;
+
 /// A record in a test. It owns its bytes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct TestRecord {
@@ -120,6 +122,7 @@ pub struct TestDriver {
     is_spilling: bool,
     /// The counters of tasks that have ended.
     meters: Vec<Meter>,
+    producers: why::Producers,
 }
 
 #[derive(Debug)]
@@ -145,6 +148,7 @@ impl TestDriver {
             is_crashing,
             is_spilling,
             meters,
+            producers: why::Producers::default(),
         }
     }
 
@@ -436,7 +440,11 @@ impl TestDriver {
                 }
                 while task.fire() {}
                 unknown.extend(task.unknown_topics().cloned());
+                let earlier = outputs.len();
                 task.take_outputs(&mut outputs);
+                for batch in &mut outputs[earlier..] {
+                    self.producers.number((topic.clone(), *partition), batch);
+                }
             }
             for topic in &unknown {
                 self.create(topic, self.program.partitions_of(topic).unwrap_or(1));

@@ -12,6 +12,7 @@ mod reference;
 mod reset;
 mod state;
 mod tables;
+mod teams;
 
 use vltava_tests::harness::{Need, Suite, Tested};
 
@@ -33,6 +34,7 @@ pub(super) fn add(suite: &mut Suite) {
         ("suspended_node_blocks_no_task", cluster::a_silent_node_holds_up_nobody),
         ("fatal_record_is_skipped_after_it_crashed_two_nodes", fatal::a_cluster_comes_back),
         ("counts_are_exact_through_failovers_and_resets", state::another_node_counts_on),
+        ("any_node_answers_for_the_pipelines_of_all", teams::any_node_answers),
         ("five_nodes_count_with_three_replicas", state::more_nodes_than_replicas),
     ] {
         suite.add(name, test).system().takes(15, 80);
