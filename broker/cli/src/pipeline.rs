@@ -266,18 +266,20 @@ async fn change_state(
 /// The lines about a task's restoration and about what it retries.
 fn problems_of(task: &TaskInfo) -> Vec<String> {
     let source = format!("{}-{}", task.topic, task.partition);
-    let restoring = task.restoring.map(|Restoring { replayed, total }| match total {
-        Some(total) => format!(
-            "{source}: this broker is restoring its state: {replayed} of {} of its changelog",
-            plural(total.unsigned_abs(), "record")
-        ),
-        None => format!("{source}: this broker has not started to restore its state yet"),
+    let restoring = task.restoring.iter().map(|Restoring { node, replayed, total }| {
+        let broker = node.map_or_else(|| "a broker".to_owned(), |node| format!("broker {node}"));
+        match total.map(|total| plural(total.unsigned_abs(), "record")) {
+            Some(total) => {
+                format!("{source}: {broker} is restoring its state: {replayed} of {total} replayed")
+            }
+            None => format!("{source}: {broker} has not started to restore its state yet"),
+        }
     });
     let error = task.error.as_ref().map(|error| match &task.sink {
         Some(sink) => format!("cannot write the records of {source} to {sink}: {error}"),
         None => format!("{source}: {error}"),
     });
-    restoring.into_iter().chain(error).collect()
+    restoring.chain(error).collect()
 }
 
 /// Prints the status of a pipeline, with rates since `before`.

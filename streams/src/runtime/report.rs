@@ -25,7 +25,11 @@ impl PipelineReport {
         unanswered: &[i32],
     ) -> Vec<Self> {
         let mut reports: Vec<Self> = Vec::new();
-        for (node, status) in parts {
+        for (node, mut status) in parts {
+            for task in status.tasks.iter_mut().filter(|task| task.sink.is_none()) {
+                task.restoring.iter_mut().for_each(|restoring| restoring.node = Some(node));
+                task.error = task.error.take().map(|error| format!("broker {node} {error}"));
+            }
             match reports.binary_search_by(|report| report.status.name.cmp(&status.name)) {
                 Ok(at) => {
                     add(&mut reports[at].status, status);
@@ -115,6 +119,11 @@ fn add_task(whole: &mut TaskInfo, mut other: TaskInfo) {
     }
     if whole.stopped.is_none() {
         (whole.stopped, whole.needs_decision) = (other.stopped, other.needs_decision);
+    }
+    // Followers restore the state and write checkpoints, too.
+    whole.restoring.append(&mut other.restoring);
+    if whole.sink.is_none() {
+        whole.error = whole.error.take().or(other.error);
     }
     add_missing(&mut whole.deleted_unread, other.deleted_unread);
     add_missing(&mut whole.lost_after_reading, other.lost_after_reading);

@@ -128,12 +128,12 @@ pub struct TaskInfo {
     /// Another node runs the task. The offsets are from the last time that it ran here.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub standby: bool,
-    /// The records of its changelog that a restart of this node would replay, if the node has a checkpoint.
+    /// The records of its changelog that a restart of its node would replay, if the node has a checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after_checkpoint: Option<i64>,
-    /// How far this node has restored the task's state, while it is more than 4 MiB of the changelog behind.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub restoring: Option<Restoring>,
+    /// How far its state is restored, on each node that is more than 4 MiB of the changelog behind.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restoring: Vec<Restoring>,
     /// The sink that it writes to, if it belongs to one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sink: Option<String>,
@@ -314,7 +314,7 @@ impl TaskInfo {
             node: node.map(|node| node.0),
             standby,
             after_checkpoint: checkpoint.rest,
-            restoring: task.restoring(),
+            restoring: task.restoring().into_iter().collect(),
             sink: None,
             error: checkpoint.error.as_deref().map(str::to_owned),
             needs_decision: task.needs_decision(),

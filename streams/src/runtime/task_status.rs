@@ -382,6 +382,9 @@ pub(crate) struct CheckpointStatus {
 /// not count.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Restoring {
+    /// The id of the node that restores it, in a report on several nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<i32>,
     /// The records that it has replayed.
     pub replayed: i64,
     /// These and the remaining ones. `None` until the replay has started.

@@ -87,7 +87,7 @@ impl World {
             };
             for task in process.pipeline.status_at(self.now()).tasks {
                 let is_unwell =
-                    task.waits.is_some() || task.restoring.is_some() || task.error.is_some();
+                    task.waits.is_some() || !task.restoring.is_empty() || task.error.is_some();
                 if is_unwell || task.is_lag_unknown {
                     return Err(format!("node {node} reports {task:?}"));
                 }

@@ -238,7 +238,11 @@ impl StatefulExecutor {
     fn report_replay(&self, from: Offset, at: Position, view: &View) {
         let (replayed, left) = (at.offset.0 - from.0, view.high_watermark.0 - at.offset.0);
         let total = replayed.saturating_add(left);
-        self.set_restoring((left > 0).then_some(Restoring { replayed, total: Some(total) }));
+        self.set_restoring((left > 0).then_some(Restoring {
+            node: None,
+            replayed,
+            total: Some(total),
+        }));
     }
 
     pub(super) fn set_restoring(&self, restoring: Option<Restoring>) {
