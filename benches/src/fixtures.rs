@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn values_match_their_kind_and_variants_differ() {
         let all = [Values::Noise(100), Values::Noise(1024), Values::Documents, Values::Words];
-        for values in all.into_iter().chain([Values::FewKeys(10)]) {
+        for values in all.into_iter().chain([Values::FewKeys(10), Values::Short]) {
             let [batch, other] = [0, 1].map(|at| batch_of(values, at, 16 << 10, Codec::None).bytes);
             assert_ne!(batch, other);
             let header = BatchHeader::parse(&batch).unwrap();
@@ -249,6 +249,7 @@ mod tests {
                         assert!(document["level_cm"].is_u64());
                     }
                     Values::Words => assert_eq!(value.split(|byte| *byte == b' ').count(), 8),
+                    Values::Short => assert_eq!(value.len(), 10),
                     Values::FewKeys(keys) => {
                         let key = u64::from_be_bytes(record.key.unwrap().try_into().unwrap());
                         assert!(key < u64::from(keys), "{key}");
