@@ -10,7 +10,7 @@ use clap::Parser;
 use vltava::{Broker, Config};
 use vltava_node::security::setup::Setup;
 
-use crate::{fragile, numbers};
+use crate::{fragile, numbers, pairs};
 
 #[derive(Parser)]
 enum Command {
@@ -38,6 +38,9 @@ enum Command {
         /// Also run the pipelines that crash at some records.
         #[arg(long)]
         fragile: bool,
+        /// Also run the pipeline that joins bills and payments.
+        #[arg(long)]
+        pairs: bool,
         #[arg(long = "set")]
         sets: Vec<String>,
     },
@@ -56,6 +59,7 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
         secure,
         counts,
         fragile,
+        pairs,
         sets,
     } = Command::parse();
     let mut config = Config::new().data_dir(&data_dir).listen(listen).admin(admin).node_id(node_id);
@@ -85,6 +89,7 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     let _pipeline = numbers::topology().run_in(&broker)?;
     let _counting = counts.then(|| numbers::counts().run_in(&broker)).transpose()?;
     let _by_the_second = counts.then(|| numbers::seconds().run_in(&broker)).transpose()?;
+    let _pairs = pairs.then(|| pairs::topology().run_in(&broker)).transpose()?;
     let names = fragile::FRAGILE.iter().filter(|_| fragile);
     let fragile = names.map(|name| fragile::topology(name).run_in(&broker));
     let _fragile = fragile.collect::<Result<Vec<_>, _>>()?;

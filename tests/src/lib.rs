@@ -5,6 +5,7 @@ pub mod embedded;
 pub mod fragile;
 pub mod harness;
 pub mod numbers;
+pub mod pairs;
 pub mod torment;
 pub mod under_test;
 

@@ -201,11 +201,28 @@ async fn list(args: &ListArgs) -> Result<(), CommandError> {
         return output::json(&pipelines);
     }
     let row = |pipeline: &PipelineStatus| {
-        let lag: i64 = pipeline.tasks.iter().map(|task| task.lag).sum();
+        let is_unknown = pipeline.tasks.iter().any(|task| task.is_lag_unknown);
+        let lag = shown_lag(pipeline.tasks.iter().map(|task| task.lag).sum(), is_unknown);
         let (name, state) = (pipeline.name.clone(), pipeline.state.clone());
-        vec![name, state, pipeline.tasks.len().to_string(), lag.to_string()]
+        vec![name, state, pipeline.tasks.len().to_string(), lag]
     };
-    output::table(&["PIPELINE", "STATE", "TASKS", "LAG"], pipelines.iter().map(row).collect())
+    output::table(&["PIPELINE", "STATE", "TASKS", "LAG"], pipelines.iter().map(row).collect())?;
+    for pipeline in &pipelines {
+        let waits = pipeline.tasks.iter().filter_map(|task| task.waits.as_ref());
+        if let Some(wait) = waits.filter(|wait| wait.is_long()).min_by_key(|wait| wait.reason) {
+            output::line(&format!("{} waits: {wait}", pipeline.name))?;
+        }
+    }
+    Ok(())
+}
+
+/// A lag, or its lower bound if it is unknown.
+fn shown_lag(lag: i64, is_unknown: bool) -> String {
+    match (lag, is_unknown) {
+        (0, true) => "unknown".to_owned(),
+        (_, true) => format!(">={lag}"),
+        (_, false) => lag.to_string(),
+    }
 }
 
 async fn control(args: &NameArgs, action: &str) -> Result<(), CommandError> {
@@ -260,6 +277,13 @@ fn describe(
         ))?;
     }
     for task in status.tasks.iter().filter(|task| task.stopped.is_none()) {
+        if let Some(wait) = &task.waits {
+            let time = duration(i64::try_from(wait.ms).unwrap_or(i64::MAX));
+            output::line(&format!(
+                "{}-{} has waited for {time}: {wait}",
+                task.topic, task.partition
+            ))?;
+        }
         if let (Some(sink), Some(error)) = (&task.sink, &task.error) {
             let source = format!("{}-{}", task.topic, task.partition);
             output::line(&format!("cannot write the records of {source} to {sink}: {error}"))?;
@@ -313,13 +337,15 @@ fn describe(
     ];
     output::table(&header, nodes.collect())?;
     let tasks = status.tasks.iter().map(|task| {
-        let numbers = [task.position, task.committable_offset, task.lag, task.lag_ms];
+        let offsets = [task.position, task.committable_offset].map(|offset| offset.to_string());
+        let lags = [task.lag, task.lag_ms].map(|lag| shown_lag(lag, task.is_lag_unknown));
+        let remote = if task.remote { " (remote)" } else { "" };
         let broker = task.node.map_or_else(|| "-".to_owned(), |node| node.to_string());
         let sink = task.sink.as_ref().map(|sink| format!(" to {sink}")).unwrap_or_default();
-        let source = format!("{}-{}{sink}", task.topic, task.partition);
+        let source = format!("{}-{}{remote}{sink}", task.topic, task.partition);
         let stopped = task.stopped.clone().unwrap_or_else(|| "-".to_owned());
         let kept = HumanBytes(task.kept_bytes).to_string();
-        let numbers = numbers.iter().map(ToString::to_string).chain([kept]);
+        let numbers = offsets.into_iter().chain(lags).chain([kept]);
         // Only the broker that does the work knows how far it is.
         let known = numbers.map(|it| if task.standby { "-".to_owned() } else { it });
         [source, broker].into_iter().chain(known).chain([stopped]).collect()

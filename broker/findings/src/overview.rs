@@ -6,7 +6,7 @@ use crate::group_report::GroupReport;
 use crate::rules::{About, Commands, FINDINGS_MAX, Finding, LATE_MS, Level, Step, findings};
 use crate::stats::{
     ClientStats, GroupKind, GroupStats, NodeStats, PipelineNode, PipelineState, PipelineStats,
-    all_clients, rounded,
+    PipelineWait, all_clients, rounded,
 };
 
 /// Groups on the first page: those with the greatest lag.
@@ -120,14 +120,7 @@ impl Cluster {
 
     /// The pipelines of all nodes, by name. Each node does a part of the work.
     pub fn pipelines(&self) -> Vec<PipelineStats> {
-        let mut all: Vec<PipelineStats> = Vec::new();
-        for part in self.nodes.iter().flat_map(|node| &node.pipelines) {
-            match all.binary_search_by(|it| it.name.cmp(&part.name)) {
-                Ok(at) => add(&mut all[at], part),
-                Err(at) => all.insert(at, part.clone()),
-            }
-        }
-        all
+        all_pipelines(&self.nodes)
     }
 
     /// The clients of all nodes, the busiest first.
@@ -193,6 +186,18 @@ fn growth_ms_per_min(group: &GroupStats) -> Option<i64> {
     Some((MINUTE_MS * (1.0 - share)) as i64)
 }
 
+/// The pipelines of these nodes, by name.
+pub(crate) fn all_pipelines(nodes: &[NodeStats]) -> Vec<PipelineStats> {
+    let mut all: Vec<PipelineStats> = Vec::new();
+    for part in nodes.iter().flat_map(|node| &node.pipelines) {
+        match all.binary_search_by(|it| it.name.cmp(&part.name)) {
+            Ok(at) => add(&mut all[at], part),
+            Err(at) => all.insert(at, part.clone()),
+        }
+    }
+    all
+}
+
 /// Adds the part of another node to a pipeline.
 fn add(whole: &mut PipelineStats, part: &PipelineStats) {
     whole.stopped = whole.stopped.take().or_else(|| part.stopped.clone());
@@ -201,6 +206,12 @@ fn add(whole: &mut PipelineStats, part: &PipelineStats) {
     }
     whole.lag_records += part.lag_records;
     whole.lag_ms = whole.lag_ms.max(part.lag_ms);
+    whole.is_lag_unknown |= part.is_lag_unknown;
+    whole.waits.extend(part.waits.iter().cloned());
+    PipelineWait::merge(&mut whole.waits);
+    whole.other_leaders.extend(&part.other_leaders);
+    whole.other_leaders.sort_unstable();
+    whole.other_leaders.dedup();
     whole.records_per_s += part.records_per_s;
     whole.rejects_per_s += part.rejects_per_s;
     whole.busy_share += part.busy_share;

@@ -26,6 +26,7 @@ mod nodes;
 mod queues;
 mod rule;
 mod space;
+mod waits;
 
 /// Findings that are shown, the most urgent ones.
 pub const FINDINGS_MAX: usize = 20;
@@ -165,6 +166,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
     }
     found.extend(all_clients(nodes).iter().flat_map(|it| clients::client(it, commands)));
     found.extend(nodes::cluster(nodes, down, commands));
+    found.extend(waits::pipelines(nodes, commands));
     found.sort_unstable_by(|a, b| {
         (a.level, a.rule, &a.title, &a.about, &a.cause)
             .cmp(&(b.level, b.rule, &b.title, &b.about, &b.cause))

@@ -254,6 +254,12 @@ pub struct PipelineStats {
     pub group_taken: bool,
     pub lag_records: i64,
     pub lag_ms: i64,
+    /// The lag of some task is unknown, so these are lower bounds.
+    pub is_lag_unknown: bool,
+    /// What its tasks have long been waiting for: see [`PipelineWait::merge`].
+    pub waits: Vec<PipelineWait>,
+    /// The other nodes that should run its tasks, because they lead their partitions.
+    pub other_leaders: Vec<i32>,
     pub records_per_s: f64,
     /// Records that were rejected or failed.
     pub rejects_per_s: f64,
@@ -280,6 +286,51 @@ pub struct PipelineStats {
     pub writes: Vec<String>,
 }
 
+/// What tasks of a pipeline wait for.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PipelineWait {
+    pub kind: WaitKind,
+    /// The topic that the cause names.
+    pub topic: String,
+    /// A clause, such as `orders-3 has no leader`.
+    pub cause: String,
+    /// The longest time that a task has waited for it.
+    pub ms: i64,
+}
+
+impl PipelineWait {
+    /// The most waits in the statistics of a pipeline.
+    const MAX: usize = 10;
+
+    /// Keeps each cause once, and only the first ones: causes come before their possible effects.
+    pub fn merge(waits: &mut Vec<Self>) {
+        waits.sort_unstable();
+        waits.dedup_by(|longer, kept| {
+            let is_same = longer.cause == kept.cause;
+            kept.ms = if is_same { longer.ms } else { kept.ms };
+            is_same
+        });
+        waits.truncate(Self::MAX);
+    }
+}
+
+/// What helps a task that waits.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum WaitKind {
+    /// A partition must become available again.
+    Partition,
+    /// A transaction must end.
+    Transaction,
+    /// State is being restored, which only takes time.
+    Restore,
+    /// Something else, such as another task.
+    #[default]
+    #[serde(other)]
+    Other,
+}
+
 /// What a pipeline is doing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -292,6 +343,8 @@ pub enum PipelineState {
     Stopped,
     /// A task has been processing the same records for too long.
     Stuck,
+    /// A task has been unable to continue for too long.
+    Waiting,
     /// A state of a newer node.
     #[serde(other)]
     Other,

@@ -28,7 +28,13 @@ pub(crate) struct Silence {
 
 impl Silence {
     pub(crate) fn new(from: Timestamp, now: Instant) -> Self {
-        Self { from, lasts: Duration::ZERO, checked_at: now, planned: Duration::ZERO, unsure_since: None }
+        Self {
+            from,
+            lasts: Duration::ZERO,
+            checked_at: now,
+            planned: Duration::ZERO,
+            unsure_since: None,
+        }
     }
 
     /// Whether the silence is over, because the inputs were not known to be silent for too long. A moment does
@@ -66,9 +72,18 @@ mod tests {
     fn only_a_long_loss_of_contact_ends_a_silence() {
         let start = Instant::now();
         let mut silence = Silence::new(Timestamp(0), start);
-        let checks =
-            [(0, false), (10, true), (900, false), (910, false), (920, true), (1000, false), (2000, true)];
-        let ends = checks.map(|(ms, is_sure)| silence.is_interrupted(is_sure, start + Duration::from_millis(ms)));
+        let checks = [
+            (0, false),
+            (10, true),
+            (900, false),
+            (910, false),
+            (920, true),
+            (1000, false),
+            (2000, true),
+        ];
+        let ends = checks.map(|(ms, is_sure)| {
+            silence.is_interrupted(is_sure, start + Duration::from_millis(ms))
+        });
         assert_eq!(ends, [false, false, false, false, false, false, true]);
     }
 }

@@ -44,6 +44,7 @@ const HARMLESS: &[&str] = &[
     "vltava topic describe ",
     "vltava topic explain ",
     "vltava txn describe ",
+    "vltava txn list ",
 ];
 /// `consume --group` commits offsets.
 const LOSING_OPTIONS: [&str; 2] = ["--execute", "vltava consume --group"];

@@ -95,6 +95,12 @@ rules! {
          `read_committed`.",
     PipelineStopped [Critical]:
         "A pipeline has stopped because of an error, and waits for an operator to resume it.",
+    PipelineNotOnLeader [Warning]:
+        "Tasks of a pipeline do not run, because the nodes that lead their partitions do not have the \
+         pipeline.",
+    PipelineWaits [Warning]:
+        "Tasks of a pipeline have been unable to continue for more than 10 seconds: a partition is \
+         unavailable, a transaction is open, or another task holds back event time.",
     PipelineHangs [Warning]:
         "The code of a pipeline has been processing the same records for more than 10 seconds.",
     PipelineOffsetsBlocked [Critical]:

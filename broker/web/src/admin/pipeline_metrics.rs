@@ -10,7 +10,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use vltava_node::Node;
 use vltava_node::pipelines::Pipelines;
-use vltava_streams::{Pipeline, PipelineStatus};
+use vltava_streams::{Pipeline, PipelineStatus, WaitReason};
 
 /// Registers the metrics of pipelines.
 pub(super) fn register(node: &Node) {
@@ -37,11 +37,16 @@ const NODE_METRICS: &[NodeMetric] = &[
 type PipelineMetric = (&'static str, &'static str, fn(&PipelineStatus) -> f64);
 
 const PIPELINE_METRICS: &[PipelineMetric] = &[
-    ("pipeline_lag_records", "Records whose outputs are not committed yet", |p| {
-        p.tasks.iter().map(|task| task.lag as f64).sum()
+    ("pipeline_lag_records", "Records whose outputs are not committed yet; NaN if unknown", |p| {
+        known_lag(p, p.tasks.iter().map(|task| task.lag as f64).sum())
     }),
-    ("pipeline_lag_seconds", "Age of the oldest record whose outputs are not committed yet", |p| {
-        p.tasks.iter().map(|task| task.lag_ms).max().unwrap_or(0) as f64 / 1e3
+    (
+        "pipeline_lag_seconds",
+        "Age of the oldest record whose outputs are not committed yet; NaN if unknown",
+        |p| known_lag(p, p.tasks.iter().map(|task| task.lag_ms).max().unwrap_or(0) as f64 / 1e3),
+    ),
+    ("pipeline_remote_inputs", "Partitions that tasks read from other nodes", |p| {
+        p.tasks.iter().filter(|task| task.remote).count() as f64
     }),
     ("pipeline_tasks_stopped", "Tasks that have stopped", |p| {
         p.tasks.iter().filter(|task| task.stopped.is_some()).count() as f64
@@ -67,6 +72,26 @@ const PIPELINE_METRICS: &[PipelineMetric] = &[
     ("pipeline_busy_seconds", "Time spent in operators", |p| p.busy_seconds),
 ];
 
+/// An unknown lag is never 0. A lower bound is kept, so that an alert on it stays open.
+fn known_lag(pipeline: &PipelineStatus, lag: f64) -> f64 {
+    if lag > 0.0 || !pipeline.tasks.iter().any(|task| task.is_lag_unknown) { lag } else { f64::NAN }
+}
+
+fn encode_waits(encoder: &mut DescriptorEncoder<'_>, pipelines: &[PipelineStatus]) -> fmt::Result {
+    let help = "Tasks that have been unable to continue for more than 10 seconds, by reason";
+    let mut family =
+        encoder.encode_descriptor("pipeline_tasks_waiting", help, None, MetricType::Gauge)?;
+    for pipeline in pipelines {
+        for reason in WaitReason::ALL {
+            let waits = pipeline.tasks.iter().filter_map(|task| task.waits.as_ref());
+            let count = waits.filter(|wait| wait.is_long() && wait.reason == reason).count();
+            let labels = [("pipeline", pipeline.name.as_str()), ("reason", reason.name())];
+            ConstGauge::new(count as f64).encode(family.encode_family(&labels)?)?;
+        }
+    }
+    Ok(())
+}
+
 impl Collector for PipelineMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let pipelines: Vec<_> = self.0.all().iter().map(Pipeline::status).collect();
@@ -89,6 +114,6 @@ impl Collector for PipelineMetrics {
                 ConstGauge::new(value(pipeline)).encode(metric)?;
             }
         }
-        Ok(())
+        encode_waits(&mut encoder, &pipelines)
     }
 }

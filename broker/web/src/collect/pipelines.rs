@@ -2,7 +2,9 @@
 
 use std::collections::HashMap;
 
-use vltava_findings::stats::{PipelineNode, PipelineState, PipelineStats, rounded};
+use vltava_findings::stats::{
+    PipelineNode, PipelineState, PipelineStats, PipelineWait, WaitKind, rounded,
+};
 use vltava_metadata::image::TopicKind;
 use vltava_node::Node;
 use vltava_node::partition::Partition;
@@ -10,7 +12,8 @@ use vltava_node::partition::inflater::Inflater;
 use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, PartitionIndex, TopicName};
 use vltava_protocol::record::batch::split_batches;
 use vltava_streams::{
-    Missing, NodeStatus, ORIGIN_HEADER, Pipeline, PipelineStatus, REASON_HEADER, TaskInfo,
+    Missing, NodeStatus, ORIGIN_HEADER, Pipeline, PipelineStatus, REASON_HEADER, TaskInfo, Wait,
+    WaitReason,
 };
 
 use super::samples::{PipelineCounts, Window};
@@ -88,6 +91,11 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
         nodes.iter().filter(|node| node.input.is_none() && node.operator != "dead_letters");
     PipelineStats {
         stopped: tasks.iter().find_map(|task| task.stopped.clone()),
+        is_lag_unknown: tasks.iter().any(|task| task.is_lag_unknown),
+        waits: waits(tasks),
+        other_leaders: distinct(
+            tasks.iter().filter(|it| it.standby).filter_map(|it| it.node).collect(),
+        ),
         lag_records: tasks.iter().map(|task| task.lag).sum(),
         lag_ms: tasks.iter().map(|task: &TaskInfo| task.lag_ms).max().unwrap_or(0),
         records_per_s: rounded(inputs.map(|node| node.records_per_s).sum()),
@@ -111,9 +119,33 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
             "paused" => PipelineState::Paused,
             "stopped" => PipelineState::Stopped,
             "stuck" => PipelineState::Stuck,
+            "waiting" => PipelineState::Waiting,
             _ => PipelineState::Other,
         },
     }
+}
+
+/// What tasks have long been waiting for.
+fn waits(tasks: &[TaskInfo]) -> Vec<PipelineWait> {
+    let of_wait = |wait: &Wait| PipelineWait {
+        kind: match wait.reason {
+            WaitReason::NoLeader
+            | WaitReason::Unreachable
+            | WaitReason::Unreadable
+            | WaitReason::Changelog
+            | WaitReason::Output => WaitKind::Partition,
+            WaitReason::OpenTransaction => WaitKind::Transaction,
+            WaitReason::Restore => WaitKind::Restore,
+            WaitReason::MissingOutput | WaitReason::Writer => WaitKind::Other,
+        },
+        topic: wait.topic.clone(),
+        cause: wait.to_string(),
+        ms: i64::try_from(wait.ms).unwrap_or(i64::MAX),
+    };
+    let waits = tasks.iter().filter_map(|task| task.waits.as_ref());
+    let mut waits = waits.filter(|wait| wait.is_long()).map(of_wait).collect();
+    PipelineWait::merge(&mut waits);
+    waits
 }
 
 /// The reasons for which the newest records from these topics were rejected, with their counts.
@@ -176,8 +208,8 @@ pub(super) fn offsets(
     node.pipelines.all().iter().filter_map(offset).collect()
 }
 
-/// Sorts names, and removes duplicates.
-fn distinct(mut names: Vec<String>) -> Vec<String> {
+/// Sorts names or ids, and removes duplicates.
+fn distinct<T: Ord>(mut names: Vec<T>) -> Vec<T> {
     names.sort_unstable();
     names.dedup();
     names

@@ -23,6 +23,7 @@ pub(crate) const RECORDS_HIDDEN: &str = "Records are hidden, because other machi
     and nobody has to log in. Set authorizer.class.name, use an admin listener on 127.0.0.1 through ssh -L \
     or kubectl port-forward, or set console.records.public=true.";
 const STOP_REASON_HIDDEN: &str = "its reason may quote a record: see the log of the node";
+const WAIT_HIDDEN: &str = "the cause is in a topic that you may not describe";
 /// Replaces the name of a topic. It is not a valid name, so no command can act on it.
 const TOPIC_HIDDEN: &str = "(hidden)";
 
@@ -100,6 +101,9 @@ fn hide_in_group(group: &mut GroupStats, sees_topic: &dyn Fn(&str) -> bool) {
 fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> bool) {
     pipeline.reads.retain(|topic| sees_topic(topic));
     pipeline.writes.retain(|topic| sees_topic(topic));
+    for wait in pipeline.waits.iter_mut().filter(|wait| !sees_topic(&wait.topic)) {
+        (wait.topic, wait.cause) = (TOPIC_HIDDEN.to_owned(), WAIT_HIDDEN.to_owned());
+    }
     pipeline.dead_letter_topic.take_if(|topic| !sees_topic(topic));
     for node in &mut pipeline.nodes {
         node.topic.take_if(|topic| !sees_topic(topic));
@@ -117,7 +121,10 @@ pub(crate) fn sees_pipeline_topic(topic: &str, metadata: &Metadata<'_>) -> bool 
 /// Replaces the names of the topics that the caller may not see in the status of a pipeline.
 pub(crate) fn hide_pipeline_topics(status: &mut PipelineStatus, metadata: &Metadata<'_>) {
     let topics = status.nodes.iter_mut().filter_map(|node| node.topic.as_mut());
-    let topics = topics.chain(status.tasks.iter_mut().map(|task| &mut task.topic));
+    let of_tasks = status.tasks.iter_mut().flat_map(|task| {
+        task.waits.iter_mut().map(|wait| &mut wait.topic).chain([&mut task.topic])
+    });
+    let topics = topics.chain(of_tasks);
     for topic in topics.chain(&mut status.outputs).chain(&mut status.named_outputs) {
         if !sees_pipeline_topic(topic, metadata) {
             TOPIC_HIDDEN.clone_into(topic);

@@ -42,7 +42,8 @@ impl StatefulExecutor {
         let now = self.now;
         let is_silent = self.inputs.are_silent(&self.task);
         let are_writers_idle = self.task.are_writers_idle();
-        self.silence.take_if(|it| !are_writers_idle || it.is_interrupted(is_silent == Some(true), now));
+        self.silence
+            .take_if(|it| !are_writers_idle || it.is_interrupted(is_silent == Some(true), now));
         if is_silent != Some(true) || !are_writers_idle {
             // No waker is called when the contact to the leader returns.
             let is_unsure = is_silent != Some(true) || self.is_unsure_of_writers();

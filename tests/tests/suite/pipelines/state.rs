@@ -80,7 +80,7 @@ pub(crate) fn another_node_counts_on() -> Tested {
     Ok(())
 }
 
-/// A task reads from its own node, so its changelog must be placed there, too.
+/// Each node has only some of the partitions.
 pub(crate) fn more_nodes_than_replicas() -> Tested {
     let cluster = Cluster::start_with(PIPELINES_BINARY, 5, |options, _| {
         options.argument("--counts").set("num.partitions", &PARTITIONS.to_string())

@@ -29,7 +29,10 @@ function graph(f) {
   const late = (ms) => (ms < 3000 ? "up to date" : `${duration(ms)} behind`);
   for (const c of f.clients) box("client", c.client_id, 0, c.bytes_in_per_s < 1 ? "idle" : `${bytes(c.bytes_in_per_s)}/s`);
   for (const t of f.topics) box("topic", t.name, made.has(t.name) ? 3 : 1, rate(t.records_per_s));
-  for (const p of f.pipelines) box("pipeline", p.name, 2, `${rate(p.records_per_s)}, ${late(p.lag_ms)}`, p.stopped);
+  for (const p of f.pipelines) {
+    const lag = p.waits.length ? "waiting" : p.is_lag_unknown ? "lag unknown" : late(p.lag_ms);
+    box("pipeline", p.name, 2, `${rate(p.records_per_s)}, ${lag}`, p.stopped || p.waits.length > 0);
+  }
   for (const g of f.groups) {
     const sub = g.members ? late(g.lag_ms) : "no members";
     box("group", g.name, heads.length - 1, sub, isUrgent(g.level) || g.lag_ms > LATE_MS);

@@ -20,7 +20,12 @@ const DEEPEST = 4;
 
 function state(pipeline) {
   if (pipeline.stopped) return h("p", { class: "critical" }, pipeline.stopped);
-  const lag = pipeline.lag_ms < 1000 ? "up to date" : `${duration(pipeline.lag_ms)} behind`;
+  if (pipeline.waits.length) {
+    const causes = pipeline.waits.map((wait) => `${wait.cause} (${duration(wait.ms)})`);
+    return h("p", { class: "warning" }, `Waiting: ${causes.join("; ")}.`);
+  }
+  const known = pipeline.lag_ms < 1000 ? "up to date" : `${duration(pipeline.lag_ms)} behind`;
+  const lag = pipeline.is_lag_unknown ? "lag unknown" : known;
   const runs = `${pipeline.state[0].toUpperCase()}${pipeline.state.slice(1)}, ${lag}.`;
   const times = `Latency: p50 ${(pipeline.p50_us / 1000).toFixed(2)} ms, p99 ${(pipeline.p99_us / 1000).toFixed(1)} ms.`;
   const kept = pipeline.state_bytes > 0 ? ` and ${bytes(pipeline.state_bytes)} of state` : "";

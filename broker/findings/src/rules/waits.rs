@@ -1,0 +1,130 @@
+//! Pipelines whose tasks have not stopped, but cannot continue.
+
+use super::{About, Commands, Finding, Level, Rule, step};
+use crate::overview::all_pipelines;
+use crate::stats::{NodeStats, PipelineStats, PipelineWait, WaitKind};
+use crate::text::{duration, list, name, plural, printable};
+
+/// Causes that a finding names.
+const CAUSES_MAX: usize = 3;
+
+/// The findings for all pipelines, each with the parts of all nodes.
+pub(super) fn pipelines(nodes: &[NodeStats], commands: &Commands) -> Vec<Finding> {
+    let of = |pipeline| [waiting(pipeline, commands), unattended(pipeline, nodes, commands)];
+    all_pipelines(nodes).iter().flat_map(of).flatten().collect()
+}
+
+/// What the tasks of a pipeline on all nodes have long been waiting for. A restore alone needs no operator.
+fn waiting(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
+    let waits = &pipeline.waits;
+    let problems = waits.iter().filter(|wait| wait.kind != WaitKind::Restore);
+    let longest = duration(problems.map(|wait| wait.ms).max()?);
+    let cause = |wait: &PipelineWait| printable(&wait.cause);
+    let mut causes = waits.iter().take(CAUSES_MAX).map(cause).collect::<Vec<_>>().join("; ");
+    if waits.len() > CAUSES_MAX {
+        causes.push_str("; and more");
+    }
+    let has = |kind| waits.iter().any(|wait| wait.kind == kind);
+    let mut steps = Vec::new();
+    if has(WaitKind::Partition) {
+        let text = "To see which nodes are down, cut off or full:";
+        steps.push(step(text, commands.plain("cluster explain")));
+    }
+    if has(WaitKind::Transaction) {
+        let text = "Pipelines read only committed records. Check whether the producer hangs:";
+        steps.push(step(text, commands.plain("txn list --open")));
+    }
+    steps.push(step(
+        "To see what each task waits for:",
+        commands.about("pipeline describe", &pipeline.name),
+    ));
+    Some(Finding {
+        level: Level::Warning,
+        rule: Rule::PipelineWaits,
+        title: format!("{} cannot continue", name(&pipeline.name)),
+        cause: format!("Its tasks have waited for up to {longest}: {causes}."),
+        steps,
+        about: About::Pipeline(pipeline.name.clone()),
+    })
+}
+
+/// Tasks whose partitions are led by nodes that do not run the pipeline.
+fn unattended(
+    pipeline: &PipelineStats,
+    nodes: &[NodeStats],
+    commands: &Commands,
+) -> Option<Finding> {
+    let lacks_it = |node: &&NodeStats| {
+        // A node that has just started has no rates yet, and may be about to start it.
+        node.measured_ms > 0
+            && pipeline.other_leaders.contains(&node.node)
+            && node.pipelines.iter().all(|other| other.name != pipeline.name)
+    };
+    let ids: Vec<_> = nodes.iter().filter(lacks_it).map(|node| node.node.to_string()).collect();
+    (!ids.is_empty()).then(|| Finding {
+        level: Level::Warning,
+        rule: Rule::PipelineNotOnLeader,
+        title: format!("{} has tasks that no node runs", name(&pipeline.name)),
+        cause: format!(
+            "A task runs on the leader of its partition, and the pipeline is missing on {} that should run some: {}.",
+            plural(ids.len(), "node"),
+            list(&ids)
+        ),
+        steps: vec![step(
+            "Start the pipeline on all nodes, or move these partitions to nodes that run it. To see which:",
+            commands.about("pipeline describe", &pipeline.name),
+        )],
+        about: About::Pipeline(pipeline.name.clone()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rules::findings;
+
+    fn node(node: i32, pipelines: Vec<PipelineStats>) -> NodeStats {
+        NodeStats { node, measured_ms: 5000, pipelines, ..NodeStats::default() }
+    }
+
+    fn of_pipelines(nodes: &[NodeStats]) -> Vec<Finding> {
+        let found = findings(nodes, &[], &Commands::default()).into_iter();
+        found.filter(|finding| matches!(finding.about, About::Pipeline(_))).collect()
+    }
+
+    #[test]
+    fn waits_on_all_nodes_are_one_finding_with_the_cause_first() {
+        let waiting = |kind, cause: &str, ms| {
+            let wait = PipelineWait { kind, topic: "in".to_owned(), cause: cause.to_owned(), ms };
+            vec![PipelineStats { name: "shop".to_owned(), waits: vec![wait], ..Default::default() }]
+        };
+        let open = "a transaction is open in in-1";
+        let nodes = [
+            node(
+                1,
+                waiting(WaitKind::Other, "the task that reads in-1 holds back event time", 11_000),
+            ),
+            node(2, waiting(WaitKind::Transaction, open, 12_000)),
+            node(3, waiting(WaitKind::Transaction, open, 20_000)),
+        ];
+        let [finding] = &of_pipelines(&nodes)[..] else { panic!("{:?}", of_pipelines(&nodes)) };
+        assert_eq!(
+            finding.cause,
+            "Its tasks have waited for up to 20 s: a transaction is open in in-1; the task that reads in-1 \
+             holds back event time."
+        );
+        assert_eq!(finding.steps[0].command, "vltava txn list --open");
+        assert_eq!(of_pipelines(&[node(1, waiting(WaitKind::Restore, "restoring", 20_000))]), []);
+    }
+
+    #[test]
+    fn leader_without_the_pipeline_is_reported() {
+        let shop = |other_leaders| {
+            vec![PipelineStats { name: "shop".to_owned(), other_leaders, ..Default::default() }]
+        };
+        let found = of_pipelines(&[node(1, shop(vec![2])), node(2, Vec::new())]);
+        assert_eq!(found.iter().map(|it| it.rule).collect::<Vec<_>>(), [Rule::PipelineNotOnLeader]);
+        let nodes = [node(1, shop(vec![2])), node(2, shop(vec![1])), node(3, Vec::new())];
+        assert_eq!(of_pipelines(&nodes), []);
+    }
+}

@@ -1,0 +1,140 @@
+//! A join on five nodes whose inputs have no replicas in common, and none where its tasks run.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use kafka_protocol::messages::alter_partition_reassignments_request::{
+    ReassignablePartition, ReassignableTopic,
+};
+use kafka_protocol::messages::{AlterPartitionReassignmentsRequest, BrokerId, TopicName};
+use kafka_protocol::protocol::StrBytes;
+use rdkafka::ClientConfig;
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use vltava_tests::harness::{Cluster, Failed, RawClient, Tested, load, process};
+use vltava_tests::pairs::{BILLS, PAID, PAIRS, PAYMENTS};
+
+use crate::suite::{PIPELINES_BINARY, vltava};
+
+const PARTITIONS: i32 = 2;
+const CHANGELOG: &str = "__streams.pairs.bills";
+/// The node with the only replica of the changelog.
+const TASKS_NODE: usize = 5;
+const DEADLINE: Duration = Duration::from_mins(2);
+
+/// Each pair is joined once while replicas come and go, and the pipeline says why it waits.
+pub(crate) fn join_reads_from_other_nodes() -> Tested {
+    let mut cluster = Cluster::start_with(PIPELINES_BINARY, 5, |options, _| {
+        options.argument("--pairs").set("num.partitions", &PARTITIONS.to_string())
+    })?;
+    for (topic, nodes) in [(BILLS, &[1, 2][..]), (PAYMENTS, &[3, 4]), (CHANGELOG, &[5])] {
+        reassign(&cluster, topic, nodes)?;
+    }
+    let admin = cluster.node(TASKS_NODE).admin().to_owned();
+    let describe = ["pipeline", "describe", PAIRS, "--admin", &admin];
+    let mut config = load::producer_config(&cluster.bootstrap());
+    let producer: BaseProducer = config.set("partitioner", "murmur2_random").create()?;
+    let write_pairs = |keys: Range<u32>| {
+        send(&producer, BILLS, keys.clone()).and_then(|()| send(&producer, PAYMENTS, keys))
+    };
+    write_pairs(0..200)?;
+    await_pairs(&cluster, 200)?;
+    await_output(&cluster, &describe, &["bills-0 (remote)", "payments-1 (remote)"])?;
+
+    // A replica arrives where the tasks run, and leaves again.
+    reassign(&cluster, PAYMENTS, &[3, 4, 5])?;
+    write_pairs(200..300)?;
+    await_output(&cluster, &describe, &["bills-0 (remote)", "payments-1  "])?;
+    reassign(&cluster, PAYMENTS, &[3, 4])?;
+    write_pairs(300..400)?;
+    await_pairs(&cluster, 400)?;
+
+    // One of two replicas is not a majority.
+    cluster.node(3).kill9()?;
+    await_output(&cluster, &describe, &["payments-0 has waited for", "unknown"])?;
+    cluster.node(3).restart()?;
+    write_pairs(400..500)?;
+    await_pairs(&cluster, 500)?;
+
+    let transactional = begin_transaction(&mut config)?;
+    send(&transactional, PAYMENTS, 500..600)?;
+    send(&producer, BILLS, 500..600)?;
+    let cause = "a transaction is open in payments-";
+    await_output(&cluster, &describe, &["pairs is waiting", cause])?;
+    await_output(&cluster, &["doctor", "--admin", &admin], &["pairs cannot continue", cause])?;
+    transactional.commit_transaction(DEADLINE)?;
+    await_pairs(&cluster, 600)
+}
+
+/// Moves all partitions of a topic to these nodes, and waits until they are there.
+fn reassign(cluster: &Cluster, topic: &'static str, nodes: &[i32]) -> Tested {
+    let partitions = (0..PARTITIONS).map(|index| {
+        let replicas = nodes.iter().copied().map(BrokerId).collect();
+        ReassignablePartition::default().with_partition_index(index).with_replicas(Some(replicas))
+    });
+    let name = TopicName(StrBytes::from_static_str(topic));
+    let moved = ReassignableTopic::default().with_name(name).with_partitions(partitions.collect());
+    let request = AlterPartitionReassignmentsRequest::default().with_topics(vec![moved]);
+    cluster.await_that(|cluster| {
+        let response = RawClient::connect(&cluster.bootstrap())?.call(0, &request)?;
+        let mut results = response.responses.iter().flat_map(|topic| &topic.partitions);
+        if response.error_code != 0 || results.any(|result| result.error_code != 0) {
+            return Err(Failed::from(format!("{response:?}")));
+        }
+        Ok(Some(()))
+    })?;
+    cluster.await_that(|cluster| {
+        let are_these = |found: &[BrokerId]| {
+            found.len() == nodes.len() && found.iter().all(|node| nodes.contains(&node.0))
+        };
+        let partitions = cluster.partitions(topic)?;
+        let is_done =
+            partitions.iter().all(|it| are_these(&it.replica_nodes) && are_these(&it.isr_nodes));
+        Ok(is_done.then_some(()))
+    })
+}
+
+fn begin_transaction(config: &mut ClientConfig) -> Tested<BaseProducer> {
+    config.set("transactional.id", "payer").set("transaction.timeout.ms", "600000");
+    let producer: BaseProducer = config.create()?;
+    producer.init_transactions(DEADLINE)?;
+    producer.begin_transaction()?;
+    Ok(producer)
+}
+
+/// Writes one record for each key, with the key as its value.
+fn send(producer: &BaseProducer, topic: &str, keys: Range<u32>) -> Tested {
+    for key in keys.map(|key| key.to_string()) {
+        producer.send(BaseRecord::to(topic).key(&key).payload(&key)).map_err(|(error, _)| error)?;
+    }
+    Ok(producer.flush(DEADLINE)?)
+}
+
+/// Waits until the output has this many pairs. They must be those of the first keys, each once.
+fn await_pairs(cluster: &Cluster, count: usize) -> Tested {
+    let mut found = cluster.await_that(|cluster| {
+        let mut found = Vec::new();
+        for partition in 0..PARTITIONS {
+            let (_, records) = load::read_from_leader(&cluster.bootstrap(), PAID, partition)?;
+            for (_, record) in records {
+                found.push(String::from_utf8(record.value.unwrap_or_default())?);
+            }
+        }
+        Ok(Some(found).filter(|found| found.len() >= count))
+    })?;
+    let mut expected: Vec<_> = (0..count).map(|key| format!("{key}+{key}")).collect();
+    found.sort_unstable();
+    expected.sort_unstable();
+    assert_eq!(found, expected);
+    Ok(())
+}
+
+/// Waits until a command prints all of these texts.
+fn await_output(cluster: &Cluster, arguments: &[&str], expected: &[&str]) -> Tested {
+    cluster.await_that(|_| {
+        let output = process::run(vltava().args(arguments), b"", DEADLINE)?.stdout;
+        if expected.iter().all(|text| output.contains(text)) {
+            return Ok(Some(()));
+        }
+        Err(Failed::from(format!("expected {expected:?} in:\n{output}")))
+    })
+}
