@@ -3,7 +3,7 @@
 use super::{About, Commands, Finding, Level, Rule, step};
 use crate::overview::all_pipelines;
 use crate::stats::{NodeStats, PipelineStats, PipelineWait, WaitKind};
-use crate::text::{duration, list, name, plural, printable};
+use crate::text::{duration, list, name, printable};
 
 /// Causes that a finding names.
 const CAUSES_MAX: usize = 3;
@@ -66,8 +66,8 @@ fn unattended(
         rule: Rule::PipelineNotOnLeader,
         title: format!("{} has tasks that no node runs", name(&pipeline.name)),
         cause: format!(
-            "A task runs on the leader of its partition, and the pipeline is missing on {} that should run some: {}.",
-            plural(ids.len(), "node"),
+            "A task runs on the leader of its partition, and the pipeline is missing on {} {}.",
+            if ids.len() == 1 { "node" } else { "nodes" },
             list(&ids)
         ),
         steps: vec![step(
