@@ -132,11 +132,12 @@ fn waits(tasks: &[TaskInfo]) -> Vec<PipelineWait> {
             WaitReason::NoLeader
             | WaitReason::Unreachable
             | WaitReason::Unreadable
+            | WaitReason::Coordinator
             | WaitReason::Changelog
             | WaitReason::Output => WaitKind::Partition,
             WaitReason::OpenTransaction => WaitKind::Transaction,
             WaitReason::Restore => WaitKind::Restore,
-            WaitReason::MissingOutput | WaitReason::Writer => WaitKind::Other,
+            _ => WaitKind::Other,
         },
         topic: wait.topic.clone(),
         cause: wait.to_string(),

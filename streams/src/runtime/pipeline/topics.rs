@@ -11,7 +11,7 @@ use vltava_protocol::ids::{
 };
 
 use super::{Pipeline, RETRY_BACKOFF, RunError};
-use crate::log_access::{LogAccess, Topic, TopicIdPartition};
+use crate::log_access::{LogAccess, Topic, TopicIdPartition, View};
 use crate::repartition::is_repartition;
 use crate::runtime::blocking::wait;
 use crate::runtime::task_manager::obstacles::other_changelog;
@@ -19,6 +19,8 @@ use crate::topology::Program;
 
 /// How long it tries to create a topic.
 const CREATION_WAIT: Duration = Duration::from_secs(10);
+/// How long it waits for the leader of a partition.
+const LEADER_WAIT: Duration = Duration::from_secs(2);
 
 impl Pipeline {
     /// Deletes its changelogs and repartition topics, also those of other versions. The tasks start without
@@ -138,12 +140,15 @@ fn own_partitions(program: &Program, access: &dyn LogAccess, name: &TopicName) -
     partitions.or_else(|| from.map(|topic| topic.partitions).max()).unwrap_or(1)
 }
 
-/// Whether anything has ever been written to a topic, as far as this node knows.
+/// Whether anything may have been written to a topic. Without a replica in sync, the leader is asked.
 fn is_written(access: &dyn LogAccess, name: &TopicName, topic: Topic) -> bool {
     (0..topic.partitions).any(|partition| {
         let tp = TopicPartition::new(name.clone(), PartitionIndex(partition));
         let view = access.open(&tp).map(|partition| partition.view());
-        view.is_none_or(|view| !view.is_current() || view.high_watermark > Offset::ZERO)
+        let end = view.filter(View::is_current).map(|view| view.high_watermark).or_else(|| {
+            wait(access.find_offset(&tp, None).as_mut(), Instant::now() + LEADER_WAIT)?.ok()
+        });
+        end != Some(Offset::ZERO)
     })
 }
 
