@@ -42,6 +42,7 @@ pub(crate) mod pipeline;
 mod purger;
 pub(crate) mod query;
 mod reader;
+pub(crate) mod report;
 mod shared;
 mod silence;
 mod sink;
@@ -54,6 +55,7 @@ mod table_repair;
 mod task_manager;
 mod task_status;
 pub(crate) mod waits;
+mod why;
 
 /// The pause before a task retries: see [`Pause::Retry`].
 const RETRY: Duration = Duration::from_millis(100);

@@ -195,13 +195,26 @@ pub(crate) fn all_pipelines(nodes: &[NodeStats]) -> Vec<PipelineStats> {
             Err(at) => all.insert(at, part.clone()),
         }
     }
+    for pipeline in &mut all {
+        let runs_it = |node: &NodeStats| node.pipelines.iter().any(|it| it.name == pipeline.name);
+        let has_reported = |id: &i32| nodes.iter().any(|node| node.node == *id && runs_it(node));
+        pipeline.is_lag_unknown |= !pipeline.other_leaders.iter().all(has_reported);
+    }
     all
 }
 
 /// Adds the part of another node to a pipeline.
 fn add(whole: &mut PipelineStats, part: &PipelineStats) {
-    whole.stopped = whole.stopped.take().or_else(|| part.stopped.clone());
-    if part.state != PipelineState::Running {
+    if whole.stopped.is_none() {
+        (whole.stopped, whole.needs_decision) = (part.stopped.clone(), part.needs_decision);
+    }
+    if part.rejects_per_s > whole.rejects_per_s {
+        whole.keeps_rejects = part.keeps_rejects;
+        whole.dead_letter_topic.clone_from(&part.dead_letter_topic);
+    }
+    let is_less_urgent =
+        part.state == PipelineState::Waiting && whole.state != PipelineState::Running;
+    if part.state != PipelineState::Running && !is_less_urgent {
         whole.state = part.state;
     }
     whole.lag_records += part.lag_records;
@@ -230,9 +243,10 @@ fn add(whole: &mut PipelineStats, part: &PipelineStats) {
         whole.reasons.clone_from(&part.reasons);
     }
     for (whole, part) in whole.nodes.iter_mut().zip(&part.nodes) {
-        let PipelineNode { records_per_s, rejects_per_s, .. } = part;
+        let PipelineNode { records_per_s, rejects_per_s, late_per_s, .. } = part;
         whole.records_per_s += records_per_s;
         whole.rejects_per_s += rejects_per_s;
+        whole.late_per_s += late_per_s;
     }
 }
 

@@ -16,6 +16,7 @@ use crate::state::changelog::store_prefix;
 use crate::state::store::StateStore;
 use crate::state::timers::{Timer, from_ordered, ordered};
 use crate::task::chain::{Chain, Root};
+use crate::task::outcome::EffectKind;
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::topology::stream::Stream;
 use crate::windows::millis;
@@ -469,6 +470,7 @@ where
             return self.pass_on(side, raw, (value, None), next, cx, false);
         } else if met.is_empty() {
             next.meter.dropped += 1;
+            cx.outputs.trace.note(EffectKind::NoMatch);
         }
         let Some((first, others)) = met.split_first() else { return Ok(()) };
         if !others.is_empty() {

@@ -65,6 +65,9 @@ pub struct NodeStatus {
     pub bytes: u64,
     /// Records that the user's code rejected.
     pub rejects: u64,
+    /// Those of the rejects that came too late.
+    #[serde(default, skip_serializing_if = "is_none")]
+    pub late: u64,
     /// Records that failed: malformed, or the user's code panicked.
     pub faults: u64,
     /// Records for which a join has emitted nothing, because they found no match.
@@ -86,6 +89,7 @@ fn is_none(count: &u64) -> bool {
 
 /// The progress of a task.
 #[derive(Clone, Serialize, Deserialize, Debug)]
+#[allow(clippy::struct_excessive_bools)] // Independent facts, each a field of the JSON.
 pub struct TaskInfo {
     /// Its input topic.
     pub topic: String,
@@ -133,6 +137,9 @@ pub struct TaskInfo {
     /// Why it has stopped, if it has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped: Option<String>,
+    /// `resume` would not help: the reason names what would, and that loses state or records.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_decision: bool,
     /// Records that were deleted before the task had read them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deleted_unread: Option<Missing>,
@@ -212,6 +219,7 @@ impl PipelineStatus {
             records: meter.records,
             bytes: meter.bytes,
             rejects: meter.rejects,
+            late: meter.late,
             faults: meter.faults,
             dropped: meter.dropped,
             scattered: scattered[at],
@@ -300,6 +308,7 @@ impl TaskInfo {
             standby,
             sink: None,
             error: None,
+            needs_decision: task.needs_decision(),
             stopped,
             deleted_unread: Missing::of(&task.deleted_unread),
             lost_after_reading: Missing::of(&task.lost_after_reading),

@@ -36,7 +36,7 @@ pub struct ResetArgs {
     /// skipped or no longer exists.
     #[arg(long, requires = "drop_outputs")]
     force: bool,
-    /// Admin listener of any broker that runs the pipeline.
+    /// Admin listener of any broker.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
     admin: String,
     #[command(flatten)]
@@ -79,7 +79,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
     if known.status == NOT_FOUND {
         if !target.is_earliest() || drop_outputs.is_some() {
             let reason = format!(
-                "{name} does not run on {admin}, so its topics are unknown: only --to-earliest works, \
+                "{name} runs on no node that answers, so its topics are unknown: only --to-earliest works, \
                  without --drop-outputs"
             );
             return Err(CommandError::Failed(reason));

@@ -1,21 +1,14 @@
 //! Pipelines whose tasks have not stopped, but cannot continue.
 
 use super::{About, Commands, Finding, Level, Rule, step};
-use crate::overview::all_pipelines;
 use crate::stats::{NodeStats, PipelineStats, PipelineWait, WaitKind};
 use crate::text::{duration, list, name, printable};
 
 /// Causes that a finding names.
 const CAUSES_MAX: usize = 3;
 
-/// The findings for all pipelines, each with the parts of all nodes.
-pub(super) fn pipelines(nodes: &[NodeStats], commands: &Commands) -> Vec<Finding> {
-    let of = |pipeline| [waiting(pipeline, commands), unattended(pipeline, nodes, commands)];
-    all_pipelines(nodes).iter().flat_map(of).flatten().collect()
-}
-
 /// What the tasks of a pipeline on all nodes have long been waiting for. A restore alone needs no operator.
-fn waiting(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
+pub(super) fn waiting(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
     let waits = &pipeline.waits;
     let problems = waits.iter().filter(|wait| wait.kind != WaitKind::Restore);
     let longest = duration(problems.map(|wait| wait.ms).max()?);
@@ -49,7 +42,7 @@ fn waiting(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
 }
 
 /// Tasks whose partitions are led by nodes that do not run the pipeline.
-fn unattended(
+pub(super) fn unattended(
     pipeline: &PipelineStats,
     nodes: &[NodeStats],
     commands: &Commands,
