@@ -549,7 +549,12 @@ fn planted_bugs_are_caught() {
     let mut missed = Vec::new();
     for bug in bugs {
         plant(Some(*bug));
-        let mut seeds = REGRESSION_SEEDS.iter().copied().chain(0..seeds);
+        // Other programs cannot reveal this one.
+        let can_reveal = |seed: &u64| {
+            *bug != Bug::TablesReadNotWritten
+                || draw_program(&mut ChaCha8Rng::seed_from_u64(*seed)) == Program::Tables
+        };
+        let mut seeds = REGRESSION_SEEDS.iter().copied().chain(0..seeds).filter(can_reveal);
         let caught = seeds.find_map(|seed| Some((seed, run(seed).err()?)));
         plant(None);
         match caught {

@@ -367,6 +367,11 @@ fn describe(
         "US/RECORD",
     ];
     output::table(&header, nodes.collect())?;
+    print_tasks(status)
+}
+
+/// Prints the table with a row for each input of each task.
+fn print_tasks(status: &PipelineStatus) -> Result<(), CommandError> {
     let tasks = status.tasks.iter().map(|task| {
         let offsets = [task.position, task.committable_offset].map(|offset| offset.to_string());
         let lags = [task.lag, task.lag_ms].map(|lag| shown_lag(lag, task.is_lag_unknown));

@@ -37,8 +37,8 @@ impl Silence {
         }
     }
 
-    /// Whether the silence is over, because the inputs were not known to be silent for too long. A moment does
-    /// not end it: that happens after each record of a table on another node, until its leader responds again.
+    /// Whether the silence is over, because the inputs were not known to be silent for too long. A moment
+    /// does not end it: there is one after each record of a remote table, until its leader responds again.
     pub(crate) fn is_interrupted(&mut self, is_sure: bool, now: Instant) -> bool {
         let since = self.unsure_since.unwrap_or(now);
         self.unsure_since = (!is_sure).then_some(since);

@@ -360,7 +360,7 @@ fn has_moved(before: &PipelineStatus, pipeline: &Pipeline) -> bool {
     let tasks = before.tasks.iter().zip(&now.tasks);
     let mut tasks = tasks.map(|(before, now)| {
         // A task that changes between standby and active does not know its lag yet.
-        let is_done = now.lag == 0 && now.standby == before.standby;
+        let is_done = now.lag == 0 && !now.is_lag_unknown && now.standby == before.standby;
         is_done || now.stopped.is_some() || now.committable_offset > before.committable_offset
     });
     tasks.all(|has_moved| has_moved)
