@@ -401,8 +401,8 @@ impl World {
         }
     }
 
-    /// Ends all faults, except that one of several nodes may stay suspended forever, and waits until everything
-    /// is processed.
+    /// Ends all faults, except that one of several nodes may stay suspended forever, and waits until
+    /// everything is processed.
     fn finish(&mut self) -> Result<(), String> {
         self.is_upgraded = true;
         if self.program == Program::Upgraded {
