@@ -47,6 +47,8 @@ pub enum Values {
     Words,
     /// Very short values with this many different keys, for jobs where only the key matters.
     FewKeys(u32),
+    /// The same values, each with its own key.
+    Short,
 }
 
 impl Values {
@@ -73,7 +75,7 @@ impl Values {
                 letters(value, 100);
                 value.extend_from_slice(br#"","valid":true,"sensors":[1,2,3]}"#);
             }
-            Self::FewKeys(_) => letters(value, 10),
+            Self::FewKeys(_) | Self::Short => letters(value, 10),
             Self::Words => {
                 for word in 0..8 {
                     letters(value, 4 + (number >> (8 * word)) as usize % 16);
@@ -233,7 +235,7 @@ mod tests {
     #[test]
     fn values_match_their_kind_and_variants_differ() {
         let all = [Values::Noise(100), Values::Noise(1024), Values::Documents, Values::Words];
-        for values in all.into_iter().chain([Values::FewKeys(10)]) {
+        for values in all.into_iter().chain([Values::FewKeys(10), Values::Short]) {
             let [batch, other] = [0, 1].map(|at| batch_of(values, at, 16 << 10, Codec::None).bytes);
             assert_ne!(batch, other);
             let header = BatchHeader::parse(&batch).unwrap();
@@ -247,6 +249,7 @@ mod tests {
                         assert!(document["level_cm"].is_u64());
                     }
                     Values::Words => assert_eq!(value.split(|byte| *byte == b' ').count(), 8),
+                    Values::Short => assert_eq!(value.len(), 10),
                     Values::FewKeys(keys) => {
                         let key = u64::from_be_bytes(record.key.unwrap().try_into().unwrap());
                         assert!(key < u64::from(keys), "{key}");

@@ -22,8 +22,9 @@ use crate::crash_notes::TaskNotes;
 use crate::log_access::Position;
 use crate::record::RawRecord;
 use crate::repartition::{Idle, Progress, RepartitionInput, is_repartition};
+use crate::state::checkpoint::CheckpointError;
 use crate::state::output::OutputBatch;
-use crate::state::store::{StateStore, TableError};
+use crate::state::store::StateStore;
 use crate::state::timers::Timer;
 use crate::task::outcome::{InputRecord, Outcome};
 use crate::task::outputs::Outputs;
@@ -545,7 +546,7 @@ impl StreamTask {
     }
 
     /// Why rows of the state store were lost, if any were: see [`StateStore`].
-    pub(crate) fn lost_rows(&self) -> Option<&TableError> {
+    pub(crate) fn lost_rows(&self) -> Option<&CheckpointError> {
         self.outputs.state.failure()
     }
 

@@ -28,6 +28,7 @@ mod queues;
 mod rejects;
 mod rule;
 mod space;
+mod waits;
 
 /// Findings that are shown, the most urgent ones.
 pub const FINDINGS_MAX: usize = 20;
@@ -165,7 +166,11 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
         found.extend(groups.flat_map(|it| groups::group(it, commands)));
         found.extend(node.pipelines.iter().flat_map(|it| pipeline(it, commands)));
     }
-    found.extend(all_pipelines(nodes).iter().flat_map(|it| rejects::pipeline(it, commands)));
+    for pipeline in &all_pipelines(nodes) {
+        found.extend(rejects::pipeline(pipeline, commands));
+        found.extend(waits::waiting(pipeline, commands));
+        found.extend(waits::unattended(pipeline, nodes, commands));
+    }
     found.extend(all_clients(nodes).iter().flat_map(|it| clients::client(it, commands)));
     found.extend(nodes::cluster(nodes, down, commands));
     found.sort_unstable_by(|a, b| {

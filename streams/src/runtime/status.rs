@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::log_access::{LogAccess, Role};
 use crate::runtime::shared::Shared;
-use crate::runtime::task_status::{Location, MissingRecords, TaskStatus};
+use crate::runtime::task_status::{Location, MissingRecords, Restoring, TaskStatus};
 use crate::runtime::waits::{Cause, Wait, WaitReason};
 use crate::task::placement::scattered;
 use crate::task::processor::{Meter, ProcessorId};
@@ -132,10 +132,16 @@ pub struct TaskInfo {
     /// Another node runs the task. The offsets are from the last time that it ran here.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub standby: bool,
+    /// The records of its changelog that a restart of its node would replay, if the node has a checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after_checkpoint: Option<i64>,
+    /// How far its state is restored, on each node that is more than 4 MiB of the changelog behind.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restoring: Vec<Restoring>,
     /// The sink that it writes to, if it belongs to one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sink: Option<String>,
-    /// Why the last transaction with the sink failed, if it did. It is retried.
+    /// Why the last transaction with the sink, or the last write of its checkpoint, failed. It is retried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// Why it has stopped, if it has.
@@ -292,6 +298,7 @@ impl TaskInfo {
         // While user code runs, the task does not notice that a wait is over.
         let is_waiting = stopped.is_none() && task.working_time() < Duration::from_secs(1);
         let waits = task.waits.get(now).or(task.vacancy.get(now)).filter(|_| is_waiting);
+        let checkpoint = task.checkpoint();
         // Records of an open transaction cannot be read, but they are at least as old as the wait for them.
         let waited_ms = waits.as_ref().filter(|_| lag > 0).map_or(0, |wait| wait.ms as i64);
         let lag_ms =
@@ -311,8 +318,10 @@ impl TaskInfo {
             event_time: task.event_time().filter(|_| !standby).map(|time| time.0.max(-1)),
             node: node.map(|node| node.0),
             standby,
+            after_checkpoint: checkpoint.rest,
+            restoring: task.restoring().into_iter().collect(),
             sink: None,
-            error: None,
+            error: checkpoint.error.as_deref().map(str::to_owned),
             needs_decision: task.needs_decision(),
             stopped,
             deleted_unread: Missing::of(&task.deleted_unread),

@@ -51,6 +51,8 @@ pub enum WaitReason {
     Output,
     /// The output topic does not exist, and cannot be created.
     MissingOutput,
+    /// It is the task's changelog. The state exceeds the memory budget, and its checkpoint does not advance.
+    Checkpoint,
     /// The task reads it, and needs the coordinator of the pipeline's group to know where it starts.
     Coordinator,
     /// It is the changelog from which the task restores its state.
@@ -61,7 +63,7 @@ pub enum WaitReason {
 
 impl WaitReason {
     /// All reasons.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::NoLeader,
         Self::Unreachable,
         Self::Unreadable,
@@ -69,6 +71,7 @@ impl WaitReason {
         Self::Changelog,
         Self::Output,
         Self::MissingOutput,
+        Self::Checkpoint,
         Self::Coordinator,
         Self::Restore,
         Self::Writer,
@@ -84,6 +87,7 @@ impl WaitReason {
             Self::Changelog => "changelog",
             Self::Output => "output",
             Self::MissingOutput => "missing_output",
+            Self::Checkpoint => "checkpoint",
             Self::Coordinator => "coordinator",
             Self::Restore => "restore",
             Self::Writer => "writer",
@@ -120,6 +124,9 @@ impl fmt::Display for Wait {
             WaitReason::Changelog => write!(f, "the changelog {tp} accepts no records"),
             WaitReason::Output => write!(f, "the output {tp} accepts no records"),
             WaitReason::MissingOutput => write!(f, "the output topic {topic} cannot be created"),
+            WaitReason::Checkpoint => {
+                write!(f, "the state of {tp} exceeds the memory, and is not on the disk yet")
+            }
             WaitReason::Coordinator => {
                 write!(f, "the coordinator with the offset of {tp} does not respond")
             }

@@ -293,6 +293,17 @@ impl LogAccess for NodeLogs {
         known(self.cluster.0.lock().commit(self.node, positions))
     }
 
+    fn has_replica(&self, topic: TopicId, partition: PartitionIndex) -> bool {
+        let state = self.cluster.0.lock();
+        let mut all = state.partitions.iter();
+        all.any(|it| (it.id, it.tp.partition) == (topic, partition) && it.is_on(self.node))
+    }
+
+    fn has_space(&self) -> bool {
+        let state = self.cluster.0.lock();
+        state.nodes[self.node].full <= state.now
+    }
+
     fn offset_retention(&self) -> Duration {
         Duration::from_hours(24 * 7)
     }
