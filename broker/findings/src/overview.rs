@@ -6,7 +6,7 @@ use crate::group_report::GroupReport;
 use crate::rules::{About, Commands, FINDINGS_MAX, Finding, LATE_MS, Level, Step, findings};
 use crate::stats::{
     ClientStats, GroupKind, GroupStats, NodeStats, PipelineNode, PipelineState, PipelineStats,
-    all_clients, rounded,
+    PipelineWait, all_clients, rounded,
 };
 
 /// Groups on the first page: those with the greatest lag.
@@ -195,6 +195,11 @@ pub(crate) fn all_pipelines(nodes: &[NodeStats]) -> Vec<PipelineStats> {
             Err(at) => all.insert(at, part.clone()),
         }
     }
+    for pipeline in &mut all {
+        let runs_it = |node: &NodeStats| node.pipelines.iter().any(|it| it.name == pipeline.name);
+        let has_reported = |id: &i32| nodes.iter().any(|node| node.node == *id && runs_it(node));
+        pipeline.is_lag_unknown |= !pipeline.other_leaders.iter().all(has_reported);
+    }
     all
 }
 
@@ -207,11 +212,19 @@ fn add(whole: &mut PipelineStats, part: &PipelineStats) {
         whole.keeps_rejects = part.keeps_rejects;
         whole.dead_letter_topic.clone_from(&part.dead_letter_topic);
     }
-    if part.state != PipelineState::Running {
+    let is_less_urgent =
+        part.state == PipelineState::Waiting && whole.state != PipelineState::Running;
+    if part.state != PipelineState::Running && !is_less_urgent {
         whole.state = part.state;
     }
     whole.lag_records += part.lag_records;
     whole.lag_ms = whole.lag_ms.max(part.lag_ms);
+    whole.is_lag_unknown |= part.is_lag_unknown;
+    whole.waits.extend(part.waits.iter().cloned());
+    PipelineWait::merge(&mut whole.waits);
+    whole.other_leaders.extend(&part.other_leaders);
+    whole.other_leaders.sort_unstable();
+    whole.other_leaders.dedup();
     whole.records_per_s += part.records_per_s;
     whole.rejects_per_s += part.rejects_per_s;
     whole.busy_share += part.busy_share;
@@ -224,6 +237,7 @@ fn add(whole: &mut PipelineStats, part: &PipelineStats) {
     whole.scattered.extend(part.scattered.iter().cloned());
     whole.scattered.sort_unstable();
     whole.scattered.dedup();
+    whole.out_of_order += part.out_of_order;
     whole.p50_us = whole.p50_us.max(part.p50_us);
     whole.p99_us = whole.p99_us.max(part.p99_us);
     if whole.reasons.is_empty() {

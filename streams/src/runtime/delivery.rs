@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-use vltava_protocol::ids::{ProducerEpoch, TopicPartition};
+use vltava_protocol::ids::{Offset, ProducerEpoch, TopicPartition};
 
 use crate::bugs::{Bug, planted};
 use crate::log_access::{AppendError, LogAccess, PartitionAccess, Pending};
@@ -83,18 +83,18 @@ impl Delivery {
         self.bytes
     }
 
-    /// The first step with undelivered outputs.
-    pub(crate) fn oldest_step(&self) -> Option<u64> {
-        self.oldest().map(|output| output.step)
+    /// The offset of the first changelog entry with undelivered outputs.
+    pub(crate) fn oldest_entry(&self) -> Option<Offset> {
+        self.oldest().map(|output| output.entry)
     }
 
-    /// The first undelivered output of that step.
+    /// The first undelivered output of that entry.
     pub(crate) fn oldest(&self) -> Option<&Output> {
         let outputs = self.senders.values().filter_map(|sender| {
             let sent = sender.sent.iter().map(|(output, _)| output);
             sender.passed.iter().chain(sent).chain(&sender.waiting).next()
         });
-        outputs.min_by_key(|output| output.step)
+        outputs.min_by_key(|output| output.entry)
     }
 }
 

@@ -20,16 +20,12 @@ use crate::runtime::table_repair::TableRepair;
 use crate::runtime::task_status::{Location, TaskStatus};
 use crate::runtime::waits::{Cause, WaitReason};
 use crate::state::changelog::{STEP_BYTES_MAX, name_of};
-use crate::state::store::StateStore;
-use crate::state::store::budget::StateBudget;
 use crate::task::StreamTask;
 use crate::topology::{Program, SourceTable};
 
 /// The input partitions of a stateful task, and the batches that were read ahead.
 pub(crate) struct Inputs {
     all: Vec<Input>,
-    /// The memory budget of its state store.
-    state: Arc<StateBudget>,
     cx: ReadContext,
     /// At the last read, the other inputs had to wait for the global tables.
     awaits_tables: bool,
@@ -68,11 +64,7 @@ pub(crate) enum Unreadable {
 
 impl Inputs {
     /// The inputs of a task, in the task's order.
-    pub(crate) fn new(
-        statuses: Vec<Arc<TaskStatus>>,
-        state: &Arc<StateBudget>,
-        program: &Program,
-    ) -> Self {
+    pub(crate) fn new(statuses: Vec<Arc<TaskStatus>>, program: &Program) -> Self {
         let input = |status: Arc<TaskStatus>| {
             let topic = &status.tp.topic;
             let (is_first, rank) = (program.is_read_first(topic), program.rank(topic));
@@ -98,7 +90,7 @@ impl Inputs {
         };
         let all = statuses.into_iter().map(input).collect();
         let cx = ReadContext { now: Instant::now(), waker: Waker::noop().clone() };
-        Self { all, state: state.clone(), cx, awaits_tables: false }
+        Self { all, cx, awaits_tables: false }
     }
 
     /// Call this at the start of each turn.
@@ -127,7 +119,6 @@ impl Inputs {
         task.set_place(first.partition, partitions.unwrap_or(0));
         task.set_step_bytes_max(STEP_BYTES_MAX);
         task.enable_search_threads();
-        *task.state() = StateStore::within(&self.state);
         self.count_writers(pipeline, &mut task);
         task
     }

@@ -113,8 +113,7 @@ impl TaskManager {
             return;
         }
         let job: Box<dyn Job> = if pipeline.has_changelog(&status.tp.topic) {
-            let state = self.threads.state();
-            match StatefulExecutor::new(pipeline.clone(), inputs.clone(), budget, state) {
+            match StatefulExecutor::new(pipeline.clone(), inputs.clone(), &self.threads) {
                 Some(executor) => Box::new(executor),
                 None => return,
             }

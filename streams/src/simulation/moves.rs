@@ -77,7 +77,8 @@ impl World {
         }
     }
 
-    /// Checks that no task reports a wait or an unknown lag once everything is processed.
+    /// Checks that no task reports a wait, a restoration, an error or an unknown lag once everything is
+    /// processed.
     pub(super) fn check_status(&self) -> Result<(), String> {
         for (node, process) in self.processes.iter().enumerate() {
             let Some(process) = process.as_ref().filter(|_| self.cluster.0.lock().works(node))
@@ -85,7 +86,9 @@ impl World {
                 continue;
             };
             for task in process.pipeline.status_at(self.now()).tasks {
-                if task.waits.is_some() || task.is_lag_unknown {
+                let is_unwell =
+                    task.waits.is_some() || !task.restoring.is_empty() || task.error.is_some();
+                if is_unwell || task.is_lag_unknown {
                     return Err(format!("node {node} reports {task:?}"));
                 }
             }

@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use vltava_protocol::ids::Offset;
+
 use super::StatefulExecutor;
 use crate::log_access::Position;
 
@@ -16,8 +18,8 @@ pub(super) struct Progress {
     last_entry: Option<Instant>,
     /// When to write the positions and deliveries that are in no entry yet.
     due: Option<Instant>,
-    /// The committed steps whose positions are not committable yet.
-    committed: VecDeque<(u64, Vec<Position>)>,
+    /// The committed steps whose positions are not committable yet, each with the end of its entry.
+    committed: VecDeque<(Offset, Vec<Position>)>,
 }
 
 impl Progress {
@@ -30,8 +32,8 @@ impl Progress {
         (self.last_entry, self.due) = (Some(now), None);
     }
 
-    pub(super) fn on_committed(&mut self, step: u64, positions: Vec<Position>) {
-        self.committed.push_back((step, positions));
+    pub(super) fn on_committed(&mut self, end: Offset, positions: Vec<Position>) {
+        self.committed.push_back((end, positions));
     }
 
     /// When the next entry is needed, even if nothing else changes.
@@ -55,9 +57,10 @@ impl StatefulExecutor {
     /// when its offsets are committed.
     pub(super) fn update_committable(&mut self, cannot_deliver: bool) {
         let is_stuck = cannot_deliver && self.is_stopped();
-        let undelivered = self.delivery.oldest_step().filter(|_| !is_stuck).unwrap_or(u64::MAX);
+        let undelivered =
+            self.delivery.oldest_entry().filter(|_| !is_stuck).unwrap_or(Offset(i64::MAX));
         let committed = &mut self.progress.committed;
-        while let Some((_, positions)) = committed.pop_front_if(|(step, _)| *step < undelivered) {
+        while let Some((_, positions)) = committed.pop_front_if(|(end, _)| *end <= undelivered) {
             for (status, position) in self.inputs.statuses().zip(positions) {
                 status.set_committable(position);
             }
