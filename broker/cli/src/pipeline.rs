@@ -7,7 +7,9 @@ use indicatif::HumanBytes;
 use serde::{Deserialize, Serialize};
 use vltava_findings::text::{duration, plural};
 use vltava_metadata::shell;
-use vltava_streams::{Missing, PipelineReport, PipelineStatus, Quantiles};
+use vltava_streams::{
+    Missing, NodeStatus, PipelineReport, PipelineStatus, Quantiles, Restoring, TaskInfo,
+};
 
 use super::{CommandError, output};
 use crate::admin::{error_of, get, percent_encoded, post, read};
@@ -228,11 +230,28 @@ async fn list(args: &ListArgs) -> Result<(), CommandError> {
     warn_of_unanswered(&list.unanswered);
     let pipelines: Vec<_> = list.pipelines.into_iter().map(|report| report.status).collect();
     let row = |pipeline: &PipelineStatus| {
-        let lag: i64 = pipeline.tasks.iter().map(|task| task.lag).sum();
+        let is_unknown = pipeline.tasks.iter().any(|task| task.is_lag_unknown);
+        let lag = shown_lag(pipeline.tasks.iter().map(|task| task.lag).sum(), is_unknown);
         let (name, state) = (pipeline.name.clone(), pipeline.state.clone());
-        vec![name, state, pipeline.tasks.len().to_string(), lag.to_string()]
+        vec![name, state, pipeline.tasks.len().to_string(), lag]
     };
-    output::table(&["PIPELINE", "STATE", "TASKS", "LAG"], pipelines.iter().map(row).collect())
+    output::table(&["PIPELINE", "STATE", "TASKS", "LAG"], pipelines.iter().map(row).collect())?;
+    for pipeline in &pipelines {
+        let waits = pipeline.tasks.iter().filter_map(|task| task.waits.as_ref());
+        if let Some(wait) = waits.filter(|wait| wait.is_long()).min_by_key(|wait| wait.reason) {
+            output::line(&format!("{} waits: {wait}", pipeline.name))?;
+        }
+    }
+    Ok(())
+}
+
+/// A lag, or its lower bound if it is unknown.
+fn shown_lag(lag: i64, is_unknown: bool) -> String {
+    match (lag, is_unknown) {
+        (0, true) => "unknown".to_owned(),
+        (_, true) => format!(">={lag}"),
+        (_, false) => lag.to_string(),
+    }
 }
 
 async fn control(args: &NameArgs, action: &str) -> Result<(), CommandError> {
@@ -263,6 +282,25 @@ async fn change_state(
     }
 }
 
+/// The lines about a task's restoration and about what it retries.
+fn problems_of(task: &TaskInfo) -> Vec<String> {
+    let source = format!("{}-{}", task.topic, task.partition);
+    let restoring = task.restoring.iter().map(|Restoring { node, replayed, total }| {
+        let broker = node.map_or_else(|| "a broker".to_owned(), |node| format!("broker {node}"));
+        match total.map(|total| plural(total.unsigned_abs(), "record")) {
+            Some(total) => {
+                format!("{source}: {broker} is restoring its state: {replayed} of {total} replayed")
+            }
+            None => format!("{source}: {broker} has not started to restore its state yet"),
+        }
+    });
+    let error = task.error.as_ref().map(|error| match &task.sink {
+        Some(sink) => format!("cannot write the records of {source} to {sink}: {error}"),
+        None => format!("{source}: {error}"),
+    });
+    restoring.chain(error).collect()
+}
+
 /// Prints the status of a pipeline, with rates since `before`.
 fn describe(
     before: &PipelineStatus,
@@ -287,10 +325,14 @@ fn describe(
         ))?;
     }
     for task in status.tasks.iter().filter(|task| task.stopped.is_none()) {
-        if let (Some(sink), Some(error)) = (&task.sink, &task.error) {
-            let source = format!("{}-{}", task.topic, task.partition);
-            output::line(&format!("cannot write the records of {source} to {sink}: {error}"))?;
+        if let Some(wait) = &task.waits {
+            let time = duration(i64::try_from(wait.ms).unwrap_or(i64::MAX));
+            output::line(&format!(
+                "{}-{} has waited for {time}: {wait}",
+                task.topic, task.partition
+            ))?;
         }
+        problems_of(task).iter().try_for_each(|line| output::line(line))?;
     }
     for task in &status.tasks {
         let missing = [
@@ -308,6 +350,7 @@ fn describe(
             ))?;
         }
     }
+    status.nodes.iter().try_for_each(print_out_of_order)?;
     for node in status.nodes.iter().filter(|node| node.late > 0) {
         output::line(&format!("{}: {} came too late", node.name, plural(node.late, "record")))?;
     }
@@ -343,14 +386,21 @@ fn describe(
         "US/RECORD",
     ];
     output::table(&header, nodes.collect())?;
+    print_tasks(status)
+}
+
+/// Prints the table with a row for each input of each task.
+fn print_tasks(status: &PipelineStatus) -> Result<(), CommandError> {
     let tasks = status.tasks.iter().map(|task| {
-        let numbers = [task.position, task.committable_offset, task.lag, task.lag_ms];
+        let offsets = [task.position, task.committable_offset].map(|offset| offset.to_string());
+        let lags = [task.lag, task.lag_ms].map(|lag| shown_lag(lag, task.is_lag_unknown));
+        let remote = if task.remote { " (remote)" } else { "" };
         let broker = task.node.map_or_else(|| "-".to_owned(), |node| node.to_string());
         let sink = task.sink.as_ref().map(|sink| format!(" to {sink}")).unwrap_or_default();
-        let source = format!("{}-{}{sink}", task.topic, task.partition);
+        let source = format!("{}-{}{remote}{sink}", task.topic, task.partition);
         let stopped = task.stopped.clone().unwrap_or_else(|| "-".to_owned());
         let kept = HumanBytes(task.kept_bytes).to_string();
-        let numbers = numbers.iter().map(ToString::to_string).chain([kept]);
+        let numbers = offsets.into_iter().chain(lags).chain([kept]);
         // Only the broker that does the work knows how far it is.
         let known = numbers.map(|it| if task.standby { "-".to_owned() } else { it });
         [source, broker].into_iter().chain(known).chain([stopped]).collect()
@@ -360,10 +410,22 @@ fn describe(
     output::table(&header, tasks.collect())
 }
 
+fn print_out_of_order(node: &NodeStatus) -> Result<(), CommandError> {
+    if node.out_of_order == 0 {
+        return Ok(());
+    }
+    output::line(&format!(
+        "{}: at least {} arrived after newer ones of the same key, too late to be sorted. Add `timed` to \
+         the stream, with a disorder that covers the delay",
+        node.name,
+        plural(node.out_of_order, "record")
+    ))
+}
+
 /// A line with the quantiles of a time in microseconds.
 fn measured(name: &str, micros: &Quantiles) -> String {
     if micros.count == 0 {
-        return format!("{name}: no outputs on this node yet");
+        return format!("{name}: no outputs yet");
     }
     let [p50, p99, max] = [micros.p50, micros.p99, micros.max].map(|micros| match micros {
         ..10_000_000 => format!("{} ms", micros as f64 / 1000.0),

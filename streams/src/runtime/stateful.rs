@@ -11,7 +11,7 @@
 //! leader of its changelog. Its outputs are sent when the entry is committed. What is in the changelog is
 //! never computed again, so user code need not be deterministic.
 //!
-//! The [`ChangelogCompactor`] keeps the changelog short.
+//! The [`ChangelogCompactor`] keeps the changelog short, and a checkpoint keeps the replay short.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -33,15 +33,15 @@ use crate::runtime::shared::Shared;
 use crate::runtime::silence::{Silence, TICK};
 use crate::runtime::stamp::Stamp;
 use crate::runtime::store_request::StoreReply;
-use crate::runtime::task_status::TaskStatus;
+use crate::runtime::task_status::{Restoring, TaskStatus};
 use crate::runtime::waits::WaitSchedule;
-use crate::runtime::{Job, Pause, TaskBudget, Turn};
+use crate::runtime::{Job, Pause, Spawner, TaskBudget, Turn};
 use crate::state::changelog;
 use crate::state::compactor::ChangelogCompactor;
 use crate::state::output::{self, Output, OutputBatch};
-use crate::state::store::budget::StateBudget;
 use crate::task::StreamTask;
 
+mod checkpoints;
 mod event_time;
 mod leadership;
 mod progress;
@@ -53,8 +53,10 @@ mod stores;
 mod time;
 mod writers;
 
+use checkpoints::Checkpoints;
 use leadership::Leadership;
 use progress::Progress;
+use restore::Replay;
 use start::{Start, StartPosition};
 use steps::{Step, Steps};
 
@@ -77,8 +79,8 @@ pub(crate) struct StatefulExecutor {
     watch: Option<(Arc<Stamp>, Vec<Watch>)>,
     watched: u64,
     leadership: Leadership,
-    /// The replay position and the undelivered outputs so far, while it replays the changelog.
-    replaying: Option<(Position, Vec<Output>)>,
+    /// `None` while it is active.
+    replaying: Option<Replay>,
     start: Start,
     progress: Progress,
     /// It has state by key, so it may read only while its topics have as many partitions as its changelog.
@@ -104,8 +106,7 @@ pub(crate) struct StatefulExecutor {
     /// The task time in the last entry.
     written_time: Timestamp,
     compactor: ChangelogCompactor,
-    /// Why rows were lost on the disk, until they are restored.
-    fault: Option<String>,
+    checkpoints: Checkpoints,
     /// All timers before this time have run, and that is committed.
     fired_before: Timestamp,
     /// The start of this turn.
@@ -122,10 +123,9 @@ impl StatefulExecutor {
     pub(crate) fn new(
         pipeline: Arc<Shared>,
         inputs: Vec<Arc<TaskStatus>>,
-        budget: TaskBudget,
-        state: &Arc<StateBudget>,
+        threads: &Spawner,
     ) -> Option<Self> {
-        let inputs = Inputs::new(inputs, state, pipeline.program());
+        let inputs = Inputs::new(inputs, pipeline.program());
         let source = &inputs.first().tp;
         let topic = changelog::name_of(pipeline.name(), &source.topic);
         let tp = TopicPartition::new(topic, source.partition);
@@ -135,6 +135,7 @@ impl StatefulExecutor {
         for status in inputs.statuses() {
             status.set_log(&tp.topic, log.topic_id());
             status.set_standby(true);
+            status.set_restoring(Some(Restoring::default()));
         }
         let note = |status: &Arc<TaskStatus>| {
             pipeline.access().crash_notes().open(pipeline.name(), status.notes_key())
@@ -142,16 +143,17 @@ impl StatefulExecutor {
         Some(Self {
             notes: inputs.statuses().map(note).collect(),
             producer: output::producer_of(log.topic_id(), tp.partition),
+            checkpoints: Checkpoints::new(&pipeline, &tp, &log, threads),
             pipeline,
             inputs,
-            budget,
+            budget: threads.budget(),
             task,
             topics: OutputTopics::default(),
             log,
             watch: None,
             watched: 0,
             leadership: Leadership::default(),
-            replaying: None,
+            replaying: Some(Replay::default()),
             start: Start::default(),
             progress: Progress::default(),
             is_keyed,
@@ -168,7 +170,6 @@ impl StatefulExecutor {
             wait_schedule: WaitSchedule::default(),
             written_time: Timestamp::NONE,
             compactor: ChangelogCompactor::default(),
-            fault: None,
             fired_before: Timestamp::NONE,
             now: Instant::now(),
             since: Instant::now(),
@@ -181,7 +182,7 @@ impl StatefulExecutor {
         self.take_moves();
         self.check_leadership(waker)?;
         if self.replaying.is_some() {
-            if !self.replay()? {
+            if !self.replay(waker)? {
                 let positions = self.start_positions(waker)?;
                 self.activate(&positions);
             }
@@ -204,6 +205,7 @@ impl StatefulExecutor {
             || self.pipeline.is_ending()
             || self.is_stopped()
             || self.steps.is_full()
+            || self.checkpoints.must_wait()
             || self.delivery.bytes() > self.budget.uncommitted_bytes;
         if self.is_clearing && !is_held {
             self.is_clearing = !changelog::prepare_some(self.task.state(), CLEARED_BYTES);
@@ -245,7 +247,6 @@ impl StatefulExecutor {
                 self.start.begin();
                 self.progress = Progress::default();
                 // The replay continues where the follower was.
-                self.replaying.get_or_insert((Position::at(view.log_start_offset), Vec::new()));
                 Ok(())
             }
             Role::Follower => {
@@ -253,7 +254,7 @@ impl StatefulExecutor {
                 drop(self.inputs.first().take_requests());
                 self.inputs.statuses().for_each(|status| status.set_restarting(false));
                 // A follower that is up to date can take over at once.
-                let has_more = self.replay()?;
+                let has_more = self.replay(waker)?;
                 if !has_more {
                     self.check_stores_as_standby();
                 }
@@ -265,9 +266,9 @@ impl StatefulExecutor {
 
     /// Starts the task with the replayed state.
     fn activate(&mut self, positions: &[StartPosition]) {
-        self.fault = None;
         self.delivery = Delivery::new(self.leadership.producer_epoch());
-        for output in self.replaying.take().into_iter().flat_map(|(_, outputs)| outputs) {
+        let replayed = self.replaying.as_ref().map_or(0, Replay::records);
+        for output in self.replaying.take().into_iter().flat_map(|replay| replay.outputs) {
             self.delivery.add(output);
         }
         self.has_changes = self.start.is_reset();
@@ -299,8 +300,11 @@ impl StatefulExecutor {
             self.end_start();
         }
         let (pipeline, source) = (self.pipeline.name(), &self.inputs.first().tp);
-        let (positions, rows_bytes) = (self.positions(), self.task.state().bytes());
-        tracing::info!(pipeline, %source, ?positions, rows_bytes, "the task is active");
+        let inputs = self.inputs.statuses().zip(self.positions());
+        let positions = inputs.map(|(status, next)| format!("{}@{}", status.tp, next.offset));
+        let positions = positions.collect::<Vec<_>>().join(",");
+        let rows_bytes = self.task.state().bytes();
+        tracing::info!(pipeline, %source, %positions, rows_bytes, replayed, "the task is active");
     }
 
     /// Queues the outputs of committed entries for delivery.
@@ -309,9 +313,10 @@ impl StatefulExecutor {
             match self.steps.next_committed(waker) {
                 Ok(None) => return Ok(()),
                 Ok(Some(step)) => {
+                    self.checkpoints.on_committed(step.end, step.entry.len());
                     self.fired_before = step.fired_before;
                     step.outputs.into_iter().for_each(|output| self.delivery.add(output));
-                    self.progress.on_committed(self.steps.committed(), step.positions);
+                    self.progress.on_committed(step.end.offset, step.positions);
                 }
                 Err(error) => {
                     tracing::info!(pipeline = self.pipeline.name(), %error, "an entry may be lost");
@@ -332,7 +337,7 @@ impl StatefulExecutor {
         for output in delivered {
             self.task.state().put(&output.delivered(), Some(&output.end().to_be_bytes()));
             // An earlier run has written a replayed output, and has usually delivered it, too.
-            if !output.is_replayed() {
+            if !output.is_replayed {
                 self.pipeline.observe(output.first_timestamp, self.since.elapsed(), output.records);
             }
         }
@@ -430,11 +435,12 @@ impl StatefulExecutor {
         self.task.save_time();
         let rows = self.task.state();
         let producer = (self.producer, self.leadership.producer_epoch());
-        let number = |batch: OutputBatch| Output::number(batch, rows, producer, step);
+        let number = |batch: OutputBatch| Output::number(batch, rows, producer);
         let outputs: Vec<_> = batches.into_iter().map(number).collect();
         for (status, position) in self.inputs.statuses().zip(&positions) {
             changelog::set_position(rows, &status.tp, status.access().topic_id(), *position);
         }
+        rows.put_size();
         rows.begin_record();
         let mut keys = rows.take_changed();
         let row_bytes = keys.iter().map(|key| key.len() + rows.get(key).map_or(0, <[u8]>::len));
@@ -442,11 +448,15 @@ impl StatefulExecutor {
         let new_bytes = row_bytes.chain(output_bytes).sum();
         let log_end = self.log.view().high_watermark;
         self.compactor.rewrite(rows, &mut keys, new_bytes, step, log_end);
+        let end = rows.entry() + (keys.len() + outputs.len()) as i64;
+        rows.set_entry(end);
+        let end =
+            Position { offset: end, leader_epoch: self.leadership.epoch().unwrap_or_default() };
         let keys = keys.iter().map(AsRef::as_ref);
         let entry =
             changelog::encode(self.task.state(), keys, &outputs, self.pipeline.access().now());
         self.check_rows()?;
-        self.append(Step { entry, outputs, positions, fired_before })
+        self.append(Step { entry, end, outputs, positions, fired_before })
     }
 
     fn append(&mut self, mut step: Step) -> Result<(), Pause> {
@@ -503,7 +513,7 @@ impl StatefulExecutor {
     )> {
         let is_settled = !self.has_changes && self.steps.are_committed();
         let at = match (&self.replaying, self.leadership.epoch()) {
-            (Some((at, _)), _) => Ok(*at),
+            (Some(replay), _) => Ok(replay.at?),
             (None, Some(epoch)) if is_settled => Err(epoch),
             (None, _) => return None,
         };
@@ -561,6 +571,7 @@ impl Job for StatefulExecutor {
             self.watched = self.pipeline.changes();
             self.watch = None;
             self.writers.invalidate();
+            self.check_replica();
             self.inputs.count_writers(&self.pipeline, &mut self.task);
         }
         self.watch.get_or_insert_with(|| {
@@ -574,6 +585,7 @@ impl Job for StatefulExecutor {
         }
         let advanced = self.advance(waker);
         let advanced = self.check_rows().and(advanced);
+        self.maintain_checkpoint(waker);
         self.inputs.first().set_kept_bytes(self.task.state().bytes());
         if self.is_over(waker) {
             return Turn::Done;
@@ -592,6 +604,7 @@ impl Drop for StatefulExecutor {
     fn drop(&mut self) {
         for status in self.inputs.statuses() {
             status.set_restarting(false);
+            status.set_restoring(None);
             status.set_has_executor(false);
         }
         self.pipeline.running.fetch_sub(1, Ordering::AcqRel);

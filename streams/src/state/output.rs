@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use vltava_protocol::ids::{
-    LeaderEpoch, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId,
+    LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId,
     TopicPartition,
 };
 use vltava_protocol::record::batch::BatchHeader;
@@ -43,8 +43,10 @@ pub(crate) struct Output {
     pub(crate) records: u32,
     pub(crate) bytes: Bytes,
     pub(crate) first_timestamp: Timestamp,
-    /// The step that wrote it; 0 if it was replayed from the changelog.
-    pub(crate) step: u64,
+    /// The offset of the changelog entry that contains it.
+    pub(crate) entry: Offset,
+    /// It was read from the changelog, and not written by this task.
+    pub(crate) is_replayed: bool,
 }
 
 impl Output {
@@ -53,7 +55,6 @@ impl Output {
         batch: OutputBatch,
         rows: &mut StateStore,
         (producer, epoch): (ProducerId, ProducerEpoch),
-        step: u64,
     ) -> Self {
         let OutputBatch { tp, bytes, records, first_timestamp } = batch;
         let key = MetadataRow::Sequence.key(&tp);
@@ -66,17 +67,13 @@ impl Output {
         // Nothing else refers to the batch, so this does not copy it.
         let mut bytes = Vec::from(bytes);
         header.seal(&mut bytes);
-        Self { tp, first, records, bytes: bytes.into(), first_timestamp, step }
+        let (bytes, entry) = (bytes.into(), rows.entry());
+        Self { tp, first, records, bytes, first_timestamp, entry, is_replayed: false }
     }
 
     /// The key of the row with the delivered sequence of its partition.
     pub(crate) fn delivered(&self) -> Vec<u8> {
         MetadataRow::Delivered.key(&self.tp)
-    }
-
-    /// Whether it was read from the changelog, and not written by this task.
-    pub(crate) fn is_replayed(&self) -> bool {
-        self.step == 0
     }
 
     /// The epoch of the task's producer when the batch was numbered.
@@ -145,7 +142,7 @@ pub(crate) mod tests {
         }
         let bytes = builder.build(&BatchFields::default()).unwrap();
         let batch = OutputBatch { tp: tp("out"), bytes, records: 3, first_timestamp: Timestamp(7) };
-        Output::number(batch, rows, (ProducerId(9), ProducerEpoch(epoch)), 1)
+        Output::number(batch, rows, (ProducerId(9), ProducerEpoch(epoch)))
     }
 
     #[test]
