@@ -22,8 +22,9 @@ use crate::crash_notes::TaskNotes;
 use crate::log_access::Position;
 use crate::record::RawRecord;
 use crate::repartition::{Idle, Progress, RepartitionInput, is_repartition};
+use crate::state::checkpoint::CheckpointError;
 use crate::state::output::OutputBatch;
-use crate::state::store::{StateStore, TableError};
+use crate::state::store::StateStore;
 use crate::state::timers::Timer;
 use crate::task::outcome::{InputRecord, Outcome};
 use crate::task::outputs::Outputs;
@@ -472,7 +473,8 @@ impl StreamTask {
         let Outputs { upstream, time_max, state, .. } = &self.outputs;
         let is_released = planted(Bug::IdleTaskReleasesEventTime);
         let time_max = if is_released { *time_max } else { self.time_max() };
-        // Records that its writers still emit may pass through this task, and so may those that `timed` accepts.
+        // Records that its writers still emit may pass through this task, and so may those that `timed`
+        // accepts.
         let due = state.next_due.map_or(i64::MAX, |due| due.0).min(time_max.0.saturating_add(1));
         let due = if planted(Bug::IdleThoughDue) { i64::MAX } else { due };
         let inputs = self.inputs.iter().filter(|input| !is_repartition(&input.source.topic));
@@ -545,7 +547,7 @@ impl StreamTask {
     }
 
     /// Why rows of the state store were lost, if any were: see [`StateStore`].
-    pub(crate) fn lost_rows(&self) -> Option<&TableError> {
+    pub(crate) fn lost_rows(&self) -> Option<&CheckpointError> {
         self.outputs.state.failure()
     }
 

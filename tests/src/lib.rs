@@ -1,10 +1,12 @@
 //! The harness for tests with real processes, and the pipelines that those tests run. The simulator is the
 //! crate `vltava-sim`.
 
+pub mod ballast;
 pub mod embedded;
 pub mod fragile;
 pub mod harness;
 pub mod numbers;
+pub mod pairs;
 pub mod torment;
 pub mod under_test;
 

@@ -2,7 +2,9 @@
 
 use std::collections::HashMap;
 
-use vltava_findings::stats::{PipelineNode, PipelineState, PipelineStats, rounded};
+use vltava_findings::stats::{
+    PipelineNode, PipelineState, PipelineStats, PipelineWait, WaitKind, rounded,
+};
 use vltava_metadata::image::TopicKind;
 use vltava_node::Node;
 use vltava_node::partition::Partition;
@@ -10,7 +12,8 @@ use vltava_node::partition::inflater::Inflater;
 use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, PartitionIndex, TopicName};
 use vltava_protocol::record::batch::split_batches;
 use vltava_streams::{
-    Missing, NodeStatus, ORIGIN_HEADER, Pipeline, PipelineStatus, REASON_HEADER, TaskInfo,
+    Missing, NodeStatus, ORIGIN_HEADER, Pipeline, PipelineStatus, REASON_HEADER, TaskInfo, Wait,
+    WaitReason,
 };
 
 use super::samples::{PipelineCounts, Window};
@@ -79,10 +82,16 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
         missing.map(|missing| missing.records).sum()
     };
     let scattered = status.nodes.iter().filter(|node| node.scattered > 0);
+    let out_of_order = status.nodes.iter().map(|node| node.out_of_order).sum();
     let inputs =
         nodes.iter().filter(|node| node.input.is_none() && node.operator != "dead_letters");
     let inputs = inputs.filter(|node| node.topic.as_ref().is_some_and(|topic| is_data(&topic)));
     PipelineStats {
+        is_lag_unknown: tasks.iter().any(|task| task.is_lag_unknown),
+        waits: waits(tasks),
+        other_leaders: distinct(
+            tasks.iter().filter(|it| it.standby).filter_map(|it| it.node).collect(),
+        ),
         stopped: stopped.and_then(|task| task.stopped.clone()),
         needs_decision: stopped.is_some_and(|task| task.needs_decision),
         lag_records: tasks.iter().map(|task| task.lag).sum(),
@@ -102,6 +111,7 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
         lost_after_reading: missing(|task| task.lost_after_reading),
         group_taken: status.group_taken,
         scattered: scattered.map(|node| node.name.clone()).collect(),
+        out_of_order,
         nodes,
         name: status.name,
         state: match status.state.as_str() {
@@ -109,9 +119,34 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
             "paused" => PipelineState::Paused,
             "stopped" => PipelineState::Stopped,
             "stuck" => PipelineState::Stuck,
+            "waiting" => PipelineState::Waiting,
             _ => PipelineState::Other,
         },
     }
+}
+
+/// What tasks have long been waiting for.
+fn waits(tasks: &[TaskInfo]) -> Vec<PipelineWait> {
+    let of_wait = |wait: &Wait| PipelineWait {
+        kind: match wait.reason {
+            WaitReason::NoLeader
+            | WaitReason::Unreachable
+            | WaitReason::Unreadable
+            | WaitReason::Coordinator
+            | WaitReason::Changelog
+            | WaitReason::Output => WaitKind::Partition,
+            WaitReason::OpenTransaction => WaitKind::Transaction,
+            WaitReason::Restore => WaitKind::Restore,
+            _ => WaitKind::Other,
+        },
+        topic: wait.topic.clone(),
+        cause: wait.to_string(),
+        ms: i64::try_from(wait.ms).unwrap_or(i64::MAX),
+    };
+    let waits = tasks.iter().filter_map(|task| task.waits.as_ref());
+    let mut waits = waits.filter(|wait| wait.is_long()).map(of_wait).collect();
+    PipelineWait::merge(&mut waits);
+    waits
 }
 
 /// Sets the rates of the nodes that stand for rejected and late records, which are counted where they are
@@ -201,8 +236,8 @@ pub(super) fn offsets(
     node.pipelines.all().iter().filter_map(offset).collect()
 }
 
-/// Sorts names, and removes duplicates.
-fn distinct(mut names: Vec<String>) -> Vec<String> {
+/// Sorts names or ids, and removes duplicates.
+fn distinct<T: Ord>(mut names: Vec<T>) -> Vec<T> {
     names.sort_unstable();
     names.dedup();
     names

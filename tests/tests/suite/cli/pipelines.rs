@@ -21,6 +21,7 @@ pub(crate) const TESTS: &[PlainTest] = &[
     ("late_records_are_called_late", late_records_are_called_late),
     ("state_stores_are_printed", state_stores_are_printed),
     ("reset_deletes_the_state", reset_deletes_the_state),
+    ("reset_that_skips_records_keeps_their_results", skipping_reset_keeps_results),
     ("missing_pipeline_is_named", missing_pipeline_is_named),
 ];
 
@@ -144,13 +145,13 @@ fn why_names_the_operator() -> Tested {
     let broker = Broker::start(BrokerOptions::new(PIPELINES_BINARY).argument("--counts"))?;
     send(&broker, "k:1 0\nk:1 0\nk:1 7\n")?;
     let rejected = format!("try_map-1 rejected it: {REASON}");
-    let letter = format!("try_map-1 wrote to {REFUSED}");
+    let letter = [format!("try_map-1 wrote to {REFUSED}"), format!("{REFUSED}/0/0 1 7")];
     let counted = [format!("to-4 wrote to {COUNTED}"), format!("{COUNTED}/0/0 ")];
     let stored = |node| format!("it went into the state of {node}");
     let dropped = || "seen (dedup) dropped it".to_owned();
     let passed = "repartition-2 passed it to another task".to_owned();
     for (pipeline, offset, effects) in [
-        (NUMBERS, 2, vec![rejected, letter]),
+        (NUMBERS, 2, [&[rejected][..], &letter].concat()),
         (
             COUNTS,
             0,
@@ -161,8 +162,7 @@ fn why_names_the_operator() -> Tested {
         (SECONDS, 1, vec![passed, stored("a-second (window)")]),
     ] {
         eventually(&format!("{pipeline} explains offset {offset} with {effects:?}"), || {
-            let mut lines = lines(&broker, &["why", pipeline, &format!("{NUMBERS}/0/{offset}")])?;
-            lines.retain(|line| *line != format!("{REFUSED}/0/0 1 7"));
+            let lines = lines(&broker, &["why", pipeline, &format!("{NUMBERS}/0/{offset}")])?;
             let mut pairs = lines[1..].iter().zip(&effects);
             Ok(lines.len() == effects.len() + 1
                 && pairs.all(|(line, start)| line.starts_with(start)))
@@ -245,6 +245,26 @@ fn reset_deletes_the_state() -> Tested {
     let reset = ["pipeline", "reset", NUMBERS, "--to-earliest", "--drop-outputs"];
     let refused = run(&[&reset[..], &bootstrap, &["--admin", broker.admin()]].concat(), "")?;
     assert!(refused.stderr.contains("record by record"), "{}", refused.stderr);
+    Ok(())
+}
+
+fn skipping_reset_keeps_results() -> Tested {
+    let broker = Broker::start(BrokerOptions::new(PIPELINES_BINARY).argument("--counts"))?;
+    send(&broker, "k:5 0\nk:5 1\n")?;
+    let finished = lines(&broker, &["finish", COUNTS])?;
+    assert_eq!(finished, ["counts has processed its input, and closed the windows up to now"]);
+    fails(&["finish", COUNTS, "--until", "2999-01-01"], broker.admin(), "in the future")?;
+    let reset = |arguments: &[&str]| {
+        let addresses = ["--bootstrap", broker.bootstrap(), "--admin", broker.admin()];
+        run(&[&["pipeline", "reset", "--to-latest"], arguments, &addresses].concat(), "")
+    };
+    let refused = reset(&[COUNTS, "--drop-outputs"])?;
+    assert!(!refused.status.success() && refused.stderr.contains("--force"), "{}", refused.stderr);
+    assert_eq!(document(&broker, &["describe", COUNTS])?["state"], "running");
+    let options = ["--from-beginning", "--max", "2", "--format", "%o"];
+    assert_eq!(on(&broker, &[&["consume", COUNTED][..], &options].concat(), "")?, "0\n1\n");
+    let cut = reset(&[SECONDS])?;
+    assert!(cut.status.success() && cut.stderr.contains("vltava.partial"), "{}", cut.stderr);
     Ok(())
 }
 

@@ -80,7 +80,7 @@ pub(crate) fn another_node_counts_on() -> Tested {
     Ok(())
 }
 
-/// A task reads from its own node, so its changelog must be placed there, too.
+/// Each node has only some of the partitions.
 pub(crate) fn more_nodes_than_replicas() -> Tested {
     let cluster = Cluster::start_with(PIPELINES_BINARY, 5, |options, _| {
         options.argument("--counts").set("num.partitions", &PARTITIONS.to_string())
@@ -119,7 +119,7 @@ fn resume(admin: &str, pipeline: &str) -> Tested {
 }
 
 /// A node's response about a pipeline.
-fn request(admin: &str, method: &str, path: &str) -> Tested<String> {
+pub(super) fn request(admin: &str, method: &str, path: &str) -> Tested<String> {
     let mut socket = TcpStream::connect(admin)?;
     let request = format!(
         "{method} /pipelines/{path} HTTP/1.1\r\nhost: {admin}\r\ncontent-type: application/json\r\n\
