@@ -3,7 +3,7 @@
 //! The executors, the task manager, the committer and the purger are the real ones. The logs below them are
 //! simulated: their leaders change, their disks fill up, and their messages arrive late or never. On five
 //! nodes, their replicas also [move](moves). Each seed gives one history. [`checker`] has the invariants,
-//! [`programs`] the expected results after all faults have ended.
+//! [`programs`] the expected results after all faults have ended, and [`disks`] the checkpoints.
 //!
 //! `cargo test -p vltava-streams --lib simulation` always runs the same seeds. Variables select others:
 //!
@@ -34,12 +34,14 @@ use crate::runtime::{Runtime, TaskBudget};
 use crate::state::changelog;
 use checker::{Plain, records};
 use cluster::{BEGUN_MS, Cluster, NodeLogs, State};
+use disks::Disks;
 use programs::{Found, Program};
 use replica::Partition;
 
 mod changes;
 mod checker;
 mod cluster;
+mod disks;
 mod guarantees;
 mod moves;
 mod programs;
@@ -74,6 +76,7 @@ struct World {
     partitions: i32,
     budget: TaskBudget,
     cluster: Arc<Cluster>,
+    disks: Disks,
     processes: Vec<Option<Process>>,
     /// The number of records sent, and the most per batch.
     sent: u64,
@@ -142,6 +145,7 @@ impl World {
             partitions,
             budget,
             cluster,
+            disks: Disks::new(seed, nodes),
             processes,
             sent: 0,
             batch_max,
@@ -159,7 +163,7 @@ impl World {
 
     fn start_process(&mut self, node: usize) {
         self.cluster.0.lock().nodes[node].is_up = true;
-        let runtime = Runtime::manual(self.budget);
+        let runtime = Runtime::manual(self.budget, self.disks.start(node));
         let logs = Arc::new(NodeLogs { node, cluster: self.cluster.clone() });
         let is_new = match self.program {
             Program::Upgraded => self.is_upgraded || self.random.random(),
@@ -185,7 +189,7 @@ impl World {
     fn draw_faults(&mut self) {
         let node = self.random.random_range(0..self.processes.len());
         let lasting = [10, 300, 5000][self.random.random_range(0..3)];
-        if self.happens(0) {
+        if self.disks.draw_faults(node, self.processes[node].is_some()) | self.happens(0) {
             self.crash(node);
         }
         if self.processes[node].is_none() && self.random.random_ratio(1, 50) {
@@ -317,6 +321,7 @@ impl World {
             while turns < most
                 && process.runtime.give_turn(now, |of| random.random_range(0..of)).is_ok()
             {
+                self.disks.check_turn(node, &process.runtime, &self.cluster);
                 turns += 1;
             }
             is_idle &= turns < most;
@@ -373,6 +378,7 @@ impl World {
     /// happens.
     fn run_quiet_phase(&mut self) -> Result<(), String> {
         self.start_all();
+        self.disks.end_faults();
         // Few records are sent, because delayed ones would be late.
         self.unsent.clear();
         {
@@ -402,10 +408,11 @@ impl World {
         }
     }
 
-    /// Ends all faults, except that one of several nodes may stay suspended forever, and waits until everything
-    /// is processed.
+    /// Ends all faults, except that one of several nodes may stay suspended forever, and waits until
+    /// everything is processed.
     fn finish(&mut self) -> Result<(), String> {
         self.is_upgraded = true;
+        self.disks.end_faults();
         if self.program == Program::Upgraded {
             (0..self.processes.len()).for_each(|node| self.crash(node));
         }
@@ -436,7 +443,19 @@ impl World {
                 return self.turns(0).map(drop);
             }
             if self.cluster.0.lock().now > end {
+                self.print_tasks();
                 return result.and(Err("a task is never idle".to_owned()));
+            }
+        }
+    }
+
+    /// Prints the status of the tasks on all nodes that are running.
+    fn print_tasks(&self) {
+        for (node, process) in self.processes.iter().enumerate() {
+            if let Some(process) = process.as_ref().filter(|_| self.cluster.0.lock().works(node)) {
+                let tasks = process.pipeline.status_at(self.now()).tasks;
+                let tasks = tasks.iter().map(|task| serde_json::to_string(task).unwrap());
+                tasks.for_each(|task| println!("node {node}: {task}"));
             }
         }
     }
@@ -550,7 +569,12 @@ fn planted_bugs_are_caught() {
     let mut missed = Vec::new();
     for bug in bugs {
         plant(Some(*bug));
-        let mut seeds = REGRESSION_SEEDS.iter().copied().chain(0..seeds);
+        // Other programs cannot reveal this one.
+        let can_reveal = |seed: &u64| {
+            *bug != Bug::TablesReadNotWritten
+                || draw_program(&mut ChaCha8Rng::seed_from_u64(*seed)) == Program::Tables
+        };
+        let mut seeds = REGRESSION_SEEDS.iter().copied().chain(0..seeds).filter(can_reveal);
         let caught = seeds.find_map(|seed| Some((seed, run(seed).err()?)));
         plant(None);
         match caught {

@@ -24,10 +24,12 @@ mod clients;
 mod disks;
 mod groups;
 mod nodes;
+mod placement;
 mod queues;
 mod rejects;
 mod rule;
 mod space;
+mod waits;
 
 /// Findings that are shown, the most urgent ones.
 pub const FINDINGS_MAX: usize = 20;
@@ -165,8 +167,13 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
         found.extend(groups.flat_map(|it| groups::group(it, commands)));
         found.extend(node.pipelines.iter().flat_map(|it| pipeline(it, commands)));
     }
-    found.extend(all_pipelines(nodes).iter().flat_map(|it| rejects::pipeline(it, commands)));
+    for pipeline in &all_pipelines(nodes) {
+        found.extend(rejects::pipeline(pipeline, commands));
+        found.extend(waits::waiting(pipeline, commands));
+        found.extend(waits::unattended(pipeline, nodes, commands));
+    }
     found.extend(all_clients(nodes).iter().flat_map(|it| clients::client(it, commands)));
+    found.extend(placement::apart_inputs(nodes, commands));
     found.extend(nodes::cluster(nodes, down, commands));
     found.sort_unstable_by(|a, b| {
         (a.level, a.rule, &a.title, &a.about, &a.cause)
@@ -271,6 +278,22 @@ fn sentence(line: &str) -> String {
     format!("{first}{}.", chars.as_str().trim_end_matches('.'))
 }
 
+fn out_of_order(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
+    let (shown, records) = (name(&pipeline.name), plural(pipeline.out_of_order, "record"));
+    (pipeline.out_of_order > 0).then(|| Finding {
+        level: Level::Info,
+        rule: Rule::PipelineOutOfOrder,
+        title: format!("{shown} has processed at least {records} out of order"),
+        cause: "They arrived after newer records of the same key, so a pattern may have missed matches."
+            .to_owned(),
+        steps: vec![step(
+            "Add `timed` to the stream, with a disorder that covers the delay. To see where:",
+            commands.about("pipeline describe", &pipeline.name),
+        )],
+        about: About::Pipeline(pipeline.name.clone()),
+    })
+}
+
 /// What to do about a pipeline that has stopped.
 pub fn restart_step(pipeline: &PipelineStats, commands: &Commands) -> Step {
     if pipeline.needs_decision {
@@ -326,6 +349,7 @@ fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
             about: about.clone(),
         });
     }
+    found.extend(out_of_order(pipeline, commands));
     if !pipeline.scattered.is_empty() {
         found.push(Finding {
             level: Level::Warning,

@@ -46,6 +46,8 @@ pub(crate) struct TaskStatus {
     pub(crate) vacancy: Waits,
     /// The size of its state store.
     kept_bytes: AtomicU64,
+    restoring: Mutex<Option<Restoring>>,
+    checkpoint: Mutex<CheckpointStatus>,
     /// The event time of the input, while windows wait for it.
     event_time: Mutex<Option<Timestamp>>,
     /// Requests about its stores that the task has not taken yet.
@@ -98,6 +100,8 @@ impl TaskStatus {
             waits: Waits::default(),
             vacancy: Waits::default(),
             kept_bytes: AtomicU64::new(0),
+            restoring: Mutex::default(),
+            checkpoint: Mutex::default(),
             event_time: Mutex::default(),
             requests: Mutex::default(),
             log: OnceLock::new(),
@@ -283,6 +287,23 @@ impl TaskStatus {
         self.kept_bytes.store(bytes as u64, Ordering::Relaxed);
     }
 
+    /// How far it has replayed its changelog, unless it is up to date.
+    pub(crate) fn restoring(&self) -> Option<Restoring> {
+        *self.restoring.lock()
+    }
+
+    pub(crate) fn set_restoring(&self, restoring: Option<Restoring>) {
+        *self.restoring.lock() = restoring;
+    }
+
+    pub(crate) fn checkpoint(&self) -> CheckpointStatus {
+        self.checkpoint.lock().clone()
+    }
+
+    pub(crate) fn set_checkpoint(&self, checkpoint: CheckpointStatus) {
+        *self.checkpoint.lock() = checkpoint;
+    }
+
     pub(crate) fn event_time(&self) -> Option<Timestamp> {
         *self.event_time.lock()
     }
@@ -346,6 +367,28 @@ impl TaskStatus {
     pub(crate) fn is_retired(&self) -> bool {
         self.is_retired.load(Ordering::Acquire)
     }
+}
+
+/// The state of a task's checkpoint.
+#[derive(Clone, Default)]
+pub(crate) struct CheckpointStatus {
+    /// The committed records of the changelog after it, if there is one.
+    pub(crate) rest: Option<i64>,
+    /// Why it does not advance, if it should.
+    pub(crate) error: Option<Arc<str>>,
+}
+
+/// How far a task has restored its state, in records of its changelog. Those that its checkpoint contains do
+/// not count.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
+pub struct Restoring {
+    /// The id of the node that restores it, in a report on several nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<i32>,
+    /// The records that it has replayed.
+    pub replayed: i64,
+    /// These and the remaining ones. `None` until the replay has started.
+    pub total: Option<i64>,
 }
 
 /// Counts the records that are missing in a task's source.

@@ -3,6 +3,7 @@
 use vltava_protocol::ids::{PartitionIndex, TopicName, TopicPartition};
 
 use super::cluster::State;
+use super::disks::Disks;
 use super::programs::{self, Program};
 use super::{World, moves};
 use crate::runtime::status::TaskInfo;
@@ -20,6 +21,7 @@ fn started(program: Program) -> World {
     };
     let mut world = (0..1000).map(World::new).find(is_wanted).expect("some seed has it");
     world.batch_max = 1;
+    world.disks = Disks::none();
     {
         let state = &mut *world.cluster.0.lock();
         state.has_mid_turn_faults = false;

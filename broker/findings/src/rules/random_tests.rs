@@ -40,10 +40,12 @@ const HARMLESS: &[&str] = &[
     "vltava log repair ",
     "vltava pipeline describe ",
     "vltava pipeline resume ",
+    "vltava topic alter --config placement.follows=",
     "vltava topic alter --config retention.bytes=-1 ",
     "vltava topic describe ",
     "vltava topic explain ",
     "vltava txn describe ",
+    "vltava txn list ",
 ];
 /// `consume --group` commits offsets.
 const LOSING_OPTIONS: [&str; 2] = ["--execute", "vltava consume --group"];

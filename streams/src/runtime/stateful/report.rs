@@ -37,6 +37,10 @@ impl StatefulExecutor {
         } else if is_active || is_restoring {
             self.list_writes(&first.led(), is_reading, &mut causes);
         }
+        if (is_reading || is_restoring) && self.checkpoints.must_wait() {
+            let end = self.checkpoints.end().unwrap_or_default();
+            causes.push(Cause::new(WaitReason::Checkpoint, &first.led(), end.0));
+        }
         if is_reading {
             causes.extend(self.slowest_writer());
         }

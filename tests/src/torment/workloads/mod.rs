@@ -16,7 +16,6 @@ use std::time::Duration;
 use std::{fmt, thread};
 
 use super::message;
-use super::schedule::Layout;
 use super::site::Site;
 use crate::harness::{Failed, Tested};
 
@@ -49,15 +48,13 @@ struct Kind {
     name: &'static str,
     /// How the names of its topics, groups, pipelines and clients begin.
     prefixes: &'static [&'static str],
-    /// The only layout in which it runs.
-    layout: Option<Layout>,
     start: fn(&Site, &str) -> Started,
 }
 
 impl Kind {
-    /// A workload for all layouts, with the first prefix as its name.
+    /// A workload with the first prefix as its name.
     const fn new(prefixes: &'static [&'static str], start: fn(&Site, &str) -> Started) -> Self {
-        Self { name: prefixes[0], prefixes, layout: None, start }
+        Self { name: prefixes[0], prefixes, start }
     }
 
     fn failed(&self, failed: &Failed) -> Failed {
@@ -77,7 +74,7 @@ const KINDS: &[Kind] = &[
     Kind::new(&["recreated"], recreated::start),
     Kind::new(&["mirror-in"], mirror::start_inbound),
     Kind::new(&["mirror-out"], mirror::start_outbound),
-    Kind { layout: Some(Layout::Fixed), ..Kind::new(pipeline::PREFIXES, pipeline::start) },
+    Kind::new(pipeline::PREFIXES, pipeline::start),
 ];
 
 /// Something that must keep growing.
@@ -101,8 +98,11 @@ pub(super) type Progress = BTreeMap<Counter, u64>;
 pub(super) struct Workloads(Vec<(&'static Kind, Box<dyn Workload>)>);
 
 impl Workloads {
-    pub(super) fn start(site: &Site) -> Tested<Self> {
-        let kinds = KINDS.iter().filter(|kind| kind.layout.is_none_or(|it| it == site.layout));
+    pub(super) fn start(site: &Site, only: Option<&str>) -> Tested<Self> {
+        if let Some(name) = only.filter(|name| KINDS.iter().all(|kind| kind.name != *name)) {
+            return Err(format!("there is no workload {name}").into());
+        }
+        let kinds = KINDS.iter().filter(|kind| only.is_none_or(|name| kind.name == name));
         side_by_side(kinds.map(|kind| (kind, ())), |kind, ()| (kind.start)(site, kind.name))
             .map(Self)
     }
