@@ -247,6 +247,7 @@ pub struct RebalanceCause {
 /// One pipeline on one node.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
+#[allow(clippy::struct_excessive_bools)] // Independent facts, each a field of the JSON.
 pub struct PipelineStats {
     pub name: String,
     pub state: PipelineState,
