@@ -3,7 +3,6 @@
 use vltava_protocol::ids::TopicPartition;
 
 use super::StatefulExecutor;
-use crate::repartition::is_repartition;
 use crate::runtime::Pause;
 use crate::runtime::store_request::{PendingRequest, StoreReply, StoreRequest};
 use crate::state::changelog::SCHEMAS;
@@ -77,12 +76,12 @@ impl StatefulExecutor {
     /// Pauses a task with state by key while one of its topics has another number of partitions than its
     /// changelog. The task manager reports that, or adapts the changelog.
     pub(super) fn check_partitions(&mut self) -> Result<(), Pause> {
-        let (access, first) = (self.pipeline.access(), self.inputs.first());
-        let topics = self.inputs.statuses().map(|status| &status.tp.topic);
-        let mut topics = topics.filter(|topic| !is_repartition(topic)).peekable();
-        if !self.is_keyed || topics.peek().is_none() {
+        if !self.is_keyed {
             return Ok(());
         }
+        let (access, first) = (self.pipeline.access(), self.inputs.first());
+        // Also a repartition topic: a start creates it again with more partitions if it is still empty.
+        let mut topics = self.inputs.statuses().map(|status| &status.tp.topic);
         let log = first.log().and_then(|(log, _)| access.topic(log)).ok_or(Pause::Woken)?;
         if topics.any(|topic| access.topic(topic).is_none_or(|it| it.partitions != log.partitions))
         {
