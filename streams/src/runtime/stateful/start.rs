@@ -81,7 +81,9 @@ impl StatefulExecutor {
         let known = statuses.map(|it| changelog::position(rows, &it.tp, it.access().topic_id()));
         let known: Vec<_> = known.collect();
         let (is_new, none) = (known.contains(&None), vec![None; known.len()]);
-        if self.start.reset.is_none() && (self.start.may_be_reset || is_new) {
+        // During a pause, an operator may have set offsets. This node's first commit would replace them.
+        let may_be_reset = self.start.may_be_reset || self.pipeline.is_paused();
+        if self.start.reset.is_none() && (may_be_reset || is_new) {
             self.start.reset = Some(self.ask_offsets(true, waker)?);
         }
         let committed = if is_new { self.ask_offsets(false, waker)? } else { none.clone() };

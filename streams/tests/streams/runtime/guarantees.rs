@@ -105,6 +105,24 @@ fn offsets_that_were_reset_while_it_was_stopped_are_applied_once() {
 }
 
 #[test]
+fn new_leader_applies_offsets_that_were_reset_during_a_pause() {
+    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let pipeline = start(numbering(), &log, &threads);
+    log.set("in", "k", Some("a"));
+    until("the output", || log.values("out") == ["1 a"]);
+    pipeline.pause();
+    until("the pause", || !pipeline.is_running());
+    log.reset_offset("numbering", "in", 0);
+    for is_follower in [true, false] {
+        log.follow("__streams.numbering.in", is_follower);
+        until("the new role", || pipeline.status().tasks[0].standby == is_follower);
+    }
+    assert_eq!(pipeline.status().tasks[0].position, 0);
+    pipeline.resume();
+    until("the output again", || log.values("out") == ["1 a", "1 a"]);
+}
+
+#[test]
 fn merge_of_unequal_topics_and_a_renamed_source_start() {
     let (log, threads) = (MemoryLog::new(&[("a", 1), ("b", 2), ("c", 3)]), runtime());
     for (sources, outputs) in [(["a", "b"], 2), (["a", "c"], 4)] {
