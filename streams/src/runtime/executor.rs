@@ -333,6 +333,8 @@ impl TaskExecutor {
         if position < view.log_start_offset {
             self.status.on_deleted_unread(pipeline, position, view.log_start_offset);
             self.task.skip_to(INPUT, view.log_start_offset);
+            self.status.set_position(view.log_start_offset);
+            return Ok(true);
         }
         let woken = self.woken.take();
         let position = self.task.read_up_to(INPUT);

@@ -358,7 +358,7 @@ impl StatefulExecutor {
         let (pipeline, bytes_max) = (self.pipeline.name(), self.budget.pinned_bytes);
         let read = self.inputs.read(&mut self.task, pipeline, bytes_max, are_tables_read);
         // The position also moves past deleted records, or back after a loss, without any new record.
-        self.has_changes |= self.positions() != before;
+        self.has_changes |= self.publish_positions() != before;
         // After the read: these records may have been placed by a number of partitions that is new.
         self.check_partitions()?;
         self.topics.refresh(&self.pipeline, &mut self.task);
@@ -386,10 +386,7 @@ impl StatefulExecutor {
         }
         self.inputs.first().set_works_since(None);
         self.pipeline.collect(&mut self.task, self.since.elapsed());
-        let positions = self.positions();
-        for (status, position) in self.inputs.statuses().zip(&positions) {
-            status.set_position(position.offset);
-        }
+        let positions = self.publish_positions();
         self.has_changes |= self.task.step_bytes() != step_bytes;
         if positions != before {
             self.progress.on_unwritten(self.now);
@@ -402,6 +399,15 @@ impl StatefulExecutor {
 
     fn positions(&self) -> Vec<Position> {
         (0..self.inputs.statuses().count()).map(|at| self.task.read_up_to(at)).collect()
+    }
+
+    /// Returns the positions, and shares them with the pipeline: a pause waits until they are committed.
+    fn publish_positions(&self) -> Vec<Position> {
+        let positions = self.positions();
+        for (status, position) in self.inputs.statuses().zip(&positions) {
+            status.set_position(position.offset);
+        }
+        positions
     }
 
     /// Looks up the output topics that are not known yet, and creates missing ones.

@@ -123,6 +123,23 @@ fn new_leader_applies_offsets_that_were_reset_during_a_pause() {
 }
 
 #[test]
+fn pause_completes_after_all_unread_records_were_deleted() {
+    for topology in [(|| shouting().at_least_once()) as fn() -> Topology, shouting] {
+        let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+        let pipeline = start(topology(), &log, &threads);
+        log.append("in", 0, "a");
+        until("the output", || log.values("out") == ["A"]);
+        drop(pipeline);
+        log.append("in", 0, "b");
+        log.expire("in", 2);
+        let pipeline = start(topology(), &log, &threads);
+        until("the commit", || log.committed("shouting", "in", 0) == Some(2));
+        pipeline.pause();
+        until("the pause", || !pipeline.is_running());
+    }
+}
+
+#[test]
 fn merge_of_unequal_topics_and_a_renamed_source_start() {
     let (log, threads) = (MemoryLog::new(&[("a", 1), ("b", 2), ("c", 3)]), runtime());
     for (sources, outputs) in [(["a", "b"], 2), (["a", "c"], 4)] {
