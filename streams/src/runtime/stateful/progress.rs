@@ -54,9 +54,10 @@ impl StatefulExecutor {
 
     /// Makes the positions of the steps committable whose outputs are delivered. A task that has stopped and
     /// `cannot_deliver` does not wait for that: its outputs are in the changelog, and it can be reset only
-    /// when its offsets are committed.
+    /// when its offsets are committed. Nor does a paused task wait for a partition that no longer exists.
     pub(super) fn update_committable(&mut self, cannot_deliver: bool) {
-        let is_stuck = cannot_deliver && self.is_stopped();
+        let is_stuck = cannot_deliver
+            && (self.is_stopped() || self.pipeline.is_paused() && self.is_output_missing());
         let undelivered =
             self.delivery.oldest_entry().filter(|_| !is_stuck).unwrap_or(Offset(i64::MAX));
         let committed = &mut self.progress.committed;
@@ -65,5 +66,14 @@ impl StatefulExecutor {
                 status.set_committable(position);
             }
         }
+    }
+
+    /// Whether the topic of the oldest undelivered output was deleted, or created again with fewer
+    /// partitions.
+    fn is_output_missing(&self) -> bool {
+        self.delivery.oldest().is_some_and(|output| {
+            let topic = self.pipeline.access().topic(&output.tp.topic);
+            topic.is_none_or(|topic| topic.partitions <= output.tp.partition.0)
+        })
     }
 }

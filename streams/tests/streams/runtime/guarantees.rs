@@ -140,6 +140,19 @@ fn pause_completes_after_all_unread_records_were_deleted() {
 }
 
 #[test]
+fn pause_does_not_wait_for_an_output_partition_that_is_gone() {
+    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let pipeline = start(shouting(), &log, &threads);
+    log.append("in", 0, "a");
+    until("the output", || log.values("out") == ["A"]);
+    log.delete("out");
+    log.append("in", 0, "b");
+    until("the next record", || pipeline.status().tasks[0].position == 2);
+    pipeline.pause();
+    until("the pause", || !pipeline.is_running());
+}
+
+#[test]
 fn merge_of_unequal_topics_and_a_renamed_source_start() {
     let (log, threads) = (MemoryLog::new(&[("a", 1), ("b", 2), ("c", 3)]), runtime());
     for (sources, outputs) in [(["a", "b"], 2), (["a", "c"], 4)] {
