@@ -75,7 +75,8 @@ pub(crate) enum Bug {
     CutIsSilence,
     /// A read from another node does not check whether the log has lost its end.
     RemoteEpochUnchecked,
-    /// A writer stays idle if its input has no replica in sync on this node.
+    /// A writer stays idle if its input has no replica in sync on this node. A scenario in the simulator's
+    /// `waits` plants it, because random histories rarely reveal it.
     RemoteWriterNotSeen,
     /// An idle task does not report that it still has open windows.
     IdleThoughDue,
@@ -143,7 +144,6 @@ impl Bug {
         Self::PendingReadIsEmpty,
         Self::CutIsSilence,
         Self::RemoteEpochUnchecked,
-        Self::RemoteWriterNotSeen,
         Self::IdleThoughDue,
         Self::NewInputOfIdleWriterIgnored,
         Self::OthersForgotten,

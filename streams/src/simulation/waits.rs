@@ -6,6 +6,7 @@ use super::cluster::State;
 use super::disks::Disks;
 use super::programs::{self, Program};
 use super::{World, moves};
+use crate::bugs::{Bug, plant};
 use crate::runtime::status::TaskInfo;
 use crate::runtime::waits::WaitReason;
 
@@ -123,4 +124,30 @@ fn only_active_tasks_read_from_other_nodes() {
     pass(&mut world, 2);
     let state = world.cluster.0.lock();
     assert!(!state.reads.is_empty() && state.reads.iter().all(|read| read.node == 2));
+}
+
+/// An idle writer cannot read its input for longer than the grace period, while the reader has no replica of
+/// that input. Random histories rarely have this.
+fn cut_idle_writer() -> Result<(), String> {
+    let mut world = started(Program::Nested);
+    for step in 0..20 * 120 {
+        let is_cut = step < 20 * 30;
+        world.cluster.0.lock().nodes[2].reads_cut = if is_cut { u64::MAX } else { 0 };
+        if is_cut && step % 20 == 0 {
+            world.produce();
+        }
+        world.cluster.0.lock().now += 50;
+        world.cluster.0.lock().exchange();
+        world.turns(100)?;
+    }
+    world.check_results()
+}
+
+#[test]
+fn time_waits_for_an_idle_writer_whose_remote_input_has_grown() {
+    assert_eq!(cut_idle_writer(), Ok(()));
+    plant(Some(Bug::RemoteWriterNotSeen));
+    let planted = cut_idle_writer();
+    plant(None);
+    assert!(planted.is_err(), "the planted bug is not caught");
 }
