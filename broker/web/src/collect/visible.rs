@@ -131,7 +131,8 @@ pub(crate) fn sources(status: &PipelineStatus) -> impl Iterator<Item = &str> {
 /// Removes what the caller may not see from the status of a pipeline.
 pub(crate) fn hide_in_status(status: &mut PipelineStatus, access: &Access) {
     let metadata = access.metadata();
-    if !sources(status).all(|topic| metadata.may(Operation::Read, Resource::Topic(topic.into()))) {
+    let may_read = |topic: &str| metadata.may(Operation::Read, Resource::Topic(topic.into()));
+    if !(shows_records(access) && sources(status).all(may_read)) {
         status.tasks.iter_mut().for_each(|task| hide_stop_reason(&mut task.stopped));
     }
     hide_pipeline_topics(status, &metadata);
