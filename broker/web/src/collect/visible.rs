@@ -13,6 +13,7 @@ use vltava_findings::stats::{DiskStats, GroupStats, NodeStats, PipelineStats};
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::{Access, Metadata};
+use vltava_protocol::ids::{CHANGELOG_PREFIX, REPARTITION_PREFIX};
 use vltava_streams::PipelineStatus;
 
 use super::history::{Event, EventKind};
@@ -113,19 +114,23 @@ fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> b
 
 /// Whether the caller may see the name of a topic of a pipeline that it may describe.
 pub(crate) fn sees_pipeline_topic(topic: &str, metadata: &Metadata<'_>) -> bool {
-    // Internal topics are parts of the pipeline.
+    // The name of a changelog ends with that of its source.
+    let changelog = topic.strip_prefix(CHANGELOG_PREFIX).and_then(|rest| rest.split_once('.'));
+    let topic = changelog.map_or(topic, |(_, source)| source);
+    // Other internal topics are parts of the pipeline.
     TopicKind::of(topic).is_internal()
         || metadata.may(Operation::Describe, Resource::Cluster)
         || metadata.may(Operation::Describe, Resource::Topic(topic.into()))
 }
 
-/// The topics that a pipeline reads, without its internal ones.
+/// The topics that a pipeline reads, without those that pass records between its own tasks.
 pub(crate) fn sources(status: &PipelineStatus) -> impl Iterator<Item = &str> {
     let topics =
         status.nodes.iter().filter(|node| node.input.is_none() && node.operator != "dead_letters");
     let topics = topics.filter_map(|node| node.topic.as_deref());
     let topics = topics.chain(status.tasks.iter().map(|task| task.topic.as_str()));
-    topics.filter(|topic| !TopicKind::of(topic).is_internal())
+    let own = format!("{REPARTITION_PREFIX}{}.", status.name);
+    topics.filter(move |topic| !topic.starts_with(own.as_str()))
 }
 
 /// Removes what the caller may not see from the status of a pipeline.
@@ -304,6 +309,7 @@ mod tests {
             "tasks": [{
                 "topic": "secret", "partition": 0, "position": 0, "committable_offset": 0,
                 "lag": 0, "lag_ms": 0, "working_ms": 0, "kept_bytes": 0,
+                "waits": { "reason": "changelog", "topic": "__streams.shop.secret", "partition": 0, "ms": 0 },
             }],
         });
         let mut status: PipelineStatus = serde_json::from_value(status).unwrap();
