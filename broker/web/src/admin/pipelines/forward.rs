@@ -16,8 +16,8 @@ use vltava_node::peers::request::{PeerApi, PeerRequest};
 use super::{Action, describe_elsewhere, execute, failed, no_pipeline, remove};
 use crate::admin::guard::missing_right;
 
-/// How long the other node may take. A change waits for up to nine seconds.
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the other node may take. `finish` waits for eight seconds, and then five for one more task.
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// The most bytes of a response from another node.
 const PAGE_BYTES_MAX: usize = 8 << 20;
 
