@@ -12,6 +12,9 @@ use crate::runtime::reader::Response;
 use crate::runtime::store_request::PendingRequest;
 use crate::runtime::waits::Waits;
 
+/// The most requests that wait for a task. It takes none while a closure blocks.
+const REQUESTS_MAX: usize = 1024;
+
 /// What a task shares with its pipeline. One input partition.
 pub(crate) struct TaskStatus {
     pub(crate) tp: TopicPartition,
@@ -312,8 +315,12 @@ impl TaskStatus {
         *self.event_time.lock() = time;
     }
 
+    /// Queues a request. If too many wait, it is dropped, and its sender gets no reply.
     pub(crate) fn ask(&self, request: PendingRequest) {
-        self.requests.lock().push(request);
+        let mut requests = self.requests.lock();
+        if requests.len() < REQUESTS_MAX {
+            requests.push(request);
+        }
     }
 
     pub(crate) fn take_requests(&self) -> Vec<PendingRequest> {
