@@ -96,8 +96,8 @@ pub enum RunError {
         /// The response.
         code: ErrorCode,
     },
-    /// A partition has no replica on this node.
-    #[error("partition {0} has no replica on this node")]
+    /// A topic was deleted or replaced while the pipeline was starting.
+    #[error("partition {0} was deleted while the pipeline was starting")]
     NotHere(TopicPartition),
     /// Another pipeline with this name is running, or the node is stopping.
     #[error("a pipeline called {0:?} is already running, or the node is stopping")]
