@@ -1,7 +1,7 @@
 //! Where the input of a pipeline starts, and when it is complete.
 //!
 //! The start is looked up once and committed as the pipeline's offsets. So tasks know only one way to start,
-//! and a restart does not look for the end again.
+//! and a restart does not ask for the end again.
 
 use std::collections::BTreeSet;
 use std::thread;

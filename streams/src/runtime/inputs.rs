@@ -23,7 +23,7 @@ use crate::state::changelog::{STEP_BYTES_MAX, name_of};
 use crate::task::StreamTask;
 use crate::topology::{Program, SourceTable};
 
-/// The input partitions of a stateful task, and the batches that were read ahead.
+/// The input partitions of a task with a changelog, and the batches that were read ahead.
 pub(crate) struct Inputs {
     all: Vec<Input>,
     cx: ReadContext,

@@ -1,6 +1,7 @@
 //! Moves the leadership of partitions to their preferred replicas, or to a node with a pipeline that reads
-//! them, because a pipeline only reads partitions that its own node leads. A node with a full disk leads
-//! nothing, as long as others have space. The changelog of a task goes to a node that has restored its state.
+//! them, because a task runs only on the leader of its changelog, or of its source if it has none. A node
+//! with a full disk leads nothing, as long as others have space. The changelog of a task goes to a node that
+//! has restored its state.
 
 use std::collections::HashMap;
 use std::sync::Arc;

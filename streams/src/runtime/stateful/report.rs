@@ -1,4 +1,4 @@
-//! Reports the lag of a stateful task, and what it waits for.
+//! Reports the lag of a task with a changelog, and what it waits for.
 
 use std::time::Instant;
 
