@@ -223,11 +223,11 @@ impl StoreReader<'_> {
                 self.read(self.pipeline.ask_anywhere(&tp, &StoreRequest::Rows(rows.clone()))?);
             found.kept.extend(part.kept);
             found.positions.extend(part.positions);
+            // Each task has a copy of a global table.
+            found.kept.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+            found.kept.dedup_by(|one, other| one.key == other.key);
+            found.kept.truncate(ROWS_MAX);
         }
-        // Each task has a copy of a global table.
-        found.kept.sort_unstable_by(|one, other| one.key.cmp(&other.key));
-        found.kept.dedup_by(|one, other| one.key == other.key);
-        found.kept.truncate(ROWS_MAX);
         Ok(found)
     }
 
