@@ -1,7 +1,7 @@
 //! Reads of partitions that other nodes lead, for this node's pipelines.
 //!
-//! There is one connection to each node, opened on demand, and all reads share it. [`frames`] has the format,
-//! and [`server`] the leader's side. While reads are in progress, the leader's node also sends pings.
+//! There is one connection to each node, opened on demand, and all reads share it. `frames` has the format,
+//! and `server` the leader's side. While reads are in progress, the leader's node also sends pings.
 //!
 //! **No read waits for a node that is silent, or that is no longer the leader.** It fails, and the task
 //! starts another one.
