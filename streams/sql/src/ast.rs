@@ -1,0 +1,282 @@
+//! Statements as trees. They contain only what the dialect has, and their depth is bounded.
+
+#![allow(missing_docs)] // The names are SQL's.
+
+use crate::error::Span;
+
+/// A name, with its case as it was written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Name {
+    pub text: String,
+    pub span: Span,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Statement {
+    CreatePipeline(CreatePipeline),
+    DropPipeline {
+        name: Name,
+        if_exists: bool,
+    },
+    PausePipeline(Name),
+    ResumePipeline(Name),
+    ShowPipelines,
+    ShowTopics,
+    Describe(Name),
+    /// Of a `CREATE PIPELINE` or a `SELECT`.
+    Explain(Box<Statement>),
+    Select {
+        query: Query,
+        emit_changes: bool,
+    },
+}
+
+/// `CREATE [OR REPLACE] PIPELINE name [REBUILD] [WITH (…)] AS INSERT INTO target query`
+#[derive(Clone, Debug, PartialEq)]
+pub struct CreatePipeline {
+    pub name: Name,
+    pub or_replace: bool,
+    pub rebuild: bool,
+    pub options: Vec<(Name, Expr)>,
+    pub target: Target,
+    pub query: Query,
+    /// The statement alone, as it was written.
+    pub text: String,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Target {
+    Topic(Name),
+    /// `INSERT INTO DATABASE secret.table`
+    Database {
+        secret: Name,
+        table: Name,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Query {
+    pub with: Vec<(Name, Query)>,
+    /// More than one are joined by `UNION ALL`.
+    pub selects: Vec<Select>,
+    pub order_by: Vec<OrderBy>,
+    pub limit: Option<(u64, Span)>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Select {
+    /// The word `SELECT`.
+    pub span: Span,
+    /// `DISTINCT ON (…)`; empty for a plain `DISTINCT`.
+    pub distinct: Option<Vec<Expr>>,
+    pub items: Vec<SelectItem>,
+    pub from: Option<Relation>,
+    pub joins: Vec<Join>,
+    pub filter: Option<Expr>,
+    pub group_by: Vec<Expr>,
+    pub having: Option<Expr>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum SelectItem {
+    /// `*` or `o.*`
+    All {
+        of: Option<Name>,
+        span: Span,
+    },
+    Expr {
+        expr: Expr,
+        alias: Option<Name>,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Relation {
+    pub kind: RelationKind,
+    pub alias: Option<Name>,
+    pub span: Span,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum RelationKind {
+    /// A topic, or a query of `WITH`.
+    Named(Name),
+    Query(Box<Query>),
+    /// `TABLE(t)`, `CHANGES(t)`, `TUMBLE(t, …)`, `UNNEST(o.items)` and the others.
+    Function {
+        name: Name,
+        args: Vec<Argument>,
+    },
+    Pattern(Box<MatchRecognize>),
+}
+
+/// An argument of a function in `FROM`: `value` or `name => value`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Argument {
+    pub name: Option<Name>,
+    pub value: Expr,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Join {
+    pub kind: JoinKind,
+    pub relation: Relation,
+    pub on: Option<Expr>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JoinKind {
+    Inner,
+    Left,
+    Right,
+    Full,
+    /// A comma, or `CROSS JOIN`.
+    Cross,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct MatchRecognize {
+    pub input: Relation,
+    pub partition_by: Vec<Expr>,
+    pub order_by: Vec<OrderBy>,
+    pub measures: Vec<(Expr, Name)>,
+    pub after_match: AfterMatch,
+    pub pattern: Pattern,
+    pub define: Vec<(Name, Expr)>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum AfterMatch {
+    PastLastRow,
+    ToNextRow,
+    ToFirst(Name),
+    ToLast(Name),
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Pattern {
+    Symbol(Name),
+    Sequence(Vec<Pattern>),
+    Alternatives(Vec<Pattern>),
+    Permute(Vec<Name>),
+    Repeat { pattern: Box<Pattern>, min: u32, max: Option<u32> },
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct OrderBy {
+    pub expr: Expr,
+    pub is_descending: bool,
+    pub nulls_first: bool,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Expr {
+    pub kind: ExprKind,
+    /// The word that an error underlines: the name, the literal or the operator.
+    pub span: Span,
+}
+
+/// Special syntax for functions is an ordinary [`Call`] here: `extract(year FROM t)` is `extract('year', t)`,
+/// `t AT TIME ZONE z` is `timezone(z, t)`, `a LIKE b` is `like(a, b)`, as in PostgreSQL's own parser.
+#[derive(Clone, Debug, PartialEq)]
+pub enum ExprKind {
+    Null,
+    Bool(bool),
+    /// The digits as they were written.
+    Number(String),
+    Text(String),
+    /// `total`, `o.total` or `o.address.city`: the plan knows which names are relations.
+    Path(Vec<Name>),
+    /// `(expr).field`, or a field behind an index.
+    Field(Box<Expr>, Name),
+    /// `items[1]` or `_headers['x']`
+    Index(Box<Expr>, Box<Expr>),
+    Array(Vec<Expr>),
+    Not(Box<Expr>),
+    Negate(Box<Expr>),
+    /// A chain of `AND`, flattened.
+    And(Vec<Expr>),
+    /// A chain of `OR`, flattened.
+    Or(Vec<Expr>),
+    Binary(Box<Expr>, BinaryOperator, Box<Expr>),
+    /// `IS NULL` and `IS TRUE` are `IS NOT DISTINCT FROM` with a literal. Negations are [`ExprKind::Not`].
+    IsNotDistinct(Box<Expr>, Box<Expr>),
+    Between {
+        value: Box<Expr>,
+        low: Box<Expr>,
+        high: Box<Expr>,
+    },
+    In {
+        value: Box<Expr>,
+        list: Vec<Expr>,
+    },
+    Case {
+        value: Option<Box<Expr>>,
+        branches: Vec<(Expr, Expr)>,
+        otherwise: Option<Box<Expr>>,
+    },
+    /// Also typed literals, such as `INTERVAL '1 minute'`. With `is_try`, a failure gives NULL.
+    Cast {
+        value: Box<Expr>,
+        to: TypeName,
+        is_try: bool,
+    },
+    Call(Box<Call>),
+    /// Only as the argument of a function in `FROM`.
+    Query(Box<Query>),
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Call {
+    /// In lower case.
+    pub name: Name,
+    /// Empty for `count(*)`.
+    pub args: Vec<Expr>,
+    pub is_distinct: bool,
+    /// `FILTER (WHERE …)`
+    pub filter: Option<Expr>,
+    pub over: Option<Over>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Over {
+    pub partition_by: Vec<Expr>,
+    pub order_by: Vec<OrderBy>,
+}
+
+/// A type as it was written, such as `decimal(10, 2)`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TypeName {
+    /// In lower case, with one space between words.
+    pub name: Name,
+    pub args: Vec<u32>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BinaryOperator {
+    Add,
+    Subtract,
+    Multiply,
+    Divide,
+    Remainder,
+    Power,
+    Concat,
+    Equal,
+    NotEqual,
+    Less,
+    LessOrEqual,
+    Greater,
+    GreaterOrEqual,
+    /// `->`
+    JsonGet,
+    /// `->>`
+    JsonGetText,
+    /// `#>`
+    JsonPath,
+    /// `#>>`
+    JsonPathText,
+    /// `@>`
+    JsonContains,
+    /// `?`
+    JsonHas,
+}

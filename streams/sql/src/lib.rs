@@ -1,0 +1,32 @@
+//! SQL for Vltava: a statement becomes a [`Topology`](vltava_streams::Topology) of the ordinary operators.
+//!
+//! ```text
+//! text ─syntax─> ast ─plan─> Plan ─lower─> Topology ─┬─> a node runs it as a pipeline
+//!                                                    └─> `run` feeds it records: queries and dry runs
+//! ```
+//!
+//! **Architecture invariant:** this crate does no I/O and reads no clock. What it needs of a cluster comes
+//! through [`Catalog`]. Only `syntax` names the parser library.
+//!
+//! # Modules
+//!
+//! From the ground up; each imports only from those above it:
+//!
+//! ```text
+//! error, ast, catalog    errors with their place; statements as trees; what a statement can name
+//! syntax                 text to trees, within limits
+//! value                  numbers, times and JSON; rows and keys as bytes
+//! expr                   expressions as flat steps; functions and aggregates
+//! plan                   resolves names, and checks what a statement means
+//! lower                  turns a plan into operators
+//! run                    runs a plan in memory, over records that the caller reads
+//! ```
+
+#![warn(missing_docs)]
+
+pub mod ast;
+mod catalog;
+mod error;
+
+pub use catalog::{Catalog, TopicInfo};
+pub use error::{Span, SqlError};
