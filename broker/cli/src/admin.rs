@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use vltava_client::ClientError;
-use vltava_client::http::{self, HttpResponse};
+use vltava_client::http::{self, HttpResponse, StreamingResponse};
 
 use super::{CommandError, security};
 
@@ -17,6 +17,20 @@ pub async fn get(address: &str, path: &str, limit: Duration) -> Result<HttpRespo
 
 pub async fn post(address: &str, path: &str, limit: Duration) -> Result<HttpResponse, ClientError> {
     http::post(address, path, limit, security()).await
+}
+
+/// Posts JSON, for a response that is read line by line. `limit` applies to each line.
+pub async fn post_streaming(
+    address: &str,
+    path: &str,
+    json: &str,
+    limit: Duration,
+) -> Result<StreamingResponse, CommandError> {
+    let response = http::post_streaming(address, path, json, limit, security()).await?;
+    if response.status == 200 {
+        return Ok(response);
+    }
+    Err(error_of(address, &response.finish().await?))
 }
 
 /// Parses the JSON of a response. If it is an error, returns the message in it.

@@ -92,7 +92,7 @@ pub async fn run(args: ConsumeArgs) -> Result<(), CommandError> {
 }
 
 /// Waits for SIGINT or SIGTERM.
-async fn interrupted() {
+pub(crate) async fn interrupted() {
     let signals = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()));
     // Without a handler, the signal ends the process.
     let (Ok(mut interrupt), Ok(mut terminate)) = signals else { return pending().await };

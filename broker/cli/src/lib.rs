@@ -26,6 +26,7 @@ pub mod produce;
 pub mod progress;
 pub mod serve;
 pub mod settings;
+pub mod sql;
 pub mod topic;
 pub mod txn;
 pub mod user;
@@ -91,6 +92,8 @@ enum Command {
     Txn(txn::TxnCommand),
     /// Copy topics from a running Kafka cluster, with their offsets and the positions of its groups.
     Mirror(mirror::MirrorArgs),
+    /// Query topics and create pipelines with SQL.
+    Sql(sql::SqlArgs),
     /// Show, control and query the pipelines that run inside brokers.
     #[command(subcommand)]
     Pipeline(pipeline::PipelineCommand),
@@ -208,6 +211,12 @@ pub enum CommandError {
     /// The command could not do its work, or found a problem.
     #[error("{0}")]
     Failed(String),
+    /// A result was printed, but it lacks something. The exit status is 3.
+    #[error("{0}")]
+    Incomplete(String),
+    /// The command has printed the reason itself, because it needs several lines.
+    #[error("the command has failed")]
+    Reported,
     /// As with `vltava … | head`; not reported.
     #[error("standard output was closed")]
     OutputClosed,
@@ -276,6 +285,7 @@ pub fn main_with(test: serve::TestSetup) -> ExitCode {
         Command::Group(command) => run(group::run(command)),
         Command::Config(command) => run(config::run(command)),
         Command::Pipeline(command) => run(pipeline::run(command)),
+        Command::Sql(args) => run(sql::run(args)),
         Command::Txn(command) => run(txn::run(command)),
         Command::Mirror(args) => run(mirror::run(args)),
         Command::User(command) => run(user::run(command)),
@@ -287,6 +297,7 @@ pub fn main_with(test: serve::TestSetup) -> ExitCode {
     };
     match done {
         Ok(()) | Err(CommandError::OutputClosed) => ExitCode::SUCCESS,
+        Err(CommandError::Reported) => ExitCode::FAILURE,
         Err(error) => fail(&error),
     }
 }
@@ -296,6 +307,7 @@ fn fail(error: &CommandError) -> ExitCode {
     output::warn(&error.to_string().replace('\n', " "));
     match error {
         CommandError::Usage(_) => ExitCode::from(2),
+        CommandError::Incomplete(_) => ExitCode::from(3),
         _ => ExitCode::FAILURE,
     }
 }
@@ -374,6 +386,9 @@ mod tests {
             "vltava acl explain User:ada read --group g",
             "vltava log dump a.log b.log --records --json",
             "vltava completion zsh",
+            "vltava sql",
+            "vltava sql a.sql b.sql --yes --json --admin 127.0.0.1:1",
+            "vltava sql try a.sql --last 5 --expect a.jsonl --admin 127.0.0.1:1",
             "vltava settings retention --scope topic --json",
         ] {
             Cli::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
@@ -408,6 +423,9 @@ mod tests {
             "vltava group reset-offsets g --topic t --to-latest --execute --dry-run",
             "vltava group delete",
             "vltava completion fortran",
+            "vltava sql a.sql -c x",
+            "vltava sql try a.sql --yes",
+            "vltava sql a.sql --expect a.jsonl",
         ] {
             assert!(Cli::try_parse_from(line.split(' ')).is_err(), "{line}");
         }

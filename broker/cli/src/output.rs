@@ -65,7 +65,7 @@ pub fn json_text(value: &impl Serialize) -> String {
 }
 
 /// Escapes the hidden characters that JSON allows in strings, such as U+009B, which controls a terminal.
-fn escape_hidden(json: String) -> String {
+pub fn escape_hidden(json: String) -> String {
     // Those below the space are escaped already, except for the newlines between values.
     let is_unescaped = |c: char| c > ' ' && is_hidden(c);
     if !json.contains(is_unescaped) {

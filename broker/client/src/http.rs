@@ -2,18 +2,20 @@
 //! connection after its response.
 
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 use super::connection::dial;
 use super::security::ClientSecurity;
-use super::stream::TLS_ALERT;
+use super::stream::{Stream, TLS_ALERT};
 use super::{ClientError, waiting};
 
-/// Maximum size of a response.
+/// Maximum size of a response, or of one line of it, and of its headers.
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
+const HEAD_BYTES_MAX: u64 = 64 << 10;
+const BLANK_LINE: &[u8] = b"\r\n\r\n";
 
 /// The status and the body of a response.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -31,7 +33,7 @@ pub async fn get(
     limit: Duration,
     security: &ClientSecurity,
 ) -> Result<HttpResponse, ClientError> {
-    ask("GET", address, path, limit, security).await
+    send("GET", address, path, "", limit, security).await?.finish().await
 }
 
 /// Sends a POST request without a body. `address` and `path` are as for [`get`].
@@ -41,17 +43,58 @@ pub async fn post(
     limit: Duration,
     security: &ClientSecurity,
 ) -> Result<HttpResponse, ClientError> {
-    ask("POST", address, path, limit, security).await
+    send("POST", address, path, "", limit, security).await?.finish().await
 }
 
-async fn ask(
+/// Sends a POST request with a JSON body, and returns as soon as the response begins. `limit` applies to that,
+/// and then to each line.
+pub async fn post_streaming(
+    address: &str,
+    path: &str,
+    json: &str,
+    limit: Duration,
+    security: &ClientSecurity,
+) -> Result<StreamingResponse, ClientError> {
+    send("POST", address, path, json, limit, security).await
+}
+
+/// A response whose body is still arriving. Dropping it closes the connection.
+#[derive(Debug)]
+pub struct StreamingResponse {
+    /// 200 means success.
+    pub status: u16,
+    address: String,
+    /// The method and the path.
+    what: String,
+    limit: Duration,
+    body: BufReader<Stream>,
+}
+
+impl StreamingResponse {
+    /// The next line, without its newline; `None` once no complete line follows. Not cancel-safe.
+    pub async fn line(&mut self) -> Result<Option<Vec<u8>>, ClientError> {
+        let mut line = Vec::new();
+        let mut body = (&mut self.body).take(RESPONSE_BYTES_MAX);
+        step(&self.address, &self.what, self.limit, body.read_until(b'\n', &mut line)).await?;
+        Ok((line.pop() == Some(b'\n')).then_some(line))
+    }
+
+    /// Reads the rest of the body.
+    pub async fn finish(self) -> Result<HttpResponse, ClientError> {
+        let (mut rest, mut body) = (self.body.take(RESPONSE_BYTES_MAX), Vec::new());
+        step(&self.address, &self.what, self.limit, rest.read_to_end(&mut body)).await?;
+        Ok(HttpResponse { status: self.status, body })
+    }
+}
+
+async fn send(
     method: &str,
     address: &str,
     path: &str,
+    json: &str,
     limit: Duration,
     security: &ClientSecurity,
-) -> Result<HttpResponse, ClientError> {
-    let begun = Instant::now();
+) -> Result<StreamingResponse, ClientError> {
     let (address, is_encrypted) = match address.strip_prefix("https://") {
         Some(address) => (address, true),
         None => (address.strip_prefix("http://").unwrap_or(address), false),
@@ -65,45 +108,53 @@ async fn ask(
     if is_encrypted && tls.is_none() {
         return Err(refuse("https:// needs security.protocol=SSL or SASL_SSL"));
     }
-    let mut stream = dial(address, limit, tls).await?;
+    let stream = dial(address, limit, tls).await?;
     let authorization = security.basic().map(|basic| format!("authorization: {basic}\r\n"));
     if authorization.is_some() && !is_encrypted && !stream.is_local() {
         return Err(refuse("a password needs TLS: write https:// before the address"));
     }
     let authorization = authorization.unwrap_or_default();
+    let request = format!(
+        "{method} {path} HTTP/1.0\r\nhost: {address}\r\n{authorization}\
+         content-type: application/json\r\ncontent-length: {}\r\n\r\n{json}",
+        json.len()
+    );
+    let (mut body, mut head) = (BufReader::new(stream), Vec::new());
     let exchange = async {
-        let head = format!("{method} {path} HTTP/1.0\r\nhost: {address}\r\n");
-        let request = head + &authorization + "content-type: application/json\r\n\r\n";
-        let mut answer = Vec::new();
-        let talk = async {
-            stream.write_all(request.as_bytes()).await?;
-            stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut answer).await
-        };
-        talk.await.map_err(|error| ClientError::Broken { address: address.to_owned(), error })?;
-        Ok(answer)
+        body.write_all(request.as_bytes()).await?;
+        body.flush().await?;
+        let mut lines = (&mut body).take(HEAD_BYTES_MAX);
+        while !head.ends_with(BLANK_LINE) && lines.read_until(b'\n', &mut head).await? > 0 {}
+        Ok(())
     };
-    let rest = limit.saturating_sub(begun.elapsed());
     let what = format!("{method} {}", path.split('?').next().unwrap_or(path));
-    let answer = waiting::for_step(address, &what, rest, exchange).await.ok_or_else(|| {
-        ClientError::Timeout { address: address.to_owned(), timeout_ms: limit.as_millis() }
-    })??;
-    if answer.starts_with(&TLS_ALERT) {
+    step(address, &what, limit, exchange).await?;
+    if head.starts_with(&TLS_ALERT) {
         return Err(refuse("this port uses TLS: write https:// before the address"));
     }
-    parse(answer).ok_or_else(|| ClientError::Malformed {
+    let status = status_of(&head).ok_or_else(|| ClientError::Malformed {
         address: address.to_owned(),
         api: "HTTP",
         reason: "no status line and headers".to_owned(),
-    })
+    })?;
+    Ok(StreamingResponse { status, address: address.to_owned(), what, limit, body })
 }
 
-fn parse(mut answer: Vec<u8>) -> Option<HttpResponse> {
-    const BLANK_LINE: &[u8] = b"\r\n\r\n";
-    let head_bytes = answer.windows(BLANK_LINE.len()).position(|window| window == BLANK_LINE)?;
-    let body = answer.split_off(head_bytes + BLANK_LINE.len());
-    let head = std::str::from_utf8(&answer).ok()?;
-    let status = head.strip_prefix("HTTP/1.")?.split(' ').nth(1)?.parse().ok()?;
-    Some(HttpResponse { status, body })
+async fn step<T>(
+    address: &str,
+    what: &str,
+    limit: Duration,
+    work: impl Future<Output = io::Result<T>>,
+) -> Result<T, ClientError> {
+    let done = waiting::for_step(address, what, limit, work).await.ok_or_else(|| {
+        ClientError::Timeout { address: address.to_owned(), timeout_ms: limit.as_millis() }
+    })?;
+    done.map_err(|error| ClientError::Broken { address: address.to_owned(), error })
+}
+
+fn status_of(head: &[u8]) -> Option<u16> {
+    let head = std::str::from_utf8(head.strip_suffix(BLANK_LINE)?).ok()?;
+    head.strip_prefix("HTTP/1.")?.split(' ').nth(1)?.parse().ok()
 }
 
 /// Percent-encodes a name for use in a path (RFC 3986: all except the unreserved characters).
@@ -119,11 +170,10 @@ mod tests {
 
     #[test]
     fn http_responses_are_parsed() {
-        let answer = b"HTTP/1.1 404 Not Found\r\ncontent-length: 2\r\n\r\n{}".to_vec();
-        assert_eq!(parse(answer), Some(HttpResponse { status: 404, body: b"{}".to_vec() }));
+        assert_eq!(status_of(b"HTTP/1.1 404 Not Found\r\ncontent-length: 2\r\n\r\n"), Some(404));
         for foreign in [&b""[..], b"HTTP/1.1 200 OK\r\n", b"\x00\x00\r\n\r\n", b"HTTP/1.1\r\n\r\n"]
         {
-            assert_eq!(parse(foreign.to_vec()), None, "{foreign:?}");
+            assert_eq!(status_of(foreign), None, "{foreign:?}");
         }
     }
 

@@ -37,6 +37,7 @@ use crate::telemetry::metrics::clients::{ClientTraffic, RefusedRecords};
 mod admin;
 pub mod append;
 pub mod dead_letters;
+pub mod find_offset;
 pub mod lag;
 mod metadata;
 mod pipelines;

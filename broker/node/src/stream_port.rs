@@ -29,7 +29,6 @@ use crate::Node;
 use crate::access::Access;
 use crate::clock::Clock;
 
-pub mod find_offset;
 pub mod offsets;
 pub mod partition_access;
 mod queries;
@@ -206,7 +205,13 @@ impl LogAccess for NodeLogs {
 
     fn find_offset(&self, tp: &TopicPartition, time: Option<Timestamp>) -> Answer<Offset> {
         let tp = tp.clone();
-        self.spawn(move |node| find_offset::find(node, tp, time))
+        self.spawn(move |node| async move {
+            let access = access(node);
+            access
+                .topic(Operation::Describe, tp.topic.as_str())?
+                .find_offset(tp.partition, time)
+                .await
+        })
     }
 
     fn commit(&self, application: &str, positions: &[(TopicIdPartition, Position)]) -> Answer<()> {

@@ -1,7 +1,8 @@
 //! Finds the end of a partition that this node leads, or the offset of a time.
 
+use vltava_metadata::security::Operation;
+use vltava_node::access::find_offset::FindOffset;
 use vltava_node::peers::request::PeerRefusal;
-use vltava_node::stream_port::find_offset::{FindOffset, find_here};
 use vltava_protocol::ids::Offset;
 
 use super::PeerContext;
@@ -10,5 +11,7 @@ pub(super) async fn handle(
     cx: PeerContext<'_>,
     request: FindOffset,
 ) -> Result<Offset, PeerRefusal> {
-    Ok(find_here(&cx.access()?, request).await?)
+    let access = cx.access()?;
+    let topic = access.topic(Operation::Describe, request.topic)?;
+    Ok(topic.find_offset_here(request.partition, request.time).await?)
 }

@@ -1,5 +1,5 @@
 //! The admin listener, for operators: `/metrics` in Prometheus' text format, `/health`, `/pipelines`
-//! (`admin/pipelines.rs`), and the console with `/groups/<name>`.
+//! (`admin/pipelines.rs`), and the console with `/groups/<name>` and `/sql`.
 //!
 //! `/health` responds with 200 `ok` while the node serves clients, and otherwise with 503. Either way, it
 //! lists what is wrong, one problem per line.
@@ -10,13 +10,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use tokio::net::TcpListener;
 use vltava_findings::health::HealthProblem;
 use vltava_node::Node;
@@ -88,7 +88,8 @@ fn serve(
         responses: ResponseMemory::default(),
         shutdown: HttpShutdown::default(),
     };
-    HttpServer::start(listener, pages.layer(from_fn(receive_json)), config)
+    let pages = pages.layer(Extension(config.shutdown.clone())).layer(from_fn(receive_json));
+    HttpServer::start(listener, pages, config)
 }
 
 fn refuse(status: StatusCode, reason: &'static str) -> Response {

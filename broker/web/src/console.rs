@@ -5,6 +5,7 @@
 //!         ──/console/api/…──> api        one response for all nodes, from `collect`
 //!                              ├─ search, record    read records, on every node
 //!                              └─ actions           the few changes that have a button
+//!         ──/sql────────────> sql        queries and pipelines, also for `vltava sql`
 //! ```
 //!
 //! Other changes are commands to copy. Names, keys and values are untrusted: the page shows them as text,
@@ -31,8 +32,10 @@ mod error;
 mod history;
 mod record;
 mod search;
+mod sql;
 
 /// The routes of the console, for the admin listener.
 pub(crate) fn routes(collector: Collector, login: HttpLogin) -> Router {
-    assets::routes().merge(api::routes(ConsoleState { collector, login }))
+    let state = ConsoleState { collector, login };
+    assets::routes().merge(sql::routes(state.clone())).merge(api::routes(state))
 }

@@ -2,7 +2,7 @@
 
     console.py URL CHROMIUM TOPIC [SCREENSHOTS]
 
-The topic has records, a pipeline and a group called "mailer".
+The topic has records, a pipeline and a group called "mailer". The topic "prices" has one record, with a large number in "cents".
 """
 import sys
 
@@ -14,7 +14,7 @@ PAGES = {
     "now": "", "flow": "flow", "flow-list": "flow?as=list", "find": f"find?topic={TOPIC}", "topics": "topics",
     "record": f"find?topic={TOPIC}&see={TOPIC}/0/1", "topic": f"topic/{TOPIC}", "groups": "groups",
     "group": "group/mailer", "pipelines": "pipelines", "cluster": "cluster", "history": "history",
-    "missing": "topic/no-such",
+    "sql": "sql", "missing": "topic/no-such",
 }
 
 
@@ -82,8 +82,37 @@ def pause_and_resume(browser):
     tab.close()
 
 
+def write_sql(browser, screen):
+    """Errors and rows appear while typing, and only the button creates the pipeline."""
+    with watched_tab(browser, URL, screen) as tab:
+        def shows(text):
+            until(tab, f"document.querySelector('main').textContent.includes({text!r})")
+
+        open_page(tab, "sql")
+        tab.fill("#sql-text", "SELECT cents FROM price")
+        until(tab, "document.querySelector('#sql-results u')?.textContent === 'price'")
+        look(tab, f"{screen} sql error")
+        create = f"CREATE OR REPLACE PIPELINE {screen} AS INSERT INTO {screen} SELECT name, cents + 1 AS more FROM prices"
+        tab.fill("#sql-text", create)
+        shows("This is a preview.")
+        cells = tab.locator("#sql-results td").all_text_contents()
+        expect(cells[-2:] == ["<b>tea</b>", "12345678901234567891"], f"the preview shows {cells}")
+        look(tab, f"{screen} sql preview")
+        if SHOTS:
+            tab.screenshot(path=f"{SHOTS}/{screen}-sql-preview.png")
+        tab.click("text=Create pipeline")
+        shows(f"pipeline {screen} created")
+        tab.fill("#sql-text", create.replace("+ 1", "+ 2"))
+        shows("12345678901234567892")
+        tab.keyboard.press("Control+Enter")
+        tab.click("text=Replace it")
+        shows(f"pipeline {screen} replaced")
+
+
 with browser_at(CHROMIUM) as browser:
     for screen in SCREENS:
         look_at_all_pages(browser, screen)
     go_by_keys_alone(browser)
     pause_and_resume(browser)
+    for screen in SCREENS:
+        write_sql(browser, screen)

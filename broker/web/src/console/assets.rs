@@ -46,6 +46,7 @@ const FILES: &[File] = &[
     file!("overview.js", SCRIPT),
     file!("parts.js", SCRIPT),
     file!("pipelines.js", SCRIPT),
+    file!("sql.js", SCRIPT),
     file!("style.css", STYLE),
     file!("topics.js", SCRIPT),
 ];

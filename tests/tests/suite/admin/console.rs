@@ -399,6 +399,10 @@ pub(super) fn in_a_browser() -> Tested {
     requests::produce(&mut client, NUMBERS, batch.encode())?;
     commit(&broker, "mailer", NUMBERS, 4)?;
     commit(&broker, HOSTILE, NUMBERS, 2)?;
+    client.call(7, &requests::create_topic_request("prices", 1, &[]))?;
+    requests::await_leaders(&mut client, "prices", 1)?;
+    let price = r#"{"name":"<b>tea</b>","cents":12345678901234567890}"#;
+    requests::produce(&mut client, "prices", RawBatch::of_value(price, now_ms()).encode())?;
     let script = paths::tests_crate().join("clients/browser/console.py");
     let mut command = Command::new(python);
     command.arg(script).arg(format!("http://{}/", broker.admin())).arg(browser).arg(NUMBERS);

@@ -7,6 +7,7 @@ mod groups;
 mod load;
 mod mirror;
 mod pipelines;
+pub(super) mod sql;
 mod terminal;
 
 use std::net::TcpListener;
@@ -51,6 +52,7 @@ pub(super) fn add(suite: &mut Suite) {
         ("groups", groups::TESTS, false),
         ("load", load::TESTS, false),
         ("pipelines", pipelines::TESTS, false),
+        ("sql", sql::TESTS, false),
         ("terminal", terminal::TESTS, false),
     ] {
         for (name, test) in tests {
@@ -64,6 +66,11 @@ pub(super) fn add(suite: &mut Suite) {
         .add("load::killed_node_loses_and_repeats_no_row", load::killed_node)
         .system()
         .takes(8, 60);
+    suite.add("sql::query_reads_all_nodes_or_fails", sql::in_a_cluster).system().takes(14, 20);
+    suite
+        .add("sql::prompt_completes_names_and_keeps_history", sql::prompt)
+        .needs(&[Need::Program("script", "bsdutils")])
+        .takes(2, 30);
     suite
         .add("terminal::progress_bar_is_drawn_on_a_terminal_only", terminal::progress_bar)
         .needs(&[Need::Program("script", "bsdutils")])

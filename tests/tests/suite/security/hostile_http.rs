@@ -45,6 +45,13 @@ const ROUTES: &[Route] = &[
     (Admin, "POST /pipelines/{name}/pause", "", "?"),
     (Admin, "POST /pipelines/{name}/reset", "start=0", "?"),
     (Admin, "POST /pipelines/{name}/resume", "", "?"),
+    (Admin, "POST /sql", "", r#"{"sql":?}"#),
+    (Admin, "POST /sql", "", r#"{"sql":"SHOW TOPICS; SHOW PIPELINES",?:1}"#),
+    (Admin, "POST /sql", "", r#"{"sql":"SHOW TOPICS; SHOW PIPELINES; DESCRIBE \"{topic}\""}"#),
+    (Admin, "POST /sql", "", r#"{"sql":"SELECT a FROM \"{topic}\"","dry_run":true}"#),
+    // A suggestion must not reveal a topic.
+    (Admin, "POST /sql", "", r#"{"sql":"SELECT * FROM \"{near topic}\""}"#),
+    (Admin, "POST /sql", "", r#"{"sql":"DROP PIPELINE a","confirmed":{"statement":0,"token":?}}"#),
     (Admin, "GET /console/api/cluster", "", ""),
     (Admin, "GET /console/api/flow", "", ""),
     (Admin, "GET /console/api/groups", "q=&limit=9", ""),
@@ -92,6 +99,7 @@ fn every_route_is_listed() -> Tested {
     let mut listed: Vec<_> = ROUTES.iter().map(|it| it.1.replace("/console/api", "")).collect();
     served.sort_unstable();
     listed.sort_unstable();
+    listed.dedup();
     assert_eq!(served, listed, "every route needs a row in ROUTES");
     Ok(())
 }
@@ -154,6 +162,7 @@ impl Scene {
         let texts = ["x".repeat(20_000), nested(5_000), CONTROLS.to_owned()];
         let values =
             [json!("x".repeat(50_000)).to_string(), nested(25_000), json!(CONTROLS).to_string()];
+        let body = self.with_names(body);
         let valid = if query.is_empty() { (*line).to_owned() } else { format!("{line}?{query}") };
         let mut lines = vec![valid.clone(), valid.replace("{name}", &self.topic)];
         lines.dedup();
@@ -165,7 +174,7 @@ impl Scene {
         }
         let lines = lines.iter().map(|line| (self.with_names(line), body.replace('?', "\"a\"")));
         let mut all: Vec<_> = lines.collect();
-        for value in values.into_iter().filter(|_| !body.is_empty()) {
+        for value in values.into_iter().filter(|_| body.contains('?')) {
             let bodies = [body.replace('?', &value), value];
             all.extend(bodies.map(|body| (self.with_names(&valid), body)));
         }
@@ -176,6 +185,7 @@ impl Scene {
         let names = [
             ("{name}", self.group.as_str()),
             ("{topic}", &self.topic),
+            ("{near topic}", &self.topic[1..]),
             ("{cluster}", &self.cluster),
             ("{partition}", "0"),
             ("{store}", "store"),
@@ -212,7 +222,8 @@ fn every_route() -> Tested {
                 assert!(status < 500 && !text.contains(['\u{1b}', '\0']), "{what}");
                 assert!(text.len() <= line.len() + body.len() + RESPONSE_BYTES_MAX, "{what}");
                 // A response may repeat its request.
-                let secrets = [topic, group, VALUE].into_iter().filter(|it| !line.contains(it));
+                let is_new = |it: &&str| !line.contains(it) && !body.contains(it);
+                let secrets = [topic, group, VALUE].into_iter().filter(is_new);
                 for secret in secrets.filter(|secret| text.contains(secret)) {
                     assert!(visible.contains(&secret), "{secret} is revealed by {what}");
                     unseen.retain(|it| *it != secret);

@@ -10,6 +10,7 @@ mod pipelines;
 mod programs;
 mod revoked;
 pub(super) mod rights;
+mod sql;
 mod start;
 mod tools;
 mod unauthenticated;
@@ -51,7 +52,7 @@ pub(super) fn add(suite: &mut Suite) {
     }
     // Another broker, because tests on both search the end of the log.
     let other = Shared::new(4, secured_broker);
-    for (name, test) in indirect::TESTS.iter().chain(revoked::TESTS) {
+    for (name, test) in indirect::TESTS.iter().chain(revoked::TESTS).chain(sql::TESTS) {
         suite.add_with(&other, name, test).takes(1, 30);
     }
     suite.add("user_sees_and_queries_only_own_pipelines", pipelines::own_pipeline).takes(1, 30);

@@ -9,8 +9,25 @@ export async function api(path, query) {
 
 /** Sends JSON, to change something. Errors are those of `api`. */
 export async function send(path, body) {
+  return read(await post(`console/api/${path}`, body));
+}
+
+/** Sends JSON, and yields the complete lines of the response whenever some arrive. Errors are those of `api`. */
+export async function* lines(path, body, signal) {
+  const response = await post(path, body, signal);
+  if (!response.ok) await read(response);
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = "";
+  for (let chunk; !(chunk = await reader.read()).done; ) {
+    const parts = (rest + chunk.value).split("\n");
+    rest = parts.pop();
+    if (parts.some(Boolean)) yield parts.filter(Boolean);
+  }
+}
+
+function post(path, body, signal) {
   const headers = { "content-type": "application/json", ...credentials() };
-  return read(await fetch(`console/api/${path}`, { method: "POST", headers, body: JSON.stringify(body) }));
+  return fetch(path, { method: "POST", headers, body: JSON.stringify(body), signal });
 }
 
 async function read(response) {

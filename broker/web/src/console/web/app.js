@@ -9,14 +9,15 @@ import "./jump.js";
 import { loginPage, showLogout } from "./login.js";
 import { overview } from "./overview.js";
 import { pipelines } from "./pipelines.js";
+import { sql } from "./sql.js";
 import { topic, topics } from "./topics.js";
 
-const PAGES = { "": overview, flow, find, topics, topic, groups, group, pipelines, cluster, history };
+const PAGES = { "": overview, flow, find, topics, topic, groups, group, pipelines, sql, cluster, history };
 /** The view that a page belongs to. */
 const PARENT = { topic: "topics", group: "groups" };
 const REFRESH_MS = 2000;
 /** Pages that are not refreshed. */
-const STATIC = new Set(["find"]);
+const STATIC = new Set(["find", "sql"]);
 
 const main = document.querySelector("#main");
 const offline = document.querySelector("#offline");

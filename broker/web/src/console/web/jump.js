@@ -6,7 +6,7 @@ import { link } from "./parts.js";
 
 const field = document.querySelector("#jump");
 const hints = document.querySelector("#jump-list");
-const GO = { o: "#/", f: "#/flow", s: "#/find", t: "#/topics", g: "#/groups", p: "#/pipelines", c: "#/cluster", h: "#/history" };
+const GO = { o: "#/", f: "#/flow", s: "#/find", t: "#/topics", g: "#/groups", p: "#/pipelines", q: "#/sql", c: "#/cluster", h: "#/history" };
 /** How long `g` waits for a second key. */
 const SECOND_KEY_MS = 1200;
 let suggestions = [];

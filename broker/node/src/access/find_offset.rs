@@ -1,0 +1,62 @@
+//! Asks the leader of a partition for its end, or for the offset of a time. A follower may be behind.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use vltava_protocol::ErrorCode;
+use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
+
+use super::Topic;
+use crate::peer_request;
+use crate::tasks::spawn_blocking;
+
+/// Finds the first committed record at or after a time, in a partition that the receiver leads. The response
+/// is its offset, or the last stable offset if there is no such record or no time.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FindOffset {
+    pub topic: TopicId,
+    pub partition: PartitionIndex,
+    pub time: Option<Timestamp>,
+}
+
+peer_request!(FindOffset -> Offset, Duration::from_secs(5));
+
+impl Topic<'_> {
+    /// Sends a [`FindOffset`] to the leader of a partition.
+    pub async fn find_offset(
+        &self,
+        partition: PartitionIndex,
+        time: Option<Timestamp>,
+    ) -> Result<Offset, ErrorCode> {
+        let (node, topic) = (self.node, self.image()?.id);
+        let local = node.partitions.get_by_id(topic, partition);
+        if local.is_some_and(|local| local.leadership().is_leader) {
+            return self.find_offset_here(partition, time).await;
+        }
+        let leader =
+            node.peers.leaders.get(topic, partition).ok_or(ErrorCode::LeaderNotAvailable)?;
+        let request = FindOffset { topic, partition, time };
+        let handle = |_| self.find_offset_here(partition, time);
+        node.peers.handle_or_forward(self.caller, leader.node, request, handle).await
+    }
+
+    /// Handles a [`FindOffset`].
+    pub async fn find_offset_here(
+        &self,
+        partition: PartitionIndex,
+        time: Option<Timestamp>,
+    ) -> Result<Offset, ErrorCode> {
+        let partition = self.partition(partition)?;
+        let leadership = partition.leadership();
+        leadership.check(LeaderEpoch::NONE)?;
+        if !leadership.confirmed {
+            return Err(ErrorCode::OffsetNotAvailable);
+        }
+        let view = partition.view();
+        let end = view.last_stable_offset;
+        let Some(time) = time else { return Ok(end) };
+        let found = spawn_blocking(move || view.offset_for_timestamp(time)).await;
+        let found = found.ok().and_then(Result::ok).ok_or(ErrorCode::KafkaStorageError)?;
+        Ok(found.map_or(end, |(offset, ..)| offset.min(end)))
+    }
+}

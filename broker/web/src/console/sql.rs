@@ -1,0 +1,89 @@
+//! `POST /sql`: runs statements with the rights of the caller. [`vltava_sql::answer`] has the format.
+//!
+//! ```text
+//! client <──lines── session ── statements ─┬─ query ── cursor ──> partitions, here or at their leaders
+//!                   its thread and limits  └─ pipelines are changed through `Access`
+//! ```
+//!
+//! The status is 200 once the request is understood. The last line says whether its statements have run.
+
+mod cursor;
+mod dry_run;
+mod query;
+mod session;
+mod statements;
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use axum::http::header;
+use axum::middleware::map_response;
+use axum::response::{IntoResponse, Response};
+use axum::routing::post;
+use axum::{Extension, Router};
+use bytes::Bytes;
+use hyper::body::Frame;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use vltava_findings::text;
+use vltava_node::tasks::spawn_blocking;
+use vltava_sql::answer::Request;
+
+use self::session::{Capacity, Session};
+use super::assets::add_security_headers;
+use super::context::{ConsoleState, RequestContext};
+use super::error::ApiError;
+use crate::http::HttpShutdown;
+
+/// How often a response has an empty line, by which each side notices that the other is gone.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) fn routes(state: ConsoleState) -> Router {
+    let routes = Router::new().route("/sql", post(run)).layer(Extension(Capacity::default()));
+    routes.layer(map_response(add_security_headers)).with_state(state)
+}
+
+async fn run(
+    cx: RequestContext,
+    Extension(capacity): Extension<Capacity>,
+    Extension(shutdown): Extension<HttpShutdown>,
+    body: Bytes,
+) -> Result<Response, ApiError> {
+    let request: Request = serde_json::from_slice(&body).map_err(|error| {
+        let error = text::name(&error.to_string());
+        ApiError::BadRequest(format!(r#"The body must be like {{"sql": "SHOW TOPICS"}}: {error}"#))
+    })?;
+    let (sender, lines) = mpsc::channel(1);
+    let session = Session::new(cx.collector, capacity, shutdown, sender);
+    // The response owns the thread: it ends at its next wait once `lines` is dropped.
+    drop(spawn_blocking(move || session.serve(|session| statements::run(session, &request))));
+    let mut heartbeat = interval_at(Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
+    heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let body = Body::new(ResponseBody { lines, heartbeat });
+    Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response())
+}
+
+struct ResponseBody {
+    /// Whole lines.
+    lines: mpsc::Receiver<Bytes>,
+    heartbeat: Interval,
+}
+
+impl HttpBody for ResponseBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let lines = match self.lines.poll_recv(cx) {
+            Poll::Pending => self.heartbeat.poll_tick(cx).map(|_| Some(Bytes::from_static(b"\n"))),
+            ready @ Poll::Ready(_) => ready,
+        };
+        lines.map(|lines| lines.map(|lines| Ok(Frame::data(lines))))
+    }
+}

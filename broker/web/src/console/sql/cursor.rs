@@ -1,0 +1,285 @@
+//! Reads the committed records of a topic, wherever its partitions are led.
+//!
+//! **Invariant:** no record is skipped. If a partition stays unavailable, or loses records that were not read
+//! yet, the statement fails.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use vltava_client::StartOffset;
+use vltava_metadata::security::Operation;
+use vltava_node::access::Topic;
+use vltava_node::access::read::RecordsRead;
+use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
+use vltava_protocol::record::batch::split_batches;
+
+use super::session::{Session, Stop};
+
+/// How long a partition may be unavailable. An election is much shorter.
+const UNAVAILABLE_MAX: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The bytes of one read from each partition of a topic, together. A read has at least one batch.
+const READS_BYTES: usize = 16 << 20;
+
+/// The positions in all partitions of a topic.
+#[derive(Debug)]
+pub(super) struct Cursor {
+    name: String,
+    id: TopicId,
+    ranges: Vec<Range>,
+    /// Whether it has skipped older records.
+    pub(super) is_sample: bool,
+}
+
+/// What is left to read of a partition.
+#[derive(Clone, Copy, Debug)]
+struct Range {
+    next: Offset,
+    end: Offset,
+    has_read: bool,
+}
+
+/// Whole batches. The first may begin before `from`.
+#[derive(Debug)]
+pub(super) struct Batches {
+    pub(super) from: Offset,
+    pub(super) bytes: Bytes,
+}
+
+impl Cursor {
+    /// A cursor up to the current last stable offsets: over all records, or over the newest `last` offsets.
+    pub(super) fn open(session: &Session, name: &str, last: Option<u64>) -> Result<Self, Stop> {
+        let access = session.access();
+        let image = access.topic(Operation::Read, name).and_then(|topic| topic.image());
+        let image = image.map_err(|_| deleted(name))?;
+        let mut cursor =
+            Self { name: name.to_owned(), id: image.id, ranges: Vec::new(), is_sample: false };
+        for index in (0..image.partitions.len() as i32).map(PartitionIndex) {
+            let end =
+                cursor.retry(session, index, async |topic| topic.find_offset(index, None).await)?;
+            let next = access.log_start_offset(&image, index).min(end);
+            cursor.ranges.push(Range { next, end, has_read: false });
+        }
+        if let Some(last) = last {
+            cursor.is_sample = keep_newest(&mut cursor.ranges, last);
+        }
+        Ok(cursor)
+    }
+
+    pub(super) fn partitions(&self) -> i32 {
+        self.ranges.len() as i32
+    }
+
+    /// Fails if the topic no longer has this many partitions.
+    pub(super) fn check_partitions(&self, session: &Session, expected: i32) -> Result<(), Stop> {
+        let image =
+            session.access().topic(Operation::Read, self.id).and_then(|topic| topic.image());
+        if image.map_err(|_| deleted(&self.name))?.partitions.len() as i32 == expected {
+            return Ok(());
+        }
+        Err(Stop::failed(
+            format!("partitions were added to {}", self.name),
+            "run the statement again",
+        ))
+    }
+
+    /// The next batches of a partition; `None` at its end.
+    pub(super) fn next(
+        &mut self,
+        session: &Session,
+        partition: i32,
+    ) -> Result<Option<Batches>, Stop> {
+        loop {
+            let Range { next, end, .. } = self.ranges[partition as usize];
+            if next >= end {
+                return Ok(None);
+            }
+            let read = self.read(session, partition)?;
+            if let Some(batches) = self.consume(partition, &read)? {
+                return Ok(Some(batches));
+            }
+        }
+    }
+
+    /// At the end of a partition: moves that end to the current one, and returns the first new batches.
+    pub(super) fn poll(
+        &mut self,
+        session: &Session,
+        partition: i32,
+    ) -> Result<Option<Batches>, Stop> {
+        let read = self.read(session, partition)?;
+        let range = &mut self.ranges[partition as usize];
+        (range.end, range.has_read) = (range.end.max(Offset(read.high_watermark)), true);
+        self.consume(partition, &read)
+    }
+
+    fn read(&self, session: &Session, partition: i32) -> Result<RecordsRead, Stop> {
+        let (index, Range { next, end, .. }) =
+            (PartitionIndex(partition), self.ranges[partition as usize]);
+        self.retry(session, index, async |topic| {
+            let read = topic.read(index, StartOffset::At(next), Duration::ZERO).await?;
+            let is_behind = next < end && read.batches.is_empty() && !read.is_out_of_range;
+            if is_behind { Err(ErrorCode::ReplicaNotAvailable) } else { Ok(read) }
+        })
+    }
+
+    fn consume(&mut self, partition: i32, read: &RecordsRead) -> Result<Option<Batches>, Stop> {
+        let bytes_max = READS_BYTES / self.ranges.len();
+        self.ranges[partition as usize].consume(read, bytes_max).map_err(|problem| {
+            Stop::failed(
+                format!("cannot read {}-{partition}: {problem}", self.name),
+                "run the statement again",
+            )
+        })
+    }
+
+    /// Repeats a request to a partition while that is unavailable.
+    fn retry<T>(
+        &self,
+        session: &Session,
+        index: PartitionIndex,
+        request: impl AsyncFn(Topic<'_>) -> Result<T, ErrorCode>,
+    ) -> Result<T, Stop> {
+        let started = Instant::now();
+        loop {
+            let attempt =
+                async { request(session.access().topic(Operation::Read, self.id)?).await };
+            match session.wait(attempt)? {
+                Ok(done) => return Ok(done),
+                // Another node may not know a new topic yet, so this node's metadata decides.
+                Err(_) if session.access().metadata().topic(Operation::Read, self.id).is_err() => {
+                    return Err(deleted(&self.name));
+                }
+                Err(code) if started.elapsed() >= UNAVAILABLE_MAX => {
+                    let message = format!("cannot read {}-{index} ({code})", self.name);
+                    return Err(Stop::failed(message, "see `vltava doctor`"));
+                }
+                Err(_) => session.sleep(RETRY_PAUSE)?,
+            }
+        }
+    }
+}
+
+impl Range {
+    /// Moves past the first batches of a read, and returns them.
+    fn consume(
+        &mut self,
+        read: &RecordsRead,
+        bytes_max: usize,
+    ) -> Result<Option<Batches>, &'static str> {
+        if read.is_out_of_range {
+            if self.has_read || read.log_start_offset <= self.next.0 {
+                return Err("records were deleted before they were read");
+            }
+            // The start that the leader has announced may be old.
+            self.next = Offset(read.log_start_offset);
+            return Ok(None);
+        }
+        // A copy, so that the rest of a read from another node is freed.
+        let (from, mut bytes) = (self.next, Vec::new());
+        for batch in read.batches.iter().flat_map(split_batches) {
+            let (header, batch) = batch.map_err(|_| "a batch is damaged")?;
+            if header.base_offset >= self.end {
+                self.next = self.next.max(self.end);
+                break;
+            }
+            bytes.extend_from_slice(&batch);
+            (self.next, self.has_read) = (header.end_offset(), true);
+            if bytes.len() >= bytes_max {
+                break;
+            }
+        }
+        Ok((!bytes.is_empty()).then(|| Batches { from, bytes: bytes.into() }))
+    }
+
+    fn len(&self) -> u64 {
+        (self.end.0 - self.next.0).max(0) as u64
+    }
+}
+
+/// Shortens the ranges to `total` offsets, in shares that are as equal as possible. Returns whether any is
+/// shorter now.
+fn keep_newest(ranges: &mut [Range], mut total: u64) -> bool {
+    let mut ranges: Vec<&mut Range> = ranges.iter_mut().collect();
+    ranges.sort_by_key(|range| range.len());
+    let mut is_shorter = false;
+    for (left, range) in (1..=ranges.len() as u64).rev().zip(ranges) {
+        let share = range.len().min(total / left);
+        is_shorter |= share < range.len();
+        range.next = Offset(range.end.0 - share as i64);
+        total -= share;
+    }
+    is_shorter
+}
+
+fn deleted(topic: &str) -> Stop {
+    Stop::failed(format!("the topic {topic} was deleted"), "")
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_protocol::ids::Timestamp;
+    use vltava_protocol::record::{BatchBuilder, BatchFields, Codec};
+
+    use super::*;
+
+    fn range(next: i64, end: i64) -> Range {
+        Range { next: Offset(next), end: Offset(end), has_read: false }
+    }
+
+    /// A read with batches of two records at these offsets.
+    fn read(offsets: &[i64]) -> RecordsRead {
+        let batch = |offset: &i64| {
+            let mut builder = BatchBuilder::new(Codec::None, None);
+            (0..2).for_each(|_| builder.append(Timestamp(0), None, Some(b"{}"), &[]));
+            builder
+                .build(&BatchFields { base_offset: Offset(*offset), ..BatchFields::default() })
+                .unwrap()
+        };
+        let batches = offsets.iter().map(batch).collect();
+        RecordsRead {
+            from: 0,
+            log_start_offset: 5,
+            high_watermark: 9,
+            is_out_of_range: false,
+            batches,
+        }
+    }
+
+    #[test]
+    fn sample_takes_from_long_partitions_what_short_ones_lack() {
+        for (total, lengths, is_shorter) in [
+            (0, [0, 0, 0, 0], true),
+            (9, [4, 0, 1, 4], true),
+            (40, [29, 0, 1, 10], true),
+            (u64::MAX, [100, 0, 1, 10], false),
+        ] {
+            let mut ranges = [range(0, 100), range(7, 7), range(3, 4), range(10, 20)];
+            assert_eq!(keep_newest(&mut ranges, total), is_shorter);
+            assert_eq!(ranges.map(|range| range.len()), lengths);
+        }
+    }
+
+    #[test]
+    fn read_is_cut_at_the_end_and_at_its_size() {
+        for (bytes_max, batches, next) in [(usize::MAX, 2, 4), (1, 1, 2)] {
+            let mut range = range(1, 4);
+            let taken = range.consume(&read(&[0, 2, 4]), bytes_max).unwrap().unwrap();
+            assert_eq!(
+                (taken.from.0, split_batches(&taken.bytes).count(), range.next.0),
+                (1, batches, next)
+            );
+        }
+    }
+
+    #[test]
+    fn deleted_records_are_an_error_once_reading_has_begun() {
+        let deleted = RecordsRead { is_out_of_range: true, ..read(&[]) };
+        let (mut fresh, mut begun) = (range(0, 9), range(0, 9));
+        assert!(fresh.consume(&deleted, 1).unwrap().is_none());
+        assert_eq!(fresh.next, Offset(5));
+        begun.consume(&read(&[0]), 1).unwrap();
+        assert!(begun.consume(&deleted, 1).is_err());
+    }
+}

@@ -1,0 +1,91 @@
+//! The topics that the pipelines of a dry run would have written, for its later statements.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use vltava_protocol::ids::Timestamp;
+use vltava_protocol::record::{BatchBuilder, BatchFields, Codec};
+use vltava_sql::run::{Answer, Row};
+use vltava_sql::{Catalog, Plan, TopicInfo};
+use vltava_streams::Keys;
+
+use super::session::Stop;
+
+/// The most bytes of all results of a request.
+const BYTES_MAX: usize = 32 << 20;
+
+/// The topics of the cluster, with those of a dry run in front of them. Each of these has one partition.
+pub(super) struct Topics {
+    cluster: Box<dyn Catalog>,
+    results: BTreeMap<String, Results>,
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct Results {
+    /// In the order of their times.
+    rows: Vec<Row>,
+    is_table: bool,
+    lacks_rows: bool,
+}
+
+impl Topics {
+    pub(super) fn new(cluster: Box<dyn Catalog>) -> Self {
+        Self { cluster, results: BTreeMap::new(), bytes: 0 }
+    }
+
+    /// Adds the results of a pipeline.
+    pub(super) fn add(&mut self, plan: &Plan, answer: &Answer) {
+        let size = |row: &Row| {
+            let value = row.value.as_ref().map_or(0, |value| value.get().len());
+            size_of::<Row>() + row.key.as_ref().map_or(0, String::len) + value
+        };
+        self.bytes += answer.rows.iter().map(size).sum::<usize>();
+        let lacks_rows = answer.rows_omitted > 0 || self.bytes > BYTES_MAX;
+        let of_rows = answer.rows.iter().filter_map(|row| Some((row.topic.as_ref()?, Some(row))));
+        for (topic, row) in plan.writes.topic.iter().map(|topic| (topic, None)).chain(of_rows) {
+            let results = self.results.entry(topic.clone()).or_default();
+            results.is_table = plan.writes.is_table;
+            results.lacks_rows |= lacks_rows;
+            results.rows.extend(row.filter(|_| !lacks_rows).cloned());
+        }
+        self.results.values_mut().for_each(|results| results.rows.sort_by_key(|row| row.time));
+    }
+
+    /// The records that a dry run has made for a topic; `None` if it has not written that topic.
+    pub(super) fn records(&self, topic: &str) -> Result<Option<Bytes>, Stop> {
+        let Some(results) = self.results.get(topic) else { return Ok(None) };
+        if results.lacks_rows {
+            let message = format!("the results for {topic} are too large for a dry run");
+            return Err(Stop::failed(message, "read fewer records, with --last"));
+        }
+        let mut batch = BatchBuilder::new(Codec::None, None);
+        for Row { key, value, time, .. } in &results.rows {
+            let value = value.as_ref().map(|value| value.get().as_bytes());
+            batch.append(Timestamp(*time), key.as_ref().map(String::as_bytes), value, &[]);
+        }
+        if batch.is_empty() {
+            return Ok(Some(Bytes::new()));
+        }
+        Ok(Some(batch.build(&BatchFields::default()).expect("nothing is compressed")))
+    }
+}
+
+impl Catalog for Topics {
+    fn topic(&self, name: &str) -> Option<TopicInfo> {
+        let own =
+            self.results.get(name).map(|it| TopicInfo { partitions: 1, is_table: it.is_table });
+        own.or_else(|| self.cluster.topic(name))
+    }
+
+    fn topic_names(&self) -> Vec<String> {
+        let mut names = self.cluster.topic_names();
+        names
+            .extend(self.results.keys().filter(|name| self.cluster.topic(name).is_none()).cloned());
+        names
+    }
+
+    fn keys(&self, secret: &str) -> Result<Keys, String> {
+        self.cluster.keys(secret)
+    }
+}

@@ -1,0 +1,176 @@
+//! Runs a plan in memory over the records of the cluster: a query, or the dry run of a pipeline.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tokio::sync::OwnedSemaphorePermit;
+use vltava_protocol::ids::Offset;
+use vltava_sql::Plan;
+use vltava_sql::answer::{Line, Summary};
+use vltava_sql::run::{Answer, Limits, Mode, Run, Step};
+
+use super::cursor::{Batches, Cursor};
+use super::dry_run::Topics;
+use super::session::{Session, Stop};
+
+/// The most memory of a query: its state, its rows, and the records that it has not processed yet.
+const BYTES_MAX: usize = 128 << 20;
+/// `EMIT CHANGES` polls, because a read that waits would hold one of the few connections to another node. It
+/// pauses this many times as long as a poll without records takes, within these bounds.
+const POLL_PAUSE_FACTOR: u32 = 10;
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(100);
+const POLL_PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// A query in progress.
+pub(super) struct Query {
+    run: Run,
+    /// One for each source of `run`.
+    inputs: Vec<Input>,
+    is_stream: bool,
+    /// The time between two polls.
+    pause: Duration,
+    place: OwnedSemaphorePermit,
+}
+
+enum Input {
+    Topic(Cursor),
+    /// Those of an earlier pipeline of a dry run. Empty once they are read.
+    Results(Bytes),
+}
+
+/// The answer of a query that has ended.
+pub(super) struct Finished {
+    pub(super) answer: Answer,
+    is_sample: bool,
+    /// The answer is a part of the query's memory.
+    _place: OwnedSemaphorePermit,
+}
+
+impl Query {
+    /// Checks the rights, and finds the ends of all partitions. With `last`, it reads only so many of the
+    /// newest records of each topic that is not a table.
+    pub(super) fn start(
+        session: &mut Session,
+        topics: &Topics,
+        plan: &Plan,
+        mode: Mode,
+        rows_max: usize,
+        last: Option<u64>,
+    ) -> Result<Self, Stop> {
+        let is_stream = matches!(mode, Mode::Changes);
+        let place = session.admit(is_stream)?;
+        let limits = Limits { rows_max, bytes_max: BYTES_MAX };
+        let run = session.work(|| Run::new(plan, topics, mode, limits))??;
+        let mut inputs = Vec::new();
+        for source in run.sources() {
+            if let Some(records) = topics.records(&source.topic)? {
+                inputs.push(Input::Results(records));
+                continue;
+            }
+            let named = plan.reads.iter().find(|input| input.topic == source.topic);
+            session
+                .begin_reading(&source.topic, named.map(|input| input.span).unwrap_or_default())?;
+            let cursor = Cursor::open(session, &source.topic, last.filter(|_| !source.is_table))?;
+            cursor.check_partitions(session, source.partitions)?;
+            inputs.push(Input::Topic(cursor));
+        }
+        Ok(Self { run, inputs, is_stream, pause: POLL_PAUSE_MIN, place })
+    }
+
+    /// Processes all records up to the ends. `EMIT CHANGES` continues, and ends only at its `LIMIT`.
+    pub(super) fn finish(mut self, session: &mut Session) -> Result<Finished, Stop> {
+        if self.is_stream {
+            session.send(&Line::Following {})?;
+        }
+        loop {
+            let step = session.work(|| self.run.step())??;
+            if self.is_stream {
+                self.send_changes(session)?;
+            }
+            match step {
+                Step::Read { source, partition } => self.read(session, source, partition)?,
+                Step::Busy => {}
+                Step::Idle if self.is_stream && !self.inputs.is_empty() => self.poll(session)?,
+                Step::Idle | Step::Done => break,
+            }
+        }
+        let is_sample = self.inputs.iter().any(|it| matches!(it, Input::Topic(it) if it.is_sample));
+        let answer = session.work(|| self.run.finish())??;
+        Ok(Finished { answer, is_sample, _place: self.place })
+    }
+
+    fn read(&mut self, session: &mut Session, source: usize, partition: i32) -> Result<(), Stop> {
+        let batches = match &mut self.inputs[source] {
+            Input::Topic(cursor) => cursor.next(session, partition)?,
+            Input::Results(bytes) if bytes.is_empty() => None,
+            Input::Results(bytes) => {
+                Some(Batches { from: Offset::ZERO, bytes: std::mem::take(bytes) })
+            }
+        };
+        match batches {
+            Some(Batches { from, bytes }) => {
+                session.work(|| self.run.push(source, partition, from, &bytes))??
+            }
+            None => self.run.end(source, partition),
+        }
+        Ok(())
+    }
+
+    /// Waits, and reads what has arrived in each partition. If nothing has, that time may close windows.
+    fn poll(&mut self, session: &mut Session) -> Result<(), Stop> {
+        let (paused, mut has_records) = (self.pause, false);
+        session.sleep(paused)?;
+        let started = Instant::now();
+        for (source, input) in self.inputs.iter_mut().enumerate() {
+            let Input::Topic(cursor) = input else { continue };
+            cursor.check_partitions(session, cursor.partitions())?;
+            for partition in 0..cursor.partitions() {
+                if let Some(Batches { from, bytes }) = cursor.poll(session, partition)? {
+                    session.work(|| self.run.push(source, partition, from, &bytes))??;
+                    has_records = true;
+                }
+            }
+        }
+        if !has_records {
+            self.pause =
+                (started.elapsed() * POLL_PAUSE_FACTOR).clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX);
+            session.work(|| self.run.advance(paused + started.elapsed()))??;
+        }
+        Ok(())
+    }
+
+    fn send_changes(&mut self, session: &mut Session) -> Result<(), Stop> {
+        let rows = self.run.take_rows().into_iter().map(Line::Change);
+        let rejected = self.run.take_rejected().into_iter().map(Line::Rejected);
+        rows.chain(rejected).try_for_each(|line| session.send(&line))?;
+        session.flush()
+    }
+}
+
+impl Finished {
+    /// Sends the answer, of which only the last `rows_max` rows.
+    pub(super) fn send(
+        self,
+        session: &mut Session,
+        pipeline: Option<&str>,
+        rows_max: usize,
+    ) -> Result<(), Stop> {
+        let Answer { rows, rejected, columns, warnings, .. } = self.answer;
+        let skipped = rows.len().saturating_sub(rows_max);
+        let summary = Summary {
+            pipeline: pipeline.map(str::to_owned),
+            rows: (rows.len() - skipped) as u64,
+            rows_omitted: self.answer.rows_omitted + skipped as u64,
+            records_read: Some(self.answer.records_read),
+            is_sample: self.is_sample,
+            rejected: self.answer.rejected_count,
+            state_bytes: self.answer.state_bytes,
+        };
+        let lines = rows.into_iter().skip(skipped).map(Line::Row);
+        let lines = lines.chain(rejected.into_iter().map(Line::Rejected));
+        let lines = lines.chain((!columns.is_empty()).then_some(Line::Columns(columns)));
+        let mut lines =
+            lines.chain([Line::Summary(summary)]).chain(warnings.into_iter().map(Line::Warning));
+        lines.try_for_each(|line| session.send(&line))
+    }
+}

@@ -1,0 +1,239 @@
+//! The thread of one request, and its limits.
+//!
+//! **Invariant:** it computes only in [`Session::work`], which limits its share of the processor, and waits
+//! only in [`Session::wait`], which ends it when the client leaves, the node stops, or a right is removed.
+//! Only a change of a pipeline is not interrupted.
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use vltava_metadata::security::acl::{ResourceType, command};
+use vltava_metadata::security::{Operation, Resource};
+use vltava_node::access::Access;
+use vltava_sql::answer::Line;
+use vltava_sql::run::RunError;
+use vltava_sql::{Span, SqlError};
+
+use crate::collect::Collector;
+use crate::collect::visible::{RECORDS_HIDDEN, shows_records};
+use crate::http::HttpShutdown;
+
+/// Queries at a time on a node, without and with `EMIT CHANGES`. Together they are fewer than the
+/// connections of one address, so that they cannot block other requests.
+const QUERIES_MAX: usize = 4;
+const STREAMS_MAX: usize = 3;
+/// How long a further query waits, for example for one whose client has just left.
+const ADMISSION_WAIT: Duration = Duration::from_secs(2);
+/// Sessions that compute at a time. Each pauses for as long as it has worked, so all use one core at most.
+const WORKERS_MAX: usize = 2;
+/// Shorter pauses are added up, because timers are not that precise.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// Lines are sent once they are this long together.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// What the sessions of a node may use together. Clones share it.
+#[derive(Clone, Debug)]
+pub(super) struct Capacity {
+    queries: Arc<Semaphore>,
+    streams: Arc<Semaphore>,
+    workers: Arc<Semaphore>,
+}
+
+impl Default for Capacity {
+    fn default() -> Self {
+        let limit = |permits| Arc::new(Semaphore::new(permits));
+        Self {
+            queries: limit(QUERIES_MAX),
+            streams: limit(STREAMS_MAX),
+            workers: limit(WORKERS_MAX),
+        }
+    }
+}
+
+/// Why a request ends early.
+#[derive(Debug)]
+pub(super) enum Stop {
+    Failed(SqlError),
+    Disconnected,
+}
+
+impl Stop {
+    /// A failure that no word of the text has caused.
+    pub(super) fn failed(message: impl Display, help: impl Display) -> Self {
+        Self::Failed(SqlError::new(Span::default(), message, help))
+    }
+}
+
+impl From<SqlError> for Stop {
+    fn from(error: SqlError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl From<RunError> for Stop {
+    fn from(error: RunError) -> Self {
+        Self::failed(error, "")
+    }
+}
+
+/// A request in progress. Its methods block.
+pub(super) struct Session {
+    /// Has the rights of the caller.
+    pub(super) collector: Collector,
+    runtime: Handle,
+    capacity: Capacity,
+    shutdown: HttpShutdown,
+    sender: mpsc::Sender<Bytes>,
+    unsent: Vec<u8>,
+    /// The topics that it has read.
+    topics: Vec<String>,
+    /// The time of work for which it has not paused yet.
+    worked: Duration,
+}
+
+impl Session {
+    pub(super) fn new(
+        collector: Collector,
+        capacity: Capacity,
+        shutdown: HttpShutdown,
+        sender: mpsc::Sender<Bytes>,
+    ) -> Self {
+        let (runtime, worked) = (Handle::current(), Duration::ZERO);
+        Self {
+            collector,
+            runtime,
+            capacity,
+            shutdown,
+            sender,
+            unsent: Vec::new(),
+            topics: Vec::new(),
+            worked,
+        }
+    }
+
+    /// Sends the lines of `statements`, and then the last line, which they return.
+    pub(super) fn serve(mut self, statements: impl FnOnce(&mut Self) -> Result<Line, Stop>) {
+        let last = match statements(&mut self) {
+            Ok(last) => last,
+            Err(Stop::Failed(error)) => Line::Error(error),
+            Err(Stop::Disconnected) => return,
+        };
+        // These may be rows to which the caller has lost the right.
+        self.unsent.clear();
+        self.append(&last);
+        // Fails if the client has left.
+        let _ = self.sender.blocking_send(self.unsent.into());
+    }
+
+    pub(super) fn access(&self) -> &Access {
+        self.collector.access()
+    }
+
+    /// Waits for a future, which must be cancel-safe.
+    pub(super) fn wait<T>(&self, future: impl Future<Output = T>) -> Result<T, Stop> {
+        let done = self.runtime.block_on(async {
+            tokio::select! {
+                biased;
+                () = self.sender.closed() => Err(Stop::Disconnected),
+                () = self.shutdown.requested() => {
+                    Err(Stop::failed("the node is shutting down", "use another node"))
+                }
+                done = future => Ok(done),
+            }
+        })?;
+        self.topics.iter().try_for_each(|topic| self.check_read(topic, Span::default()))?;
+        Ok(done)
+    }
+
+    pub(super) fn sleep(&self, time: Duration) -> Result<(), Stop> {
+        self.wait(tokio::time::sleep(time))
+    }
+
+    /// Waits for a change, even if the client leaves: it must not stay half done.
+    pub(super) fn complete<T>(&self, change: impl Future<Output = T>) -> T {
+        self.runtime.block_on(change)
+    }
+
+    /// Computes something, in its turn.
+    pub(super) fn work<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, Stop> {
+        let _permit = self.wait(self.capacity.workers.clone().acquire_owned())?;
+        if self.worked >= PAUSE_MIN {
+            let worked = std::mem::take(&mut self.worked);
+            self.sleep(worked)?;
+        }
+        let started = Instant::now();
+        let done = work();
+        self.worked += started.elapsed();
+        Ok(done)
+    }
+
+    /// Reserves the place of a query, and so its memory.
+    pub(super) fn admit(&self, is_stream: bool) -> Result<OwnedSemaphorePermit, Stop> {
+        let (places, most, kind) = if is_stream {
+            (&self.capacity.streams, STREAMS_MAX, "queries with EMIT CHANGES")
+        } else {
+            (&self.capacity.queries, QUERIES_MAX, "queries")
+        };
+        let place =
+            self.wait(tokio::time::timeout(ADMISSION_WAIT, places.clone().acquire_owned()))?;
+        place.ok().and_then(Result::ok).ok_or_else(|| {
+            Stop::failed(
+                format!("this node already runs {most} {kind}"),
+                "try again, or use another node",
+            )
+        })
+    }
+
+    /// Fails unless the caller may read a topic. From now on, the session ends with that right.
+    pub(super) fn begin_reading(&mut self, topic: &str, span: Span) -> Result<(), Stop> {
+        if !shows_records(self.access()) {
+            return Err(Stop::failed(RECORDS_HIDDEN, ""));
+        }
+        self.check_read(topic, span)?;
+        if !self.topics.iter().any(|known| known == topic) {
+            self.topics.push(topic.to_owned());
+        }
+        Ok(())
+    }
+
+    fn check_read(&self, topic: &str, span: Span) -> Result<(), SqlError> {
+        self.access().metadata().check(Operation::Read, Resource::Topic(topic.into())).map_err(
+            |_| {
+                let right = command::right(Operation::Read, ResourceType::Topic, topic);
+                SqlError::new(
+                    span,
+                    format!("not authorized to read {topic}"),
+                    format!("this needs the right `{right}`"),
+                )
+            },
+        )
+    }
+
+    /// Sends a line, at the latest with the next [`Session::flush`].
+    pub(super) fn send(&mut self, line: &Line) -> Result<(), Stop> {
+        self.append(line);
+        if self.unsent.len() < CHUNK_BYTES { Ok(()) } else { self.flush() }
+    }
+
+    pub(super) fn flush(&mut self) -> Result<(), Stop> {
+        let lines = std::mem::take(&mut self.unsent);
+        if !lines.is_empty() {
+            self.wait(self.sender.reserve())?.map_err(|_| Stop::Disconnected)?.send(lines.into());
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, line: &Line) {
+        let start = self.unsent.len();
+        serde_json::to_writer(&mut self.unsent, line).expect("a line has no maps");
+        // The value of a record may have line breaks between its tokens.
+        for byte in self.unsent[start..].iter_mut().filter(|byte| matches!(byte, b'\n' | b'\r')) {
+            *byte = b' ';
+        }
+        self.unsent.push(b'\n');
+    }
+}

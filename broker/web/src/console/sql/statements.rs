@@ -1,0 +1,317 @@
+//! Runs the statements of a request, one after the other.
+
+use serde::Serialize;
+use serde_json::value::to_raw_value;
+use vltava_findings::text::{self, plural};
+use vltava_metadata::decide::ControlError;
+use vltava_metadata::image::TopicKind;
+use vltava_node::statements::{Created, StatementError};
+use vltava_sql::answer::{Confirmation, Line, ROWS_DEFAULT, ROWS_MAX, Request, Summary};
+use vltava_sql::ast::{self, CreatePipeline, Name, Statement};
+use vltava_sql::run::{Describer, Mode, Row};
+use vltava_sql::{Catalog, Plan, SqlError};
+use vltava_streams::PipelineReport;
+
+use super::cursor::Cursor;
+use super::dry_run::Topics;
+use super::query::Query;
+use super::session::{Session, Stop};
+use crate::collect::visible::is_protected;
+
+/// The newest records that `DESCRIBE` reads, unless the request says how many.
+const DESCRIBED_RECORDS: u64 = 1_000;
+
+struct Runner<'a> {
+    session: &'a mut Session,
+    request: &'a Request,
+    topics: Topics,
+}
+
+/// Returns the last line of the response. No statement runs unless all can be parsed.
+pub(super) fn run(session: &mut Session, request: &Request) -> Result<Line, Stop> {
+    let statements = session.work(|| vltava_sql::parse(&request.sql))??;
+    let first = request.confirmed.as_ref().map_or(0, |confirmed| confirmed.statement);
+    if first > 0 && first >= statements.len() {
+        return Err(Stop::failed(
+            "the confirmed statement is not in the text",
+            "send the same text again",
+        ));
+    }
+    let mut runner =
+        Runner { topics: Topics::new(Box::new(session.access().sql_catalog())), session, request };
+    for (index, statement) in statements.iter().enumerate().skip(first) {
+        if let Some(last) = runner.run(index, statement)? {
+            return Ok(last);
+        }
+        runner.session.flush()?;
+        if !request.dry_run {
+            // With the topics that the statement has created.
+            runner.topics = Topics::new(Box::new(runner.session.access().sql_catalog()));
+        }
+    }
+    Ok(Line::End {})
+}
+
+impl Runner<'_> {
+    /// Returns a line if the response ends with it.
+    fn run(&mut self, index: usize, statement: &Statement) -> Result<Option<Line>, Stop> {
+        match statement {
+            Statement::Select { query, emit_changes } => self.select(query, *emit_changes),
+            Statement::Explain(statement) => self.explain(statement),
+            Statement::Describe(topic) => self.describe(topic),
+            Statement::ShowTopics => self.show_topics(),
+            Statement::ShowPipelines => self.show_pipelines(),
+            Statement::CreatePipeline(create) if self.request.dry_run => self.try_pipeline(create),
+            Statement::DropPipeline { name, .. }
+            | Statement::PausePipeline(name)
+            | Statement::ResumePipeline(name)
+                if self.request.dry_run =>
+            {
+                self.say(format!("{} is not changed in a dry run", text::name(&name.text)))
+            }
+            _ if !is_protected(self.session.access()) => {
+                Err(Stop::failed("changes need a login, or an admin listener on 127.0.0.1", ""))
+            }
+            Statement::CreatePipeline(create) => return self.create(index, create),
+            Statement::DropPipeline { name, if_exists } => self.drop_pipeline(name, *if_exists),
+            Statement::PausePipeline(name) => self.set_paused(name, true),
+            Statement::ResumePipeline(name) => self.set_paused(name, false),
+        }?;
+        Ok(None)
+    }
+
+    fn say(&mut self, message: String) -> Result<(), Stop> {
+        self.session.send(&Line::Message(message))
+    }
+
+    fn rows_max(&self, default: usize) -> usize {
+        self.request.max_rows.unwrap_or(default).clamp(1, ROWS_MAX)
+    }
+
+    fn bind_query(&mut self, query: &ast::Query, emit_changes: bool) -> Result<Plan, Stop> {
+        let now = self.session.access().clock().now();
+        Ok(self.session.work(|| Plan::of_query(query, emit_changes, now, &self.topics))??)
+    }
+
+    fn bind_pipeline(&mut self, create: &CreatePipeline) -> Result<Plan, Stop> {
+        Ok(self.session.work(|| Plan::of_pipeline(create, &self.topics))??)
+    }
+
+    fn select(&mut self, query: &ast::Query, emit_changes: bool) -> Result<(), Stop> {
+        let plan = self.bind_query(query, emit_changes)?;
+        let (mode, last) = match self.request.last {
+            last if self.request.dry_run => (Mode::Try, last),
+            last if emit_changes => (Mode::Changes, last.or(Some(0))),
+            last => (Mode::Answer, last),
+        };
+        let rows_max = self.rows_max(if plan.limit.is_some() { ROWS_MAX } else { ROWS_DEFAULT });
+        let query = Query::start(self.session, &self.topics, &plan, mode, rows_max, last)?;
+        query.finish(self.session)?.send(self.session, None, rows_max)
+    }
+
+    fn try_pipeline(&mut self, create: &CreatePipeline) -> Result<(), Stop> {
+        let (plan, rows_max) = (self.bind_pipeline(create)?, self.rows_max(ROWS_DEFAULT));
+        let query = Query::start(
+            self.session,
+            &self.topics,
+            &plan,
+            Mode::Try,
+            ROWS_MAX,
+            self.request.last,
+        )?;
+        let finished = query.finish(self.session)?;
+        self.session.work(|| self.topics.add(&plan, &finished.answer))?;
+        finished.send(self.session, Some(&create.name.text), rows_max)
+    }
+
+    fn explain(&mut self, statement: &Statement) -> Result<(), Stop> {
+        let plan = match statement {
+            Statement::CreatePipeline(create) => self.bind_pipeline(create)?,
+            Statement::Select { query, emit_changes } => self.bind_query(query, *emit_changes)?,
+            _ => {
+                return Err(Stop::failed(
+                    "this statement has no plan",
+                    "explain a SELECT or a CREATE PIPELINE",
+                ));
+            }
+        };
+        let text = self.session.work(|| plan.explain())?;
+        self.say(text)
+    }
+
+    fn describe(&mut self, topic: &Name) -> Result<(), Stop> {
+        #[derive(Serialize)]
+        struct Described<'a> {
+            field: &'a str,
+            types: String,
+            nulls: u64,
+            example: Option<&'a str>,
+        }
+        if self.topics.topic(&topic.text).is_none() {
+            return Err(missing("topic", topic, "SHOW TOPICS"));
+        }
+        let (_place, mut describer) = (self.session.admit(false)?, Describer::default());
+        let mut is_sample = false;
+        if let Some(records) = self.topics.records(&topic.text)? {
+            self.session.work(|| describer.push(&records))??;
+        } else {
+            self.session.begin_reading(&topic.text, topic.span)?;
+            let last = self.request.last.unwrap_or(DESCRIBED_RECORDS);
+            let mut cursor = Cursor::open(self.session, &topic.text, Some(last))?;
+            for partition in 0..cursor.partitions() {
+                while let Some(batches) = cursor.next(self.session, partition)? {
+                    self.session.work(|| describer.push(&batches.bytes))??;
+                }
+            }
+            is_sample = cursor.is_sample;
+        }
+        let found = describer.finish();
+        let rows = found.fields.iter().map(|field| {
+            let example = field.example.as_deref();
+            row(&Described {
+                field: &field.name,
+                types: field.types_text(),
+                nulls: field.nulls,
+                example,
+            })
+        });
+        let summary =
+            Summary { records_read: Some(found.records), is_sample, ..Summary::default() };
+        self.send_rows(rows.collect(), summary)?;
+        let warnings = [
+            (found.not_objects > 0)
+                .then(|| format!("not a JSON object: {}", plural(found.not_objects, "record"))),
+            found.is_cut_off.then(|| "there are too many fields to list all".to_owned()),
+        ];
+        warnings
+            .into_iter()
+            .flatten()
+            .try_for_each(|warning| self.session.send(&Line::Warning(warning)))
+    }
+
+    fn show_topics(&mut self) -> Result<(), Stop> {
+        #[derive(Serialize)]
+        struct Listed<'a> {
+            topic: &'a str,
+            partitions: i32,
+            kind: &'static str,
+        }
+        let listed = |topic: &String| {
+            let info = self.topics.topic(topic).filter(|_| !TopicKind::of(topic).is_internal())?;
+            let kind = if info.is_table { "table" } else { "stream" };
+            Some(row(&Listed { topic, partitions: info.partitions, kind }))
+        };
+        let rows = self.session.work(|| {
+            let mut names = self.topics.topic_names();
+            names.sort_unstable();
+            names.iter().filter_map(listed).collect()
+        })?;
+        self.send_rows(rows, Summary::default())
+    }
+
+    fn show_pipelines(&mut self) -> Result<(), Stop> {
+        #[derive(Serialize)]
+        struct Listed<'a> {
+            pipeline: &'a str,
+            state: &'a str,
+            lag: Option<i64>,
+            /// None for a pipeline in Rust.
+            owner: Option<&'a str>,
+            reason: Option<&'a str>,
+        }
+        let rows = self.reports(None)?.into_iter().map(|PipelineReport { status, .. }| {
+            row(&Listed {
+                pipeline: &status.name,
+                state: &status.state,
+                lag: (!status.is_lag_unknown())
+                    .then(|| status.tasks.iter().map(|task| task.lag).sum()),
+                owner: status.statement.as_ref().map(|statement| statement.owner.as_str()),
+                reason: status.reason.as_deref(),
+            })
+        });
+        self.send_rows(rows.collect(), Summary::default())
+    }
+
+    /// The pipelines that the caller may describe. Warns of nodes that do not answer.
+    fn reports(&mut self, name: Option<String>) -> Result<Vec<PipelineReport>, Stop> {
+        let (reports, unanswered) =
+            self.session.wait(self.session.collector.pipeline_reports(name))?;
+        for node in unanswered {
+            self.session.send(&Line::Warning(format!(
+                "node {node} did not answer, so this may be incomplete"
+            )))?;
+        }
+        Ok(reports)
+    }
+
+    fn send_rows(&mut self, rows: Vec<Row>, summary: Summary) -> Result<(), Stop> {
+        let shown = rows.len().min(self.rows_max(ROWS_MAX));
+        let summary =
+            Summary { rows: shown as u64, rows_omitted: (rows.len() - shown) as u64, ..summary };
+        let mut lines = rows.into_iter().take(shown).map(Line::Row).chain([Line::Summary(summary)]);
+        lines.try_for_each(|line| self.session.send(&line))
+    }
+
+    fn create(&mut self, index: usize, create: &CreatePipeline) -> Result<Option<Line>, Stop> {
+        let confirmed = self.request.confirmed.as_ref().filter(|it| it.statement == index);
+        let token = confirmed.map(|confirmed| confirmed.token.as_str());
+        match self.session.complete(self.session.access().create_statement(create, token))? {
+            Created::Preview(preview) => {
+                let confirmed = Confirmation { statement: index, token: preview.token };
+                Ok(Some(Line::Confirm { changes: preview.notes, confirmed }))
+            }
+            Created::Done { notes } => {
+                let done = if token.is_some() { "replaced" } else { "created" };
+                self.say(format!("pipeline {} {done}", create.name.text))?;
+                notes.into_iter().try_for_each(|note| self.say(note))?;
+                Ok(None)
+            }
+        }
+    }
+
+    fn drop_pipeline(&mut self, name: &Name, if_exists: bool) -> Result<(), Stop> {
+        let existed =
+            self.session.complete(self.session.access().drop_statement(name, if_exists))?;
+        self.say(format!(
+            "pipeline {} {}",
+            name.text,
+            if existed { "dropped" } else { "does not exist" }
+        ))
+    }
+
+    fn set_paused(&mut self, name: &Name, is_paused: bool) -> Result<(), Stop> {
+        if self.reports(Some(name.text.clone()))?.is_empty() {
+            return Err(missing("pipeline", name, "SHOW PIPELINES"));
+        }
+        let (session, access) = (&*self.session, self.session.access());
+        let (changed, done) = if is_paused {
+            (
+                session.complete(access.pause_pipeline(&name.text)),
+                "pauses once the records in progress are done",
+            )
+        } else {
+            (session.complete(access.resume_pipeline(&name.text)), "resumes")
+        };
+        changed.map_err(|error: ControlError| Stop::failed(error, ""))?;
+        self.say(format!("pipeline {} {done}", name.text))
+    }
+}
+
+impl From<StatementError> for Stop {
+    fn from(error: StatementError) -> Self {
+        match error {
+            StatementError::Invalid(error) | StatementError::Denied(error) => Self::Failed(error),
+            StatementError::Failed(message) => Self::failed(message, ""),
+        }
+    }
+}
+
+fn row(fields: &impl Serialize) -> Row {
+    let value = to_raw_value(fields).expect("a row has no maps");
+    Row { topic: None, key: None, time: 0, value: Some(value) }
+}
+
+fn missing(kind: &str, name: &Name, list: &str) -> Stop {
+    let message = format!("there is no {kind} {}", text::name(&name.text));
+    SqlError::new(name.span, message, format!("{list} lists them")).into()
+}

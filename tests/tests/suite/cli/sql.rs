@@ -1,0 +1,359 @@
+//! `vltava sql` and `POST /sql`: queries, dry runs, and the commands of the README.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::Write;
+use std::path::Path;
+
+use serde_json::{Value, json};
+use vltava_tests::harness::http::Stream;
+use vltava_tests::harness::process::{self, Output};
+use vltava_tests::harness::{
+    Broker, BrokerOptions, Cluster, RawClient, Tested, eventually, paths, requests,
+};
+
+use super::{COMMAND_DEADLINE, run, without_waits, write};
+use crate::suite::{BINARY, PlainTest};
+
+pub(super) const TESTS: &[PlainTest] = &[
+    ("readme_commands_print_what_it_shows", readme),
+    ("query_prints_exact_and_escaped_rows", rows),
+    ("exit_status_shows_errors_and_incomplete_answers", failures),
+    ("pipeline_is_created_queried_replaced_and_dropped", pipeline),
+    ("dry_run_chains_pipelines_and_changes_nothing", dry_run),
+    ("streams_are_limited_and_end_with_their_client_topic_or_node", streams),
+];
+
+const ORDERS: &str = r#"{"id":1,"country":"CZ","total":0.10}
+{"id":2,"country":"SK","total":5}
+{"id":3,"country":"CZ","total":12345678901234567.89}
+"#;
+const TOTALS: &str = "CREATE OR REPLACE PIPELINE totals AS INSERT INTO totals \
+                      SELECT country, count(*) AS orders FROM orders GROUP BY country;";
+
+/// A response of `POST /sql` in progress.
+pub(crate) struct Lines {
+    stream: Stream,
+    unread: VecDeque<String>,
+}
+
+impl Lines {
+    pub(crate) fn post(admin: &str, headers: &[(&str, &str)], sql: &str) -> Tested<Self> {
+        let body = json!({ "sql": sql }).to_string();
+        let length = body.len().to_string();
+        let own = [("content-type", "application/json"), ("content-length", length.as_str())];
+        let mut stream = Stream::open(admin, "POST /sql", &[headers, &own].concat())?;
+        stream.writer.write_all(body.as_bytes())?;
+        assert_eq!(stream.head()?.0, 200);
+        Ok(Self { stream, unread: VecDeque::new() })
+    }
+
+    /// The next line that is not empty.
+    pub(crate) fn read(&mut self) -> Tested<Value> {
+        eventually("a line arrives", || {
+            if self.unread.is_empty() {
+                let piece = self.stream.piece()?;
+                assert!(!piece.is_empty(), "the response has ended");
+                self.unread
+                    .extend(piece.lines().filter(|line| !line.is_empty()).map(str::to_owned));
+            }
+            Ok(!self.unread.is_empty())
+        })?;
+        Ok(serde_json::from_str(&self.unread.pop_front().ok_or("no line")?)?)
+    }
+}
+
+fn sql(broker: &Broker, arguments: &[&str], input: &str) -> Tested<Output> {
+    run(&[&["sql"], arguments, &["--admin", broker.admin()]].concat(), input)
+}
+
+/// The standard output of a command that must succeed.
+fn succeed(broker: &Broker, arguments: &[&str], input: &str) -> Tested<String> {
+    let output = sql(broker, arguments, input)?;
+    assert!(output.status.success(), "{arguments:?} {input}: {}", output.stderr);
+    Ok(output.stdout)
+}
+
+fn produce(broker: &Broker, topic: &str, lines: &str) -> Tested {
+    let output = run(&["produce", topic, "--bootstrap", broker.bootstrap()], lines)?;
+    assert!(output.status.success(), "{}", output.stderr);
+    Ok(())
+}
+
+fn broker_with_orders() -> Tested<Broker> {
+    let broker = Broker::start(BrokerOptions::new(BINARY))?;
+    produce(&broker, "orders", ORDERS)?;
+    Ok(broker)
+}
+
+fn text(path: &Path) -> Tested<&str> {
+    Ok(path.to_str().ok_or("paths are UTF-8 here")?)
+}
+
+/// Runs the commands of the first example under "A pipeline". The last one waits for the pipeline.
+fn readme() -> Tested {
+    let (broker, root) =
+        (Broker::start(BrokerOptions::new(BINARY))?, paths::tests_crate().join(".."));
+    let readme = std::fs::read_to_string(root.join("README.md"))?;
+    let (_, section) = readme.split_once("\n## A pipeline\n").ok_or("no such section")?;
+    let example = section.split("```").nth(1).ok_or("no example")?.trim_end();
+    let steps: Vec<&str> = example.split("\n$ ").skip(1).collect();
+    assert_eq!(steps.len(), 3);
+    let vltava =
+        r#"vltava() { if [ "$1" = sql ]; then "$0" "$@" --admin "$ADMIN"; else "$0" "$@"; fi; }"#;
+    for (number, step) in (1..).zip(&steps) {
+        // A command ends with the first line that leaves no quote open.
+        let mut ends = step.match_indices('\n').map(|(at, _)| at);
+        let end = ends.find(|end| step[..*end].matches('"').count() % 2 == 0).ok_or("no output")?;
+        let (command, shown) = step.split_at(end);
+        let mut shell = process::isolated("sh");
+        shell
+            .current_dir(&root)
+            .env("ADMIN", broker.admin())
+            .env("VLTAVA_BOOTSTRAP", broker.bootstrap());
+        shell.args(["-c", &format!("{vltava}\n{command}"), BINARY]);
+        eventually(&format!("the output is:{shown}"), || {
+            let Output { stdout, stderr, .. } =
+                process::succeed(&mut shell, b"", COMMAND_DEADLINE)?;
+            let printed = stdout + &without_waits(&stderr);
+            assert!(
+                printed.trim() == shown.trim() || number == steps.len(),
+                "{command}\n{printed}"
+            );
+            Ok(printed.trim() == shown.trim())
+        })?;
+    }
+    Ok(())
+}
+
+fn rows() -> Tested {
+    let broker = broker_with_orders()?;
+    let sums = "SELECT country, sum(total) AS total FROM orders GROUP BY country ORDER BY country";
+    let output = sql(&broker, &["-c", sums], "")?;
+    assert_eq!(output.stdout, "country  total\nCZ       12345678901234567.99\nSK       5\n");
+    assert_eq!(
+        (output.status.code(), output.stderr.as_str()),
+        (Some(0), "(2 rows from 3 records)\n")
+    );
+    let newest = sql(&broker, &["--json", "--last", "1"], "SELECT id FROM orders")?;
+    assert_eq!(
+        (&*newest.stdout, &*newest.stderr),
+        ("{\"id\":3}\n", "(1 row from the newest 1 record)\n")
+    );
+    let described = succeed(&broker, &["--json", "-c", "DESCRIBE orders"], "")?;
+    assert!(described.contains(r#"{"field":"total","types":"number","nulls":0,"#), "{described}");
+
+    produce(&broker, "hostile", "{\"\\u001b[2J\":\r\"\\u001b[2J\u{9b}\u{202e}\"}\n\u{1b}[2J\n")?;
+    for statement in ["SELECT * FROM hostile", "DESCRIBE hostile", "SELECT \u{202e}\u{1b}[2J"] {
+        for format in [&[][..], &["--json"], &["try"]] {
+            let Output { stdout, stderr, .. } = sql(&broker, format, statement)?;
+            let printed = stdout + &stderr;
+            assert!(printed.contains("[2J"), "{statement}: {printed:?}");
+            assert!(
+                !printed.contains(['\u{1b}', '\u{9b}', '\u{202e}', '\r']),
+                "{statement}: {printed:?}"
+            );
+        }
+    }
+    Ok(())
+}
+
+fn failures() -> Tested {
+    let broker = broker_with_orders()?;
+    for (arguments, status, stdout, stderr) in [
+        (
+            &["-c", "SELECT 1 AS a;\nSELECT * FROM order_s; SELECT 2"][..],
+            1,
+            "a\n1\n",
+            "\n2 | SELECT * FROM order_s; SELECT 2\n  |               ^^^^^^^\n",
+        ),
+        (&["-c", "SELECT 1 AS a; SELEKT"], 1, "", "vltava: line 1, column 16: "),
+        (
+            &["-c", "SELECT id FROM orders", "--max-rows", "1"],
+            3,
+            "id\n3\n",
+            "the answer lacks 2 rows",
+        ),
+        (
+            &["-c", "SELECT id FROM orders WHERE 1 / (id - 2) > 0"],
+            3,
+            "id\n3\n",
+            "rejected orders/0/1: ",
+        ),
+        (&["-c", "PAUSE PIPELINE none"], 1, "", "there is no pipeline none"),
+        (&["/no/such.sql"], 1, "", "vltava: /no/such.sql: "),
+    ] {
+        let output = sql(&broker, arguments, "")?;
+        assert_eq!(
+            (output.status.code(), output.stdout.as_str()),
+            (Some(status), stdout),
+            "{arguments:?}"
+        );
+        assert!(output.stderr.contains(stderr), "{arguments:?}: {}", output.stderr);
+    }
+    Ok(())
+}
+
+fn pipeline() -> Tested {
+    let broker = broker_with_orders()?;
+    let has = |statement: &str, part: &str| {
+        eventually(part, || Ok(succeed(&broker, &["--json"], statement)?.contains(part)))
+    };
+    assert!(succeed(&broker, &[], TOTALS)?.starts_with("pipeline totals created\n"));
+    has("SELECT * FROM TABLE(totals) WHERE country = 'CZ'", r#"{"country":"CZ","orders":2}"#)?;
+    has("SHOW TOPICS", r#"{"topic":"totals","partitions":1,"kind":"table"}"#)?;
+
+    // The statement before the replacement runs once, and the one after it only with it.
+    let script =
+        format!("SELECT 'first' AS a; {} SELECT 'last' AS a", TOTALS.replace("AS orders", "AS n"));
+    let refused = sql(&broker, &[], &script)?;
+    assert_eq!((refused.status.code(), refused.stdout.as_str()), (Some(1), "a\nfirst\n"));
+    assert!(
+        refused.stderr.ends_with("vltava: not replaced: confirm it with --yes\n"),
+        "{}",
+        refused.stderr
+    );
+    let replaced = succeed(&broker, &["--yes"], &script)?;
+    assert!(replaced.starts_with("a\nfirst\npipeline totals replaced\n"), "{replaced}");
+    assert!(replaced.ends_with("a\nlast\n"), "{replaced}");
+
+    succeed(&broker, &[], "PAUSE PIPELINE totals")?;
+    has("SHOW PIPELINES", r#"{"pipeline":"totals","state":"paused","#)?;
+    succeed(&broker, &[], "RESUME PIPELINE totals")?;
+    has("SHOW PIPELINES", r#"{"pipeline":"totals","state":"running","#)?;
+    assert_eq!(succeed(&broker, &[], "DROP PIPELINE totals")?, "pipeline totals dropped\n");
+    eventually("it is not listed", || Ok(succeed(&broker, &[], "SHOW PIPELINES")?.is_empty()))
+}
+
+fn dry_run() -> Tested {
+    let (broker, scratch) = (broker_with_orders()?, paths::fresh("sql")?);
+    let (script, expected) = (scratch.path().join("a.sql"), scratch.path().join("a.jsonl"));
+    let busy =
+        "CREATE PIPELINE busy AS INSERT INTO busy SELECT * FROM TABLE(totals) WHERE orders > 1";
+    write(&script, &format!("{TOTALS}\n{busy};"))?;
+    let rows = succeed(&broker, &["try", text(&script)?, "--json"], "")?;
+    assert!(
+        rows.ends_with("{\"_topic\":\"busy\",\"_key\":\"CZ\",\"country\":\"CZ\",\"orders\":2}\n"),
+        "{rows}"
+    );
+    assert_eq!(rows.lines().count(), 3, "{rows}");
+    write(&expected, &rows)?;
+    let compare = ["try", text(&script)?, "--expect", text(&expected)?];
+    assert_eq!(succeed(&broker, &compare, "")?, "the rows are as expected\n");
+    let sample = sql(&broker, &[&compare[..], &["--last", "2"]].concat(), "")?;
+    assert_eq!(sample.status.code(), Some(1));
+    assert!(
+        sample.stdout.contains(r#"missing:    {"_key":"CZ","_topic":"busy","#),
+        "{}",
+        sample.stdout
+    );
+    let all = succeed(&broker, &["--json"], "SHOW TOPICS; SHOW PIPELINES")?;
+    assert_eq!(all, "{\"topic\":\"orders\",\"partitions\":1,\"kind\":\"stream\"}\n");
+    Ok(())
+}
+
+fn streams() -> Tested {
+    let mut broker = broker_with_orders()?;
+    produce(&broker, "others", ORDERS)?;
+    let admin = broker.admin().to_owned();
+    let follow = |query: &str| -> Tested<(Value, Lines)> {
+        let mut lines = Lines::post(&admin, &[], &format!("SELECT id FROM {query} EMIT CHANGES"))?;
+        Ok((lines.read()?, lines))
+    };
+    let error = |lines: &mut Lines| Tested::Ok(lines.read()?["error"]["message"].clone());
+    let ((_, mut first), (_, mut other)) = (follow("orders")?, follow("others")?);
+    let leaving = follow("orders")?;
+    assert_eq!(
+        follow("orders")?.0["error"]["message"],
+        "this node already runs 3 queries with EMIT CHANGES"
+    );
+    assert_eq!(succeed(&broker, &[], "SELECT count(*) AS n FROM orders")?, "n\n3\n");
+    drop(leaving);
+    eventually("its place is free", || Ok(follow("orders")?.0 == json!({ "following": {} })))?;
+
+    produce(&broker, "orders", "{\"id\":4}\nhello\n")?;
+    let lines = [first.read()?, first.read()?];
+    assert!(lines.iter().any(|line| line["change"]["value"] == json!({ "id": 4 })), "{lines:?}");
+    assert!(lines.iter().any(|line| line["rejected"]["origin"] == "orders/0/4"), "{lines:?}");
+    requests::delete_topic(&mut RawClient::connect(broker.bootstrap())?, "others")?;
+    assert_eq!(error(&mut other)?, "the topic others was deleted");
+    assert_eq!(broker.terminate()?.code(), Some(0));
+    assert_eq!(error(&mut first)?, "the node is shutting down");
+    Ok(())
+}
+
+/// Each partition has one replica, so most are read from another node, in several reads each.
+pub(super) fn in_a_cluster() -> Tested {
+    let mut cluster = Cluster::start(BINARY, 3)?;
+    let create = ["topic", "create", "t", "--partitions", "3", "--replication-factor", "1"];
+    let created = run(&[&create[..], &["--bootstrap", &cluster.bootstrap()]].concat(), "")?;
+    assert!(created.status.success(), "{}", created.stderr);
+    let (mut lines, mut sums) = (Vec::new(), BTreeMap::<u32, u32>::new());
+    for number in 0..6_000 {
+        lines.push(
+            json!({ "kind": number % 7, "n": number, "text": "x".repeat(1_000) }).to_string(),
+        );
+        *sums.entry(number % 7).or_default() += number;
+    }
+    let load = [
+        "produce",
+        "t",
+        "--format",
+        "jsonl",
+        "--key-field",
+        "n",
+        "--bootstrap",
+        &cluster.bootstrap(),
+    ];
+    assert!(run(&load, &lines.join("\n"))?.status.success());
+    let query = "SELECT kind, sum(n) AS n FROM t GROUP BY kind ORDER BY kind";
+    let expected: Vec<_> =
+        sums.iter().map(|(kind, n)| json!({ "kind": kind, "n": n }).to_string()).collect();
+    for node in 1..=3 {
+        eventually("the node knows the topic", || {
+            Ok(!succeed(cluster.node(node), &[], "SHOW TOPICS")?.is_empty())
+        })?;
+        assert_eq!(
+            succeed(cluster.node(node), &["--json"], query)?.trim_end(),
+            expected.join("\n")
+        );
+    }
+    let leader = cluster.leader("t", 0)?;
+    cluster.node(leader).kill9()?;
+    let output = sql(cluster.node(leader % 3 + 1), &[], query)?;
+    assert_eq!((output.status.code(), output.stdout.as_str()), (Some(1), ""));
+    assert!(output.stderr.starts_with("vltava: cannot read t-0 "), "{}", output.stderr);
+    Ok(())
+}
+
+/// `script` from util-linux runs a command in a pseudoterminal.
+pub(super) fn prompt() -> Tested {
+    let (broker, scratch) = (broker_with_orders()?, paths::fresh("prompt")?);
+    let (history, screen) = (scratch.path().join("history"), scratch.path().join("screen"));
+    let command = format!("{BINARY} sql --admin {} --history {}", broker.admin(), text(&history)?);
+    let mut script = process::isolated("script");
+    script.env("TERM", "xterm").args(["-qefc", &command, text(&screen)?]);
+    let mut script =
+        script.stdin(std::process::Stdio::piped()).stdout(std::process::Stdio::null()).spawn()?;
+    let mut keyboard = script.stdin.take().ok_or("no input")?;
+    let shown = || std::fs::read_to_string(&screen).unwrap_or_default();
+    // Keys that are typed before a prompt appears may be lost.
+    let typed = [
+        ("", "sql> ", "SELECT id FROM ord\t\r"),
+        ("", "...> ", "WHERE countr\t = 'SK';\r"),
+        ("(1 row from 3", "sql> ", "\u{4}"),
+    ]
+    .into_iter()
+    .try_for_each(|(output, prompt, keys)| {
+        eventually(prompt, || {
+            Ok(shown().split_once(output).is_some_and(|it| it.1.contains(prompt)))
+        })?;
+        Tested::Ok(keyboard.write_all(keys.as_bytes())?)
+    })
+    .and_then(|()| eventually("it exits", || Ok(script.try_wait()?.is_some())));
+    script.kill()?;
+    assert!(typed.is_ok() && script.wait()?.success(), "{}", shown());
+    assert!(
+        std::fs::read_to_string(history)?.contains(r"SELECT id FROM orders\nWHERE country = 'SK';")
+    );
+    Ok(())
+}

@@ -1,0 +1,62 @@
+//! `POST /sql` acts with the rights of its caller, and only for as long as it has them.
+
+use serde_json::json;
+use vltava_tests::harness::http::request;
+use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, now_ms, requests};
+
+use super::pages::basic;
+use super::rights::{DESCRIBE, READ, Rules, TOPIC};
+use super::{PASSWORD, new_user};
+use crate::suite::BrokerTest;
+use crate::suite::cli::sql::Lines;
+
+pub(super) const TESTS: &[BrokerTest] = &[
+    ("sql_query_needs_its_right_and_ends_with_it", query),
+    ("sql_is_refused_without_a_login_and_from_other_pages", refusals),
+];
+
+fn query(broker: &Broker) -> Tested {
+    let admin = &mut RawClient::connect(broker.bootstrap())?;
+    let (topic, user) = (requests::create_topic(admin, "queried", 1, &[])?, new_user(broker)?);
+    let (mut rules, credentials) = (Rules::of(broker, &user)?, basic(&user, PASSWORD));
+    let send = |sql: &str| Lines::post(broker.admin(), &[("authorization", &credentials)], sql);
+    let mut produce =
+        |value| requests::produce(admin, &topic, RawBatch::of_value(value, now_ms()).encode());
+    let select = format!("SELECT a FROM \"{topic}\" EMIT CHANGES");
+    let right = format!("this needs the right `read --topic {topic}`");
+
+    rules.allow_on(TOPIC, &topic, DESCRIBE)?;
+    for sql in [&select, &format!("DESCRIBE \"{topic}\"")] {
+        assert_eq!(send(sql)?.read()?["error"]["help"], *right);
+    }
+    rules.allow_on(TOPIC, &topic, READ)?;
+    let create = format!("CREATE PIPELINE copy AS INSERT INTO copied SELECT * FROM \"{topic}\"");
+    assert!(send(&create)?.read()?["error"].is_object(), "reading is enough to create a pipeline");
+
+    let mut lines = send(&select)?;
+    assert_eq!(lines.read()?, json!({ "following": {} }));
+    produce(r#"{"a":1}"#)?;
+    assert_eq!(lines.read()?["change"]["value"], json!({ "a": 1 }));
+    rules.clear()?;
+    produce(r#"{"a":2}"#)?;
+    assert_eq!(lines.read()?["error"]["help"], *right);
+    Ok(())
+}
+
+fn refusals(broker: &Broker) -> Tested {
+    let credentials = basic(&new_user(broker)?, PASSWORD);
+    let (login, json) =
+        (("authorization", credentials.as_str()), ("content-type", "application/json"));
+    let valid = r#"{"sql":"SHOW TOPICS"}"#;
+    for (headers, body, status) in [
+        (&[login, json][..], valid, 200),
+        (&[json], valid, 401),
+        (&[login, ("content-type", "text/plain")], valid, 403),
+        (&[login, json, ("origin", "http://evil.example")], valid, 403),
+        (&[login, json], r#"{"sql":"DROP PIPELINE a","dryrun":true}"#, 400),
+    ] {
+        let response = request(broker.admin(), "POST /sql", headers, body)?;
+        assert_eq!(response.status, status, "{headers:?} {body}: {}", response.body);
+    }
+    Ok(())
+}
