@@ -137,7 +137,7 @@ pub use topology::timing::Start;
 pub use topology::{Program, Topology};
 pub use typed::{Parsed, Typed, typed};
 pub use vltava_protocol::ids::Timestamp;
-pub use windows::zone::ZoneError;
+pub use windows::zone::{ZoneError, time_zone};
 pub use windows::{
     PARTIAL_HEADER, RecordWindows, SessionWindows, TimeWindows, WINDOW_HEADER, Window, hopping,
     records, sessions, sliding, tumbling,

@@ -34,3 +34,15 @@ impl SqlError {
         Self { span, message: message.to_string(), help: help.to_string() }
     }
 }
+
+/// The candidate that `word` is most likely a misspelling of, if one is near enough.
+pub(crate) fn closest<'a>(
+    word: &str,
+    candidates: impl IntoIterator<Item = &'a str>,
+) -> Option<&'a str> {
+    let word = word.to_lowercase();
+    let limit = (word.len() / 3).clamp(1, 3);
+    let near = candidates.into_iter().filter(|it| it.len().abs_diff(word.len()) <= limit);
+    let distances = near.map(|it| (strsim::osa_distance(&word, &it.to_lowercase()), it));
+    distances.min().filter(|(distance, _)| *distance <= limit).map(|(_, candidate)| candidate)
+}

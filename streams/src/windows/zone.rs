@@ -41,6 +41,12 @@ pub enum ZoneError {
     Windows,
 }
 
+/// The rules of a time zone, found as [`TimeWindows::in_zone`](crate::TimeWindows::in_zone) finds them. Each
+/// call reads a file.
+pub fn time_zone(name: &str) -> Result<TimeZone, ZoneError> {
+    Zone::named(name).map(|zone| zone.rules)
+}
+
 /// The rules of a time zone.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Zone {
