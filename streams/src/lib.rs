@@ -107,7 +107,7 @@ pub use format::{
 pub use operators::encryption::{KeyError, Keys};
 pub use operators::{
     Clusters, Event, Excess, GlobalTable, Items, JoinWindow, Rate, Reject, Rules, Store, Table,
-    Timed, Tried, Windowed, Work, expiring, k_means, linked, per_second, rules, within,
+    Tried, Windowed, Work, expiring, k_means, linked, per_second, rules, within,
 };
 pub use pattern::{
     AfterMatch, Candidate, Found, Pattern, PatternError, Seen, Taken, Times, in_any_order, one_of,

@@ -190,7 +190,7 @@ impl TestDriver {
     }
 
     /// Advances the driver's time without a record, and runs the timers that become due. Event time does not
-    /// advance, unless its streams become [idle](crate::Timed::idle_after).
+    /// advance, unless its streams become [idle](crate::Tried::idle_after).
     pub fn advance(&mut self, time: Duration) {
         let passed =
             i64::try_from(time.as_millis()).expect("a test ends before the year 292 million");

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use vltava_protocol::ids::Timestamp;
 
-use super::{Function, Next, Operator, Reject, Then};
+use super::rejects::{Reject, Rejecting, Rejects, Tried};
+use super::{Function, Next, Operator};
 use crate::format::Format;
 use crate::format::json::Json;
 use crate::record::Record;
@@ -13,14 +14,14 @@ use crate::task::clocks::ClockId;
 use crate::task::outcome::EffectKind;
 use crate::task::outputs::{OutputId, Outputs};
 use crate::task::processor::{Fault, Processor, TaskContext};
-use crate::topology::stream::{End, IsStream, Stream};
+use crate::topology::stream::Stream;
 use crate::windows::millis;
 
 const LATE: &str = "too late: its time is further behind its partition than the allowed disorder";
 
 impl<C: Chain> Stream<C> {
     /// Gives each record the timestamp that `time` reads from it, and makes all later operators run in that
-    /// *event time*. Call [`Timed::rejects_to`] or [`Timed::drop_rejects`] next, to say what happens to
+    /// *event time*. Call [`Tried::rejects_to`] or [`Tried::drop_rejects`] next, to say what happens to
     /// records without a valid time. `name` names the operator and its state, and must not change.
     ///
     /// A record is *late* if its time is more than `disorder` before that of an earlier record in its
@@ -29,7 +30,7 @@ impl<C: Chain> Stream<C> {
     /// `disorder` past their end. The wall clock has no part in this, and the same records give the same
     /// windows live and years later.
     ///
-    /// So a partition without new records keeps all windows open. [`Timed::idle_after`] limits that wait, and
+    /// So a partition without new records keeps all windows open. [`Tried::idle_after`] limits that wait, and
     /// [`Pipeline::finish`](crate::Pipeline::finish) ends it at the end of a backfill.
     ///
     /// It must come before `merge`, `group_by` and all operators with state. Streams that are merged or
@@ -49,7 +50,7 @@ impl<C: Chain> Stream<C> {
     /// app.build()?;
     /// # Ok::<(), vltava_streams::BuildError>(())
     /// ```
-    pub fn timed<F>(self, name: &str, disorder: Duration, time: F) -> Timed<C, F>
+    pub fn timed<F>(self, name: &str, disorder: Duration, time: F) -> Tried<C, EventTime<F>>
     where
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>) -> Result<Timestamp, Reject> + Function,
     {
@@ -60,27 +61,16 @@ impl<C: Chain> Stream<C> {
             ahead_ms_max: i64::MAX,
             idle_after: None,
             late_topic: None,
-            rejects_topic: None,
             clock: ClockId::default(),
             late: None,
-            rejects: None,
+            rejects: Rejects::default(),
         };
-        Timed { stream: self, operator }
+        Tried { stream: self, operator }
     }
 }
 
-/// A stream whose records may be rejected because of their time. See [`Stream::timed`].
-#[must_use = "handle the rejected records with `rejects_to` or `drop_rejects`"]
-#[derive(Debug)]
-pub struct Timed<C: Chain, F> {
-    stream: Stream<C>,
-    operator: EventTime<F>,
-}
-
-impl<C: Chain, F> Timed<C, F>
-where
-    F: for<'a> FnMut(Record<'a, C::Key, C::Value>) -> Result<Timestamp, Reject> + Function,
-{
+/// The options of [`Stream::timed`].
+impl<C: Chain, F> Tried<C, EventTime<F>> {
     /// Writes late records to `topic`, instead of treating them like the other rejected ones.
     pub fn late_to(mut self, topic: &str) -> Self {
         self.operator.late_topic = Some(topic.to_owned());
@@ -102,42 +92,6 @@ where
     pub fn ahead_at_most(mut self, ahead: Duration) -> Self {
         self.operator.ahead_ms_max = millis(ahead);
         self
-    }
-
-    /// Writes the *input* record of each rejected one to `topic`: key, value, timestamp and headers
-    /// unchanged, plus headers that say why and where it was rejected, and which record it was.
-    #[track_caller]
-    pub fn rejects_to(mut self, topic: &str) -> Stream<Then<C, EventTime<F>>> {
-        self.operator.rejects_topic = Some(topic.to_owned());
-        self.finish()
-    }
-
-    /// Drops rejected records. They are still counted.
-    #[track_caller]
-    pub fn drop_rejects(self) -> Stream<Then<C, EventTime<F>>> {
-        self.finish()
-    }
-
-    #[track_caller]
-    fn finish(self) -> Stream<Then<C, EventTime<F>>> {
-        let (name, rejects) = (self.operator.name.clone(), self.operator.rejects_topic.clone());
-        let late = self.operator.late_topic.clone().or_else(|| rejects.clone());
-        let stream = self.stream.then("timed", self.operator).named(&name);
-        // The clock needs a changelog, but it is no store with rows by key.
-        stream.node.keep(&name, None);
-        stream.node.leaf("rejects", rejects.as_deref());
-        if let Some(topic) = late {
-            stream.node.leaf("late", Some(&topic));
-        }
-        stream
-    }
-
-    #[doc(hidden)]
-    pub fn to(self, _: &str) -> End
-    where
-        Self: IsStream,
-    {
-        unreachable!("nothing implements `IsStream`")
     }
 }
 
@@ -170,10 +124,27 @@ pub struct EventTime<F> {
     ahead_ms_max: i64,
     idle_after: Option<Duration>,
     late_topic: Option<String>,
-    rejects_topic: Option<String>,
     clock: ClockId,
     late: Option<OutputId>,
-    rejects: Option<OutputId>,
+    rejects: Rejects,
+}
+
+impl<F> Rejecting for EventTime<F> {
+    const NAME: &'static str = "timed";
+
+    fn rejects(&mut self) -> &mut Rejects {
+        &mut self.rejects
+    }
+
+    fn declare<C: Chain>(&self, stream: Stream<C>) -> Stream<C> {
+        let stream = stream.named(&self.name);
+        // The clock needs a changelog, but it is no store with rows by key.
+        stream.node.keep(&self.name, None);
+        if let Some(topic) = self.late_topic.as_deref().or(self.rejects.topic()) {
+            stream.node.leaf("late", Some(topic));
+        }
+        stream
+    }
 }
 
 impl<F> EventTime<F> {
@@ -202,8 +173,8 @@ where
 
     fn init(&mut self, outputs: &mut Outputs) {
         self.clock = outputs.clocks.add(&self.name, self.disorder_ms, self.idle_after);
-        self.rejects = self.rejects_topic.as_deref().map(|topic| outputs.open(topic));
-        self.late = self.late_topic.as_deref().map(|topic| outputs.open(topic)).or(self.rejects);
+        self.rejects.init(outputs);
+        self.late = self.late_topic.as_deref().map(|topic| outputs.open(topic));
     }
 
     #[inline]
@@ -213,25 +184,17 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
-        let (output, reject) =
-            match (self.time)(record).and_then(|it| self.check(it, record.timestamp())) {
-                Ok(time) if time >= cx.outputs.clocks.time(self.clock) => {
-                    cx.outputs.observe(self.clock, time);
-                    return next.process(record.with_timestamp(time), cx);
-                }
-                Ok(_) => {
-                    next.meter.late += 1;
-                    cx.outputs.trace.note(EffectKind::Late);
-                    (self.late, Reject::new(LATE))
-                }
-                Err(reject) => {
-                    cx.outputs.trace.note_rejected(reject.reason());
-                    (self.rejects, reject)
-                }
-            };
-        next.meter.rejects += 1;
-        if let Some(output) = output {
-            cx.outputs.write_dead_letter(output, &cx.origin, next.node, reject.reason());
+        match (self.time)(record).and_then(|it| self.check(it, record.timestamp())) {
+            Ok(time) if time >= cx.outputs.clocks.time(self.clock) => {
+                cx.outputs.observe(self.clock, time);
+                return next.process(record.with_timestamp(time), cx);
+            }
+            Ok(_) => {
+                next.meter.late += 1;
+                cx.outputs.trace.note(EffectKind::Late);
+                self.rejects.write(self.late, LATE, next, cx);
+            }
+            Err(reject) => self.rejects.reject(&reject, next, cx),
         }
         Ok(())
     }

@@ -41,7 +41,7 @@ pub struct End(PlanNode);
     message = "this is not a stream yet",
     label = "one more call is needed before `to`",
     note = "after `window`, reduce each window to a value, for example with `count` or `aggregate`",
-    note = "after `try_map`, say where rejected records go: `rejects_to` or `drop_rejects`"
+    note = "after `try_map` or `timed`, say where rejected records go: `rejects_to` or `drop_rejects`"
 )]
 pub trait IsStream {}
 

@@ -8,7 +8,7 @@ use rand_chacha::ChaCha8Rng;
 use vltava_protocol::ids::{PartitionIndex, Timestamp};
 use vltava_streams::testing::{TestDriver, TestRecord};
 use vltava_streams::{
-    BoxedStream, Json, OnFault, REASON_HEADER, Topology, Utf8, WINDOW_HEADER, json, sliding,
+    BoxedStream, Json, Keys, OnFault, REASON_HEADER, Topology, Utf8, WINDOW_HEADER, json, sliding,
     tumbling, utf8,
 };
 
@@ -315,5 +315,25 @@ fn mistakes_about_time_fail_the_build() {
         define(&t);
         let error = t.build().unwrap_err().to_string();
         assert!(error.contains(expected) && error.contains("event_time.rs"), "{error}");
+    }
+}
+
+#[test]
+fn sealed_rejects_hide_late_records_and_those_without_a_time() {
+    let keys = Keys::parse(&format!("a={}=", "A".repeat(43))).unwrap();
+    let t = Topology::new("t");
+    t.stream("in", (utf8(), json()))
+        .timed("at", ms(0), |it| it.value.time("at"))
+        .seal_rejects(&keys)
+        .late_to("late")
+        .rejects_to("rejected")
+        .to("out");
+    let mut driver = TestDriver::new(t.build().unwrap());
+    let sent = [("out", r#"{"at":2}"#), ("late", r#"{"at":1}"#), ("rejected", "{}")];
+    for (topic, value) in sent {
+        driver.send("in", TestRecord::new("k", value));
+        let written = driver.read(topic);
+        let opened = keys.open(written[0].value_text().unwrap());
+        assert_eq!(opened.as_deref(), (topic != "out").then_some(value));
     }
 }
