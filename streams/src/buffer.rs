@@ -2,8 +2,14 @@
 
 use std::fmt;
 use std::io;
+use std::ops::Range;
 
 use serde::Serialize;
+use smallvec::SmallVec;
+use vltava_protocol::ids::Timestamp;
+use vltava_protocol::record::record::{Header, Headers};
+
+use crate::record::RawRecord;
 
 /// A key or value that is being written. It is null until something is written to it.
 ///
@@ -95,24 +101,38 @@ pub struct Emitter {
     key: Buffer,
     value: Buffer,
     bytes: Vec<u8>,
-    /// Where the key and the value of each record end in `bytes`; `None` is a null.
-    records: Vec<(Option<usize>, Option<usize>)>,
+    records: Vec<Emitted>,
+    /// The names and values of the headers that were set.
+    headers: Vec<(Range<usize>, Part)>,
+    /// The headers of the record that was last returned, if they differ from the original's.
+    encoded: Vec<u8>,
+}
+
+/// A range of the emitter's bytes; `None` is a null.
+type Part = Option<Range<usize>>;
+
+#[derive(Clone, Debug)]
+struct Emitted {
+    key: Part,
+    value: Part,
+    timestamp: Option<Timestamp>,
+    /// A range of the emitter's headers.
+    headers: Range<usize>,
+    inherits_headers: bool,
 }
 
 impl Emitter {
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
         self.records.clear();
+        self.headers.clear();
     }
 
-    /// Adds a record.
+    /// Adds a record, with the timestamp and the headers of the original.
     pub fn emit(&mut self, key: Option<&[u8]>, value: Option<&[u8]>) {
-        let mut end = |part: Option<&[u8]>| {
-            self.bytes.extend_from_slice(part?);
-            Some(self.bytes.len())
-        };
-        let record = (end(key), end(value));
-        self.records.push(record);
+        let (key, value) = (key.map(|key| self.add(key)), value.map(|value| self.add(value)));
+        let headers = self.headers.len()..self.headers.len();
+        self.records.push(Emitted { key, value, timestamp: None, headers, inherits_headers: true });
     }
 
     /// Adds a record whose key and value are written by `write`.
@@ -125,16 +145,85 @@ impl Emitter {
         (self.key, self.value) = (key, value);
     }
 
-    pub(crate) fn records(&self) -> impl Iterator<Item = (Option<&[u8]>, Option<&[u8]>)> {
-        let mut at = 0;
-        self.records.iter().map(move |&(key, value)| {
-            let mut part = |end: Option<usize>| {
-                let start = std::mem::replace(&mut at, end?);
-                Some(&self.bytes[start..at])
-            };
-            (part(key), part(value))
-        })
+    /// Sets the timestamp of the record that was added last. If it is before 1970, the original fails. The
+    /// task's time does not follow it: for that, see [`timed`](crate::Stream::timed).
+    ///
+    /// # Panics
+    /// If no record was added.
+    pub fn set_timestamp(&mut self, timestamp: Timestamp) {
+        self.last().timestamp = Some(timestamp);
     }
+
+    /// Adds a header to the record that was added last. It replaces those of the original with this name.
+    ///
+    /// # Panics
+    /// If no record was added.
+    pub fn set_header(&mut self, name: &str, value: Option<&[u8]>) {
+        self.last().headers.end += 1;
+        let header = (self.add(name.as_bytes()), value.map(|value| self.add(value)));
+        self.headers.push(header);
+    }
+
+    /// Removes the headers of the original from the record that was added last.
+    ///
+    /// # Panics
+    /// If no record was added.
+    pub fn clear_headers(&mut self) {
+        self.last().inherits_headers = false;
+    }
+
+    fn last(&mut self) -> &mut Emitted {
+        self.records.last_mut().expect("a record is added before it is changed")
+    }
+
+    fn add(&mut self, bytes: &[u8]) -> Range<usize> {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(bytes);
+        start..self.bytes.len()
+    }
+
+    /// The number of records.
+    pub(crate) fn count(&self) -> usize {
+        self.records.len()
+    }
+
+    pub(crate) fn has_negative_timestamp(&self) -> bool {
+        self.records.iter().any(|record| record.timestamp.is_some_and(|time| time.0 < 0))
+    }
+
+    /// The record with this index, made from `original`.
+    pub(crate) fn record<'a>(&'a mut self, at: usize, original: RawRecord<'a>) -> RawRecord<'a> {
+        let Self { bytes, records, headers, encoded, .. } = self;
+        let (bytes, record) = (&bytes[..], &records[at]);
+        let inherited = if record.inherits_headers { original.headers } else { Headers::default() };
+        let headers = if record.headers.is_empty() {
+            inherited
+        } else {
+            let own = headers[record.headers.clone()].iter();
+            let own = own.map(|(name, value)| Header {
+                key: &bytes[name.clone()],
+                value: part(bytes, value.as_ref()),
+            });
+            let kept = inherited.iter().filter(|old| own.clone().all(|new| new.key != old.key));
+            let all: SmallVec<[Header<'_>; 8]> = kept.chain(own.clone()).collect();
+            Headers::write(&all, encoded)
+        };
+        let (key, value) = (part(bytes, record.key.as_ref()), part(bytes, record.value.as_ref()));
+        let timestamp = record.timestamp.unwrap_or(original.timestamp);
+        RawRecord { timestamp, key, value, headers, ..original }
+    }
+
+    /// The keys and values.
+    pub(crate) fn records(&self) -> impl Iterator<Item = (Option<&[u8]>, Option<&[u8]>)> {
+        let bytes = &self.bytes[..];
+        self.records
+            .iter()
+            .map(move |it| (part(bytes, it.key.as_ref()), part(bytes, it.value.as_ref())))
+    }
+}
+
+fn part<'a>(bytes: &'a [u8], range: Option<&Range<usize>>) -> Option<&'a [u8]> {
+    range.map(|range| &bytes[range.clone()])
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@
 //! ```text
 //! log_access, crash_notes              the log as tasks see it; records at which processes have crashed
 //! format, typed, windows, record       what closures see
+//! buffer                               what they write
 //! state                                the state of a task: store, timers, changelog, checkpoint
 //! repartition                          topics between tasks, and their watermarks
 //! task                                 processes one partition: batches in, batches out
@@ -29,7 +30,7 @@
 //! A chain of operators compiles to one type, so a record passes through it in plain calls. There is one
 //! virtual call per batch, and one per record only where a stream branches. Keys and values are views into
 //! the log. A record's outputs appear completely or not at all: if it fails on the way, they are rolled back,
-//! and `on_fault` decides what happens next. A panic in user code counts as such a failure.
+//! and `on_fault` decides what happens next. User code fails a record with [`fail_record`], or by a panic.
 //!
 //! A task notes the effects of its newest records in a ring in memory, so [`Pipeline::why`] can say where one
 //! has ended without running a closure again.
@@ -106,8 +107,8 @@ pub use format::{
 };
 pub use operators::encryption::{KeyError, Keys};
 pub use operators::{
-    Clusters, Event, Excess, GlobalTable, Items, JoinWindow, Rate, Reject, Rules, Store, Table,
-    Tried, Windowed, Work, expiring, k_means, linked, per_second, rules, within,
+    Change, Clusters, Event, Excess, GlobalTable, Items, JoinWindow, Rate, Reject, Rules, Store,
+    Table, Tried, Windowed, Work, expiring, k_means, linked, per_second, rules, within,
 };
 pub use pattern::{
     AfterMatch, Candidate, Found, Pattern, PatternError, Seen, Taken, Times, in_any_order, one_of,
@@ -126,9 +127,11 @@ pub use state::output::{OutputBatch, producer_of};
 pub use task::StreamTask;
 pub use task::chain::Chain;
 pub use task::outcome::{Effect, EffectKind, InputRecord, Outcome, OutputRecord, RecordId};
+pub use task::outputs::failures::fail_record;
 pub use task::outputs::{NODE_HEADER, ORIGIN_HEADER, REASON_HEADER};
 pub use task::processor::{InputBatch, Meter, OnFault, ProcessorId, ProcessorNode, Site, Stop};
 pub use topology::explain::Explanation;
+pub use topology::limits::Limits;
 pub use topology::operator::Function;
 pub use topology::plan::BuildError;
 pub use topology::sink::{Sink, SinkConnection, SinkError, SinkSource};

@@ -57,6 +57,7 @@ mod store_request;
 mod table_repair;
 mod task_manager;
 pub(crate) mod task_status;
+mod throttle;
 pub(crate) mod waits;
 mod why;
 

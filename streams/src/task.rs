@@ -28,10 +28,9 @@ use crate::state::store::StateStore;
 use crate::state::timers::Timer;
 use crate::task::outcome::{InputRecord, Outcome};
 use crate::task::outputs::Outputs;
+use crate::task::outputs::failures::{Failures, take_failure};
 use crate::task::outputs::traced::NextId;
-use crate::task::processor::{
-    Fault, FaultCause, InputBatch, Meter, Policy, Rest, Run, Stage, Stop, TaskContext,
-};
+use crate::task::processor::{InputBatch, Meter, Rest, Run, Stage, Stop, TaskContext};
 use crate::task::time::InputTime;
 
 pub(crate) mod chain;
@@ -53,9 +52,6 @@ const FIRED_MAX: usize = 1000;
 pub struct StreamTask {
     inputs: Vec<Input>,
     outputs: Outputs,
-    policy: Policy,
-    /// Counts faults. The stages count everything else.
-    meters: Vec<Meter>,
     stop: Option<Stop>,
     step_bytes_max: usize,
     /// One per input, while the task has a turn: notes what is being processed, in case the process crashes.
@@ -90,15 +86,9 @@ impl Input {
 }
 
 impl StreamTask {
-    pub(crate) fn new(
-        inputs: Vec<Input>,
-        outputs: Outputs,
-        policy: Policy,
-        node_count: usize,
-    ) -> Self {
-        let meters = vec![Meter::default(); node_count];
+    pub(crate) fn new(inputs: Vec<Input>, outputs: Outputs) -> Self {
         let (stop, step_bytes_max, notes) = (None, usize::MAX, Vec::new());
-        Self { inputs, outputs, policy, meters, stop, step_bytes_max, notes }
+        Self { inputs, outputs, stop, step_bytes_max, notes }
     }
 
     /// Does some work with crash notes: see [`crate::crash_notes`].
@@ -271,12 +261,12 @@ impl StreamTask {
         payload: &[u8],
         until: Timestamp,
     ) -> Option<Rest> {
-        let Self { inputs, outputs, policy, meters, stop, step_bytes_max, notes } = self;
+        let Self { inputs, outputs, stop, step_bytes_max, notes } = self;
         let Input { source, position, stages, time, .. } = &mut inputs[input];
         let mut notes = notes.get_mut(input);
         let has_watermarks = outputs.repartition_inputs.iter().any(|input| input.source == *source);
         let mut run = |stage: &mut dyn Stage, batch: &InputBatch<'_>, from, is_first| {
-            let mut run = Run::new(outputs, meters, policy, from);
+            let mut run = Run::new(outputs, from);
             (run.until, run.bytes_max) = (until, *step_bytes_max);
             (run.has_watermarks, run.is_first) = (has_watermarks, is_first);
             (run.input, run.time) = (input, *time);
@@ -385,9 +375,10 @@ impl StreamTask {
 
     /// Runs a timer. Returns whether it belongs to one of the operators.
     fn on_timer(&mut self, timer: Timer<'_>, may_run: bool) -> bool {
-        let Self { inputs, outputs, policy, meters, .. } = self;
+        let Self { inputs, outputs, .. } = self;
         // Call the operator in any case: it may hold something that only this timer releases.
         outputs.is_refused = !may_run;
+        take_failure();
         let Some(Input { source, position, .. }) = inputs.first() else { return false };
         let (source, offset) = (source.clone(), *position);
         let origin = RawRecord {
@@ -401,21 +392,23 @@ impl StreamTask {
         for stage in inputs.iter_mut().flat_map(|input| &mut input.stages) {
             let mut cx = TaskContext { origin, outputs };
             let fired = catch_unwind(AssertUnwindSafe(|| stage.on_timer(timer, &mut cx)));
-            let (node, reason) = match fired {
+            let fault = match fired {
                 Ok(Ok(true)) => return true,
                 Ok(Ok(false)) => continue,
-                Ok(Err(Fault { node, cause: FaultCause::Panicked })) => {
-                    (node, format!("panic: {}", outputs.panic.take().unwrap_or_default()))
+                Ok(Err(fault)) => fault,
+                Err(panic) => {
+                    outputs.failures.of_closure(stage.node(), panic_reason(panic.as_ref()))
                 }
-                Ok(Err(fault)) => (fault.node, fault.cause.to_string()),
-                Err(panic) => (stage.node(), format!("panic: {}", panic_message(panic.as_ref()))),
             };
-            let failed = outputs.failed.take();
-            let (key, value) = failed.as_ref().map_or((None, None), |(k, v)| (Some(k), v.as_ref()));
-            let record = origin.with(key.map(AsRef::as_ref), value.map(AsRef::as_ref));
-            let mut run = Run::new(outputs, meters, policy, offset);
-            run.fail(&record, node, &reason);
-            self.stop = run.stop;
+            self.stop = Failures::with_emitted(
+                outputs,
+                (origin, fault.cause),
+                |outputs, record, reason| {
+                    let mut run = Run::new(outputs, offset);
+                    run.fail(record, fault.node, reason);
+                    run.stop
+                },
+            );
             return true;
         }
         false
@@ -597,24 +590,29 @@ impl StreamTask {
         for stage in self.inputs.iter_mut().flat_map(|input| &mut input.stages) {
             stage.report(meters);
         }
-        for (meter, sum) in self.meters.iter_mut().zip(meters) {
-            meter.drain_to(sum);
-        }
+        self.outputs.failures.report(meters);
     }
 }
 
 /// Runs a batch through a stage. If a record panics, it fails and the rest continue.
 fn run_stage(stage: &mut dyn Stage, batch: &InputBatch<'_>, run: &mut Run<'_>) {
+    // Code outside of a task may have left one in this thread.
+    take_failure();
     while let Err(panic) = catch_unwind(AssertUnwindSafe(|| stage.run(batch, run))) {
         let is_current = |record: &RawRecord<'_>| record.offset == run.current;
         let record = batch.records().map_while(Result::ok).find(is_current);
         let record = record.expect("the record that panicked was read from this batch");
-        run.fail(&record, stage.node(), &format!("panic: {}", panic_message(panic.as_ref())));
+        run.fail(&record, stage.node(), &panic_reason(panic.as_ref()));
         run.from = run.current + 1;
         if run.stop.is_some() {
             return;
         }
     }
+}
+
+/// Why a closure that has panicked fails its record. It may have given a reason before.
+pub(crate) fn panic_reason(panic: &(dyn std::any::Any + Send)) -> String {
+    take_failure().unwrap_or_else(|| format!("panic: {}", panic_message(panic)))
 }
 
 pub(crate) fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {

@@ -2,7 +2,6 @@
 //! once, checked when it is built, and run by as many tasks as its topics have partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::Location;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -15,20 +14,23 @@ use crate::state::schema::{self, ExpectedStores, StoreSchemas};
 use crate::state::timers::Timer;
 use crate::task::chain::{Head, Root, Running};
 use crate::task::outputs::Outputs;
+use crate::task::outputs::failures::{Policy, Seal};
 use crate::task::placement::{self, ByKey};
 use crate::task::processor::{
-    Entry, Fault, InputBatch, Meter, OnFault, Policy, ProcessorId, ProcessorNode, Run, Stage,
+    Entry, Fault, InputBatch, Meter, OnFault, ProcessorId, ProcessorNode, Run, Site, Stage,
     TaskContext,
 };
 use crate::task::time::InputTime;
 use crate::task::{Input, StreamTask};
 use crate::topology::explain::Explanation;
+use crate::topology::limits::Limits;
 use crate::topology::plan::{BuildError, Plan, PlanNode, Store};
 use crate::topology::sink::SinkNode;
 use crate::topology::stream::Stream;
 use crate::topology::timing::Timing;
 
 pub(crate) mod explain;
+pub(crate) mod limits;
 pub(crate) mod operator;
 pub(crate) mod plan;
 pub(crate) mod sink;
@@ -54,6 +56,7 @@ pub(crate) mod timing;
 pub struct Topology {
     pub(crate) plan: Arc<Mutex<Plan>>,
     on_fault: OnFault,
+    limits: Limits,
     is_at_least_once: bool,
     forgotten: BTreeSet<String>,
 }
@@ -65,6 +68,8 @@ pub struct Program {
     sources: Vec<Source>,
     pub(crate) sinks: Vec<SinkNode>,
     pub(crate) on_fault: OnFault,
+    pub(crate) limits: Limits,
+    seal: Option<Seal>,
     is_at_least_once: bool,
     forgotten: BTreeSet<String>,
     has_state: bool,
@@ -121,13 +126,20 @@ impl Topology {
     /// An empty topology. Its name is also the consumer group for its offsets.
     #[track_caller]
     pub fn new(name: &str) -> Self {
-        let plan = Plan::new(name, Location::caller());
+        let plan = Plan::new(name, Site::caller());
         let (plan, on_fault) = (Arc::new(Mutex::new(plan)), OnFault::default());
-        Self { plan, on_fault, is_at_least_once: false, forgotten: BTreeSet::new() }
+        Self {
+            plan,
+            on_fault,
+            limits: Limits::default(),
+            is_at_least_once: false,
+            forgotten: BTreeSet::new(),
+        }
     }
 
-    /// Sets what to do with records that fail: those that an operator cannot read in its format, and those
-    /// for which the user's code panics.
+    /// Sets what to do with records that fail: those that an operator cannot read in its format, those
+    /// beyond a limit, and those for which the user's code panics or calls
+    /// [`fail_record`](crate::fail_record).
     #[must_use]
     pub fn on_fault(mut self, on_fault: OnFault) -> Self {
         self.on_fault = on_fault;
@@ -152,6 +164,16 @@ impl Topology {
     pub fn forget(mut self, store: &str) -> Self {
         self.forgotten.insert(store.to_owned());
         self
+    }
+
+    /// For a topology that is made from a text: sets the place in it of the nodes that are added from now on.
+    /// Errors and [`explain`](Topology::explain) show that instead of a place in the Rust source.
+    pub fn at(&self, line: u32, column: u32) {
+        let mut plan = self.plan.lock();
+        if plan.nodes.is_empty() {
+            plan.site = Site::Text { line, column };
+        }
+        plan.text_site = Some(Site::Text { line, column });
     }
 
     /// Reads a topic, with keys and values in these formats. Each partition has its own task, which reads it
@@ -194,7 +216,7 @@ impl Topology {
         plan.check()?;
         if let Some(store) = plan.stores.first().filter(|_| self.is_at_least_once) {
             let ProcessorNode { name, site, .. } = &plan.nodes[store.node.0];
-            return Err(BuildError::AtLeastOnce { node: name.clone(), site });
+            return Err(BuildError::AtLeastOnce { node: name.clone(), site: *site });
         }
         let has_state = !plan.stores.is_empty();
         let source = |source: &Source| (source.node, TopicName::new(&source.topic));
@@ -221,6 +243,8 @@ impl Topology {
             sources: std::mem::take(&mut plan.sources),
             sinks: std::mem::take(&mut plan.sinks),
             on_fault: self.on_fault.clone(),
+            limits: self.limits,
+            seal: plan.seal.take(),
             is_at_least_once: self.is_at_least_once,
             forgotten: self.forgotten.clone(),
         })
@@ -236,7 +260,7 @@ pub(crate) fn read_topic<K: Format, V: Format>(
 ) -> Stream<Root<K, V>> {
     let (key, value) = root.formats;
     let formats = Some((K::NAME, V::NAME));
-    let node = ProcessorNode::new("stream", Some(topic), formats, Location::caller());
+    let node = ProcessorNode::new("stream", Some(topic), formats, Site::caller());
     let id = plan.lock().add(node);
     let node = PlanNode { plan: plan.clone(), id };
     node.check_formats(key, value);
@@ -475,12 +499,13 @@ impl Program {
     /// The task that reads `partition` of each of these topics, starting at the given offsets.
     pub fn task(&self, partition: PartitionIndex, inputs: &[(TopicName, Offset)]) -> StreamTask {
         let mut outputs = Outputs::new(self.nodes.clone());
-        let policy = match &self.on_fault {
+        outputs.failures.policy = match &self.on_fault {
             OnFault::Stop => Policy::Stop,
             OnFault::Skip => Policy::Skip,
             OnFault::DeadLetter(topic) => Policy::DeadLetter(outputs.open(topic)),
         };
-        outputs.stops_on_fault = policy == Policy::Stop;
+        outputs.failures.seal.clone_from(&self.seal);
+        outputs.failures.state_bytes_max = self.limits.task_state_bytes;
         outputs.placement.nodes = self.by_key.clone();
         let mut input = |(at, (topic, position)): (usize, &(TopicName, Offset))| {
             let (time, clocks) = (self.input_time(topic), outputs.clocks.count());
@@ -499,7 +524,7 @@ impl Program {
             Input::new(source, *position, stages, time)
         };
         let inputs = inputs.iter().enumerate().map(&mut input).collect();
-        StreamTask::new(inputs, outputs, policy, self.nodes.len())
+        StreamTask::new(inputs, outputs)
     }
 }
 

@@ -1,6 +1,8 @@
 //! What a statement can name.
 
-use vltava_streams::Keys;
+use std::sync::Arc;
+
+use vltava_streams::{Keys, Sink};
 
 /// The part of a cluster that the author of a statement may see.
 pub trait Catalog {
@@ -12,6 +14,23 @@ pub trait Catalog {
 
     /// The keys for sealed fields that are stored under this name, or why they cannot be used.
     fn keys(&self, secret: &str) -> Result<Keys, String>;
+
+    /// The sink for a table of the database whose address is stored under this name, or why it cannot be
+    /// used. It must not connect.
+    fn database(&self, secret: &str, _: &DatabaseTable) -> Result<Arc<dyn Sink>, String> {
+        Err(format!("there is no secret {secret}"))
+    }
+}
+
+/// A table of a database that a statement keeps up to date.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DatabaseTable {
+    /// Its name.
+    pub name: String,
+    /// The column for the keys of the records.
+    pub key: String,
+    /// The other columns, each for the field of the same name.
+    pub columns: Vec<String>,
 }
 
 /// What a statement needs to know of a topic.

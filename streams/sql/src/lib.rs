@@ -28,5 +28,5 @@ pub mod ast;
 mod catalog;
 mod error;
 
-pub use catalog::{Catalog, TopicInfo};
+pub use catalog::{Catalog, DatabaseTable, TopicInfo};
 pub use error::{Span, SqlError};

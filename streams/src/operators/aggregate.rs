@@ -1,38 +1,16 @@
 //! Keeps one value per key and emits it after each change.
 
-use std::time::Duration;
-
-use vltava_protocol::ids::Timestamp;
-
+use super::expiry::{Expiry, Store};
 use super::{Function, Next, Operator, Then};
 use crate::buffer::Buffer;
 use crate::format::{Format, Int64, int64};
 use crate::record::Record;
-use crate::state::changelog::{number, store_prefix, times_prefix};
+use crate::state::changelog::store_prefix;
 use crate::state::timers::Timer;
 use crate::task::chain::{Chain, Root};
 use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::topology::stream::Stream;
-use crate::windows::millis;
-
-/// A store's name, and how long it keeps a key.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Store {
-    name: String,
-    lives_ms: Option<i64>,
-}
-
-/// A store whose keys expire when no record has arrived for `time`.
-pub fn expiring(name: &str, time: Duration) -> Store {
-    Store { name: name.to_owned(), lives_ms: Some(millis(time)) }
-}
-
-impl From<&str> for Store {
-    fn from(name: &str) -> Self {
-        Self { name: name.to_owned(), lives_ms: None }
-    }
-}
 
 impl<C: Chain> Stream<C> {
     /// Keeps one value per key. For each record, `update` gets the key's current value, if there is one, and
@@ -40,8 +18,8 @@ impl<C: Chain> Stream<C> {
     /// null if `value` has a view for it.
     ///
     /// `store` names the store permanently: under another name, the state starts empty. Keys expire only in
-    /// an [`expiring`] store. Records with equal keys must be in one partition of the source, which is where
-    /// producers put them. A record without a key fails.
+    /// an [`expiring`](crate::expiring) store. Records with equal keys must be in one partition of the
+    /// source, which is where producers put them. A record without a key fails.
     #[track_caller]
     pub fn aggregate<V, F>(
         self,
@@ -123,10 +101,8 @@ impl<C: Chain> Stream<C> {
 pub struct Aggregate<V, F> {
     value: V,
     update: F,
-    store: Store,
+    expiry: Expiry,
     prefix: Vec<u8>,
-    /// The prefix of the rows with the time of each key's last record, if keys expire.
-    times: Vec<u8>,
     key: Vec<u8>,
     before: Vec<u8>,
     after: Buffer,
@@ -137,25 +113,11 @@ impl<V, F> Aggregate<V, F> {
         Self {
             value,
             update,
-            store,
+            expiry: Expiry::new(store),
             prefix: Vec::new(),
-            times: Vec::new(),
             key: Vec::new(),
             before: Vec::new(),
             after: Buffer::default(),
-        }
-    }
-
-    /// Updates the time of the key's last record.
-    fn touch(&self, outputs: &mut Outputs, key: &[u8], at: i64) {
-        let Some(lives) = self.store.lives_ms else { return };
-        let row = [&self.times, key].concat();
-        let known = outputs.state.get(&row).map(|_| number(&outputs.state, &row));
-        let last = known.map_or(at, |known| known.max(at));
-        outputs.state.put(&row, Some(&last.to_be_bytes()));
-        // If the old time has expired, its timer is gone.
-        if known.is_none_or(|known| known.saturating_add(lives) <= outputs.time.0) {
-            outputs.state.set_timer(Timestamp(last.saturating_add(lives)), &self.times, key);
         }
     }
 }
@@ -172,8 +134,8 @@ where
     }
 
     fn init(&mut self, _: &mut Outputs) {
-        self.prefix = store_prefix(&self.store.name);
-        self.times = times_prefix(&self.store.name);
+        self.prefix = store_prefix(&self.expiry.store.name);
+        self.expiry.init();
     }
 
     fn process<N: Processor<K, V2>>(
@@ -195,9 +157,7 @@ where
         self.after.clear();
         (self.update)(before.map_err(|it| next.fault(it))?, record.shorten(), &mut self.after);
         rows.put(&self.key, self.after.get());
-        // A record can arrive long after its own timestamp: from a window, or late.
-        let now = cx.outputs.time_at(record.timestamp());
-        self.touch(cx.outputs, key, now.max(record.timestamp()).0);
+        self.expiry.touch(cx.outputs, key, record.timestamp());
         let bytes = self.after.get();
         let value = match (self.value.view(bytes), bytes) {
             (Ok(value), _) => value,
@@ -214,16 +174,8 @@ where
         _: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        let (Some(key), Some(lives)) = (timer.of(&self.times), self.store.lives_ms) else {
-            return Ok(false);
-        };
-        let row = [&self.times, key].concat();
-        let due = number(&cx.outputs.state, &row).saturating_add(lives);
-        if due > cx.outputs.time.0 {
-            // A newer record has arrived.
-            cx.outputs.state.set_timer(Timestamp(due), &self.times, key);
-        } else {
-            cx.outputs.state.put(&row, None);
+        let Some(key) = self.expiry.key_of(timer) else { return Ok(false) };
+        if self.expiry.on_timer(cx.outputs, key) {
             cx.outputs.state.put(&[&self.prefix, key].concat(), None);
         }
         Ok(true)

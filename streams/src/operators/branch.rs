@@ -54,7 +54,7 @@ where
         self.meter.count(&record.raw());
         let scope = cx.outputs.enter(self.node);
         let next = if (self.predicate)(record) { &mut self.accepted } else { &mut self.others };
-        let done = next.process(record, cx);
+        let done = cx.outputs.checked(self.node, Ok(())).and_then(|()| next.process(record, cx));
         cx.outputs.leave(scope);
         done
     }

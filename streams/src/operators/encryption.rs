@@ -25,6 +25,7 @@ use sonic_rs::LazyValue;
 use crate::buffer::Buffer;
 use crate::format::json::Json;
 use crate::operators::Reject;
+use crate::topology::Topology;
 
 const SEALED: &str = "enc:1:";
 const TOKEN: &str = "tok:1:";
@@ -85,6 +86,12 @@ impl Keys {
         let payload = Payload { msg: text.as_bytes(), aad: head.as_bytes() };
         let sealed = key.cipher.encrypt(&nonce, payload).expect("no field has 64 GiB");
         head + &BASE64_URL_SAFE_NO_PAD.encode([&nonce[..], &sealed].concat())
+    }
+
+    /// Encrypts the whole value of a record that has failed or was rejected, unless it is encrypted already.
+    pub(super) fn seal_record(&self, value: &[u8]) -> Option<String> {
+        let text = String::from_utf8_lossy(value);
+        self.open(&text).is_none().then(|| self.seal("record", &text))
     }
 
     /// The token of a text: equal for equal text, purpose and key.
@@ -189,6 +196,17 @@ impl Keys {
             return Cow::Borrowed(text);
         }
         Cow::Owned(revealed + rest)
+    }
+}
+
+impl Topology {
+    /// Encrypts the whole value of every record that its operators write with a reason: dead letters, and
+    /// rejected and late records. See [`Tried::seal_rejects`](crate::Tried::seal_rejects).
+    #[must_use]
+    pub fn seal_dead_letters(self, keys: &Keys) -> Self {
+        let keys = keys.clone();
+        self.plan.lock().seal = Some(Arc::new(move |value| keys.seal_record(value)));
+        self
     }
 }
 

@@ -10,7 +10,7 @@ use crate::topology::stream::Stream;
 
 impl<C: Chain> Stream<C> {
     /// Writes any number of records for each record. They are emitted in order, with the timestamp and the
-    /// headers of the original.
+    /// headers of the original unless the closure sets others: see [`Emitter`].
     #[track_caller]
     pub fn flat_map<K, V, F>(self, formats: (K, V), write: F) -> Stream<Then<C, FlatMap<K, V, F>>>
     where
@@ -49,10 +49,6 @@ where
     ) -> Result<(), Fault> {
         self.emitter.clear();
         (self.write)(record, &mut self.emitter);
-        for (key, value) in self.emitter.records() {
-            let raw = record.raw().with(key, value);
-            next.process(next.record(self.formats, raw)?, cx)?;
-        }
-        Ok(())
+        next.process_all(self.formats, &mut self.emitter, record.raw(), cx)
     }
 }

@@ -401,7 +401,6 @@ where
         } else if is_due {
             rows.put(&waiting, None);
         }
-        let mut fault = None;
         for (left, kept) in &referring {
             let Some((change, value)) = kept.split_first_chunk() else { continue };
             let left = (&left[..], i64::from_be_bytes(*change));
@@ -410,19 +409,12 @@ where
                 self.0.pass_on(left, both, next, (changed, cx))?;
                 continue;
             }
-            // A savepoint per result: if one fails, the others stay. They could not be computed again.
             cx.outputs.savepoint();
             let done = next
                 .attempt(changed, cx, |next, cx| self.0.pass_on(left, both, next, (changed, cx)));
-            if let Err(failed) = done {
-                if cx.outputs.stops_on_fault {
-                    return Err(failed);
-                }
-                cx.outputs.roll_back();
-                fault = Some(failed);
-            }
+            cx.settle(done)?;
         }
-        cx.outputs.fail_after_savepoint(fault)
+        Ok(())
     }
 }
 

@@ -181,19 +181,13 @@ impl Results {
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
-        let mut fault = None;
         for (key, value) in self.0.records() {
             cx.outputs.savepoint();
             let record = next.record((utf8(), json()), raw.with(key, value));
-            if let Err(failed) = record.and_then(|record| next.process_due(record, cx)) {
-                if cx.outputs.stops_on_fault {
-                    return Err(failed);
-                }
-                cx.outputs.roll_back();
-                fault = Some(failed);
-            }
+            let done = record.and_then(|record| next.process_due(record, cx));
+            cx.settle(done)?;
         }
-        cx.outputs.fail_after_savepoint(fault)
+        Ok(())
     }
 }
 

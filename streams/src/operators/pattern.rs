@@ -24,7 +24,7 @@ use crate::topology::stream::Stream;
 
 mod search;
 
-use search::{Half, Outcome, Search, Writers};
+use search::{Half, Outcome, Search, Writers, Written};
 
 /// The most bytes kept per record.
 const KEPT_BYTES_MAX: usize = 64 << 10;
@@ -46,6 +46,10 @@ impl<C: Chain> Stream<C> {
     /// After a match, the next one starts after it: see [`Pattern::after_match`]. `store` names the store,
     /// as in [`Stream::aggregate`]. If the program's pattern has changed, partial matches of the old one are
     /// dropped and counted as rejects.
+    ///
+    /// If a closure calls [`fail_record`](crate::fail_record), the cause may be a record that a partial match
+    /// has taken long ago. So nothing is rolled back, or that one would fail all later records of its key.
+    /// Instead, the condition is false and the record is a dead letter; or the match is one, without a value.
     ///
     /// ```
     /// use std::time::Duration;
@@ -242,6 +246,9 @@ where
         let mut writers = writers(&mut self.write, self.half.as_ref());
         search.expire(&cx.outputs.state, raw.timestamp.0, &mut writers);
         search.meet(&cx.outputs.state, record, &mut writers).map_err(|cause| next.fault(cause))?;
+        if let Some(reason) = search.failure.take() {
+            cx.outputs.fail_part(&raw, next.node, reason)?;
+        }
         let outcomes = std::mem::take(&mut search.outcomes);
         self.close(&key_prefix, key, search, cx.outputs);
         self.pass_on(key, outcomes, next, cx, is_due)
@@ -256,14 +263,18 @@ where
         cx: &mut TaskContext<'_>,
         is_due: bool,
     ) -> Result<(), Fault> {
-        let (mut headers, mut fault) = (Vec::new(), None);
+        let mut headers = Vec::new();
         for outcome in outcomes {
-            let Outcome { at, window, value, reason } = outcome;
+            let Outcome { at, written: Written { window, value, failure }, reason } = outcome;
             let raw = RawRecord { timestamp: Timestamp(at), ..cx.origin };
             let raw = raw.with(Some(key), value.as_deref());
             if is_due {
-                // A savepoint per match: if one fails, the others stay. They could not be found again.
                 cx.outputs.savepoint();
+            }
+            if let Some(failure) = failure {
+                let raw = RawRecord { value: None, headers: window.write(&mut headers), ..raw };
+                cx.outputs.fail_part(&raw, next.node, failure)?;
+                continue;
             }
             if let Some(reason) = reason {
                 next.meter.rejects += 1;
@@ -281,15 +292,10 @@ where
                 next.process(record?, cx)?;
                 continue;
             }
-            if let Err(failed) = record.and_then(|record| next.process_due(record, cx)) {
-                if cx.outputs.stops_on_fault {
-                    return Err(failed);
-                }
-                cx.outputs.roll_back();
-                fault = Some(failed);
-            }
+            let done = record.and_then(|record| next.process_due(record, cx));
+            cx.settle(done)?;
         }
-        cx.outputs.fail_after_savepoint(fault)
+        Ok(())
     }
 }
 
@@ -377,7 +383,7 @@ where
         }
         if let Some(panic) = panic {
             cx.outputs.savepoint();
-            cx.outputs.failed = Some((key.to_vec(), None));
+            cx.outputs.failures.emitted = Some((key.to_vec(), None));
             resume_unwind(panic);
         }
         done?;

@@ -172,24 +172,17 @@ impl<K0: Format, K: Format, V: Format, S: Format, F> Process<K0, K, V, S, F> {
         cx: &mut TaskContext<'_>,
         is_due: bool,
     ) -> Result<(), Fault> {
-        let mut fault = None;
         for (key, value) in self.work.emitter.records() {
             let record = next.record(self.formats, raw.with(key, value));
             if !is_due {
                 next.process(record?, cx)?;
                 continue;
             }
-            // A savepoint per record: if one fails, the others stay. They could not be written again.
             cx.outputs.savepoint();
-            if let Err(failed) = record.and_then(|record| next.process_due(record, cx)) {
-                if cx.outputs.stops_on_fault {
-                    return Err(failed);
-                }
-                cx.outputs.roll_back();
-                fault = Some(failed);
-            }
+            let done = record.and_then(|record| next.process_due(record, cx));
+            cx.settle(done)?;
         }
-        cx.outputs.fail_after_savepoint(fault)
+        Ok(())
     }
 }
 

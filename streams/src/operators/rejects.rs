@@ -130,10 +130,8 @@ impl Rejects {
     ) {
         next.meter.rejects += 1;
         let Some(output) = output.or(self.output) else { return };
-        let sealed = self.keys.as_ref().zip(cx.origin.value).and_then(|(keys, value)| {
-            let text = String::from_utf8_lossy(value);
-            keys.open(&text).is_none().then(|| keys.seal("record", &text))
-        });
+        let value = self.keys.as_ref().zip(cx.origin.value);
+        let sealed = value.and_then(|(keys, value)| keys.seal_record(value));
         let sealed = sealed.as_deref().map(str::as_bytes);
         let letter = cx.origin.with(cx.origin.key, sealed.or(cx.origin.value));
         cx.outputs.write_dead_letter(output, &letter, next.node, reason);

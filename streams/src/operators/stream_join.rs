@@ -17,7 +17,7 @@ use crate::state::store::StateStore;
 use crate::state::timers::{Timer, from_ordered, ordered};
 use crate::task::chain::{Chain, Root};
 use crate::task::outcome::EffectKind;
-use crate::task::processor::{Fault, Processor, TaskContext};
+use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::topology::stream::Stream;
 use crate::windows::millis;
 
@@ -28,11 +28,15 @@ pub struct JoinWindow {
     before: i64,
     after: i64,
     grace: i64,
+    matches_max: u32,
 }
+
+/// The most matches of one record. Their places must fit into one entry of the changelog.
+const MATCHES_MAX: u32 = 1_000_000;
 
 /// Joins records that are at most `time` apart, in either direction.
 pub fn within(time: Duration) -> JoinWindow {
-    JoinWindow { before: millis(time), after: millis(time), grace: 0 }
+    JoinWindow { before: millis(time), after: millis(time), grace: 0, matches_max: MATCHES_MAX }
 }
 
 impl JoinWindow {
@@ -52,6 +56,14 @@ impl JoinWindow {
     #[must_use]
     pub fn grace(self, grace: Duration) -> Self {
         Self { grace: millis(grace), ..self }
+    }
+
+    /// The most records of the other stream that one record may match when it arrives: up to 1,000,000,
+    /// which is the default. A record with more fails, and is not kept: see
+    /// [`on_fault`](crate::Topology::on_fault). This limits what a hot key costs, such as that of all guests.
+    #[must_use]
+    pub fn most(self, matches: u32) -> Self {
+        Self { matches_max: matches.min(MATCHES_MAX), ..self }
     }
 
     /// How much older and how much newer the matches of a record on this side may be.
@@ -287,7 +299,7 @@ where
         is_due: bool,
     ) -> Result<(), Fault> {
         let (Some(key), Some(value)) = (raw.key, raw.value) else { return Ok(()) };
-        let (mut row, mut fault) = (self.row(1 - side, key, 0, 0), None);
+        let mut row = self.row(1 - side, key, 0, 0);
         let end = row.len() - PLACE_BYTES;
         for place in places {
             row[end..].copy_from_slice(place);
@@ -299,26 +311,17 @@ where
             }
             let at = place.first_chunk().map_or(0, |time| from_ordered(*time));
             let raw = RawRecord { timestamp: raw.timestamp.max(Timestamp(at)), ..raw };
-            if is_due {
-                // A savepoint per pair: if one fails, the others stay. They could not be joined again.
-                cx.outputs.savepoint();
-            }
             let both = (value, other.get(1..));
-            let done = if is_due {
-                next.attempt(raw, cx, |next, cx| self.pass_on(side, raw, both, next, cx, true))
-            } else {
-                self.pass_on(side, raw, both, next, cx, false)
-            };
-            match done {
-                Err(failed) if !is_due || cx.outputs.stops_on_fault => return Err(failed),
-                Err(failed) => {
-                    cx.outputs.roll_back();
-                    fault = Some(failed);
-                }
-                Ok(()) => {}
+            if !is_due {
+                self.pass_on(side, raw, both, next, cx, false)?;
+                continue;
             }
+            cx.outputs.savepoint();
+            let done =
+                next.attempt(raw, cx, |next, cx| self.pass_on(side, raw, both, next, cx, true));
+            cx.settle(done)?;
         }
-        cx.outputs.fail_after_savepoint(fault)
+        Ok(())
     }
 
     /// Postpones matches until this record is done, piece by piece.
@@ -459,7 +462,11 @@ where
         let rows = &mut cx.outputs.state;
         let first = self.row(1 - side, key, at.saturating_sub(older), 0);
         let last = self.row(1 - side, key, at.saturating_add(newer), u32::MAX);
-        let met = in_pieces(rows.between(&first, &last), value.len());
+        let most = self.window.matches_max;
+        let met = in_pieces(rows.between(&first, &last).take(most as usize + 1), value.len());
+        if met.iter().map(Vec::len).sum::<usize>() > most as usize {
+            return Err(next.fault(FaultCause::TooManyMatches(most)));
+        }
         let ends = Timestamp(self.window.ends(side, at).saturating_add(self.delay_ms));
         if ends > cx.outputs.time {
             let number = self.next_number(rows, side, key, at);

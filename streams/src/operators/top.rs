@@ -1,12 +1,13 @@
 //! Ranks the items of each key and emits the greatest.
 
+use super::expiry::{Expiry, Store};
 use super::{Function, Next, Operator};
 use crate::buffer::Buffer;
 use crate::format::Format;
 use crate::record::Record;
 use crate::state::changelog::store_prefix;
 use crate::state::store::StateStore;
-use crate::state::timers::{from_ordered, ordered};
+use crate::state::timers::{Timer, from_ordered, ordered};
 use crate::task::chain::Chain;
 use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
@@ -14,6 +15,8 @@ use crate::topology::stream::Stream;
 
 /// The most items emitted per key.
 const COUNT_MAX: usize = 1000;
+/// The most rows of an expired key that are removed at once.
+const REMOVED_MAX: usize = 2000;
 
 impl<C: Chain> Stream<C> {
     /// Ranks items within each key. `rank` returns the rank of a record's item, and writes the item's id. A
@@ -22,33 +25,36 @@ impl<C: Chain> Stream<C> {
     /// record's value.
     ///
     /// All items are kept, so the next one moves up when one falls. `store` names the store, as in
-    /// [`Stream::aggregate`].
+    /// [`Stream::aggregate`]. If it is [`expiring`](crate::expiring), all items of a key expire together.
     #[track_caller]
-    pub fn top<V, R, F>(
+    pub fn top<S, V, R, F>(
         self,
-        store: &str,
+        store: S,
         count: usize,
         rank: R,
         value: V,
         write: F,
-    ) -> Stream<impl Chain<Key = C::Key, Value = V> + use<C, V, R, F>>
+    ) -> Stream<impl Chain<Key = C::Key, Value = V> + use<C, S, V, R, F>>
     where
+        S: Into<Store>,
         V: Format,
         R: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut Buffer) -> i64 + Function,
         F: for<'a> FnMut(&[(i64, <C::Value as Format>::View<'a>)], &mut Buffer) + Function,
     {
+        let store = store.into();
+        let name = store.name.clone();
         let operator = Top {
             thing: self.chain.formats().1,
             count: count.min(COUNT_MAX),
             rank,
             value,
             write,
-            store: store.to_owned(),
+            expiry: Expiry::new(store),
             prefix: Vec::new(),
             id: Buffer::default(),
             out: Buffer::default(),
         };
-        self.then("top", operator).keeping_values(store, C::Value::NAME)
+        self.then("top", operator).keeping_values(&name, C::Value::NAME)
     }
 }
 
@@ -63,7 +69,7 @@ struct Top<T, V, R, F> {
     rank: R,
     value: V,
     write: F,
-    store: String,
+    expiry: Expiry,
     prefix: Vec<u8>,
     id: Buffer,
     out: Buffer,
@@ -73,6 +79,21 @@ impl<T, V, R, F> Top<T, V, R, F> {
     /// The prefix of a key's rows.
     fn of(&self, part: u8, key: &[u8]) -> Vec<u8> {
         [&self.prefix, &[part][..], &(key.len() as u32).to_be_bytes(), key].concat()
+    }
+
+    /// Removes some rows of an expired key. A timer continues with the others before the next record.
+    fn remove_some(&self, outputs: &mut Outputs, key: &[u8]) {
+        let mut gone: Vec<Vec<u8>> = Vec::new();
+        for prefix in [self.of(0, key), self.of(1, key)] {
+            let rows = outputs.state.at(&prefix).take(REMOVED_MAX - gone.len());
+            gone.extend(rows.map(|(rest, _)| [&prefix, rest].concat()));
+        }
+        for row in &gone {
+            outputs.state.put(row, None);
+        }
+        if gone.len() == REMOVED_MAX {
+            outputs.state.set_timer(outputs.time, &self.prefix, key);
+        }
     }
 
     /// The rows of a key's greatest items.
@@ -97,7 +118,8 @@ where
     }
 
     fn init(&mut self, _: &mut Outputs) {
-        self.prefix = store_prefix(&self.store);
+        self.prefix = store_prefix(&self.expiry.store.name);
+        self.expiry.init();
     }
 
     fn process<N: Processor<K, V>>(
@@ -113,6 +135,7 @@ where
         let rank = (self.rank)(record.shorten(), &mut self.id).min(i64::MAX - 1);
         let id = self.id.get().unwrap_or_default();
         let before = self.greatest(&cx.outputs.state, key);
+        self.expiry.touch(cx.outputs, key, raw.timestamp);
         let rows = &mut cx.outputs.state;
         let (thing, ranked) = ([&self.of(0, key), id].concat(), self.of(1, key));
         if let Some(old) = rows.get(&thing).map(<[u8]>::to_vec) {
@@ -141,5 +164,19 @@ where
         }
         let value = self.value.view(bytes).map_err(|malformed| next.fault(malformed))?;
         next.process(record.shorten().with_value(value, bytes), cx)
+    }
+
+    fn on_timer<N: Processor<K, V>>(
+        &mut self,
+        timer: Timer<'_>,
+        _: &mut Next<'_, N>,
+        cx: &mut TaskContext<'_>,
+    ) -> Result<bool, Fault> {
+        let expiring = self.expiry.key_of(timer);
+        let Some(key) = expiring.or_else(|| timer.of(&self.prefix)) else { return Ok(false) };
+        if expiring.is_none() || self.expiry.on_timer(cx.outputs, key) {
+            self.remove_some(cx.outputs, key);
+        }
+        Ok(true)
     }
 }

@@ -50,6 +50,16 @@ impl<'a, V: Format> Seen<'a, V> {
         all.into_iter().rev()
     }
 
+    /// The records of all steps, the newest first, each with the name of its step.
+    pub fn backwards(self) -> impl Iterator<Item = (&'a str, Taken<'a, V>)> + use<'a, V> {
+        self.was_used.set(true);
+        self.chain.newest_first().filter_map(move |(_, node)| {
+            let taken =
+                Taken { value: self.value.view(node.kept).ok()?, timestamp: Timestamp(node.at) };
+            Some((self.names.get(usize::from(node.name))?.as_str(), taken))
+        })
+    }
+
     fn newest_first(self, step: &str) -> impl Iterator<Item = Taken<'a, V>> + use<'a, V> {
         self.was_used.set(true);
         let name = self.names.iter().position(|name| name == step);

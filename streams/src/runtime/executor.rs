@@ -79,6 +79,8 @@ pub(crate) struct TaskExecutor {
     /// Its last read has failed.
     is_unreadable: bool,
     wait_schedule: WaitSchedule,
+    /// Set while it rests, because the pipeline has used its share of the processor.
+    rests_until: Option<Instant>,
 }
 
 enum InFlight {
@@ -127,6 +129,7 @@ impl TaskExecutor {
             is_replaced: false,
             is_unreadable: false,
             wait_schedule: WaitSchedule::default(),
+            rests_until: None,
         }
     }
 
@@ -152,6 +155,7 @@ impl TaskExecutor {
         }
         let is_held = self.pipeline.is_paused() || self.pipeline.is_ending() || self.is_replaced;
         if is_held
+            || self.rests_until.is_some()
             || self.status.is_stopped()
             || self.in_flight_bytes > self.budget.uncommitted_bytes
         {
@@ -408,6 +412,7 @@ impl TaskExecutor {
             output.map(|batch| Cause::new(WaitReason::Output, &batch.tp, committable)),
             self.task.unknown_topics().next().map(Cause::missing_output),
             is_unreadable.then(|| Cause::new(WaitReason::Unreadable, source, position.0)),
+            self.rests_until.map(|_| Cause::new(WaitReason::CpuLimit, source, 0)),
             Cause::transaction(source, &view, position).filter(|_| !self.pipeline.is_paused()),
         ];
         let is_active = !self.status.is_standby();
@@ -473,13 +478,20 @@ impl Job for TaskExecutor {
         if self.pipeline.is_killed() {
             return Turn::Done;
         }
+        self.rests_until.take_if(|until| *until <= now);
+        let begun = self.pipeline.cpu.begin().filter(|_| self.rests_until.is_none());
         let advanced = self.advance(waker);
+        self.rests_until = self.rests_until.or(self.pipeline.cpu.end(begun, now));
         if self.is_over() {
             return Turn::Done;
         }
         // No waker is called when the offset is committed.
         let handover = self.is_replaced.then(|| now + RETRY);
-        Turn::after(advanced, now, self.report(now).into_iter().chain(handover).min())
+        Turn::after(
+            advanced,
+            now,
+            self.report(now).into_iter().chain(handover).chain(self.rests_until).min(),
+        )
     }
 }
 

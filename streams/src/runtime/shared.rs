@@ -13,6 +13,7 @@ use vltava_protocol::ids::{Timestamp, TopicName, TopicPartition};
 use crate::log_access::LogAccess;
 use crate::runtime::sink_status::SinkTasks;
 use crate::runtime::task_status::TaskStatus;
+use crate::runtime::throttle::CpuShare;
 use crate::runtime::{Job, Spawner};
 use crate::task::StreamTask;
 use crate::task::placement::warn_of_scattered;
@@ -32,6 +33,7 @@ pub(crate) struct Shared {
     access: Arc<dyn LogAccess>,
     tasks: RwLock<Vec<Arc<TaskStatus>>>,
     pub(crate) sinks: SinkTasks,
+    pub(crate) cpu: CpuShare,
     pub(crate) state: Mutex<State>,
     stopped: Condvar,
     pub(crate) wakers: Mutex<Vec<Waker>>,
@@ -93,6 +95,7 @@ impl Shared {
             has_scattered,
         };
         Self {
+            cpu: CpuShare::new(program.limits.cpu_share),
             program,
             access,
             running: AtomicUsize::new(0),

@@ -103,6 +103,8 @@ pub(crate) struct StatefulExecutor {
     /// The source partitions of the tasks that write to its inputs.
     writers: writers::Writers,
     wait_schedule: WaitSchedule,
+    /// Set while it rests, because the pipeline has used its share of the processor.
+    rests_until: Option<Instant>,
     /// The task time in the last entry.
     written_time: Timestamp,
     compactor: ChangelogCompactor,
@@ -168,6 +170,7 @@ impl StatefulExecutor {
             watermarks: WatermarkSchedule::new(),
             writers: writers::Writers::default(),
             wait_schedule: WaitSchedule::default(),
+            rests_until: None,
             written_time: Timestamp::NONE,
             compactor: ChangelogCompactor::default(),
             fired_before: Timestamp::NONE,
@@ -202,6 +205,7 @@ impl StatefulExecutor {
         self.update_committable(failure.is_some());
         self.confirm_reset(waker)?;
         let is_held = self.pipeline.is_paused()
+            || self.rests_until.is_some()
             || self.pipeline.is_ending()
             || self.is_stopped()
             || self.steps.is_full()
@@ -590,7 +594,12 @@ impl Job for StatefulExecutor {
         if self.pipeline.is_killed() {
             return Turn::Done;
         }
+        self.rests_until.take_if(|until| *until <= now);
+        // A restore is not limited.
+        let is_limited = self.replaying.is_none() && self.rests_until.is_none();
+        let begun = self.pipeline.cpu.begin().filter(|_| is_limited);
         let advanced = self.advance(waker);
+        self.rests_until = self.rests_until.or(self.pipeline.cpu.end(begun, now));
         let advanced = self.check_rows().and(advanced);
         self.maintain_checkpoint(waker);
         self.inputs.first().set_kept_bytes(self.task.state().bytes());
@@ -598,7 +607,11 @@ impl Job for StatefulExecutor {
             return Turn::Done;
         }
         let entry_due = self.progress.due().filter(|_| self.leadership.epoch().is_some());
-        Turn::after(advanced, now, self.report().into_iter().chain(entry_due).min())
+        Turn::after(
+            advanced,
+            now,
+            self.report().into_iter().chain(entry_due).chain(self.rests_until).min(),
+        )
     }
 
     #[cfg(test)]

@@ -57,13 +57,15 @@ pub enum WaitReason {
     Coordinator,
     /// It is the changelog from which the task restores its state.
     Restore,
+    /// The task reads it, and rests: see [`Limits::cpu_share`](crate::Limits::cpu_share).
+    CpuLimit,
     /// Another task reads it, and writes to this one. Time does not pass that task.
     Writer,
 }
 
 impl WaitReason {
     /// All reasons.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::NoLeader,
         Self::Unreachable,
         Self::Unreadable,
@@ -74,6 +76,7 @@ impl WaitReason {
         Self::Checkpoint,
         Self::Coordinator,
         Self::Restore,
+        Self::CpuLimit,
         Self::Writer,
     ];
 
@@ -90,6 +93,7 @@ impl WaitReason {
             Self::Checkpoint => "checkpoint",
             Self::Coordinator => "coordinator",
             Self::Restore => "restore",
+            Self::CpuLimit => "cpu_limit",
             Self::Writer => "writer",
         }
     }
@@ -131,6 +135,9 @@ impl fmt::Display for Wait {
                 write!(f, "the coordinator with the offset of {tp} does not respond")
             }
             WaitReason::Restore => write!(f, "state is being restored from {tp}"),
+            WaitReason::CpuLimit => {
+                write!(f, "the pipeline's share of the processor slows the reading of {tp}")
+            }
             WaitReason::Writer => write!(f, "the task that reads {tp} holds back event time"),
         }
     }

@@ -58,6 +58,9 @@ pub(crate) struct StateStore {
     is_timer_removed: bool,
     /// The previous values of the rows that the current record has changed, oldest first.
     touched: Vec<(Key, Option<Value>)>,
+    /// The size of those changes, and by how much they have increased the size of the store.
+    touched_bytes: usize,
+    growth_bytes: isize,
 }
 
 /// The bytes of all keys and values, and the number of rows.
@@ -90,9 +93,24 @@ impl StateStore {
     /// Sets a row. `None` removes it.
     pub(crate) fn put(&mut self, key: &[u8], value: Option<&[u8]>) {
         let before = self.replace(key, value);
+        let size = |value: Option<&[u8]>| value.map_or(0, |it| key.len() + it.len()) as isize;
+        self.growth_bytes += size(value) - size(before.as_deref());
         self.touched.push((Key::from_slice(key), before));
         self.changed.push(Key::from_slice(key));
-        self.changed_bytes += key.len() + value.map_or(0, <[u8]>::len);
+        let bytes = key.len() + value.map_or(0, <[u8]>::len);
+        self.changed_bytes += bytes;
+        self.touched_bytes += bytes;
+    }
+
+    /// The size of the current record's changes. Repeated changes count again.
+    #[inline]
+    pub(crate) fn touched_bytes(&self) -> usize {
+        self.touched_bytes
+    }
+
+    /// Whether the store is larger than before the current record.
+    pub(crate) fn has_grown(&self) -> bool {
+        self.growth_bytes > 0
     }
 
     /// Removes a row and returns its value.
@@ -211,11 +229,15 @@ impl StateStore {
     /// Starts a record: the changes of the previous one can no longer be rolled back.
     pub(crate) fn begin_record(&mut self) {
         self.touched.clear();
+        (self.touched_bytes, self.growth_bytes) = (0, 0);
         self.release_cache();
     }
 
     /// Reverts the changes of the current record.
     pub(crate) fn roll_back(&mut self) {
+        // They may be too many for an entry of the changelog.
+        self.changed.truncate(self.changed.len().saturating_sub(self.touched.len()));
+        (self.touched_bytes, self.growth_bytes) = (0, 0);
         for (key, before) in std::mem::take(&mut self.touched).into_iter().rev() {
             self.replace(&key, before.as_deref());
         }

@@ -105,6 +105,11 @@ impl Clocks {
         clock.newest = clock.newest.max(time);
     }
 
+    /// Keeps what the current record has done, even if it fails.
+    pub(crate) fn keep(&mut self) {
+        self.all.iter_mut().for_each(|clock| clock.before.1 = clock.newest);
+    }
+
     /// Undoes what a failed record has done.
     pub(crate) fn roll_back(&mut self, record: u64) {
         for clock in self.all.iter_mut().filter(|clock| clock.before.0 == record) {

@@ -20,21 +20,26 @@ use crate::state::output::OutputBatch;
 use crate::state::store::StateStore;
 use crate::task::clocks::{ClockId, Clocks, NEVER};
 use crate::task::placement::Placement;
-use crate::task::processor::{Fault, FaultCause, ProcessorId, ProcessorNode};
+use crate::task::processor::{FaultCause, ProcessorId, ProcessorNode};
 use crate::task::time::InputTime;
 use crate::task::trace::Trace;
 
+pub(crate) mod failures;
 pub(crate) mod traced;
+
+use failures::Failures;
 
 /// The most topics that a task may write to. More would probably be a mistake in a topic's name.
 const TOPICS_MAX: usize = 10_000;
 /// A batch is closed at this size. Topics accept batches of up to about 1 MiB by default.
 const BATCH_BYTES: usize = 256 << 10;
-/// The most bytes that one record may produce. They are written to the changelog in one entry, which takes
-/// twice as many.
+/// The most bytes of outputs and changed rows that one record may produce. They are written to the changelog
+/// in one entry, which takes twice as many.
 const RECORD_BYTES_MAX: usize = 32 << 20;
 /// The most bytes of a record besides its key, value and headers.
 const RECORD_HEADER_BYTES: usize = 64;
+/// The most bytes of the reason in a dead letter. A reason may quote a record of any size.
+const REASON_BYTES_MAX: usize = 2000;
 
 /// The header of a dead letter or a rejected record that contains the reason.
 pub const REASON_HEADER: &str = "vltava.reason";
@@ -82,14 +87,9 @@ pub struct Outputs {
     pub(crate) records: u64,
     /// Bytes written for the current record.
     record_bytes: usize,
-    /// Whether the task stops when a record fails.
-    pub(crate) stops_on_fault: bool,
+    pub(crate) failures: Failures,
     /// Whether long searches run on their own threads. Not in virtual time.
     pub(crate) has_search_threads: bool,
-    /// Key and value of the last record that a timer emitted, if that failed.
-    pub(crate) failed: Option<(Vec<u8>, Option<Vec<u8>>)>,
-    /// The message of a closure that has panicked for that record.
-    pub(crate) panic: Option<String>,
     /// Processes have crashed at the current timer: the records that it emits fail, and its state is removed.
     pub(crate) is_refused: bool,
     pub(crate) placement: Placement,
@@ -156,10 +156,8 @@ impl Outputs {
             bytes: 0,
             records: 0,
             record_bytes: 0,
-            stops_on_fault: false,
+            failures: Failures::default(),
             has_search_threads: false,
-            failed: None,
-            panic: None,
             is_refused: false,
             placement: Placement::default(),
             trace: Trace::default(),
@@ -373,16 +371,9 @@ impl Outputs {
     /// Keeps what the current timer has done so far, even if the records that it emits fail. If the task
     /// stops at faults, does nothing, because the timer will run again.
     pub(crate) fn savepoint(&mut self) {
-        if !self.stops_on_fault {
+        if !self.stops_on_fault() {
             self.begin_record();
         }
-    }
-
-    /// Ends a timer that emitted several records. If one of them failed, the others are kept.
-    pub(crate) fn fail_after_savepoint(&mut self, fault: Option<Fault>) -> Result<(), Fault> {
-        let Some(fault) = fault else { return Ok(()) };
-        self.savepoint();
-        Err(fault)
     }
 
     /// Removes what the current record has written.
@@ -453,10 +444,13 @@ impl Outputs {
         node: ProcessorId,
         reason: &str,
     ) -> usize {
+        let seal = self.failures.seal.as_ref();
+        let sealed = seal.zip(record.value).and_then(|(seal, value)| seal(value));
+        let record = record.with(record.key, sealed.as_deref().map(str::as_bytes).or(record.value));
         let (nodes, source) = (self.nodes.clone(), record.source);
         let origin = format!("{}/{}/{}", source.topic, source.partition, record.offset);
         let added = [
-            (REASON_HEADER, reason),
+            (REASON_HEADER, &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)]),
             (NODE_HEADER, nodes[node.0].name.as_str()),
             (ORIGIN_HEADER, origin.as_str()),
         ];

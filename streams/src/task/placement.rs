@@ -29,8 +29,16 @@ const BY_OTHERS: [&str; 8] = [
     "summarize",
 ];
 /// Operators that change the keys.
-const NEW_KEYS: [&str; 7] =
-    ["association_rules", "clusters", "flat_map", "map", "process", "select_key", "top_items"];
+const NEW_KEYS: [&str; 8] = [
+    "association_rules",
+    "changes",
+    "clusters",
+    "flat_map",
+    "map",
+    "process",
+    "select_key",
+    "top_items",
+];
 /// Operators without state that look up the key in a table.
 const LOOK_UP: [&str; 2] = ["join", "left_join"];
 

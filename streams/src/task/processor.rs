@@ -6,6 +6,7 @@
 //! **Invariant:** the outputs of a record appear completely or not at all. If it fails on the way, everything
 //! that was written for it is rolled back.
 
+use std::fmt;
 use std::panic::Location;
 use std::time::Instant;
 
@@ -18,15 +19,59 @@ use crate::format::{Format, Malformed};
 use crate::record::{RawRecord, Record};
 use crate::repartition::{read_watermark, store_watermark};
 use crate::state::timers::Timer;
-use crate::task::outputs::{OutputId, Outputs};
+use crate::task::outputs::Outputs;
 use crate::task::time::InputTime;
 
 /// The index of a node in [`Program::nodes`](crate::Program::nodes).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ProcessorId(pub usize);
 
-/// A place in the user's source.
-pub type Site = &'static Location<'static>;
+/// Where a node was defined.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Site {
+    /// In the user's Rust source.
+    Rust(&'static Location<'static>),
+    /// In the text from which the topology was made: see [`Topology::at`](crate::Topology::at).
+    Text {
+        /// The line, from 1.
+        line: u32,
+        /// The column, from 1.
+        column: u32,
+    },
+}
+
+impl Site {
+    /// The place of the outermost call in the user's source.
+    #[track_caller]
+    pub(crate) fn caller() -> Self {
+        Self::Rust(Location::caller())
+    }
+
+    /// The Rust file, if it is in one.
+    pub fn file(self) -> Option<&'static str> {
+        match self {
+            Self::Rust(location) => Some(location.file()),
+            Self::Text { .. } => None,
+        }
+    }
+
+    /// The line and the column, both from 1.
+    pub fn position(self) -> (u32, u32) {
+        match self {
+            Self::Rust(location) => (location.line(), location.column()),
+            Self::Text { line, column } => (line, column),
+        }
+    }
+}
+
+impl fmt::Display for Site {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Rust(location) => location.fmt(f),
+            Self::Text { line, column } => write!(f, "line {line}, column {column}"),
+        }
+    }
+}
 
 /// One operator of a topology.
 #[derive(Clone, Debug)]
@@ -79,8 +124,14 @@ pub enum FaultCause {
     TopicCount,
     #[error("it is too large for its output topic")]
     TooLarge,
-    #[error("its outputs exceed 32 MiB")]
+    #[error("its outputs exceed 32 MiB, with the state that it changes")]
     TooMuch,
+    #[error("it matches more than {0} records of the other stream")]
+    TooManyMatches(u32),
+    #[error("it would add to the state of its task, which has reached the limit of {0} bytes")]
+    StateLimit(usize),
+    #[error("its time is before 1970, which a timestamp cannot be")]
+    Timestamp,
     #[error("it has no key, but the operator has state by key")]
     NoKey,
     #[error(
@@ -93,8 +144,9 @@ pub enum FaultCause {
     TooLargeToKeep,
     #[error("the process has crashed twice while processing it")]
     Crashed,
-    #[error("a closure has panicked")]
-    Panicked,
+    /// It has panicked, or called [`fail_record`](crate::fail_record). The task has the reason.
+    #[error("a closure has failed")]
+    Closure,
 }
 
 /// The counters of a node.
@@ -108,7 +160,7 @@ pub struct Meter {
     pub rejects: u64,
     /// Those of the rejects that came too late.
     pub late: u64,
-    /// Records that failed: malformed, or the user's code panicked.
+    /// Records that failed: malformed, beyond a limit, or failed by the user's code.
     pub faults: u64,
     /// Records for which a join has emitted nothing, because they found no match.
     pub dropped: u64,
@@ -124,9 +176,6 @@ pub struct Meter {
     /// The same for librdkafka's default partitioner.
     pub not_librdkafkas: u64,
 }
-
-/// The most bytes of a key that are shown.
-const SHOWN_BYTES: usize = 200;
 
 /// One in this many records is measured. A power of two.
 const TIMED_EVERY: u64 = 64;
@@ -184,18 +233,6 @@ impl Meter {
         sum.spent_ns += spent_ns;
         sum.not_kafkas += not_kafkas;
         sum.not_librdkafkas += not_librdkafkas;
-    }
-}
-
-/// Why a record failed. If it has produced too much, the cause may be the other records of its key, so the
-/// reason includes the key.
-fn reason_of(cause: FaultCause, record: &RawRecord<'_>) -> String {
-    match record.key {
-        Some(key) if cause == FaultCause::TooMuch => {
-            let key = String::from_utf8_lossy(&key[..key.len().min(SHOWN_BYTES)]);
-            format!("{cause}; its key is {key:?}")
-        }
-        _ => cause.to_string(),
     }
 }
 
@@ -284,7 +321,8 @@ pub trait Processor<K: Format, V: Format>: Send {
                 Err(cause) => Err(Fault { node: entry.node, cause }),
             };
             if let Err(fault) = done {
-                run.fail(&raw, fault.node, &reason_of(fault.cause, &raw));
+                let reason = run.outputs.failures.reason_of(fault.cause, &raw);
+                run.fail(&raw, fault.node, &reason);
                 if run.stop.is_some() {
                     return;
                 }
@@ -374,7 +412,7 @@ impl<'a> InputBatch<'a> {
 }
 
 /// What to do with a record that fails: one that does not fit its format, or for which the user's code
-/// panics.
+/// panics or calls [`fail_record`](crate::fail_record).
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub enum OnFault {
     /// The task stops before the record and stays there.
@@ -410,9 +448,6 @@ pub enum Stop {
 /// One pass of a batch through a chain.
 pub struct Run<'r> {
     pub(crate) outputs: &'r mut Outputs,
-    /// Counts faults at once. Other counts stay in the chain until it reports.
-    pub(crate) meters: &'r mut [Meter],
-    pub(crate) policy: &'r Policy,
     /// The index of the input among those of the task.
     pub(crate) input: usize,
     /// Records before this offset are done.
@@ -454,26 +489,11 @@ pub(crate) struct Rest {
     pub(crate) is_due: bool,
 }
 
-/// [`OnFault`] with its topic resolved to an output of the task.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Policy {
-    Stop,
-    Skip,
-    DeadLetter(OutputId),
-}
-
 impl<'r> Run<'r> {
     /// A pass over all records, starting at `from`.
-    pub(crate) fn new(
-        outputs: &'r mut Outputs,
-        meters: &'r mut [Meter],
-        policy: &'r Policy,
-        from: Offset,
-    ) -> Self {
+    pub(crate) fn new(outputs: &'r mut Outputs, from: Offset) -> Self {
         Self {
             outputs,
-            meters,
-            policy,
             input: 0,
             from,
             until: Timestamp(i64::MAX),
@@ -492,19 +512,11 @@ impl<'r> Run<'r> {
 
     /// Rolls back what was written for the record, then applies the policy.
     pub(crate) fn fail(&mut self, record: &RawRecord<'_>, node: ProcessorId, reason: &str) {
-        self.outputs.roll_back();
-        self.outputs.trace.note_failed(node.0, reason);
-        self.meters[node.0].faults += 1;
+        self.outputs.fail(record, node, reason);
         self.has_failed = true;
-        match self.policy {
-            Policy::Stop => {
-                let (offset, reason) = (record.offset, reason.to_owned());
-                self.stop = Some(Stop::Record { offset, node, reason });
-            }
-            Policy::Skip => {}
-            Policy::DeadLetter(output) => {
-                self.outputs.write_dead_letter(*output, record, node, reason);
-            }
+        if self.outputs.stops_on_fault() {
+            let (offset, reason) = (record.offset, reason.to_owned());
+            self.stop = Some(Stop::Record { offset, node, reason });
         }
     }
 }

@@ -35,8 +35,11 @@ struct ExplainedNode {
     value_format: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pattern: Option<String>,
-    file: &'static str,
+    /// `None` if the topology was made from a text.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    file: Option<&'static str>,
     line: u32,
+    column: u32,
     #[serde(skip)]
     depth: usize,
 }
@@ -75,7 +78,7 @@ impl Explanation {
     }
 
     /// `{"version", "topology", "nodes": [{"name", "operator", "topic", "input", "with", "key_format",
-    /// "value_format", "pattern", "file", "line"}]}`, each node after its input.
+    /// "value_format", "pattern", "file", "line", "column"}]}`, each node after its input.
     pub fn to_json(&self) -> String {
         serde_json::to_string_pretty(self).expect("its keys are texts")
     }
@@ -88,6 +91,7 @@ fn visit(
     explained: &mut Vec<ExplainedNode>,
 ) {
     let node = &nodes[id.0];
+    let (line, column) = node.site.position();
     explained.push(ExplainedNode {
         name: node.name.clone(),
         operator: node.operator,
@@ -98,7 +102,8 @@ fn visit(
         value_format: node.formats.map(|(_, value)| value),
         pattern: node.pattern.clone(),
         file: node.site.file(),
-        line: node.site.line(),
+        line,
+        column,
         depth,
     });
     let followers = (0..nodes.len()).filter(|&at| nodes[at].input == Some(id));
@@ -121,7 +126,10 @@ impl fmt::Display for Explanation {
             if let (Some(key), Some(value)) = (node.key_format, node.value_format) {
                 write!(f, " -> {key}, {value}")?;
             }
-            writeln!(f, "  [{}:{}]", node.file, node.line)?;
+            match node.file {
+                Some(file) => writeln!(f, "  [{file}:{}]", node.line)?,
+                None => writeln!(f, "  [line {}, column {}]", node.line, node.column)?,
+            }
             if let Some(pattern) = &node.pattern {
                 writeln!(f, "{indent}  {pattern}")?;
             }

@@ -2,12 +2,13 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use crate::buffer::Emitter;
 use crate::format::Format;
 use crate::record::{RawRecord, Record};
 use crate::state::timers::Timer;
 use crate::task::chain::{Chain, Running};
 use crate::task::outputs::Outputs;
-use crate::task::panic_message;
+use crate::task::panic_reason;
 use crate::task::placement::ByKey;
 use crate::task::processor::{Fault, FaultCause, Meter, Processor, ProcessorId, TaskContext};
 
@@ -70,7 +71,29 @@ impl<N> Next<'_, N> {
     where
         N: Processor<K, V>,
     {
+        cx.outputs.checked(self.node, Ok(()))?;
         self.processor.process(record, cx)
+    }
+
+    /// Emits the records that a closure has made from `original`.
+    #[inline]
+    pub(crate) fn process_all<K: Format, V: Format>(
+        &mut self,
+        formats: (K, V),
+        emitter: &mut Emitter,
+        original: RawRecord<'_>,
+        cx: &mut TaskContext<'_>,
+    ) -> Result<(), Fault>
+    where
+        N: Processor<K, V>,
+    {
+        if emitter.has_negative_timestamp() {
+            return Err(self.fault(FaultCause::Timestamp));
+        }
+        for at in 0..emitter.count() {
+            self.process(self.record(formats, emitter.record(at, original))?, cx)?;
+        }
+        Ok(())
     }
 
     /// Emits a record from a timer. Call [`Outputs::savepoint`] first.
@@ -82,6 +105,7 @@ impl<N> Next<'_, N> {
     where
         N: Processor<K, V>,
     {
+        cx.outputs.checked(self.node, Ok(()))?;
         let raw = record.raw();
         self.attempt(raw, cx, |next, cx| {
             next.process(record, &mut TaskContext { origin: raw, outputs: cx.outputs })
@@ -96,21 +120,18 @@ impl<N> Next<'_, N> {
         cx: &mut TaskContext<'_>,
         work: impl FnOnce(&mut Self, &mut TaskContext<'_>) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        let before = cx.outputs.failed.take();
         let done = if cx.outputs.is_refused {
             Err(self.fault(FaultCause::Crashed))
         } else {
             catch_unwind(AssertUnwindSafe(|| work(self, cx))).unwrap_or_else(|panic| {
-                cx.outputs.panic = Some(panic_message(panic.as_ref()).to_owned());
-                Err(self.fault(FaultCause::Panicked))
+                Err(cx.outputs.failures.of_closure(self.node, panic_reason(panic.as_ref())))
             })
         };
+        let done = cx.outputs.checked(self.node, done);
         if done.is_err() {
             let key = record.key.unwrap_or_default().to_vec();
             let value = record.value.map(<[u8]>::to_vec);
-            cx.outputs.failed.get_or_insert((key, value));
-        } else {
-            cx.outputs.failed = before;
+            cx.outputs.failures.emitted.get_or_insert((key, value));
         }
         done
     }
@@ -191,6 +212,7 @@ where
         let mut next = Next { node: self.node, meter: &mut self.meter, processor: &mut self.next };
         let scope = cx.outputs.enter(self.node);
         let done = self.operator.process(record, &mut next, cx);
+        let done = cx.outputs.checked(self.node, done);
         cx.outputs.leave(scope);
         self.meter.end(begun);
         done

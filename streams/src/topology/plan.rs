@@ -13,6 +13,7 @@ use crate::repartition::is_repartition;
 use crate::state::changelog;
 use crate::state::schema::with_version;
 use crate::task::chain::{Head, Root};
+use crate::task::outputs::failures::Seal;
 use crate::task::processor::{ProcessorId, ProcessorNode, Site};
 use crate::topology::Source;
 use crate::topology::sink::SinkNode;
@@ -165,6 +166,9 @@ pub(crate) struct Store {
 pub(crate) struct Plan {
     pub(crate) name: String,
     pub(crate) site: Site,
+    /// The place of new nodes, if the topology is made from a text.
+    pub(crate) text_site: Option<Site>,
+    pub(crate) seal: Option<Seal>,
     pub(crate) nodes: Vec<ProcessorNode>,
     pub(crate) sources: Vec<Source>,
     pub(crate) sinks: Vec<SinkNode>,
@@ -187,6 +191,8 @@ impl Plan {
         Self {
             name: name.to_owned(),
             site,
+            text_site: None,
+            seal: None,
             nodes: Vec::new(),
             sources: Vec::new(),
             sinks: Vec::new(),
@@ -207,6 +213,7 @@ impl Plan {
         if node.name.is_empty() {
             node.name = format!("{}-{}", node.operator, id.0);
         }
+        node.site = self.text_site.unwrap_or(node.site);
         self.nodes.push(node);
         id
     }
@@ -223,15 +230,15 @@ impl Plan {
         }
         if let Some((id, error)) = self.unknown_formats.first().copied() {
             let ProcessorNode { name, site, .. } = &self.nodes[id.0];
-            return Err(BuildError::Format { node: name.clone(), site, error });
+            return Err(BuildError::Format { node: name.clone(), site: *site, error });
         }
         if let Some((id, error)) = self.impossible_patterns.first().cloned() {
             let ProcessorNode { name, site, .. } = &self.nodes[id.0];
-            return Err(BuildError::Pattern { node: name.clone(), site, error });
+            return Err(BuildError::Pattern { node: name.clone(), site: *site, error });
         }
         if let Some((id, error)) = self.invalid_zones.first().cloned() {
             let ProcessorNode { name, site, .. } = &self.nodes[id.0];
-            return Err(BuildError::Zone { node: name.clone(), site, error });
+            return Err(BuildError::Zone { node: name.clone(), site: *site, error });
         }
         if let Some(store) = self.stores.iter().find(|store| !is_store_name(&store.name)) {
             let site = self.nodes[store.node.0].site;
@@ -257,12 +264,12 @@ impl Plan {
         }
         for ProcessorNode { name, site, topic, .. } in &self.nodes {
             if let Some(Err(error)) = topic.as_deref().map(TopicName::validate) {
-                return Err(BuildError::Topic { node: name.clone(), site, error });
+                return Err(BuildError::Topic { node: name.clone(), site: *site, error });
             }
         }
         if let Some(id) = self.open.first() {
             let ProcessorNode { name, site, .. } = &self.nodes[id.0];
-            return Err(BuildError::LeadsNowhere { node: name.clone(), site });
+            return Err(BuildError::LeadsNowhere { node: name.clone(), site: *site });
         }
         Ok(())
     }

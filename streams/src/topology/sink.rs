@@ -12,7 +12,6 @@
 //! transaction starts from what was committed. After any error, the task closes its connection and starts
 //! over.
 
-use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +19,7 @@ use vltava_protocol::ids::{Offset, PartitionIndex, TopicId, TopicName};
 
 use crate::log_access::Position;
 use crate::record::RawRecord;
-use crate::task::processor::{ProcessorId, ProcessorNode};
+use crate::task::processor::{ProcessorId, ProcessorNode, Site};
 use crate::topology::Topology;
 
 /// The default of [`Sink::conflict_wait`].
@@ -35,6 +34,17 @@ pub trait Sink: Send + Sync + 'static {
     /// How long to retry a record after [`SinkError::Conflict`].
     fn conflict_wait(&self) -> Duration {
         CONFLICT_WAIT
+    }
+}
+
+/// A sink that is chosen at run time.
+impl Sink for Arc<dyn Sink> {
+    fn connect(&self, source: &SinkSource<'_>) -> Result<Box<dyn SinkConnection>, SinkError> {
+        self.as_ref().connect(source)
+    }
+
+    fn conflict_wait(&self) -> Duration {
+        self.as_ref().conflict_wait()
     }
 }
 
@@ -105,7 +115,7 @@ impl Topology {
     /// should have equal keys.
     #[track_caller]
     pub fn sink(&self, name: &str, topic: &str, sink: impl Sink) {
-        let node = ProcessorNode::new("sink", Some(topic), None, Location::caller());
+        let node = ProcessorNode::new("sink", Some(topic), None, Site::caller());
         let mut plan = self.plan.lock();
         let node = plan.add(ProcessorNode { name: name.to_owned(), ..node });
         plan.sinks.push(SinkNode { node, topic: TopicName::new(topic), sink: Arc::new(sink) });

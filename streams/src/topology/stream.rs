@@ -1,11 +1,10 @@
 //! A stream of records in a topology that is being defined. Operators are its methods.
 
 use std::fmt::Display;
-use std::panic::Location;
 
 use crate::format::Format;
 use crate::task::chain::{Chain, Factory, Head, Root};
-use crate::task::processor::{ProcessorId, ProcessorNode};
+use crate::task::processor::{ProcessorId, ProcessorNode, Site};
 use crate::topology::operator::{Operator, Then};
 use crate::topology::plan::PlanNode;
 
@@ -136,7 +135,7 @@ impl<C: Chain> Stream<C> {
         O: Operator<C::Key, C::Value>,
     {
         let formats = Some((O::Key::NAME, O::Value::NAME));
-        let node = self.node.extend(ProcessorNode::new(name, None, formats, Location::caller()));
+        let node = self.node.extend(ProcessorNode::new(name, None, formats, Site::caller()));
         node.open();
         Stream { chain: Then { chain: self.chain, node: node.id, operator }, node, head: self.head }
     }
@@ -147,7 +146,7 @@ impl<C: Chain> Stream<C> {
     where
         O: Operator<C::Key, C::Value>,
     {
-        let node = self.node.extend(ProcessorNode::new(name, topic, None, Location::caller()));
+        let node = self.node.extend(ProcessorNode::new(name, topic, None, Site::caller()));
         let chain = Then { chain: self.chain, node: node.id, operator };
         self.head.end(Box::new(move |outputs| chain.close((), outputs)));
         End(node)
@@ -167,7 +166,7 @@ impl<C: Chain> Stream<C> {
         R: Operator<D::Key, D::Value, Key = L::Key, Value = L::Value>,
     {
         let formats = Some((L::Key::NAME, L::Value::NAME));
-        let node = self.node.extend(ProcessorNode::new(name, None, formats, Location::caller()));
+        let node = self.node.extend(ProcessorNode::new(name, None, formats, Site::caller()));
         node.work_with(&other.node);
         other.node.end();
         let left = Then { chain: self.chain, node: node.id, operator: left };
@@ -190,7 +189,7 @@ impl<C: Chain> Stream<C> {
         factory: impl FnOnce(C, ProcessorId) -> Factory<C::KeyIn, C::ValueIn>,
     ) -> PlanNode {
         let formats = Some((C::Key::NAME, C::Value::NAME));
-        let node = self.node.extend(ProcessorNode::new(name, None, formats, Location::caller()));
+        let node = self.node.extend(ProcessorNode::new(name, None, formats, Site::caller()));
         self.head.end(factory(self.chain, node.id));
         node
     }
@@ -200,7 +199,7 @@ impl PlanNode {
     /// Adds a node that only marks the end of a side stream.
     #[track_caller]
     pub(crate) fn leaf(&self, operator: &'static str, topic: Option<&str>) -> End {
-        End(self.add(ProcessorNode::new(operator, topic, None, Location::caller())))
+        End(self.add(ProcessorNode::new(operator, topic, None, Site::caller())))
     }
 }
 

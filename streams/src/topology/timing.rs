@@ -70,9 +70,9 @@ impl Timing {
         let only_fills_tables = |topic: &TopicName| {
             let after = after(topic);
             let is_end = |at: usize| !nodes.iter().any(|node| inputs(node).any(|it| it == at));
-            // An aggregate is the only operator with state that never holds a record back.
+            // Few operators with state never hold a record back.
             let needs_time = |at: usize| match nodes[at].operator {
-                "aggregate" | "late" | "rejects" => false,
+                "aggregate" | "changes" | "expire_after" | "late" | "rejects" => false,
                 _ => stateful.contains(&at) || is_end(at),
             };
             after.iter().all(|at| is_table(at) || !needs_time(*at))
@@ -97,7 +97,7 @@ impl Timing {
                 members.intersection(&untimed).find(uses_time).filter(|_| is_event_time)
             {
                 let ProcessorNode { name, site, .. } = &nodes[*at];
-                return Err(BuildError::Untimed { node: name.clone(), site });
+                return Err(BuildError::Untimed { node: name.clone(), site: *site });
             }
             // Without a stream, the tables have their own time, so that old versions expire.
             let of_tables =
@@ -206,5 +206,5 @@ fn check_place(
         return Ok(());
     };
     let ProcessorNode { name, site, .. } = &nodes[timed];
-    Err(BuildError::TimedTooLate { node: name.clone(), site, after: after.name.clone() })
+    Err(BuildError::TimedTooLate { node: name.clone(), site: *site, after: after.name.clone() })
 }

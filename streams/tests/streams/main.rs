@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 mod event_time;
+mod failures;
 mod joins;
 mod kafka_joins;
 mod mining;
@@ -12,6 +13,7 @@ mod operators;
 mod patterns;
 mod runtime;
 mod state;
+mod tables;
 mod windows;
 
 const fn ms(millis: u64) -> Duration {

@@ -414,7 +414,7 @@ fn invalid_patterns_are_rejected_with_their_source_location() {
         t.stream("in", (utf8(), utf8())).pattern("p", |_| pattern, utf8(), |_, _| {}).to("out");
         match t.build() {
             Err(BuildError::Pattern { node, site, error }) => {
-                assert_eq!((node.as_str(), site.file()), ("p", file!()));
+                assert_eq!((node.as_str(), site.file()), ("p", Some(file!())));
                 Some(error)
             }
             other => other.map(|_| None).unwrap(),

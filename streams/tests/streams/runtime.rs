@@ -16,6 +16,7 @@ mod disk;
 mod faults;
 mod guarantees;
 mod latency;
+mod limits;
 mod memory_log;
 mod mining;
 mod patterns;

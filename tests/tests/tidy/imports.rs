@@ -30,13 +30,13 @@ const NODE_LAYERS: &[&str] = &[
 
 const STREAMS_LAYERS: &[&str] = &[
     "bugs",
-    "buffer",
     "crash_notes",
     "log_access",
     "format",
     "typed",
     "windows",
     "record",
+    "buffer",
     "state",
     "repartition",
     "task",

@@ -15,6 +15,7 @@ use crate::pattern::partial::{
 use crate::pattern::{AfterMatch, Candidate, Compiled, Found, Seen, Step};
 use crate::record::Record;
 use crate::state::store::StateStore;
+use crate::task::outputs::failures::{has_failed, take_failure};
 use crate::task::processor::FaultCause;
 use crate::windows::Window;
 
@@ -34,9 +35,17 @@ pub(super) struct Writers<'w, K: Format, V: Format> {
 #[derive(Debug)]
 pub(super) struct Outcome {
     pub(super) at: i64,
+    pub(super) written: Written,
+    pub(super) reason: Option<&'static str>,
+}
+
+/// What a closure has made of a match.
+#[derive(Debug)]
+pub(super) struct Written {
     pub(super) window: Window,
     pub(super) value: Option<Vec<u8>>,
-    pub(super) reason: Option<&'static str>,
+    /// Why the closure has failed, if it has.
+    pub(super) failure: Option<String>,
 }
 
 pub(super) struct Search<'a, K: Format, V: Format> {
@@ -52,6 +61,8 @@ pub(super) struct Search<'a, K: Format, V: Format> {
     /// What each rule keeps of the record.
     kept: Vec<(RuleId, Option<Vec<u8>>)>,
     pub(super) outcomes: Vec<Outcome>,
+    /// Why a condition has failed for the record, if one has.
+    pub(super) failure: Option<String>,
 }
 
 struct Fresh {
@@ -76,6 +87,7 @@ struct RuleCache<'r, K: Format, V: Format> {
     record: Record<'r, K, V>,
     of_all: Vec<Option<bool>>,
     of_one: Vec<(RuleId, bool)>,
+    failure: Option<String>,
 }
 
 impl<K: Format, V: Format> RuleCache<'_, K, V> {
@@ -88,6 +100,9 @@ impl<K: Format, V: Format> RuleCache<'_, K, V> {
         let candidate = Candidate { record: self.record.shorten(), seen };
         let conditions = &pattern.rules[usize::from(rule)].conditions;
         let holds = conditions.iter().all(|condition| condition(candidate));
+        let failure = take_failure();
+        let holds = holds && failure.is_none();
+        self.failure = self.failure.take().or(failure);
         if seen.was_used.get() {
             self.of_one.push((rule, holds));
         } else {
@@ -107,8 +122,20 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
     ) -> Self {
         let partials = before.partials.clone();
         let (fresh, kept, outcomes) = (Vec::new(), Vec::new(), Vec::new());
-        let uses = Uses::default();
-        Self { pattern, value, key, key_prefix, before, partials, uses, fresh, kept, outcomes }
+        let (uses, failure) = (Uses::default(), None);
+        Self {
+            pattern,
+            value,
+            key,
+            key_prefix,
+            before,
+            partials,
+            uses,
+            fresh,
+            kept,
+            outcomes,
+            failure,
+        }
     }
 
     /// Ends the partial matches whose time is over at `now`, in order. For some patterns, the end of the time
@@ -144,7 +171,7 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
     ) -> Result<(), FaultCause> {
         let (pattern, at) = (self.pattern, record.timestamp().0);
         let of_all = vec![None; pattern.rules.len()];
-        let mut answers = RuleCache { record, of_all, of_one: Vec::new() };
+        let mut answers = RuleCache { record, of_all, of_one: Vec::new(), failure: None };
         let (mut complete, mut young) = (Vec::new(), Vec::new());
         let mut old = std::mem::take(&mut self.partials);
         let (begin, transitions) = (self.before.next, pattern.automaton.start.clone());
@@ -173,6 +200,7 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
                 young.push(partial);
             }
         }
+        self.failure = answers.failure;
         old.pop();
         for partial in old.extract_if(.., |partial| partial.transitions.is_empty()) {
             self.uses.add(partial.last, -1);
@@ -233,6 +261,9 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
             Some(keep) => {
                 let mut out = Buffer::default();
                 keep(record.shorten(), &mut out);
+                if has_failed() {
+                    return Err(FaultCause::Closure);
+                }
                 out.get().map(<[u8]>::to_vec)
             }
         };
@@ -266,8 +297,8 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
         let (after_match, target) = (&self.pattern.after_match, self.pattern.target);
         let (chosen, from) = after_match.choose(matches.collect(), target);
         for partial in &chosen {
-            let (window, value) = self.write(rows, partial, ends, writers.found);
-            self.outcomes.push(Outcome { at, window, value, reason: None });
+            let written = self.write(rows, partial, ends, writers.found);
+            self.outcomes.push(Outcome { at, written, reason: None });
         }
         for partial in self.partials.extract_if(.., |partial| partial.begin < from) {
             if record_of(partial.last) != self.before.next {
@@ -337,11 +368,11 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
         if partial.is_found {
             return;
         }
-        let (window, value) = match writers.half {
+        let written = match writers.half {
             Some(half) => self.write(rows, partial, at, &mut |found, out| half(found, out)),
-            None => (Window::of(partial.began, at), None),
+            None => Written { window: Window::of(partial.began, at), value: None, failure: None },
         };
-        self.outcomes.push(Outcome { at, window, value, reason: Some(reason) });
+        self.outcomes.push(Outcome { at, written, reason: Some(reason) });
     }
 
     fn write(
@@ -350,11 +381,11 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
         partial: &Partial,
         ends: i64,
         write: &mut dyn for<'f> FnMut(Found<'f, K, V>, &mut Buffer),
-    ) -> (Window, Option<Vec<u8>>) {
+    ) -> Written {
         let window = Window::of(partial.began.min(ends), partial.began.max(ends));
         let (mut out, was_used) = (Buffer::default(), Cell::new(false));
         let seen = self.seen(rows, partial.last, &was_used);
         write(Found { key: K::shorten(self.key), window, seen }, &mut out);
-        (window, out.get().map(<[u8]>::to_vec))
+        Written { window, value: out.get().map(<[u8]>::to_vec), failure: take_failure() }
     }
 }

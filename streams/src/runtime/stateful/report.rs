@@ -42,6 +42,7 @@ impl StatefulExecutor {
             causes.push(Cause::new(WaitReason::Checkpoint, &first.led(), end.0));
         }
         if is_reading {
+            causes.extend(self.rests_until.map(|_| Cause::new(WaitReason::CpuLimit, &first.tp, 0)));
             causes.extend(self.slowest_writer());
         }
         // The first input stands for the task.

@@ -1,0 +1,65 @@
+//! Keeps the tasks of a pipeline within its [share of the processor](crate::Limits::cpu_share).
+//!
+//! The pipeline has one clock, which each task advances by the time that it has used, divided by the share. A
+//! task rests until the real time reaches the value that it has left there. So the tasks take turns, and none
+//! starves.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::runtime::thread_time;
+
+/// How much of its unused share a pipeline may use later, at once.
+const CREDIT: Duration = Duration::from_secs(1);
+const SHARE_MIN: f64 = 0.01;
+
+/// The share of a pipeline, and its clock.
+pub(crate) struct CpuShare {
+    share: Option<f64>,
+    clock: Mutex<Option<Instant>>,
+}
+
+impl CpuShare {
+    pub(crate) fn new(share: Option<f64>) -> Self {
+        Self { share: share.map(|share| share.max(SHARE_MIN)), clock: Mutex::default() }
+    }
+
+    /// Starts to measure the work of this thread, if there is a limit.
+    pub(crate) fn begin(&self) -> Option<Duration> {
+        self.share.map(|_| thread_time())
+    }
+
+    /// Ends the measurement of work that began at `now`. Returns until when the task must rest.
+    pub(crate) fn end(&self, begun: Option<Duration>, now: Instant) -> Option<Instant> {
+        self.charge(begun.map(|begun| thread_time().saturating_sub(begun))?, now)
+    }
+
+    fn charge(&self, used: Duration, now: Instant) -> Option<Instant> {
+        let oldest = now.checked_sub(CREDIT).unwrap_or(now);
+        let mut clock = self.clock.lock();
+        *clock = Some(clock.unwrap_or(oldest).max(oldest) + used.div_f64(self.share?));
+        clock.filter(|until| *until > now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn busy_tasks_divide_the_share_equally() {
+        let (share, start) = (CpuShare::new(Some(0.25)), Instant::now() + CREDIT);
+        let (turn, end) = (Duration::from_millis(10), start + Duration::from_secs(119));
+        // When each task may continue, and its turns so far.
+        let (mut tasks, mut now) = ([(start, 0); 3], start);
+        while now < end {
+            let (next, turns) = tasks.iter_mut().min().unwrap();
+            now = now.max(*next);
+            *next = share.charge(turn, now).unwrap_or(now);
+            (*turns, now) = (*turns + 1, now + turn);
+        }
+        assert!(tasks.iter().all(|(_, turns)| (998..=1003).contains(turns)), "{tasks:?}");
+        assert_eq!(share.charge(turn, end + 2 * CREDIT), None, "after a pause");
+    }
+}

@@ -1,0 +1,228 @@
+//! Records that fail: how a closure says so, which limits a record may exceed, and what becomes of it.
+//!
+//! Closures have many signatures, and some return a `bool` or a number. So a failure is no result, but is
+//! noted in the thread, where a task runs one record at a time. The task checks for it before an operator
+//! emits a record, and when the operator returns.
+
+use std::cell::Cell;
+use std::fmt;
+use std::sync::Arc;
+
+use super::{OutputId, Outputs, RECORD_BYTES_MAX};
+use crate::record::RawRecord;
+use crate::task::processor::{Fault, FaultCause, Meter, ProcessorId, TaskContext};
+
+/// The most bytes of a key that a reason shows.
+const SHOWN_BYTES: usize = 200;
+
+thread_local! {
+    /// Whether there is a `REASON`. It has no destructor, so reading it costs one load.
+    static HAS_FAILED: Cell<bool> = const { Cell::new(false) };
+    static REASON: Cell<String> = const { Cell::new(String::new()) };
+}
+
+/// Fails the record for which a closure is running. Any closure of any operator may call it, on its own
+/// thread, and then return anything. All effects of the input record are rolled back, it is counted as a
+/// fault of that operator, and [`on_fault`](crate::Topology::on_fault) decides what happens next. Dead
+/// letters have `reason` in a header. If there are several calls, the first one counts.
+///
+/// If a timer has emitted the record, such as the result of a window, only that result fails, and it is the
+/// dead letter. The conditions and results of a [pattern](crate::Stream::pattern) roll nothing back.
+///
+/// ```
+/// use vltava_streams::{OnFault, Topology, fail_record, int64, utf8};
+///
+/// let app = Topology::new("sums").on_fault(OnFault::DeadLetter("errors".to_owned()));
+/// app.stream("amounts", (utf8(), int64()))
+///     .aggregate("sum", int64(), |sum, amount, out| match amount.value.checked_add(sum.unwrap_or(0)) {
+///         Some(sum) => out.int64(sum),
+///         None => fail_record("the sum overflows"),
+///     })
+///     .to("sums");
+/// # app.build()?;
+/// # Ok::<(), vltava_streams::BuildError>(())
+/// ```
+pub fn fail_record(reason: impl fmt::Display) {
+    if !HAS_FAILED.replace(true) {
+        REASON.set(reason.to_string());
+    }
+}
+
+/// Whether a closure has called [`fail_record`], and the reason has not been taken yet.
+#[inline]
+pub(crate) fn has_failed() -> bool {
+    HAS_FAILED.get()
+}
+
+/// Takes the reason that a closure has given to [`fail_record`] since the last call.
+#[inline]
+pub(crate) fn take_failure() -> Option<String> {
+    HAS_FAILED.replace(false).then(|| REASON.take())
+}
+
+/// [`OnFault`](crate::OnFault) with its topic resolved to an output of the task.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) enum Policy {
+    Stop,
+    #[default]
+    Skip,
+    DeadLetter(OutputId),
+}
+
+/// Encrypts the value of a dead letter, unless it is encrypted.
+pub(crate) type Seal = Arc<dyn Fn(&[u8]) -> Option<String> + Send + Sync>;
+
+/// What a task needs for the records that fail.
+#[derive(Default)]
+pub(crate) struct Failures {
+    pub(crate) policy: Policy,
+    pub(crate) seal: Option<Seal>,
+    /// See [`Limits::task_state_bytes`](crate::Limits::task_state_bytes).
+    pub(crate) state_bytes_max: Option<usize>,
+    /// The reason for the last [`FaultCause::Closure`].
+    reason: String,
+    /// Key and value of the record that a timer has emitted, if that has failed.
+    pub(crate) emitted: Option<(Vec<u8>, Option<Vec<u8>>)>,
+    /// The failed records since the last report, indexed by node.
+    counts: Vec<u64>,
+}
+
+impl Failures {
+    /// A fault of a closure in this node.
+    pub(crate) fn of_closure(&mut self, node: ProcessorId, reason: String) -> Fault {
+        self.reason = reason;
+        Fault { node, cause: FaultCause::Closure }
+    }
+
+    /// Why a record has failed. If it has produced too much, the cause may be the other records of its key,
+    /// so the reason includes the key.
+    pub(crate) fn reason_of(&mut self, cause: FaultCause, record: &RawRecord<'_>) -> String {
+        match (cause, record.key) {
+            (FaultCause::Closure, _) => std::mem::take(&mut self.reason),
+            (FaultCause::TooMuch | FaultCause::TooManyMatches(_), Some(key)) => {
+                let key = String::from_utf8_lossy(&key[..key.len().min(SHOWN_BYTES)]);
+                format!("{cause}; its key is {key:?}")
+            }
+            _ => cause.to_string(),
+        }
+    }
+
+    /// The record that a timer has failed to emit, and why.
+    pub(crate) fn with_emitted<T>(
+        outputs: &mut Outputs,
+        (origin, cause): (RawRecord<'_>, FaultCause),
+        handle: impl FnOnce(&mut Outputs, &RawRecord<'_>, &str) -> T,
+    ) -> T {
+        let emitted = outputs.failures.emitted.take();
+        let (key, value) =
+            emitted.as_ref().map(|(key, value)| (&key[..], value.as_deref())).unzip();
+        let record = origin.with(key, value.flatten());
+        let reason = outputs.failures.reason_of(cause, &record);
+        handle(outputs, &record, &reason)
+    }
+
+    /// Moves the counts to `meters`, indexed by node.
+    pub(crate) fn report(&mut self, meters: &mut [Meter]) {
+        for (count, meter) in self.counts.drain(..).zip(meters) {
+            meter.faults += count;
+        }
+    }
+
+    fn count(&mut self, node: ProcessorId) {
+        self.counts.resize(self.counts.len().max(node.0 + 1), 0);
+        self.counts[node.0] += 1;
+    }
+}
+
+impl Outputs {
+    /// Whether the task stops when a record fails.
+    pub(crate) fn stops_on_fault(&self) -> bool {
+        self.failures.policy == Policy::Stop
+    }
+
+    /// The result of an operator's work so far: a fault if one of its closures has failed the record, or if
+    /// the record has exceeded a limit.
+    #[inline]
+    pub(crate) fn checked(
+        &mut self,
+        node: ProcessorId,
+        done: Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        if has_failed() || self.state.touched_bytes() > 0 { self.check(node, done) } else { done }
+    }
+
+    fn check(&mut self, node: ProcessorId, done: Result<(), Fault>) -> Result<(), Fault> {
+        if let Some(reason) = take_failure() {
+            // Another fault is only an effect: the closure has written nothing, for example.
+            return Err(self.failures.of_closure(node, reason));
+        }
+        done?;
+        if self.record_bytes + self.state.touched_bytes() > RECORD_BYTES_MAX {
+            return Err(Fault { node, cause: FaultCause::TooMuch });
+        }
+        match self.failures.state_bytes_max {
+            Some(limit) if self.state.has_grown() && self.state.bytes() > limit => {
+                // Only time makes room, by closing windows. So it must advance with this record, too.
+                self.clocks.keep();
+                Err(Fault { node, cause: FaultCause::StateLimit(limit) })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Rolls back what was written for a record, counts it, and writes its dead letter.
+    pub(crate) fn fail(&mut self, record: &RawRecord<'_>, node: ProcessorId, reason: &str) {
+        self.roll_back();
+        self.trace.note_failed(node.0, reason);
+        self.failures.count(node);
+        if let Policy::DeadLetter(output) = self.failures.policy {
+            self.write_dead_letter(output, record, node, reason);
+        }
+    }
+
+    /// Like [`Self::fail`], for an operator that keeps its changes. Returns the fault if the task must stop.
+    pub(crate) fn fail_part(
+        &mut self,
+        record: &RawRecord<'_>,
+        node: ProcessorId,
+        reason: String,
+    ) -> Result<(), Fault> {
+        match self.failures.policy {
+            Policy::Stop => return Err(self.failures.of_closure(node, reason)),
+            Policy::Skip => {}
+            Policy::DeadLetter(output) => {
+                _ = self.write_untraced_letter(output, record, node, &reason)
+            }
+        }
+        self.trace.note_rejected(&reason);
+        self.failures.count(node);
+        Ok(())
+    }
+}
+
+impl TaskContext<'_> {
+    /// Handles the result of one of several records that a timer emits, each after a
+    /// [savepoint](Outputs::savepoint). If it has failed, the others stay, because they could not be computed
+    /// again. Returns the fault if the task must stop.
+    pub(crate) fn settle(&mut self, done: Result<(), Fault>) -> Result<(), Fault> {
+        let Err(fault) = done else { return Ok(()) };
+        if self.outputs.stops_on_fault() {
+            return done;
+        }
+        Failures::with_emitted(
+            self.outputs,
+            (self.origin, fault.cause),
+            |outputs, record, reason| {
+                outputs.fail(record, fault.node, reason);
+            },
+        );
+        self.outputs.savepoint();
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Failures {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Failures").field("policy", &self.policy).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,23 @@
+//! The limits of one pipeline, so that it cannot take the whole node.
+
+use crate::topology::Topology;
+
+/// What a pipeline may use. By default, only the limits of the node apply.
+#[derive(Clone, Copy, PartialEq, Default, Debug)]
+pub struct Limits {
+    /// The most bytes of state per task, in memory and on the disk together. At the limit, a record that
+    /// would add to the state fails, with a reason that says so: see [`Topology::on_fault`]. Other records
+    /// and timers are processed as usual, so windows close and keys expire, which makes room again.
+    pub task_state_bytes: Option<usize>,
+    /// How many cores its tasks on one node may keep busy together, at least 0.01. At the limit they rest in
+    /// turns, and report that as [`WaitReason::CpuLimit`](crate::WaitReason::CpuLimit).
+    pub cpu_share: Option<f64>,
+}
+
+impl Topology {
+    /// Sets what the pipeline may use.
+    #[must_use]
+    pub fn limits(self, limits: Limits) -> Self {
+        Self { limits, ..self }
+    }
+}
