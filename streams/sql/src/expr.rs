@@ -1,0 +1,259 @@
+//! Expressions: compiled to flat steps, and evaluated on a stack of values.
+//!
+//! Steps only jump forward, so an evaluation neither loops nor recurses. It allocates only in the record's
+//! [`Arena`], which also bounds its work. The caller decides what names mean, through a [`Scope`], and passes
+//! their values in slots.
+
+mod aggregate;
+mod canonical;
+mod cast;
+mod compile;
+mod functions;
+mod operators;
+mod patterns;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::sync::Arc;
+
+use vltava_streams::Reject;
+
+use crate::ast::{Expr, Name};
+use crate::error::SqlError;
+use crate::value::{Arena, Failure, Fields, OwnedValue, Value, with_arena};
+
+pub(crate) use aggregate::{Accumulator, Aggregate};
+pub(crate) use canonical::{canonical, canonical_with, children, column_name};
+pub(crate) use compile::{Binding, Scope, compile, constant};
+use functions::Param;
+pub use functions::{FunctionInfo, functions};
+
+/// Most expressions need no deeper stack. Theirs is on the thread's.
+const SMALL_STACK: usize = 6;
+
+type Outcome<'a> = Result<Value<'a>, Failure>;
+
+/// Computes a value from the values of its arguments.
+pub(crate) type Run = Arc<dyn for<'a> Fn(&[Value<'a>], &'a Arena) -> Outcome<'a> + Send + Sync>;
+
+/// A compiled expression.
+#[derive(Clone, Debug)]
+pub(crate) struct Program {
+    steps: Arc<[Step]>,
+    /// The most values on the stack.
+    depth: usize,
+    /// For failures.
+    label: Label,
+}
+
+/// An expression's text, shortened.
+type Label = Arc<str>;
+
+/// A jump skips that many steps.
+#[derive(Clone, Debug)]
+enum Step {
+    Slot(usize),
+    Constant(Arc<OwnedValue>),
+    /// Replaces its arguments with its result.
+    Call(Arc<Call>),
+    /// Converts the top.
+    Check(Param, Label),
+    Duplicate,
+    Pop,
+    Jump(usize),
+    /// Pops a condition, and jumps unless it is true.
+    When(usize, Label),
+    /// Jumps unless the top is NULL, which it pops.
+    Coalesce(usize),
+    /// Pops an operand of `AND` or `OR` into the result so far, below it. Jumps if it is the decisive value.
+    Logic { decisive: bool, jump: usize, label: Label },
+}
+
+struct Call {
+    run: Run,
+    /// What each argument must be converted to, and its label.
+    args: Vec<(Param, Label)>,
+    /// Whether the result is NULL if an argument is.
+    is_strict: bool,
+    /// `None` if its failures are passed on as they are.
+    label: Option<Label>,
+}
+
+impl Program {
+    pub(crate) fn slot(slot: usize) -> Self {
+        Self { steps: [Step::Slot(slot)].into(), depth: 1, label: "the value".into() }
+    }
+
+    pub(crate) fn as_slot(&self) -> Option<usize> {
+        if let [Step::Slot(slot)] = *self.steps { Some(slot) } else { None }
+    }
+
+    pub(crate) fn as_constant(&self) -> Option<Value<'_>> {
+        if let [Step::Constant(value)] = &*self.steps { Some(value.get()) } else { None }
+    }
+
+    /// The slots that it reads.
+    pub(crate) fn slots(&self) -> impl Iterator<Item = usize> {
+        self.steps.iter().filter_map(|step| if let Step::Slot(slot) = step { Some(*slot) } else { None })
+    }
+
+    /// Fails where the result does not fit `param`.
+    fn checked(self, param: Param, label: Label) -> Self {
+        let steps = self.steps.iter().cloned().chain([Step::Check(param, label)]).collect();
+        Self { steps, ..self }
+    }
+
+    #[inline]
+    pub(crate) fn eval<'a>(&'a self, slots: &[Value<'a>], arena: &'a Arena) -> Outcome<'a> {
+        match self.as_slot() {
+            Some(slot) => Ok(slots[slot]),
+            None => self.run(slots, arena),
+        }
+    }
+
+    /// For `WHERE` and the like: NULL is false.
+    pub(crate) fn is_true<'a>(
+        &'a self,
+        slots: &[Value<'a>],
+        arena: &'a Arena,
+    ) -> Result<bool, Failure> {
+        Ok(truth(self.eval(slots, arena)?, &self.label)? == Some(true))
+    }
+
+    fn run<'a>(&'a self, slots: &[Value<'a>], arena: &'a Arena) -> Outcome<'a> {
+        arena.charge(self.steps.len())?;
+        let mut small = [Value::Null; SMALL_STACK];
+        let stack = if self.depth <= SMALL_STACK { &mut small[..] } else { arena.slots(self.depth) };
+        let (mut next, mut height) = (0, 0);
+        while let Some(step) = self.steps.get(next) {
+            next += 1;
+            let mut push = |value| {
+                stack[height] = value;
+                height += 1;
+            };
+            match step {
+                Step::Slot(slot) => push(slots[*slot]),
+                Step::Constant(value) => push(value.get()),
+                Step::Call(call) => {
+                    let first = height - call.args.len();
+                    stack[first] = call.apply(&mut stack[first..height], arena)?;
+                    height = first + 1;
+                }
+                Step::Check(param, label) => {
+                    stack[height - 1] = param.convert(stack[height - 1], label, arena)?;
+                }
+                Step::Duplicate => {
+                    stack[height] = stack[height - 1];
+                    height += 1;
+                }
+                Step::Pop => height -= 1,
+                Step::Jump(jump) => next += jump,
+                Step::When(jump, label) => {
+                    height -= 1;
+                    if truth(stack[height], label)? != Some(true) {
+                        next += jump;
+                    }
+                }
+                Step::Coalesce(_) if stack[height - 1].is_null() => height -= 1,
+                Step::Coalesce(jump) => next += *jump,
+                Step::Logic { decisive, jump, label } => {
+                    height -= 1;
+                    let operand = truth(stack[height], label)?;
+                    if operand != Some(!decisive) {
+                        stack[height - 1] = stack[height];
+                    }
+                    if operand == Some(*decisive) {
+                        next += jump;
+                    }
+                }
+            }
+        }
+        Ok(stack[0])
+    }
+}
+
+#[inline]
+fn truth(value: Value<'_>, label: &str) -> Result<Option<bool>, Failure> {
+    match value {
+        Value::Bool(value) => Ok(Some(value)),
+        Value::Null => Ok(None),
+        _ => Err(Param::Bool.refuse(value, label)),
+    }
+}
+
+impl Call {
+    #[inline]
+    fn apply<'a>(&self, args: &mut [Value<'a>], arena: &'a Arena) -> Outcome<'a> {
+        if self.is_strict && args.iter().any(|arg| arg.is_null()) {
+            return Ok(Value::Null);
+        }
+        let mut work = 0;
+        for (arg, (param, label)) in args.iter_mut().zip(&self.args) {
+            work += arg.size();
+            if *param != Param::Any {
+                *arg = param.convert(*arg, label, arena)?;
+            }
+        }
+        arena.charge(work)?;
+        (self.run)(args, arena).map_err(|failure| self.explain(failure, args))
+    }
+
+    #[cold]
+    fn explain(&self, failure: Failure, args: &[Value<'_>]) -> Failure {
+        let texts = args.iter().zip(&self.args).filter(|(arg, _)| matches!(arg, Value::Text(_)));
+        let mut fields = texts.filter(|(_, (_, label))| !label.starts_with('\''));
+        if failure.is_mismatch
+            && args.iter().any(|arg| matches!(arg, Value::Number(_)))
+            && let Some((text, (_, label))) = fields.next()
+        {
+            return Param::Number.refuse(*text, label);
+        }
+        match &self.label {
+            Some(label) => failure.within(label),
+            None => failure,
+        }
+    }
+}
+
+impl fmt::Debug for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.label.fmt(f)
+    }
+}
+
+/// An expression over the fields of one JSON record, outside of any statement.
+#[derive(Clone, Debug)]
+pub struct Expression {
+    fields: Fields,
+    program: Program,
+}
+
+impl Expression {
+    /// Compiles it. Every name is a field of the record.
+    pub fn new(expr: &Expr) -> Result<Self, SqlError> {
+        let mut fields = Fields::default();
+        let program = compile(expr, &mut fields)?;
+        Ok(Self { fields, program })
+    }
+
+    /// Its value for a record, as JSON, or why a pipeline would refuse the record.
+    pub fn evaluate(&self, record: &[u8]) -> Result<String, Reject> {
+        with_arena(|arena| {
+            let slots = arena.slots(self.fields.iter().count());
+            self.fields.read(record, slots, arena)?;
+            Ok(self.program.eval(slots, arena)?.to_json(arena)?.to_owned())
+        })
+    }
+}
+
+impl Scope for Fields {
+    fn column(&mut self, path: &[Name]) -> Result<(Binding, usize), SqlError> {
+        let slot = self.slot(&path[0].text).unwrap_or_else(|| {
+            let slot = self.iter().count();
+            self.add(&path[0].text, slot);
+            slot
+        });
+        Ok((Binding::Slot(slot), 1))
+    }
+}

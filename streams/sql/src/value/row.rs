@@ -1,0 +1,213 @@
+//! Records as rows: reads the wanted fields of a JSON object, and writes one.
+
+use std::sync::Arc;
+
+use super::arena::{Arena, with_arena};
+use super::json::{self, Members};
+use super::{Failure, Value};
+
+/// Up to this many wanted fields, a scan finds a name faster than a binary search.
+const SCANNED_MAX: usize = 16;
+/// In a slot until its field is found. JSON has no dates.
+const MISSING: Value<'static> = Value::Date(0);
+
+/// The top-level fields that a statement reads, each with its slot.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Fields {
+    /// Sorted by name.
+    wanted: Vec<(Box<str>, usize)>,
+}
+
+impl Fields {
+    #[inline]
+    pub(crate) fn slot(&self, name: &str) -> Option<usize> {
+        if self.wanted.len() <= SCANNED_MAX {
+            return self.wanted.iter().find(|(it, _)| **it == *name).map(|(_, slot)| *slot);
+        }
+        let index = self.wanted.binary_search_by(|(it, _)| (**it).cmp(name)).ok()?;
+        Some(self.wanted[index].1)
+    }
+
+    /// Adds a name that has no slot yet.
+    pub(crate) fn add(&mut self, name: &str, slot: usize) {
+        let index = self.wanted.partition_point(|(it, _)| **it < *name);
+        self.wanted.insert(index, (name.into(), slot));
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, usize)> {
+        self.wanted.iter().map(|(name, slot)| (&**name, *slot))
+    }
+
+    /// Validates a record, and sets the slots of the wanted fields, in one pass. A missing field is NULL.
+    /// Returns the whole object.
+    ///
+    /// Fails if the record is not a JSON object, has two fields of one name, or lacks a wanted field while it
+    /// has an unwanted one that differs only in case.
+    pub(crate) fn read<'a>(
+        &self,
+        record: &'a [u8],
+        slots: &mut [Value<'a>],
+        arena: &'a Arena,
+    ) -> Result<Value<'a>, Failure> {
+        let object = json::trimmed(record)?;
+        if !object.starts_with('{') {
+            return Err(Failure::new("the value is not a JSON object"));
+        }
+        for (_, slot) in &self.wanted {
+            slots[*slot] = MISSING;
+        }
+        let (mut names, mut found) = (Names::default(), 0);
+        for member in Members::of(object) {
+            let member = member?;
+            let name = member.name(arena)?;
+            names.insert(name);
+            if let Some(slot) = self.slot(name) {
+                slots[slot] = member.value(arena).map_err(|failure| failure.within(name))?;
+                found += 1;
+            }
+        }
+        if names.may_repeat {
+            check_unique(object, arena)?;
+        }
+        if found < self.wanted.len() {
+            for (name, slot) in self.iter() {
+                if slots[slot] == MISSING {
+                    slots[slot] = Value::Null;
+                    if names.may_have_other_case(name) {
+                        check_case(object, name, &|other| self.slot(other).is_some(), arena)?;
+                    }
+                }
+            }
+        }
+        Ok(Value::Json(object))
+    }
+}
+
+/// A Bloom filter of an object's names, without regard to case. It saves most objects a second pass.
+#[derive(Default)]
+struct Names {
+    bits: [u64; 32],
+    may_repeat: bool,
+}
+
+impl Names {
+    /// A word of the filter, and three bits in it.
+    #[inline]
+    fn place(name: &str) -> (usize, u64) {
+        let hash = name.bytes().fold(0_u64, |hash, byte| {
+            (hash.rotate_left(5) ^ u64::from(byte | 0x20)).wrapping_mul(0x517c_c1b7_2722_0a95)
+        });
+        let bit = |shift: u32| 1 << (hash >> shift & 63);
+        ((hash >> 59) as usize, bit(53) | bit(47) | bit(41))
+    }
+
+    #[inline]
+    fn insert(&mut self, name: &str) {
+        let (word, bits) = Self::place(name);
+        self.may_repeat |= self.bits[word] & bits == bits;
+        self.bits[word] |= bits;
+    }
+
+    fn may_have_other_case(&self, name: &str) -> bool {
+        let (word, bits) = Self::place(name);
+        self.bits[word] & bits == bits
+    }
+}
+
+/// Fails if an object has two fields of one name.
+pub(crate) fn check_unique<'a>(object: &'a str, arena: &'a Arena) -> Result<(), Failure> {
+    arena.charge(2 * object.len())?;
+    let names = arena.filled(Members::of(object).count(), "");
+    for (name, member) in names.iter_mut().zip(Members::of(object)) {
+        *name = member?.name(arena)?;
+    }
+    names.sort_unstable();
+    let pair = names.windows(2).find(|pair| pair[0] == pair[1]);
+    pair.map_or(Ok(()), |pair| Err(Failure::duplicate(pair[0])))
+}
+
+/// Fails if an object lacks `name`, but has it in another case that the statement does not know.
+pub(super) fn check_case<'a>(
+    object: &'a str,
+    name: &str,
+    is_known: &dyn Fn(&str) -> bool,
+    arena: &'a Arena,
+) -> Result<(), Failure> {
+    arena.charge(object.len())?;
+    let mut similar = None;
+    for member in Members::of(object) {
+        let other = member?.name(arena)?;
+        if other == name {
+            return Ok(());
+        }
+        if other.eq_ignore_ascii_case(name) && !is_known(other) {
+            similar = Some(other);
+        }
+    }
+    similar.map_or(Ok(()), |other| {
+        Err(Failure::new(format_args!("there is no field {name}, but {other}: names keep their case")))
+    })
+}
+
+/// Writes rows as JSON objects.
+#[derive(Clone, Debug)]
+pub(crate) struct RowWriter {
+    /// `"name":` for a named column, `None` for a `*`.
+    prefixes: Arc<[Option<Box<str>>]>,
+    named: Arc<Fields>,
+    stars: usize,
+}
+
+impl RowWriter {
+    /// A column is a name, or `None` for a `*`.
+    pub(crate) fn new<'n>(columns: impl IntoIterator<Item = Option<&'n str>>) -> Self {
+        let mut named = Fields::default();
+        let mut prefix = |name: &str| {
+            named.add(name, 0);
+            with_arena(|arena| {
+                let name = Value::Text(name).to_json(arena).expect("a statement is shorter than a row");
+                format!("{name}:").into()
+            })
+        };
+        let prefixes: Arc<[_]> = columns.into_iter().map(|name| name.map(&mut prefix)).collect();
+        let stars = prefixes.iter().filter(|prefix| prefix.is_none()).count();
+        Self { prefixes, named: named.into(), stars }
+    }
+
+    /// Takes a value for each column. That of a `*` is an object whose fields are copied as they are, or
+    /// NULL. A named column replaces such a field. Fails if two `*` have a field of one name.
+    pub(crate) fn write<'a>(
+        &self,
+        values: &[Value<'a>],
+        arena: &'a Arena,
+    ) -> Result<&'a str, Failure> {
+        if let ([None], [value @ Value::Json(object)]) = (&*self.prefixes, values)
+            && value.is_object()
+        {
+            return Ok(object);
+        }
+        let mut out = arena.row_writer();
+        out.push('{');
+        for (prefix, &value) in self.prefixes.iter().zip(values) {
+            if let Some(prefix) = prefix {
+                out.separate();
+                out.push_str(prefix);
+                value.write_json(&mut out);
+                continue;
+            }
+            for member in value.members('{', arena)? {
+                let member = member?;
+                if self.named.slot(member.name(arena)?).is_none() {
+                    member.write_name(&mut out);
+                    out.push_str(member.json);
+                }
+            }
+        }
+        out.push('}');
+        let row = out.finish()?;
+        if self.stars > 1 {
+            check_unique(row, arena)?;
+        }
+        Ok(row)
+    }
+}
