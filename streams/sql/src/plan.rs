@@ -1,0 +1,277 @@
+//! Binds a statement: resolves its names, checks what it means, and decides where records are repartitioned.
+//!
+//! The result of every node is a *stream* or a *table*. In a table, a record replaces the row with its key,
+//! and one without a value deletes that row.
+//!
+//! Stores and repartition topics are named by what they contain, never by their place in the statement. So
+//! another statement with the same groups finds their state.
+
+mod from;
+mod group;
+mod join;
+pub(crate) mod options;
+mod output;
+mod scope;
+mod select;
+pub(crate) mod tree;
+
+use std::collections::BTreeSet;
+
+use sha2::{Digest, Sha256};
+use vltava_streams::Timestamp;
+
+use crate::ast::{CreatePipeline, Name, Query};
+use crate::catalog::Catalog;
+use crate::error::{Span, SqlError};
+use crate::expr::Program;
+use options::Options;
+use tree::{Column, Key, KeyForm, Keyed, Member, Node, Op, Slot, Store, Tree};
+
+/// The most topics, subqueries and functions in `FROM`. A query of `WITH` counts each time that it is used.
+const RELATIONS_MAX: usize = 64;
+/// The most columns in all parts of a statement.
+const COLUMNS_MAX: usize = 2000;
+/// Longer descriptions of columns and stores end with a hash.
+const TEXT_BYTES_MAX: usize = 300;
+/// The same for the names of stores, which become part of the names of topics.
+const NAME_BYTES_MAX: usize = 60;
+
+/// A topic that a statement reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Input {
+    /// Its name.
+    pub topic: String,
+    /// Whether it is read as `TABLE(topic)`, and so always from its beginning.
+    pub is_table: bool,
+    /// Whether all its records come before those of the streams, whatever their timestamps.
+    pub is_read_first: bool,
+    /// Where the statement names it.
+    pub span: Span,
+}
+
+/// The result of binding.
+pub(crate) struct Bound {
+    pub(crate) tree: Tree,
+    pub(crate) reads: Vec<Input>,
+}
+
+pub(crate) fn bind_pipeline(
+    create: &CreatePipeline,
+    catalog: &dyn Catalog,
+) -> Result<Bound, SqlError> {
+    let options = Options::of_pipeline(&create.name.text, &create.options)?;
+    let mut binder = Binder::new(catalog, options, None);
+    let selected = binder.query(&create.query, false)?;
+    binder.finish(selected, Some(create))
+}
+
+pub(crate) fn bind_query(
+    query: &Query,
+    options: Options,
+    (now, ends): (Timestamp, bool),
+    catalog: &dyn Catalog,
+) -> Result<Bound, SqlError> {
+    let mut binder = Binder::new(catalog, options, Some(now));
+    // The caller limits the rows of a query, and sorts them if it ends.
+    let selected = binder.query(query, ends || query.order_by.is_empty())?;
+    binder.finish(selected, None)
+}
+
+struct Binder<'a> {
+    catalog: &'a dyn Catalog,
+    options: Options,
+    /// The value of `now()`. Only a query has one.
+    now: Option<Timestamp>,
+    /// The queries of `WITH` that are visible, the innermost last.
+    with: Vec<&'a (Name, Query)>,
+    columns: Vec<Column>,
+    reads: Vec<Input>,
+    /// The names of the stores and repartition topics so far.
+    names: BTreeSet<String>,
+    relations: usize,
+    is_timed: bool,
+    /// The columns of all `row_number()`, each of which needs a limit.
+    ranks: Vec<(Slot, Span)>,
+}
+
+/// A node, and what is known about its rows.
+struct Rows {
+    node: Node,
+    /// The key that identifies a row of a table; `None` for a stream.
+    table: Option<Key>,
+    placed: Option<Placed>,
+    /// The slot with the timestamp of the records.
+    time: Slot,
+    /// Where the rows come from, without their conditions.
+    origin: String,
+    filters: Vec<String>,
+    /// Whether they have passed an operator with state. Then their time cannot be replaced.
+    has_state: bool,
+    /// The window, if they are the results of one.
+    window: Option<tree::Window>,
+    /// The column of a `row_number()` that the next `WHERE` can limit.
+    rank: Option<Slot>,
+    /// Of a table: whether a join reads it to its end first.
+    is_read_first: bool,
+}
+
+/// Says that records have a key, and are in its partition.
+#[derive(Clone)]
+struct Placed {
+    key: Key,
+    /// The number of partitions. `None` for a repartition topic, which gets that of the topics read with it.
+    partitions: Option<i32>,
+}
+
+/// The names that one item of `FROM` offers.
+#[derive(Clone)]
+struct Relation {
+    alias: Option<String>,
+    /// Its columns. One without a name is an object whose fields are all columns.
+    items: Vec<(Option<String>, Slot)>,
+    /// The slot whose members are the parts of the input record, if a row has one.
+    record: Option<Slot>,
+    key: Slot,
+    time: Slot,
+    /// It is an `UNNEST`: its alias alone names the element, and its fields need the alias.
+    is_element: bool,
+}
+
+impl<'a> Binder<'a> {
+    fn new(catalog: &'a dyn Catalog, options: Options, now: Option<Timestamp>) -> Self {
+        Self {
+            catalog,
+            options,
+            now,
+            with: Vec::new(),
+            columns: Vec::new(),
+            reads: Vec::new(),
+            names: BTreeSet::new(),
+            relations: 0,
+            is_timed: false,
+            ranks: Vec::new(),
+        }
+    }
+
+    fn column(&mut self, text: &str) -> Slot {
+        self.columns.push(Column { text: shorten(text, TEXT_BYTES_MAX), ..Column::default() });
+        self.columns.len() - 1
+    }
+
+    /// The slot of a part of a record or an object.
+    fn member(&mut self, of: Slot, member: &Member) -> Slot {
+        if let Some((_, slot)) = self.columns[of].members.iter().find(|(it, _)| it == member) {
+            return *slot;
+        }
+        let name = match member {
+            Member::Field(name) => name,
+            Member::Key => "_key",
+            Member::Value => "_value",
+            Member::Headers => "_headers",
+            Member::Topic => "_topic",
+            Member::Partition => "_partition",
+            Member::Offset => "_offset",
+        };
+        let slot = self.column(&format!("{}.{name}", self.columns[of].text));
+        self.columns[of].members.push((member.clone(), slot));
+        let parts = self.columns[of].parts.clone();
+        self.columns[slot].parts = parts.iter().map(|part| self.member(*part, member)).collect();
+        slot
+    }
+
+    /// The slot with the result of a program, which is added to `ops` unless it only reads a slot.
+    fn assign(&mut self, program: Program, text: &str, ops: &mut Vec<Op>) -> Slot {
+        program.as_slot().unwrap_or_else(|| {
+            let slot = self.column(text);
+            ops.push(Op::Let(slot, program));
+            slot
+        })
+    }
+
+    /// The rows of a new node with state, as a stream.
+    fn after(&mut self, mut node: Node, origin: &str, filters: Vec<String>) -> Rows {
+        let origin = shorten(origin, TEXT_BYTES_MAX);
+        let time = self.column(&format!("{origin}._time"));
+        node.ops.push(Op::Time(time));
+        Rows {
+            node,
+            table: None,
+            placed: None,
+            time,
+            origin,
+            filters,
+            has_state: true,
+            window: None,
+            rank: None,
+            is_read_first: false,
+        }
+    }
+
+    /// The texts of columns, with commas between them.
+    fn texts(&self, slots: &[Slot]) -> String {
+        slots.iter().map(|slot| self.columns[*slot].text.as_str()).collect::<Vec<_>>().join(", ")
+    }
+
+    /// A name for a store or a repartition topic that no other one has.
+    fn name(&mut self, words: &str, shape: &str) -> String {
+        let words = words.split(|it: char| !it.is_ascii_alphanumeric() && !"._".contains(it));
+        let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
+        let plain = shorten(&words.join("-"), NAME_BYTES_MAX);
+        let hashed = format!("{plain}-{:08x}", hash(shape));
+        let (mut name, mut number) = (plain, 1);
+        while !self.names.insert(name.clone()) {
+            name = if number == 1 { hashed.clone() } else { format!("{hashed}-{number}") };
+            number += 1;
+        }
+        name
+    }
+
+    fn store(&mut self, words: &str, shape: String, rows: &Rows) -> Store {
+        Store { name: self.name(words, &shape), shape, filters: rows.filters.clone() }
+    }
+
+    /// The key by which rows are grouped: the one that they have, if it consists of these slots.
+    fn key_of(rows: &Rows, slots: Vec<Slot>) -> Key {
+        let placed = rows.placed.as_ref().filter(|placed| placed.key.slots == slots);
+        Key { form: placed.map_or(KeyForm::Typed, |placed| placed.key.form), slots }
+    }
+
+    /// Brings rows with equal values of `key` together, unless they are.
+    fn keyed(&mut self, rows: Rows, key: Key) -> (Keyed, Placed) {
+        let shape = format!("{} by {}", rows.origin, self.texts(&key.slots));
+        let is_rekeyed = rows.table.as_ref().is_some_and(|own| *own != key);
+        let current = is_rekeyed.then(|| self.store(&format!("rows {shape}"), shape.clone(), &rows));
+        let placed = rows.placed.filter(|placed| placed.key == key && !is_rekeyed);
+        let words = if key.slots.is_empty() { "all" } else { "by" };
+        let words = format!("{words} {}", self.texts(&key.slots));
+        let repartition = placed.is_none().then(|| self.name(&words, &shape));
+        let placed = placed.unwrap_or_else(|| Placed { key: key.clone(), partitions: None });
+        (Keyed { node: rows.node, key, repartition, rows: current }, placed)
+    }
+
+    /// Checks the limits, with this many more columns.
+    fn check_size(&self, span: Span, more: usize) -> Result<(), SqlError> {
+        let message = if self.relations > RELATIONS_MAX {
+            format!("the statement reads more than {RELATIONS_MAX} topics and subqueries")
+        } else if self.columns.len() + more > COLUMNS_MAX {
+            format!("the statement has more than {COLUMNS_MAX} columns")
+        } else {
+            return Ok(());
+        };
+        Err(SqlError::new(span, message, "split it into several pipelines"))
+    }
+}
+
+/// A hash that never changes, because it is stored.
+pub(crate) fn hash(text: &str) -> u32 {
+    let digest = Sha256::digest(text.as_bytes());
+    u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]])
+}
+
+/// The text, or its start and its hash.
+pub(crate) fn shorten(text: &str, bytes_max: usize) -> String {
+    if text.len() <= bytes_max {
+        return text.to_owned();
+    }
+    format!("{}-{:08x}", &text[..text.floor_char_boundary(bytes_max - 9)], hash(text))
+}

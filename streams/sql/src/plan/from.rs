@@ -1,0 +1,400 @@
+//! The items of `FROM`: topics, subqueries, and the functions for tables, time and windows.
+
+use vltava_streams::{hopping, tumbling};
+
+use super::options::{boolean, dotted, length, show, text};
+use super::scope::Names;
+use super::tree::{
+    Key, KeyForm, Member, Node, Op, Reading, Source, Window, WindowKind,
+};
+use super::{Binder, Input, Placed, Relation, Rows, TEXT_BYTES_MAX, shorten};
+use crate::ast::{self, Argument, Expr, ExprKind, Name, RelationKind};
+use crate::error::{Span, SqlError, closest};
+
+/// Each function, with its use.
+const FUNCTIONS: [(&str, &str); 7] = [
+    ("table", "TABLE(topic [, read_first => true] [, keep => INTERVAL '7 days'])"),
+    ("changes", "CHANGES(topic)"),
+    ("timed", "TIMED(topic, time)"),
+    ("tumble", "TUMBLE(topic, time, size [, zone => 'Europe/Prague'])"),
+    ("hop", "HOP(topic, time, slide, size [, zone => 'Europe/Prague'])"),
+    ("session", "SESSION(topic, time, gap)"),
+    ("unnest", "FROM orders o, UNNEST(o.items) AS item"),
+];
+/// The most windows that one record may be in.
+const OVERLAP_MAX: u128 = 1000;
+
+/// One or more joined items of `FROM`.
+pub(super) struct Joined {
+    pub(super) rows: Rows,
+    pub(super) relations: Vec<Relation>,
+    /// The window that the rows must be grouped by.
+    pub(super) window: Option<Window>,
+}
+
+/// The arguments of a function in `FROM`.
+struct Arguments<'a> {
+    function: &'a Name,
+    usage: &'static str,
+    all: Vec<(Option<&'a Name>, &'a Expr)>,
+}
+
+impl<'a> Arguments<'a> {
+    /// The arguments without a name. `names` are the others that are allowed.
+    fn positional<const N: usize>(&self, names: &[&str]) -> Result<[&'a Expr; N], SqlError> {
+        let help = format!("write {}", self.usage);
+        let is_known = |name: &Name| names.iter().any(|it| it.eq_ignore_ascii_case(&name.text));
+        if let Some(name) = self.all.iter().filter_map(|it| it.0).find(|name| !is_known(name)) {
+            let message = format!("{} has no argument {}", self.function.text, name.text);
+            return Err(SqlError::new(name.span, message, help));
+        }
+        let unnamed: Vec<_> = self.all.iter().filter(|it| it.0.is_none()).map(|it| it.1).collect();
+        unnamed.try_into().map_err(|_| {
+            let message = format!("{} has the wrong number of arguments", self.function.text);
+            SqlError::new(self.function.span, message, help)
+        })
+    }
+
+    fn named(&self, wanted: &str) -> Option<&'a Expr> {
+        let is_wanted = |name: &Name| name.text.eq_ignore_ascii_case(wanted);
+        self.all.iter().find(|(name, _)| name.is_some_and(is_wanted)).map(|(_, value)| *value)
+    }
+}
+
+impl<'a> Binder<'a> {
+    pub(super) fn relation(&mut self, relation: &'a ast::Relation) -> Result<Joined, SqlError> {
+        self.relations += 1;
+        self.check_size(relation.span, 0)?;
+        let mut joined = match &relation.kind {
+            RelationKind::Named(name) => self.named(&name.text, name.span)?,
+            RelationKind::Query(query) => self.subquery(query)?,
+            RelationKind::Function { name, args } => {
+                let args = args.iter().map(|Argument { name, value }| (name.as_ref(), value));
+                self.function(name, args.collect())?
+            }
+            RelationKind::Pattern(_) => {
+                let message = "MATCH_RECOGNIZE is not available";
+                return Err(SqlError::new(relation.span, message, "use a join"));
+            }
+        };
+        if let Some(alias) = &relation.alias {
+            joined.relations[0].alias = Some(alias.text.clone());
+        }
+        Ok(joined)
+    }
+
+    /// A relation that is the argument of a function.
+    pub(super) fn argument(&mut self, expr: &'a Expr) -> Result<Joined, SqlError> {
+        self.relations += 1;
+        self.check_size(expr.span, 0)?;
+        let joined = match &expr.kind {
+            ExprKind::Path(path) => self.named(&dotted(path), expr.span)?,
+            ExprKind::Query(query) => self.subquery(query)?,
+            ExprKind::Call(call) => {
+                self.function(&call.name, call.args.iter().map(|arg| (None, arg)).collect())?
+            }
+            _ => {
+                let help = "write its name, in double quotes if it has a dash, or a subquery";
+                return Err(SqlError::new(expr.span, "a topic is expected here", help));
+            }
+        };
+        joined.check_no_window(expr.span)?;
+        Ok(joined)
+    }
+
+    fn subquery(&mut self, query: &'a ast::Query) -> Result<Joined, SqlError> {
+        let selected = self.query(query, false)?;
+        if matches!(*selected.rows.node.source, Source::Nothing) {
+            return Err(needs_from(selected.rows.node.span));
+        }
+        Ok(Joined { rows: selected.rows, relations: vec![selected.relation], window: None })
+    }
+
+    /// A query of `WITH`, or a topic.
+    fn named(&mut self, name: &str, span: Span) -> Result<Joined, SqlError> {
+        let Some(at) = self.with.iter().rposition(|(own, _)| own.text == name) else {
+            return self.scan(name, span, Reading::Records);
+        };
+        // It sees only the queries before it.
+        let later = self.with.split_off(at);
+        let (_, query) = later[0];
+        let mut joined = self.subquery(query)?;
+        self.with.extend(later);
+        joined.relations[0].alias = Some(name.to_owned());
+        Ok(joined)
+    }
+
+    fn scan(&mut self, topic: &str, span: Span, reading: Reading) -> Result<Joined, SqlError> {
+        let Some(info) = self.catalog.topic(topic) else {
+            let names = self.catalog.topic_names();
+            let help = match closest(topic, names.iter().map(String::as_str)) {
+                Some(near) => format!("write {}", quoted(near)),
+                None => "create it first; SHOW TOPICS lists those that exist".to_owned(),
+            };
+            return Err(SqlError::new(span, format!("there is no topic {topic}"), help));
+        };
+        if info.is_table && reading == Reading::Records {
+            let message = format!("{topic} is a table: each record replaces an earlier one");
+            let name = quoted(topic);
+            let help = format!("write TABLE({name}) for its rows, or CHANGES({name}) for each change");
+            return Err(SqlError::new(span, message, help));
+        }
+        let is_table = matches!(reading, Reading::Table { .. });
+        self.reads.push(Input { topic: topic.to_owned(), is_table, is_read_first: false, span });
+        let record = self.column(topic);
+        let node = Node::new(Source::Scan { topic: topic.to_owned(), reading, record }, span);
+        let key = self.member(record, &Member::Key);
+        let own = Key { slots: vec![key], form: KeyForm::Topic };
+        let placed = Placed { key: own.clone(), partitions: Some(info.partitions) };
+        let mut rows = Rows {
+            table: is_table.then_some(own),
+            placed: Some(placed).filter(|_| !self.options.repartition),
+            has_state: false,
+            ..self.after(node, topic, Vec::new())
+        };
+        match reading {
+            Reading::Records => {}
+            Reading::Changes => rows.origin = format!("CHANGES({topic})"),
+            Reading::Table { .. } => rows.origin = format!("TABLE({topic})"),
+        }
+        let relation = Relation {
+            alias: Some(topic.to_owned()),
+            items: vec![(None, record)],
+            record: Some(record),
+            key,
+            time: rows.time,
+            is_element: false,
+        };
+        Ok(Joined { rows, relations: vec![relation], window: None })
+    }
+
+    fn function(
+        &mut self,
+        function: &'a Name,
+        all: Vec<(Option<&'a Name>, &'a Expr)>,
+    ) -> Result<Joined, SqlError> {
+        let (name, span) = (function.text.to_ascii_lowercase(), function.span);
+        let Some((_, usage)) = FUNCTIONS.into_iter().find(|(known, _)| *known == name) else {
+            let names = FUNCTIONS.map(|(name, _)| name);
+            let help = match closest(&name, names) {
+                Some(near) => format!("write {}", near.to_uppercase()),
+                None => format!("write one of {}", names.join(", ").to_uppercase()),
+            };
+            return Err(SqlError::new(span, format!("FROM has no function {name}"), help));
+        };
+        let args = Arguments { function, usage, all };
+        match name.as_str() {
+            "table" => {
+                let [topic] = args.positional(&["read_first", "keep"])?;
+                let keep = args.named("keep").map(length).transpose()?;
+                let mut joined = self.topic_of(topic, Reading::Table { keep })?;
+                let is_read_first = args.named("read_first").map(boolean).transpose()?;
+                joined.rows.is_read_first = is_read_first.unwrap_or(false);
+                Ok(joined)
+            }
+            "changes" => {
+                let [topic] = args.positional(&[])?;
+                self.topic_of(topic, Reading::Changes)
+            }
+            "timed" => {
+                let [input, time] = args.positional(&[])?;
+                self.timed_argument(input, time)
+            }
+            "unnest" => {
+                let message = "UNNEST needs the rows that have the arrays";
+                Err(SqlError::new(span, message, format!("write {usage}")))
+            }
+            _ => self.windows(&name, &args),
+        }
+    }
+
+    fn topic_of(&mut self, expr: &Expr, reading: Reading) -> Result<Joined, SqlError> {
+        match &expr.kind {
+            ExprKind::Path(path) if self.with.iter().all(|(own, _)| own.text != dotted(path)) => {
+                self.scan(&dotted(path), expr.span, reading)
+            }
+            _ => {
+                let help = "use a subquery by itself: with GROUP BY, it is a table";
+                Err(SqlError::new(expr.span, "the name of a topic is expected here", help))
+            }
+        }
+    }
+
+    fn windows(&mut self, name: &str, args: &Arguments<'a>) -> Result<Joined, SqlError> {
+        let zone = args.named("zone").map(text).transpose()?;
+        let in_zone = |windows: vltava_streams::TimeWindows| match &zone {
+            Some(zone) => windows.in_zone(zone),
+            None => windows,
+        };
+        let (input, time, kind, mut text) = match name {
+            "tumble" => {
+                let [input, time, size] = args.positional(&["zone"])?;
+                let size = length(size)?;
+                let kind = WindowKind::Tumble(in_zone(tumbling(size)));
+                (input, time, kind, format!("tumble {}", show(size)))
+            }
+            "hop" => {
+                let [input, time, slide, size] = args.positional(&["zone"])?;
+                let (span, slide, size) = (slide.span, length(slide)?, length(size)?);
+                if slide > size || size.as_millis() > slide.as_millis() * OVERLAP_MAX {
+                    let message = format!("the size must be 1 to {OVERLAP_MAX} times the slide");
+                    return Err(SqlError::new(span, message, format!("write {}", args.usage)));
+                }
+                let kind = WindowKind::Hop(in_zone(hopping(size, slide)));
+                (input, time, kind, format!("hop {} every {}", show(size), show(slide)))
+            }
+            _ => {
+                let [input, time, gap] = args.positional(&[])?;
+                let gap = length(gap)?;
+                (input, time, WindowKind::Session(gap), format!("session {}", show(gap)))
+            }
+        };
+        if let (WindowKind::Tumble(windows) | WindowKind::Hop(windows), Some(written)) =
+            (&kind, args.named("zone"))
+            && let Some(error) = windows.zone_error()
+        {
+            return Err(SqlError::new(written.span, error, "without a zone, windows follow UTC"));
+        }
+        if name != "session" {
+            text = format!("{text} in {}", zone.as_deref().unwrap_or("UTC"));
+        }
+        let mut joined = self.timed_argument(input, time)?;
+        let of = format!("{} {text}", joined.rows.origin);
+        let start = self.column(&format!("({of}).window_start"));
+        let end = self.column(&format!("({of}).window_end"));
+        let items = &mut joined.relations[0].items;
+        items.retain(|(name, _)| !matches!(name.as_deref(), Some("window_start" | "window_end")));
+        items.push((Some("window_start".to_owned()), start));
+        items.push((Some("window_end".to_owned()), end));
+        Ok(Joined { window: Some(Window { kind, text, start, end }), ..joined })
+    }
+
+    /// A stream that is an argument, with its time from another one.
+    pub(super) fn timed_argument(
+        &mut self,
+        input: &'a Expr,
+        time: &Expr,
+    ) -> Result<Joined, SqlError> {
+        let joined = self.argument(input)?;
+        if joined.rows.table.is_some() {
+            let message = "this is a table, whose rows have no order in time";
+            let help = "use a stream, such as CHANGES(topic) or the results of a window";
+            return Err(SqlError::new(input.span, message, help));
+        }
+        let before = joined.rows.time;
+        let mut joined = self.timed(joined, time)?;
+        let relation = &mut joined.relations[0];
+        if joined.rows.time != before {
+            relation.items.retain(|(name, _)| name.as_deref() != Some("_time"));
+        }
+        relation.time = joined.rows.time;
+        Ok(joined)
+    }
+
+    /// Makes an expression the time of the records, unless it is.
+    pub(super) fn timed(&mut self, mut joined: Joined, expr: &Expr) -> Result<Joined, SqlError> {
+        let rows = &mut joined.rows;
+        let time = Names::new(self, &joined.relations, rows.time).slot(expr, &mut rows.node.ops)?;
+        let rows = joined.rows;
+        if time == rows.time {
+            return Ok(Joined { rows, ..joined });
+        }
+        if rows.has_state {
+            let message = "the time of these rows cannot be replaced any more";
+            let help = "write TIMED(topic, time) where the topic is read, and _time here";
+            return Err(SqlError::new(expr.span, message, help));
+        }
+        self.is_timed = true;
+        let text = self.columns[time].text.clone();
+        let origin = format!("TIMED({}, {text})", rows.origin);
+        let store = self.store(&format!("time of {text}"), shorten(&origin, TEXT_BYTES_MAX), &rows);
+        let node = Node::new(Source::Timed { input: rows.node, time, store }, expr.span);
+        let rows = Rows { placed: rows.placed, ..self.after(node, &origin, rows.filters) };
+        Ok(Joined { rows, ..joined })
+    }
+
+    /// Joins rows with the elements of an array in them.
+    pub(super) fn unnest(
+        &mut self,
+        mut left: Joined,
+        join: &ast::Join,
+        args: &[Argument],
+    ) -> Result<Joined, SqlError> {
+        let span = join.relation.span;
+        self.relations += 1;
+        let ([Argument { name: None, value }], Some(alias)) = (args, &join.relation.alias) else {
+            let help = "write UNNEST(o.items) AS item";
+            return Err(SqlError::new(span, "UNNEST needs one array and a name", help));
+        };
+        if left.rows.table.is_some() {
+            let message = "UNNEST cannot follow a table, which has one row for each key";
+            return Err(SqlError::new(span, message, "read a stream, such as CHANGES(topic)"));
+        }
+        let on = join.on.as_ref().filter(|on| on.kind != ExprKind::Bool(true));
+        let keeps_empty = match (join.kind, on) {
+            (ast::JoinKind::Cross | ast::JoinKind::Inner, _) => false,
+            (ast::JoinKind::Left, None) => true,
+            _ => {
+                let help = "write LEFT JOIN UNNEST(o.items) AS item ON true, and use WHERE";
+                return Err(SqlError::new(span, "UNNEST cannot be joined in this way", help));
+            }
+        };
+        let (array, text) = left.names(self).program(value)?;
+        let element = self.column(&format!("unnest({text})"));
+        left.rows.node.ops.push(Op::Unnest { element, array, keeps_empty });
+        let kind = if keeps_empty { " LEFT JOIN" } else { "," };
+        left.rows.origin = shorten(&format!("{}{kind} UNNEST({text})", left.rows.origin), TEXT_BYTES_MAX);
+        left.add(
+            Relation {
+                alias: Some(alias.text.clone()),
+                items: vec![(None, element)],
+                is_element: true,
+                ..left.relations[0].clone()
+            },
+            alias.span,
+        )?;
+        self.filter(&mut left, on)?;
+        Ok(left)
+    }
+}
+
+impl Joined {
+    pub(super) fn names<'s, 'a>(&'s self, binder: &'s mut Binder<'a>) -> Names<'s, 'a> {
+        Names { window: self.window.as_ref(), ..Names::new(binder, &self.relations, self.rows.time) }
+    }
+
+    fn add(&mut self, relation: Relation, span: Span) -> Result<(), SqlError> {
+        check_alias(&self.relations, &relation, span)?;
+        self.relations.push(relation);
+        Ok(())
+    }
+
+    pub(super) fn check_no_window(&self, span: Span) -> Result<(), SqlError> {
+        if self.window.is_none() {
+            return Ok(());
+        }
+        let help = "group them in a subquery: (SELECT … FROM TUMBLE(…) GROUP BY window_start)";
+        Err(SqlError::new(span, "rows in windows must be grouped before this", help))
+    }
+}
+
+/// Checks that no other relation has the alias of a new one.
+pub(super) fn check_alias(all: &[Relation], new: &Relation, span: Span) -> Result<(), SqlError> {
+    match &new.alias {
+        Some(alias) if all.iter().any(|other| other.alias == new.alias) => {
+            let message = format!("two inputs are called {alias}");
+            Err(SqlError::new(span, message, "give one of them another name, with AS"))
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn needs_from(span: Span) -> SqlError {
+    SqlError::new(span, "this SELECT has no records to read", "add FROM and a topic")
+}
+
+/// The name of a topic as it must be written.
+fn quoted(topic: &str) -> String {
+    let is_plain = topic.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
+    if is_plain { topic.to_owned() } else { format!("\"{topic}\"") }
+}

@@ -1,0 +1,473 @@
+//! Joins. What the two sides are decides the method:
+//!
+//! ```text
+//! stream, table     each record looks up the rows with its key
+//! stream, stream    records with equal keys that are close in time
+//! table, table      a table, by the key of one of them
+//! ```
+
+use std::ops::Range;
+use std::time::Duration;
+
+use vltava_streams::within;
+
+use super::from::{Joined, check_alias};
+use super::options::{duration, show};
+use super::scope::{Names, conjuncts};
+use super::tree::{Join, JoinMethod, Key, KeyForm, Keyed, Node, Slot, Source, WindowKind};
+use super::{Binder, Placed, Relation, Rows};
+use crate::ast::{self, BinaryOperator, Expr, ExprKind, JoinKind, RelationKind};
+use crate::error::{Span, SqlError};
+use crate::expr::Program;
+
+/// A join while it is bound. Pairs are indexed by side: 0 is left, 1 is right.
+struct Joining<'e> {
+    sides: [Joined; 2],
+    /// Whether the rows of a side are kept without a match.
+    keeps: [bool; 2],
+    /// The topics of each side, as indexes of the binder's.
+    reads: [Range<usize>; 2],
+    /// The relations of both sides, as they were written.
+    relations: Vec<Relation>,
+    /// The slot of `_time` without a relation.
+    time: Slot,
+    equalities: Vec<Equality<'e>>,
+    others: Vec<&'e Expr>,
+    span: Span,
+}
+
+/// A condition `a = b`, with one operand from each side.
+#[derive(Clone, Copy)]
+struct Equality<'e> {
+    condition: &'e Expr,
+    operands: [&'e Expr; 2],
+    /// The slots of the operands that are plain columns.
+    slots: [Option<Slot>; 2],
+}
+
+/// What conditions say about the right time less the left one, in milliseconds.
+#[derive(Clone)]
+struct Distance<'e> {
+    times: [&'e Expr; 2],
+    identities: [String; 2],
+    least: Option<i64>,
+    most: Option<i64>,
+    /// Whether the operands are known to be times.
+    is_time: bool,
+}
+
+impl<'a> Binder<'a> {
+    /// `first_read` is the index of the left side's first topic.
+    pub(super) fn join(
+        &mut self,
+        left: Joined,
+        join: &'a ast::Join,
+        first_read: usize,
+    ) -> Result<Joined, SqlError> {
+        if let RelationKind::Function { name, args } = &join.relation.kind
+            && name.text.eq_ignore_ascii_case("unnest")
+        {
+            return self.unnest(left, join, args);
+        }
+        let (middle, span) = (self.reads.len(), join.relation.span);
+        let right = self.relation(&join.relation)?;
+        right.check_no_window(span)?;
+        check_alias(&left.relations, &right.relations[0], span)?;
+        let is = |kind| [kind, JoinKind::Full].contains(&join.kind);
+        let mut joining = Joining {
+            relations: [&left.relations[..], &right.relations[..]].concat(),
+            time: left.rows.time,
+            sides: [left, right],
+            keeps: [is(JoinKind::Left), is(JoinKind::Right)],
+            reads: [first_read..middle, middle..self.reads.len()],
+            equalities: Vec::new(),
+            others: Vec::new(),
+            span,
+        };
+        for condition in join.on.iter().flat_map(conjuncts) {
+            joining.add(self, condition)?;
+        }
+        match joining.sides.each_ref().map(|side| side.rows.table.is_some()) {
+            [false, true] => self.lookup(joining),
+            [true, false] => self.lookup(joining.swapped()),
+            [true, true] => self.join_tables(joining),
+            [false, false] if joining.keeps == [false, true] => self.interval(joining.swapped()),
+            [false, false] => self.interval(joining),
+        }
+    }
+
+    fn lookup(&mut self, mut joining: Joining<'_>) -> Result<Joined, SqlError> {
+        if joining.keeps[1] {
+            let message = "a join with a stream cannot keep the rows of the table that have no match";
+            return Err(SqlError::new(joining.span, message, "write stream LEFT JOIN TABLE(…)"));
+        }
+        let form = joining.use_right_key();
+        let keys = joining.keys(self, form)?;
+        // The table keeps all its rows, so that its state does not depend on the conditions.
+        let conditions = joining.conditions(self, [!joining.keeps[0], false])?;
+        if direct(&joining.sides[0].rows, &keys[0]) != direct(&joining.sides[1].rows, &keys[1]) {
+            distrust(&mut joining.sides[0].rows);
+        }
+        let table = &joining.sides[1].rows;
+        // Timestamps give an order only between the records of two topics that are read as they are.
+        let is_read_first = table.is_read_first
+            || direct(table, &keys[1]).is_none()
+            || table.has_state
+            || self.is_timed
+            || self.now.is_some();
+        for read in &mut self.reads[joining.reads[1].clone()] {
+            read.is_read_first |= is_read_first && read.is_table;
+        }
+        let (time, window) = (joining.sides[0].rows.time, joining.sides[0].rows.window.clone());
+        let method = JoinMethod::Lookup { is_read_first };
+        let joined = self.finish_join(joining, method, (keys, conditions), "");
+        Ok(Joined { rows: Rows { time, window, ..joined.rows }, ..joined })
+    }
+
+    fn join_tables(&mut self, mut joining: Joining<'_>) -> Result<Joined, SqlError> {
+        if joining.keeps == [false, true] || !joining.keeps[0] && joining.right_key().is_none() {
+            joining = joining.swapped();
+        }
+        let Some(form) = joining.use_right_key() else {
+            let message = "a row could match many rows of the other table";
+            let help = "compare the key of the table that is joined: its _key, or all of its GROUP BY";
+            return Err(SqlError::new(joining.span, message, help));
+        };
+        let [left, right] = joining.keys(self, Some(form))?;
+        let conditions = joining.conditions(self, joining.pushable())?;
+        let own = joining.sides[0].rows.table.clone().expect("it is a table");
+        let is_full = joining.keeps[1];
+        if is_full && (left != own || !conditions.is_empty()) {
+            let help = "compare only the keys of the two tables, or write LEFT JOIN";
+            return Err(SqlError::new(joining.span, "this FULL JOIN is not possible", help));
+        }
+        let method = if left == own { JoinMethod::ByKey } else { JoinMethod::Foreign(left.slots) };
+        let keys = [own.clone(), right];
+        if matches!(method, JoinMethod::ByKey) {
+            joining.align(&keys);
+        }
+        let mut joined = self.finish_join(joining, method, (keys, conditions), "");
+        let mut key = own;
+        if is_full {
+            // Either side can be NULL, so no column has the key.
+            key.slots = key.slots.iter().map(|_| self.column("_key")).collect();
+            joined.rows.placed = None;
+        }
+        joined.rows.table = Some(key);
+        Ok(joined)
+    }
+
+    fn interval(&mut self, mut joining: Joining<'_>) -> Result<Joined, SqlError> {
+        joining.sides[0].check_no_window(joining.span)?;
+        let window = joining.sides[0].rows.window.clone().filter(|_| joining.has_equal_windows());
+        let (mut least, mut most) = (0, 0);
+        if window.is_none() {
+            let distance = joining.take_distance(self)?;
+            (least, most) = (distance.least.unwrap_or(0), distance.most.unwrap_or(0));
+            let [left, right] = joining.sides;
+            let left = self.timed(left, distance.times[0])?;
+            joining.sides = [left, self.timed(right, distance.times[1])?];
+        }
+        let keys = joining.keys(self, None)?;
+        let conditions = joining.conditions(self, joining.pushable())?;
+        if joining.keeps[0] && !conditions.is_empty() {
+            let message = "an outer join of two streams can only compare keys and times";
+            let help = "write equalities, and an interval that includes both times being equal";
+            return Err(SqlError::new(joining.span, message, help));
+        }
+        joining.align(&keys);
+        let [before, after] =
+            [-least, most].map(|millis| Duration::from_millis(millis.max(0).unsigned_abs()));
+        let method = JoinMethod::Interval(within(after).before(before));
+        let text = format!(" from -{} to {}", show(before), show(after));
+        let joined = self.finish_join(joining, method, (keys, conditions), &text);
+        Ok(Joined { rows: Rows { window, ..joined.rows }, ..joined })
+    }
+
+    fn finish_join(
+        &mut self,
+        joining: Joining<'_>,
+        method: JoinMethod,
+        ([left_key, right_key], conditions): ([Key; 2], Vec<(Program, String)>),
+        interval: &str,
+    ) -> Joined {
+        let Joining { sides: [left, right], keeps, relations, span, .. } = joining;
+        let left_slots = match &method {
+            JoinMethod::Foreign(reference) => reference,
+            _ => &left_key.slots,
+        };
+        let (left_text, right_text) = (self.texts(left_slots), self.texts(&right_key.slots));
+        let kind = ["JOIN", "LEFT JOIN", "FULL JOIN"][usize::from(keeps[0]) + usize::from(keeps[1])];
+        let (from, to) = (&left.rows.origin, &right.rows.origin);
+        let origin = format!("{from} {kind} {to} ON {left_text} = {right_text}{interval}");
+        let store = if matches!(method, JoinMethod::Lookup { .. }) {
+            self.store(&format!("table {right_text}"), format!("{to} by {right_text}"), &right.rows)
+        } else {
+            let mut store = self.store(&format!("join {left_text} {right_text}"), origin.clone(), &left.rows);
+            store.filters.extend(right.rows.filters.iter().cloned());
+            store
+        };
+        let (conditions, texts): (Vec<_>, Vec<_>) = conditions.into_iter().unzip();
+        let filters = [left.rows.filters.clone(), right.rows.filters.clone(), texts].concat();
+        let (left_input, right_input, placed) = if matches!(method, JoinMethod::Foreign(_)) {
+            // The operator has its own repartition topics.
+            let input = |rows: Rows, key| Keyed { node: rows.node, key, repartition: None, rows: None };
+            let placed = Placed { key: left_key.clone(), partitions: None };
+            (input(left.rows, left_key), input(right.rows, right_key), placed)
+        } else {
+            let (left, placed) = self.keyed(left.rows, left_key);
+            let (right, Placed { partitions, .. }) = self.keyed(right.rows, right_key);
+            (left, right, Placed { partitions: placed.partitions.or(partitions), ..placed })
+        };
+        // A record of a stream whose key has a NULL gets no key, and can be in any partition.
+        let is_placed = !keeps[0] || !matches!(method, JoinMethod::Lookup { .. } | JoinMethod::Interval(_));
+        let [keeps_left, keeps_right] = keeps;
+        let (left_window, left, right) = (left.window, left_input, right_input);
+        let join = Join { method, left, right, keeps_left, keeps_right, conditions, store };
+        let rows = self.after(Node::new(Source::Join(join), span), &origin, filters);
+        let rows = Rows { placed: Some(placed).filter(|_| is_placed), ..rows };
+        Joined { rows, relations, window: left_window }
+    }
+}
+
+impl<'e> Joining<'e> {
+    fn names<'s, 'a>(&'s self, binder: &'s mut Binder<'a>) -> Names<'s, 'a> {
+        let window = self.sides[0].window.as_ref();
+        Names { window, ..Names::new(binder, &self.relations, self.time) }
+    }
+
+    fn swapped(mut self) -> Self {
+        self.sides.reverse();
+        self.keeps.reverse();
+        self.reads.reverse();
+        for equality in &mut self.equalities {
+            equality.operands.reverse();
+            equality.slots.reverse();
+        }
+        self
+    }
+
+    /// The side whose columns a program reads, if it reads only one.
+    fn side_of(&self, binder: &Binder<'_>, program: &Program) -> Option<usize> {
+        program.slots().next()?;
+        self.sides.iter().position(|side| {
+            let slots = side.rows.node.slots(&binder.columns);
+            program.slots().all(|slot| slots.contains(&slot))
+        })
+    }
+
+    /// Two expressions by side, if each is of another one, and whether that has swapped them.
+    fn opposite(
+        &self,
+        binder: &mut Binder<'_>,
+        operands: [&'e Expr; 2],
+    ) -> Result<Option<(Equality<'e>, bool)>, SqlError> {
+        let mut names = self.names(binder);
+        let programs = [names.program(operands[0])?.0, names.program(operands[1])?.0];
+        let slots = programs.each_ref().map(Program::as_slot);
+        let mut pair = Equality { condition: operands[0], operands, slots };
+        Ok(match programs.each_ref().map(|program| self.side_of(binder, program)) {
+            [Some(0), Some(1)] => Some((pair, false)),
+            [Some(1), Some(0)] => {
+                pair.operands.reverse();
+                pair.slots.reverse();
+                Some((pair, true))
+            }
+            _ => None,
+        })
+    }
+
+    fn add(&mut self, binder: &mut Binder<'_>, condition: &'e Expr) -> Result<(), SqlError> {
+        if let ExprKind::Binary(one, BinaryOperator::Equal, other) = &condition.kind
+            && let Some((pair, _)) = self.opposite(binder, [one, other])?
+        {
+            self.equalities.push(Equality { condition, ..pair });
+        } else {
+            self.others.push(condition);
+        }
+        Ok(())
+    }
+
+    /// The indexes of the equalities that give the key of the right table, if they give all of it.
+    fn right_key(&self) -> Option<Vec<usize>> {
+        let key = self.sides[1].rows.table.as_ref()?;
+        let find = |slot: &Slot| self.equalities.iter().position(|it| it.slots[1] == Some(*slot));
+        key.slots.iter().map(find).collect()
+    }
+
+    /// If the equalities give the key of the right table: makes the others plain conditions, and returns the
+    /// form of that key.
+    fn use_right_key(&mut self) -> Option<KeyForm> {
+        let (used, all) = (self.right_key()?, std::mem::take(&mut self.equalities));
+        let unused = all.iter().enumerate().filter(|(at, _)| !used.contains(at));
+        self.others.extend(unused.map(|(_, equality)| equality.condition));
+        self.equalities = used.into_iter().map(|at| all[at]).collect();
+        self.sides[1].rows.table.as_ref().map(|key| key.form)
+    }
+
+    /// Computes the operands of the equalities on their sides. `form` is that of the right table's own key.
+    fn keys(&mut self, binder: &mut Binder<'_>, form: Option<KeyForm>) -> Result<[Key; 2], SqlError> {
+        if self.equalities.is_empty() && form.is_none() {
+            let message = "a join needs a column of one side that equals one of the other";
+            return Err(SqlError::new(self.span, message, "write JOIN … ON a.id = b.id"));
+        }
+        let mut slots = [Vec::new(), Vec::new()];
+        for equality in &self.equalities {
+            for (side, operand) in equality.operands.into_iter().enumerate() {
+                let (program, text) = self.names(binder).program(operand)?;
+                slots[side].push(binder.assign(program, &text, &mut self.sides[side].rows.node.ops));
+            }
+        }
+        let is_key = |slots: &Vec<Slot>| self.relations.iter().any(|it| *slots == [it.key]);
+        let own = if slots.iter().any(is_key) { KeyForm::Topic } else { KeyForm::Typed };
+        Ok(slots.map(|slots| Key { slots, form: form.unwrap_or(own) }))
+    }
+
+    /// The sides whose rows can be dropped before the join.
+    fn pushable(&self) -> [bool; 2] {
+        self.keeps.map(|keeps| !keeps)
+    }
+
+    /// Moves the other conditions to these sides if they can, and returns the rest.
+    fn conditions(
+        &mut self,
+        binder: &mut Binder<'_>,
+        is_pushable: [bool; 2],
+    ) -> Result<Vec<(Program, String)>, SqlError> {
+        let mut rest = Vec::new();
+        for condition in std::mem::take(&mut self.others) {
+            let (program, text) = self.names(binder).program(condition)?;
+            match self.side_of(binder, &program).filter(|side| is_pushable[*side]) {
+                Some(side) => self.sides[side].rows.filter(program, text, &binder.columns),
+                None if condition.kind == ExprKind::Bool(true) => {}
+                None => rest.push((program, text)),
+            }
+        }
+        Ok(rest)
+    }
+
+    /// Two topics are joined as they are only if they have the same number of partitions. Otherwise both are
+    /// repartitioned, because their producers may have another partitioner than the pipeline.
+    fn align(&mut self, keys: &[Key; 2]) {
+        if direct(&self.sides[0].rows, &keys[0]) != direct(&self.sides[1].rows, &keys[1]) {
+            self.sides.iter_mut().for_each(|side| distrust(&mut side.rows));
+        }
+    }
+
+    /// Whether both sides are results of windows, and only those with the same end match. They have the same
+    /// timestamp.
+    fn has_equal_windows(&self) -> bool {
+        let [Some(left), Some(right)] = self.sides.each_ref().map(|it| it.rows.window.as_ref()) else {
+            return false;
+        };
+        let are_alike = left.text == right.text && !matches!(left.kind, WindowKind::Session(_));
+        self.equalities.iter().any(|Equality { slots, .. }| {
+            *slots == [Some(left.end), Some(right.end)]
+                || are_alike && *slots == [Some(left.start), Some(right.start)]
+        })
+    }
+
+    /// Finds the conditions that limit how far apart the two times are, and removes those that the join
+    /// itself applies.
+    fn take_distance(&mut self, binder: &mut Binder<'_>) -> Result<Distance<'e>, SqlError> {
+        let conditions = self.equalities.iter().map(|it| it.condition);
+        let mut found = Vec::new();
+        for condition in conditions.chain(self.others.iter().copied()) {
+            let mut distances = Vec::new();
+            for (one, operator, other) in comparisons(condition) {
+                distances.push(self.distance(binder, one, operator, other)?);
+            }
+            found.push((condition, distances));
+        }
+        let all = || found.iter().flat_map(|(_, distances)| distances).flatten();
+        let combined = all().map(|first| {
+            let same = || all().filter(|other| other.identities == first.identities);
+            let least = same().filter_map(|it| it.least).max();
+            let most = same().filter_map(|it| it.most).min();
+            Distance { least, most, is_time: same().any(|it| it.is_time), ..first.clone() }
+        });
+        let is_bounded = |it: &Distance<'_>| it.is_time && it.least.is_some() && it.most.is_some();
+        let Some(distance) = { combined }.find(is_bounded) else {
+            let message = "a join of two streams needs a limit in time, or it would keep all records";
+            let help = "add AND b._time BETWEEN a._time AND a._time + INTERVAL '10 minutes', or join \
+                        with TABLE(…)";
+            return Err(SqlError::new(self.span, message, help));
+        };
+        // The operator's interval always includes two equal times.
+        let is_applied = |it: &Option<Distance<'_>>| {
+            it.as_ref().is_some_and(|it| {
+                it.identities == distance.identities
+                    && it.least.is_none_or(|least| least <= 0)
+                    && it.most.is_none_or(|most| most >= 0)
+            })
+        };
+        for (condition, distances) in &found {
+            if !distances.is_empty() && distances.iter().all(is_applied) {
+                self.others.retain(|other| !std::ptr::eq(*other, *condition));
+                self.equalities.retain(|other| !std::ptr::eq(other.condition, *condition));
+            }
+        }
+        Ok(distance)
+    }
+
+    /// What `one operator other` says about the distance, if it compares the two sides.
+    fn distance(
+        &self,
+        binder: &mut Binder<'_>,
+        one: &'e Expr,
+        operator: BinaryOperator,
+        other: &'e Expr,
+    ) -> Result<Option<Distance<'e>>, SqlError> {
+        let ((one, one_ms), (other, other_ms)) = (without_offset(one), without_offset(other));
+        let Some((pair, is_swapped)) = self.opposite(binder, [one, other])? else { return Ok(None) };
+        let limit = one_ms.unwrap_or(0) - other_ms.unwrap_or(0);
+        // The limits of `other - one`.
+        let (least, most) = match operator {
+            BinaryOperator::Less => (Some(limit + 1), None),
+            BinaryOperator::LessOrEqual => (Some(limit), None),
+            BinaryOperator::Greater => (None, Some(limit - 1)),
+            BinaryOperator::GreaterOrEqual => (None, Some(limit)),
+            BinaryOperator::Equal => (Some(limit), Some(limit)),
+            _ => return Ok(None),
+        };
+        let (least, most) =
+            if is_swapped { (most.map(|it| -it), least.map(|it| -it)) } else { (least, most) };
+        let are_timestamps = pair.slots == self.sides.each_ref().map(|side| Some(side.rows.time));
+        let is_time = are_timestamps || one_ms.is_some() || other_ms.is_some();
+        let identities = pair.operands.map(|time| self.names(binder).identify(time));
+        Ok(Some(Distance { times: pair.operands, identities, least, most, is_time }))
+    }
+}
+
+/// The number of partitions of a user's topic, if rows are where its producers have put this key.
+fn direct(rows: &Rows, key: &Key) -> Option<i32> {
+    rows.placed.as_ref().filter(|placed| placed.key == *key)?.partitions
+}
+
+/// Forgets where rows are, unless the pipeline has put them there.
+fn distrust(rows: &mut Rows) {
+    rows.placed.take_if(|placed| placed.partitions.is_some());
+}
+
+/// The comparisons of which a condition consists.
+fn comparisons(condition: &Expr) -> Vec<(&Expr, BinaryOperator, &Expr)> {
+    match &condition.kind {
+        ExprKind::Binary(one, operator, other) => vec![(one, *operator, other)],
+        ExprKind::Between { value, low, high } => {
+            vec![(low, BinaryOperator::LessOrEqual, value), (value, BinaryOperator::LessOrEqual, high)]
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// A time without the constant interval that is added to it, and that interval in milliseconds.
+fn without_offset(expr: &Expr) -> (&Expr, Option<i64>) {
+    if let ExprKind::Binary(time, sign @ (BinaryOperator::Add | BinaryOperator::Subtract), offset) =
+        &expr.kind
+        && let Ok(offset) = duration(offset)
+    {
+        let millis = offset.as_millis() as i64;
+        return (time, Some(if *sign == BinaryOperator::Add { millis } else { -millis }));
+    }
+    (expr, None)
+}

@@ -1,0 +1,228 @@
+//! The options of a pipeline, and the constants in them and in the arguments of functions in `FROM`.
+
+use std::time::Duration;
+
+use vltava_protocol::ids::TopicName;
+use vltava_streams::{Limits, Start, Timestamp};
+
+use crate::ast::{Expr, ExprKind, Name, TypeName};
+use crate::error::{Span, SqlError, closest};
+use crate::expr::constant;
+use crate::value::Value;
+
+const NAMES: [&str; 12] = [
+    "ahead",
+    "cpu_limit",
+    "errors",
+    "grace",
+    "idle",
+    "keep",
+    "late",
+    "matches_limit",
+    "repartition",
+    "start",
+    "state_limit",
+    "within",
+];
+
+/// Longer than any two times are apart, and short enough to be added to them many times.
+pub(crate) const FOREVER: Duration = Duration::from_hours(24 * 366 * 20_000);
+/// The longest window, grace period or other interval.
+const DURATION_MAX: Duration = Duration::from_hours(24 * 366 * 100);
+/// Topics refuse timestamps that are further in the future, by default.
+const AHEAD: Duration = Duration::from_hours(1);
+
+/// See `docs/reference/sql.md`.
+#[derive(Clone)]
+pub(crate) struct Options {
+    pub(crate) errors: String,
+    pub(crate) late: Option<String>,
+    pub(crate) grace: Duration,
+    pub(crate) idle: Option<Duration>,
+    pub(crate) ahead: Duration,
+    pub(crate) start: Start,
+    pub(crate) keep: Option<Duration>,
+    pub(crate) within: Option<Duration>,
+    /// Never rely on how producers have partitioned a topic.
+    pub(crate) repartition: bool,
+    pub(crate) matches_limit: Option<usize>,
+    pub(crate) limits: Limits,
+}
+
+impl Options {
+    /// The options of a query. If it ends, no record is late: its windows close after the last one.
+    pub(crate) fn of_query(errors: &str, emit_changes: bool) -> Self {
+        let grace = if emit_changes { Duration::ZERO } else { FOREVER };
+        Self { grace, ahead: FOREVER, ..Self::new(errors.to_owned()) }
+    }
+
+    pub(crate) fn of_pipeline(name: &str, list: &[(Name, Expr)]) -> Result<Self, SqlError> {
+        let mut options = Self::new(format!("{name}.errors"));
+        for (at, (name, value)) in list.iter().enumerate() {
+            if list[..at].iter().any(|(other, _)| other.text.eq_ignore_ascii_case(&name.text)) {
+                let message = format!("the option {} is set twice", name.text);
+                return Err(SqlError::new(name.span, message, "remove one of them"));
+            }
+            options.set(name, value)?;
+        }
+        Ok(options)
+    }
+
+    fn new(errors: String) -> Self {
+        Self {
+            errors,
+            late: None,
+            grace: Duration::ZERO,
+            idle: None,
+            ahead: AHEAD,
+            start: Start::Beginning,
+            keep: None,
+            within: None,
+            repartition: false,
+            matches_limit: None,
+            limits: Limits::default(),
+        }
+    }
+
+    fn set(&mut self, name: &Name, value: &Expr) -> Result<(), SqlError> {
+        match name.text.to_ascii_lowercase().as_str() {
+            "errors" => self.errors = topic(value)?,
+            "late" => self.late = Some(topic(value)?),
+            "grace" => self.grace = duration(value)?,
+            "idle" => self.idle = Some(length(value)?),
+            "ahead" => self.ahead = duration(value)?,
+            "keep" => self.keep = Some(length(value)?),
+            "within" => self.within = Some(length(value)?),
+            "start" => self.start = start(value)?,
+            "repartition" => self.repartition = boolean(value)?,
+            "matches_limit" => self.matches_limit = Some(count(value)?),
+            "state_limit" => self.limits.task_state_bytes = Some(size(value)?),
+            "cpu_limit" => self.limits.cpu_share = Some(share(value)?),
+            other => {
+                let help = match closest(other, NAMES) {
+                    Some(near) => format!("write {near}"),
+                    None => format!("the options are {}", NAMES.join(", ")),
+                };
+                return Err(SqlError::new(name.span, format!("there is no option {other}"), help));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A constant text.
+pub(crate) fn text(expr: &Expr) -> Result<String, SqlError> {
+    match constant(expr)?.get() {
+        Value::Text(text) => Ok(text.to_owned()),
+        _ => Err(SqlError::new(expr.span, "a text is expected here", "write it in single quotes")),
+    }
+}
+
+/// The name of a topic that is written, with or without quotes.
+pub(crate) fn topic(expr: &Expr) -> Result<String, SqlError> {
+    let name = match &expr.kind {
+        ExprKind::Path(path) => dotted(path),
+        _ => text(expr)?,
+    };
+    check_written(&name, expr.span)?;
+    Ok(name)
+}
+
+pub(crate) fn dotted(path: &[Name]) -> String {
+    path.iter().map(|name| name.text.as_str()).collect::<Vec<_>>().join(".")
+}
+
+/// Checks that a statement may write to topics that have this name, or whose names start with it.
+pub(crate) fn check_written(name: &str, span: Span) -> Result<(), SqlError> {
+    if let Err(error) = TopicName::validate(name) {
+        return Err(SqlError::new(span, error, "use letters, digits, '.', '_' and '-'"));
+    }
+    if name.starts_with("__") || name == "_" {
+        let message = "names that start with __ are those of internal topics";
+        return Err(SqlError::new(span, message, "choose another name"));
+    }
+    Ok(())
+}
+
+pub(crate) fn boolean(expr: &Expr) -> Result<bool, SqlError> {
+    match constant(expr)?.get() {
+        Value::Bool(value) => Ok(value),
+        _ => Err(SqlError::new(expr.span, "a boolean is expected here", "write true or false")),
+    }
+}
+
+/// A positive whole number.
+pub(crate) fn count(expr: &Expr) -> Result<usize, SqlError> {
+    let count = match constant(expr)?.get() {
+        Value::Number(number) => number.to_i64().and_then(|it| usize::try_from(it).ok()),
+        _ => None,
+    };
+    count.filter(|count| *count > 0).ok_or_else(|| {
+        SqlError::new(expr.span, "a whole number is expected here", "write 1 or more")
+    })
+}
+
+/// An interval, or a text that is one. It can be zero.
+pub(crate) fn duration(expr: &Expr) -> Result<Duration, SqlError> {
+    let is_text = matches!(expr.kind, ExprKind::Text(_));
+    let to = TypeName { name: Name { text: "interval".to_owned(), span: expr.span }, args: vec![] };
+    let cast = ExprKind::Cast { value: Box::new(expr.clone()), to, is_try: false };
+    let cast = Expr { kind: cast, span: expr.span };
+    let value = constant(if is_text { &cast } else { expr })?;
+    let Value::Interval(interval) = value.get() else {
+        let help = "write it as INTERVAL '1 minute'";
+        return Err(SqlError::new(expr.span, "an interval is expected here", help));
+    };
+    let is_valid = |it: &Duration| *it <= DURATION_MAX && it.subsec_nanos().is_multiple_of(1_000_000);
+    interval.to_duration().filter(is_valid).ok_or_else(|| {
+        let message = "this interval must have a fixed length, from 0 to 100 years";
+        SqlError::new(expr.span, message, "write it in days, hours, minutes, seconds or milliseconds")
+    })
+}
+
+/// An interval that is not zero.
+pub(crate) fn length(expr: &Expr) -> Result<Duration, SqlError> {
+    Some(duration(expr)?).filter(|length| !length.is_zero()).ok_or_else(|| {
+        SqlError::new(expr.span, "this interval cannot be zero", "write 1 millisecond or more")
+    })
+}
+
+/// A duration in its largest whole unit, such as `90s`.
+pub(crate) fn show(duration: Duration) -> String {
+    let millis = duration.as_millis();
+    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s")];
+    let whole = units.into_iter().find(|(unit, _)| millis >= *unit && millis.is_multiple_of(*unit));
+    let (unit, name) = whole.unwrap_or((1, "ms"));
+    format!("{}{name}", millis / unit)
+}
+
+fn start(expr: &Expr) -> Result<Start, SqlError> {
+    match constant(expr)?.get() {
+        Value::Text("earliest") => Ok(Start::Beginning),
+        Value::Text("latest") => Ok(Start::End),
+        other => other.to_millis().map(|at| Start::Time(Timestamp(at.max(0)))).map_err(|_| {
+            let help = "write 'earliest', 'latest', or a time such as '2024-01-31T00:00:00Z'";
+            SqlError::new(expr.span, "this is no start", help)
+        }),
+    }
+}
+
+fn size(expr: &Expr) -> Result<usize, SqlError> {
+    let ExprKind::Text(text) = &expr.kind else { return count(expr) };
+    let bytes = [("KiB", 10), ("MiB", 20), ("GiB", 30)].into_iter().find_map(|(unit, shift)| {
+        text.strip_suffix(unit)?.trim().parse::<usize>().ok()?.checked_mul(1 << shift)
+    });
+    bytes.filter(|bytes| *bytes > 0).ok_or_else(|| {
+        SqlError::new(expr.span, "this is no size", "write it as '512 MiB', with KiB, MiB or GiB")
+    })
+}
+
+fn share(expr: &Expr) -> Result<f64, SqlError> {
+    match constant(expr)?.get() {
+        Value::Number(cores) if cores.to_f64() >= 0.01 => Ok(cores.to_f64()),
+        _ => {
+            let help = "write 0.01 or more: 0.5 is half a core";
+            Err(SqlError::new(expr.span, "a number of cores is expected here", help))
+        }
+    }
+}

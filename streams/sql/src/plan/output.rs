@@ -1,0 +1,131 @@
+//! What a statement writes: the parts of its records, and the checks of its topics.
+
+use super::from::needs_from;
+use super::options::check_written;
+use super::select::Selected;
+use super::tree::{Op, Output, Slot, Source, Tree};
+use super::{Binder, Bound, Input};
+use crate::ast::{CreatePipeline, Target};
+use crate::error::{Span, SqlError};
+
+impl Binder<'_> {
+    /// `create` is `None` for a query, whose columns are all fields of its rows.
+    pub(super) fn finish(
+        mut self,
+        selected: Selected,
+        create: Option<&CreatePipeline>,
+    ) -> Result<Bound, SqlError> {
+        if let Some((_, span)) = self.ranks.iter().find(|(it, _)| self.columns[*it].places.is_none()) {
+            let message = "row_number() needs a limit, because all rows could change their places";
+            let help = "write SELECT * FROM (SELECT …, row_number() OVER (…) AS place …) WHERE place <= 10";
+            return Err(SqlError::new(*span, message, help));
+        }
+        let Selected { mut rows, relation, spans, order } = selected;
+        let mut output = Output {
+            fields: Vec::new(),
+            table: rows.table,
+            key: relation.key,
+            time: None,
+            headers: None,
+            topic: None,
+            order,
+            is_query: create.is_none(),
+        };
+        for ((name, slot), span) in relation.items.into_iter().zip(spans) {
+            match name.as_deref().filter(|_| create.is_some()) {
+                Some("_key") => set_key(&mut output, slot, span)?,
+                Some("_time") => output.time = Some(slot),
+                Some("_headers") => output.headers = Some(slot),
+                Some("_topic") => self.set_topic(&mut output, slot, span)?,
+                Some(name @ ("_partition" | "_offset" | "_value")) => {
+                    let message = format!("{name} cannot be written");
+                    return Err(SqlError::new(span, message, "give the column another name, with AS"));
+                }
+                _ => output.fields.push((name, slot)),
+            }
+        }
+        if let Some(create) = create {
+            self.check_target(create, &output)?;
+            let is_filter = |op: &Op| matches!(op, Op::Filter(_));
+            match &mut *rows.node.source {
+                Source::Nothing => return Err(needs_from(rows.node.span)),
+                // The record fails at once, where it is still whole, unless a condition may drop its group.
+                Source::Aggregation(groups) if output.table.is_some() => {
+                    groups.needs_key = !rows.node.ops.iter().any(is_filter);
+                }
+                _ => {}
+            }
+        }
+        let Self { columns, options, is_timed, reads, .. } = self;
+        let tree = Tree { root: rows.node, output, columns, options, is_timed };
+        Ok(Bound { tree, reads: each_once(reads) })
+    }
+
+    fn set_topic(&self, output: &mut Output, slot: Slot, span: Span) -> Result<(), SqlError> {
+        if output.table.is_some() {
+            let message = "a table is written to one topic";
+            return Err(SqlError::new(span, message, "route its CHANGES(…) in another pipeline"));
+        }
+        let prefix = &self.columns[slot].prefix;
+        if prefix.is_empty() {
+            let message = "_topic must start with a fixed text, so that rights and cycles can be checked";
+            return Err(SqlError::new(span, message, "write 'orders.' || country AS _topic"));
+        }
+        // More follows the prefix, so it need not be a valid name by itself.
+        check_written(&format!("{prefix}_"), span)?;
+        if let Some(read) = self.reads.iter().find(|read| read.topic.starts_with(prefix)) {
+            let message = format!("_topic could be {}, which the pipeline reads", read.topic);
+            return Err(SqlError::new(span, message, "start it with another text"));
+        }
+        output.topic = Some(slot);
+        Ok(())
+    }
+
+    fn check_target(&self, create: &CreatePipeline, output: &Output) -> Result<(), SqlError> {
+        let Target::Topic(target) = &create.target else {
+            return Err(SqlError::new(create.name.span, "a database is no target", "name a topic"));
+        };
+        check_written(&target.text, target.span)?;
+        let others = || std::iter::once(&self.options.errors).chain(&self.options.late);
+        for written in others().chain([&target.text]) {
+            if let Some(read) = self.reads.iter().find(|read| read.topic == *written) {
+                let message = format!("the pipeline would read {written} and write to it, without end");
+                return Err(SqlError::new(read.span, message, "write to another topic"));
+            }
+        }
+        let is_table = |topic: &str| self.catalog.topic(topic).is_some_and(|topic| topic.is_table);
+        if let Some(topic) = others().find(|topic| **topic == target.text || is_table(topic)) {
+            let message = format!("{topic} cannot take the records that fail or are late");
+            return Err(SqlError::new(create.name.span, message, "give them a topic of their own"));
+        }
+        if output.table.is_none() && is_table(&target.text) {
+            let message = format!("{} is a table, and the result is a stream", target.text);
+            return Err(SqlError::new(target.span, message, "write to another topic"));
+        }
+        Ok(())
+    }
+}
+
+fn set_key(output: &mut Output, slot: Slot, span: Span) -> Result<(), SqlError> {
+    if output.table.as_ref().is_some_and(|key| key.slots != [slot] && slot != output.key) {
+        let message = "the key of a table cannot be replaced, because it identifies the row";
+        return Err(SqlError::new(span, message, "remove _key, or GROUP BY its value"));
+    }
+    output.key = slot;
+    Ok(())
+}
+
+/// Each topic once, tables first.
+fn each_once(all: Vec<Input>) -> Vec<Input> {
+    let mut reads: Vec<Input> = Vec::new();
+    for read in all {
+        if let Some(known) = reads.iter_mut().find(|known| known.topic == read.topic) {
+            known.is_table |= read.is_table;
+            known.is_read_first |= read.is_read_first;
+        } else {
+            reads.push(read);
+        }
+    }
+    reads.sort_by_key(|read| !read.is_table);
+    reads
+}

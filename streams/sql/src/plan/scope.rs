@@ -1,0 +1,206 @@
+//! Resolves the names in an expression.
+
+use super::group::Group;
+use super::options::dotted;
+use super::tree::{Member, Op, Slot, Window};
+use super::{Binder, Relation};
+use crate::ast::{Expr, ExprKind, Name};
+use crate::error::SqlError;
+use crate::expr::{Binding, Program, Scope, canonical_with, children, compile};
+use crate::value::{OwnedValue, Value};
+
+const DAY_MS: i64 = 86_400_000;
+
+/// The names that one clause of a `SELECT` can use.
+pub(super) struct Names<'s, 'a> {
+    pub(super) binder: &'s mut Binder<'a>,
+    pub(super) relations: &'s [Relation],
+    /// The slot of `_time` without a relation.
+    pub(super) time: Slot,
+    /// A window whose rows are not grouped yet, so that its bounds have no values.
+    pub(super) window: Option<&'s Window>,
+    /// After `GROUP BY`, only keys and aggregates have values.
+    pub(super) group: Option<Group>,
+}
+
+impl<'s, 'a> Names<'s, 'a> {
+    pub(super) fn new(binder: &'s mut Binder<'a>, relations: &'s [Relation], time: Slot) -> Self {
+        Self { binder, relations, time, window: None, group: None }
+    }
+
+    /// Compiles an expression, and describes it.
+    pub(super) fn program(&mut self, expr: &Expr) -> Result<(Program, String), SqlError> {
+        let program = compile(expr, self)?;
+        self.binder.check_size(expr.span, 0)?;
+        Ok((program, self.describe(expr)))
+    }
+
+    /// The slot with the value of an expression. The step that computes it is added to `ops`.
+    pub(super) fn slot(&mut self, expr: &Expr, ops: &mut Vec<Op>) -> Result<Slot, SqlError> {
+        let (program, text) = self.program(expr)?;
+        Ok(self.binder.assign(program, &text, ops))
+    }
+
+    /// The text of an expression without aliases: `sum(orders.total)`.
+    pub(super) fn describe(&mut self, expr: &Expr) -> String {
+        self.text(expr, |binder, slot| binder.columns[slot].text.clone())
+    }
+
+    /// A text that is equal only for equal expressions, also if a topic is read twice.
+    pub(super) fn identify(&mut self, expr: &Expr) -> String {
+        self.text(expr, |_, slot| format!("#{slot}"))
+    }
+
+    fn text(&mut self, expr: &Expr, column: fn(&Binder<'_>, Slot) -> String) -> String {
+        let (mut texts, mut next) = (Vec::new(), vec![expr]);
+        while let Some(expr) = next.pop() {
+            next.extend(children(expr));
+            if let ExprKind::Path(path) = &expr.kind
+                && let Ok((slot, taken)) = self.resolve(path)
+            {
+                let fields = path[taken..].iter().flat_map(|name| [".", name.text.as_str()]);
+                texts.push((path, column(self.binder, slot) + &fields.collect::<String>()));
+            }
+        }
+        canonical_with(expr, &|path| {
+            let known = texts.iter().find(|(other, _)| other[..] == *path);
+            known.map_or_else(|| dotted(path), |(_, text)| text.clone())
+        })
+    }
+
+    /// The column with which a path starts, and how many of its names that takes.
+    pub(super) fn resolve(&mut self, path: &[Name]) -> Result<(Slot, usize), SqlError> {
+        let (first, relations) = (&path[0], self.relations);
+        let by_alias = relations.iter().find(|it| it.alias.as_ref() == Some(&first.text));
+        match (by_alias, path.get(1)) {
+            (Some(relation), Some(name)) => return Ok((self.column_of(relation, name)?, 2)),
+            (Some(relation), None) if relation.is_element => return Ok((relation.items[0].1, 1)),
+            _ => {}
+        }
+        let named: Vec<_> = relations.iter().filter(|it| named(it, first).is_some()).collect();
+        let is_open = |it: &&Relation| !it.is_element && objects(it).next().is_some();
+        let candidates = match first.text.as_str() {
+            _ if !named.is_empty() => named,
+            "_time" if !relations.is_empty() => return Ok((self.time, 1)),
+            name if name == "_key" || part_of_record(name).is_some() => {
+                relations.iter().take(1).collect()
+            }
+            _ => relations.iter().filter(is_open).collect(),
+        };
+        match candidates[..] {
+            [relation] => Ok((self.column_of(relation, first)?, 1)),
+            [] => Err(unknown(first, relations)),
+            _ => {
+                let aliases = candidates.iter().map(|it| it.alias.as_deref().unwrap_or("alias"));
+                let all: Vec<_> = aliases.map(|alias| format!("{alias}.{}", first.text)).collect();
+                let message = format!("{} could be in more than one of the inputs", first.text);
+                Err(SqlError::new(first.span, message, format!("write {}", all.join(" or "))))
+            }
+        }
+    }
+
+    fn column_of(&mut self, relation: &Relation, name: &Name) -> Result<Slot, SqlError> {
+        if let Some(slot) = named(relation, name) {
+            return Ok(slot);
+        }
+        if !relation.is_element {
+            match (name.text.as_str(), part_of_record(&name.text), relation.record) {
+                ("_key", ..) => return Ok(relation.key),
+                ("_time", ..) => return Ok(relation.time),
+                (_, Some(member), Some(record)) => return Ok(self.binder.member(record, &member)),
+                (_, Some(_), None) => {
+                    let message = format!("these rows are no records, and have no {}", name.text);
+                    let help = "select it under another name where the topic is read";
+                    return Err(SqlError::new(name.span, message, help));
+                }
+                _ => {}
+            }
+        }
+        match objects(relation).collect::<Vec<_>>()[..] {
+            [object] => Ok(self.binder.member(object, &Member::Field(name.text.clone()))),
+            [] => Err(unknown(name, std::slice::from_ref(relation))),
+            _ => {
+                let message = format!("{} could be in more than one * of the subquery", name.text);
+                Err(SqlError::new(name.span, message, "select it there by its name"))
+            }
+        }
+    }
+}
+
+impl Scope for Names<'_, '_> {
+    fn substitute(&mut self, expr: &Expr) -> Result<Option<Binding>, SqlError> {
+        if let ExprKind::Call(call) = &expr.kind {
+            if call.over.is_some() {
+                let message = "the only window function is row_number(), as a column of a subquery";
+                let help = "for sums over time, use TUMBLE or HOP with GROUP BY";
+                return Err(SqlError::new(call.name.span, message, help));
+            }
+            let now = self.binder.now.filter(|_| call.args.is_empty());
+            let value = match (call.name.text.as_str(), now) {
+                ("now", Some(now)) => Some(Value::from_millis(now.0)),
+                ("current_date", Some(now)) => Some(Value::Date(now.0.div_euclid(DAY_MS) as i32)),
+                _ => None,
+            };
+            if let Some(value) = value {
+                return Ok(Some(Binding::Constant(OwnedValue::new(value))));
+            }
+        }
+        Ok(self.grouped(expr)?.map(Binding::Slot))
+    }
+
+    fn column(&mut self, path: &[Name]) -> Result<(Binding, usize), SqlError> {
+        let (slot, taken) = self.resolve(path)?;
+        let is_bound = self.window.is_some_and(|it| slot == it.start || slot == it.end);
+        let name = &path[taken - 1];
+        if self.group.is_some() && !is_bound {
+            return self.grouped_column(path, slot, taken);
+        }
+        if self.group.is_none() && is_bound {
+            let message = format!("{} has a value only after the rows are grouped", name.text);
+            let help = "use it by itself in GROUP BY, and then in SELECT or HAVING";
+            return Err(SqlError::new(name.span, message, help));
+        }
+        Ok((Binding::Slot(slot), taken))
+    }
+}
+
+fn part_of_record(name: &str) -> Option<Member> {
+    match name {
+        "_value" => Some(Member::Value),
+        "_headers" => Some(Member::Headers),
+        "_topic" => Some(Member::Topic),
+        "_partition" => Some(Member::Partition),
+        "_offset" => Some(Member::Offset),
+        _ => None,
+    }
+}
+
+fn named(relation: &Relation, name: &Name) -> Option<Slot> {
+    let found = relation.items.iter().find(|(own, _)| own.as_ref() == Some(&name.text));
+    found.map(|(_, slot)| *slot)
+}
+
+fn objects(relation: &Relation) -> impl Iterator<Item = Slot> {
+    relation.items.iter().filter(|(name, _)| name.is_none()).map(|(_, slot)| *slot)
+}
+
+fn unknown(name: &Name, relations: &[Relation]) -> SqlError {
+    let items = relations.iter().flat_map(|relation| &relation.items);
+    let names: Vec<_> = items.filter_map(|(name, _)| name.as_deref()).collect();
+    let same = names.iter().copied().find(|other| other.eq_ignore_ascii_case(&name.text));
+    let help = match (same, crate::error::closest(&name.text, names.iter().copied())) {
+        (Some(same), _) => format!("names keep their case: write {same}"),
+        (_, Some(near)) => format!("write {near}"),
+        _ if relations.is_empty() => "add FROM, or write a text in single quotes".to_owned(),
+        _ => format!("the columns are {}", names.join(", ")),
+    };
+    SqlError::new(name.span, format!("there is no column {}", name.text), help)
+}
+
+/// The conditions that `AND` connects.
+pub(super) fn conjuncts(expr: &Expr) -> Vec<&Expr> {
+    match &expr.kind {
+        ExprKind::And(all) => all.iter().flat_map(conjuncts).collect(),
+        _ => vec![expr],
+    }
+}

@@ -1,0 +1,485 @@
+//! Queries: `WITH`, `UNION ALL`, and the clauses of a `SELECT` in the order in which they apply.
+
+use super::from::{Joined, needs_from};
+use super::group::has_aggregate;
+use super::options::count;
+use super::scope::{Names, conjuncts};
+use super::tree::{Column, Key, KeyForm, Node, Op, Slot, SortKey, Source, Top};
+use super::{Binder, Relation, Rows};
+use crate::ast::{BinaryOperator, Expr, ExprKind, OrderBy, Over, Query, Select, SelectItem};
+use crate::error::{Span, SqlError};
+use crate::expr::{Program, column_name};
+
+/// The most rows that `row_number()` or `LIMIT` keeps for one key.
+const PLACES_MAX: usize = 1000;
+
+/// The result of a query.
+pub(super) struct Selected {
+    pub(super) rows: Rows,
+    pub(super) relation: Relation,
+    /// Where each of its columns is written.
+    pub(super) spans: Vec<Span>,
+    /// The order in which the caller must sort the rows.
+    pub(super) order: Vec<SortKey>,
+}
+
+/// The columns of a `SELECT`, and the steps that compute them.
+#[derive(Default)]
+struct Projection {
+    items: Vec<Item>,
+    ops: Vec<Op>,
+    ranking: Option<Ranking>,
+}
+
+struct Item {
+    name: Option<String>,
+    slot: Slot,
+    span: Span,
+    /// It is part of a `*`, so a column with its name replaces it.
+    is_implicit: bool,
+}
+
+/// `row_number() OVER (…)`, or `ORDER BY` with `LIMIT`.
+struct Ranking {
+    partition: Vec<Slot>,
+    order: Vec<SortKey>,
+    place: Slot,
+    span: Span,
+}
+
+impl<'a> Binder<'a> {
+    /// With `is_answer`, the caller sorts and limits the rows.
+    pub(super) fn query(&mut self, query: &'a Query, is_answer: bool) -> Result<Selected, SqlError> {
+        let depth = self.with.len();
+        self.with.extend(&query.with);
+        let mut selected = match &query.selects[..] {
+            [select] => self.select(select, &query.order_by)?,
+            _ => self.union(query)?,
+        };
+        self.with.truncate(depth);
+        match (query.order_by.first(), query.limit) {
+            _ if is_answer => {}
+            (None, None) => {}
+            (Some(first), None) => {
+                let message = "rows that never end cannot be sorted";
+                let help = "add LIMIT, to get a table of the first rows";
+                return Err(SqlError::new(first.expr.span, message, help));
+            }
+            (None, Some((_, span))) => {
+                let message = "LIMIT needs an order here";
+                return Err(SqlError::new(span, message, "add ORDER BY, or remove LIMIT"));
+            }
+            (Some(_), Some((limit, span))) => {
+                let (order, place) = (std::mem::take(&mut selected.order), self.column("place"));
+                let ranking = Ranking { partition: Vec::new(), order, place, span };
+                selected.rows = self.top(selected.rows, ranking)?;
+                self.limit(&mut selected.rows, usize::try_from(limit).unwrap_or(usize::MAX), span)?;
+                selected.relation.time = selected.rows.time;
+            }
+        }
+        Ok(selected)
+    }
+
+    fn select(&mut self, select: &'a Select, order_by: &[OrderBy]) -> Result<Selected, SqlError> {
+        let mut from = self.from(select)?;
+        self.filter(&mut from, select.filter.as_ref())?;
+        let mut names = from.names(self);
+        let is_grouped = !select.group_by.is_empty()
+            || select.having.is_some()
+            || from.window.is_some()
+            || expressions(select).map(|(expr, _)| expr).any(has_aggregate)
+            || order_by.iter().any(|key| has_aggregate(&key.expr));
+        if is_grouped {
+            let by: Vec<_> = select.group_by.iter().map(|key| selected_as(select, key)).collect();
+            names.group_by(&by, &from.rows, select.span)?;
+        }
+        let having = select.having.iter().flat_map(conjuncts).map(|it| names.program(it));
+        let having = having.collect::<Result<Vec<_>, _>>()?;
+        let mut projection = Projection::default();
+        for item in &select.items {
+            projection.add(&mut names, item)?;
+        }
+        let distinct = select.distinct.as_ref().map(|on| projection.distinct(&mut names, on));
+        let distinct = distinct.transpose()?;
+        let order = projection.order(&mut names, order_by, true)?;
+        let group = names.group;
+        let Joined { mut rows, relations, window } = from;
+        let (mut record, mut key) = (None, rows.time);
+        if let Some(group) = group {
+            check_has_from(&rows)?;
+            key = group.key;
+            rows = self.aggregation(rows, group, window, select.span);
+        } else if let Some(first) = relations.first() {
+            let written = first.items.iter().find(|(name, _)| name.as_deref() == Some("_key"));
+            (record, key) = (first.record, written.map_or(first.key, |(_, slot)| *slot));
+        }
+        for (condition, text) in having {
+            rows.filter(condition, text, &self.columns);
+        }
+        rows.node.ops.append(&mut projection.ops);
+        if let Some(ranking) = projection.ranking {
+            self.ranks.push((ranking.place, ranking.span));
+            rows = self.top(rows, ranking)?;
+        }
+        if let Some(on) = distinct {
+            if let Some(at) = order.iter().position(|key| !on.contains(&key.slot)) {
+                let message = "DISTINCT keeps the row that arrives first, whatever the order";
+                let help = "to choose a row, use row_number() OVER (PARTITION BY … ORDER BY …)";
+                return Err(SqlError::new(order_by[at].expr.span, message, help));
+            }
+            rows = self.dedup(rows, on, select.span)?;
+        }
+        let spans = projection.items.iter().map(|item| item.span).collect();
+        let items = projection.items.into_iter().map(|item| (item.name, item.slot)).collect();
+        let time = rows.time;
+        let relation = Relation { alias: None, items, record, key, time, is_element: false };
+        Ok(Selected { rows, relation, spans, order })
+    }
+
+    fn from(&mut self, select: &'a Select) -> Result<Joined, SqlError> {
+        let Some(first) = &select.from else {
+            let rows = self.after(Node::new(Source::Nothing, select.span), "", Vec::new());
+            return Ok(Joined { rows, relations: Vec::new(), window: None });
+        };
+        let first_read = self.reads.len();
+        let mut joined = self.relation(first)?;
+        for join in &select.joins {
+            joined = self.join(joined, join, first_read)?;
+        }
+        Ok(joined)
+    }
+
+    pub(super) fn filter(&mut self, from: &mut Joined, all: Option<&Expr>) -> Result<(), SqlError> {
+        for condition in all.into_iter().flat_map(conjuncts) {
+            let (program, text) = from.names(self).program(condition)?;
+            if let Some((column, most, is_all)) = upper_limit(condition)
+                && from.rows.rank.is_some()
+                && from.names(self).program(column)?.0.as_slot() == from.rows.rank
+            {
+                self.limit(&mut from.rows, most, condition.span)?;
+                if is_all {
+                    continue;
+                }
+            }
+            from.rows.filter(program, text, &self.columns);
+        }
+        Ok(())
+    }
+
+    fn top(&mut self, rows: Rows, ranking: Ranking) -> Result<Rows, SqlError> {
+        check_has_from(&rows)?;
+        let Ranking { partition, order, place, span } = ranking;
+        let direction = |key: &SortKey| {
+            let descending = if key.is_descending { " DESC" } else { "" };
+            let nulls = if key.nulls_first { " NULLS FIRST" } else { "" };
+            format!("{}{descending}{nulls}", self.columns[key.slot].text)
+        };
+        let by = order.iter().map(direction).collect::<Vec<_>>().join(", ");
+        let origin = format!("({} first by {by} per [{}])", rows.origin, self.texts(&partition));
+        let first = self.texts(&[order[0].slot]);
+        let store = self.store(&format!("top {first}"), origin.clone(), &rows);
+        let table = Key { slots: [&partition[..], &[place]].concat(), form: KeyForm::Typed };
+        let (filters, key) = (rows.filters.clone(), Self::key_of(&rows, partition));
+        let (input, _) = self.keyed(rows, key);
+        let node = Node::new(Source::Top(Top { input, order, place, store }), span);
+        Ok(Rows { table: Some(table), rank: Some(place), ..self.after(node, &origin, filters) })
+    }
+
+    /// Sets how many places the ranking keeps.
+    fn limit(&mut self, rows: &mut Rows, places: usize, span: Span) -> Result<(), SqlError> {
+        if !(1..=PLACES_MAX).contains(&places) {
+            let message = format!("a ranking has 1 to {PLACES_MAX} places");
+            return Err(SqlError::new(span, message, "write a limit in that range"));
+        }
+        let (Some(place), Some(key)) = (rows.rank.take(), &mut rows.table) else { return Ok(()) };
+        self.columns[place].places = Some(places);
+        rows.origin = format!("{places} of {}", rows.origin);
+        if places == 1 {
+            key.slots.pop();
+        }
+        Ok(())
+    }
+
+    fn dedup(&mut self, rows: Rows, on: Vec<Slot>, span: Span) -> Result<Rows, SqlError> {
+        check_has_from(&rows)?;
+        if rows.table.is_some() {
+            let message = "DISTINCT cannot follow a table, whose rows change";
+            return Err(SqlError::new(span, message, "use GROUP BY, or row_number()"));
+        }
+        let by = self.texts(&on);
+        let origin = format!("({} distinct on {by})", rows.origin);
+        let store = self.store(&format!("distinct {by}"), origin.clone(), &rows);
+        let (time, window, filters) = (rows.time, rows.window.clone(), rows.filters.clone());
+        let key = Self::key_of(&rows, on);
+        let (input, placed) = self.keyed(rows, key);
+        let rows = self.after(Node::new(Source::Dedup { input, store }, span), &origin, filters);
+        Ok(Rows { time, window, placed: Some(placed), ..rows })
+    }
+
+    fn union(&mut self, query: &'a Query) -> Result<Selected, SqlError> {
+        let mut all: Vec<Selected> = Vec::new();
+        for select in &query.selects {
+            let next = self.select(select, &[])?;
+            check_has_from(&next.rows)?;
+            if next.rows.table.is_some() {
+                let message = "UNION ALL cannot combine tables, whose keys could be equal";
+                let help = "combine the streams in a subquery, and group that";
+                return Err(SqlError::new(select.span, message, help));
+            }
+            let stars = |it: &Selected| -> Vec<bool> {
+                it.relation.items.iter().map(|(name, _)| name.is_none()).collect()
+            };
+            if all.first().is_some_and(|first| stars(first) != stars(&next)) {
+                let message = "this SELECT has other columns than the first one";
+                let help = "write the same number of columns, with * in the same places";
+                return Err(SqlError::new(select.span, message, help));
+            }
+            all.push(next);
+        }
+        let mut slots = Vec::new();
+        let mut unite = |part: &dyn Fn(&Relation) -> Option<Slot>| {
+            let parts: Vec<_> = all.iter().map(|it| part(&it.relation)).collect::<Option<_>>()?;
+            let slot = self.column(&format!("({})", self.texts(&parts)));
+            self.columns[slot].prefix = common(parts.iter().map(|it| &self.columns[*it].prefix[..]));
+            self.columns[slot].parts = parts;
+            slots.push(slot);
+            Some(slot)
+        };
+        let first = &all[0].relation;
+        let items = first.items.iter().enumerate();
+        let items = items.filter_map(|(at, it)| Some((it.0.clone(), unite(&|it| Some(it.items[at].1))?)));
+        let items: Vec<_> = items.collect();
+        let (record, key) = (unite(&|it| it.record), unite(&|it| Some(it.key)));
+        let origin = all.iter().map(|it| &it.rows.origin[..]).collect::<Vec<_>>().join(" UNION ");
+        let filters = all.iter().flat_map(|it| it.rows.filters.clone()).collect();
+        let (has_state, spans) = (all.iter().any(|it| it.rows.has_state), all[0].spans.clone());
+        let inputs = all.into_iter().map(|it| it.rows.node).collect();
+        let node = Node::new(Source::Union { inputs, slots }, query.selects[0].span);
+        let mut rows = Rows { has_state, ..self.after(node, &format!("({origin})"), filters) };
+        let (key, time) = (key.expect("each branch has a key"), rows.time);
+        let relation = Relation { alias: None, items, record, key, time, is_element: false };
+        let item = |((name, slot), span): (&(Option<String>, Slot), &Span)| Item {
+            name: name.clone(),
+            slot: *slot,
+            span: *span,
+            is_implicit: false,
+        };
+        let items = relation.items.iter().zip(&spans).map(item).collect();
+        let mut projection = Projection { items, ..Projection::default() };
+        let mut names = Names::new(self, std::slice::from_ref(&relation), time);
+        let order = projection.order(&mut names, &query.order_by, true)?;
+        rows.node.ops.append(&mut projection.ops);
+        Ok(Selected { rows, relation, spans, order })
+    }
+}
+
+impl Rows {
+    pub(super) fn filter(&mut self, condition: Program, text: String, columns: &[Column]) {
+        self.node.filter(condition, &text, columns);
+        self.filters.push(text);
+    }
+}
+
+impl Projection {
+    fn add(&mut self, names: &mut Names<'_, '_>, item: &SelectItem) -> Result<(), SqlError> {
+        let (expr, alias) = match item {
+            SelectItem::Expr { expr, alias } => (expr, alias),
+            SelectItem::All { of, span } => {
+                return self.add_all(names, of.as_ref().map(|name| name.text.as_str()), *span);
+            }
+        };
+        let slot = match &expr.kind {
+            ExprKind::Call(call) if call.name.text == "row_number" && call.args.is_empty() => {
+                self.rank(names, call.over.as_ref(), call.name.span)?
+            }
+            _ => names.slot(expr, &mut self.ops)?,
+        };
+        let name = if let Some(alias) = alias {
+            alias.text.clone()
+        } else {
+            let plain = column_name(expr).unwrap_or("column");
+            let numbered = (2..=self.items.len() + 1).map(|number| format!("{plain}_{number}"));
+            let is_free = |name: &String| {
+                self.items.iter().all(|item| item.is_implicit || item.name.as_ref() != Some(name))
+            };
+            std::iter::once(plain.to_owned()).chain(numbered).find(is_free).unwrap_or_default()
+        };
+        if name == "_topic" && !matches!(expr.kind, ExprKind::Path(_)) {
+            names.binder.columns[slot].prefix = prefix(expr).unwrap_or_default();
+        }
+        let span = alias.as_ref().map_or(expr.span, |alias| alias.span);
+        self.push(Item { name: Some(name), slot, span, is_implicit: false })
+    }
+
+    fn add_all(&mut self, names: &Names<'_, '_>, of: Option<&str>, span: Span) -> Result<(), SqlError> {
+        if names.group.is_some() {
+            let help = "list the keys of GROUP BY, and aggregates such as count(*)";
+            return Err(SqlError::new(span, "* has no single value for a group", help));
+        }
+        let is_meant = |it: &&Relation| of.is_none() || it.alias.as_deref() == of;
+        let relations: Vec<_> = names.relations.iter().filter(is_meant).collect();
+        if relations.is_empty() {
+            let Some(of) = of else { return Err(needs_from(span)) };
+            let message = format!("no input is called {of}");
+            return Err(SqlError::new(span, message, "use a name or an alias from FROM"));
+        }
+        for relation in relations {
+            for (name, slot) in &relation.items {
+                // An element need not be an object, so a plain `*` has it as one column.
+                let is_whole = relation.is_element && of.is_none();
+                let name = if is_whole { relation.alias.clone() } else { name.clone() };
+                self.push(Item { name, slot: *slot, span, is_implicit: true })?;
+            }
+        }
+        names.binder.check_size(span, self.items.len())
+    }
+
+    fn push(&mut self, item: Item) -> Result<(), SqlError> {
+        let same = self.items.iter_mut().find(|other| other.name.is_some() && other.name == item.name);
+        match same {
+            None => self.items.push(item),
+            Some(other) if other.is_implicit == item.is_implicit => {
+                let message = format!("two columns are called {}", item.name.unwrap_or_default());
+                return Err(SqlError::new(item.span, message, "give one of them another name, with AS"));
+            }
+            Some(other) if other.is_implicit => *other = item,
+            Some(_) => {}
+        }
+        Ok(())
+    }
+
+    fn rank(
+        &mut self,
+        names: &mut Names<'_, '_>,
+        over: Option<&Over>,
+        span: Span,
+    ) -> Result<Slot, SqlError> {
+        let Some(over) = over.filter(|over| !over.order_by.is_empty() && self.ranking.is_none()) else {
+            let message = "a SELECT can have one row_number(), and it needs an order";
+            let help = "write row_number() OVER (PARTITION BY … ORDER BY …)";
+            return Err(SqlError::new(span, message, help));
+        };
+        let partition = over.partition_by.iter().map(|key| names.slot(key, &mut self.ops));
+        let partition = partition.collect::<Result<_, _>>()?;
+        let order = self.order(names, &over.order_by, false)?;
+        let place = names.binder.column("place");
+        self.ranking = Some(Ranking { partition, order, place, span });
+        Ok(place)
+    }
+
+    fn distinct(&mut self, names: &mut Names<'_, '_>, on: &[Expr]) -> Result<Vec<Slot>, SqlError> {
+        if on.is_empty() {
+            return Ok(self.items.iter().map(|item| item.slot).collect());
+        }
+        on.iter().map(|key| self.column_or_slot(names, key)).collect()
+    }
+
+    /// With `sees_columns`, a name or a number can stand for a column of the result.
+    fn order(
+        &mut self,
+        names: &mut Names<'_, '_>,
+        keys: &[OrderBy],
+        sees_columns: bool,
+    ) -> Result<Vec<SortKey>, SqlError> {
+        let key = |OrderBy { expr, is_descending, nulls_first }: &OrderBy| {
+            let slot = if sees_columns {
+                self.column_or_slot(names, expr)?
+            } else {
+                names.slot(expr, &mut self.ops)?
+            };
+            Ok(SortKey { slot, is_descending: *is_descending, nulls_first: *nulls_first })
+        };
+        keys.iter().map(key).collect()
+    }
+
+    fn column_or_slot(&mut self, names: &mut Names<'_, '_>, expr: &Expr) -> Result<Slot, SqlError> {
+        let item = match &expr.kind {
+            ExprKind::Path(path) if path.len() == 1 => {
+                self.items.iter().find(|item| item.name.as_ref() == Some(&path[0].text))
+            }
+            ExprKind::Number(_) => {
+                let before = self.items.get(..count(expr)?);
+                let before = before.filter(|items| items.iter().all(|item| item.name.is_some()));
+                Some(before.and_then(<[Item]>::last).ok_or_else(|| {
+                    SqlError::new(expr.span, "no column has this number", "write its name")
+                })?)
+            }
+            _ => None,
+        };
+        match item {
+            Some(item) => Ok(item.slot),
+            None => names.slot(expr, &mut self.ops),
+        }
+    }
+}
+
+fn check_has_from(rows: &Rows) -> Result<(), SqlError> {
+    if matches!(*rows.node.source, Source::Nothing) { Err(needs_from(rows.node.span)) } else { Ok(()) }
+}
+
+/// The expressions of the columns, with their aliases.
+fn expressions(select: &Select) -> impl Iterator<Item = (&Expr, Option<&str>)> {
+    select.items.iter().filter_map(|item| match item {
+        SelectItem::Expr { expr, alias } => Some((expr, alias.as_ref().map(|it| it.text.as_str()))),
+        SelectItem::All { .. } => None,
+    })
+}
+
+/// The column that a key of `GROUP BY` names by its number or its alias; otherwise the key itself.
+fn selected_as<'e>(select: &'e Select, key: &'e Expr) -> &'e Expr {
+    let column = match &key.kind {
+        ExprKind::Number(_) => count(key).ok().and_then(|number| expressions(select).nth(number - 1)),
+        ExprKind::Path(path) if path.len() == 1 => expressions(select)
+            .find(|(expr, alias)| *alias == Some(path[0].text.as_str()) && !has_aggregate(expr)),
+        _ => None,
+    };
+    column.map_or(key, |(expr, _)| expr)
+}
+
+/// For a condition such as `place <= 3`: the column, its greatest value, and whether it allows all up to that.
+fn upper_limit(condition: &Expr) -> Option<(&Expr, usize, bool)> {
+    use BinaryOperator::{Equal, Greater, GreaterOrEqual, Less, LessOrEqual};
+    let (column, operator, limit) = match &condition.kind {
+        ExprKind::Between { value, high, .. } => return Some((value, count(high).ok()?, false)),
+        ExprKind::Binary(limit, operator, column) if matches!(limit.kind, ExprKind::Number(_)) => {
+            let flipped = [(Greater, Less), (GreaterOrEqual, LessOrEqual), (Equal, Equal)];
+            (column, flipped.into_iter().find(|(own, _)| own == operator)?.1, limit)
+        }
+        ExprKind::Binary(column, operator, limit) => (column, *operator, limit),
+        _ => return None,
+    };
+    let limit = count(limit).ok()?;
+    match operator {
+        Less => Some((column, limit - 1, true)),
+        LessOrEqual => Some((column, limit, true)),
+        Equal => Some((column, limit, limit == 1)),
+        _ => None,
+    }
+}
+
+/// The text with which all values of an expression start, as far as it is written there. `None` if the
+/// expression is NULL.
+fn prefix(expr: &Expr) -> Option<String> {
+    match &expr.kind {
+        ExprKind::Null => None,
+        ExprKind::Text(text) => Some(text.clone()),
+        ExprKind::Binary(first, BinaryOperator::Concat, _) => prefix(first),
+        ExprKind::Case { branches, otherwise, .. } => {
+            let results = branches.iter().map(|(_, result)| result).chain(otherwise.as_deref());
+            let prefixes: Vec<_> = results.filter_map(prefix).collect();
+            Some(common(prefixes.iter().map(String::as_str)))
+        }
+        _ => Some(String::new()),
+    }
+}
+
+/// The longest text with which all of these start.
+fn common<'t>(mut texts: impl Iterator<Item = &'t str>) -> String {
+    let mut common = texts.next().unwrap_or_default().to_owned();
+    for text in texts {
+        while !text.starts_with(&common) {
+            common.pop();
+        }
+    }
+    common
+}

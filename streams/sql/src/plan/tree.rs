@@ -1,0 +1,290 @@
+//! A bound statement, as a tree of relational operators.
+//!
+//! Every column of a statement has its own *slot*, whichever node produces it. Expressions read slots. So no
+//! node lists its columns: the lowering works out from the top which slots are needed, and drops the others.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use vltava_streams::{JoinWindow, TimeWindows};
+
+use super::options::Options;
+use crate::error::Span;
+use crate::expr::{Aggregate, Program};
+
+/// The index of a column in [`Tree::columns`], and of its value while a record is processed.
+pub(crate) type Slot = usize;
+pub(crate) type Slots = BTreeSet<Slot>;
+
+/// A bound statement.
+#[derive(Clone)]
+pub(crate) struct Tree {
+    pub(crate) root: Node,
+    pub(crate) output: Output,
+    pub(crate) columns: Vec<Column>,
+    pub(crate) options: Options,
+    /// Whether any stream takes its time from a field. Then all streams run in event time.
+    pub(crate) is_timed: bool,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Column {
+    /// What it is, such as `orders.total`. It does not depend on aliases, or on the rest of the statement.
+    pub(crate) text: String,
+    /// Of a record or an object: the parts that have their own slots. They are read in one pass.
+    pub(crate) members: Vec<(Member, Slot)>,
+    /// Of a column of a union: its slot in each branch.
+    pub(crate) parts: Vec<Slot>,
+    /// Of a `row_number()`: the greatest number that is kept.
+    pub(crate) places: Option<usize>,
+    /// Of a `_topic`: the text with which all its values start.
+    pub(crate) prefix: String,
+}
+
+/// A part of a record.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) enum Member {
+    Field(String),
+    Key,
+    /// The whole value, which need not be an object.
+    Value,
+    Headers,
+    Topic,
+    Partition,
+    Offset,
+}
+
+/// A source of rows, and the steps without state that follow it.
+#[derive(Clone)]
+pub(crate) struct Node {
+    pub(crate) source: Box<Source>,
+    pub(crate) ops: Vec<Op>,
+    pub(crate) span: Span,
+}
+
+#[derive(Clone)]
+pub(crate) enum Source {
+    /// One row without columns: a `SELECT` without `FROM`.
+    Nothing,
+    /// The value of each record is in the slot `record`.
+    Scan { topic: String, reading: Reading, record: Slot },
+    Union { inputs: Vec<Node>, slots: Vec<Slot> },
+    /// Gives each record the time in a slot.
+    Timed { input: Node, time: Slot, store: Store },
+    Aggregation(Aggregation),
+    Dedup { input: Keyed, store: Store },
+    Top(Top),
+    Join(Join),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reading {
+    /// Each record with a value.
+    Records,
+    /// Each record.
+    Changes,
+    /// The newest row of each key. With `keep`, a row is deleted when it is that old.
+    Table { keep: Option<Duration> },
+}
+
+/// A step without state.
+#[derive(Clone)]
+pub(crate) enum Op {
+    Let(Slot, Program),
+    /// The timestamp that the record has here.
+    Time(Slot),
+    /// The key that these values have in a topic.
+    Key(Slot, Vec<Slot>),
+    Filter(Program),
+    /// One row for each element of an array. With `keeps_empty`, one with a NULL if there is none.
+    Unnest { element: Slot, array: Program, keeps_empty: bool },
+}
+
+/// The values in the key of a record.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Key {
+    pub(crate) slots: Vec<Slot>,
+    pub(crate) form: KeyForm,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum KeyForm {
+    /// As in a user's topic: one value, and a number is its text.
+    Topic,
+    /// With types and NULLs.
+    Typed,
+}
+
+/// The input of an operator with state by key.
+#[derive(Clone)]
+pub(crate) struct Keyed {
+    pub(crate) node: Node,
+    pub(crate) key: Key,
+    /// The name of the repartition topic, unless the records have this key and its partition already.
+    pub(crate) repartition: Option<String>,
+    /// For a table that is keyed by other values than its own key: the store with its current rows.
+    pub(crate) rows: Option<Store>,
+}
+
+/// See [`StoreShape`](crate::StoreShape). The lowering adds the stored columns to the shape.
+#[derive(Clone)]
+pub(crate) struct Store {
+    pub(crate) name: String,
+    pub(crate) shape: String,
+    pub(crate) filters: Vec<String>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Aggregation {
+    pub(crate) input: Keyed,
+    pub(crate) aggregates: Vec<AggregateCall>,
+    pub(crate) window: Option<Window>,
+    pub(crate) store: Store,
+    /// Whether a row whose only key is NULL fails.
+    pub(crate) needs_key: bool,
+}
+
+#[derive(Clone)]
+pub(crate) struct AggregateCall {
+    pub(crate) function: Aggregate,
+    pub(crate) is_distinct: bool,
+    pub(crate) input: Slot,
+    pub(crate) result: Slot,
+}
+
+#[derive(Clone)]
+pub(crate) struct Window {
+    pub(crate) kind: WindowKind,
+    /// Such as `tumble 1h in Europe/Prague`.
+    pub(crate) text: String,
+    pub(crate) start: Slot,
+    pub(crate) end: Slot,
+}
+
+#[derive(Clone)]
+pub(crate) enum WindowKind {
+    Tumble(TimeWindows),
+    Hop(TimeWindows),
+    Session(Duration),
+}
+
+/// The first rows of each key. Its result is a table whose key is that of the input and the place, or only
+/// that of the input if there is one place.
+#[derive(Clone)]
+pub(crate) struct Top {
+    pub(crate) input: Keyed,
+    pub(crate) order: Vec<SortKey>,
+    pub(crate) place: Slot,
+    pub(crate) store: Store,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct SortKey {
+    pub(crate) slot: Slot,
+    pub(crate) is_descending: bool,
+    pub(crate) nulls_first: bool,
+}
+
+#[derive(Clone)]
+pub(crate) struct Join {
+    pub(crate) method: JoinMethod,
+    pub(crate) left: Keyed,
+    pub(crate) right: Keyed,
+    /// Whether rows without a match are kept.
+    pub(crate) keeps_left: bool,
+    pub(crate) keeps_right: bool,
+    /// What a pair with equal keys must also satisfy.
+    pub(crate) conditions: Vec<Program>,
+    pub(crate) store: Store,
+}
+
+#[derive(Clone)]
+pub(crate) enum JoinMethod {
+    /// A stream and a table.
+    Lookup { is_read_first: bool },
+    /// Two streams.
+    Interval(JoinWindow),
+    /// Two tables with equal keys.
+    ByKey,
+    /// Two tables: the left one has the key of a right row in these slots.
+    Foreign(Vec<Slot>),
+}
+
+/// How a row becomes a record of the result.
+#[derive(Clone)]
+pub(crate) struct Output {
+    /// The fields of the value; a `*` has no name.
+    pub(crate) fields: Vec<(Option<String>, Slot)>,
+    /// The key of a table's records.
+    pub(crate) table: Option<Key>,
+    /// The key of a stream's records.
+    pub(crate) key: Slot,
+    pub(crate) time: Option<Slot>,
+    pub(crate) headers: Option<Slot>,
+    pub(crate) topic: Option<Slot>,
+    pub(crate) order: Vec<SortKey>,
+    pub(crate) is_query: bool,
+}
+
+impl Node {
+    pub(crate) fn new(source: Source, span: Span) -> Self {
+        Self { source: Box::new(source), ops: Vec::new(), span }
+    }
+
+    /// The slots that have values after this node.
+    pub(crate) fn slots(&self, columns: &[Column]) -> Slots {
+        let with_members = |slot: Slot| {
+            std::iter::once(slot).chain(columns[slot].members.iter().map(|(_, member)| *member))
+        };
+        let mut slots: Slots = match &*self.source {
+            Source::Nothing => Slots::new(),
+            Source::Scan { record, .. } => with_members(*record).collect(),
+            Source::Union { slots, .. } => slots.iter().copied().flat_map(with_members).collect(),
+            Source::Timed { input, .. } => input.slots(columns),
+            Source::Aggregation(Aggregation { input, aggregates, window, .. }) => {
+                let results = aggregates.iter().map(|call| call.result);
+                let bounds = window.iter().flat_map(|window| [window.start, window.end]);
+                input.key.slots.iter().copied().chain(results).chain(bounds).collect()
+            }
+            Source::Dedup { input, .. } => input.node.slots(columns),
+            Source::Top(top) => {
+                top.input.node.slots(columns).into_iter().chain([top.place]).collect()
+            }
+            Source::Join(join) => &join.left.node.slots(columns) | &join.right.node.slots(columns),
+        };
+        slots.extend(self.ops.iter().filter_map(Op::result).flat_map(with_members));
+        slots
+    }
+
+    /// Adds a condition, as early as possible: before the values that it does not need are computed, and
+    /// before a join if it needs only the left side.
+    pub(crate) fn filter(&mut self, condition: Program, text: &str, columns: &[Column]) {
+        let read: Slots = condition.slots().collect();
+        let is_before = |op: &Op| match op {
+            Op::Filter(_) | Op::Unnest { .. } => true,
+            _ => op.result().is_some_and(|slot| read.contains(&slot)),
+        };
+        if let Source::Join(join) = &mut *self.source
+            && !join.keeps_right
+            && !read.is_empty()
+            && !self.ops.iter().any(is_before)
+            && read.is_subset(&join.left.node.slots(columns))
+        {
+            join.store.filters.push(text.to_owned());
+            return join.left.node.filter(condition, text, columns);
+        }
+        let at = self.ops.iter().rposition(is_before).map_or(0, |last| last + 1);
+        self.ops.insert(at, Op::Filter(condition));
+    }
+}
+
+impl Op {
+    /// The slot that it sets.
+    pub(crate) fn result(&self) -> Option<Slot> {
+        match self {
+            Self::Let(slot, _) | Self::Time(slot) | Self::Key(slot, _) => Some(*slot),
+            Self::Unnest { element, .. } => Some(*element),
+            Self::Filter(_) => None,
+        }
+    }
+}
