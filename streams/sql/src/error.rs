@@ -4,6 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+/// The most characters of a line that are shown on each side of an error.
+const CONTEXT_CHARS: usize = 80;
+
 /// A place in a text. Lines and columns start at 1; columns and the length count characters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Span {
@@ -32,5 +35,26 @@ impl SqlError {
     /// Creates an error. Neither text ends with a full stop.
     pub fn new(span: Span, message: impl fmt::Display, help: impl fmt::Display) -> Self {
         Self { span, message: message.to_string(), help: help.to_string() }
+    }
+
+    /// The error in four lines, for a terminal: the place and the message, the line of `text` with the error,
+    /// a line that underlines the word, and the help. Control characters become spaces.
+    pub fn render(&self, text: &str) -> String {
+        let Span { line, column, length } = self.span;
+        let clean = |text: &str| text.replace(char::is_control, " ");
+        let source = text.lines().nth((line as usize).saturating_sub(1)).unwrap_or_default();
+        let before = (column as usize).saturating_sub(1).min(source.chars().count());
+        let skipped = before.saturating_sub(CONTEXT_CHARS);
+        let length = (length as usize).clamp(1, CONTEXT_CHARS);
+        let shown = source.chars().skip(skipped).take(before - skipped + length + CONTEXT_CHARS);
+        format!(
+            "line {line}, column {column}: {}\n{line} | {}\n{} | {}{}\nhelp: {}",
+            clean(&self.message),
+            clean(&shown.collect::<String>()),
+            " ".repeat(line.to_string().len()),
+            " ".repeat(before - skipped),
+            "^".repeat(length),
+            clean(&self.help),
+        )
     }
 }

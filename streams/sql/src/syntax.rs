@@ -1,0 +1,52 @@
+//! Text to trees, within limits.
+//!
+//! `sqlparser` reads tokens and expressions. Statements and clauses are read here, from the same tokens, so a
+//! clause that the dialect lacks is an unexpected word and can never be ignored.
+//!
+//! ```text
+//! tokens        the tokens of a text; only the words that our expressions use remain keywords
+//! hints         the error for an unexpected token, with what to write instead
+//! dialect       what `sqlparser` may do: PostgreSQL's precedence, and a bounded amount of work
+//! expression    its trees to ours
+//! cursor        the place in the tokens
+//! pattern, query, statement
+//! ```
+//!
+//! **Invariant:** the time is linear in the text, and every tree is shallow enough for recursion on a stack
+//! of 2 MiB.
+
+use crate::ast::Statement;
+use crate::error::SqlError;
+
+mod cursor;
+mod dialect;
+mod expression;
+mod hints;
+mod pattern;
+mod query;
+mod statement;
+#[cfg(test)]
+mod tests;
+mod tokens;
+
+pub use tokens::{TEXT_BYTES_MAX, is_complete};
+
+/// The words of the dialect, for completion.
+#[rustfmt::skip]
+pub const KEYWORDS: &[&str] = &[
+    "AND", "ARRAY", "AS", "ASC", "AT TIME ZONE", "BETWEEN", "CASE", "CAST", "CHANGES", "CREATE", "DATABASE",
+    "DEFINE", "DESC", "DESCRIBE", "DISTINCT", "DROP", "ELSE", "EMIT CHANGES", "END", "EXPLAIN", "FALSE",
+    "FILTER", "FROM", "FULL JOIN", "GROUP BY", "HAVING", "HOP", "IF EXISTS", "ILIKE", "IN", "INSERT INTO",
+    "INTERVAL", "IS", "JOIN", "LEFT JOIN", "LIKE", "LIMIT", "MATCH_RECOGNIZE", "MEASURES", "NOT", "NULL",
+    "ON", "OR", "ORDER BY", "OVER", "PARTITION BY", "PATTERN", "PAUSE", "PIPELINE", "PIPELINES", "REBUILD",
+    "REPLACE", "RESUME", "RIGHT JOIN", "SELECT", "SESSION", "SHOW", "TABLE", "THEN", "TOPICS", "TRUE",
+    "TUMBLE", "UNION ALL", "UNNEST", "WHEN", "WHERE", "WITH",
+];
+
+/// Parses statements that are separated by semicolons. Spans count from the start of `text`, which may have
+/// [`TEXT_BYTES_MAX`] bytes.
+pub fn parse(text: &str) -> Result<Vec<Statement>, SqlError> {
+    let tokens = tokens::tokenize(text)?;
+    let dialect = dialect::Vltava::new(tokens.len());
+    cursor::Cursor::new(text, &dialect, tokens).statements()
+}

@@ -1,0 +1,272 @@
+//! What `sqlparser` may do with an expression.
+//!
+//! It asks the dialect before each operand and each operator. That is where precedence is decided, where its
+//! work is counted, and where the places of operators are noted, which its trees do not have.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+
+use sqlparser::ast::{
+    DataType, Expr, ObjectName, TypedString, UnaryOperator, Value, ValueWithSpan,
+};
+use sqlparser::dialect::{Dialect, Precedence};
+use sqlparser::keywords::Keyword;
+use sqlparser::parser::{Parser, ParserError};
+use sqlparser::tokenizer::Token;
+
+use super::hints::{subquery, unexpected};
+use super::tokens::{Lexical, is, is_one_of, is_reserved, span_of, starts_with};
+use crate::error::SqlError;
+
+/// The most operators in a statement. A chain of them is a tree of that depth, which `sqlparser` drops
+/// recursively.
+const OPERATORS_MAX: usize = 500;
+
+/// How often `sqlparser` may start an operand, for each token. It backtracks.
+const ATTEMPTS_PER_TOKEN: usize = 4;
+
+/// What is expected where an expression starts.
+const OPERAND: &str = "a name, a literal or a function";
+
+const UNITS: &str = "year years month months week weeks day days hour hours minute minutes second seconds \
+    millisecond milliseconds";
+
+/// PostgreSQL's levels of precedence, from the weakest to the strongest.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Level {
+    None,
+    Or,
+    And,
+    Not,
+    Is,
+    Comparison,
+    Between,
+    Other,
+    Sum,
+    Product,
+    Power,
+    Zone,
+    Sign,
+    Cast,
+}
+
+/// The precedence of the operator that starts with these tokens.
+#[rustfmt::skip]
+pub(super) fn level(token: &Token, next: &Token) -> Level {
+    match token {
+        Token::Word(word) => match word.keyword {
+            Keyword::OR => Level::Or,
+            Keyword::AND => Level::And,
+            Keyword::IS | Keyword::NOTNULL => Level::Is,
+            Keyword::BETWEEN | Keyword::ILIKE | Keyword::IN | Keyword::LIKE | Keyword::SIMILAR => Level::Between,
+            Keyword::NOT if is_one_of(next, "between ilike in like similar") => Level::Between,
+            Keyword::AT => Level::Zone,
+            _ => Level::None,
+        },
+        Token::Eq | Token::Neq | Token::Lt | Token::LtEq | Token::Gt | Token::GtEq => Level::Comparison,
+        Token::StringConcat | Token::Arrow | Token::LongArrow | Token::HashArrow | Token::HashLongArrow
+        | Token::AtArrow | Token::ArrowAt | Token::Tilde | Token::TildeAsterisk | Token::ExclamationMarkTilde
+        | Token::ExclamationMarkTildeAsterisk | Token::CustomBinaryOperator(_) => Level::Other,
+        Token::Plus | Token::Minus => Level::Sum,
+        Token::Mul | Token::Div | Token::Mod => Level::Product,
+        Token::Caret => Level::Power,
+        Token::DoubleColon => Level::Cast,
+        _ => Level::None,
+    }
+}
+
+/// The dialect, with what it has noted about one text.
+#[derive(Debug, Default)]
+pub(super) struct Vltava {
+    attempts_left: Cell<usize>,
+    /// The operators of the current statement.
+    pub(super) operators: Cell<usize>,
+    /// The indexes of the tokens that are operators, or keywords that start an operand.
+    pub(super) marks: RefCell<BTreeSet<usize>>,
+    /// The index of the last token that was examined.
+    furthest: Cell<usize>,
+    /// Why the dialect has stopped the parser.
+    refusal: RefCell<Option<SqlError>>,
+}
+
+impl Vltava {
+    /// The dialect for a text with this number of tokens.
+    pub(super) fn new(tokens: usize) -> Self {
+        Self { attempts_left: Cell::new(tokens * ATTEMPTS_PER_TOKEN), ..Self::default() }
+    }
+
+    /// Our form of an error of the parser.
+    pub(super) fn error(&self, parser: &Parser<'_>, error: &ParserError) -> SqlError {
+        if let Some(refusal) = self.refusal.take() {
+            return refusal;
+        }
+        let ParserError::ParserError(text) = error else {
+            return too_deep(parser, self.furthest.get());
+        };
+        // It has backtracked, and its text is the only source of what it has expected and where.
+        let furthest = self.furthest.get().max(parser.index());
+        let is_named = |at: &usize| text.ends_with(&parser.token_at(*at).span.start.to_string());
+        let index = (furthest.saturating_sub(1)..furthest + 4).find(is_named).unwrap_or(furthest);
+        let expected = text.strip_prefix("Expected: ").and_then(|it| it.split_once(", found"));
+        let expected = match expected.map_or("the rest of the expression", |it| it.0) {
+            it if it.ends_with("after IS") => "NULL, TRUE, FALSE or DISTINCT FROM",
+            it if it.contains("ROWS") => ")",
+            it => it,
+        };
+        unexpected(parser, index, expected)
+    }
+
+    /// Stops the parser, with the one error after which it does not backtrack.
+    fn refuse(&self, error: SqlError) -> Result<Expr, ParserError> {
+        self.attempts_left.set(0);
+        self.refusal.borrow_mut().get_or_insert(error);
+        Err(ParserError::RecursionLimitExceeded)
+    }
+
+    fn reach(&self, parser: &Parser<'_>) {
+        self.furthest.set(self.furthest.get().max(parser.index()));
+    }
+
+    /// Notes the place of the next token. Returns whether it is new.
+    fn mark(&self, parser: &Parser<'_>) -> bool {
+        self.marks.borrow_mut().insert(parser.index())
+    }
+
+    #[rustfmt::skip]
+    fn word(&self, parser: &mut Parser<'_>, keyword: Keyword) -> Option<Result<Expr, ParserError>> {
+        let [first, second] = parser.peek_tokens_ref().map(|it| &it.token);
+        match keyword {
+            Keyword::NULL | Keyword::TRUE | Keyword::FALSE => None,
+            Keyword::ARRAY | Keyword::CASE | Keyword::CAST | Keyword::EXTRACT | Keyword::NOT
+            | Keyword::OVERLAY | Keyword::POSITION | Keyword::SUBSTRING | Keyword::TRIM | Keyword::TRY_CAST => {
+                self.mark(parser);
+                None
+            }
+            _ if is_one_of(first, "select with") && is(&parser.get_current_token().token, "(") => {
+                Some(self.refuse(subquery(parser, parser.index())))
+            }
+            _ if is_reserved(first) || is(first, "descriptor") && *second == Token::LParen => {
+                Some(self.refuse(unexpected(parser, parser.index(), OPERAND)))
+            }
+            _ => Some(named(parser)),
+        }
+    }
+}
+
+/// Parses a field, a function, or a literal with a type.
+fn named(parser: &mut Parser<'_>) -> Result<Expr, ParserError> {
+    let is_interval = is(&parser.peek_token_ref().token, "interval");
+    let name = parser.parse_identifier()?;
+    let [next, unit] = parser.peek_tokens_ref();
+    let has_unit = is_interval && is_one_of(&unit.token, UNITS);
+    let text = match &next.token {
+        Token::LParen => return parser.parse_function(ObjectName::from(vec![name])),
+        Token::SingleQuotedString(text) | Token::Number(text, _) if has_unit => {
+            format!("{text} {}", unit.token.to_string().to_lowercase())
+        }
+        Token::SingleQuotedString(text) => text.clone(),
+        _ => return Ok(Expr::Identifier(name)),
+    };
+    let value = ValueWithSpan { value: Value::SingleQuotedString(text), span: next.span };
+    parser.advance_token();
+    if has_unit {
+        parser.advance_token();
+    }
+    let data_type = DataType::Custom(ObjectName::from(vec![name]), Vec::new());
+    Ok(Expr::TypedString(TypedString { data_type, value, uses_odbc_syntax: false }))
+}
+
+/// The error for an expression that is nested too deeply at the token with this index.
+pub(super) fn too_deep(parser: &Parser<'_>, index: usize) -> SqlError {
+    SqlError::new(
+        span_of(parser.token_at(index).span),
+        "the expression is nested too deeply",
+        "put a part of a long chain in parentheses, or compute it in a query of WITH",
+    )
+}
+
+impl Dialect for Vltava {
+    fn is_identifier_start(&self, ch: char) -> bool {
+        Lexical.is_identifier_start(ch)
+    }
+
+    fn is_identifier_part(&self, ch: char) -> bool {
+        Lexical.is_identifier_part(ch)
+    }
+
+    fn parse_prefix(&self, parser: &mut Parser<'_>) -> Option<Result<Expr, ParserError>> {
+        self.reach(parser);
+        let Some(left) = self.attempts_left.get().checked_sub(1) else {
+            return Some(self.refuse(too_deep(parser, self.furthest.get())));
+        };
+        self.attempts_left.set(left);
+        match &parser.peek_token_ref().token {
+            Token::Word(word) => {
+                let keyword = word.keyword;
+                self.word(parser, keyword)
+            }
+            Token::Number(..) | Token::SingleQuotedString(_) | Token::LParen => None,
+            sign @ (Token::Minus | Token::Plus) => {
+                let op = if *sign == Token::Plus { UnaryOperator::Plus } else { UnaryOperator::Minus };
+                self.mark(parser);
+                parser.advance_token();
+                let operand = parser.parse_subexpr(Level::Sign as u8);
+                Some(operand.map(|operand| Expr::UnaryOp { op, expr: Box::new(operand) }))
+            }
+            Token::LBracket => Some(self.refuse(unexpected(parser, parser.index(), "ARRAY[…]"))),
+            _ => Some(self.refuse(unexpected(parser, parser.index(), OPERAND))),
+        }
+    }
+
+    fn parse_infix(&self, parser: &mut Parser<'_>, _: &Expr, _: u8) -> Option<Result<Expr, ParserError>> {
+        self.operators.set(self.operators.get() + usize::from(self.mark(parser)));
+        // After `IN (`, it first tries a query, whose parentheses need far more stack.
+        let is_list = |at: &usize| starts_with((*at..).map(|at| parser.token_at(at)), "in ( ( ( ( ( ( ( (");
+        if let Some(at) = (parser.index()..parser.index() + 2).find(is_list) {
+            return Some(self.refuse(too_deep(parser, at + 8)));
+        }
+        (self.operators.get() > OPERATORS_MAX).then(|| {
+            self.refuse(SqlError::new(
+                span_of(parser.peek_token_ref().span),
+                format_args!("the statement has more than {OPERATORS_MAX} operators"),
+                "write x IN (1, 2, …) instead of a chain of OR, or split it into several pipelines",
+            ))
+        })
+    }
+
+    fn get_next_precedence(&self, parser: &Parser<'_>) -> Option<Result<u8, ParserError>> {
+        self.reach(parser);
+        let [token, next] = parser.peek_tokens_ref();
+        Some(Ok(level(&token.token, &next.token) as u8))
+    }
+
+    /// It asks only for the operands of `NOT`, `BETWEEN` and `LIKE`.
+    fn prec_value(&self, precedence: Precedence) -> u8 {
+        (if matches!(precedence, Precedence::UnaryNot) { Level::Not } else { Level::Between }) as u8
+    }
+
+    /// Otherwise it would parse a `CAST` with an error again, as a function.
+    fn is_reserved_for_identifier(&self, _: Keyword) -> bool {
+        true
+    }
+
+    fn allow_extract_custom(&self) -> bool {
+        true
+    }
+
+    fn allow_extract_single_quotes(&self) -> bool {
+        true
+    }
+
+    fn supports_comma_separated_trim(&self) -> bool {
+        true
+    }
+
+    fn supports_filter_during_aggregation(&self) -> bool {
+        true
+    }
+
+    fn supports_notnull_operator(&self) -> bool {
+        true
+    }
+}

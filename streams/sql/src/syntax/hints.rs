@@ -1,0 +1,103 @@
+//! The error for an unexpected token. If it starts something that other dialects have, the error says what to
+//! write instead.
+
+use sqlparser::parser::Parser;
+use sqlparser::tokenizer::Token;
+
+use super::tokens::{is_reserved, span_of, starts_with};
+use crate::error::SqlError;
+
+const PIPELINE: &str = "write CREATE PIPELINE name AS INSERT INTO topic SELECT …";
+const UNDECLARED: &str = "topics are not declared: read one as FROM orders or FROM TABLE(customers), and write \
+    one with CREATE PIPELINE name AS INSERT INTO topic SELECT …";
+const WINDOWS: &str = "write FROM TUMBLE(orders, _time, INTERVAL '1 minute'), or HOP or SESSION, and add \
+    window_start to GROUP BY";
+const PRODUCE: &str = "write a record with the row's key, with `vltava produce`; one without a value deletes the row";
+const SUBQUERY: &str = "put the query in FROM, in parentheses, and JOIN it";
+
+/// The first tokens, of which `|` separates alternatives; what they start; and what to write instead.
+const HINTS: &[(&str, &str, &str)] = &[
+    ("create stream|create or replace stream|create source", "CREATE STREAM or CREATE SOURCE", UNDECLARED),
+    ("create table|create or replace table|create temporary", "CREATE TABLE", UNDECLARED),
+    ("create view|create materialized|create or replace view|create sink", "view or sink", PIPELINE),
+    ("create topic", "CREATE TOPIC", "run `vltava topic create`; a pipeline creates the topics that it writes"),
+    ("create function", "CREATE FUNCTION", "use the built-in functions, or write the pipeline in Rust"),
+    ("insert into", "INSERT outside of a pipeline", "put CREATE PIPELINE name AS before it, or write records with `vltava produce`"),
+    ("values", "VALUES", "write SELECT … FROM topic, or write records with `vltava produce`"),
+    ("update|delete|truncate", "statement that changes rows", PRODUCE),
+    ("alter", "ALTER", "write CREATE OR REPLACE PIPELINE with the new statement"),
+    ("drop stream|drop table|drop topic|drop view|drop materialized|terminate", "such statement", "write DROP PIPELINE name, or run `vltava topic delete`"),
+    ("show streams|show tables|list", "such list", "write SHOW TOPICS or SHOW PIPELINES"),
+    ("show queries|show jobs", "such list", "write SHOW PIPELINES"),
+    ("print", "PRINT", "write SELECT * FROM topic EMIT CHANGES"),
+    ("set|use", "session setting", "put options in CREATE PIPELINE name WITH (start = 'latest') AS …"),
+    ("begin|commit|rollback", "transaction", "leave it out: each statement takes effect by itself"),
+    ("if not exists", "IF NOT EXISTS", "write CREATE OR REPLACE PIPELINE"),
+    ("window tumbling|window hopping|window session", "WINDOW clause", WINDOWS),
+    ("table ( tumble (|table ( hop (|table ( session (|table ( cumulate (|descriptor (", "TABLE or DESCRIPTOR around a window", WINDOWS),
+    ("window", "named window", "write OVER (PARTITION BY … ORDER BY …) after the function"),
+    ("rows|range|groups", "window frame", WINDOWS),
+    ("emit final|emit on", "such EMIT", "leave it out: a window gives its result once, when it closes"),
+    ("emit changes", "EMIT CHANGES in this place", "put it at the end of a SELECT; a pipeline needs none"),
+    ("partition by", "PARTITION BY in this place", "name the key in the columns: SELECT customer AS _key, …"),
+    ("within group", "WITHIN GROUP", "use min, max or avg, or row_number() OVER (ORDER BY …)"),
+    ("within", "WITHIN", "in a join, write AND b._time BETWEEN a._time AND a._time + INTERVAL '10 minutes'; for a pattern, set the pipeline's option within"),
+    ("for system_time", "FOR SYSTEM_TIME", "write JOIN TABLE(customers) c ON o.customer = c._key"),
+    ("using (|natural", "join without ON", "write JOIN … ON a.id = b.id"),
+    ("union select|union distinct|union (", "UNION without ALL", "write UNION ALL, and SELECT DISTINCT around it to drop duplicates"),
+    ("intersect", "INTERSECT", "JOIN the two on their columns"),
+    ("except", "EXCEPT", "name the columns that you want; for rows, write LEFT JOIN … WHERE b.id IS NULL"),
+    ("offset", "OFFSET", "continue after the last row with WHERE"),
+    ("fetch first|fetch next", "FETCH", "write LIMIT 10"),
+    ("qualify", "QUALIFY", "write SELECT * FROM (SELECT *, row_number() OVER (…) AS place FROM …) WHERE place <= 3"),
+    ("tablesample", "TABLESAMPLE", "write WHERE _offset % 100 = 0"),
+    ("into", "SELECT INTO", PIPELINE),
+    ("recursive", "recursive query", "write each level as a JOIN"),
+    ("with ordinality", "WITH ORDINALITY", "leave it out, and read single elements as items[1]"),
+    ("rollup (|cube (|grouping sets", "grouping set", "write a SELECT for each grouping, with UNION ALL between them"),
+    ("collate", "COLLATE", "compare lower(a) with lower(b); text is ordered by its bytes"),
+    ("all rows", "ALL ROWS PER MATCH", "leave it out, and name what you need in MEASURES"),
+    ("isnull", "ISNULL", "write IS NULL"),
+    ("rlike|regexp", "such operator", "write name ~ 'pattern'"),
+    ("==", "operator ==", "write ="),
+    ("<=>", "operator <=>", "write IS NOT DISTINCT FROM"),
+    ("&&|!", "such operator", "write AND, OR or NOT"),
+    ("&|<<|>>|#|@|~", "such operator", "use arithmetic, such as div(flags, 4) % 2"),
+    ("`", "quoting with `", "write a name in \" quotes, and a text in ' quotes"),
+    ("[ ]", "type of arrays", "write jsonb"),
+    (". *", "* in this place", "name the fields, such as address.city"),
+    ("{", "literal for objects", "write jsonb_build_object('name', value)"),
+];
+
+/// The error for the token at `index`, where the parser needs what `expected` says.
+pub(super) fn unexpected(parser: &Parser<'_>, index: usize, expected: &str) -> SqlError {
+    let found = parser.token_at(index);
+    let span = span_of(found.span);
+    if let Some(error) = lacking(parser, index) {
+        return error;
+    }
+    let help = format!("write {expected}");
+    match &found.token {
+        Token::EOF | Token::SemiColon => SqlError::new(span, "the statement ends too early", help),
+        Token::SingleQuotedString(_) => SqlError::new(span, "a text is not expected here", help),
+        Token::Placeholder(_) => SqlError::new(span, "there are no parameters", "write the value"),
+        word if is_reserved(word) && expected.contains("a name") => SqlError::new(
+            span,
+            format_args!("{word} is a reserved word"),
+            format_args!("{help}; if the name is {word}, write \"{word}\""),
+        ),
+        other => SqlError::new(span, format_args!("{other} is not expected here"), help),
+    }
+}
+
+/// The error for the tokens from `index` on, if they start something that the dialect lacks.
+pub(super) fn lacking(parser: &Parser<'_>, index: usize) -> Option<SqlError> {
+    let is_here = |start| starts_with((index..).map(|at| parser.token_at(at)), start);
+    let (_, what, help) = HINTS.iter().find(|(starts, ..)| starts.split('|').any(is_here))?;
+    Some(SqlError::new(span_of(parser.token_at(index).span), format_args!("there is no {what}"), help))
+}
+
+/// The error for a query, starting at `index`, where a value is needed.
+pub(super) fn subquery(parser: &Parser<'_>, index: usize) -> SqlError {
+    SqlError::new(span_of(parser.token_at(index).span), "a query cannot be a value", SUBQUERY)
+}
