@@ -43,7 +43,10 @@ use crate::task::processor::{Meter, Stop};
 use crate::task::time::InputTime;
 use crate::topology::Program;
 
+mod stepper;
 mod why;
+
+pub use stepper::{Stepper, UnequalPartitions};
 
 /// A record in a test. It owns its bytes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -120,6 +123,8 @@ pub struct TestDriver {
     origin: Instant,
     is_crashing: bool,
     is_spilling: bool,
+    /// In a [`Stepper`]: the size of a task's changes and outputs at which its turn ends.
+    step_bytes_max: Option<usize>,
     /// The counters of tasks that have ended.
     meters: Vec<Meter>,
     producers: why::Producers,
@@ -147,6 +152,7 @@ impl TestDriver {
             origin: Instant::now(),
             is_crashing,
             is_spilling,
+            step_bytes_max: None,
             meters,
             producers: why::Producers::default(),
         }
@@ -161,6 +167,7 @@ impl TestDriver {
 
     fn task(&self, partition: PartitionIndex, inputs: &[(TopicName, Offset)]) -> StreamTask {
         let mut task = self.program.task(partition, inputs);
+        task.set_step_bytes_max(self.step_bytes_max.unwrap_or(usize::MAX));
         let topic = inputs.first().and_then(|(topic, _)| self.topics.get(topic));
         task.set_place(partition, topic.map_or(0, |topic| topic.partitions.len() as i32));
         if inputs.first().is_some_and(|(first, _)| self.timed_writers(first).next().is_some()) {
@@ -420,53 +427,60 @@ impl TestDriver {
 
     /// Runs all tasks until none has anything to do.
     fn run(&mut self) {
-        loop {
-            let mut outputs = Vec::new();
-            let mut unknown = Vec::new();
-            self.update_idle();
-            for ((topic, partition), task) in &mut self.tasks {
-                let mut inputs: Vec<_> = self.program.read_with(topic).iter().enumerate().collect();
-                inputs.sort_by_key(|(_, topic)| !self.program.is_read_first(topic));
-                for (input, topic) in inputs {
-                    let (batches, end) = &self.topics[topic].partitions[partition.0 as usize];
-                    let position = task.position(input);
-                    if position < *end {
-                        let is_done = |batch: &Bytes| {
-                            split(batch).is_ok_and(|(header, _)| header.end_offset() <= position)
-                        };
-                        let from = batches.partition_point(is_done);
-                        batches[from..].iter().for_each(|batch| task.feed(input, batch));
-                    }
-                }
-                while task.fire() {}
-                unknown.extend(task.unknown_topics().cloned());
-                let earlier = outputs.len();
-                task.take_outputs(&mut outputs);
-                for batch in &mut outputs[earlier..] {
-                    self.producers.number((topic.clone(), *partition), batch);
+        while self.turn() {}
+    }
+
+    /// Gives each task one turn. Returns whether there may be more to do.
+    fn turn(&mut self) -> bool {
+        let (mut outputs, mut unknown, mut is_any_full) = (Vec::new(), Vec::new(), false);
+        self.update_idle();
+        for ((topic, partition), task) in &mut self.tasks {
+            let mut inputs: Vec<_> = self.program.read_with(topic).iter().enumerate().collect();
+            inputs.sort_by_key(|(_, topic)| !self.program.is_read_first(topic));
+            for (input, topic) in inputs {
+                let (batches, end) = &self.topics[topic].partitions[partition.0 as usize];
+                let position = task.position(input);
+                if position < *end {
+                    let is_done = |batch: &Bytes| {
+                        split(batch).is_ok_and(|(header, _)| header.end_offset() <= position)
+                    };
+                    let mut rest = batches[batches.partition_point(is_done)..].iter();
+                    is_any_full |= rest.any(|it| task.feed_until(input, it, Timestamp(i64::MAX)).is_some());
                 }
             }
-            for topic in &unknown {
-                self.create(topic, self.program.partitions_of(topic).unwrap_or(1));
-                let count = self.topics[topic].partitions.len() as i32;
-                for task in self.tasks.values_mut() {
-                    task.set_topic(topic, count, usize::MAX);
-                }
+            while task.fire() {}
+            is_any_full |= task.is_full();
+            if self.step_bytes_max.is_some() {
+                task.state().take_changed();
             }
-            if outputs.is_empty() && unknown.is_empty() && !self.follow_writers() {
-                self.update_idle();
-                if self.is_crashing {
-                    self.fail_over();
-                }
-                if self.is_spilling {
-                    self.tasks.values_mut().for_each(|task| task.state().spill_to_memory());
-                }
-                return;
-            }
-            for OutputBatch { tp, bytes, .. } in outputs {
-                self.append(&tp.topic, tp.partition, &bytes);
+            unknown.extend(task.unknown_topics().cloned());
+            let earlier = outputs.len();
+            task.take_outputs(&mut outputs);
+            for batch in &mut outputs[earlier..] {
+                self.producers.number((topic.clone(), *partition), batch);
             }
         }
+        for topic in &unknown {
+            self.create(topic, self.program.partitions_of(topic).unwrap_or(1));
+            let count = self.topics[topic].partitions.len() as i32;
+            for task in self.tasks.values_mut() {
+                task.set_topic(topic, count, usize::MAX);
+            }
+        }
+        if outputs.is_empty() && unknown.is_empty() && !is_any_full && !self.follow_writers() {
+            self.update_idle();
+            if self.is_crashing {
+                self.fail_over();
+            }
+            if self.is_spilling {
+                self.tasks.values_mut().for_each(|task| task.state().spill_to_memory());
+            }
+            return false;
+        }
+        for OutputBatch { tp, bytes, .. } in outputs {
+            self.append(&tp.topic, tp.partition, &bytes);
+        }
+        true
     }
 }
 

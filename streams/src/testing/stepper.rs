@@ -1,0 +1,137 @@
+//! Runs a topology in memory over more records than memory holds, for queries and dry runs.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
+
+use super::{TestDriver, TestRecord, Topic};
+use crate::record::split;
+use crate::task::processor::{Meter, Stop};
+use crate::topology::Program;
+
+/// The size of a task's changes and outputs at which its turn ends.
+const STEP_BYTES_MAX: usize = 256 << 10;
+
+/// A [`TestDriver`] that works in bounded steps, and keeps no record that it has processed.
+#[derive(Debug)]
+pub struct Stepper {
+    driver: TestDriver,
+    /// The tasks that have yet to finish, by their first topics, the last one first; and up to when.
+    finishing: Vec<(TopicName, Timestamp)>,
+}
+
+/// Topics that the same tasks read do not have the same number of partitions.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{} has {} partitions and {} has {}, but they are read together", .0.0, .0.1, .1.0, .1.1)]
+pub struct UnequalPartitions((TopicName, i32), (TopicName, i32));
+
+impl Stepper {
+    /// Starts the tasks of a program. `partitions` has the number of partitions of its input topics. The
+    /// topics between its tasks get `internal` partitions, unless they need another number.
+    pub fn new(
+        program: Program,
+        partitions: &BTreeMap<String, i32>,
+        internal: i32,
+    ) -> Result<Self, UnequalPartitions> {
+        let mut driver = TestDriver { step_bytes_max: Some(STEP_BYTES_MAX), ..TestDriver::new(program) };
+        for first in driver.program.first_topics() {
+            let group = driver.program.read_with(&first);
+            let mut known = group.iter().filter_map(|topic| {
+                let count = partitions.get(topic.as_str()).copied();
+                Some((topic.clone(), count.or(driver.program.partitions_of(topic))?))
+            });
+            let one = known.next().unwrap_or((first.clone(), internal));
+            if let Some(other) = known.find(|other| other.1 != one.1) {
+                return Err(UnequalPartitions(one, other));
+            }
+            for topic in group {
+                let partitions = vec![(Vec::new(), Offset::ZERO); one.1.max(1) as usize];
+                driver.topics.insert(topic.clone(), Topic { partitions, unread: Vec::new() });
+            }
+            driver.start_tasks(&first);
+        }
+        Ok(Self { driver, finishing: Vec::new() })
+    }
+
+    /// The program that it runs.
+    pub fn program(&self) -> &Program {
+        &self.driver.program
+    }
+
+    /// Adds an uncompressed batch to an input partition. Its offsets must follow those of the previous one.
+    ///
+    /// # Panics
+    /// If the program does not read the partition, or the batch has no valid header.
+    pub fn feed(&mut self, topic: &TopicName, partition: PartitionIndex, batch: Bytes) {
+        let topic = self.driver.topics.get_mut(topic).expect("the program reads the topic");
+        let (batches, end) = &mut topic.partitions[partition.0 as usize];
+        *end = split(&batch).expect("the batch has a header").0.end_offset();
+        batches.push(batch);
+    }
+
+    /// Declares that all records before `until` have been fed. The next steps close the windows up to then.
+    pub fn finish(&mut self, until: Timestamp) {
+        // There are no watermarks here, so a task must finish before those that it writes to.
+        let program = &self.driver.program;
+        for topic in program.topics_in_order().iter().rev() {
+            let task = (program.read_with(topic)[0].clone(), until);
+            if !self.finishing.contains(&task) {
+                self.finishing.push(task);
+            }
+        }
+    }
+
+    /// See [`TestDriver::advance`]. The next step returns the outputs.
+    pub fn advance(&mut self, time: Duration) {
+        self.driver.advance(time);
+    }
+
+    /// See [`TestDriver::fail_over`].
+    pub fn fail_over(&mut self) {
+        self.driver.fail_over();
+    }
+
+    /// Gives each task one turn, and passes each record that was written to `written`, with its topic and
+    /// whether the program reads that itself. Returns whether there may be more to do.
+    pub fn step(&mut self, written: &mut dyn FnMut(&str, bool, TestRecord)) -> Result<bool, Stop> {
+        let mut has_more = self.driver.turn();
+        let TestDriver { program, tasks, topics, .. } = &mut self.driver;
+        if let Some(stop) = tasks.values().find_map(|task| task.stopped()) {
+            return Err(stop.clone());
+        }
+        for (name, Topic { partitions, unread }) in topics {
+            let group = program.group_of(name);
+            let input = group.iter().position(|topic| topic == name);
+            unread.drain(..).for_each(|record| written(name.as_str(), input.is_some(), record));
+            for (partition, (batches, _)) in (0..).zip(partitions).filter(|it| !it.1.0.is_empty()) {
+                let task = |input| tasks[&(group[0].clone(), PartitionIndex(partition))].position(input);
+                let position = input.map_or(Offset(i64::MAX), task);
+                batches.retain(|it| split(it).is_ok_and(|(header, _)| header.end_offset() > position));
+            }
+        }
+        if !has_more && let Some((first, until)) = self.finishing.pop() {
+            let own = tasks.iter_mut().filter(|((topic, _), _)| *topic == first);
+            own.for_each(|(_, task)| _ = task.finish(until));
+            has_more = true;
+        }
+        Ok(has_more)
+    }
+
+    /// The bytes of all tasks' state.
+    pub fn state_bytes(&self) -> usize {
+        self.driver.tasks.values().map(|task| task.known().bytes()).sum()
+    }
+
+    /// The bytes of the batches that tasks have yet to process.
+    pub fn pending_bytes(&self) -> usize {
+        let partitions = self.driver.topics.values().flat_map(|topic| &topic.partitions);
+        partitions.flat_map(|(batches, _)| batches).map(Bytes::len).sum()
+    }
+
+    /// See [`TestDriver::meters`].
+    pub fn meters(&mut self) -> Vec<Meter> {
+        self.driver.meters()
+    }
+}
