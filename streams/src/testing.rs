@@ -445,7 +445,8 @@ impl TestDriver {
                         split(batch).is_ok_and(|(header, _)| header.end_offset() <= position)
                     };
                     let mut rest = batches[batches.partition_point(is_done)..].iter();
-                    is_any_full |= rest.any(|it| task.feed_until(input, it, Timestamp(i64::MAX)).is_some());
+                    is_any_full |=
+                        rest.any(|it| task.feed_until(input, it, Timestamp(i64::MAX)).is_some());
                 }
             }
             while task.fire() {}

@@ -27,6 +27,8 @@
 pub mod ast;
 mod catalog;
 mod error;
+mod syntax;
 
 pub use catalog::{Catalog, DatabaseTable, TopicInfo};
 pub use error::{Span, SqlError};
+pub use syntax::{KEYWORDS, TEXT_BYTES_MAX, is_complete, parse};

@@ -35,7 +35,8 @@ impl Stepper {
         partitions: &BTreeMap<String, i32>,
         internal: i32,
     ) -> Result<Self, UnequalPartitions> {
-        let mut driver = TestDriver { step_bytes_max: Some(STEP_BYTES_MAX), ..TestDriver::new(program) };
+        let mut driver =
+            TestDriver { step_bytes_max: Some(STEP_BYTES_MAX), ..TestDriver::new(program) };
         for first in driver.program.first_topics() {
             let group = driver.program.read_with(&first);
             let mut known = group.iter().filter_map(|topic| {
@@ -106,9 +107,11 @@ impl Stepper {
             let input = group.iter().position(|topic| topic == name);
             unread.drain(..).for_each(|record| written(name.as_str(), input.is_some(), record));
             for (partition, (batches, _)) in (0..).zip(partitions).filter(|it| !it.1.0.is_empty()) {
-                let task = |input| tasks[&(group[0].clone(), PartitionIndex(partition))].position(input);
+                let task =
+                    |input| tasks[&(group[0].clone(), PartitionIndex(partition))].position(input);
                 let position = input.map_or(Offset(i64::MAX), task);
-                batches.retain(|it| split(it).is_ok_and(|(header, _)| header.end_offset() > position));
+                batches
+                    .retain(|it| split(it).is_ok_and(|(header, _)| header.end_offset() > position));
             }
         }
         if !has_more && let Some((first, until)) = self.finishing.pop() {

@@ -86,7 +86,10 @@ impl<'a> Cursor<'a> {
     /// as something else.
     pub(super) fn refuse(&self, starts: &[&str]) -> Parsed<()> {
         let is_next = starts.iter().any(|start| self.sees(start));
-        is_next.then(|| hints::lacking(&self.parser, self.parser.index())).flatten().map_or(Ok(()), Err)
+        is_next
+            .then(|| hints::lacking(&self.parser, self.parser.index()))
+            .flatten()
+            .map_or(Ok(()), Err)
     }
 
     /// Parses something that can contain itself.
@@ -111,7 +114,11 @@ impl<'a> Cursor<'a> {
     }
 
     /// Parses a list after these words, if they come next.
-    pub(super) fn list_after<T>(&mut self, words: &str, item: fn(&mut Self) -> Parsed<T>) -> Parsed<Vec<T>> {
+    pub(super) fn list_after<T>(
+        &mut self,
+        words: &str,
+        item: fn(&mut Self) -> Parsed<T>,
+    ) -> Parsed<Vec<T>> {
         if self.eat(words) { self.list(item) } else { Ok(Vec::new()) }
     }
 
@@ -143,7 +150,11 @@ impl<'a> Cursor<'a> {
         let whole = rest.split(|ch: char| !ch.is_alphanumeric() && !"._-".contains(ch)).next();
         let whole = whole.filter(|it| !it.is_empty()).unwrap_or(&name.text);
         let span = Span { length: whole.chars().count() as u32, ..name.span };
-        Err(SqlError::new(span, "a name with a dash needs quotes", format_args!("write \"{whole}\"")))
+        Err(SqlError::new(
+            span,
+            "a name with a dash needs quotes",
+            format_args!("write \"{whole}\""),
+        ))
     }
 
     /// Parses `AS name` or `name`, if one comes next.

@@ -207,7 +207,8 @@ impl Dialect for Vltava {
             }
             Token::Number(..) | Token::SingleQuotedString(_) | Token::LParen => None,
             sign @ (Token::Minus | Token::Plus) => {
-                let op = if *sign == Token::Plus { UnaryOperator::Plus } else { UnaryOperator::Minus };
+                let op =
+                    if *sign == Token::Plus { UnaryOperator::Plus } else { UnaryOperator::Minus };
                 self.mark(parser);
                 parser.advance_token();
                 let operand = parser.parse_subexpr(Level::Sign as u8);
@@ -218,10 +219,16 @@ impl Dialect for Vltava {
         }
     }
 
-    fn parse_infix(&self, parser: &mut Parser<'_>, _: &Expr, _: u8) -> Option<Result<Expr, ParserError>> {
+    fn parse_infix(
+        &self,
+        parser: &mut Parser<'_>,
+        _: &Expr,
+        _: u8,
+    ) -> Option<Result<Expr, ParserError>> {
         self.operators.set(self.operators.get() + usize::from(self.mark(parser)));
         // After `IN (`, it first tries a query, whose parentheses need far more stack.
-        let is_list = |at: &usize| starts_with((*at..).map(|at| parser.token_at(at)), "in ( ( ( ( ( ( ( (");
+        let is_list =
+            |at: &usize| starts_with((*at..).map(|at| parser.token_at(at)), "in ( ( ( ( ( ( ( (");
         if let Some(at) = (parser.index()..parser.index() + 2).find(is_list) {
             return Some(self.refuse(too_deep(parser, at + 8)));
         }

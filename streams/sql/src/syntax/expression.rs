@@ -74,7 +74,10 @@ impl<'a> Converter<'a> {
         self.expr(expr).map(Box::new)
     }
 
-    fn all<'e>(&mut self, list: impl IntoIterator<Item = &'e Their>) -> Result<Vec<Expr>, SqlError> {
+    fn all<'e>(
+        &mut self,
+        list: impl IntoIterator<Item = &'e Their>,
+    ) -> Result<Vec<Expr>, SqlError> {
         list.into_iter().map(|expr| self.expr(expr)).collect()
     }
 
@@ -181,12 +184,18 @@ impl<'a> Converter<'a> {
         })
     }
 
-    fn predicate_of(&mut self, value: Box<Expr>, expr: &Their, span: Span) -> Result<ExprKind, SqlError> {
+    fn predicate_of(
+        &mut self,
+        value: Box<Expr>,
+        expr: &Their,
+        span: Span,
+    ) -> Result<ExprKind, SqlError> {
         let is = |value, kind| ExprKind::IsNotDistinct(value, Box::new(Expr { kind, span }));
         Ok(match expr {
-            Their::IsNull(_) | Their::IsNotNull(_) | Their::IsUnknown(_) | Their::IsNotUnknown(_) => {
-                is(value, ExprKind::Null)
-            }
+            Their::IsNull(_)
+            | Their::IsNotNull(_)
+            | Their::IsUnknown(_)
+            | Their::IsNotUnknown(_) => is(value, ExprKind::Null),
             Their::IsTrue(_) | Their::IsNotTrue(_) => is(value, ExprKind::Bool(true)),
             Their::IsFalse(_) | Their::IsNotFalse(_) => is(value, ExprKind::Bool(false)),
             Their::IsDistinctFrom(_, other) | Their::IsNotDistinctFrom(_, other) => {
@@ -195,9 +204,12 @@ impl<'a> Converter<'a> {
             Their::Between { low, high, expr: _, negated: _ } => {
                 ExprKind::Between { value, low: self.boxed(low)?, high: self.boxed(high)? }
             }
-            Their::In { target: their::InTarget::List(list), global: false, expr: _, negated: _ } => {
-                ExprKind::In { value, list: self.all(list)? }
-            }
+            Their::In {
+                target: their::InTarget::List(list),
+                global: false,
+                expr: _,
+                negated: _,
+            } => ExprKind::In { value, list: self.all(list)? },
             Their::Like { any: false, pattern, escape_char, expr: _, negated: _ }
             | Their::ILike { any: false, pattern, escape_char, expr: _, negated: _ }
             | Their::SimilarTo { pattern, escape_char, expr: _, negated: _ } => {
@@ -233,7 +245,11 @@ impl<'a> Converter<'a> {
     fn special(&mut self, expr: &Their) -> Converted {
         match expr {
             Their::Cast { kind, expr, data_type, format: None } => self.cast(kind, expr, data_type),
-            Their::TypedString(their::TypedString { data_type, value, uses_odbc_syntax: false }) => {
+            Their::TypedString(their::TypedString {
+                data_type,
+                value,
+                uses_odbc_syntax: false,
+            }) => {
                 let (to, value) = (self.type_name(data_type)?, Box::new(self.literal(value)?));
                 Ok(Expr { span: value.span, kind: ExprKind::Cast { value, to, is_try: false } })
             }
@@ -326,7 +342,10 @@ impl<'a> Converter<'a> {
         };
         let name = lowercase_name(name)?;
         let args: Result<_, _> = modifiers.iter().map(|it| it.to_string().parse()).collect();
-        Ok(TypeName { args: args.map_err(|_| lacks(name.span, "such size of a type", help))?, name })
+        Ok(TypeName {
+            args: args.map_err(|_| lacks(name.span, "such size of a type", help))?,
+            name,
+        })
     }
 
     fn function(&mut self, function: &their::Function) -> Converted {
@@ -347,7 +366,8 @@ impl<'a> Converter<'a> {
         };
         let their::FunctionArgumentList { duplicate_treatment, args, clauses } = list;
         if !clauses.is_empty() || !within_group.is_empty() {
-            let help = "put a condition after the call, as FILTER (WHERE …), and leave ORDER BY out";
+            let help =
+                "put a condition after the call, as FILTER (WHERE …), and leave ORDER BY out";
             return Err(lacks(span, "clause between the parentheses of a function", help));
         }
         if name.text == "position" {
@@ -358,7 +378,11 @@ impl<'a> Converter<'a> {
         let mut converted = Vec::new();
         for arg in args {
             let their::FunctionArg::Unnamed(arg) = arg else {
-                return Err(lacks(span, "named argument here", "write the arguments in their order"));
+                return Err(lacks(
+                    span,
+                    "named argument here",
+                    "write the arguments in their order",
+                ));
             };
             match arg {
                 their::FunctionArgExpr::Expr(expr) => converted.push(self.expr(expr)?),
@@ -438,7 +462,9 @@ fn operation(left: Expr, token: &Token, span: Span, right: Expr) -> Expr {
         Token::HashLongArrow => BinaryOperator::JsonPathText,
         Token::AtArrow => BinaryOperator::JsonContains,
         Token::ArrowAt => return operation(right, &Token::AtArrow, span, left),
-        Token::Tilde | Token::ExclamationMarkTilde => return call("regexp_like", span, vec![left, right]),
+        Token::Tilde | Token::ExclamationMarkTilde => {
+            return call("regexp_like", span, vec![left, right]);
+        }
         Token::TildeAsterisk | Token::ExclamationMarkTildeAsterisk => {
             let flags = Expr { kind: ExprKind::Text("i".to_owned()), span };
             return call("regexp_like", span, vec![left, right, flags]);
@@ -474,7 +500,10 @@ fn call(name: &str, span: Span, args: Vec<Expr>) -> Expr {
 
 fn identifier(name: &their::Ident) -> Expr {
     let is = |word: &str| name.quote_style.is_none() && name.value.eq_ignore_ascii_case(word);
-    match [("current_timestamp", "now"), ("current_date", "current_date")].iter().find(|it| is(it.0)) {
+    match [("current_timestamp", "now"), ("current_date", "current_date")]
+        .iter()
+        .find(|it| is(it.0))
+    {
         Some((_, function)) => call(function, span_of(name.span), Vec::new()),
         None => path(vec![name_of(name)]),
     }

@@ -12,49 +12,114 @@ const UNDECLARED: &str = "topics are not declared: read one as FROM orders or FR
     one with CREATE PIPELINE name AS INSERT INTO topic SELECT …";
 const WINDOWS: &str = "write FROM TUMBLE(orders, _time, INTERVAL '1 minute'), or HOP or SESSION, and add \
     window_start to GROUP BY";
-const PRODUCE: &str = "write a record with the row's key, with `vltava produce`; one without a value deletes the row";
+const PRODUCE: &str =
+    "write a record with the row's key, with `vltava produce`; one without a value deletes the row";
 const SUBQUERY: &str = "put the query in FROM, in parentheses, and JOIN it";
 
 /// The first tokens, of which `|` separates alternatives; what they start; and what to write instead.
 const HINTS: &[(&str, &str, &str)] = &[
-    ("create stream|create or replace stream|create source", "CREATE STREAM or CREATE SOURCE", UNDECLARED),
+    (
+        "create stream|create or replace stream|create source",
+        "CREATE STREAM or CREATE SOURCE",
+        UNDECLARED,
+    ),
     ("create table|create or replace table|create temporary", "CREATE TABLE", UNDECLARED),
-    ("create view|create materialized|create or replace view|create sink", "view or sink", PIPELINE),
-    ("create topic", "CREATE TOPIC", "run `vltava topic create`; a pipeline creates the topics that it writes"),
-    ("create function", "CREATE FUNCTION", "use the built-in functions, or write the pipeline in Rust"),
-    ("insert into", "INSERT outside of a pipeline", "put CREATE PIPELINE name AS before it, or write records with `vltava produce`"),
+    (
+        "create view|create materialized|create or replace view|create sink",
+        "view or sink",
+        PIPELINE,
+    ),
+    (
+        "create topic",
+        "CREATE TOPIC",
+        "run `vltava topic create`; a pipeline creates the topics that it writes",
+    ),
+    (
+        "create function",
+        "CREATE FUNCTION",
+        "use the built-in functions, or write the pipeline in Rust",
+    ),
+    (
+        "insert into",
+        "INSERT outside of a pipeline",
+        "put CREATE PIPELINE name AS before it, or write records with `vltava produce`",
+    ),
     ("values", "VALUES", "write SELECT … FROM topic, or write records with `vltava produce`"),
     ("update|delete|truncate", "statement that changes rows", PRODUCE),
     ("alter", "ALTER", "write CREATE OR REPLACE PIPELINE with the new statement"),
-    ("drop stream|drop table|drop topic|drop view|drop materialized|terminate", "such statement", "write DROP PIPELINE name, or run `vltava topic delete`"),
+    (
+        "drop stream|drop table|drop topic|drop view|drop materialized|terminate",
+        "such statement",
+        "write DROP PIPELINE name, or run `vltava topic delete`",
+    ),
     ("show streams|show tables|list", "such list", "write SHOW TOPICS or SHOW PIPELINES"),
     ("show queries|show jobs", "such list", "write SHOW PIPELINES"),
     ("print", "PRINT", "write SELECT * FROM topic EMIT CHANGES"),
-    ("set|use", "session setting", "put options in CREATE PIPELINE name WITH (start = 'latest') AS …"),
+    (
+        "set|use",
+        "session setting",
+        "put options in CREATE PIPELINE name WITH (start = 'latest') AS …",
+    ),
     ("begin|commit|rollback", "transaction", "leave it out: each statement takes effect by itself"),
     ("if not exists", "IF NOT EXISTS", "write CREATE OR REPLACE PIPELINE"),
     ("window tumbling|window hopping|window session", "WINDOW clause", WINDOWS),
-    ("table ( tumble (|table ( hop (|table ( session (|table ( cumulate (|descriptor (", "TABLE or DESCRIPTOR around a window", WINDOWS),
+    (
+        "table ( tumble (|table ( hop (|table ( session (|table ( cumulate (|descriptor (",
+        "TABLE or DESCRIPTOR around a window",
+        WINDOWS,
+    ),
     ("window", "named window", "write OVER (PARTITION BY … ORDER BY …) after the function"),
     ("rows|range|groups", "window frame", WINDOWS),
-    ("emit final|emit on", "such EMIT", "leave it out: a window gives its result once, when it closes"),
-    ("emit changes", "EMIT CHANGES in this place", "put it at the end of a SELECT; a pipeline needs none"),
-    ("partition by", "PARTITION BY in this place", "name the key in the columns: SELECT customer AS _key, …"),
+    (
+        "emit final|emit on",
+        "such EMIT",
+        "leave it out: a window gives its result once, when it closes",
+    ),
+    (
+        "emit changes",
+        "EMIT CHANGES in this place",
+        "put it at the end of a SELECT; a pipeline needs none",
+    ),
+    (
+        "partition by",
+        "PARTITION BY in this place",
+        "name the key in the columns: SELECT customer AS _key, …",
+    ),
     ("within group", "WITHIN GROUP", "use min, max or avg, or row_number() OVER (ORDER BY …)"),
-    ("within", "WITHIN", "in a join, write AND b._time BETWEEN a._time AND a._time + INTERVAL '10 minutes'; for a pattern, set the pipeline's option within"),
+    (
+        "within",
+        "WITHIN",
+        "in a join, write AND b._time BETWEEN a._time AND a._time + INTERVAL '10 minutes'; for a pattern, set the pipeline's option within",
+    ),
     ("for system_time", "FOR SYSTEM_TIME", "write JOIN TABLE(customers) c ON o.customer = c._key"),
     ("using (|natural", "join without ON", "write JOIN … ON a.id = b.id"),
-    ("union select|union distinct|union (", "UNION without ALL", "write UNION ALL, and SELECT DISTINCT around it to drop duplicates"),
+    (
+        "union select|union distinct|union (",
+        "UNION without ALL",
+        "write UNION ALL, and SELECT DISTINCT around it to drop duplicates",
+    ),
     ("intersect", "INTERSECT", "JOIN the two on their columns"),
-    ("except", "EXCEPT", "name the columns that you want; for rows, write LEFT JOIN … WHERE b.id IS NULL"),
+    (
+        "except",
+        "EXCEPT",
+        "name the columns that you want; for rows, write LEFT JOIN … WHERE b.id IS NULL",
+    ),
     ("offset", "OFFSET", "continue after the last row with WHERE"),
     ("fetch first|fetch next", "FETCH", "write LIMIT 10"),
-    ("qualify", "QUALIFY", "write SELECT * FROM (SELECT *, row_number() OVER (…) AS place FROM …) WHERE place <= 3"),
+    (
+        "qualify",
+        "QUALIFY",
+        "write SELECT * FROM (SELECT *, row_number() OVER (…) AS place FROM …) WHERE place <= 3",
+    ),
     ("tablesample", "TABLESAMPLE", "write WHERE _offset % 100 = 0"),
     ("into", "SELECT INTO", PIPELINE),
     ("recursive", "recursive query", "write each level as a JOIN"),
     ("with ordinality", "WITH ORDINALITY", "leave it out, and read single elements as items[1]"),
-    ("rollup (|cube (|grouping sets", "grouping set", "write a SELECT for each grouping, with UNION ALL between them"),
+    (
+        "rollup (|cube (|grouping sets",
+        "grouping set",
+        "write a SELECT for each grouping, with UNION ALL between them",
+    ),
     ("collate", "COLLATE", "compare lower(a) with lower(b); text is ordered by its bytes"),
     ("all rows", "ALL ROWS PER MATCH", "leave it out, and name what you need in MEASURES"),
     ("isnull", "ISNULL", "write IS NULL"),
@@ -94,7 +159,11 @@ pub(super) fn unexpected(parser: &Parser<'_>, index: usize, expected: &str) -> S
 pub(super) fn lacking(parser: &Parser<'_>, index: usize) -> Option<SqlError> {
     let is_here = |start| starts_with((index..).map(|at| parser.token_at(at)), start);
     let (_, what, help) = HINTS.iter().find(|(starts, ..)| starts.split('|').any(is_here))?;
-    Some(SqlError::new(span_of(parser.token_at(index).span), format_args!("there is no {what}"), help))
+    Some(SqlError::new(
+        span_of(parser.token_at(index).span),
+        format_args!("there is no {what}"),
+        help,
+    ))
 }
 
 /// The error for a query, starting at `index`, where a value is needed.

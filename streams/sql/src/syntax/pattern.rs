@@ -25,7 +25,15 @@ impl Cursor<'_> {
             Ok((name, this.expr()?))
         })?;
         self.expect(")")?;
-        Ok(Box::new(MatchRecognize { input, partition_by, order_by, measures, after_match, pattern, define }))
+        Ok(Box::new(MatchRecognize {
+            input,
+            partition_by,
+            order_by,
+            measures,
+            after_match,
+            pattern,
+            define,
+        }))
     }
 
     fn after_match(&mut self) -> Parsed<AfterMatch> {
@@ -95,8 +103,11 @@ impl Cursor<'_> {
             return Ok(None);
         }
         let min = if self.sees(",") { 0 } else { self.number()? };
-        let max =
-            if self.eat(",") { (!self.sees("}")).then(|| self.number()).transpose()? } else { Some(min) };
+        let max = if self.eat(",") {
+            (!self.sees("}")).then(|| self.number()).transpose()?
+        } else {
+            Some(min)
+        };
         self.expect("}")?;
         Ok(Some((min, max)))
     }

@@ -5,7 +5,8 @@ use sqlparser::tokenizer::Token;
 use super::cursor::{Cursor, Parsed};
 use super::tokens::{is, is_bare_alias, is_one_of};
 use crate::ast::{
-    Argument, Expr, ExprKind, Join, JoinKind, Name, Query, Relation, RelationKind, Select, SelectItem,
+    Argument, Expr, ExprKind, Join, JoinKind, Name, Query, Relation, RelationKind, Select,
+    SelectItem,
 };
 use crate::error::SqlError;
 
@@ -65,9 +66,19 @@ impl Cursor<'_> {
         if !self.sees("(") {
             return self.select();
         }
-        let from = Some(Relation { kind: RelationKind::Query(self.subquery()?), alias: None, span });
+        let from =
+            Some(Relation { kind: RelationKind::Query(self.subquery()?), alias: None, span });
         let (items, joins, group_by) = (vec![SelectItem::All { of: None, span }], vec![], vec![]);
-        Ok(Select { span, distinct: None, items, from, joins, filter: None, group_by, having: None })
+        Ok(Select {
+            span,
+            distinct: None,
+            items,
+            from,
+            joins,
+            filter: None,
+            group_by,
+            having: None,
+        })
     }
 
     fn select(&mut self) -> Parsed<Select> {
@@ -135,12 +146,20 @@ impl Cursor<'_> {
             let help = "JOIN the query ON a condition, or write UNNEST(o.items)";
             return Err(SqlError::new(self.span(), "there is no LATERAL query", help));
         }
-        self.refuse(&["TABLE ( TUMBLE (", "TABLE ( HOP (", "TABLE ( SESSION (", "TABLE ( CUMULATE ("])?;
+        self.refuse(&[
+            "TABLE ( TUMBLE (",
+            "TABLE ( HOP (",
+            "TABLE ( SESSION (",
+            "TABLE ( CUMULATE (",
+        ])?;
         let (span, kind) = if self.sees("(") {
             (self.span(), RelationKind::Query(self.subquery()?))
         } else {
             let name = self.dotted_name()?;
-            (name.span, if self.eat("(") { self.function(name)? } else { RelationKind::Named(name) })
+            (
+                name.span,
+                if self.eat("(") { self.function(name)? } else { RelationKind::Named(name) },
+            )
         };
         let relation = Relation { kind, alias: self.relation_alias()?, span };
         let span = self.span();
@@ -155,7 +174,8 @@ impl Cursor<'_> {
     fn function(&mut self, Name { text, span }: Name) -> Parsed<RelationKind> {
         let name = Name { text: text.to_lowercase(), span };
         let args = if self.sees(")") { Vec::new() } else { self.list(Self::argument)? };
-        if let Some(Argument { value: Expr { kind: ExprKind::Binary(..), span }, .. }) = args.first()
+        if let Some(Argument { value: Expr { kind: ExprKind::Binary(..), span }, .. }) =
+            args.first()
             && name.text != "unnest"
         {
             let help = "write a name with a dash in quotes, as \"orders-eu\"";

@@ -53,7 +53,10 @@ impl Cursor<'_> {
     fn with_plan(&mut self, expected: &str) -> Parsed<Statement> {
         let start = self.begin_statement();
         if self.sees_query() {
-            return Ok(Statement::Select { query: self.query()?, emit_changes: self.eat("EMIT CHANGES") });
+            return Ok(Statement::Select {
+                query: self.query()?,
+                emit_changes: self.eat("EMIT CHANGES"),
+            });
         }
         let or_replace = self.eat("CREATE OR REPLACE PIPELINE");
         if !or_replace && !self.eat("CREATE PIPELINE") {

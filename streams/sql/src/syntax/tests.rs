@@ -27,7 +27,9 @@ fn tree(text: &str, expr: &Expr) -> String {
         ExprKind::And(all) | ExprKind::Or(all) | ExprKind::Array(all) => ("", all.iter().collect()),
         ExprKind::Between { value, low, high } => ("", vec![value, low, high]),
         ExprKind::In { value, list } => ("", [&**value].into_iter().chain(list).collect()),
-        ExprKind::Case { branches, .. } => ("", branches.iter().flat_map(|(a, b)| [a, b]).collect()),
+        ExprKind::Case { branches, .. } => {
+            ("", branches.iter().flat_map(|(a, b)| [a, b]).collect())
+        }
         ExprKind::Call(call) => ("", call.args.iter().chain(&call.filter).collect()),
         _ => return word(text, expr.span),
     };
@@ -57,11 +59,16 @@ fn expressions_have_postgresqls_precedence_and_exact_spans() {
         ("extract(year FROM t) - 1", "(- (extract year t) 1)"),
         ("CASE WHEN a < 1 THEN -b END", "(CASE (< a 1) (- b))"),
         ("CAST(a AS TIMESTAMP WITH TIME ZONE)", "(timestamp with time zone a)"),
-        ("user + date + interval + position + o.end", "(+ (+ (+ (+ user date) interval) position) o.end)"),
+        (
+            "user + date + interval + position + o.end",
+            "(+ (+ (+ (+ user date) interval) position) o.end)",
+        ),
         ("'žluť' || \"a b\" /* c */\n  || E'\\n'", "(|| (|| 'žluť' \"a b\") E'\\n')"),
     ] {
         let text = format!("SELECT {expr} FROM t");
-        let SelectItem::Expr { expr, alias: None } = &select(&text).items[0] else { panic!("{text}") };
+        let SelectItem::Expr { expr, alias: None } = &select(&text).items[0] else {
+            panic!("{text}")
+        };
         assert_eq!(tree(&text, expr), expected);
     }
 }
@@ -114,7 +121,11 @@ fn errors_underline_the_word_and_say_what_to_write() {
         ("SELECT * FROM t MATCH_RECOGNIZE (PATTERN (a) WITHIN 1)", "WITHIN", "option"),
     ] {
         let error = parse(text).expect_err(text);
-        assert!(word(text, error.span) == at && error.help.contains(help), "{}", error.render(text));
+        assert!(
+            word(text, error.span) == at && error.help.contains(help),
+            "{}",
+            error.render(text)
+        );
     }
 }
 
@@ -123,13 +134,18 @@ fn script_gives_each_statement_with_its_own_text() {
     let create = "CREATE OR REPLACE PIPELINE \"é-1\" REBUILD WITH (start = 'latest')\n AS INSERT INTO \
         DATABASE crm.public.customers SELECT ';é' FROM shop.orders";
     let text = format!("-- é\nSHOW TOPICS;; /* é */ {create} ; drop pipeline if exists p");
-    let [Statement::ShowTopics, Statement::CreatePipeline(it), Statement::DropPipeline { if_exists: true, .. }] =
-        &parse(&text).unwrap()[..]
+    let [
+        Statement::ShowTopics,
+        Statement::CreatePipeline(it),
+        Statement::DropPipeline { if_exists: true, .. },
+    ] = &parse(&text).unwrap()[..]
     else {
         panic!("{text}")
     };
     assert_eq!((&*it.text, &*it.name.text, it.or_replace, it.rebuild), (create, "é-1", true, true));
-    assert!(matches!(&it.target, Target::Database { table, .. } if table.text == "public.customers"));
+    assert!(
+        matches!(&it.target, Target::Database { table, .. } if table.text == "public.customers")
+    );
 }
 
 #[test]
@@ -140,7 +156,11 @@ fn quantifiers_bind_before_sequences_and_those_before_alternatives() {
     let [Pattern::Sequence(steps), Pattern::Symbol(_)] = &all[..] else { panic!("{it:?}") };
     assert!(matches!(
         steps[..],
-        [_, Pattern::Repeat { min: 2, max: None, .. }, Pattern::Repeat { min: 0, max: Some(1), .. }]
+        [
+            _,
+            Pattern::Repeat { min: 2, max: None, .. },
+            Pattern::Repeat { min: 0, max: Some(1), .. }
+        ]
     ));
 }
 
@@ -149,7 +169,8 @@ fn text_is_complete_after_a_semicolon_outside_of_quotes_and_comments() {
     for text in ["SELECT 1;", "SELECT ';'; -- done", "SELECT (;", "SELECT a[1]._b"] {
         assert!(is_complete(text), "{text}");
     }
-    for text in ["", "SELECT 1", "SELECT ';", "SELECT 1 -- ;", "SELECT 1; /* ;", "SELECT 1; SELECT"] {
+    for text in ["", "SELECT 1", "SELECT ';", "SELECT 1 -- ;", "SELECT 1; /* ;", "SELECT 1; SELECT"]
+    {
         assert!(!is_complete(text), "{text}");
     }
 }

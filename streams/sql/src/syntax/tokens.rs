@@ -86,7 +86,8 @@ fn scan(text: &str) -> Result<Vec<TokenWithSpan>, Unreadable> {
         return Ok(tokens);
     }
     let start = tokens.last().map_or(Location::new(1, 1), |last| last.span.end);
-    let error = |message, help| SqlError::new(span_of(tokenizer::Span::new(start, start)), message, help);
+    let error =
+        |message, help| SqlError::new(span_of(tokenizer::Span::new(start, start)), message, help);
     Err(match &text.as_bytes()[offset_of(text, start)..] {
         [b'\'', ..] => Unreadable::Open(error(
             "this text does not end",
@@ -141,7 +142,8 @@ fn normalize(before: &[TokenWithSpan], rest: &[TokenWithSpan]) -> Result<(Token,
         }
         Token::Word(word) => {
             let is_next = |name: &&str| starts_with(rest.iter(), name);
-            let keyword = if is_keyword(word, before, rest) { word.keyword } else { Keyword::NoKeyword };
+            let keyword =
+                if is_keyword(word, before, rest) { word.keyword } else { Keyword::NoKeyword };
             let (value, count) = match LONG_TYPES.into_iter().find(is_next) {
                 Some(name) => (name.to_owned(), name.split(' ').count()),
                 None => (word.value.clone(), 1),
@@ -200,7 +202,10 @@ pub(super) fn is(token: &Token, text: &str) -> bool {
 }
 
 /// Whether tokens start with these words and symbols, which are separated by spaces.
-pub(super) fn starts_with<'a>(mut tokens: impl Iterator<Item = &'a TokenWithSpan>, words: &str) -> bool {
+pub(super) fn starts_with<'a>(
+    mut tokens: impl Iterator<Item = &'a TokenWithSpan>,
+    words: &str,
+) -> bool {
     words.split(' ').all(|word| tokens.next().is_some_and(|next| is(&next.token, word)))
 }
 

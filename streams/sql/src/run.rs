@@ -1,0 +1,267 @@
+//! Runs a plan in memory, over records that the caller reads: queries, dry runs, and `DESCRIBE`.
+//!
+//! A [`Run`] executes the topology that a pipeline would have. It is a state machine:
+//!
+//! ```text
+//! step ─Read─> the caller reads that partition ─> push, or end ─> step
+//!      ─Busy─> the caller yields ─> step
+//!      ─Idle─> finish; or, to follow the topics: wait ─> push or advance ─> step
+//!      ─Done─> finish
+//! ```
+//!
+//! **Invariant:** a result is complete, or says what it lacks. Memory is bounded by an error, never by
+//! dropping records.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
+use vltava_streams::Program;
+use vltava_streams::testing::Stepper;
+
+use crate::catalog::Catalog;
+use crate::compile::{Plan, QUERY_RESULT};
+
+mod describe;
+mod error;
+mod inputs;
+mod joins;
+mod results;
+
+pub use describe::{Describer, Description, Field};
+pub use error::RunError;
+use inputs::{Inputs, Next};
+use joins::JoinKeys;
+use results::Results;
+pub use results::{Answer, Rejected, Row};
+
+/// Later than every record, and far enough from the end of `i64` to add the length of a window.
+const END_OF_TIME: Timestamp = Timestamp(i64::MAX / 2);
+
+/// The operators whose final results do not depend on how the records of different partitions interleave.
+const UNORDERED: [&str; 10] = [
+    "aggregate",
+    "branch",
+    "changes",
+    "dead_letters",
+    "filter",
+    "flat_map",
+    "merge",
+    "repartition",
+    "stream",
+    "to",
+];
+
+/// What a run is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// A `SELECT` without `EMIT CHANGES`: the rows come from [`Run::finish`].
+    Answer,
+    /// `EMIT CHANGES`: the rows come from [`Run::take_rows`], as they are made.
+    Changes,
+    /// A dry run of a pipeline or a query: like `Answer`, with [`Answer::columns`].
+    Try,
+}
+
+/// The bounds of a run.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The most rows of an answer. Of a stream without `ORDER BY` or `LIMIT`, the newest are kept.
+    pub rows_max: usize,
+    /// The most bytes of state, rows and unprocessed batches together.
+    pub bytes_max: usize,
+}
+
+/// A topic to read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Source {
+    /// Its name.
+    pub topic: String,
+    /// The number of its partitions.
+    pub partitions: i32,
+    /// Whether it must be read from its beginning.
+    pub is_table: bool,
+}
+
+/// What the caller does next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Read the next batches of this partition and [push](Run::push) them; if it has no more, call
+    /// [`Run::end`].
+    Read {
+        /// The index in [`Run::sources`].
+        source: usize,
+        /// The partition.
+        partition: i32,
+    },
+    /// A bounded amount of work was done: yield, and step again.
+    Busy,
+    /// All partitions have ended, and all records are processed. Any partition may still get more.
+    Idle,
+    /// `LIMIT` is reached, so no record can change the answer.
+    Done,
+}
+
+/// A statement that runs in memory. It writes nothing.
+#[derive(Debug)]
+pub struct Run {
+    sources: Vec<Source>,
+    inputs: Inputs,
+    /// `None` for a query without `FROM`.
+    stepper: Option<Stepper>,
+    /// Whether the stepper may have work left.
+    is_working: bool,
+    results: Results,
+    join_keys: JoinKeys,
+    bytes_max: usize,
+    /// The largest size of the state so far.
+    state_bytes: usize,
+}
+
+impl Run {
+    /// Prepares a run of a plan that was bound with this catalog.
+    pub fn new(
+        plan: &Plan,
+        catalog: &dyn Catalog,
+        mode: Mode,
+        limits: Limits,
+    ) -> Result<Self, RunError> {
+        let mut sources = Vec::new();
+        for input in &plan.reads {
+            let (topic, is_table) = (input.topic.clone(), input.is_table);
+            let info = catalog.topic(&topic).ok_or_else(|| RunError::Deleted(topic.clone()))?;
+            sources.push(Source { topic, partitions: info.partitions, is_table });
+        }
+        let mut results = Results::new(plan, mode, limits.rows_max);
+        let stepper = if let Some(rows) = &plan.constant {
+            for row in rows {
+                results.add(QUERY_RESULT, vltava_streams::testing::TestRecord::keyless(row));
+            }
+            None
+        } else {
+            let program = plan.topology("query", None).build().map_err(RunError::cannot_run)?;
+            let partitions: BTreeMap<_, _> =
+                sources.iter().map(|source| (source.topic.clone(), source.partitions)).collect();
+            Some(Stepper::new(program, &partitions, 1).map_err(RunError::cannot_run)?)
+        };
+        let nodes = stepper.as_ref().map_or(&[][..], |stepper| stepper.program().nodes());
+        let has_state = stepper.as_ref().map(Stepper::program).is_some_and(Program::has_state);
+        let is_ordered = has_state && nodes.iter().any(|node| !UNORDERED.contains(&node.operator));
+        Ok(Self {
+            inputs: Inputs::new(&plan.reads, sources.iter().map(|it| it.partitions), is_ordered),
+            join_keys: JoinKeys::new(nodes),
+            sources,
+            stepper,
+            is_working: false,
+            results,
+            bytes_max: limits.bytes_max,
+            state_bytes: 0,
+        })
+    }
+
+    /// The topics to read.
+    pub fn sources(&self) -> &[Source] {
+        &self.sources
+    }
+
+    /// Does a bounded amount of work, or says what it needs. After an error, the run is useless.
+    pub fn step(&mut self) -> Result<Step, RunError> {
+        if self.results.is_full() {
+            return Ok(Step::Done);
+        }
+        if !self.is_working {
+            match (self.inputs.next()?, &mut self.stepper) {
+                (Next::Read { source, partition }, _) => {
+                    return Ok(Step::Read { source, partition });
+                }
+                (Next::Batch { source, partition, batch }, Some(stepper)) => {
+                    let topic = TopicName::new(&self.sources[source].topic);
+                    stepper.feed(&topic, PartitionIndex(partition), batch);
+                }
+                _ => return Ok(Step::Idle),
+            }
+        }
+        self.work()?;
+        Ok(Step::Busy)
+    }
+
+    /// Adds whole batches of a partition, as they are in the log but without aborted ones. Records before
+    /// `from`, and those that were pushed before, are skipped.
+    pub fn push(
+        &mut self,
+        source: usize,
+        partition: i32,
+        from: Offset,
+        batches: &Bytes,
+    ) -> Result<(), RunError> {
+        self.inputs.push(source, partition, from, batches)?;
+        self.check_memory()
+    }
+
+    /// Declares that a partition has no more records for now, so the others need not wait for it.
+    pub fn end(&mut self, source: usize, partition: i32) {
+        self.inputs.end(source, partition);
+    }
+
+    /// Declares that this much time has passed without records. The next steps may close windows.
+    pub fn advance(&mut self, time: Duration) -> Result<(), RunError> {
+        if let Some(stepper) = &mut self.stepper {
+            stepper.advance(time);
+        }
+        self.work()
+    }
+
+    /// With [`Mode::Changes`]: the rows since the last call.
+    pub fn take_rows(&mut self) -> Vec<Row> {
+        self.results.take_changes()
+    }
+
+    /// The records that have failed or were late since the last call, up to a limit.
+    pub fn take_rejected(&mut self) -> Vec<Rejected> {
+        self.results.take_rejected()
+    }
+
+    /// Closes all windows, keeps the last row of each key of a table, sorts, and limits.
+    pub fn finish(mut self) -> Result<Answer, RunError> {
+        if let Some(stepper) = &mut self.stepper {
+            stepper.finish(END_OF_TIME);
+            self.is_working = true;
+        }
+        while self.is_working && !self.results.is_full() {
+            self.work()?;
+        }
+        Ok(Answer {
+            records_read: self.inputs.records,
+            state_bytes: self.state_bytes as u64,
+            warnings: self.join_keys.warnings(),
+            ..self.results.finish()
+        })
+    }
+
+    fn work(&mut self) -> Result<(), RunError> {
+        let Self { stepper: Some(stepper), results, join_keys, .. } = self else { return Ok(()) };
+        let stepped = stepper.step(&mut |topic, is_internal, record| {
+            if is_internal {
+                join_keys.add(topic, &record);
+            } else {
+                results.add(topic, record);
+            }
+        });
+        self.is_working = stepped.map_err(RunError::cannot_run)?;
+        self.check_memory()
+    }
+
+    fn check_memory(&mut self) -> Result<(), RunError> {
+        let stepper = self.stepper.as_ref();
+        let (state, pending) = stepper.map_or((0, 0), |it| (it.state_bytes(), it.pending_bytes()));
+        self.state_bytes = self.state_bytes.max(state);
+        if state + pending + self.inputs.bytes + self.results.bytes() > self.bytes_max {
+            return Err(RunError::Memory {
+                bytes_max: self.bytes_max,
+                records: self.inputs.records,
+            });
+        }
+        Ok(())
+    }
+}

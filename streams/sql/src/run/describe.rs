@@ -1,0 +1,163 @@
+//! The fields that JSON records have: for `DESCRIBE`, and for the columns of a dry run.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use vltava_protocol::record::batch::split_batches;
+
+use super::error::RunError;
+use crate::value::{Arena, Failure, Value, with_arena};
+
+/// The most fields that are described, and the longest name of one, in bytes.
+const FIELDS_MAX: usize = 500;
+const NAME_BYTES_MAX: usize = 256;
+/// How many levels of objects and arrays are described.
+const DEPTH_MAX: usize = 5;
+/// How many elements of each array are examined.
+const ELEMENTS_MAX: usize = 16;
+const EXAMPLE_CHARS_MAX: usize = 60;
+
+/// A field, and the values that it had.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Field {
+    /// Its path, such as `address.city` or `items[].sku`.
+    pub name: String,
+    /// The types of its values with their counts, the most frequent first.
+    pub types: Vec<(String, u64)>,
+    /// How often it was null or missing in the object that contains it.
+    pub nulls: u64,
+    /// The start of its first value that is neither null, an object nor an array, as JSON.
+    pub example: Option<String>,
+}
+
+/// What the records of a topic contain.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Description {
+    /// The records that were examined.
+    pub records: u64,
+    /// Those without a value.
+    pub tombstones: u64,
+    /// Those whose value is not a JSON object. A statement rejects them.
+    pub not_objects: u64,
+    /// Those without a key.
+    pub keyless: u64,
+    /// The fields, in the order in which they first appeared.
+    pub fields: Vec<Field>,
+    /// Whether there are more fields than these.
+    pub is_cut_off: bool,
+}
+
+/// Collects a [`Description`] from records.
+#[derive(Debug, Default)]
+pub struct Describer {
+    description: Description,
+    indexes: HashMap<String, usize>,
+    /// For each field: the index of the field that contains it, and how often it was an object.
+    nesting: Vec<(Option<usize>, u64)>,
+}
+
+impl Describer {
+    /// Examines whole batches, as they are in the log.
+    pub fn push(&mut self, batches: &Bytes) -> Result<(), RunError> {
+        let mut buffer = Vec::new();
+        for batch in split_batches(batches) {
+            let (header, batch) = batch.map_err(RunError::batch)?;
+            if header.attributes.is_control() {
+                continue;
+            }
+            for record in header.records(&batch, &mut buffer).map_err(RunError::batch)? {
+                let record = record.map_err(RunError::batch)?;
+                self.description.keyless += u64::from(record.key.is_none());
+                self.add(record.value);
+            }
+        }
+        Ok(())
+    }
+
+    /// The description of all records so far.
+    pub fn finish(self) -> Description {
+        let Self { mut description, nesting, .. } = self;
+        let objects = description.records - description.tombstones - description.not_objects;
+        for (field, (parent, _)) in description.fields.iter_mut().zip(&nesting) {
+            field.types.sort_unstable_by(|a, b| (b.1, &a.0).cmp(&(a.1, &b.0)));
+            if !field.name.ends_with("[]") {
+                let present = field.types.iter().map(|(_, count)| count).sum();
+                field.nulls = parent.map_or(objects, |it| nesting[it].1).saturating_sub(present);
+            }
+        }
+        description
+    }
+
+    /// Examines the value of one record.
+    pub(super) fn add(&mut self, value: Option<&[u8]>) {
+        self.description.records += 1;
+        let Some(value) = value else { return self.description.tombstones += 1 };
+        with_arena(|arena| match Value::parse_json(value, arena) {
+            Ok(object) if object.type_name() == "object" => {
+                self.description.is_cut_off |= self.within(None, object, DEPTH_MAX, arena).is_err();
+            }
+            _ => self.description.not_objects += 1,
+        });
+    }
+
+    /// Examines what a value contains.
+    fn within<'a>(
+        &mut self,
+        parent: Option<usize>,
+        value: Value<'a>,
+        depth: usize,
+        arena: &'a Arena,
+    ) -> Result<(), Failure> {
+        let path = parent.map(|at| self.description.fields[at].name.clone());
+        match (value.type_name(), path) {
+            ("object" | "array", _) if depth == 0 => self.description.is_cut_off = true,
+            ("object", path) => {
+                let prefix = path.map(|path| path + ".").unwrap_or_default();
+                for entry in value.entries(arena)? {
+                    let (name, value) = entry?;
+                    self.field(parent, format!("{prefix}{name}"), value, depth, arena)?;
+                }
+            }
+            ("array", Some(path)) => {
+                for element in value.elements(arena)?.take(ELEMENTS_MAX) {
+                    self.field(parent, format!("{path}[]"), element?, depth, arena)?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn field<'a>(
+        &mut self,
+        parent: Option<usize>,
+        name: String,
+        value: Value<'a>,
+        depth: usize,
+        arena: &'a Arena,
+    ) -> Result<(), Failure> {
+        let fields = &mut self.description.fields;
+        let at = self.indexes.get(&name).copied().unwrap_or(fields.len());
+        if at == FIELDS_MAX || name.len() > NAME_BYTES_MAX {
+            self.description.is_cut_off = true;
+            return Ok(());
+        }
+        if at == fields.len() {
+            fields.push(Field { name: name.clone(), types: Vec::new(), nulls: 0, example: None });
+            self.indexes.insert(name, at);
+            self.nesting.push((parent, 0));
+        }
+        let (field, kind) = (&mut fields[at], value.type_name());
+        match field.types.iter_mut().find(|(name, _)| name == kind) {
+            Some((_, count)) => *count += 1,
+            None if value.is_null() => field.nulls += 1,
+            None => field.types.push((kind.to_owned(), 1)),
+        }
+        if field.example.is_none() && !matches!(value, Value::Null | Value::Json(_)) {
+            field.example = Some(value.to_json(arena)?.chars().take(EXAMPLE_CHARS_MAX).collect());
+        }
+        self.nesting[at].1 += u64::from(kind == "object");
+        self.within(Some(at), value, depth - 1, arena)
+    }
+}

@@ -1,0 +1,39 @@
+//! Why a run has no answer.
+
+use std::fmt::Display;
+
+/// Why a query, a dry run or a `DESCRIBE` has no answer.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RunError {
+    /// State, rows and unprocessed batches have exceeded [`Limits::bytes_max`](super::Limits::bytes_max).
+    #[error(
+        "the query needs more than {} MiB of memory at record {records}; read fewer records with WHERE, \
+         or create a pipeline, whose state is on disk",
+        bytes_max.div_ceil(1 << 20)
+    )]
+    Memory {
+        /// The limit.
+        bytes_max: usize,
+        /// The number of records that were read.
+        records: u64,
+    },
+    /// A topic was deleted after the statement was bound.
+    #[error("topic {0} no longer exists")]
+    Deleted(String),
+    /// A batch of the log is corrupt.
+    #[error("cannot read a batch of the log: {0}")]
+    Batch(String),
+    /// The topology does not start, or one of its tasks has stopped.
+    #[error("cannot run the statement: {0}")]
+    CannotRun(String),
+}
+
+impl RunError {
+    pub(super) fn batch(error: impl Display) -> Self {
+        Self::Batch(error.to_string())
+    }
+
+    pub(super) fn cannot_run(error: impl Display) -> Self {
+        Self::CannotRun(error.to_string())
+    }
+}

@@ -1,0 +1,275 @@
+//! Collects what a run writes: rows, and rejected records.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use vltava_streams::testing::TestRecord;
+use vltava_streams::{ORIGIN_HEADER, REASON_HEADER};
+
+use super::Mode;
+use super::describe::{Describer, Field};
+use crate::compile::{Plan, QUERY_RESULT, SORT_HEADER};
+
+/// The most rejected records that are kept until they are taken.
+const REJECTED_MAX: usize = 100;
+/// The most bytes of the key and the value of a rejected record that are kept.
+const SHOWN_BYTES_MAX: usize = 1024;
+/// What a row takes in memory besides its texts, in bytes.
+const ROW_BYTES: usize = 256;
+
+/// A row of a result.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Row {
+    /// For a pipeline: the topic that it would write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topic: Option<String>,
+    /// The key. Bytes that are not UTF-8 are replaced.
+    pub key: Option<String>,
+    /// The timestamp, in milliseconds since 1970.
+    pub time: i64,
+    /// For a pipeline: the headers that it would write.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub headers: Vec<(String, Option<String>)>,
+    /// The columns as a JSON object in one line, with exact numbers. `None` deletes the row of a table.
+    pub value: Option<Box<RawValue>>,
+}
+
+/// A record that has failed, or was late.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rejected {
+    /// Why.
+    pub reason: String,
+    /// The input record, as `topic/partition/offset`.
+    pub origin: Option<String>,
+    /// The start of its key.
+    pub key: Option<String>,
+    /// The start of its value.
+    pub value: Option<String>,
+}
+
+/// The result of a run.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Answer {
+    /// The rows: in the order of `ORDER BY`, else those of a table by key, and those of a stream by time.
+    pub rows: Vec<Row>,
+    /// The number of further rows, beyond [`Limits::rows_max`](super::Limits::rows_max).
+    pub rows_omitted: u64,
+    /// The first rejected records that were not taken.
+    pub rejected: Vec<Rejected>,
+    /// The number of all rejected records.
+    pub rejected_count: u64,
+    /// The number of records that were processed.
+    pub records_read: u64,
+    /// The largest size of the state, in bytes.
+    pub state_bytes: u64,
+    /// With [`Mode::Try`]: the types and nulls in all rows, also in the omitted ones.
+    pub columns: Vec<Field>,
+    /// Likely mistakes, one sentence each.
+    pub warnings: Vec<String>,
+}
+
+/// A row, and the bytes by which it is sorted.
+#[derive(Debug)]
+struct Entry {
+    order: Vec<u8>,
+    row: Row,
+}
+
+impl Entry {
+    fn bytes(&self) -> usize {
+        let Row { topic, key, headers, value, .. } = &self.row;
+        let headers = headers.iter().flat_map(|(name, value)| value.iter().chain([name]));
+        let texts: usize =
+            headers.chain(topic).chain(key).map(|it| it.len() + size_of::<String>()).sum();
+        ROW_BYTES + self.order.len() + texts + value.as_ref().map_or(0, |it| it.get().len())
+    }
+}
+
+/// How the rows of an answer are chosen and ordered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Choice {
+    /// The first by `ORDER BY`.
+    Sorted,
+    /// The first that were made; of a table, the first by key.
+    First,
+    Newest,
+}
+
+/// The outputs of a run so far.
+#[derive(Debug)]
+pub(super) struct Results {
+    mode: Mode,
+    choice: Choice,
+    /// The topic whose records replace each other by key.
+    table_topic: Option<String>,
+    /// The topics of rejected records.
+    rejects: Vec<String>,
+    limit: u64,
+    rows_max: usize,
+    table: BTreeMap<Option<Vec<u8>>, Entry>,
+    entries: Vec<Entry>,
+    /// The number of rows that were added to `entries`.
+    count: u64,
+    bytes: usize,
+    columns: Describer,
+    rejected: Vec<Rejected>,
+    rejected_count: u64,
+}
+
+impl Results {
+    pub(super) fn new(plan: &Plan, mode: Mode, rows_max: usize) -> Self {
+        let writes = &plan.writes;
+        let is_table = writes.is_table && mode != Mode::Changes;
+        let choice = match plan.limit {
+            _ if plan.is_sorted && mode != Mode::Changes => Choice::Sorted,
+            None if !is_table => Choice::Newest,
+            _ => Choice::First,
+        };
+        let limit = plan.limit.unwrap_or(u64::MAX);
+        Self {
+            mode,
+            choice,
+            table_topic: is_table.then(|| writes.topic.clone().unwrap_or_default()),
+            rejects: writes.late.iter().chain([&writes.errors]).cloned().collect(),
+            limit,
+            rows_max: rows_max.min(usize::try_from(limit).unwrap_or(usize::MAX)),
+            table: BTreeMap::new(),
+            entries: Vec::new(),
+            count: 0,
+            bytes: 0,
+            columns: Describer::default(),
+            rejected: Vec::new(),
+            rejected_count: 0,
+        }
+    }
+
+    /// Whether no further record can change the rows.
+    pub(super) fn is_full(&self) -> bool {
+        self.count >= self.limit && self.choice == Choice::First || self.limit == 0
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Adds a record that the topology has written to a topic.
+    pub(super) fn add(&mut self, topic: &str, record: TestRecord) {
+        if self.rejects.iter().any(|it| it == topic) {
+            return self.reject(&record);
+        }
+        let is_table = self.table_topic.as_ref().is_some_and(|it| it == topic || it.is_empty());
+        let (key, entry) = (record.key.clone(), entry_of(topic, record));
+        if !is_table {
+            return self.append(entry);
+        }
+        let key_bytes = key.as_ref().map_or(0, Vec::len);
+        let before = if entry.row.value.is_some() {
+            self.bytes += entry.bytes() + key_bytes;
+            self.table.insert(key, entry)
+        } else {
+            self.table.remove(&key)
+        };
+        self.bytes -= before.map_or(0, |before| before.bytes() + key_bytes);
+    }
+
+    fn append(&mut self, entry: Entry) {
+        if self.is_full() {
+            return;
+        }
+        if self.mode == Mode::Try {
+            self.columns.add(entry.row.value.as_ref().map(|it| it.get().as_bytes()));
+        }
+        (self.count, self.bytes) = (self.count + 1, self.bytes + entry.bytes());
+        self.entries.push(entry);
+        if self.mode != Mode::Changes && self.entries.len() / 2 > self.rows_max {
+            self.choose();
+        }
+    }
+
+    /// Sorts the rows, and drops those that cannot be in the answer.
+    fn choose(&mut self) {
+        if self.choice != Choice::First {
+            self.entries.sort_by(|a, b| (&a.order, a.row.time).cmp(&(&b.order, b.row.time)));
+        }
+        let excess = self.entries.len().saturating_sub(self.rows_max);
+        let start = if self.choice == Choice::Newest { 0 } else { self.entries.len() - excess };
+        self.bytes -= self.entries.drain(start..start + excess).map(|it| it.bytes()).sum::<usize>();
+    }
+
+    fn reject(&mut self, record: &TestRecord) {
+        self.rejected_count += 1;
+        if self.rejected.len() < REJECTED_MAX {
+            let shown = |bytes: &[u8]| text(&bytes[..bytes.len().min(SHOWN_BYTES_MAX)]);
+            self.rejected.push(Rejected {
+                reason: record.header_text(REASON_HEADER).unwrap_or("it is late").to_owned(),
+                origin: record.header_text(ORIGIN_HEADER).map(str::to_owned),
+                key: record.key.as_deref().map(shown),
+                value: record.value.as_deref().map(shown),
+            });
+        }
+    }
+
+    pub(super) fn take_changes(&mut self) -> Vec<Row> {
+        if self.mode != Mode::Changes {
+            return Vec::new();
+        }
+        self.bytes = 0;
+        self.entries.drain(..).map(|entry| entry.row).collect()
+    }
+
+    pub(super) fn take_rejected(&mut self) -> Vec<Rejected> {
+        std::mem::take(&mut self.rejected)
+    }
+
+    /// The answer, as far as it concerns the outputs.
+    pub(super) fn finish(mut self) -> Answer {
+        std::mem::take(&mut self.table).into_values().for_each(|entry| self.append(entry));
+        let mut rows_omitted = 0;
+        if self.mode != Mode::Changes {
+            self.choose();
+            rows_omitted = self.count.min(self.limit) - self.entries.len() as u64;
+        }
+        Answer {
+            rows: self.entries.into_iter().map(|entry| entry.row).collect(),
+            rows_omitted,
+            rejected: self.rejected,
+            rejected_count: self.rejected_count,
+            columns: self.columns.finish().fields,
+            ..Answer::default()
+        }
+    }
+}
+
+fn entry_of(topic: &str, record: TestRecord) -> Entry {
+    let TestRecord { key, value, mut headers, timestamp, .. } = record;
+    let mut order = Vec::new();
+    let is_query = topic == QUERY_RESULT;
+    if is_query {
+        let sort = headers.drain(..).rfind(|(name, _)| name == SORT_HEADER);
+        order = sort.and_then(|(_, bytes)| bytes).unwrap_or_default();
+    }
+    let row = Row {
+        topic: (!is_query).then(|| topic.to_owned()),
+        key: key.as_deref().map(text),
+        time: timestamp.map_or(0, |it| it.0),
+        headers: headers
+            .into_iter()
+            .map(|(name, value)| (name, value.as_deref().map(text)))
+            .collect(),
+        value: value.as_deref().map(json),
+    };
+    Entry { order, row }
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// A value as JSON in one line. One that is not JSON becomes a string.
+fn json(bytes: &[u8]) -> Box<RawValue> {
+    // In JSON, a line can end only between tokens.
+    RawValue::from_string(text(bytes).replace(['\n', '\r'], " "))
+        .or_else(|_| serde_json::value::to_raw_value(&text(bytes)))
+        .expect("a string is JSON")
+}
