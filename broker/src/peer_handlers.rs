@@ -32,7 +32,7 @@ use vltava_node::peers::listener::PeerService;
 use vltava_node::peers::messages::{
     AppendMetadata, CommitPipelineOffsets, DescribeNode, DescribePipeline, DiscardMetadata,
     Heartbeat, JoinCluster, Lags, LogEnds, PipelineOffsets, QueryPipeline, RecoverUnclean,
-    ReportCompaction, ResumePipeline, SkipMetadata, TransferLeadership,
+    ReportCompaction, ResumePipeline, SkipMetadata, StatementRequest, TransferLeadership,
 };
 use vltava_node::peers::reads::Read;
 use vltava_node::peers::request::relay::Relay;
@@ -73,6 +73,7 @@ mod report_compaction;
 mod resume_pipeline;
 mod share_records;
 mod skip_metadata;
+mod statement_request;
 mod transfer_leadership;
 mod verify_transaction;
 mod write_markers;
@@ -158,6 +159,7 @@ static HANDLERS: &[Handler] = &[
     handler!(console, queries::Pipelines),
     handler!(console, OutputQuery),
     handler!(pipeline_request, PipelineRequest),
+    handler!(statement_request, StatementRequest),
 ];
 
 /// Provides this node's services to other nodes.

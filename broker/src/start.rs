@@ -50,6 +50,7 @@ use vltava_node::peers::listener::PeerListener;
 use vltava_node::peers::tls::NodeTlsError;
 use vltava_node::pipelines::Pipelines;
 use vltava_node::security::tls::{TlsError, TlsFiles};
+use vltava_node::statements::StatementTasks;
 use vltava_node::telemetry::metrics::Metrics;
 use vltava_node::{Node, tasks};
 use vltava_protocol::ids::NodeId;
@@ -345,7 +346,7 @@ async fn start_node(
 }
 
 /// The background tasks of a node. Dropping this stops them.
-type BackgroundTasks = (Housekeeper, Scrubber, Cleaner, Alerts);
+type BackgroundTasks = (Housekeeper, Scrubber, Cleaner, Alerts, StatementTasks);
 
 fn start_background_tasks(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks {
     (
@@ -353,6 +354,7 @@ fn start_background_tasks(node: &Arc<Node>, collector: &Collector) -> Background
         Scrubber::start(node),
         Cleaner::start(node),
         Alerts::start(collector),
+        StatementTasks::start(node),
     )
 }
 

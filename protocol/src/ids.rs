@@ -262,6 +262,8 @@ pub const METADATA_TOPIC: &str = "__cluster_metadata";
 pub const CHANGELOG_PREFIX: &str = "__streams.";
 /// The prefix of the topics through which pipelines repartition. They belong to the stream runtime.
 pub const REPARTITION_PREFIX: &str = "__repartition.";
+/// The prefix of the topics that hold the results of a SQL pipeline on their way to a table or a database.
+pub const RESULTS_PREFIX: &str = "__results.";
 /// Longest legal topic name in bytes: a file name minus room for `-<partition>` (`Topic.java`).
 pub const TOPIC_NAME_BYTES_MAX: usize = 249;
 

@@ -185,6 +185,8 @@ pub(crate) struct Spawner {
     queue: Arc<Queue>,
     /// The jobs that block on the disk.
     disk_queue: Arc<Queue>,
+    /// When the threads were started; `None` without threads.
+    started: Option<Instant>,
 }
 
 /// State shared by the threads.
@@ -255,7 +257,8 @@ impl Runtime {
         let disk_config = RuntimeConfig { threads: disk_count, ..config.clone() };
         let disk_queue = Queue::new(disk_config, kept.clone());
         let queue = Queue::new(RuntimeConfig { threads: count, ..config }, kept);
-        let spawner = Spawner { queue: queue.clone(), disk_queue: disk_queue.clone() };
+        let started = Some(Instant::now());
+        let spawner = Spawner { queue: queue.clone(), disk_queue: disk_queue.clone(), started };
         let mut runtime = Self { spawner, threads: Vec::with_capacity(count + 1) };
         for _ in 0..count {
             runtime.threads.push(queue.start_thread("streams")?);

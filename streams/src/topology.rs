@@ -56,11 +56,15 @@ pub struct Topology {
     on_fault: OnFault,
     is_at_least_once: bool,
     forgotten: BTreeSet<String>,
+    /// See [`Topology::renamed`].
+    new_name: Option<String>,
 }
 
 /// A topology that has been checked and can run.
 pub struct Program {
     name: String,
+    /// The name that its internal topics have.
+    pub(crate) namespace: String,
     nodes: Arc<[ProcessorNode]>,
     sources: Vec<Source>,
     pub(crate) sinks: Vec<SinkNode>,
@@ -123,7 +127,7 @@ impl Topology {
     pub fn new(name: &str) -> Self {
         let plan = Plan::new(name, Location::caller());
         let (plan, on_fault) = (Arc::new(Mutex::new(plan)), OnFault::default());
-        Self { plan, on_fault, is_at_least_once: false, forgotten: BTreeSet::new() }
+        Self { plan, on_fault, is_at_least_once: false, forgotten: BTreeSet::new(), new_name: None }
     }
 
     /// Sets what to do with records that fail: those that an operator cannot read in its format, and those
@@ -152,6 +156,13 @@ impl Topology {
     pub fn forget(mut self, store: &str) -> Self {
         self.forgotten.insert(store.to_owned());
         self
+    }
+
+    /// Runs under another name, which is also that of its consumer group. The internal topics keep the name
+    /// that the topology was created with, so it continues with the state that it had under that one.
+    #[must_use]
+    pub fn renamed(self, name: &str) -> Self {
+        Self { new_name: Some(name.to_owned()), ..self }
     }
 
     /// Reads a topic, with keys and values in these formats. Each partition has its own task, which reads it
@@ -216,7 +227,8 @@ impl Topology {
             partitions: std::mem::take(&mut plan.partitions),
             by_key: placement::by_key(&plan.nodes, &plan.stateful_nodes()),
             stores: std::mem::take(&mut plan.stores),
-            name: plan.name.clone(),
+            name: self.new_name.clone().unwrap_or_else(|| plan.name.clone()),
+            namespace: plan.name.clone(),
             nodes: std::mem::take(&mut plan.nodes).into(),
             sources: std::mem::take(&mut plan.sources),
             sinks: std::mem::take(&mut plan.sinks),
@@ -319,14 +331,14 @@ impl Program {
 
     /// The changelog of the tasks that read a topic.
     pub(crate) fn changelog_of(&self, topic: &TopicName) -> TopicName {
-        changelog::name_of(&self.name, &self.read_with(topic)[0])
+        changelog::name_of(&self.namespace, &self.read_with(topic)[0])
     }
 
     /// Names each task after the topic that has a changelog already, if one has. So a version that joins or
     /// merges one more topic continues with the state of the version before.
     pub(crate) fn adopt_changelogs(&mut self, exists: impl Fn(&TopicName) -> bool) {
         for group in &mut self.groups {
-            let has_log = |topic| exists(&changelog::name_of(&self.name, topic));
+            let has_log = |topic| exists(&changelog::name_of(&self.namespace, topic));
             if let Some(at) = group.iter().position(has_log) {
                 group[..=at].rotate_right(1);
             }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use vltava_findings::text::{duration, plural};
 use vltava_metadata::shell;
 use vltava_streams::{
-    Missing, NodeStatus, PipelineReport, PipelineStatus, Quantiles, Restoring, TaskInfo,
+    Missing, NodeStatus, PipelineReport, PipelineStatus, Quantiles, Restoring, StatementInfo, TaskInfo,
 };
 
 use super::{CommandError, output};
@@ -230,19 +230,28 @@ async fn list(args: &ListArgs) -> Result<(), CommandError> {
     warn_of_unanswered(&list.unanswered);
     let pipelines: Vec<_> = list.pipelines.into_iter().map(|report| report.status).collect();
     let row = |pipeline: &PipelineStatus| {
-        let is_unknown = pipeline.tasks.iter().any(|task| task.is_lag_unknown);
-        let lag = shown_lag(pipeline.tasks.iter().map(|task| task.lag).sum(), is_unknown);
+        let lag = pipeline.tasks.iter().map(|task| task.lag).sum();
+        let lag = shown_lag(lag, pipeline.is_lag_unknown());
         let (name, state) = (pipeline.name.clone(), pipeline.state.clone());
         vec![name, state, pipeline.tasks.len().to_string(), lag]
     };
     output::table(&["PIPELINE", "STATE", "TASKS", "LAG"], pipelines.iter().map(row).collect())?;
     for pipeline in &pipelines {
+        if pipeline.reason.is_some() {
+            output::line(&headline(pipeline))?;
+        }
         let waits = pipeline.tasks.iter().filter_map(|task| task.waits.as_ref());
         if let Some(wait) = waits.filter(|wait| wait.is_long()).min_by_key(|wait| wait.reason) {
             output::line(&format!("{} waits: {wait}", pipeline.name))?;
         }
     }
     Ok(())
+}
+
+/// The state of a pipeline, with the reason if it concerns all tasks.
+fn headline(status: &PipelineStatus) -> String {
+    let reason = status.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+    format!("{} is {}{reason}", status.name, status.state)
 }
 
 /// A lag, or its lower bound if it is unknown.
@@ -262,7 +271,7 @@ async fn control(args: &NameArgs, action: &str) -> Result<(), CommandError> {
         return output::json(&status);
     }
     let status = change_state(admin, &args.name, action).await?;
-    output::line(&format!("{} is {}", status.name, status.state))
+    output::line(&headline(&status))
 }
 
 /// Pauses or resumes a pipeline, and returns its new status. It is an error if it stops again at once.
@@ -273,7 +282,8 @@ async fn change_state(
 ) -> Result<PipelineStatus, CommandError> {
     let path = format!("/pipelines/{}/{action}", percent_encoded(name));
     let status: PipelineStatus = read(admin, &post(admin, &path, TIMEOUT).await?)?;
-    let reason = status.tasks.iter().find_map(|task| task.stopped.as_ref());
+    let reason = status.reason.as_ref().filter(|_| status.state == "stopped");
+    let reason = reason.or_else(|| status.tasks.iter().find_map(|task| task.stopped.as_ref()));
     match (reason, action) {
         (Some(reason), "resume") => {
             Err(CommandError::Failed(format!("{} stopped again: {reason}", status.name)))
@@ -307,7 +317,15 @@ fn describe(
     status: &PipelineStatus,
     passed: Duration,
 ) -> Result<(), CommandError> {
-    output::line(&format!("{} is {}", status.name, status.state))?;
+    output::line(&headline(status))?;
+    if let Some(StatementInfo { text, owner, rebuild }) = &status.statement {
+        output::line(&format!("owner: {owner}"))?;
+        text.lines().try_for_each(|line| output::line(&format!("  {}", line.replace('\t', "    "))))?;
+        rebuild.iter().try_for_each(|name| output::line(&format!("it is being rebuilt as {name}")))?;
+    }
+    if status.nodes.is_empty() {
+        return Ok(());
+    }
     if status.group_taken {
         output::line(&format!(
             "it cannot commit offsets, because the group {} has consumers: see `vltava group describe {}`",

@@ -207,6 +207,7 @@ pub(crate) fn all_pipelines(nodes: &[NodeStats]) -> Vec<PipelineStats> {
 fn add(whole: &mut PipelineStats, part: &PipelineStats) {
     if whole.stopped.is_none() {
         (whole.stopped, whole.needs_decision) = (part.stopped.clone(), part.needs_decision);
+        whole.cannot_start = part.cannot_start;
     }
     if part.rejects_per_s > whole.rejects_per_s {
         whole.keeps_rejects = part.keeps_rejects;
@@ -242,6 +243,10 @@ fn add(whole: &mut PipelineStats, part: &PipelineStats) {
     whole.p99_us = whole.p99_us.max(part.p99_us);
     if whole.reasons.is_empty() {
         whole.reasons.clone_from(&part.reasons);
+    }
+    if whole.nodes.is_empty() {
+        whole.nodes.clone_from(&part.nodes);
+        return;
     }
     for (whole, part) in whole.nodes.iter_mut().zip(&part.nodes) {
         let PipelineNode { records_per_s, rejects_per_s, late_per_s, .. } = part;

@@ -255,6 +255,9 @@ pub struct PipelineStats {
     pub stopped: Option<String>,
     /// `resume` would not help: the reason names what would.
     pub needs_decision: bool,
+    /// It is a SQL pipeline that has stopped as a whole. The reason quotes no record, and the pipeline starts
+    /// by itself when the cause is gone.
+    pub cannot_start: bool,
     /// Consumers are members of its group, so it cannot commit offsets.
     pub group_taken: bool,
     pub lag_records: i64,
@@ -355,6 +358,12 @@ pub enum PipelineState {
     Stuck,
     /// A task has been unable to continue for too long.
     Waiting,
+    /// A SQL pipeline has no tasks yet.
+    Starting,
+    /// A SQL pipeline has stopped to take over its rebuild.
+    Switching,
+    /// A SQL pipeline has stopped for good.
+    Dropping,
     /// A state of a newer node.
     #[serde(other)]
     Other,

@@ -30,6 +30,7 @@ mod partitions;
 pub mod placement;
 mod reassign;
 pub mod security;
+pub mod statements;
 
 pub use balance::{Balance, rebalance};
 pub use error::{AssignmentError, ControlError, InvalidName};

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use vltava_protocol::ids::{
-    CHANGELOG_PREFIX, LeaderEpoch, NodeId, Offset, PartitionIndex, REPARTITION_PREFIX, TopicId,
+    CHANGELOG_PREFIX, LeaderEpoch, NodeId, Offset, PartitionIndex, REPARTITION_PREFIX, RESULTS_PREFIX, TopicId,
     TopicName,
 };
 use vltava_storage::bugs::{Bug, planted};
@@ -25,6 +25,7 @@ use crate::config::resource::{self, ResourceKind};
 use crate::config::settings::Settings;
 use crate::security::acl::{AclBinding, AclRules};
 use crate::security::credentials::{Secret, User};
+use crate::statements::{self, Statements};
 
 /// The topic of committed offsets and group metadata.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -45,7 +46,8 @@ pub enum TopicKind {
     Offsets,
     /// [`TRANSACTIONS_TOPIC`].
     Transactions,
-    /// Records that the tasks of a pipeline exchange. The name starts with [`REPARTITION_PREFIX`].
+    /// Records that the tasks of a pipeline exchange. The name starts with [`REPARTITION_PREFIX`] or
+    /// [`RESULTS_PREFIX`].
     Repartition,
     /// The state of a pipeline's tasks. The name starts with [`CHANGELOG_PREFIX`].
     Changelog,
@@ -59,6 +61,7 @@ impl TopicKind {
             TRANSACTIONS_TOPIC => Self::Transactions,
             _ if name.starts_with(CHANGELOG_PREFIX) => Self::Changelog,
             _ if name.starts_with(REPARTITION_PREFIX) => Self::Repartition,
+            _ if name.starts_with(RESULTS_PREFIX) => Self::Repartition,
             _ => Self::Data,
         }
     }
@@ -299,6 +302,8 @@ pub struct MetadataImage {
     /// The secret from which the salts of unknown users are derived; empty before the first user.
     pub login_secret: Secret,
     pub acls: Arc<AclRules>,
+    /// The SQL pipelines.
+    pub statements: Arc<Statements>,
     /// The offset after the last record that was applied.
     pub applied: Offset,
     /// Replica ids that were skipped after a loss. It is unknown whether they were assigned.
@@ -328,6 +333,7 @@ impl Default for MetadataImage {
             users: Arc::default(),
             login_secret: Secret::default(),
             acls: Arc::default(),
+            statements: Arc::default(),
             applied: Offset::ZERO,
             unknown_ids: Arc::default(),
             topics: ShardedMap::default(),
@@ -482,6 +488,9 @@ impl MetadataImage {
             MetadataRecord::User { name, credentials } => self.set_user(name, User { credentials }),
             MetadataRecord::LoginSecret(secret) => self.login_secret = secret,
             MetadataRecord::Acls { removed, added } => self.change_acls(&removed, added),
+            MetadataRecord::Statement { name, state } => {
+                statements::apply(&mut self.statements, name, state.map(|state| *state));
+            }
             // The follower looks for these records before it applies the log.
             MetadataRecord::SkippedRecord { .. } => {}
             MetadataRecord::ProducerIds { next } => {

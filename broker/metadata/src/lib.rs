@@ -17,6 +17,7 @@ pub mod security;
 mod sharded;
 pub mod shell;
 mod snapshot;
+pub mod statements;
 pub mod time;
 pub mod version;
 

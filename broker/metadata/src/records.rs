@@ -20,6 +20,7 @@ use crate::config::broker::HostPort;
 use crate::config::resource::ResourceKind;
 use crate::security::acl::AclBinding;
 use crate::security::credentials::{ScramCredential, Secret};
+use crate::statements::Statement;
 
 /// One change of the cluster's metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -125,6 +126,8 @@ pub enum MetadataRecord {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         added: Vec<AclBinding>,
     },
+    /// The complete state of a SQL pipeline. Without one, it is gone.
+    Statement { name: String, state: Option<Box<Statement>> },
     /// An operator made all nodes skip the record at this offset, because they could not apply it.
     SkippedRecord { offset: i64 },
     /// All producer ids below `next` are allocated.
@@ -300,6 +303,7 @@ mod tests {
             MetadataRecord::LoginSecret(Secret(vec![1, 2])),
             MetadataRecord::User { name: "u".into(), credentials: BTreeMap::new() },
             MetadataRecord::Acls { removed: Vec::new(), added: Vec::new() },
+            MetadataRecord::Statement { name: "p".into(), state: None },
             MetadataRecord::SkippedRecord { offset: 7 },
             MetadataRecord::ProducerIds { next: 1000 },
         ] {

@@ -11,6 +11,7 @@ use vltava_storage::ids::ReplicaId;
 use super::MetadataImage;
 use super::image::{Contradiction, PartitionImage, TopicImage};
 use super::records::{Counters, MetadataRecord, PartitionState};
+use super::statements::Statement;
 
 /// The maximum number of ACL rules in one record of a snapshot.
 const ACLS_PER_RECORD_MAX: usize = 1_000;
@@ -18,7 +19,8 @@ const ACLS_PER_RECORD_MAX: usize = 1_000;
 impl MetadataImage {
     /// The approximate number of records in [`MetadataImage::snapshot`].
     pub fn snapshot_len(&self) -> usize {
-        self.topic_count() + self.brokers.len() + self.resource_configs.len() + self.users.len()
+        let others = self.brokers.len() + self.resource_configs.len() + self.users.len();
+        self.topic_count() + self.statements.len() + others
     }
 
     /// The records that turn an empty image into this one.
@@ -74,7 +76,12 @@ impl MetadataImage {
             .map(|added| MetadataRecord::Acls { removed: Vec::new(), added: added.to_vec() })
             .collect::<Vec<_>>();
         let access = secret.chain(users).chain(acls);
-        let last = topics.chain(configs).chain(resources).chain(access);
+        // After the rights and the pauses, so that a node that has only a part starts nothing too early.
+        let statements = self.statements.iter().map(|(name, state)| MetadataRecord::Statement {
+            name: name.clone(),
+            state: Some(Box::new(Statement::clone(state))),
+        });
+        let last = topics.chain(configs).chain(resources).chain(access).chain(statements);
         first.into_iter().chain(brokers).chain([controllers]).chain(last)
     }
 

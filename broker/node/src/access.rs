@@ -42,6 +42,7 @@ mod metadata;
 mod pipelines;
 pub mod read;
 pub mod share;
+pub mod statements;
 pub mod transaction;
 
 /// How long a leadership transfer may take, and how often to check whether it is complete.
@@ -386,6 +387,10 @@ impl Access {
     /// Whether the disk can accept `bytes` more of synced data now.
     pub fn has_append_capacity(&self, bytes: usize) -> bool {
         self.node.partitions.log_dir().append_quota.has(bytes, Durability::Fsync)
+    }
+
+    pub(crate) fn node(&self) -> &Arc<Node> {
+        &self.node
     }
 
     fn controller(&self) -> &Arc<Controller> {

@@ -52,6 +52,7 @@ use crate::peers::request::PeerError;
 pub mod follower;
 pub mod producer_ids;
 mod reconcile;
+mod statements;
 pub mod unclean;
 
 /// How long a change waits for the leaders of new partitions. After that, it succeeds without them.

@@ -35,6 +35,7 @@ pub mod partitions;
 pub mod peers;
 pub mod pipelines;
 pub mod security;
+pub mod statements;
 pub mod stream_port;
 pub mod tasks;
 pub mod telemetry;

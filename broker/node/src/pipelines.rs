@@ -1,27 +1,32 @@
 //! The registry of the pipelines that run on this node, and their threads.
 //!
-//! Pipelines belong to the program that embeds the broker. The node keeps them by name, so that operators
-//! and other nodes can reach them, and stops them before it closes its logs.
+//! A pipeline belongs to the program that embeds the broker, or to a SQL statement. The node keeps them by
+//! name, so that operators and other nodes can reach them, and stops them before it closes its logs.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use vltava_metadata::config::broker::BrokerConfig;
 use vltava_metadata::image::{MetadataImage, TopicKind};
 use vltava_protocol::ids::{PartitionIndex, ProducerId, TopicName};
 use vltava_streams::log_access::LogAccess;
 use vltava_streams::{Pipeline, PipelineWatch, Runtime, RuntimeConfig, TaskBudget, producer_of};
 
+use self::statements::StatementStates;
 use crate::controller::follower::Follower;
 
 pub mod crash_file;
+mod statements;
 
 /// The pipelines that run on this node, by name, and their threads.
 pub struct Pipelines {
     config: RuntimeConfig,
     state: Mutex<State>,
+    /// Wakes the task that starts and stops the pipelines of statements.
+    changed: Notify,
 }
 
 #[derive(Default)]
@@ -31,13 +36,28 @@ struct State {
     known: BTreeMap<String, PipelineWatch>,
     /// The names of the pipelines that are paused in the cluster's metadata.
     paused: BTreeSet<String>,
+    statements: StatementStates,
     is_closed: bool,
+}
+
+impl State {
+    fn add(&mut self, pipeline: &Pipeline) -> bool {
+        self.known.retain(|_, known| !known.is_dropped());
+        if self.is_closed || self.known.contains_key(pipeline.name()) {
+            return false;
+        }
+        self.known.insert(pipeline.name().to_owned(), pipeline.watch());
+        if self.paused.contains(pipeline.name()) {
+            pipeline.pause();
+        }
+        true
+    }
 }
 
 impl Pipelines {
     /// Creates an empty registry. The threads start with the first pipeline.
     pub fn new(config: &BrokerConfig) -> Self {
-        Self { config: runtime_config(config), state: Mutex::default() }
+        Self { config: runtime_config(config), state: Mutex::default(), changed: Notify::new() }
     }
 
     /// The runtime of all pipelines. The first call starts it.
@@ -66,18 +86,11 @@ impl Pipelines {
         }
     }
 
-    /// Registers a pipeline by its name. Returns `false` if the name is taken or the node is shutting down.
+    /// Registers a pipeline of the program by its name. Returns `false` if the name is taken, also by a
+    /// statement, or the node is shutting down.
     pub fn register(&self, pipeline: &Pipeline) -> bool {
         let mut state = self.state.lock();
-        state.known.retain(|_, known| known.upgrade().is_some());
-        if state.is_closed || state.known.contains_key(pipeline.name()) {
-            return false;
-        }
-        state.known.insert(pipeline.name().to_owned(), pipeline.watch());
-        if state.paused.contains(pipeline.name()) {
-            pipeline.pause();
-        }
-        true
+        !state.statements.all.contains_key(pipeline.name()) && state.add(pipeline)
     }
 
     /// All registered pipelines, by name.
@@ -97,9 +110,12 @@ impl Pipelines {
 
     /// Restarts the stopped tasks of a pipeline, unless it is paused. Does not wait.
     pub fn resume(&self, name: &str) {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
         if let Some(pipeline) = state.known.get(name).filter(|_| !state.paused.contains(name)) {
             pipeline.resume();
+        }
+        if state.statements.failures.remove(name).is_some() {
+            self.changed.notify_one();
         }
     }
 
@@ -118,7 +134,12 @@ impl Pipelines {
             if !Arc::ptr_eq(&before.resource_configs, &image.resource_configs) {
                 pipelines.apply_paused(image.paused_pipelines());
             }
-            pipelines.state.lock().known.values().for_each(PipelineWatch::refresh);
+            let mut state = pipelines.state.lock();
+            if !Arc::ptr_eq(&state.statements.all, &image.statements) {
+                state.statements.update(image.statements.clone());
+            }
+            state.known.values().for_each(PipelineWatch::refresh);
+            pipelines.changed.notify_one();
         });
     }
 
@@ -143,9 +164,11 @@ impl Pipelines {
             state.is_closed = true;
             (std::mem::take(&mut state.known), state.runtime.take())
         };
+        let known: Vec<_> = known.into_values().collect();
+        known.iter().for_each(PipelineWatch::begin_stop);
         std::thread::scope(|scope| {
-            for pipeline in known.values() {
-                scope.spawn(|| pipeline.stop());
+            for some in known.chunks(known.len().div_ceil(STOP_THREADS_MAX).max(1)) {
+                scope.spawn(|| some.iter().for_each(PipelineWatch::stop));
             }
         });
         runtime
@@ -159,6 +182,8 @@ pub(crate) fn task_producers(image: &MetadataImage) -> HashSet<ProducerId> {
     tasks.map(|(log, index)| producer_of(log, PartitionIndex(index))).collect()
 }
 
+/// The most threads that wait for pipelines to stop.
+const STOP_THREADS_MAX: usize = 64;
 /// The subdirectory of the data directory for the checkpoints of the pipelines' state.
 const STATE_DIR: &str = "streams";
 

@@ -14,7 +14,9 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use vltava_metadata::config::topic::PLACEMENT_FOLLOWS;
 use vltava_metadata::decide::{ControlError, MorePartitions, NewTopic, TopicRef};
+use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::{Caller, Operation};
+use vltava_metadata::statements::{Fence, Statement};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{
     NodeId, Offset, PartitionIndex, Timestamp, TopicId, TopicName, TopicPartition,
@@ -25,6 +27,7 @@ use vltava_streams::log_access::{
 };
 
 use self::partition_access::ClusterPartition;
+use self::statement::Running;
 use crate::Node;
 use crate::access::Access;
 use crate::clock::Clock;
@@ -34,6 +37,7 @@ pub mod offsets;
 pub mod partition_access;
 mod queries;
 pub mod remote;
+pub(crate) mod statement;
 
 /// The caller on whose behalf pipelines read and write.
 const PIPELINES: Caller = Caller::system("pipelines");
@@ -54,6 +58,8 @@ pub struct NodeLogs {
     clock: Arc<Clock>,
     tasks: Handle,
     offset_retention: Duration,
+    /// `None` for the pipelines of the program.
+    statement: Option<Arc<Running>>,
 }
 
 impl NodeLogs {
@@ -65,7 +71,13 @@ impl NodeLogs {
             clock: node.clock.clone(),
             tasks,
             offset_retention: Duration::from_mins(minutes.into()),
+            statement: None,
         }
+    }
+
+    /// The same logs, for the pipeline of this state of a statement.
+    pub(crate) fn of_statement(self, fence: Fence, statement: Arc<Statement>) -> Self {
+        Self { statement: Some(Arc::new(Running { fence, statement })), ..self }
     }
 
     /// Runs `work` on the node's runtime.
@@ -134,13 +146,16 @@ impl LogAccess for NodeLogs {
         partitions: Option<i32>,
         follows: Option<&TopicName>,
     ) -> Answer<()> {
+        if let Some(statement) = self.statement.clone() {
+            return self.spawn(|node| statement.create_topic(node, name.clone(), partitions));
+        }
         let (topic, follows) = (new_topic(name, partitions.unwrap_or(-1), &[]), follows.cloned());
         self.spawn(move |node| async move {
             if !node.live_config.get().auto_create_topics_enable {
                 return Err(ErrorCode::UnknownTopicOrPartition);
             }
             if partitions.is_some() {
-                return create(node, topic, follows).await;
+                return create(node, topic, follows, None).await;
             }
             let created = access(node).auto_create_topics(vec![topic.name]).await;
             created.into_iter().try_for_each(|one| one.map_err(|error| error.code()))
@@ -154,6 +169,7 @@ impl LogAccess for NodeLogs {
         follows: &TopicName,
     ) -> Answer<()> {
         let (topic, follows) = (new_topic(name, partitions, &CHANGELOG_CONFIG), follows.clone());
+        let statement = self.statement.clone();
         self.spawn(move |node| async move {
             let known = node.follower.image().topic(&topic.name).map(|it| it.partitions.len());
             match known {
@@ -174,7 +190,7 @@ impl LogAccess for NodeLogs {
                     }
                 }
                 Some(_) => Ok(()),
-                None => create(node, topic, Some(follows)).await,
+                None => create(node, topic, Some(follows), statement).await,
             }
         })
     }
@@ -189,8 +205,14 @@ impl LogAccess for NodeLogs {
 
     fn open(&self, tp: &TopicPartition) -> Option<Arc<dyn PartitionAccess>> {
         let node = self.node.upgrade()?;
-        let topic = node.follower.image().topic(tp.topic.as_str())?.clone();
+        let image = node.follower.image();
+        let topic = image.topic(tp.topic.as_str())?;
         topic.partition(tp.partition)?;
+        // The changelog may be that of a later statement with the same name.
+        let has_changed = |it: &Arc<Running>| it.fence.statement(&image.statements).is_none();
+        if topic.kind() == TopicKind::Changelog && self.statement.as_ref().is_some_and(has_changed) {
+            return None;
+        }
         Some(Arc::new(ClusterPartition::new(self.node.clone(), topic.id, tp.clone())))
     }
 
@@ -211,7 +233,8 @@ impl LogAccess for NodeLogs {
 
     fn commit(&self, application: &str, positions: &[(TopicIdPartition, Position)]) -> Answer<()> {
         let (application, positions) = (application.to_owned(), positions.to_vec());
-        self.spawn(|node| offsets::commit(node, application, positions))
+        let fence = self.statement.as_ref().map(|statement| statement.fence.clone());
+        self.spawn(|node| offsets::commit(node, application, positions, fence))
     }
 
     fn ask(&self, application: &str, log: &TopicPartition, question: &str) -> Answer<String> {
@@ -268,6 +291,7 @@ async fn create(
     node: Arc<Node>,
     mut topic: NewTopic,
     follows: Option<TopicName>,
+    statement: Option<Arc<Running>>,
 ) -> Result<(), ErrorCode> {
     // The other one may follow an earlier topic with this name, which makes them a group already.
     let image = node.follower.image();
@@ -275,8 +299,12 @@ async fn create(
     if let Some(other) = follows.filter(is_new) {
         topic.configs.push((PLACEMENT_FOLLOWS.to_owned(), Some(other.to_string())));
     }
-    match access(node).create_topics(vec![topic], false).await.remove(0) {
-        Ok(_) | Err(ControlError::Exists(_)) => Ok(()),
+    let created = match statement {
+        Some(statement) => node.controller.create_for_statement(&statement.fence, topic).await,
+        None => access(node).create_topics(vec![topic], false).await.remove(0).map(drop),
+    };
+    match created {
+        Ok(()) | Err(ControlError::Exists(_)) => Ok(()),
         Err(error) => Err(error.code()),
     }
 }

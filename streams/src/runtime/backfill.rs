@@ -61,14 +61,17 @@ impl Pipeline {
             return Err(FinishError::NoState);
         }
         let deadline = Instant::now() + timeout.min(Duration::from_hours(24 * 365));
-        let firsts = upstream_first(self.program());
         // No time advances before all tasks have read everything.
-        for until in [None, Some(until)] {
-            for first in &firsts {
-                self.finish_tasks(first, until, deadline)?;
-            }
-        }
-        Ok(())
+        self.catch_up(deadline)?;
+        let firsts = upstream_first(self.program());
+        firsts.iter().try_for_each(|first| self.finish_tasks(first, Some(until), deadline))
+    }
+
+    /// Waits until the tasks on all nodes have processed everything that the input topics contain now, and
+    /// the resulting outputs are committed. Changes nothing. Blocks like [`Pipeline::finish`].
+    pub fn catch_up(&self, deadline: Instant) -> Result<(), FinishError> {
+        let firsts = upstream_first(self.program());
+        firsts.iter().try_for_each(|first| self.finish_tasks(first, None, deadline))
     }
 
     /// Waits until the tasks with this first topic have read their inputs to the present ends, advanced to

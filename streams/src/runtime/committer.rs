@@ -27,6 +27,8 @@ pub(crate) struct Committer {
     due: Option<Instant>,
     /// When all offsets were last committed, including unchanged ones.
     refreshed: Option<Instant>,
+    /// When the runtime's threads were started.
+    origin: Option<Instant>,
 }
 
 struct Commit {
@@ -35,8 +37,16 @@ struct Commit {
 }
 
 impl Committer {
-    pub(crate) fn new(pipeline: Arc<Shared>) -> Self {
-        Self { pipeline, under_way: None, due: None, refreshed: None }
+    pub(crate) fn new(pipeline: Arc<Shared>, origin: Option<Instant>) -> Self {
+        Self { pipeline, under_way: None, due: None, refreshed: None, origin }
+    }
+
+    /// When to check again if there is nothing to commit. All idle pipelines of a runtime get the same time,
+    /// so that a thread wakes once for them: waking costs much more than the check.
+    fn next_check(&self, now: Instant) -> Instant {
+        let elapsed = self.origin.map_or(0, |origin| (now - origin).as_nanos());
+        let passed = Duration::from_nanos((elapsed % COMMIT_INTERVAL.as_nanos()) as u64);
+        now + COMMIT_INTERVAL.saturating_sub(passed)
     }
 
     /// The tasks whose committable offset has moved since the last commit. Skips deleted topics, and tasks
@@ -95,8 +105,8 @@ impl Job for Committer {
         }
         let positions = self.moved();
         if positions.is_empty() {
-            self.due = Some(now + COMMIT_INTERVAL);
-            return if is_last { Turn::Done } else { Turn::WaitUntil(now + COMMIT_INTERVAL) };
+            let due = *self.due.insert(self.next_check(now));
+            return if is_last { Turn::Done } else { Turn::WaitUntil(due) };
         }
         let request: Vec<_> = positions.iter().map(|(task, at)| (task.partition(), *at)).collect();
         let ticket = self.pipeline.access().commit(self.pipeline.name(), &request);

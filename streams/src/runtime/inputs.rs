@@ -131,7 +131,7 @@ impl Inputs {
         for (at, topic) in topics.filter(|(_, topic)| is_repartition(topic)) {
             let from = program.written_from(topic).filter(|_| !program.waits_for_itself(topic));
             let read = from.map_or(&[][..], |from| program.read_with(&from));
-            let log = read.first().map(|first| name_of(program.name(), first));
+            let log = read.first().map(|first| name_of(&program.namespace, first));
             let logs =
                 log.and_then(|log| pipeline.access().topic(&log)).map_or(0, |it| it.partitions);
             // A topic may have been created again with fewer partitions, while the old changelogs still

@@ -18,7 +18,8 @@ impl Runtime {
             state_directory: None,
         };
         let queue = Queue::new(config, kept);
-        Self { spawner: Spawner { disk_queue: queue.clone(), queue }, threads: Vec::new() }
+        let spawner = Spawner { disk_queue: queue.clone(), queue, started: None };
+        Self { spawner, threads: Vec::new() }
     }
 
     /// Gives a turn to one of the ready jobs: `pick` gets their number and returns an index. If none is

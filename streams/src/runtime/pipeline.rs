@@ -202,7 +202,7 @@ impl Pipeline {
         // Counts as a job, so that a concurrent stop waits until all tasks were started.
         shared.running.fetch_add(1, Ordering::AcqRel);
         let manager = TaskManager::start(shared.clone(), threads.clone());
-        shared.spawn(Box::new(Committer::new(shared.clone())), threads);
+        shared.spawn(Box::new(Committer::new(shared.clone(), threads.started)), threads);
         if shared.program().topics().iter().any(|topic| shared.program().is_purged(topic)) {
             shared.spawn(Box::new(Purger::new(shared.clone())), threads);
         }
@@ -350,6 +350,16 @@ impl PipelineWatch {
         self.shared.end();
     }
 
+    /// Like [`PipelineWatch::stop`], but does not wait.
+    pub fn begin_stop(&self) {
+        self.shared.begin_end();
+    }
+
+    /// Whether a stop has begun.
+    pub fn is_stopping(&self) -> bool {
+        self.shared.is_ending()
+    }
+
     /// See [`Pipeline::pause`].
     pub fn pause(&self) {
         self.shared.pause();
@@ -368,6 +378,11 @@ impl PipelineWatch {
     /// The pipeline's name.
     pub fn name(&self) -> &str {
         self.shared.name()
+    }
+
+    /// Whether the last clone of the pipeline has been dropped.
+    pub fn is_dropped(&self) -> bool {
+        self.owner.strong_count() == 0
     }
 
     /// The pipeline, unless it has been dropped.

@@ -161,7 +161,7 @@ impl Pipeline {
         request: &StoreRequest,
     ) -> Result<StoreReply, QueryError> {
         let end = Instant::now() + TIMEOUT;
-        let log = TopicPartition::new(name_of(self.name(), &tp.topic), tp.partition);
+        let log = TopicPartition::new(name_of(&self.program().namespace, &tp.topic), tp.partition);
         let forwarded = forwarded(tp, request.clone());
         loop {
             if let Some(reply) = self.ask_here(tp, request.clone(), end) {

@@ -53,6 +53,7 @@ fn add(whole: &mut PipelineStatus, part: PipelineStatus) {
     if urgency(&part.state) > urgency(&whole.state) {
         whole.state = part.state;
     }
+    whole.reason = whole.reason.take().or(part.reason);
     // During an upgrade, nodes have different topologies.
     for node in part.nodes {
         let is_same = |it: &&mut NodeStatus| it.name == node.name && it.operator == node.operator;

@@ -1,7 +1,7 @@
 //! The state that a pipeline shares with its jobs.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::Waker;
 use std::time::{Duration, Instant};
@@ -38,7 +38,8 @@ pub(crate) struct Shared {
     /// How often the node's topics have changed.
     changes: AtomicU64,
     activity: Mutex<Activity>,
-    is_ending: AtomicBool,
+    /// When it was asked to stop.
+    ending_since: OnceLock<Instant>,
     is_killed: AtomicBool,
     /// The number of jobs that have not ended.
     pub(crate) running: AtomicUsize,
@@ -103,7 +104,7 @@ impl Shared {
             wakers: Mutex::default(),
             changes: AtomicU64::new(0),
             activity: Mutex::default(),
-            is_ending: AtomicBool::new(false),
+            ending_since: OnceLock::new(),
             is_killed: AtomicBool::new(false),
         }
     }
@@ -214,7 +215,7 @@ impl Shared {
     }
 
     pub(crate) fn is_ending(&self) -> bool {
-        self.is_ending.load(Ordering::Acquire)
+        self.ending_since.get().is_some()
     }
 
     pub(crate) fn is_killed(&self) -> bool {
@@ -263,10 +264,16 @@ impl Shared {
         }
     }
 
-    pub(crate) fn end(&self) {
-        self.is_ending.store(true, Ordering::Release);
+    /// Makes the tasks read nothing more, and end when they have finished what they have started.
+    /// Returns when that was first asked for.
+    pub(crate) fn begin_end(&self) -> Instant {
+        let since = *self.ending_since.get_or_init(Instant::now);
         self.wake();
-        let deadline = Instant::now() + STOP_WAIT;
+        since
+    }
+
+    pub(crate) fn end(&self) {
+        let deadline = self.begin_end() + STOP_WAIT;
         let mut state = self.state.lock();
         while self.running.load(Ordering::Acquire) > 0 {
             if self.stopped.wait_until(&mut state, deadline).timed_out() {

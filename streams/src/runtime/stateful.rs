@@ -127,7 +127,7 @@ impl StatefulExecutor {
     ) -> Option<Self> {
         let inputs = Inputs::new(inputs, pipeline.program());
         let source = &inputs.first().tp;
-        let topic = changelog::name_of(pipeline.name(), &source.topic);
+        let topic = changelog::name_of(&pipeline.program().namespace, &source.topic);
         let tp = TopicPartition::new(topic, source.partition);
         let log = pipeline.access().open(&tp)?;
         let task = inputs.task(&pipeline);
@@ -531,7 +531,7 @@ impl StatefulExecutor {
     pub(crate) fn log(&self) -> TopicPartition {
         let source = &self.inputs.first().tp;
         TopicPartition::new(
-            changelog::name_of(self.pipeline.name(), &source.topic),
+            changelog::name_of(&self.pipeline.program().namespace, &source.topic),
             source.partition,
         )
     }

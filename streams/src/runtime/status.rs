@@ -16,13 +16,20 @@ use crate::task::processor::{Meter, ProcessorId};
 const STUCK_MS: u64 = 10_000;
 
 /// What a pipeline has done so far.
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[derive(Clone, Serialize, Deserialize, Debug, Default)]
 pub struct PipelineStatus {
     /// The topology's name.
     pub name: String,
     /// `running`, `paused`, `stopped` if one of its tasks has stopped, `stuck` if one has worked on its last
-    /// read for more than ten seconds, or `waiting` if one has [waited](TaskInfo::waits) for that long.
+    /// read for more than ten seconds, or `waiting` if one has [waited](TaskInfo::waits) for that long. A
+    /// SQL pipeline that has no tasks is `starting`, `switching`, `dropping`, or `stopped` with a reason.
     pub state: String,
+    /// Why a SQL pipeline has stopped or waits as a whole. It never quotes a record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// The statement of a SQL pipeline, if the caller may see it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub statement: Option<StatementInfo>,
     /// Its nodes, in the order in which they were defined.
     pub nodes: Vec<NodeStatus>,
     /// The topics that it has written to on this node since it was started.
@@ -44,6 +51,18 @@ pub struct PipelineStatus {
     /// restart, it continues at theirs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub group_taken: bool,
+}
+
+/// The statement that defines a SQL pipeline.
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub struct StatementInfo {
+    /// `CREATE PIPELINE …`, as it was written.
+    pub text: String,
+    /// The principal with whose rights it runs, such as `User:ada`.
+    pub owner: String,
+    /// The name of the pipeline that rebuilds this one, while one does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rebuild: Option<String>,
 }
 
 /// The counters of a node.
@@ -175,7 +194,7 @@ impl Missing {
 }
 
 /// Quantiles of a measurement.
-#[derive(Clone, Copy, Serialize, Deserialize, Debug)]
+#[derive(Clone, Copy, Serialize, Deserialize, Debug, Default)]
 pub struct Quantiles {
     /// The number of measured values.
     pub count: u64,
@@ -191,6 +210,10 @@ pub struct Quantiles {
 
 impl Quantiles {
     fn of(histogram: &Histogram<u64>) -> Self {
+        // Each quantile would search all buckets.
+        if histogram.is_empty() {
+            return Self::default();
+        }
         Self {
             count: histogram.len(),
             p50: histogram.value_at_quantile(0.5),
@@ -202,6 +225,11 @@ impl Quantiles {
 }
 
 impl PipelineStatus {
+    /// Whether the sum of its tasks' lags is only a lower bound.
+    pub fn is_lag_unknown(&self) -> bool {
+        self.tasks.is_empty() || self.tasks.iter().any(|task| task.is_lag_unknown)
+    }
+
     pub(crate) fn of(shared: &Shared, now: Instant) -> Self {
         let info = |task: &TaskStatus| TaskInfo::of(task, shared.access().as_ref(), now);
         let mut tasks: Vec<_> = shared.tasks().iter().map(|task| info(task)).collect();
@@ -246,6 +274,8 @@ impl PipelineStatus {
                 () => "running",
             }
             .to_owned(),
+            reason: None,
+            statement: None,
             nodes: nodes.collect(),
             outputs: state.outputs.iter().map(ToString::to_string).collect(),
             named_outputs: state.named_outputs.iter().map(ToString::to_string).collect(),

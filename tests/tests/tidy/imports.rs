@@ -25,6 +25,7 @@ const NODE_LAYERS: &[&str] = &[
     "pipelines",
     "access",
     "stream_port",
+    "statements",
     "background",
 ];
 

@@ -13,7 +13,7 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::Timestamp;
 use vltava_streams::{PARTIAL_HEADER, PipelineStatus};
 
-use super::{TIMEOUT, change_state, read};
+use super::{TIMEOUT, change_state, headline, read};
 use crate::admin::{get, percent_encoded, post};
 use crate::group::reset::{
     OffsetJson, ReadFrom, Reset, TargetArgs, as_json, execute, plan_all, table,
@@ -87,6 +87,10 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
         return remove(&name, &admin, &mut connected, client.json).await;
     }
     let status: PipelineStatus = read(&admin, &known)?;
+    if status.nodes.is_empty() {
+        let reason = format!("{}. Only a pipeline that has tasks can be reset", headline(&status));
+        return Err(CommandError::Failed(reason));
+    }
     let sources = sources(&status);
     let outputs = match &drop_outputs {
         Some(named) => outputs(&mut connected, &status, named).await?,

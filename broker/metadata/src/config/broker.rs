@@ -445,6 +445,9 @@ config_table! {
     sasl_enabled_mechanisms: Vec<String> =
         key("sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512,PLAIN")
             .bound(Bound::Each(MECHANISMS));
+    /// A directory with the secrets that SQL statements name, one file each: the address of a database, or
+    /// keys for sealed fields. Every node needs the same files. Not a key of Kafka's.
+    secrets_dir: Option<String> = unset("secrets.dir");
     /// The replicas that must be in sync to change the state of a share group.
     _: i16 = key("share.coordinator.state.topic.min.isr", "2").at_least(1).no_effect(WITH_OFFSETS);
     /// Replicas of the topic with the state of share groups.

@@ -42,7 +42,7 @@ mod tests {
     use crate::config::broker::{BROKER_KEYS, BrokerConfig};
     use crate::config::key::ConfigKey;
     use crate::config::resource::ResourceKind;
-    use crate::config::topic::{PLACEMENT_FOLLOWS, TOPIC_KEYS, TopicConfig, topic_key};
+    use crate::config::topic::{PLACEMENT_FOLLOWS, ROWS, TOPIC_KEYS, TopicConfig, topic_key};
 
     fn has_field(key: &ConfigKey, fields: &[&str]) -> bool {
         fields.contains(&&*key.name.replace('.', "_"))
@@ -51,8 +51,8 @@ mod tests {
     #[test]
     fn key_without_a_field_is_marked_or_inherited() {
         for key in TOPIC_KEYS.iter().filter(|key| !has_field(key, TopicConfig::FIELDS)) {
-            // The controller reads it from the metadata.
-            let is_used = key.name == PLACEMENT_FOLLOWS;
+            // These are read from the metadata.
+            let is_used = [PLACEMENT_FOLLOWS, ROWS].contains(&key.name);
             assert!(is_used || key.no_effect.is_some(), "{} is neither used nor marked", key.name);
         }
         let resources = [ResourceKind::Group, ResourceKind::ClientMetrics];

@@ -1,9 +1,9 @@
 //! A topic's configuration: the table of its keys, and the effective values.
 //!
-//! Names, types, defaults and bounds are those of Kafka 4.4 (`TopicConfig`, `LogConfig`). Only `durability`
-//! and `placement.follows` are our own. The metadata contains the values that were set for a topic, as text.
-//! After each change, the effective values are computed once and passed on as the plain fields of a
-//! [`TopicConfig`].
+//! Names, types, defaults and bounds are those of Kafka 4.4 (`TopicConfig`, `LogConfig`). Only `durability`,
+//! `placement.follows` and `vltava.rows` are our own. The metadata contains the values that were set for a
+//! topic, as text. After each change, the effective values are computed once and passed on as the plain
+//! fields of a [`TopicConfig`].
 
 use vltava_protocol::record::batch::TimestampType;
 use vltava_protocol::record::compression::{Codec, INFLATED_BYTES_MAX};
@@ -20,6 +20,9 @@ use super::value::{CleanupPolicy, CompressionType};
 pub const DEAD_LETTERS_ENABLED: &str = "errors.deadletterqueue.group.enable";
 /// The topic on whose nodes a topic keeps its partitions.
 pub const PLACEMENT_FOLLOWS: &str = "placement.follows";
+/// What the records of a topic mean to SQL. Its only value is [`ROWS_TABLE`].
+pub const ROWS: &str = "vltava.rows";
+pub const ROWS_TABLE: &str = "table";
 
 const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 
@@ -191,6 +194,9 @@ config_table! {
     _: bool = key("unclean.leader.election.enable", "false")
         .synonyms(&[same("unclean.leader.election.enable")])
         .no_effect(VOTES);
+    /// `table` if each record replaces the previous one with its key. SQL then reads the topic only as
+    /// `TABLE(topic)` or `CHANGES(topic)`. A pipeline sets it when it creates its table. Not a key of Kafka's.
+    _: Option<String> = unset(ROWS).bound(Bound::OneOf(&[ROWS_TABLE]));
 }
 
 impl TopicConfig {

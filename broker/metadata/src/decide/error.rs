@@ -169,6 +169,9 @@ pub enum ControlError {
     /// A user or a rule cannot be changed like this.
     #[error("{1}")]
     User(ErrorCode, String),
+    /// A statement cannot be created, changed or dropped.
+    #[error("{0}")]
+    Statement(super::statements::Refusal),
     /// The caller has no right to this change.
     #[error("not authorized to make this change")]
     Denied(ErrorCode),
@@ -241,6 +244,7 @@ impl ControlError {
             | Self::HasReplicas { .. }
             | Self::MetadataBehind(_)
             | Self::LinkDown(_)
+            | Self::Statement(_)
             | Self::Request(_) => ErrorCode::InvalidRequest,
             Self::Partitions(_) | Self::HasPartitions(_) | Self::Fewer { .. } => {
                 ErrorCode::InvalidPartitions

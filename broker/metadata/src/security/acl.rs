@@ -15,6 +15,8 @@ use super::{Caller, Operation, Principal};
 pub const CLUSTER_NAME: &str = "kafka-cluster";
 /// Matches every name in a literal pattern, every principal after `User:`, and every host.
 pub const WILDCARD: &str = "*";
+/// What comes before the name of a secret in a rule: see [`AclRules::allows_secret`].
+pub const SECRET_PREFIX: &str = "secret:";
 /// The prefix of all principals in rules.
 const USER: &str = "User:";
 /// The name of a client that has not logged in.
@@ -354,6 +356,48 @@ impl AclRules {
             }
         }
         verdict
+    }
+
+    /// Like [`AclRules::decide`], for all names that start with `prefix`: one allow must cover them all, and
+    /// no deny any of them.
+    pub fn decide_prefix(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        resource: ResourceType,
+        prefix: &str,
+    ) -> Verdict<'_> {
+        let kinds = [PatternType::Literal, PatternType::Prefixed];
+        let patterns = kinds.into_iter().filter_map(|pattern| self.patterns(resource, pattern));
+        let mut verdict = Verdict::NoRule;
+        for rule in patterns.flat_map(|patterns| patterns.rules.values().flatten()) {
+            let AclBinding { name, pattern, permission, .. } = &rule.binding;
+            let covers = match pattern {
+                PatternType::Literal => name == WILDCARD,
+                PatternType::Prefixed => prefix.starts_with(name),
+            };
+            if !covers && !name.starts_with(prefix) {
+                continue;
+            }
+            match (rule.is_of(caller) && rule.matches(operation), permission) {
+                (true, Permission::Deny) => return Verdict::Denied(&rule.binding),
+                (true, Permission::Allow) if covers => verdict = Verdict::Allowed(&rule.binding),
+                _ if verdict == Verdict::NoRule => verdict = Verdict::Unmatched,
+                _ => {}
+            }
+        }
+        verdict
+    }
+
+    /// Whether a caller may use a secret: that needs `READ` on the topic `secret:<name>`, which cannot exist.
+    /// Only rules that name [`SECRET_PREFIX`] allow it, so one for all topics does not.
+    pub fn allows_secret(&self, caller: &Caller, secret: &str) -> bool {
+        let name = format!("{SECRET_PREFIX}{secret}");
+        let rules = self.of(ResourceType::Topic, &name);
+        let rules: Vec<_> =
+            rules.filter(|rule| rule.is_of(caller) && rule.matches(Operation::Read)).collect();
+        rules.iter().all(|rule| rule.binding.permission == Permission::Allow)
+            && rules.iter().any(|rule| rule.binding.name.starts_with(SECRET_PREFIX))
     }
 
     /// Whether a caller may perform `operation` on at least one resource of a type. An allow counts unless

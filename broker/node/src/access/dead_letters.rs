@@ -9,7 +9,7 @@ use vltava_metadata::config::resource::{
 };
 use vltava_metadata::config::topic::DEAD_LETTERS_ENABLED;
 use vltava_metadata::decide::{ControlError, NewTopic};
-use vltava_metadata::security::{Caller, Operation, Principal};
+use vltava_metadata::security::{Operation, Principal};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::TopicId;
 
@@ -96,13 +96,9 @@ impl Group<'_> {
         if setting(DEAD_LETTER_TOPIC) != Some(to) {
             return Err(CopyDenied::Changed);
         }
-        let exists = |owner: &Caller| match &owner.principal {
-            Principal::User(name) => image.users.contains_key(&**name) || !self.access.refuses(),
-            Principal::Anonymous | Principal::System(_) => true,
-        };
-        let owner = setting(DEAD_LETTER_OWNER).and_then(Caller::from_setting).filter(exists);
+        let owner = setting(DEAD_LETTER_OWNER).and_then(|it| self.access.acting_as_owner(&image, it));
         Ok(DeadLetterPermit {
-            owner: self.access.acting_as(owner.ok_or(CopyDenied::NoOwner)?),
+            owner: owner.ok_or(CopyDenied::NoOwner)?,
             has_content: setting(DEAD_LETTER_CONTENT) == Some("true"),
         })
     }

@@ -7,6 +7,7 @@ use vltava_metadata::image::{BrokerInfo, TopicImage};
 use vltava_metadata::security::acl::{CLUSTER_NAME, ResourceType, Verdict, WILDCARD, command};
 use vltava_metadata::security::refusals::{self, Report};
 use vltava_metadata::security::{Caller, Operation, Policy, Principal, Resource, TopicKey};
+use vltava_metadata::statements::Statements;
 use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset};
@@ -79,6 +80,31 @@ impl<'a> Metadata<'a> {
         self.policy.is_unlimited(self.caller)
             || self.policy.is_dry_run
             || self.decide(operation, resource)
+    }
+
+    /// Like [`Metadata::may`], for all topics whose names start with `prefix`, also future ones.
+    pub(super) fn may_prefix(&self, operation: Operation, prefix: &str) -> bool {
+        self.policy.is_unlimited(self.caller)
+            || self.policy.is_dry_run
+            || match self.image.acls.decide_prefix(self.caller, operation, ResourceType::Topic, prefix) {
+                Verdict::Allowed(_) => true,
+                Verdict::Denied(_) | Verdict::Unmatched => false,
+                Verdict::NoRule => self.policy.allows_without_acl,
+            }
+    }
+
+    /// Whether the caller's statements may name a secret. A dry run does not allow it: it is for the rules of
+    /// clients that were working before, and a secret leads outside the cluster.
+    pub(crate) fn may_use_secret(&self, secret: &str) -> bool {
+        self.policy.is_unlimited(self.caller) || self.image.acls.allows_secret(self.caller, secret)
+    }
+
+    pub(super) fn caller(&self) -> &Caller {
+        self.caller
+    }
+
+    pub(super) fn statements(&self) -> &Statements {
+        &self.image.statements
     }
 
     fn decide(&self, operation: Operation, resource: Resource<'_>) -> bool {

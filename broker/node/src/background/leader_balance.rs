@@ -2,6 +2,9 @@
 //! them, because a task runs only on the leader of its changelog, or of its source if it has none. A node
 //! with a full disk leads nothing, as long as others have space. The changelog of a task goes to a node that
 //! has restored its state.
+//!
+//! A SQL pipeline counts as running on every node. Nodes start it a moment apart, and its leaders must not
+//! move for that.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,6 +20,8 @@ use crate::peers::messages::{DescribePipeline, PipelineState, TransferLeadership
 
 /// How long a shutdown waits for the other nodes to report on their tasks.
 const SHUTDOWN_DELAY_MAX: Duration = Duration::from_millis(500);
+/// A node that is at most this much of a changelog behind counts as ready.
+const RESTORED_AT_ONCE_BYTES: u64 = 4 << 20;
 
 /// Which pipelines run on which other nodes, as found during one pass.
 #[derive(Default)]
@@ -49,9 +54,11 @@ pub async fn balance(node: &Arc<Node>) {
     if !node.peers.has_space(node.node_id) {
         return yield_all(node).await;
     }
-    let pipelines = node.pipelines.led_topics();
+    let mut pipelines = node.pipelines.led_topics();
     let mut elsewhere = Elsewhere::default();
     find_successors(node, &pipelines, &mut elsewhere).await;
+    let statements = node.follower.image().statements.clone();
+    pipelines.retain(|(name, _)| !statements.contains_key(name));
     give(node, &pipelines, &mut elsewhere).await;
     claim(node, &pipelines, &mut elsewhere).await;
 }
@@ -70,11 +77,19 @@ type Sources = [(String, Vec<TopicName>)];
 /// For each changelog that this node leads, asks the nodes with in-sync replicas whether they have restored
 /// the state of its task.
 async fn find_successors(node: &Node, pipelines: &Sources, elsewhere: &mut Elsewhere) {
+    let image = node.follower.image();
+    let owners = pipelines.iter().flat_map(|(name, topics)| topics.iter().map(move |it| (it, name)));
+    let owners: HashMap<_, _> = owners.collect();
     for partition in node.partitions.all() {
         let topic = &partition.tp().topic;
         let is_led = topic.starts_with(CHANGELOG_PREFIX) && partition.leadership().is_leader;
-        let owner = pipelines.iter().find(|(_, topics)| is_led && topics.contains(topic));
-        let Some((pipeline, _)) = owner else {
+        // There may be thousands of statements, and most have nothing to restore.
+        let is_worth_asking = |name: &&&String| {
+            is_led
+                && (!image.statements.contains_key(**name)
+                    || partition.view().size_bytes() > RESTORED_AT_ONCE_BYTES)
+        };
+        let Some(pipeline) = owners.get(topic).filter(is_worth_asking) else {
             partition.set_successors(None);
             continue;
         };

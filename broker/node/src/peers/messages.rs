@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use vltava_metadata::records::MetadataRecord;
+use vltava_metadata::statements::Fence;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId, TopicPartition};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::MetadataReplica;
@@ -32,6 +33,7 @@ peer_request!(ResumePipeline -> (), SHORT);
 peer_request!(QueryPipeline -> Option<Box<RawValue>>, LONG);
 peer_request!(PipelineOffsets -> Vec<Option<Position>>, LONG);
 peer_request!(CommitPipelineOffsets -> (), LONG);
+peer_request!(StatementRequest -> bool, LONG);
 peer_request!(ReportCompaction -> Vec<bool>, SHORT);
 // These serve interactive requests, and a missing lag does no harm.
 peer_request!(Lags -> Vec<Option<Lag>>, Duration::from_secs(1));
@@ -177,6 +179,25 @@ pub struct PipelineOffsets {
 pub struct CommitPipelineOffsets {
     pub pipeline: String,
     pub positions: Vec<(TopicIdPartition, Position)>,
+    /// For a SQL pipeline: the commit is ignored if its statement has changed.
+    #[serde(default)]
+    pub statement: Option<Fence>,
+}
+
+/// A question or a step in the life of a SQL statement. With a fence, the receiver first follows the metadata
+/// that far.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum StatementRequest {
+    /// Whether the receiver's program has a pipeline with this name.
+    HasPipeline(String),
+    /// Whether the receiver has started the statement, or has failed to.
+    HasSettled(Fence),
+    /// Whether the receiver may still write to the statement's table.
+    IsWriting(Fence),
+    /// Whether a group that the receiver coordinates has members or offsets.
+    IsGroupUsed(String),
+    /// Deletes the statement's group, which the receiver coordinates. The response says whether it did.
+    DeleteGroup(Fence),
 }
 
 /// Requests the lag of these positions: a partition and the next offset to read. `None` where the node

@@ -71,6 +71,7 @@ pub enum PeerApi {
     ConsolePipelines = 32,
     ConsoleOutputs = 33,
     PipelineRequest = 34,
+    StatementRequest = 35,
 }
 
 /// A request to another node. Defined by the module that needs the response.

@@ -27,7 +27,7 @@ pub struct FindOffset {
 peer_request!(FindOffset -> Offset, Duration::from_secs(5));
 
 /// Sends a [`FindOffset`] to the leader of a partition.
-pub(super) async fn find(
+pub(crate) async fn find(
     node: Arc<Node>,
     tp: TopicPartition,
     time: Option<Timestamp>,

@@ -2,6 +2,7 @@
 //! another node coordinates that group, requests are sent there.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use vltava_coordinator::group::ids::Text;
 use vltava_coordinator::group::kind::Kind;
@@ -13,6 +14,7 @@ use vltava_coordinator::group::response::FetchedOffset;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::image::OFFSETS_TOPIC;
 use vltava_metadata::security::Operation;
+use vltava_metadata::statements::Fence;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset};
 use vltava_streams::log_access::{Position, TopicIdPartition};
@@ -22,9 +24,12 @@ use crate::Node;
 use crate::access::Access;
 use crate::peers::messages::{CommitPipelineOffsets, PipelineOffsets};
 
+/// How long a request about a statement waits for metadata that its sender has.
+const METADATA_WAIT: Duration = Duration::from_secs(3);
+
 /// Returns the committed offsets of a pipeline, in the order of `partitions`. With `by_others`, omits those
 /// that the pipeline has committed itself, and those of consumers.
-pub(super) async fn committed(
+pub(crate) async fn committed(
     node: Arc<Node>,
     pipeline: String,
     partitions: Vec<TopicIdPartition>,
@@ -37,21 +42,22 @@ pub(super) async fn committed(
     node.peers.handle_or_forward(&PIPELINES, coordinator, request, handle).await
 }
 
-/// Commits offsets of a pipeline.
-pub(super) async fn commit(
+/// Commits offsets of a pipeline. Those of a statement that has changed are ignored.
+pub(crate) async fn commit(
     node: Arc<Node>,
     pipeline: String,
     positions: Vec<(TopicIdPartition, Position)>,
+    statement: Option<Fence>,
 ) -> Result<(), ErrorCode> {
     let access = access(node.clone());
     let coordinator = coordinator_of(&access, &pipeline).await?;
-    let request = CommitPipelineOffsets { pipeline, positions };
+    let request = CommitPipelineOffsets { pipeline, positions, statement };
     let handle = |request| commit_here(&access, request);
     node.peers.handle_or_forward(&PIPELINES, coordinator, request, handle).await
 }
 
 /// Returns the coordinator of a pipeline's group. Creates the offsets topic if it does not exist yet.
-async fn coordinator_of(access: &Access, pipeline: &str) -> Result<NodeId, ErrorCode> {
+pub(crate) async fn coordinator_of(access: &Access, pipeline: &str) -> Result<NodeId, ErrorCode> {
     access.ensure_coordinators_topic(OFFSETS_TOPIC).await.map_err(|error| error.code())?;
     let (coordinator, _) = access.group(Operation::Describe, pipeline)?.coordinator()?;
     Ok(coordinator)
@@ -85,7 +91,7 @@ pub async fn committed_here(
 }
 
 /// Whether consumers of either protocol are members of a pipeline's group.
-async fn has_members(access: &Access, pipeline: &str) -> Result<bool, ErrorCode> {
+pub(crate) async fn has_members(access: &Access, pipeline: &str) -> Result<bool, ErrorCode> {
     let classic = GroupRequest::Describe { knows_group_id_not_found: true };
     for request in [classic, GroupRequest::DescribeModern(Kind::Consumer)] {
         let response = access.group(Operation::Describe, pipeline)?.submit(request)?;
@@ -103,8 +109,14 @@ async fn has_members(access: &Access, pipeline: &str) -> Result<bool, ErrorCode>
 /// Commits offsets of a pipeline whose group this node coordinates.
 pub async fn commit_here(
     access: &Access,
-    CommitPipelineOffsets { pipeline, positions }: CommitPipelineOffsets,
+    CommitPipelineOffsets { pipeline, positions, statement }: CommitPipelineOffsets,
 ) -> Result<(), ErrorCode> {
+    if let Some(fence) = statement
+        && !is_current(access, &fence).await?
+    {
+        // Not an error: the pipeline is stopping, and would wait for this commit.
+        return Ok(());
+    }
     let topics = positions.iter().map(|(partition, Position { offset, leader_epoch })| {
         let (offset, leader_epoch, metadata) = (*offset, *leader_epoch, Text::from(OF_PIPELINE));
         // A pipeline counts the records that it misses itself.
@@ -133,13 +145,21 @@ pub async fn commit_here(
     }
 }
 
+/// Whether a statement is still in this state. Waits until this node has followed the metadata that far.
+pub(crate) async fn is_current(access: &Access, fence: &Fence) -> Result<bool, ErrorCode> {
+    let follower = &access.node().follower;
+    let reached = tokio::time::timeout(METADATA_WAIT, follower.reached(fence.revision.next())).await;
+    reached.ok().and_then(Result::ok).ok_or(ErrorCode::RequestTimedOut)?;
+    Ok(fence.statement(&follower.image().statements).is_some())
+}
+
 fn by_topic<T>(partition: &TopicIdPartition, value: T) -> ByTopic<T> {
     let TopicIdPartition { topic_id, tp } = partition;
     let partitions = vec![(tp.partition, value)];
     ByTopic { name: tp.topic.clone(), topic_id: *topic_id, partitions }
 }
 
-fn failure(response: &GroupResponse) -> ErrorCode {
+pub(crate) fn failure(response: &GroupResponse) -> ErrorCode {
     match response {
         GroupResponse::Failed(code) => *code,
         _ => ErrorCode::UnknownServerError,

@@ -10,7 +10,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use vltava_node::Node;
 use vltava_node::pipelines::Pipelines;
-use vltava_streams::{Pipeline, PipelineStatus, WaitReason};
+use vltava_streams::{PipelineStatus, WaitReason};
 
 /// Registers the metrics of pipelines.
 pub(super) fn register(node: &Node) {
@@ -51,8 +51,9 @@ const PIPELINE_METRICS: &[PipelineMetric] = &[
     ("pipeline_remote_inputs", "Partitions that tasks read from other nodes", |p| {
         p.tasks.iter().filter(|task| task.remote).count() as f64
     }),
-    ("pipeline_tasks_stopped", "Tasks that have stopped", |p| {
-        p.tasks.iter().filter(|task| task.stopped.is_some()).count() as f64
+    ("pipeline_tasks_stopped", "Tasks that have stopped; at least 1 if a SQL pipeline cannot run", |p| {
+        let tasks = p.tasks.iter().filter(|task| task.stopped.is_some()).count();
+        tasks.max(usize::from(p.state == "stopped")) as f64
     }),
     (
         "pipeline_latency_p50_seconds",
@@ -82,7 +83,7 @@ fn seconds(micros: u64, count: u64) -> f64 {
 
 /// An unknown lag is never 0. A lower bound is kept, so that an alert on it stays open.
 fn known_lag(pipeline: &PipelineStatus, lag: f64) -> f64 {
-    if lag > 0.0 || !pipeline.tasks.iter().any(|task| task.is_lag_unknown) { lag } else { f64::NAN }
+    if lag > 0.0 || !pipeline.is_lag_unknown() { lag } else { f64::NAN }
 }
 
 fn encode_waits(encoder: &mut DescriptorEncoder<'_>, pipelines: &[PipelineStatus]) -> fmt::Result {
@@ -102,7 +103,7 @@ fn encode_waits(encoder: &mut DescriptorEncoder<'_>, pipelines: &[PipelineStatus
 
 impl Collector for PipelineMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let pipelines: Vec<_> = self.0.all().iter().map(Pipeline::status).collect();
+        let pipelines = self.0.statuses(None);
         for (name, help, value) in NODE_METRICS {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
             for pipeline in &pipelines {

@@ -15,13 +15,12 @@ use tokio::task::JoinError;
 use tokio::time::timeout;
 use vltava_metadata::decide::{ControlError, TopicRef};
 use vltava_metadata::security::{Operation, Resource};
+use vltava_metadata::statements::{base_name, namespace_of};
 use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::peers::messages::{DescribePipeline, PipelineState};
 use vltava_node::tasks::spawn_blocking;
-use vltava_protocol::ids::{
-    CHANGELOG_PREFIX, NodeId, Offset, REPARTITION_PREFIX, Timestamp, TopicPartition,
-};
+use vltava_protocol::ids::{NodeId, Offset, Timestamp, TopicPartition};
 use vltava_streams::{FinishError, Kept, Pipeline, PipelineStatus, QueryError, RunError};
 
 use self::forward::anywhere;
@@ -250,6 +249,39 @@ async fn execute(node: &Node, access: Access, pipeline: Pipeline, action: Action
     }
 }
 
+/// Executes an action for a SQL pipeline that has no tasks on any node.
+async fn execute_without_tasks(node: &Node, access: Access, name: &str, action: Action) -> Response {
+    let status = || {
+        let mut status = node.pipelines.statuses(Some(name)).pop()?;
+        hide_in_status(&mut status, &access);
+        Some(status)
+    };
+    let done = match action {
+        Action::Pause => access.pause_pipeline(name).await,
+        Action::Resume => access.resume_pipeline(name).await,
+        _ => {
+            let Some(PipelineStatus { state, reason, .. }) = status() else {
+                return no_pipeline(name, &[]);
+            };
+            let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+            return failed(StatusCode::CONFLICT, &format!("{name} is {state}{reason}"));
+        }
+    };
+    if let Err(error) = done {
+        return failed(StatusCode::CONFLICT, &error.to_string());
+    }
+    await_start(node, name).await;
+    status().map_or_else(|| no_pipeline(name, &[]), |status| Json(status).into_response())
+}
+
+/// Waits while this node is starting a SQL pipeline, at most for [`CHANGE_WAIT`].
+async fn await_start(node: &Node, name: &str) {
+    let fence = node.follower.image().statements.get(name).map(|it| it.fence(name));
+    if let Some(fence) = fence {
+        let _ = timeout(CHANGE_WAIT, until(|| node.pipelines.has_settled(&fence))).await;
+    }
+}
+
 fn draw(pipeline: &Pipeline, access: &Access, format: Format) -> Response {
     let mut topics = pipeline.status().nodes.into_iter().filter_map(|node| node.topic);
     if !topics.all(|topic| sees_pipeline_topic(&topic, &access.metadata())) {
@@ -267,6 +299,9 @@ fn draw(pipeline: &Pipeline, access: &Access, format: Format) -> Response {
 /// The right that the caller lacks to see a pipeline's state, which is made from its input records.
 fn missing_input(pipeline: &Pipeline, access: &Access) -> Option<String> {
     let (status, metadata) = (pipeline.status(), access.metadata());
+    if let Some(right) = metadata.missing_secret_of(pipeline.name()) {
+        return Some(format!("not authorized: this needs the right {right}"));
+    }
     let is_denied =
         |topic: &&str| metadata.check(Operation::Read, Resource::Topic((*topic).into())).is_err();
     let topic = sources(&status).find(is_denied)?;
@@ -462,7 +497,8 @@ fn query_failed(error: &QueryError) -> Response {
 /// rejected or no longer exists.
 async fn remove(node: &Node, name: &str, unanswered: &[i32]) -> Response {
     let image = node.follower.image();
-    let is_own = |topic: &&str| owner_of(topic) == Some(name);
+    // The topics of a rebuild have outlived its name: its pipeline has taken them over.
+    let is_own = |topic: &&str| namespace_of(topic) == Some(name) && base_name(name) == name;
     let topics: Vec<_> =
         image.topics().map(|topic| &*topic.name).filter(is_own).map(ToOwned::to_owned).collect();
     if topics.is_empty() {
@@ -474,14 +510,6 @@ async fn remove(node: &Node, name: &str, unanswered: &[i32]) -> Response {
         Some(error) => failed(StatusCode::CONFLICT, &error.to_string()),
         None => Json(json!({ "deleted": topics })).into_response(),
     }
-}
-
-/// The pipeline to which an internal topic belongs. The name of a pipeline has no dot; the rest of the
-/// topic's name may have some.
-fn owner_of(topic: &str) -> Option<&str> {
-    let prefixes = [CHANGELOG_PREFIX, REPARTITION_PREFIX];
-    let rest = prefixes.into_iter().find_map(|prefix| topic.strip_prefix(prefix))?;
-    Some(rest.split_once('.')?.0)
 }
 
 fn no_pipeline(name: &str, unanswered: &[i32]) -> Response {

@@ -36,12 +36,24 @@ pub(super) fn stats(
     window: &Window,
     sizes: &HashMap<TopicName, u64>,
 ) -> Vec<PipelineStats> {
+    let statements = node.follower.image().statements.clone();
     let with_state = |status: PipelineStatus| {
+        let statement = statements.get(&status.name);
+        let namespace = statement.map_or(&status.name, |statement| &statement.namespace);
         // There is one changelog for each source topic.
         let sources = distinct(status.tasks.iter().map(|task| task.topic.clone()).collect());
-        let logs = sources.iter().map(|it| format!("{CHANGELOG_PREFIX}{}.{it}", status.name));
+        let logs = sources.iter().map(|it| format!("{CHANGELOG_PREFIX}{namespace}.{it}"));
         let state_bytes = logs.filter_map(|log| sizes.get(&*log)).sum();
-        PipelineStats { state_bytes, ..of_one(node, status, window) }
+        let reason = status.reason.clone().filter(|_| status.state == "stopped");
+        let mut stats = PipelineStats { state_bytes, ..of_one(node, status, window) };
+        if let Some(statement) = statement.filter(|_| stats.nodes.is_empty()) {
+            stats.reads = statement.uses.reads.keys().cloned().collect();
+            stats.writes = statement.uses.writes.iter().cloned().collect();
+        }
+        if reason.is_some() {
+            (stats.stopped, stats.needs_decision, stats.cannot_start) = (reason, false, true);
+        }
+        stats
     };
     statuses.into_iter().map(with_state).collect()
 }
@@ -87,7 +99,8 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
         nodes.iter().filter(|node| node.input.is_none() && node.operator != "dead_letters");
     let inputs = inputs.filter(|node| node.topic.as_ref().is_some_and(|topic| is_data(&topic)));
     PipelineStats {
-        is_lag_unknown: tasks.iter().any(|task| task.is_lag_unknown),
+        is_lag_unknown: status.is_lag_unknown(),
+        cannot_start: false,
         waits: waits(tasks),
         other_leaders: distinct(
             tasks.iter().filter(|it| it.standby).filter_map(|it| it.node).collect(),
@@ -120,6 +133,9 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
             "stopped" => PipelineState::Stopped,
             "stuck" => PipelineState::Stuck,
             "waiting" => PipelineState::Waiting,
+            "starting" => PipelineState::Starting,
+            "switching" => PipelineState::Switching,
+            "dropping" => PipelineState::Dropping,
             _ => PipelineState::Other,
         },
     }

@@ -10,7 +10,7 @@ use vltava_findings::stats::NodeStats;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
 use vltava_node::peer_request;
 use vltava_protocol::error_code::ErrorCode;
-use vltava_streams::{Pipeline, PipelineReport, PipelineStatus};
+use vltava_streams::{PipelineReport, PipelineStatus};
 
 use super::history::HistoryPart;
 use super::topics::{self, TopicPart, TopicRow};
@@ -145,12 +145,9 @@ impl ClusterQuery for History {
 impl ClusterQuery for Pipelines {
     fn run(&self, collector: &Collector, _: &Cancellation) -> Vec<(i32, PipelineStatus)> {
         let sees_all = collector.access.metadata().may(Operation::Describe, Resource::Cluster);
-        let is_wanted = |pipeline: &&Pipeline| {
-            self.name.as_deref().is_none_or(|name| name == pipeline.name())
-                && (sees_all || collector.may_describe_group(pipeline.name()))
-        };
-        let (all, node) = (collector.shared.node.pipelines.all(), collector.access.node_id().0);
-        all.iter().filter(is_wanted).map(|pipeline| (node, pipeline.status())).collect()
+        let mut all = collector.shared.node.pipelines.statuses(self.name.as_deref());
+        all.retain(|status| sees_all || collector.may_describe_group(&status.name));
+        all.into_iter().map(|status| (collector.access.node_id().0, status)).collect()
     }
 }
 

@@ -82,8 +82,7 @@ impl Sampler {
         for partition in &partitions {
             survey.visit(partition);
         }
-        let running = node.pipelines.all();
-        let statuses: Vec<_> = running.iter().map(vltava_streams::Pipeline::status).collect();
+        let statuses = node.pipelines.statuses(None);
         let mut groups = groups::most_behind(node);
         let clients = node.metrics.clients.known();
         state.samples.push(Sample {
@@ -108,7 +107,7 @@ impl Sampler {
             let stats = groups::stats(&self.node, group, lag_ms, &state.intervals, &window);
             let uncommitted = state.first_commits.missing(&group.id);
             // Pipelines commit their offsets as groups do.
-            let is_pipeline = statuses.iter().any(|status| status.name == stats.name);
+            let is_pipeline = statuses.binary_search_by(|it| it.name.cmp(&stats.name)).is_ok();
             let kind = if is_pipeline { GroupKind::Pipeline } else { stats.kind };
             groups::with_short_client_ids(GroupStats { kind, uncommitted, ..stats })
         };

@@ -5,16 +5,18 @@
 //! | the name of a group, pipeline, topic or transactional id | to describe it, or the cluster |
 //! | the retention of a topic | to describe its configuration; in findings, the cluster is enough |
 //! | nodes, disks and clients | to describe the cluster |
-//! | whatever may quote a record | to read its topic |
+//! | whatever may quote a record | to read its topic, and to use the secrets of its pipeline |
+//! | a statement, and why it has stopped | see [`Metadata::visible_statement`] |
 
 use vltava_findings::group_report::GroupReport;
 use vltava_findings::rules::{About, Rule};
 use vltava_findings::stats::{DiskStats, GroupStats, NodeStats, PipelineStats};
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::{Operation, Resource};
+use vltava_metadata::statements::{base_name, namespace_of};
 use vltava_node::access::{Access, Metadata};
-use vltava_protocol::ids::{CHANGELOG_PREFIX, REPARTITION_PREFIX};
-use vltava_streams::PipelineStatus;
+use vltava_protocol::ids::CHANGELOG_PREFIX;
+use vltava_streams::{PipelineStatus, StatementInfo};
 
 use super::history::{Event, EventKind};
 use super::topics::TopicRow;
@@ -24,6 +26,7 @@ pub(crate) const RECORDS_HIDDEN: &str = "Records are hidden, because other machi
     and nobody has to log in. Set authorizer.class.name, use an admin listener on 127.0.0.1 through ssh -L \
     or kubectl port-forward, or set console.records.public=true.";
 const STOP_REASON_HIDDEN: &str = "its reason may quote a record: see the log of the node";
+const STATEMENT_HIDDEN: &str = "its reason may name a topic that you may not describe";
 const WAIT_HIDDEN: &str = "the cause is in a topic that you may not describe";
 /// Replaces the name of a topic. It is not a valid name, so no command can act on it.
 const TOPIC_HIDDEN: &str = "(hidden)";
@@ -48,7 +51,7 @@ pub(crate) fn hide_records(stats: &mut NodeStats, may_read: impl Fn(&str) -> boo
         if !pipeline.dead_letter_topic.as_deref().is_some_and(&may_read) {
             pipeline.reasons.clear();
         }
-        if !pipeline.reads.iter().all(|topic| may_read(topic)) {
+        if !pipeline.cannot_start && !pipeline.reads.iter().all(|topic| may_read(topic)) {
             hide_stop_reason(&mut pipeline.stopped);
         }
     }
@@ -64,6 +67,13 @@ fn hide_stop_reason(stopped: &mut Option<String>) {
 /// Removes the names that the caller may not see.
 pub(crate) fn hide_names(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     let sees = |resource: Resource<'_>| metadata.may(Operation::Describe, resource);
+    for pipeline in &mut stats.pipelines {
+        if pipeline.cannot_start && metadata.visible_statement(&pipeline.name).is_none() {
+            pipeline.stopped = Some(STATEMENT_HIDDEN.to_owned());
+        } else if !pipeline.cannot_start && metadata.missing_secret_of(&pipeline.name).is_some() {
+            hide_stop_reason(&mut pipeline.stopped);
+        }
+    }
     if sees(Resource::Cluster) {
         return;
     }
@@ -129,16 +139,24 @@ pub(crate) fn sources(status: &PipelineStatus) -> impl Iterator<Item = &str> {
         status.nodes.iter().filter(|node| node.input.is_none() && node.operator != "dead_letters");
     let topics = topics.filter_map(|node| node.topic.as_deref());
     let topics = topics.chain(status.tasks.iter().map(|task| task.topic.as_str()));
-    let own = format!("{REPARTITION_PREFIX}{}.", status.name);
-    topics.filter(move |topic| !topic.starts_with(own.as_str()))
+    topics.filter(|topic| namespace_of(topic).map(base_name) != Some(base_name(&status.name)))
 }
 
-/// Removes what the caller may not see from the status of a pipeline.
+/// Removes what the caller may not see from the status of a pipeline, and adds the statement if it may.
 pub(crate) fn hide_in_status(status: &mut PipelineStatus, access: &Access) {
     let metadata = access.metadata();
     let may_read = |topic: &str| metadata.may(Operation::Read, Resource::Topic(topic.into()));
-    if !(shows_records(access) && sources(status).all(may_read)) {
+    let may_open = metadata.missing_secret_of(&status.name).is_none();
+    if !(shows_records(access) && may_open && sources(status).all(may_read)) {
         status.tasks.iter_mut().for_each(|task| hide_stop_reason(&mut task.stopped));
+    }
+    status.statement = metadata.visible_statement(&status.name).map(|statement| StatementInfo {
+        text: statement.text.clone(),
+        owner: statement.owner_name().to_owned(),
+        rebuild: metadata.rebuild_of(&status.name).cloned(),
+    });
+    if let Some(reason) = status.reason.as_mut().filter(|_| status.statement.is_none()) {
+        STATEMENT_HIDDEN.clone_into(reason);
     }
     hide_pipeline_topics(status, &metadata);
 }

@@ -28,7 +28,7 @@ impl Pipeline {
     /// call it on an async worker.
     pub fn reset(&self) -> Result<(), RunError> {
         let (program, access) = (self.program(), self.access());
-        let own = |prefix| access.topics(&format!("{prefix}{}.", program.name()));
+        let own = |prefix| access.topics(&format!("{prefix}{}.", program.namespace));
         delete(access, [CHANGELOG_PREFIX, REPARTITION_PREFIX].into_iter().flat_map(own).collect())?;
         source_partitions(program, access)?;
         create_changelogs(program, access)

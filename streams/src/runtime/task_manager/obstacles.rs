@@ -12,7 +12,7 @@ use crate::topology::Program;
 /// A changelog of this pipeline that this version of the program does not use.
 pub(crate) fn other_changelog(program: &Program, access: &dyn LogAccess) -> Option<TopicName> {
     let own: Vec<_> = program.first_topics().iter().map(|it| program.changelog_of(it)).collect();
-    let all = access.topics(&format!("{CHANGELOG_PREFIX}{}.", program.name()));
+    let all = access.topics(&format!("{CHANGELOG_PREFIX}{}.", program.namespace));
     all.into_iter().filter(|log| !own.contains(log)).min()
 }
 
@@ -31,7 +31,7 @@ pub(super) fn of_changelog(
     };
     if access.topic(&log).is_some() {
         let mut others = program.read_with(first)[1..].iter();
-        let other = others.find(|topic| access.topic(&name_of(name, topic)).is_some())?;
+        let other = others.find(|topic| access.topic(&name_of(&program.namespace, topic)).is_some())?;
         return Some(format!(
             "{first} and {other} are joined or merged, but have separate changelogs from another version: {}",
             choice()

@@ -13,7 +13,7 @@ use vltava_node::access::Access;
 use vltava_node::peers::hello::Purpose;
 use vltava_node::peers::request::{PeerApi, PeerRequest};
 
-use super::{Action, describe_elsewhere, execute, failed, no_pipeline, remove};
+use super::{Action, await_start, describe_elsewhere, execute, execute_without_tasks, failed, no_pipeline, remove};
 use crate::admin::guard::missing_right;
 
 /// How long the other node may take. `finish` waits for eight seconds, and then five for one more task.
@@ -87,12 +87,16 @@ pub(super) async fn anywhere(
     name: String,
     action: Action,
 ) -> Response {
+    await_start(node, &name).await;
     if let Some(pipeline) = node.pipelines.get(&name) {
         return execute(node, access, pipeline, action).await;
     }
     let others = describe_elsewhere(node, &name).await;
     let has_it = others.iter().find(|(_, state)| state.as_ref().is_some_and(|it| it.is_known));
     let Some(&(other, _)) = has_it else {
+        if node.follower.image().statements.contains_key(&name) {
+            return execute_without_tasks(node, access, &name, action).await;
+        }
         let silent = others.iter().filter(|(_, state)| state.is_none());
         let unanswered: Vec<_> = silent.map(|(other, _)| other.0).collect();
         return match action {

@@ -175,6 +175,9 @@ fn describe(
         |topic: &String| metadata.may(Operation::Read, Resource::Topic(topic.as_str().into()));
     let reason = match &effect.reason {
         // It may quote a row of a table, or earlier records.
+        _ if stats.iter().any(|it| metadata.missing_secret_of(&it.name).is_some()) => {
+            "the reason needs the right to use the secrets of the pipeline"
+        }
         _ if stats.is_empty() || !stats.iter().flat_map(|it| &it.reads).all(may_read) => {
             "the reason needs the right to read all inputs of the pipeline"
         }

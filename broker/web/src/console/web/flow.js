@@ -30,7 +30,7 @@ function graph(f) {
   for (const c of f.clients) box("client", c.client_id, 0, c.bytes_in_per_s < 1 ? "idle" : `${bytes(c.bytes_in_per_s)}/s`);
   for (const t of f.topics) box("topic", t.name, made.has(t.name) ? 3 : 1, rate(t.records_per_s));
   for (const p of f.pipelines) {
-    const lag = p.waits.length ? "waiting" : p.is_lag_unknown ? "lag unknown" : late(p.lag_ms);
+    const lag = p.stopped ? "stopped" : p.waits.length ? "waiting" : p.is_lag_unknown ? "lag unknown" : late(p.lag_ms);
     box("pipeline", p.name, 2, `${rate(p.records_per_s)}, ${lag}`, p.stopped || p.waits.length > 0);
   }
   for (const g of f.groups) {

@@ -82,7 +82,7 @@ export async function pipelines() {
     h("h1", null, "Pipelines"),
     h("p", { class: "lead" }, "They run inside the brokers, next to the partitions that they read."),
     unanswered.length > 0 && note(`${silent} did not answer, so pipelines may be missing or incomplete.`),
-    !all.length && note("No pipelines. They are started by programs that embed the broker."),
+    !all.length && note("No pipelines. Create one in SQL, or in a program that embeds the broker."),
     all.map(({ pipeline, steps: todo }) => {
       const most = Math.max(...pipeline.nodes.map((it) => it.records_per_s), 0.1);
       return h(

@@ -1,0 +1,161 @@
+//! The SQL statements that the cluster runs as pipelines: the newest text of each name, not a log of commands.
+//!
+//! This crate does not parse them. A record lists what its statement uses, so that rights and cycles are
+//! decided from the metadata alone, also for a text that no longer binds.
+//!
+//! ```text
+//! CREATE ──> Running ── DROP ──> Dropping ── offsets and internal topics are deleted ──> no record
+//!             │   ▲
+//!   its rebuild   └── it takes the text and the state of the rebuild, whose record is dropped
+//!   has caught up │
+//!             ▼   │
+//!           Switching
+//! ```
+//!
+//! A *rebuild* is a statement of its own, with a [generated name](rebuild_name).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, REPARTITION_PREFIX, RESULTS_PREFIX};
+
+/// What separates the name of a pipeline from the number of its rebuild.
+pub const REBUILD_INFIX: &str = "--rebuild-";
+
+/// All statements of a cluster, by the names of their pipelines.
+pub type Statements = BTreeMap<String, Arc<Statement>>;
+
+/// A statement, and how far it is in its life.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Statement {
+    /// The end of the metadata log when this state was decided. It differs after every change.
+    pub revision: Offset,
+    pub phase: Phase,
+    /// `CREATE PIPELINE …`, as it was written.
+    pub text: String,
+    /// The version of the language in which the text is meant.
+    pub dialect: u16,
+    /// The user with whose rights it runs, as [`Caller::to_setting`](crate::security::Caller::to_setting).
+    pub owner: String,
+    pub uses: Uses,
+    /// The name that its internal topics have: its own, or that of the rebuild whose state it has taken.
+    pub namespace: String,
+}
+
+/// How far a statement is in its life.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Phase {
+    /// Every node runs it, unless it is paused or cannot start.
+    Running,
+    /// It has stopped, and its table is being brought to the rows of its rebuild.
+    Switching,
+    /// It has stopped, and its offsets and internal topics are being deleted.
+    Dropping,
+}
+
+/// The topics and secrets that a statement names.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Uses {
+    /// Its inputs, with their numbers of partitions when it was created. It is always bound with these, so
+    /// that all nodes have the same topology, whenever they start it.
+    pub reads: BTreeMap<String, i32>,
+    /// Its outputs, including those for rejected records.
+    pub writes: BTreeSet<String>,
+    /// The output that is a table.
+    pub table: Option<String>,
+    /// It also writes to any topic whose name starts with this.
+    pub prefix: Option<String>,
+    pub secrets: BTreeSet<String>,
+}
+
+impl Uses {
+    /// Whether the statement may write to a topic.
+    pub fn writes_to(&self, topic: &str) -> bool {
+        self.writes.contains(topic) || self.prefix.as_ref().is_some_and(|it| topic.starts_with(it))
+    }
+}
+
+/// One state of a statement. Work that is done for it is refused once the statement has changed, so a node
+/// that is behind cannot leave anything to a later statement with the same name.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Fence {
+    pub name: String,
+    pub revision: Offset,
+}
+
+impl Fence {
+    /// The statement, if it is still in this state.
+    pub fn statement<'s>(&self, statements: &'s Statements) -> Option<&'s Arc<Statement>> {
+        statements.get(&self.name).filter(|statement| statement.revision == self.revision)
+    }
+}
+
+impl Statement {
+    /// The fence of its present state.
+    pub fn fence(&self, name: &str) -> Fence {
+        Fence { name: name.to_owned(), revision: self.revision }
+    }
+
+    /// Its owner without the address, such as `User:ada`.
+    pub fn owner_name(&self) -> &str {
+        self.owner.rsplit_once(' ').map_or(&self.owner, |(principal, _)| principal)
+    }
+
+    /// The internal topic to which a rebuild writes its rows. It continues to do so after the switch.
+    pub fn rebuilt_rows(&self) -> Option<String> {
+        self.namespace.contains(REBUILD_INFIX).then(|| format!("{RESULTS_PREFIX}{}.rows", self.namespace))
+    }
+}
+
+/// The name of a rebuild of a pipeline. No other one ever has it.
+pub fn rebuild_name(pipeline: &str, revision: Offset) -> String {
+    format!("{pipeline}{REBUILD_INFIX}{revision}")
+}
+
+/// The pipeline that the one with this name rebuilds; otherwise the name itself.
+pub fn base_name(name: &str) -> &str {
+    name.split_once(REBUILD_INFIX).map_or(name, |(base, _)| base)
+}
+
+/// The rebuild of a pipeline that is in progress, with its name.
+pub fn rebuild_of<'s>(
+    statements: &'s Statements,
+    pipeline: &str,
+) -> Option<(&'s String, &'s Arc<Statement>)> {
+    let prefix = format!("{pipeline}{REBUILD_INFIX}");
+    let mut rebuilds = statements.range(prefix.clone()..).take_while(|(it, _)| it.starts_with(&prefix));
+    rebuilds.find(|(_, rebuild)| rebuild.phase == Phase::Running)
+}
+
+/// The namespace of an internal topic of a pipeline. It has no dot; the rest of the name may have some.
+pub fn namespace_of(topic: &str) -> Option<&str> {
+    let prefixes = [CHANGELOG_PREFIX, REPARTITION_PREFIX, RESULTS_PREFIX];
+    let rest = prefixes.into_iter().find_map(|prefix| topic.strip_prefix(prefix))?;
+    Some(rest.split_once('.')?.0)
+}
+
+/// Adds, changes or removes a statement. An unchanged map keeps its `Arc`, so that it does not look changed.
+///
+/// A rebuild ends with the same record that drops its pipeline or hands its state over, so no crash can
+/// come between the two.
+pub(crate) fn apply(statements: &mut Arc<Statements>, name: String, state: Option<Statement>) {
+    if statements.get(&name).map(|known| &**known) == state.as_ref() {
+        return;
+    }
+    let statements = Arc::make_mut(statements);
+    let Some(statement) = state else {
+        statements.remove(&name);
+        return;
+    };
+    let ended = rebuild_of(statements, &name)
+        .filter(|(rebuild, _)| statement.phase == Phase::Dropping || statement.namespace == **rebuild);
+    if let Some((rebuild, state)) = ended {
+        let (revision, phase) = (statement.revision, Phase::Dropping);
+        let (rebuild, state) = (rebuild.clone(), Statement { revision, phase, ..Statement::clone(state) });
+        statements.insert(rebuild, Arc::new(state));
+    }
+    statements.insert(name, Arc::new(statement));
+}

@@ -1,0 +1,128 @@
+//! The rights of SQL statements.
+//!
+//! | who | needs |
+//! | --- | --- |
+//! | the owner, always | to exist; to read the group, the inputs and the secrets; to write the outputs |
+//! | who sees its text | to be the owner, or to describe the cluster, or all of its topics |
+//! | who sees its state | the rights to its inputs, as for any pipeline, and those to its secrets |
+//!
+//! A rebuild counts as a part of its pipeline, and needs the rights to that group.
+
+use std::sync::Arc;
+
+use vltava_metadata::MetadataImage;
+use vltava_metadata::security::acl::{ResourceType, SECRET_PREFIX, WILDCARD, command};
+use vltava_metadata::security::{Caller, Operation, Principal, Resource};
+use vltava_metadata::statements::{Statement, Uses, base_name, rebuild_of};
+
+use super::{Access, Metadata};
+
+/// A right that a user lacks.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MissingRight {
+    operation: Operation,
+    kind: ResourceType,
+    /// The name of the resource. That of a prefix ends with `*`.
+    pub(crate) name: String,
+}
+
+impl MissingRight {
+    pub(crate) fn new(operation: Operation, kind: ResourceType, name: &str) -> Self {
+        Self { operation, kind, name: name.to_owned() }
+    }
+
+    /// The right to use a secret.
+    pub(crate) fn to_secret(secret: &str) -> Self {
+        Self::new(Operation::Read, ResourceType::Topic, &format!("{SECRET_PREFIX}{secret}"))
+    }
+
+    /// The command that grants it.
+    pub(crate) fn grant(&self, to: &Principal) -> String {
+        command::grant(&to.to_string(), self.operation, self.kind, &self.name)
+    }
+}
+
+/// In the words of `vltava acl`.
+impl std::fmt::Display for MissingRight {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "`{}`", command::right(self.operation, self.kind, &self.name))
+    }
+}
+
+impl Metadata<'_> {
+    /// The first right that the caller lacks to own a statement.
+    pub(crate) fn missing_to_run(&self, name: &str, uses: &Uses) -> Option<MissingRight> {
+        let (read, write, group) = (Operation::Read, Operation::Write, base_name(name));
+        if !self.may(read, Resource::Group(group)) {
+            return Some(MissingRight::new(read, ResourceType::Group, group));
+        }
+        let reads = uses.reads.keys().map(|topic| (read, topic.as_str()));
+        let mut topics = reads.chain(uses.writes.iter().map(|topic| (write, topic.as_str())));
+        let topic = topics.find(|(it, topic)| !self.may(*it, Resource::Topic((*topic).into())));
+        if let Some((operation, topic)) = topic {
+            return Some(MissingRight::new(operation, ResourceType::Topic, topic));
+        }
+        if let Some(prefix) = uses.prefix.as_ref().filter(|it| !self.may_prefix(write, it)) {
+            return Some(MissingRight::new(write, ResourceType::Topic, &format!("{prefix}{WILDCARD}")));
+        }
+        self.missing_secret(uses)
+    }
+
+    pub(crate) fn missing_secret(&self, uses: &Uses) -> Option<MissingRight> {
+        let secret = uses.secrets.iter().find(|secret| !self.may_use_secret(secret))?;
+        Some(MissingRight::to_secret(secret))
+    }
+
+    /// The right to a secret that the caller lacks to see a pipeline's state and the reasons of its failures.
+    /// They may have values that the pipeline has decrypted.
+    pub fn missing_secret_of(&self, pipeline: &str) -> Option<MissingRight> {
+        self.missing_secret(&self.statements().get(pipeline)?.uses)
+    }
+
+    /// The name of the pipeline that rebuilds one that the caller may describe.
+    pub fn rebuild_of(&self, pipeline: &str) -> Option<&String> {
+        rebuild_of(self.statements(), pipeline).map(|(name, _)| name)
+    }
+
+    /// The statement of a pipeline that the caller may describe, if it may also see the text.
+    pub fn visible_statement(&self, pipeline: &str) -> Option<&Arc<Statement>> {
+        let statement = self.statements().get(pipeline)?;
+        let Uses { reads, writes, prefix, .. } = &statement.uses;
+        let sees = |topic: &String| self.may(Operation::Describe, Resource::Topic((&**topic).into()));
+        let is_visible = statement.owner_name() == self.caller().principal.to_string()
+            || self.may(Operation::Describe, Resource::Cluster)
+            || reads.keys().chain(writes).all(sees)
+                && prefix.iter().all(|prefix| self.may_prefix(Operation::Describe, prefix));
+        is_visible.then_some(statement)
+    }
+}
+
+impl Access {
+    /// The access of the user in a [setting](Caller::to_setting), if that user still exists.
+    pub(crate) fn acting_as_owner(&self, image: &MetadataImage, setting: &str) -> Option<Self> {
+        let exists = |owner: &Caller| match &owner.principal {
+            Principal::User(name) => image.users.contains_key(&**name) || !self.refuses(),
+            Principal::Anonymous | Principal::System(_) => true,
+        };
+        Some(self.acting_as(Caller::from_setting(setting).filter(exists)?))
+    }
+
+    /// The access of a statement's owner, or why the statement must not run.
+    pub(crate) fn authorize_statement(
+        &self,
+        name: &str,
+        statement: &Statement,
+    ) -> Result<Self, String> {
+        let Some(owner) = self.acting_as_owner(&self.node.follower.image(), &statement.owner) else {
+            let user = statement.owner_name();
+            return Err(format!(
+                "its owner {user} no longer exists: take it over with CREATE OR REPLACE PIPELINE"
+            ));
+        };
+        let missing = owner.metadata().missing_to_run(name, &statement.uses);
+        match missing {
+            Some(right) => Err(format!("its owner {} lacks the right {right}", owner.caller.principal)),
+            None => Ok(owner),
+        }
+    }
+}

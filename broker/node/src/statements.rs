@@ -1,0 +1,60 @@
+//! The life of SQL statements: each is a record in the metadata, and every node runs it as a pipeline.
+//!
+//! ```text
+//! commands ──> metadata ──> runner, on every node: starts and stops pipelines
+//!                  ▲    └─> keeper, on the leader of group 0: completes drops and rebuilds
+//!                  └────────────┘
+//! ```
+//!
+//! A command only changes the record. All that follows is derived from the metadata and can be repeated, so
+//! after a crash it continues on whichever node is there.
+//!
+//! **Invariant:** a statement that cannot run is a stopped pipeline with a reason. It never keeps a node from
+//! starting.
+
+use std::sync::Arc;
+
+use tokio::task::JoinHandle;
+use vltava_metadata::security::Caller;
+
+pub use self::catalog::SqlCatalog;
+pub use self::commands::{Created, Effect, Preview, StatementError};
+pub use self::requests::respond;
+use crate::access::Access;
+use crate::{Node, tasks};
+
+mod catalog;
+mod commands;
+mod compare;
+mod differences;
+mod keeper;
+mod requests;
+mod runner;
+
+/// The tasks that run the statements of the cluster on this node. Dropping this stops them.
+#[derive(Debug)]
+pub struct StatementTasks {
+    _tasks: [Task; 2],
+}
+
+impl StatementTasks {
+    pub fn start(node: &Arc<Node>) -> Self {
+        let (runner, keeper) = (runner::run(node.clone()), keeper::run(node.clone()));
+        Self { _tasks: [Task(tasks::spawn(runner)), Task(tasks::spawn(keeper))] }
+    }
+}
+
+/// Dropping this aborts the task.
+#[derive(Debug)]
+struct Task(JoinHandle<()>);
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// Access with the node's own rights.
+fn system(node: &Arc<Node>) -> Access {
+    Access::new(node.clone(), Caller::system("statements"))
+}

@@ -1,0 +1,144 @@
+//! What a statement can name on this node, and how a stored one is bound again.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use vltava_metadata::config::topic::{ROWS, ROWS_TABLE};
+use vltava_metadata::image::TopicImage;
+use vltava_metadata::security::Operation;
+use vltava_metadata::statements::{Statement, Uses};
+use vltava_sql::{Catalog, Plan, TopicInfo, ast};
+use vltava_streams::Keys;
+
+use crate::access::Access;
+use crate::access::statements::MissingRight;
+
+/// The version of the language in which new statements are stored. Raise it when a text changes its meaning.
+pub(super) const DIALECT: u16 = 1;
+/// The most bytes of a secret.
+const SECRET_BYTES_MAX: u64 = 64 << 10;
+
+/// The topics and secrets that a user may name. Internal topics are never among them. Secrets are read from
+/// files, so do not bind on an async worker.
+#[derive(Clone, Debug)]
+pub struct SqlCatalog {
+    access: Access,
+    /// See [`Uses::reads`].
+    partitions: BTreeMap<String, i32>,
+}
+
+impl Access {
+    /// What the caller's statements can name. Reading a topic needs its own check.
+    pub fn sql_catalog(&self) -> SqlCatalog {
+        SqlCatalog { access: self.clone(), partitions: BTreeMap::new() }
+    }
+}
+
+impl Catalog for SqlCatalog {
+    fn topic(&self, name: &str) -> Option<TopicInfo> {
+        let metadata = self.access.metadata();
+        let topic = metadata.visible_topic(name).filter(|topic| !topic.kind().is_internal())?;
+        let partitions = self.partitions.get(name).copied().unwrap_or(topic.partitions.len() as i32);
+        Some(TopicInfo { partitions, is_table: is_table(topic) })
+    }
+
+    fn topic_names(&self) -> Vec<String> {
+        let metadata = self.access.metadata();
+        let topics = metadata.topics(Operation::Describe).filter(|it| !it.kind().is_internal());
+        let mut names: Vec<_> = topics.map(|topic| topic.name.to_string()).collect();
+        names.sort_unstable();
+        names
+    }
+
+    fn keys(&self, secret: &str) -> Result<Keys, String> {
+        Keys::parse(&self.secret(secret)?).map_err(|error| format!("secret {secret}: {error}"))
+    }
+}
+
+impl SqlCatalog {
+    /// The content of a secret. No error has any part of it.
+    fn secret(&self, name: &str) -> Result<String, String> {
+        if !self.access.metadata().may_use_secret(name) {
+            let right = MissingRight::to_secret(name);
+            return Err(format!("not authorized: this needs the right {right}"));
+        }
+        let node = self.access.node_id();
+        let directory = self.access.config().secrets_dir.as_ref();
+        let directory = directory.ok_or_else(|| format!("secrets.dir is not set on node {node}"))?;
+        read_secret(Path::new(directory), name)
+            .map_err(|error| format!("cannot read secret {name} on node {node}: {error}"))
+    }
+}
+
+fn read_secret(directory: &Path, name: &str) -> Result<String, String> {
+    if !name.bytes().all(|it| it.is_ascii_alphanumeric() || b"_-".contains(&it)) {
+        return Err("a name has only letters, digits, `_` and `-`".to_owned());
+    }
+    let mut text = String::new();
+    let file = File::open(directory.join(name));
+    let read = file.and_then(|file| file.take(SECRET_BYTES_MAX + 1).read_to_string(&mut text));
+    if read.map_err(|error| error.to_string())? as u64 > SECRET_BYTES_MAX {
+        return Err(format!("it has more than {SECRET_BYTES_MAX} bytes"));
+    }
+    Ok(text)
+}
+
+pub(super) fn is_table(topic: &TopicImage) -> bool {
+    topic.config.get(ROWS).is_some_and(|rows| rows == ROWS_TABLE)
+}
+
+/// What a plan uses. `partitions` is the number that an input has.
+pub(super) fn uses_of(plan: &Plan, partitions: impl Fn(&str) -> i32) -> Uses {
+    let writes = &plan.writes;
+    let topics = writes.topic.iter().chain([&writes.errors]).chain(&writes.late);
+    Uses {
+        reads: plan.reads.iter().map(|it| (it.topic.clone(), partitions(&it.topic))).collect(),
+        writes: topics.chain(&writes.others).cloned().collect(),
+        table: writes.topic.clone().filter(|_| writes.is_table),
+        prefix: writes.prefix.clone(),
+        secrets: plan.secrets.iter().cloned().collect(),
+    }
+}
+
+/// Binds a stored statement as it was meant, or says why that is not possible.
+pub(super) fn bind_stored(access: Access, statement: &Statement) -> Result<Plan, String> {
+    if statement.dialect != DIALECT {
+        let (dialect, node) = (statement.dialect, access.node_id());
+        return Err(format!("it is in version {dialect} of the language: upgrade node {node}"));
+    }
+    let invalid = |error| format!("its statement is no longer valid: {error}");
+    let parsed = vltava_sql::parse(&statement.text).map_err(invalid)?;
+    let [ast::Statement::CreatePipeline(create)] = &parsed[..] else {
+        return Err("its text is not one CREATE PIPELINE".to_owned());
+    };
+    let reads = &statement.uses.reads;
+    let catalog = SqlCatalog { access, partitions: reads.clone() };
+    let plan = Plan::of_pipeline(create, &catalog).map_err(invalid)?;
+    // Rights and cycles were checked for the list in the record.
+    if uses_of(&plan, |topic| reads.get(topic).copied().unwrap_or_default()) != statement.uses {
+        return Err("its statement now uses other topics than when it was created: replace it".to_owned());
+    }
+    Ok(plan)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secret_is_a_small_file_in_the_directory() {
+        let parent = tempfile::tempdir().unwrap();
+        let directory = parent.path().join("secrets");
+        std::fs::create_dir(&directory).unwrap();
+        let outside = parent.path().join("outside");
+        std::fs::write(&outside, "no").unwrap();
+        std::fs::write(directory.join("crm"), "yes").unwrap();
+        std::fs::write(directory.join("large"), "x".repeat(SECRET_BYTES_MAX as usize + 1)).unwrap();
+        assert_eq!(read_secret(&directory, "crm").as_deref(), Ok("yes"));
+        for name in ["../outside", outside.to_str().unwrap(), "", "large", "missing"] {
+            assert!(read_secret(&directory, name).is_err(), "{name}");
+        }
+    }
+}

@@ -1,0 +1,415 @@
+//! `CREATE [OR REPLACE] PIPELINE` and `DROP PIPELINE`.
+//!
+//! | to | the caller needs, on the group with the pipeline's name | and |
+//! | --- | --- | --- |
+//! | create | `ALTER_CONFIGS` | the rights of an owner; `CREATE` on each output that is missing |
+//! | replace | also `DELETE` | to continue with the old state, the rights to the old secrets |
+//! | drop | `DELETE` | |
+//!
+//! Whoever creates or replaces a statement becomes its owner.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use vltava_metadata::MetadataImage;
+use vltava_metadata::decide::statements::{
+    Mode, NAME_BYTES_MAX, NewStatement, Refusal, begin_drop, check_name, define,
+};
+use vltava_metadata::decide::{ControlError, NewTopic};
+use vltava_metadata::security::acl::ResourceType;
+use vltava_metadata::security::{Operation, Resource};
+use vltava_metadata::statements::{Fence, Statement, Uses, base_name};
+use vltava_protocol::record::batch::crc32c;
+use vltava_sql::ast::{CreatePipeline, Name, Target};
+use vltava_sql::{Plan, Span, SqlError};
+
+use super::catalog::{DIALECT, bind_stored, is_table, uses_of};
+use super::compare::compare;
+use super::requests::{ask, ask_coordinator};
+use super::system;
+use crate::access::Access;
+use crate::access::statements::MissingRight;
+use crate::peers::messages::StatementRequest;
+use crate::stream_port::statement::output_topic;
+use crate::tasks::spawn_blocking;
+
+/// How long a command waits for its effect, or for a coordinator.
+const WAIT: Duration = Duration::from_secs(15);
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// The result of `CREATE [OR REPLACE] PIPELINE`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Created {
+    /// The statement is stored, and the nodes that are up have started it, unless a note says otherwise.
+    Done {
+        /// Sentences for the user.
+        notes: Vec<String>,
+    },
+    /// Nothing was changed, because the statement would replace another one.
+    Preview(Preview),
+}
+
+/// What a replacement would do.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Preview {
+    pub effect: Effect,
+    /// Sentences for the user.
+    pub notes: Vec<String>,
+    /// Confirms this preview. It is void once the pipeline, the text or the notes differ.
+    pub token: String,
+}
+
+/// What becomes of the state of a pipeline that is replaced.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Effect {
+    /// The new statement continues with all of it.
+    Continues,
+    /// It continues, but some of its results rest on the old statement.
+    ContinuesInPart,
+    /// It is computed again from the inputs, beside the old one.
+    Rebuilds,
+}
+
+/// Why a statement was not created or dropped.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum StatementError {
+    /// It is wrong, or does not fit the cluster.
+    #[error(transparent)]
+    Invalid(SqlError),
+    /// The caller lacks a right.
+    #[error(transparent)]
+    Denied(SqlError),
+    /// The cluster cannot do it now. It is safe to try again.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl Access {
+    /// Creates a pipeline, and its outputs that are missing. A replacement takes two calls: the first returns
+    /// a [`Preview`], and the second has its token as `confirmed`.
+    pub async fn create_statement(
+        &self,
+        create: &CreatePipeline,
+        confirmed: Option<&str>,
+    ) -> Result<Created, StatementError> {
+        let (name, node) = (&create.name, self.node());
+        check_name(&name.text).map_err(|refusal| refused(refusal.into(), name.span))?;
+        self.require(Operation::AlterConfigs, name)?;
+        let image = node.controller.newest_image().await.map_err(|it| refused(it, name.span))?;
+        let (catalog, tree) = (self.sql_catalog(), create.clone());
+        let plan = blocking(move || Plan::of_pipeline(&tree, &catalog)).await?;
+        let plan = plan.map_err(StatementError::Invalid)?;
+        let partitions = |topic: &str| image.topic(topic).map_or(1, |it| it.partitions.len() as i32);
+        let mut new = NewStatement {
+            name: name.text.clone(),
+            text: create.text.clone(),
+            dialect: DIALECT,
+            owner: self.caller().to_setting(),
+            uses: uses_of(&plan, partitions),
+            mode: Mode::Create,
+        };
+        let missing = self.metadata().missing_to_run(&name.text, &new.uses);
+        if let Some(right) = missing {
+            return Err(self.denied(&right, span_of(&right.name, create, &plan)));
+        }
+        let outputs = missing_outputs(&image, &new.uses, create, &plan)?;
+        let mut preview = None;
+        if let Some(old) = image.statements.get(&name.text).filter(|_| create.or_replace) {
+            self.require(Operation::Delete, name)?;
+            let fence = old.fence(&name.text);
+            new.mode = if create.rebuild { Mode::Rebuild(fence) } else { Mode::Replace(fence) };
+            preview = Some(self.preview(create, old, &plan).await?);
+        }
+        let refusal = |error| match &error {
+            ControlError::Statement(Refusal::Cycle(topic) | Refusal::Internal(topic)) => {
+                refused(error.clone(), span_of(topic, create, &plan))
+            }
+            _ => refused(error, name.span),
+        };
+        define(&image, &new).map_err(refusal)?;
+        self.create_outputs(outputs.clone(), true, create, &plan).await?;
+        match preview {
+            Some(preview) if confirmed != Some(&preview.token) => return Ok(Created::Preview(preview)),
+            Some(_) => {}
+            None => self.check_unused(&image, name).await?,
+        }
+        self.create_outputs(outputs, false, create, &plan).await?;
+        let stored = node.controller.change_statement(&|image| define(image, &new)).await;
+        let fence = stored.map_err(refusal)?;
+        tracing::info!(pipeline = fence.name, owner = %self.caller().principal, "stored a statement");
+        Ok(Created::Done { notes: self.await_start(&fence).await })
+    }
+
+    /// Drops a pipeline with its state and its offsets, or cancels a rebuild. Its outputs stay. Returns
+    /// whether it existed.
+    pub async fn drop_statement(&self, name: &Name, if_exists: bool) -> Result<bool, StatementError> {
+        self.require(Operation::Delete, name)?;
+        let node = self.node();
+        let fence = match node.controller.change_statement(&|it| begin_drop(it, &name.text)).await {
+            Err(ControlError::Statement(Refusal::Missing(_))) if if_exists => return Ok(false),
+            begun => begun.map_err(|error| refused(error, name.span))?,
+        };
+        tracing::info!(pipeline = fence.name, by = %self.caller().principal, "dropping a statement");
+        let is_gone = || fence.statement(&node.follower.image().statements).is_none();
+        timeout(WAIT, node.follower.until(is_gone)).await.map_err(|_| {
+            let name = &name.text;
+            StatementError::Failed(format!(
+                "pipeline {name} has stopped, but its state is not deleted yet: the cluster completes that \
+                 by itself; see `vltava pipeline describe {name}`"
+            ))
+        })?;
+        Ok(true)
+    }
+
+    fn require(&self, operation: Operation, name: &Name) -> Result<(), StatementError> {
+        let group = base_name(&name.text);
+        let right = MissingRight::new(operation, ResourceType::Group, group);
+        let checked = self.metadata().check(operation, Resource::Group(group));
+        checked.map_err(|_| self.denied(&right, name.span))
+    }
+
+    fn denied(&self, right: &MissingRight, span: Span) -> StatementError {
+        let help = format!("an administrator grants it with `{}`", right.grant(&self.caller().principal));
+        StatementError::Denied(SqlError::new(span, format!("not authorized: this needs the right {right}"), help))
+    }
+
+    async fn preview(
+        &self,
+        create: &CreatePipeline,
+        old: &Arc<Statement>,
+        plan: &Plan,
+    ) -> Result<Preview, StatementError> {
+        let (effect, mut notes) = if create.rebuild {
+            (Effect::Rebuilds, rebuild_notes(create, old, plan)?)
+        } else {
+            self.continuation(create, old, plan).await?
+        };
+        let (owner, caller) = (old.owner_name(), self.caller().principal.to_string());
+        if owner != caller {
+            notes.push(format!("Its owner changes from {owner} to {caller}."));
+        }
+        let checksum = crc32c([create.text.as_str(), &notes.concat()].concat().as_bytes());
+        Ok(Preview { effect, notes, token: format!("{}-{checksum:08x}", old.revision) })
+    }
+
+    /// How a new statement continues with the state of the old one. It is an error if it cannot.
+    async fn continuation(
+        &self,
+        create: &CreatePipeline,
+        old: &Arc<Statement>,
+        plan: &Plan,
+    ) -> Result<(Effect, Vec<String>), StatementError> {
+        let Name { text: name, span } = &create.name;
+        let missing = self.metadata().missing_secret(&old.uses);
+        if let Some(right) = missing {
+            return Err(self.denied(&right, *span));
+        }
+        let (access, stored, new) = (system(self.node()), old.clone(), plan.clone());
+        let compared = blocking(move || {
+            // The cause may name a topic that the caller may not see.
+            let old = bind_stored(access, &stored).map_err(|_| "the old statement is no longer valid")?;
+            compare(&old, &new)
+        });
+        match compared.await? {
+            Ok(notes) if notes.is_empty() => {
+                let note = format!("{name} continues where it is, with all of its state.");
+                Ok((Effect::Continues, vec![note]))
+            }
+            Ok(mut notes) => {
+                notes.insert(0, format!("{name} continues where it is, with a part of its state."));
+                Ok((Effect::ContinuesInPart, notes))
+            }
+            Err(cause) => {
+                let help = if rebuild_notes(create, old, plan).is_ok() {
+                    format!("write `CREATE OR REPLACE PIPELINE {name} REBUILD` to compute it again beside the old one")
+                } else {
+                    start_over(name)
+                };
+                let message = format!("this statement cannot continue with the state of {name}: {cause}");
+                Err(StatementError::Invalid(SqlError::new(*span, message, help)))
+            }
+        }
+    }
+
+    /// Checks that the name is not that of a program's pipeline or of a consumer group, whose offsets the
+    /// statement would take, and later delete.
+    async fn check_unused(&self, image: &MetadataImage, name: &Name) -> Result<(), StatementError> {
+        let (node, text) = (self.node(), &name.text);
+        let invalid = |message, help| Err(StatementError::Invalid(SqlError::new(name.span, message, help)));
+        for &other in image.brokers.keys().filter(|other| node.peers.is_alive(**other)) {
+            // Of a node that does not answer, the changelogs or the offsets show it.
+            if ask(node, other, StatementRequest::HasPipeline(text.clone())).await == Ok(true) {
+                let message = format!("the program of node {other} has a pipeline with the name {text}");
+                return invalid(message, "choose another name".to_owned());
+            }
+        }
+        let asked = async {
+            loop {
+                match ask_coordinator(node, text, StatementRequest::IsGroupUsed(text.clone())).await {
+                    Ok(is_used) => return is_used,
+                    Err(_) => sleep(5 * PAUSE).await,
+                }
+            }
+        };
+        match timeout(WAIT, asked).await {
+            Ok(false) => Ok(()),
+            Ok(true) => invalid(
+                format!("the consumer group {text} has members or offsets, and a pipeline uses the group with its name"),
+                "choose another name".to_owned(),
+            ),
+            Err(_) => Err(StatementError::Failed(format!("the coordinator of the group {text} is not available"))),
+        }
+    }
+
+    async fn create_outputs(
+        &self,
+        topics: Vec<NewTopic>,
+        validate_only: bool,
+        create: &CreatePipeline,
+        plan: &Plan,
+    ) -> Result<(), StatementError> {
+        if topics.is_empty() {
+            return Ok(());
+        }
+        let results = self.clone().create_topics(topics.clone(), validate_only).await;
+        for (NewTopic { name, .. }, result) in topics.iter().zip(results) {
+            let span = span_of(name, create, plan);
+            match result {
+                Ok(_) | Err(ControlError::Exists(_)) => {}
+                Err(ControlError::Denied(_)) => {
+                    let right = MissingRight::new(Operation::Create, ResourceType::Topic, name);
+                    return Err(self.denied(&right, span));
+                }
+                Err(error @ (ControlError::Log(_) | ControlError::Follow(_))) => {
+                    return Err(refused(error, span));
+                }
+                Err(error) => {
+                    let message = format!("cannot create topic {name}: {}", error.to_string().trim_end_matches('.'));
+                    let help = "choose another name, or create the topic first";
+                    return Err(StatementError::Invalid(SqlError::new(span, message, help)));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until the nodes that are up have started a statement, so that `start = 'latest'` includes every
+    /// record that is written after the command. Returns what the user should know.
+    async fn await_start(&self, fence: &Fence) -> Vec<String> {
+        let (node, name) = (self.node(), &fence.name);
+        let nodes: Vec<_> = node.follower.image().brokers.keys().copied().collect();
+        let settled = async {
+            for other in nodes {
+                while node.peers.is_alive(other)
+                    && ask(node, other, StatementRequest::HasSettled(fence.clone())).await != Ok(true)
+                {
+                    sleep(PAUSE).await;
+                }
+            }
+        };
+        let mut notes = Vec::new();
+        if timeout(WAIT, settled).await.is_err() {
+            notes.push(format!("Not all nodes have started it yet: see `vltava pipeline describe {name}`."));
+        }
+        for status in node.pipelines.statuses(Some(name)) {
+            notes.extend(status.reason.map(|reason| format!("It is stored, but has stopped: {reason}.")));
+            notes.extend((status.state == "paused").then(|| "It is paused.".to_owned()));
+        }
+        if base_name(name) != name {
+            notes.push(format!("The rebuild runs as {name}. To cancel it: DROP PIPELINE \"{name}\"."));
+        }
+        notes
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, StatementError> {
+    let failed = |_| StatementError::Failed("an internal task has failed".to_owned());
+    spawn_blocking(work).await.map_err(failed)
+}
+
+/// The outputs that must be created. It is an error if a table would go to a topic that is none: retention
+/// would delete its rows, and other statements would read each of its changes as an event.
+fn missing_outputs(
+    image: &MetadataImage,
+    uses: &Uses,
+    create: &CreatePipeline,
+    plan: &Plan,
+) -> Result<Vec<NewTopic>, StatementError> {
+    let existing = uses.table.as_ref().and_then(|table| image.topic(table));
+    if let Some(name) = existing.filter(|topic| !is_table(topic)).map(|topic| &topic.name) {
+        return Err(StatementError::Invalid(SqlError::new(
+            span_of(name, create, plan),
+            format!("the result is a table, and topic {name} is not marked as one"),
+            "choose a new topic, or give this one the settings cleanup.policy=compact and vltava.rows=table",
+        )));
+    }
+    let topic = |name: &String| {
+        let topic = output_topic(uses, name);
+        // Rejected records are few.
+        if *name == plan.writes.errors { NewTopic { partitions: 1, ..topic } } else { topic }
+    };
+    Ok(uses.writes.iter().filter(|name| image.topic(name).is_none()).map(topic).collect())
+}
+
+/// What a rebuild does. Only a table can be rebuilt: a stream would get its records twice.
+fn rebuild_notes(
+    create: &CreatePipeline,
+    old: &Statement,
+    plan: &Plan,
+) -> Result<Vec<String>, StatementError> {
+    let Name { text: name, span } = &create.name;
+    let writes = &plan.writes;
+    let is_same = writes.is_table && writes.prefix.is_none() && writes.topic == old.uses.table;
+    let Some(table) = writes.topic.as_ref().filter(|_| is_same) else {
+        let message = "REBUILD needs two statements that write the same table to a topic";
+        return Err(StatementError::Invalid(SqlError::new(*span, message, start_over(name))));
+    };
+    Ok(vec![
+        format!("{name} is computed again beside the old statement, from the records that its inputs still have."),
+        format!("When it has caught up, {table} gets the rows that differ, and loses all rows that the new statement has not made."),
+        format!("Records that fail are written to {} again.", writes.errors),
+    ])
+}
+
+fn start_over(name: &str) -> String {
+    format!(
+        "create it under another name, or after `DROP PIPELINE {name}`; it then processes its inputs again, \
+         unless the option `start` says otherwise"
+    )
+}
+
+/// Where a statement names a topic; otherwise, where it has its own name.
+fn span_of(topic: &str, create: &CreatePipeline, plan: &Plan) -> Span {
+    match (plan.reads.iter().find(|input| input.topic == topic), &create.target) {
+        (Some(input), _) => input.span,
+        (None, Target::Topic(target)) if target.text == topic => target.span,
+        _ => create.name.span,
+    }
+}
+
+fn refused(error: ControlError, span: Span) -> StatementError {
+    let ControlError::Statement(refusal) = error else {
+        return StatementError::Failed(error.to_string());
+    };
+    let help = match &refusal {
+        Refusal::Name => {
+            format!("use up to {NAME_BYTES_MAX} letters, digits, `_` and `-`, without `--rebuild`")
+        }
+        Refusal::Exists(_) => "write CREATE OR REPLACE PIPELINE, or choose another name".to_owned(),
+        Refusal::Missing(_) => "SHOW PIPELINES lists them; only those of SQL can be dropped".to_owned(),
+        Refusal::Changed(_) | Refusal::Dropping(_) | Refusal::Switching(_) => {
+            "try again in a moment".to_owned()
+        }
+        Refusal::Rebuilding(_, rebuild) => {
+            format!("wait until that is done, or cancel it with `DROP PIPELINE \"{rebuild}\"`")
+        }
+        Refusal::Leftovers(_) => "choose another name".to_owned(),
+        Refusal::Internal(_) => "use a name that does not start with `__`".to_owned(),
+        Refusal::Cycle(_) | Refusal::SharedTable(_) => "write to another topic".to_owned(),
+        Refusal::Limit => "drop pipelines that are no longer needed".to_owned(),
+    };
+    StatementError::Invalid(SqlError::new(span, refusal, help))
+}

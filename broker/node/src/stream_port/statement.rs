@@ -1,0 +1,67 @@
+//! How the logs differ for the pipeline of a SQL statement.
+//!
+//! It creates its outputs with its owner's rights, and never an input. What it leaves in the cluster, internal
+//! topics and offsets, is [fenced](Fence).
+
+use std::sync::Arc;
+
+use vltava_metadata::config::topic::{ROWS, ROWS_TABLE};
+use vltava_metadata::decide::{ControlError, NewTopic};
+use vltava_metadata::statements::{Fence, Statement, Uses, namespace_of};
+use vltava_protocol::ErrorCode;
+use vltava_protocol::ids::TopicName;
+
+use super::{CHANGELOG_CONFIG, access, create, new_topic};
+use crate::Node;
+
+/// The statement that a pipeline runs.
+#[derive(Debug)]
+pub(super) struct Running {
+    pub(super) fence: Fence,
+    pub(super) statement: Arc<Statement>,
+}
+
+impl Running {
+    /// Creates a topic that the tasks miss.
+    pub(super) async fn create_topic(
+        self: Arc<Self>,
+        node: Arc<Node>,
+        name: TopicName,
+        partitions: Option<i32>,
+    ) -> Result<(), ErrorCode> {
+        let Statement { uses, namespace, .. } = &*self.statement;
+        if namespace_of(&name) == Some(namespace) {
+            // The rows of a rebuild are compared with its table partition by partition.
+            let image = node.follower.image();
+            let table = uses.table.as_ref().and_then(|table| image.topic(table));
+            let table = table.filter(|_| self.statement.rebuilt_rows().as_deref() == Some(&*name));
+            let partitions = table.map(|table| table.partitions.len() as i32).or(partitions);
+            let topic = new_topic(&name, partitions.unwrap_or(widest(uses)), &CHANGELOG_CONFIG);
+            return create(node, topic, table.map(|it| it.name.clone()), Some(self)).await;
+        }
+        if !uses.writes_to(&name) {
+            return Err(ErrorCode::UnknownTopicOrPartition);
+        }
+        let owner = access(node).authorize_statement(&self.fence.name, &self.statement);
+        let owner = owner.map_err(|_| ErrorCode::TopicAuthorizationFailed)?;
+        match owner.create_topics(vec![output_topic(uses, &name)], false).await.remove(0) {
+            Ok(_) | Err(ControlError::Exists(_)) => Ok(()),
+            Err(error) => Err(error.code()),
+        }
+    }
+}
+
+/// An output of a statement, as it is created if it does not exist: with as many partitions as the largest
+/// input has, and compacted if it is a table.
+pub(crate) fn output_topic(uses: &Uses, name: &str) -> NewTopic {
+    let configs: &[_] = if uses.table.as_deref() == Some(name) {
+        &[("cleanup.policy", "compact"), (ROWS, ROWS_TABLE)]
+    } else {
+        &[]
+    };
+    new_topic(&TopicName::new(name), widest(uses), configs)
+}
+
+fn widest(uses: &Uses) -> i32 {
+    uses.reads.values().copied().max().unwrap_or(1)
+}
