@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
+use std::sync::Arc;
 
 use vltava_metadata::config::topic::{ROWS, ROWS_TABLE};
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::Operation;
 use vltava_metadata::statements::{Statement, Uses};
-use vltava_sql::{Catalog, Plan, TopicInfo, ast};
-use vltava_streams::Keys;
+use vltava_sinks::{MySql, Postgres};
+use vltava_sql::{Catalog, DatabaseTable, Plan, TopicInfo, ast};
+use vltava_streams::{Keys, Sink};
 
 use crate::access::Access;
 use crate::access::statements::MissingRight;
@@ -54,6 +56,19 @@ impl Catalog for SqlCatalog {
 
     fn keys(&self, secret: &str) -> Result<Keys, String> {
         Keys::parse(&self.secret(secret)?).map_err(|error| format!("secret {secret}: {error}"))
+    }
+
+    fn database(&self, secret: &str, table: &DatabaseTable) -> Result<Arc<dyn Sink>, String> {
+        let (address, DatabaseTable { name, key, columns }) = (self.secret(secret)?, table);
+        let (address, columns) = (address.trim(), columns.iter().map(String::as_str));
+        let invalid = |error| format!("secret {secret}: {error}");
+        match address.split_once("://").map(|(scheme, _)| scheme) {
+            Some("postgres" | "postgresql") => {
+                Ok(Arc::new(Postgres::at(address).map_err(invalid)?.table(name, key).columns(columns)))
+            }
+            Some("mysql") => Ok(Arc::new(MySql::at(address).map_err(invalid)?.table(name, key).columns(columns))),
+            _ => Err(format!("secret {secret} is not an address that starts with postgres:// or mysql://")),
+        }
     }
 }
 

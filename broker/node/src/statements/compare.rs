@@ -18,6 +18,9 @@ pub(super) fn compare(old: &Plan, new: &Plan) -> Result<Vec<String>, String> {
     if old.writes.is_table != new.writes.is_table {
         return Err("one result is a table, and the other a stream".to_owned());
     }
+    if old.writes.topic.is_some() != new.writes.topic.is_some() {
+        return Err("one writes to a database, and the other to a topic".to_owned());
+    }
     let mut notes = compare_stores(&old.stores, &new.stores)?;
     let topics = |plan: &Plan| plan.topology("old", None).build().map(|it| it.topics()).ok();
     if topics(old) != topics(new) {

@@ -240,14 +240,14 @@ impl Differences {
 
 #[cfg(test)]
 mod tests {
-    use rand::rngs::SmallRng;
     use rand::{RngExt, SeedableRng};
+    use rand_chacha::ChaCha8Rng;
 
     use super::*;
 
     type Log = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
-    fn random_log(random: &mut SmallRng) -> Log {
+    fn random_log(random: &mut ChaCha8Rng) -> Log {
         let record = |_| {
             let value = random.random_bool(0.8).then(|| vec![random.random_range(0..3_u8)]);
             (vec![random.random_range(0..40_u8)], value)
@@ -271,7 +271,7 @@ mod tests {
     #[test]
     fn differences_turn_the_old_table_into_the_new_one_and_skip_equal_rows() {
         for seed in 0..100 {
-            let mut random = SmallRng::seed_from_u64(seed);
+            let mut random = ChaCha8Rng::seed_from_u64(seed);
             let (old, new) = (random_log(&mut random), random_log(&mut random));
             let (end, memory) = (random.random_range(0..100_usize), [1, 2_000, 1 << 20][seed as usize % 3]);
             let (mut written, mut parts) = (old.clone(), vec![Part::ALL]);

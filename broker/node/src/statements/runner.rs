@@ -14,7 +14,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep_until};
 use vltava_metadata::statements::{Fence, Phase, Statement, Statements};
 use vltava_streams::log_access::LogAccess;
-use vltava_streams::{Host, Pipeline, Runtime, raw};
+use vltava_streams::{Host, Limits, Pipeline, Runtime, raw};
 
 use super::catalog::{bind_stored, is_table};
 use super::system;
@@ -254,6 +254,10 @@ impl StatementHost {
         let (name, statement) = (&self.fence.name, &*self.statement);
         let owner = system(&self.node().map_err(|error| error.to_string())?)
             .authorize_statement(name, statement)?;
+        let limits = Limits {
+            task_state_bytes: usize::try_from(owner.config().sql_task_state_bytes).ok(),
+            cpu_share: owner.config().sql_cpu_percent.map(|percent| f64::from(percent) / 100.0),
+        };
         let plan = bind_stored(owner, statement)?;
         let rows = statement.rebuilt_rows();
         let topology = plan.topology(&statement.namespace, rows.as_deref());
@@ -261,7 +265,7 @@ impl StatementHost {
         if let Some((rows, table)) = rows.filter(|_| has_switched).zip(statement.uses.table.as_ref()) {
             topology.drain(&rows, (raw(), raw())).to(table);
         }
-        topology.renamed(name).run_in(self).map_err(|error| error.to_string())
+        topology.renamed(name).limits(limits).run_in(self).map_err(|error| error.to_string())
     }
 }
 

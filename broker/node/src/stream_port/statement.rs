@@ -14,6 +14,11 @@ use vltava_protocol::ids::TopicName;
 use super::{CHANGELOG_CONFIG, access, create, new_topic};
 use crate::Node;
 
+const REBUILT_ROWS: &[(&str, &str)] = &[("cleanup.policy", "delete")];
+/// A database needs only the newest row of a key. Deletions wait a year for one that is down, or restored.
+const DATABASE_ROWS: &[(&str, &str)] =
+    &[("cleanup.policy", "compact"), ("delete.retention.ms", "31536000000")];
+
 /// The statement that a pipeline runs.
 #[derive(Debug)]
 pub(super) struct Running {
@@ -31,13 +36,17 @@ impl Running {
     ) -> Result<(), ErrorCode> {
         let Statement { uses, namespace, .. } = &*self.statement;
         if namespace_of(&name) == Some(namespace) {
-            // The rows of a rebuild are compared with its table partition by partition.
             let image = node.follower.image();
-            let table = uses.table.as_ref().and_then(|table| image.topic(table));
-            let table = table.filter(|_| self.statement.rebuilt_rows().as_deref() == Some(&*name));
-            let partitions = table.map(|table| table.partitions.len() as i32).or(partitions);
-            let topic = new_topic(&name, partitions.unwrap_or(widest(uses)), &CHANGELOG_CONFIG);
-            return create(node, topic, table.map(|it| it.name.clone()), Some(self)).await;
+            let (partitions, policy, follows) = match uses.table.as_ref() {
+                // The rows of a rebuild are compared with its table partition by partition, as of an offset.
+                Some(table) if self.statement.rebuilt_rows().is_some() => {
+                    let table = image.topic(table).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+                    (table.partitions.len() as i32, REBUILT_ROWS, Some(table.name.clone()))
+                }
+                _ => (partitions.unwrap_or(widest(uses)), DATABASE_ROWS, None),
+            };
+            let topic = new_topic(&name, partitions, &[&CHANGELOG_CONFIG[..], policy].concat());
+            return create(node, topic, follows, Some(self)).await;
         }
         if !uses.writes_to(&name) {
             return Err(ErrorCode::UnknownTopicOrPartition);
