@@ -69,6 +69,9 @@ pub struct Uses {
     /// It also writes to any topic whose name starts with this.
     pub prefix: Option<String>,
     pub secrets: BTreeSet<String>,
+    /// The timestamps of its results may be arbitrarily old. So outputs are created without a retention time,
+    /// which would delete them at once.
+    pub has_old_timestamps: bool,
 }
 
 impl Uses {

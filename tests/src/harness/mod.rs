@@ -27,6 +27,7 @@ pub mod report;
 pub mod requests;
 mod runner;
 mod scheduler;
+pub mod sql;
 mod suite;
 pub mod toolchain;
 pub mod tools;

@@ -21,7 +21,7 @@ use crate::harness::{BrokerOptions, RawClient, Tested, paths, process};
 pub(super) const PARTITIONS: i32 = crate::numbers::audit::PARTITIONS;
 /// How long a command may take.
 pub(super) const COMMAND_DEADLINE: Duration = Duration::from_mins(2);
-const PASSWORD: &str = "pencil";
+pub(super) const PASSWORD: &str = "pencil";
 
 pub(super) struct Site {
     binary: String,

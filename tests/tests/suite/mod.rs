@@ -14,6 +14,7 @@ mod orders;
 mod pipelines;
 mod security;
 mod share_groups;
+mod statements;
 mod tools;
 mod torment;
 mod transactions;
@@ -59,6 +60,7 @@ pub(crate) fn main(tier: Tier) -> ExitCode {
     suite.add_area("pipelines", pipelines::add);
     suite.add_area("security", security::add);
     suite.add_area("share_groups", share_groups::add);
+    suite.add_area("statements", statements::add);
     suite.add_area("tools", tools::add);
     suite.add_area("torment", torment::add);
     suite.add_area("transactions", transactions::add);

@@ -6,13 +6,14 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
+use vltava_metadata::MetadataImage;
 use vltava_metadata::config::topic::{ROWS, ROWS_TABLE};
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::Operation;
 use vltava_metadata::statements::{Statement, Uses};
 use vltava_sinks::{MySql, Postgres};
 use vltava_sql::{Catalog, DatabaseTable, Plan, TopicInfo, ast};
-use vltava_streams::{Keys, Sink};
+use vltava_streams::{Keys, Program, Sink};
 
 use crate::access::Access;
 use crate::access::statements::MissingRight;
@@ -104,8 +105,18 @@ pub(super) fn is_table(topic: &TopicImage) -> bool {
     topic.config.get(ROWS).is_some_and(|rows| rows == ROWS_TABLE)
 }
 
+/// What a new statement uses.
+pub(super) fn uses_in(image: &MetadataImage, plan: &Plan) -> Uses {
+    let has_event_time = |it: Program| it.nodes().iter().any(|node| node.operator == "timed");
+    let mut streams = plan.reads.iter().filter(|it| !it.is_table).filter_map(|it| image.topic(&it.topic));
+    let has_old_timestamps = streams.any(|it| it.config.get("retention.ms").is_some_and(|ms| ms == "-1"))
+        || plan.topology("new", None).build().is_ok_and(has_event_time);
+    let partitions = |topic: &str| image.topic(topic).map_or(1, |it| it.partitions.len() as i32);
+    uses_of(plan, partitions, has_old_timestamps)
+}
+
 /// What a plan uses. `partitions` is the number that an input has.
-pub(super) fn uses_of(plan: &Plan, partitions: impl Fn(&str) -> i32) -> Uses {
+fn uses_of(plan: &Plan, partitions: impl Fn(&str) -> i32, has_old_timestamps: bool) -> Uses {
     let writes = &plan.writes;
     let topics = writes.topic.iter().chain([&writes.errors]).chain(&writes.late);
     Uses {
@@ -114,6 +125,7 @@ pub(super) fn uses_of(plan: &Plan, partitions: impl Fn(&str) -> i32) -> Uses {
         table: writes.topic.clone().filter(|_| writes.is_table),
         prefix: writes.prefix.clone(),
         secrets: plan.secrets.iter().cloned().collect(),
+        has_old_timestamps,
     }
 }
 
@@ -132,7 +144,8 @@ pub(super) fn bind_stored(access: Access, statement: &Statement) -> Result<Plan,
     let catalog = SqlCatalog { access, partitions: reads.clone() };
     let plan = Plan::of_pipeline(create, &catalog).map_err(invalid)?;
     // Rights and cycles were checked for the list in the record.
-    if uses_of(&plan, |topic| reads.get(topic).copied().unwrap_or_default()) != statement.uses {
+    let partitions = |topic: &str| reads.get(topic).copied().unwrap_or_default();
+    if uses_of(&plan, partitions, statement.uses.has_old_timestamps) != statement.uses {
         return Err("its statement now uses other topics than when it was created: replace it".to_owned());
     }
     Ok(plan)

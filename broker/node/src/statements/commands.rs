@@ -24,7 +24,7 @@ use vltava_protocol::record::batch::crc32c;
 use vltava_sql::ast::{CreatePipeline, Name, Target};
 use vltava_sql::{Plan, Span, SqlError};
 
-use super::catalog::{DIALECT, bind_stored, is_table, uses_of};
+use super::catalog::{DIALECT, bind_stored, is_table, uses_in};
 use super::compare::compare;
 use super::requests::{ask, ask_coordinator};
 use super::system;
@@ -100,13 +100,12 @@ impl Access {
         let (catalog, tree) = (self.sql_catalog(), create.clone());
         let plan = blocking(move || Plan::of_pipeline(&tree, &catalog)).await?;
         let plan = plan.map_err(StatementError::Invalid)?;
-        let partitions = |topic: &str| image.topic(topic).map_or(1, |it| it.partitions.len() as i32);
         let mut new = NewStatement {
             name: name.text.clone(),
             text: create.text.clone(),
             dialect: DIALECT,
             owner: self.caller().to_setting(),
-            uses: uses_of(&plan, partitions),
+            uses: uses_in(&image, &plan),
             mode: Mode::Create,
         };
         let missing = self.metadata().missing_to_run(&name.text, &new.uses);
@@ -134,11 +133,16 @@ impl Access {
             Some(_) => {}
             None => self.check_unused(&image, name).await?,
         }
+        let is_kept = |it: &&NewTopic| it.configs.iter().any(|(key, _)| key == "retention.ms");
+        let kept: Vec<_> = outputs.iter().filter(is_kept).map(|it| it.name.as_str()).collect();
+        let note = (!kept.is_empty()).then(|| {
+            format!("Created with retention.ms=-1, because the results may be old: {}.", kept.join(", "))
+        });
         self.create_outputs(outputs, false, create, &plan).await?;
         let stored = node.controller.change_statement(&|image| define(image, &new)).await;
         let fence = stored.map_err(refusal)?;
         tracing::info!(pipeline = fence.name, owner = %self.caller().principal, "stored a statement");
-        Ok(Created::Done { notes: self.await_start(&fence).await })
+        Ok(Created::Done { notes: note.into_iter().chain(self.await_start(&fence).await).collect() })
     }
 
     /// Drops a pipeline with its state and its offsets, or cancels a rebuild. Its outputs stay. Returns

@@ -65,6 +65,8 @@ impl Running {
 pub(crate) fn output_topic(uses: &Uses, name: &str) -> NewTopic {
     let configs: &[_] = if uses.table.as_deref() == Some(name) {
         &[("cleanup.policy", "compact"), (ROWS, ROWS_TABLE)]
+    } else if uses.has_old_timestamps {
+        &[("retention.ms", "-1")]
     } else {
         &[]
     };

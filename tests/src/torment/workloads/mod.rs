@@ -9,6 +9,7 @@ mod producers;
 mod recreated;
 mod sender;
 mod share;
+mod sql;
 mod transactional;
 
 use std::collections::BTreeMap;
@@ -71,6 +72,7 @@ const KINDS: &[Kind] = &[
     Kind::new(&["share"], share::start_unordered),
     Kind::new(&["ordered"], share::start_ordered),
     Kind::new(&["compacted"], compacted::start),
+    Kind::new(&["sql"], sql::start),
     Kind::new(&["recreated"], recreated::start),
     Kind::new(&["mirror-in"], mirror::start_inbound),
     Kind::new(&["mirror-out"], mirror::start_outbound),

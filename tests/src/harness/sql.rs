@@ -1,0 +1,70 @@
+//! Sends statements to `POST /sql`, and reads the reports of their pipelines.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+
+use super::{Tested, http};
+
+/// A user at the admin listener of one node.
+#[derive(Clone, Debug)]
+pub struct Sql {
+    admin: String,
+    credentials: Option<String>,
+}
+
+impl Sql {
+    pub fn at(admin: &str) -> Self {
+        Self { admin: admin.to_owned(), credentials: None }
+    }
+
+    #[must_use]
+    pub fn logged_in(self, user: &str, password: &str) -> Self {
+        let credentials = format!("Basic {}", STANDARD.encode(format!("{user}:{password}")));
+        Self { credentials: Some(credentials), ..self }
+    }
+
+    /// Sends a request to any page of the listener.
+    pub fn request(&self, line: &str, body: &str) -> Tested<http::Response> {
+        let mut headers = vec![("content-type", "application/json")];
+        headers.extend(self.credentials.as_deref().map(|it| ("authorization", it)));
+        http::request(&self.admin, line, &headers, body)
+    }
+
+    /// The last line of the response to a statement. `confirmed` is from an earlier one.
+    pub fn send(&self, text: &str, confirmed: &Value) -> Tested<Value> {
+        let body = json!({ "sql": text, "confirmed": confirmed }).to_string();
+        let body = self.request("POST /sql", &body)?.body;
+        let last = body.lines().rfind(|line| !line.is_empty()).unwrap_or_default();
+        serde_json::from_str(last).map_err(|_| format!("{text}: {body}").into())
+    }
+
+    /// Runs a statement that must succeed. Confirms a replacement, and returns the sentences of its preview.
+    pub fn run(&self, text: &str) -> Tested<String> {
+        let (mut last, mut preview) = (self.send(text, &Value::Null)?, String::new());
+        if let Some(confirm) = last.get("confirm").cloned() {
+            (last, preview) = (self.send(text, &confirm["confirmed"])?, confirm["changes"].to_string());
+        }
+        last.get("end").map(|_| preview).ok_or_else(|| format!("{text}: {last}").into())
+    }
+
+    /// Checks that a statement fails, with an error that contains `expected`.
+    pub fn refuse(&self, text: &str, expected: &str) -> Tested {
+        let last = self.send(text, &Value::Null)?;
+        let is_expected = last.get("error").is_some_and(|error| error.to_string().contains(expected));
+        is_expected.then_some(()).ok_or_else(|| format!("{text}: no {expected:?} in {last}").into())
+    }
+
+    /// The report on a pipeline from all nodes; null if there is none.
+    pub fn report(&self, pipeline: &str) -> Tested<Value> {
+        let response = self.request(&format!("GET /pipelines/{pipeline}"), "")?;
+        if response.status == 404 { Ok(Value::Null) } else { response.json() }
+    }
+
+    /// Whether a pipeline runs with this text, and no rebuild of it is in progress.
+    pub fn runs(&self, pipeline: &str, text: &str) -> Tested<bool> {
+        let report = self.report(pipeline)?;
+        let statement = &report["statement"];
+        Ok(report["state"] == "running" && statement["text"] == text && statement["rebuild"].is_null())
+    }
+}

@@ -1,0 +1,163 @@
+//! Two SQL pipelines, with the rights of an ordinary user: one copies a topic, and one sums it into a table,
+//! which every audit rebuilds. Each record is copied once, and every row that the table ever has is the sum
+//! of a beginning of its partition.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::thread::sleep;
+
+use parking_lot::Mutex;
+use rdkafka::ClientConfig;
+use serde_json::{Value, json};
+
+use super::sender::Sender;
+use super::{Counters, PAUSE, Started, Workload, by_partition};
+use crate::harness::load::{self, producer_config};
+use crate::harness::reader::{Reader, Records, reader_config};
+use crate::harness::sql::Sql;
+use crate::harness::{Tested, Worker, eventually};
+use crate::torment::site::{Change, PARTITIONS, PASSWORD, Site, Topic};
+
+const COPY: &str = "CREATE PIPELINE sql_copy AS INSERT INTO sql_copies SELECT * FROM sql";
+
+/// Each number gives another text with the same result.
+fn sums(number: u32) -> String {
+    format!(
+        "CREATE OR REPLACE PIPELINE sql_sum REBUILD AS INSERT INTO sql_sums SELECT part, count(*) AS count, \
+         sum(number) AS sum FROM sql WHERE number > -1 - {number} GROUP BY part"
+    )
+}
+
+/// A count for each partition of the input.
+type Counts = BTreeMap<i32, u64>;
+
+struct Statements {
+    topic: Topic,
+    written: Arc<Mutex<Counts>>,
+    writer: Worker,
+    copies: Reader,
+    sums: Reader,
+    rebuilds: AtomicU32,
+}
+
+pub(super) fn start(site: &Site, name: &str) -> Started {
+    let user = site.add_user(name)?;
+    site.run(&format!("acl allow User:{name} create --topic {name}*"))?;
+    site.run(&format!("acl allow User:{name} alter-configs,delete --group {name}*"))?;
+    let topic = site.create_topic(name, &[], Change::AddPartitions)?;
+    for text in [COPY, &sums(0)] {
+        any_node(site)?.run(text)?;
+    }
+    let config = user.config(|bootstrap| reader_config(bootstrap, "sql-reader"));
+    let read = |name| Reader::start(&config, name, Arc::new(PARTITIONS.into()));
+    let (copies, sums) = (read("sql_copies")?, read("sql_sums")?);
+    let written = Arc::new(Mutex::new(Counts::new()));
+    let (config, input, counts) = (user.config(producer_config), topic.clone(), written.clone());
+    let writer = Worker::spawn(move |stop| write(&config, &input, &counts, stop));
+    Ok(Box::new(Statements { topic, written, writer, copies, sums, rebuilds: AtomicU32::new(0) }))
+}
+
+/// The first node that knows the user. Others may not have joined yet, or were removed.
+fn any_node(site: &Site) -> Tested<Sql> {
+    let mut nodes = site.addresses.iter().map(|it| Sql::at(&it.admin).logged_in("sql", PASSWORD));
+    let answers = |sql: &Sql| sql.request("GET /pipelines", "").is_ok_and(|it| it.status == 200);
+    nodes.find(answers).ok_or_else(|| "no node answers".into())
+}
+
+fn write(config: &ClientConfig, topic: &Topic, written: &Mutex<Counts>, stop: &AtomicBool) -> Tested {
+    let producer = Sender::new(config)?;
+    while !stop.load(Ordering::Relaxed) {
+        for part in 0..topic.partitions() {
+            let number = written.lock().get(&part).copied().unwrap_or_default();
+            let value = json!({ "part": part, "number": number }).to_string();
+            match producer.send(&topic.name, part, &part.to_string(), Some(&value)) {
+                Ok(()) => drop(written.lock().insert(part, number + 1)),
+                Err(error) if load::is_transient(&error) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        sleep(2 * PAUSE);
+    }
+    Ok(())
+}
+
+impl Workload for Statements {
+    fn progress(&self) -> Tested<Counters> {
+        self.writer.check()?;
+        let partitions = self.topic.partitions();
+        let copied = by_partition("copies", partitions, &check_copies(&*self.copies.records()?)?);
+        let summed = by_partition("sums", partitions, &check_sums(&*self.sums.records()?)?);
+        Ok([by_partition("writes", partitions, &self.written.lock()), copied, summed].concat())
+    }
+
+    fn audit(&self, site: &Site) -> Tested {
+        let (sql, text) = (any_node(site)?, sums(self.rebuilds.fetch_add(1, Ordering::Relaxed) + 1));
+        sql.run(&text)?;
+        eventually("the rebuild is complete", || sql.runs("sql_sum", &text))?;
+        self.progress().map(drop)
+    }
+
+    fn finish(self: Box<Self>, _: &Site) -> Tested<String> {
+        Worker::finish_all(vec![self.writer])?;
+        let written = self.written.lock().clone();
+        eventually("all records are copied", || Ok(check_copies(&*self.copies.records()?)? == written))?;
+        eventually("all records are summed", || Ok(check_sums(&*self.sums.records()?)? == written))?;
+        let (records, rebuilds) = (written.values().sum::<u64>(), self.rebuilds.into_inner());
+        Ok(format!("{records} records copied and summed, {rebuilds} rebuilds"))
+    }
+}
+
+/// The values of a topic, each with the partition of the input that it is about. A key is in one partition.
+fn values(records: &Records) -> impl Iterator<Item = Tested<(i32, Value)>> {
+    records.iter().flatten().map(|record| {
+        let value = record.value.as_deref().ok_or("a row was deleted")?;
+        let value: Value = serde_json::from_slice(value)?;
+        Ok((value["part"].as_i64().ok_or("no part")? as i32, value))
+    })
+}
+
+/// Checks that the numbers of each partition are there once, and in order. Returns how many there are.
+fn check_copies(records: &Records) -> Tested<Counts> {
+    let mut counts = Counts::new();
+    for value in values(records) {
+        let (part, value) = value?;
+        let next = counts.entry(part).or_default();
+        if value["number"] != *next {
+            return Err(format!("{value} comes instead of number {next}").into());
+        }
+        *next += 1;
+    }
+    Ok(counts)
+}
+
+/// Checks that each row has the sum of the first numbers. Returns the newest counts.
+fn check_sums(records: &Records) -> Tested<Counts> {
+    let row = |value: Tested<(i32, Value)>| {
+        let (part, row) = value?;
+        let count = row["count"].as_u64().ok_or("no count")?;
+        let is_right = row["sum"] == (0..count).sum::<u64>();
+        is_right.then_some((part, count)).ok_or_else(|| format!("{row} has a wrong sum").into())
+    };
+    values(records).map(row).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::harness::reader::Record;
+
+    fn topic(values: impl IntoIterator<Item = Value>) -> Records {
+        let record = |it: Value| Record { offset: 0, key: None, value: Some(it.to_string().into()) };
+        vec![values.into_iter().map(record).collect()]
+    }
+
+    #[test]
+    fn checks_reject_a_repeated_and_a_lost_record() {
+        let copies = |numbers: [u64; 3]| topic(numbers.map(|it| json!({ "part": 0, "number": it })));
+        let passed = [[0, 1, 2], [0, 1, 1], [0, 2, 3]].map(|it| check_copies(&copies(it)).is_ok());
+        assert_eq!(passed, [true, false, false]);
+        let sums = |sum: u64| topic([json!({ "part": 0, "count": 3, "sum": sum })]);
+        assert_eq!([3, 2, 5].map(|sum| check_sums(&sums(sum)).is_ok()), [true, false, false]);
+    }
+}

@@ -1,0 +1,149 @@
+//! Statements on a single node.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use vltava_tests::harness::sql::Sql;
+use vltava_tests::harness::{Broker, BrokerOptions, RawClient, Tested, eventually, process, requests};
+use vltava_tests::numbers::{COUNTS, NUMBERS};
+
+use super::{REBUILT, SUMS, await_sums, create_topic, order, records, topics, totals};
+use crate::suite::{BINARY, PIPELINES_BINARY, vltava};
+
+/// A broker with the topic `orders`.
+fn start() -> Tested<(Broker, Sql)> {
+    let broker = Broker::start(BrokerOptions::new(BINARY).stable_port()?)?;
+    create_topic(broker.bootstrap(), "orders")?;
+    let sql = Sql::at(broker.admin());
+    Ok((broker, sql))
+}
+
+/// All that a command prints, whether it succeeds or not.
+fn output(broker: &Broker, arguments: &str) -> Tested<String> {
+    let mut command = vltava();
+    command.args(arguments.split(' ')).args(["--admin", broker.admin()]);
+    command.env("VLTAVA_BOOTSTRAP", broker.bootstrap());
+    let output = process::run(&mut command, b"", Duration::from_mins(1))?;
+    Ok(output.stdout + &output.stderr)
+}
+
+fn copy(name: &str, from: &str, to: &str) -> String {
+    format!("CREATE PIPELINE {name} AS INSERT INTO {to} SELECT * FROM {from}")
+}
+
+pub(super) fn refusals() -> Tested {
+    let (broker, sql) = start()?;
+    sql.run(&copy("first", "orders", "a"))?;
+    sql.run(&copy("second", "a", "b"))?;
+    sql.run(SUMS)?;
+    let before = topics(broker.bootstrap())?;
+    for (statement, expected) in [
+        (copy("p", "missing", "c"), "missing"),
+        (copy("first", "orders", "c"), "already exists"),
+        (copy("p", "b", "orders"), "would return to its input b"),
+        (copy("p", "\"__streams.first.orders\"", "c"), "__streams.first.orders"),
+        (copy("p", "orders", "\"__repartition.sums.x\""), "internal topic"),
+        // The topic is marked as a table.
+        (copy("p", "totals", "c"), "TABLE(totals)"),
+        (SUMS.replace("sums", "p").replace("totals", "b"), "not marked"),
+        ("DROP PIPELINE p".to_owned(), "does not exist"),
+    ] {
+        sql.refuse(&statement, expected)?;
+    }
+    sql.run("DROP PIPELINE IF EXISTS p")?;
+    assert_eq!(topics(broker.bootstrap())?, before);
+    Ok(())
+}
+
+pub(super) fn taken_names() -> Tested {
+    let broker = Broker::start(BrokerOptions::new(PIPELINES_BINARY).argument("--counts"))?;
+    let sql = Sql::at(broker.admin());
+    eventually("the program has started its pipeline", || Ok(!sql.report(COUNTS)?.is_null()))?;
+    sql.refuse(&copy(COUNTS, NUMBERS, "out"), COUNTS)?;
+    sql.refuse(&format!("DROP PIPELINE {COUNTS}"), "only those of SQL")?;
+
+    let mut command = vltava();
+    command.args(["group", "reset", "readers", "--topic", NUMBERS, "--to-earliest", "--execute"]);
+    process::succeed(command.env("VLTAVA_BOOTSTRAP", broker.bootstrap()), b"", Duration::from_mins(1))?;
+    sql.refuse(&copy("readers", NUMBERS, "out"), "has members or offsets")
+}
+
+pub(super) fn replace_and_drop() -> Tested {
+    let (broker, sql) = start()?;
+    let bootstrap = broker.bootstrap();
+    order(bootstrap, "ada", 50)?;
+    sql.run(SUMS)?;
+    await_sums(bootstrap, str::to_owned)?;
+    let described = output(&broker, "pipeline describe sums")?;
+    assert!(described.contains("owner: User:ANONYMOUS") && described.contains(SUMS), "{described}");
+
+    let stale = sql.send(SUMS, &Value::Null)?["confirm"]["confirmed"].clone();
+    assert!(sql.run(SUMS)?.contains("with all of its state"));
+    assert!(sql.send(SUMS, &stale)?.get("confirm").is_some(), "the preview is out of date");
+    sql.refuse(&REBUILT.replace(" REBUILD", ""), "REBUILD")?;
+    let with_max = SUMS.replace(" FROM", ", max(total) AS most FROM");
+    assert!(sql.run(&with_max)?.contains("start now: max(total)"));
+    order(bootstrap, "ada", 7)?;
+    await_sums(bootstrap, str::to_owned)?;
+    assert_eq!(totals(bootstrap, "most")?["ada"], 7);
+
+    assert_eq!(output(&broker, "pipeline reset sums --to-earliest")?.lines().last(), Some("sums was reset, and is running"));
+    eventually("the maximum is computed again", || Ok(totals(bootstrap, "most")?["ada"] == 50))?;
+    await_sums(bootstrap, str::to_owned)?;
+
+    assert_eq!(output(&broker, "pipeline pause sums")?, "sums is paused\n");
+    sql.run("DROP PIPELINE sums")?;
+    assert_eq!(topics(bootstrap)?, ["orders", "sums.errors", "totals"]);
+    assert!(sql.report("sums")?.is_null());
+    // With the old state, the sums would double. With the old offsets or the pause, they would not change.
+    sql.run(&SUMS.replace("AS spent", "AS again"))?;
+    let all: i64 = records(bootstrap, "orders")?.iter().filter_map(|it| it.1["total"].as_i64()).sum();
+    eventually("it starts clean", || Ok(totals(bootstrap, "again")?["ada"] == all))
+}
+
+pub(super) fn rebuild() -> Tested {
+    let (broker, sql) = start()?;
+    let bootstrap = broker.bootstrap();
+    for customer in ["ada", "Ada", "bob"] {
+        order(bootstrap, customer, 5)?;
+    }
+    sql.run(SUMS)?;
+    await_sums(bootstrap, str::to_owned)?;
+    let before = records(bootstrap, "totals")?.len();
+    // The second rebuild replaces one that copies its rows, and finds no difference.
+    for text in [REBUILT, &format!("{REBUILT} HAVING true")] {
+        assert!(sql.run(text)?.contains("computed again"));
+        eventually("it has switched", || sql.runs("sums", text))?;
+        await_sums(bootstrap, str::to_lowercase)?;
+        assert_eq!(records(bootstrap, "totals")?.len(), before + 2, "ada changes, Ada is deleted");
+    }
+    order(bootstrap, "BOB", 1)?;
+    await_sums(bootstrap, str::to_lowercase)?;
+    sql.run("DROP PIPELINE sums")?;
+    eventually("all state is gone", || Ok(topics(bootstrap)? == ["orders", "sums.errors", "totals"]))?;
+
+    sql.run(&copy("stream", "orders", "copies"))?;
+    let again = "CREATE OR REPLACE PIPELINE stream REBUILD AS INSERT INTO copies SELECT * FROM orders";
+    sql.refuse(again, "the same table")
+}
+
+pub(super) fn missing_input() -> Tested {
+    let (mut broker, sql) = start()?;
+    sql.run(&copy("copier", "orders", "copies"))?;
+    requests::delete_topic(&mut RawClient::connect(broker.bootstrap())?, "orders")?;
+    broker.kill9()?;
+    broker.restart()?;
+    let sql = Sql::at(broker.admin());
+    eventually("it has stopped", || Ok(sql.report("copier")?["state"] == "stopped"))?;
+    for command in ["pipeline list", "pipeline describe copier", "pipeline resume copier", "doctor"] {
+        eventually(command, || Ok(output(&broker, command)?.contains("statement is no longer valid")))?;
+    }
+    let metrics = sql.request("GET /metrics", "")?.body;
+    assert!(metrics.contains("pipeline_tasks_stopped{pipeline=\"copier\"} 1"), "{metrics}");
+    assert!(!topics(broker.bootstrap())?.contains(&"orders".to_owned()));
+
+    create_topic(broker.bootstrap(), "orders")?;
+    order(broker.bootstrap(), "ada", 1)?;
+    let orders = records(broker.bootstrap(), "orders")?.len();
+    eventually("it continues", || Ok(records(broker.bootstrap(), "copies")?.len() == orders))
+}

@@ -1,0 +1,99 @@
+//! The life of SQL pipelines: created, replaced, rebuilt and dropped, on one node and through crashes. Their
+//! tables are compared with a plain loop over the input.
+
+mod cluster;
+mod life;
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use vltava_tests::harness::reader::read_topic;
+use vltava_tests::harness::{RawBatch, RawClient, Suite, Tested, eventually, now_ms, requests};
+
+pub(super) fn add(suite: &mut Suite) {
+    for (name, test) in [
+        ("invalid_statement_leaves_nothing", life::refusals as fn() -> Tested),
+        ("name_of_a_program_or_a_group_is_refused", life::taken_names),
+        ("replacement_keeps_state_and_drop_removes_it", life::replace_and_drop),
+        ("rebuild_writes_only_differences", life::rebuild),
+        ("statement_without_its_input_is_stopped_until_that_returns", life::missing_input),
+    ] {
+        suite.add(name, test).takes(3, 40);
+    }
+    for (name, test) in [
+        ("sums_are_exact_through_sigkill_and_on_a_new_node", cluster::crashes as fn() -> Tested),
+        ("drop_and_rebuild_complete_after_sigkill", cluster::interrupted),
+    ] {
+        suite.add(name, test).system().takes(25, 80);
+    }
+}
+
+const PARTITIONS: i32 = 3;
+const SUMS: &str = "CREATE OR REPLACE PIPELINE sums AS INSERT INTO totals \
+    SELECT customer, sum(total) AS spent FROM orders GROUP BY customer";
+/// It has another key, so some rows change, some are deleted, and some stay as they are.
+const REBUILT: &str = "CREATE OR REPLACE PIPELINE sums REBUILD AS INSERT INTO totals \
+    SELECT lower(customer) AS customer, sum(total) AS spent FROM orders GROUP BY lower(customer)";
+
+type Table = BTreeMap<String, i64>;
+
+fn create_topic(bootstrap: &str, name: &str) -> Tested {
+    let request = requests::create_topic_request(name, PARTITIONS, &[]);
+    let response = RawClient::connect(bootstrap)?.call(7, &request)?;
+    assert_eq!(response.topics[0].error_code, 0, "{response:?}");
+    Ok(())
+}
+
+/// Writes an order to each partition. One may be written twice, so tests compare with the topic.
+fn order(bootstrap: &str, customer: &str, total: i64) -> Tested {
+    let value = json!({ "customer": customer, "total": total }).to_string();
+    (0..PARTITIONS).try_for_each(|partition| {
+        eventually("an order is written", || {
+            let batch = RawBatch::of_value(&value, now_ms()).encode();
+            let request = requests::produce_request("orders", partition, -1, batch);
+            let response = requests::leader(bootstrap, "orders", partition)?.call(9, &request)?;
+            Ok(response.responses[0].partition_responses[0].error_code == 0)
+        })
+    })
+}
+
+/// The keys and values of a topic, partition after partition. A deletion is null.
+fn records(bootstrap: &str, topic: &str) -> Tested<Vec<(String, Value)>> {
+    let records = read_topic(bootstrap, topic, PARTITIONS)?.into_iter().flatten();
+    let parsed = records.map(|record| {
+        let value = serde_json::from_slice(record.value.as_deref().unwrap_or(b"null"))?;
+        Ok((String::from_utf8(record.key.unwrap_or_default())?, value))
+    });
+    parsed.collect()
+}
+
+/// A column of the table `totals`, by key.
+fn totals(bootstrap: &str, column: &str) -> Tested<Table> {
+    let newest: BTreeMap<_, _> = records(bootstrap, "totals")?.into_iter().collect();
+    let rows = newest.into_iter().filter(|(_, row)| !row.is_null());
+    Ok(rows.map(|(key, row)| (key, row[column].as_i64().unwrap_or(-1))).collect())
+}
+
+/// Waits until `totals` has the sums of all orders, by this key of their customers.
+fn await_sums(bootstrap: &str, key: fn(&str) -> String) -> Tested {
+    let (mut expected, mut found) = (Table::new(), Table::new());
+    for (_, order) in records(bootstrap, "orders")? {
+        let customer = order["customer"].as_str().ok_or("no customer")?;
+        *expected.entry(key(customer)).or_default() += order["total"].as_i64().ok_or("no total")?;
+    }
+    let waited = eventually("the table is complete", || {
+        found = totals(bootstrap, "spent")?;
+        Ok(found == expected)
+    });
+    waited.map_err(|_| format!("the table is {found:?} instead of {expected:?}").into())
+}
+
+/// The names of all topics but those of the coordinators.
+fn topics(bootstrap: &str) -> Tested<Vec<String>> {
+    let request = requests::metadata_request(&[]).with_topics(None);
+    let response = RawClient::connect(bootstrap)?.call(12, &request)?;
+    let names = response.topics.into_iter().filter_map(|topic| Some(topic.name?.0.to_string()));
+    let mut names: Vec<_> = names.filter(|name| name != "__consumer_offsets").collect();
+    names.sort_unstable();
+    Ok(names)
+}
