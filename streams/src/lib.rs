@@ -119,7 +119,9 @@ pub use runtime::backfill::FinishError;
 pub use runtime::pipeline::{Host, Pipeline, PipelineWatch, RunError};
 pub use runtime::query::{Answered, Kept, QueryError, ROWS_MAX, StoreReader};
 pub use runtime::report::PipelineReport;
-pub use runtime::status::{Missing, NodeStatus, PipelineStatus, Quantiles, StatementInfo, TaskInfo};
+pub use runtime::status::{
+    Missing, NodeStatus, PipelineStatus, Quantiles, StatementInfo, TaskInfo,
+};
 pub use runtime::task_status::Restoring;
 pub use runtime::waits::{Wait, WaitReason};
 pub use runtime::{Runtime, RuntimeConfig, TaskBudget};

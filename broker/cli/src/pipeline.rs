@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use vltava_findings::text::{duration, plural};
 use vltava_metadata::shell;
 use vltava_streams::{
-    Missing, NodeStatus, PipelineReport, PipelineStatus, Quantiles, Restoring, StatementInfo, TaskInfo,
+    Missing, NodeStatus, PipelineReport, PipelineStatus, Quantiles, Restoring, StatementInfo,
+    TaskInfo,
 };
 
 use super::{CommandError, output};
@@ -320,8 +321,11 @@ fn describe(
     output::line(&headline(status))?;
     if let Some(StatementInfo { text, owner, rebuild }) = &status.statement {
         output::line(&format!("owner: {owner}"))?;
-        text.lines().try_for_each(|line| output::line(&format!("  {}", line.replace('\t', "    "))))?;
-        rebuild.iter().try_for_each(|name| output::line(&format!("it is being rebuilt as {name}")))?;
+        text.lines()
+            .try_for_each(|line| output::line(&format!("  {}", line.replace('\t', "    "))))?;
+        rebuild
+            .iter()
+            .try_for_each(|name| output::line(&format!("it is being rebuilt as {name}")))?;
     }
     if status.nodes.is_empty() {
         return Ok(());

@@ -297,7 +297,8 @@ fn out_of_order(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding
 /// What to do about a pipeline that has stopped.
 pub fn restart_step(pipeline: &PipelineStats, commands: &Commands) -> Step {
     if pipeline.cannot_start {
-        let text = "It continues by itself once the cause is fixed. To see its statement and its owner:";
+        let text =
+            "It continues by itself once the cause is fixed. To see its statement and its owner:";
         return step(text, commands.about("pipeline describe", &pipeline.name));
     }
     if pipeline.needs_decision {

@@ -8,8 +8,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use vltava_protocol::ids::{
-    CHANGELOG_PREFIX, LeaderEpoch, NodeId, Offset, PartitionIndex, REPARTITION_PREFIX, RESULTS_PREFIX, TopicId,
-    TopicName,
+    CHANGELOG_PREFIX, LeaderEpoch, NodeId, Offset, PartitionIndex, REPARTITION_PREFIX,
+    RESULTS_PREFIX, TopicId, TopicName,
 };
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::{LogIndex, ReplicaId};

@@ -1,4 +1,5 @@
-//! The SQL statements that the cluster runs as pipelines: the newest text of each name, not a log of commands.
+//! The SQL statements that the cluster runs as pipelines: the newest text of each name, not a log of
+//! commands.
 //!
 //! This crate does not parse them. A record lists what its statement uses, so that rights and cycles are
 //! decided from the metadata alone, also for a text that no longer binds.
@@ -109,7 +110,9 @@ impl Statement {
 
     /// The internal topic to which a rebuild writes its rows. It continues to do so after the switch.
     pub fn rebuilt_rows(&self) -> Option<String> {
-        self.namespace.contains(REBUILD_INFIX).then(|| format!("{RESULTS_PREFIX}{}.rows", self.namespace))
+        self.namespace
+            .contains(REBUILD_INFIX)
+            .then(|| format!("{RESULTS_PREFIX}{}.rows", self.namespace))
     }
 }
 
@@ -129,7 +132,8 @@ pub fn rebuild_of<'s>(
     pipeline: &str,
 ) -> Option<(&'s String, &'s Arc<Statement>)> {
     let prefix = format!("{pipeline}{REBUILD_INFIX}");
-    let mut rebuilds = statements.range(prefix.clone()..).take_while(|(it, _)| it.starts_with(&prefix));
+    let mut rebuilds =
+        statements.range(prefix.clone()..).take_while(|(it, _)| it.starts_with(&prefix));
     rebuilds.find(|(_, rebuild)| rebuild.phase == Phase::Running)
 }
 
@@ -153,11 +157,13 @@ pub(crate) fn apply(statements: &mut Arc<Statements>, name: String, state: Optio
         statements.remove(&name);
         return;
     };
-    let ended = rebuild_of(statements, &name)
-        .filter(|(rebuild, _)| statement.phase == Phase::Dropping || statement.namespace == **rebuild);
+    let ended = rebuild_of(statements, &name).filter(|(rebuild, _)| {
+        statement.phase == Phase::Dropping || statement.namespace == **rebuild
+    });
     if let Some((rebuild, state)) = ended {
         let (revision, phase) = (statement.revision, Phase::Dropping);
-        let (rebuild, state) = (rebuild.clone(), Statement { revision, phase, ..Statement::clone(state) });
+        let (rebuild, state) =
+            (rebuild.clone(), Statement { revision, phase, ..Statement::clone(state) });
         statements.insert(rebuild, Arc::new(state));
     }
     statements.insert(name, Arc::new(statement));

@@ -93,14 +93,20 @@ impl Pipelines {
         !state.statements.all.contains_key(pipeline.name()) && state.add(pipeline)
     }
 
-    /// All registered pipelines, by name.
+    /// All registered pipelines that are not being stopped, by name.
     pub fn all(&self) -> Vec<Pipeline> {
-        self.state.lock().known.values().filter_map(PipelineWatch::upgrade).collect()
+        let state = self.state.lock();
+        state
+            .known
+            .values()
+            .filter(|it| !it.is_stopping())
+            .filter_map(PipelineWatch::upgrade)
+            .collect()
     }
 
-    /// The registered pipeline with this name.
+    /// The one of them with this name.
     pub fn get(&self, name: &str) -> Option<Pipeline> {
-        self.state.lock().known.get(name)?.upgrade()
+        self.state.lock().known.get(name).filter(|it| !it.is_stopping())?.upgrade()
     }
 
     /// Whether this pipeline is running, which means that it owns the offsets of its group.

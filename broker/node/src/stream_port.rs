@@ -210,7 +210,8 @@ impl LogAccess for NodeLogs {
         topic.partition(tp.partition)?;
         // The changelog may be that of a later statement with the same name.
         let has_changed = |it: &Arc<Running>| it.fence.statement(&image.statements).is_none();
-        if topic.kind() == TopicKind::Changelog && self.statement.as_ref().is_some_and(has_changed) {
+        if topic.kind() == TopicKind::Changelog && self.statement.as_ref().is_some_and(has_changed)
+        {
             return None;
         }
         Some(Arc::new(ClusterPartition::new(self.node.clone(), topic.id, tp.clone())))

@@ -15,9 +15,14 @@ pub struct Limits {
 }
 
 impl Topology {
-    /// Sets what the pipeline may use.
+    /// Sets what the pipeline may use. Of several calls, the lowest limits count.
     #[must_use]
     pub fn limits(self, limits: Limits) -> Self {
+        let both = [self.limits, limits];
+        let limits = Limits {
+            task_state_bytes: both.iter().filter_map(|it| it.task_state_bytes).min(),
+            cpu_share: both.iter().filter_map(|it| it.cpu_share).reduce(f64::min),
+        };
         Self { limits, ..self }
     }
 }

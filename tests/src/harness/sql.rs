@@ -43,7 +43,8 @@ impl Sql {
     pub fn run(&self, text: &str) -> Tested<String> {
         let (mut last, mut preview) = (self.send(text, &Value::Null)?, String::new());
         if let Some(confirm) = last.get("confirm").cloned() {
-            (last, preview) = (self.send(text, &confirm["confirmed"])?, confirm["changes"].to_string());
+            (last, preview) =
+                (self.send(text, &confirm["confirmed"])?, confirm["changes"].to_string());
         }
         last.get("end").map(|_| preview).ok_or_else(|| format!("{text}: {last}").into())
     }
@@ -51,7 +52,8 @@ impl Sql {
     /// Checks that a statement fails, with an error that contains `expected`.
     pub fn refuse(&self, text: &str, expected: &str) -> Tested {
         let last = self.send(text, &Value::Null)?;
-        let is_expected = last.get("error").is_some_and(|error| error.to_string().contains(expected));
+        let is_expected =
+            last.get("error").is_some_and(|error| error.to_string().contains(expected));
         is_expected.then_some(()).ok_or_else(|| format!("{text}: no {expected:?} in {last}").into())
     }
 
@@ -65,6 +67,8 @@ impl Sql {
     pub fn runs(&self, pipeline: &str, text: &str) -> Tested<bool> {
         let report = self.report(pipeline)?;
         let statement = &report["statement"];
-        Ok(report["state"] == "running" && statement["text"] == text && statement["rebuild"].is_null())
+        Ok(report["state"] == "running"
+            && statement["text"] == text
+            && statement["rebuild"].is_null())
     }
 }

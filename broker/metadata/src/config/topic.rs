@@ -195,7 +195,8 @@ config_table! {
         .synonyms(&[same("unclean.leader.election.enable")])
         .no_effect(VOTES);
     /// `table` if each record replaces the previous one with its key. SQL then reads the topic only as
-    /// `TABLE(topic)` or `CHANGES(topic)`. A pipeline sets it when it creates its table. Not a key of Kafka's.
+    /// `TABLE(topic)` or `CHANGES(topic)`. A pipeline sets it when it creates its table. Not a key of
+    /// Kafka's.
     _: Option<String> = unset(ROWS).bound(Bound::OneOf(&[ROWS_TABLE]));
 }
 

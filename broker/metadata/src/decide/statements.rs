@@ -1,7 +1,7 @@
 //! Decisions on the life of a [statement](crate::statements).
 //!
-//! A change of a statement is a single record, and the first of its request. So an image that has applied more
-//! than a statement's revision has that record.
+//! A change of a statement is a single record, and the first of its request. So an image that has applied
+//! more than a statement's revision has that record.
 
 use std::collections::BTreeSet;
 
@@ -252,7 +252,10 @@ pub fn finish_switch(image: &MetadataImage, fence: &Fence) -> Decision<Fence> {
     let is_switching = fenced(image, fence)?.phase == Phase::Switching;
     let rebuild = rebuild_of(&image.statements, &fence.name).filter(|_| is_switching);
     let (_, rebuild) = rebuild.ok_or_else(|| Refusal::Changed(fence.name.clone()))?;
-    Ok(store(fence.name.clone(), Statement { revision: image.applied, ..Statement::clone(rebuild) }))
+    Ok(store(
+        fence.name.clone(),
+        Statement { revision: image.applied, ..Statement::clone(rebuild) },
+    ))
 }
 
 impl From<Refusal> for ControlError {

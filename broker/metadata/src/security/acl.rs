@@ -445,12 +445,17 @@ mod tests {
     fn reading(names: &[&str]) -> AclRules {
         let mut rules = AclRules::default();
         for name in names {
-            let (permission, name) =
-                name.strip_prefix('!').map_or((Permission::Allow, *name), |it| (Permission::Deny, it));
+            let (permission, name) = name
+                .strip_prefix('!')
+                .map_or((Permission::Allow, *name), |it| (Permission::Deny, it));
             let prefix = name.strip_suffix('*').filter(|prefix| !prefix.is_empty());
             rules.insert(AclBinding {
                 resource: ResourceType::Topic,
-                pattern: if prefix.is_some() { PatternType::Prefixed } else { PatternType::Literal },
+                pattern: if prefix.is_some() {
+                    PatternType::Prefixed
+                } else {
+                    PatternType::Literal
+                },
                 name: prefix.unwrap_or(name).to_owned(),
                 principal: "User:ada".to_owned(),
                 host: WILDCARD.to_owned(),
@@ -466,11 +471,14 @@ mod tests {
         let all = ["*", "a*", "ab*", "abc*", "ab", "abc", "b*", "!a*", "!abc*", "!abc", "!a", "!*"];
         let ada = user("ada", "::1");
         for chosen in 0..1 << all.len() {
-            let names: Vec<_> = (0..all.len()).filter(|at| chosen >> at & 1 == 1).map(|at| all[at]).collect();
+            let names: Vec<_> =
+                (0..all.len()).filter(|at| chosen >> at & 1 == 1).map(|at| all[at]).collect();
             let rules = reading(&names);
             let allows = |verdict: Verdict<'_>| matches!(verdict, Verdict::Allowed(_));
-            let each = |name| allows(rules.decide(&ada, Operation::Read, ResourceType::Topic, name));
-            let whole = allows(rules.decide_prefix(&ada, Operation::Read, ResourceType::Topic, "ab"));
+            let each =
+                |name| allows(rules.decide(&ada, Operation::Read, ResourceType::Topic, name));
+            let whole =
+                allows(rules.decide_prefix(&ada, Operation::Read, ResourceType::Topic, "ab"));
             assert_eq!(whole, ["ab", "abc", "abcd", "abx"].into_iter().all(each), "{names:?}");
         }
     }
@@ -483,7 +491,11 @@ mod tests {
             (&["*", "s*", "crm", "secret:other"], false),
             (&["secret:*", "!secret:c*"], false),
         ] {
-            assert_eq!(reading(names).allows_secret(&user("ada", "::1"), "crm"), expected, "{names:?}");
+            assert_eq!(
+                reading(names).allows_secret(&user("ada", "::1"), "crm"),
+                expected,
+                "{names:?}"
+            );
         }
     }
 

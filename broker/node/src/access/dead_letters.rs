@@ -96,7 +96,8 @@ impl Group<'_> {
         if setting(DEAD_LETTER_TOPIC) != Some(to) {
             return Err(CopyDenied::Changed);
         }
-        let owner = setting(DEAD_LETTER_OWNER).and_then(|it| self.access.acting_as_owner(&image, it));
+        let owner =
+            setting(DEAD_LETTER_OWNER).and_then(|it| self.access.acting_as_owner(&image, it));
         Ok(DeadLetterPermit {
             owner: owner.ok_or(CopyDenied::NoOwner)?,
             has_content: setting(DEAD_LETTER_CONTENT) == Some("true"),

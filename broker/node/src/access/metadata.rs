@@ -86,7 +86,12 @@ impl<'a> Metadata<'a> {
     pub(super) fn may_prefix(&self, operation: Operation, prefix: &str) -> bool {
         self.policy.is_unlimited(self.caller)
             || self.policy.is_dry_run
-            || match self.image.acls.decide_prefix(self.caller, operation, ResourceType::Topic, prefix) {
+            || match self.image.acls.decide_prefix(
+                self.caller,
+                operation,
+                ResourceType::Topic,
+                prefix,
+            ) {
                 Verdict::Allowed(_) => true,
                 Verdict::Denied(_) | Verdict::Unmatched => false,
                 Verdict::NoRule => self.policy.allows_without_acl,

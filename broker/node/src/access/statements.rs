@@ -63,7 +63,11 @@ impl Metadata<'_> {
             return Some(MissingRight::new(operation, ResourceType::Topic, topic));
         }
         if let Some(prefix) = uses.prefix.as_ref().filter(|it| !self.may_prefix(write, it)) {
-            return Some(MissingRight::new(write, ResourceType::Topic, &format!("{prefix}{WILDCARD}")));
+            return Some(MissingRight::new(
+                write,
+                ResourceType::Topic,
+                &format!("{prefix}{WILDCARD}"),
+            ));
         }
         self.missing_secret(uses)
     }
@@ -88,7 +92,8 @@ impl Metadata<'_> {
     pub fn visible_statement(&self, pipeline: &str) -> Option<&Arc<Statement>> {
         let statement = self.statements().get(pipeline)?;
         let Uses { reads, writes, prefix, .. } = &statement.uses;
-        let sees = |topic: &String| self.may(Operation::Describe, Resource::Topic((&**topic).into()));
+        let sees =
+            |topic: &String| self.may(Operation::Describe, Resource::Topic((&**topic).into()));
         let is_visible = statement.owner_name() == self.caller().principal.to_string()
             || self.may(Operation::Describe, Resource::Cluster)
             || reads.keys().chain(writes).all(sees)
@@ -113,7 +118,8 @@ impl Access {
         name: &str,
         statement: &Statement,
     ) -> Result<Self, String> {
-        let Some(owner) = self.acting_as_owner(&self.node.follower.image(), &statement.owner) else {
+        let Some(owner) = self.acting_as_owner(&self.node.follower.image(), &statement.owner)
+        else {
             let user = statement.owner_name();
             return Err(format!(
                 "its owner {user} no longer exists: take it over with CREATE OR REPLACE PIPELINE"
@@ -121,7 +127,9 @@ impl Access {
         };
         let missing = owner.metadata().missing_to_run(name, &statement.uses);
         match missing {
-            Some(right) => Err(format!("its owner {} lacks the right {right}", owner.caller.principal)),
+            Some(right) => {
+                Err(format!("its owner {} lacks the right {right}", owner.caller.principal))
+            }
             None => Ok(owner),
         }
     }

@@ -78,7 +78,8 @@ type Sources = [(String, Vec<TopicName>)];
 /// the state of its task.
 async fn find_successors(node: &Node, pipelines: &Sources, elsewhere: &mut Elsewhere) {
     let image = node.follower.image();
-    let owners = pipelines.iter().flat_map(|(name, topics)| topics.iter().map(move |it| (it, name)));
+    let owners =
+        pipelines.iter().flat_map(|(name, topics)| topics.iter().map(move |it| (it, name)));
     let owners: HashMap<_, _> = owners.collect();
     for partition in node.partitions.all() {
         let topic = &partition.tp().topic;

@@ -43,7 +43,8 @@ impl Catalog for SqlCatalog {
     fn topic(&self, name: &str) -> Option<TopicInfo> {
         let metadata = self.access.metadata();
         let topic = metadata.visible_topic(name).filter(|topic| !topic.kind().is_internal())?;
-        let partitions = self.partitions.get(name).copied().unwrap_or(topic.partitions.len() as i32);
+        let partitions =
+            self.partitions.get(name).copied().unwrap_or(topic.partitions.len() as i32);
         Some(TopicInfo { partitions, is_table: is_table(topic) })
     }
 
@@ -64,11 +65,15 @@ impl Catalog for SqlCatalog {
         let (address, columns) = (address.trim(), columns.iter().map(String::as_str));
         let invalid = |error| format!("secret {secret}: {error}");
         match address.split_once("://").map(|(scheme, _)| scheme) {
-            Some("postgres" | "postgresql") => {
-                Ok(Arc::new(Postgres::at(address).map_err(invalid)?.table(name, key).columns(columns)))
+            Some("postgres" | "postgresql") => Ok(Arc::new(
+                Postgres::at(address).map_err(invalid)?.table(name, key).columns(columns),
+            )),
+            Some("mysql") => {
+                Ok(Arc::new(MySql::at(address).map_err(invalid)?.table(name, key).columns(columns)))
             }
-            Some("mysql") => Ok(Arc::new(MySql::at(address).map_err(invalid)?.table(name, key).columns(columns))),
-            _ => Err(format!("secret {secret} is not an address that starts with postgres:// or mysql://")),
+            _ => Err(format!(
+                "secret {secret} is not an address that starts with postgres:// or mysql://"
+            )),
         }
     }
 }
@@ -82,7 +87,8 @@ impl SqlCatalog {
         }
         let node = self.access.node_id();
         let directory = self.access.config().secrets_dir.as_ref();
-        let directory = directory.ok_or_else(|| format!("secrets.dir is not set on node {node}"))?;
+        let directory =
+            directory.ok_or_else(|| format!("secrets.dir is not set on node {node}"))?;
         read_secret(Path::new(directory), name)
             .map_err(|error| format!("cannot read secret {name} on node {node}: {error}"))
     }
@@ -108,8 +114,10 @@ pub(super) fn is_table(topic: &TopicImage) -> bool {
 /// What a new statement uses.
 pub(super) fn uses_in(image: &MetadataImage, plan: &Plan) -> Uses {
     let has_event_time = |it: Program| it.nodes().iter().any(|node| node.operator == "timed");
-    let mut streams = plan.reads.iter().filter(|it| !it.is_table).filter_map(|it| image.topic(&it.topic));
-    let has_old_timestamps = streams.any(|it| it.config.get("retention.ms").is_some_and(|ms| ms == "-1"))
+    let mut streams =
+        plan.reads.iter().filter(|it| !it.is_table).filter_map(|it| image.topic(&it.topic));
+    let has_old_timestamps = streams
+        .any(|it| it.config.get("retention.ms").is_some_and(|ms| ms == "-1"))
         || plan.topology("new", None).build().is_ok_and(has_event_time);
     let partitions = |topic: &str| image.topic(topic).map_or(1, |it| it.partitions.len() as i32);
     uses_of(plan, partitions, has_old_timestamps)
@@ -146,7 +154,9 @@ pub(super) fn bind_stored(access: Access, statement: &Statement) -> Result<Plan,
     // Rights and cycles were checked for the list in the record.
     let partitions = |topic: &str| reads.get(topic).copied().unwrap_or_default();
     if uses_of(&plan, partitions, statement.uses.has_old_timestamps) != statement.uses {
-        return Err("its statement now uses other topics than when it was created: replace it".to_owned());
+        return Err(
+            "its statement now uses other topics than when it was created: replace it".to_owned()
+        );
     }
     Ok(plan)
 }

@@ -129,25 +129,36 @@ impl Access {
         define(&image, &new).map_err(refusal)?;
         self.create_outputs(outputs.clone(), true, create, &plan).await?;
         match preview {
-            Some(preview) if confirmed != Some(&preview.token) => return Ok(Created::Preview(preview)),
+            Some(preview) if confirmed != Some(&preview.token) => {
+                return Ok(Created::Preview(preview));
+            }
             Some(_) => {}
             None => self.check_unused(&image, name).await?,
         }
         let is_kept = |it: &&NewTopic| it.configs.iter().any(|(key, _)| key == "retention.ms");
         let kept: Vec<_> = outputs.iter().filter(is_kept).map(|it| it.name.as_str()).collect();
         let note = (!kept.is_empty()).then(|| {
-            format!("Created with retention.ms=-1, because the results may be old: {}.", kept.join(", "))
+            format!(
+                "Created with retention.ms=-1, because the results may be old: {}.",
+                kept.join(", ")
+            )
         });
         self.create_outputs(outputs, false, create, &plan).await?;
         let stored = node.controller.change_statement(&|image| define(image, &new)).await;
         let fence = stored.map_err(refusal)?;
         tracing::info!(pipeline = fence.name, owner = %self.caller().principal, "stored a statement");
-        Ok(Created::Done { notes: note.into_iter().chain(self.await_start(&fence).await).collect() })
+        Ok(Created::Done {
+            notes: note.into_iter().chain(self.await_start(&fence).await).collect(),
+        })
     }
 
     /// Drops a pipeline with its state and its offsets, or cancels a rebuild. Its outputs stay. Returns
     /// whether it existed.
-    pub async fn drop_statement(&self, name: &Name, if_exists: bool) -> Result<bool, StatementError> {
+    pub async fn drop_statement(
+        &self,
+        name: &Name,
+        if_exists: bool,
+    ) -> Result<bool, StatementError> {
         self.require(Operation::Delete, name)?;
         let node = self.node();
         let fence = match node.controller.change_statement(&|it| begin_drop(it, &name.text)).await {
@@ -174,8 +185,13 @@ impl Access {
     }
 
     fn denied(&self, right: &MissingRight, span: Span) -> StatementError {
-        let help = format!("an administrator grants it with `{}`", right.grant(&self.caller().principal));
-        StatementError::Denied(SqlError::new(span, format!("not authorized: this needs the right {right}"), help))
+        let help =
+            format!("an administrator grants it with `{}`", right.grant(&self.caller().principal));
+        StatementError::Denied(SqlError::new(
+            span,
+            format!("not authorized: this needs the right {right}"),
+            help,
+        ))
     }
 
     async fn preview(
@@ -212,7 +228,8 @@ impl Access {
         let (access, stored, new) = (system(self.node()), old.clone(), plan.clone());
         let compared = blocking(move || {
             // The cause may name a topic that the caller may not see.
-            let old = bind_stored(access, &stored).map_err(|_| "the old statement is no longer valid")?;
+            let old =
+                bind_stored(access, &stored).map_err(|_| "the old statement is no longer valid")?;
             compare(&old, &new)
         });
         match compared.await? {
@@ -226,11 +243,14 @@ impl Access {
             }
             Err(cause) => {
                 let help = if rebuild_notes(create, old, plan).is_ok() {
-                    format!("write `CREATE OR REPLACE PIPELINE {name} REBUILD` to compute it again beside the old one")
+                    format!(
+                        "write `CREATE OR REPLACE PIPELINE {name} REBUILD` to compute it again beside the old one"
+                    )
                 } else {
                     start_over(name)
                 };
-                let message = format!("this statement cannot continue with the state of {name}: {cause}");
+                let message =
+                    format!("this statement cannot continue with the state of {name}: {cause}");
                 Err(StatementError::Invalid(SqlError::new(*span, message, help)))
             }
         }
@@ -240,17 +260,20 @@ impl Access {
     /// statement would take, and later delete.
     async fn check_unused(&self, image: &MetadataImage, name: &Name) -> Result<(), StatementError> {
         let (node, text) = (self.node(), &name.text);
-        let invalid = |message, help| Err(StatementError::Invalid(SqlError::new(name.span, message, help)));
+        let invalid =
+            |message, help| Err(StatementError::Invalid(SqlError::new(name.span, message, help)));
         for &other in image.brokers.keys().filter(|other| node.peers.is_alive(**other)) {
             // Of a node that does not answer, the changelogs or the offsets show it.
             if ask(node, other, StatementRequest::HasPipeline(text.clone())).await == Ok(true) {
-                let message = format!("the program of node {other} has a pipeline with the name {text}");
+                let message =
+                    format!("the program of node {other} has a pipeline with the name {text}");
                 return invalid(message, "choose another name".to_owned());
             }
         }
         let asked = async {
             loop {
-                match ask_coordinator(node, text, StatementRequest::IsGroupUsed(text.clone())).await {
+                match ask_coordinator(node, text, StatementRequest::IsGroupUsed(text.clone())).await
+                {
                     Ok(is_used) => return is_used,
                     Err(_) => sleep(5 * PAUSE).await,
                 }
@@ -259,10 +282,14 @@ impl Access {
         match timeout(WAIT, asked).await {
             Ok(false) => Ok(()),
             Ok(true) => invalid(
-                format!("the consumer group {text} has members or offsets, and a pipeline uses the group with its name"),
+                format!(
+                    "the consumer group {text} has members or offsets, and a pipeline uses the group with its name"
+                ),
                 "choose another name".to_owned(),
             ),
-            Err(_) => Err(StatementError::Failed(format!("the coordinator of the group {text} is not available"))),
+            Err(_) => Err(StatementError::Failed(format!(
+                "the coordinator of the group {text} is not available"
+            ))),
         }
     }
 
@@ -289,7 +316,10 @@ impl Access {
                     return Err(refused(error, span));
                 }
                 Err(error) => {
-                    let message = format!("cannot create topic {name}: {}", error.to_string().trim_end_matches('.'));
+                    let message = format!(
+                        "cannot create topic {name}: {}",
+                        error.to_string().trim_end_matches('.')
+                    );
                     let help = "choose another name, or create the topic first";
                     return Err(StatementError::Invalid(SqlError::new(span, message, help)));
                 }
@@ -306,7 +336,8 @@ impl Access {
         let settled = async {
             for other in nodes {
                 while node.peers.is_alive(other)
-                    && ask(node, other, StatementRequest::HasSettled(fence.clone())).await != Ok(true)
+                    && ask(node, other, StatementRequest::HasSettled(fence.clone())).await
+                        != Ok(true)
                 {
                     sleep(PAUSE).await;
                 }
@@ -314,14 +345,20 @@ impl Access {
         };
         let mut notes = Vec::new();
         if timeout(WAIT, settled).await.is_err() {
-            notes.push(format!("Not all nodes have started it yet: see `vltava pipeline describe {name}`."));
+            notes.push(format!(
+                "Not all nodes have started it yet: see `vltava pipeline describe {name}`."
+            ));
         }
         for status in node.pipelines.statuses(Some(name)) {
-            notes.extend(status.reason.map(|reason| format!("It is stored, but has stopped: {reason}.")));
+            notes.extend(
+                status.reason.map(|reason| format!("It is stored, but has stopped: {reason}.")),
+            );
             notes.extend((status.state == "paused").then(|| "It is paused.".to_owned()));
         }
         if base_name(name) != name {
-            notes.push(format!("The rebuild runs as {name}. To cancel it: DROP PIPELINE \"{name}\"."));
+            notes.push(format!(
+                "The rebuild runs as {name}. To cancel it: DROP PIPELINE \"{name}\"."
+            ));
         }
         notes
     }
@@ -372,8 +409,12 @@ fn rebuild_notes(
         return Err(StatementError::Invalid(SqlError::new(*span, message, start_over(name))));
     };
     Ok(vec![
-        format!("{name} is computed again beside the old statement, from the records that its inputs still have."),
-        format!("When it has caught up, {table} gets the rows that differ, and loses all rows that the new statement has not made."),
+        format!(
+            "{name} is computed again beside the old statement, from the records that its inputs still have."
+        ),
+        format!(
+            "When it has caught up, {table} gets the rows that differ, and loses all rows that the new statement has not made."
+        ),
         format!("Records that fail are written to {} again.", writes.errors),
     ])
 }
@@ -403,7 +444,9 @@ fn refused(error: ControlError, span: Span) -> StatementError {
             format!("use up to {NAME_BYTES_MAX} letters, digits, `_` and `-`, without `--rebuild`")
         }
         Refusal::Exists(_) => "write CREATE OR REPLACE PIPELINE, or choose another name".to_owned(),
-        Refusal::Missing(_) => "SHOW PIPELINES lists them; only those of SQL can be dropped".to_owned(),
+        Refusal::Missing(_) => {
+            "SHOW PIPELINES lists them; only those of SQL can be dropped".to_owned()
+        }
         Refusal::Changed(_) | Refusal::Dropping(_) | Refusal::Switching(_) => {
             "try again in a moment".to_owned()
         }

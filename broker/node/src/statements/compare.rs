@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use vltava_sql::{Plan, StoreShape};
 
 /// Whether `new` can continue with the state of `old`. If so, returns a sentence for each way in which its
-/// results will differ from those that it would compute from the beginning; otherwise a clause with the cause.
+/// results will differ from those that it would compute from the beginning; otherwise a clause with the
+/// cause.
 ///
 /// It can only if both read the same topics. So whoever may run the new one may also read the old state.
 pub(super) fn compare(old: &Plan, new: &Plan) -> Result<Vec<String>, String> {
@@ -45,14 +46,18 @@ fn compare_stores(old: &[StoreShape], new: &[StoreShape]) -> Result<Vec<String>,
         if old.shape != *shape {
             return Err(format!("the store {name} has `{}`, and would need `{shape}`", old.shape));
         }
-        let (kept, added): (Vec<_>, Vec<_>) =
-            aggregates.iter().map(String::as_str).partition(|it| old.aggregates.iter().any(|old| old == it));
+        let (kept, added): (Vec<_>, Vec<_>) = aggregates
+            .iter()
+            .map(String::as_str)
+            .partition(|it| old.aggregates.iter().any(|old| old == it));
         if !added.is_empty() {
             let kept = if kept.is_empty() { "nothing".to_owned() } else { kept.join(", ") };
             notes.push(format!("In {name}, these start now: {}. Kept: {kept}.", added.join(", ")));
         }
         if old.filters != *filters {
-            notes.push(format!("What {name} has so far has passed the old conditions, not the new ones."));
+            notes.push(format!(
+                "What {name} has so far has passed the old conditions, not the new ones."
+            ));
         }
     }
     Ok(notes)
@@ -77,7 +82,10 @@ mod tests {
         let compared = |new: &[StoreShape]| compare_stores(&old, new).map(|notes| notes.join(" "));
         for (new, expected) in [
             (store("s", "by a", &["sum(x)"], "x > 0"), Ok("")),
-            (store("s", "by a", &["sum(x)", "max(x)"], "x > 0"), Ok("start now: max(x). Kept: sum(x).")),
+            (
+                store("s", "by a", &["sum(x)", "max(x)"], "x > 0"),
+                Ok("start now: max(x). Kept: sum(x)."),
+            ),
             (store("s", "by a", &["sum(x)"], "x > 1"), Ok("the old conditions")),
             (store("s", "by b", &["sum(x)"], "x > 0"), Err("would need `by b`")),
             (store("t", "by a", &["sum(x)"], "x > 0"), Err("no longer has the store s")),

@@ -44,7 +44,8 @@ impl TableUpdate<'_> {
     pub(super) async fn run(&self) -> Result<Vec<Offset>, String> {
         let mut ends = Vec::new();
         for index in (0..self.rows.partitions.len() as i32).map(PartitionIndex) {
-            let (old_end, new_end) = (self.end(self.table, index).await?, self.end(self.rows, index).await?);
+            let (old_end, new_end) =
+                (self.end(self.table, index).await?, self.end(self.rows, index).await?);
             let mut parts = vec![Part::ALL];
             while let Some(part) = parts.pop() {
                 let mut differences = Differences::new(part, PART_BYTES_MAX);
@@ -75,14 +76,16 @@ impl TableUpdate<'_> {
         side: Side,
         differences: &mut Differences,
     ) -> Result<(), String> {
-        let failed = |error: &dyn std::fmt::Display| format!("cannot read {}-{index}: {error}", topic.name);
+        let failed =
+            |error: &dyn std::fmt::Display| format!("cannot read {}-{index}: {error}", topic.name);
         let topic = self.access.topic(Operation::Read, topic.id).map_err(|code| failed(&code))?;
         let first = topic.read(index, StartOffset::Earliest, Duration::ZERO).await;
         let mut from = Offset(first.map_err(|code| failed(&code))?.from);
         while from < end && !differences.is_full() {
             let read = topic.read(index, StartOffset::At(from), WAIT).await;
             let batches = read.map_err(|code| failed(&code))?.batches;
-            let next = differences.add_batches(side, &batches, from..end).map_err(|it| failed(&it))?;
+            let next =
+                differences.add_batches(side, &batches, from..end).map_err(|it| failed(&it))?;
             if next <= from {
                 return Err(failed(&format!("offset {from} is not available")));
             }
@@ -93,9 +96,12 @@ impl TableUpdate<'_> {
 
     async fn write(&self, index: PartitionIndex, differences: Differences) -> Result<(), String> {
         let failed = |code| format!("cannot write to {}-{index}: {code}", self.table.name);
-        let config = self.access.topic(Operation::Describe, self.table.id).and_then(|it| it.config());
+        let config =
+            self.access.topic(Operation::Describe, self.table.id).and_then(|it| it.config());
         let bytes_max = config.map_err(failed)?.max_message_bytes.unsigned_abs() as usize;
-        for batch in differences.into_batches(bytes_max.min(BATCH_BYTES_MAX), self.access.clock().now()) {
+        for batch in
+            differences.into_batches(bytes_max.min(BATCH_BYTES_MAX), self.access.clock().now())
+        {
             if self.fence.statement(&self.access.node().follower.image().statements).is_none() {
                 return Err("the statement has changed".to_owned());
             }
@@ -219,7 +225,8 @@ impl Differences {
         let differs = |(_, [old, new]): &(Vec<u8>, [Option<Row>; 2])| {
             old.as_ref().map(|row| &row.value) != new.as_ref().map(|row| &row.value)
         };
-        let mut rows = self.rows.into_iter().filter(differs).map(|(key, [_, new])| (key, new)).peekable();
+        let mut rows =
+            self.rows.into_iter().filter(differs).map(|(key, [_, new])| (key, new)).peekable();
         std::iter::from_fn(move || {
             let mut builder = BatchBuilder::new(Codec::None, None);
             while let Some((key, row)) = rows.next_if(|(key, row)| {
@@ -230,10 +237,16 @@ impl Differences {
                 let headers: Vec<_> =
                     headers.map(|(key, value)| Header { key, value: value.as_deref() }).collect();
                 let timestamp = row.as_ref().map_or(now, |row| row.timestamp);
-                builder.append(timestamp, Some(&key), row.as_ref().map(|row| &*row.value), &headers);
+                builder.append(
+                    timestamp,
+                    Some(&key),
+                    row.as_ref().map(|row| &*row.value),
+                    &headers,
+                );
             }
             let has_records = !builder.is_empty();
-            has_records.then(|| builder.build(&BatchFields::default()).expect("nothing is compressed"))
+            has_records
+                .then(|| builder.build(&BatchFields::default()).expect("nothing is compressed"))
         })
     }
 }
@@ -273,12 +286,15 @@ mod tests {
         for seed in 0..100 {
             let mut random = ChaCha8Rng::seed_from_u64(seed);
             let (old, new) = (random_log(&mut random), random_log(&mut random));
-            let (end, memory) = (random.random_range(0..100_usize), [1, 2_000, 1 << 20][seed as usize % 3]);
+            let (end, memory) =
+                (random.random_range(0..100_usize), [1, 2_000, 1 << 20][seed as usize % 3]);
             let (mut written, mut parts) = (old.clone(), vec![Part::ALL]);
             while let Some(part) = parts.pop() {
                 let mut differences = Differences::new(part, memory);
                 for (side, log, end) in [(Side::Old, &old, 100), (Side::New, &new, end as i64)] {
-                    differences.add_batches(side, &[batch(log)], Offset::ZERO..Offset(end)).unwrap();
+                    differences
+                        .add_batches(side, &[batch(log)], Offset::ZERO..Offset(end))
+                        .unwrap();
                 }
                 if differences.is_full() {
                     parts.extend(part.halves());
@@ -288,13 +304,15 @@ mod tests {
                     assert!(batch.len() <= 300);
                     let (header, batch) = split_batches(&batch).next().unwrap().unwrap();
                     for record in header.records(&batch, &mut Vec::new()).unwrap().flatten() {
-                        written.push((record.key.unwrap().to_vec(), record.value.map(<[u8]>::to_vec)));
+                        written
+                            .push((record.key.unwrap().to_vec(), record.value.map(<[u8]>::to_vec)));
                     }
                 }
             }
             let (before, wanted) = (table(&old), table(&new[..end]));
             assert_eq!(table(&written), wanted, "seed {seed}");
-            let changed = (0..40_u8).filter(|key| before.get(&[*key][..]) != wanted.get(&[*key][..]));
+            let changed =
+                (0..40_u8).filter(|key| before.get(&[*key][..]) != wanted.get(&[*key][..]));
             assert_eq!(written.len() - old.len(), changed.count(), "seed {seed}");
         }
     }

@@ -129,11 +129,15 @@ async fn switch_if_caught_up(
     let (rows, table) = topics_of(&image, rebuild)?;
     if rows.partitions.len() != table.partitions.len() {
         let name = &table.name;
-        return Err(format!("{name} has got more partitions during the rebuild: drop it, and start another"));
+        return Err(format!(
+            "{name} has got more partitions during the rebuild: drop it, and start another"
+        ));
     }
     // The switch would stop the old statement, and then wait.
     if let Some(down) = image.brokers.keys().find(|other| !node.peers.is_alive(**other)) {
-        return Err(format!("it has caught up, but the switch needs all nodes, and node {down} is down"));
+        return Err(format!(
+            "it has caught up, but the switch needs all nodes, and node {down} is down"
+        ));
     }
     let begun = node.controller.change_statement(&|image| begin_switch(image, fence)).await;
     begun.map(drop).map_err(|error| format!("cannot begin the switch: {error}"))
@@ -171,7 +175,8 @@ async fn switch(node: &Arc<Node>, fence: &Fence) -> Result<(), String> {
     let failed = |error: &dyn std::fmt::Display| format!("cannot switch to its rebuild: {error}");
     let image = node.controller.newest_image().await.map_err(|error| failed(&error))?;
     fenced(&image, fence).map_err(|error| failed(&error))?;
-    let (name, rebuild) = rebuild_of(&image.statements, &fence.name).ok_or_else(|| failed(&"it is gone"))?;
+    let (name, rebuild) =
+        rebuild_of(&image.statements, &fence.name).ok_or_else(|| failed(&"it is gone"))?;
     let (rows, table) = topics_of(&image, rebuild).map_err(|error| failed(&error))?;
 
     let update = TableUpdate { access: system(node), fence, rebuild, rows, table };

@@ -36,9 +36,7 @@ pub(super) async fn ask_coordinator(
 pub async fn respond(node: &Arc<Node>, request: StatementRequest) -> Result<bool, ErrorCode> {
     let access = system(node);
     match request {
-        StatementRequest::HasPipeline(name) => {
-            Ok(node.pipelines.is_of_program(&name))
-        }
+        StatementRequest::HasPipeline(name) => Ok(node.pipelines.is_of_program(&name)),
         StatementRequest::HasSettled(fence) => {
             Ok(!is_current(&access, &fence).await? || node.pipelines.has_settled(&fence))
         }

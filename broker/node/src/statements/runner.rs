@@ -1,7 +1,7 @@
 //! Runs on this node what the metadata says.
 //!
-//! One task compares the statements with the pipelines that run. It wakes only when the metadata changes, or to
-//! retry a start that has failed. Starts and stops block, so each has a thread while it lasts.
+//! One task compares the statements with the pipelines that run. It wakes only when the metadata changes, or
+//! to retry a start that has failed. Starts and stops block, so each has a thread while it lasts.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -24,7 +24,8 @@ use crate::{Node, tasks};
 
 /// The most starts at a time, and the most stops.
 const AT_ONCE_MAX: usize = 8;
-/// The pause before a failed start is repeated. Its cause may be outside the metadata, such as a missing file.
+/// The pause before a failed start is repeated. Its cause may be outside the metadata, such as a missing
+/// file.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// All in the metadata on which the pipeline of a statement depends. If it changes, the pipeline restarts. So
@@ -67,7 +68,8 @@ pub(super) async fn run(node: Arc<Node>) {
     }
     let (sender, mut events) = unbounded_channel();
     let pipelines = node.pipelines.clone();
-    let mut runner = Runner { node, wanted: BTreeMap::new(), slots: BTreeMap::new(), events: sender };
+    let mut runner =
+        Runner { node, wanted: BTreeMap::new(), slots: BTreeMap::new(), events: sender };
     let mut has_changed = true;
     while let Some(statements) = pipelines.statements() {
         if has_changed {
@@ -262,7 +264,9 @@ impl StatementHost {
         let rows = statement.rebuilt_rows();
         let topology = plan.topology(&statement.namespace, rows.as_deref());
         let has_switched = *name != statement.namespace;
-        if let Some((rows, table)) = rows.filter(|_| has_switched).zip(statement.uses.table.as_ref()) {
+        if let Some((rows, table)) =
+            rows.filter(|_| has_switched).zip(statement.uses.table.as_ref())
+        {
             topology.drain(&rows, (raw(), raw())).to(table);
         }
         topology.renamed(name).limits(limits).run_in(self).map_err(|error| error.to_string())

@@ -148,7 +148,8 @@ pub async fn commit_here(
 /// Whether a statement is still in this state. Waits until this node has followed the metadata that far.
 pub(crate) async fn is_current(access: &Access, fence: &Fence) -> Result<bool, ErrorCode> {
     let follower = &access.node().follower;
-    let reached = tokio::time::timeout(METADATA_WAIT, follower.reached(fence.revision.next())).await;
+    let reached =
+        tokio::time::timeout(METADATA_WAIT, follower.reached(fence.revision.next())).await;
     reached.ok().and_then(Result::ok).ok_or(ErrorCode::RequestTimedOut)?;
     Ok(fence.statement(&follower.image().statements).is_some())
 }

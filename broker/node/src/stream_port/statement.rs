@@ -1,7 +1,7 @@
 //! How the logs differ for the pipeline of a SQL statement.
 //!
-//! It creates its outputs with its owner's rights, and never an input. What it leaves in the cluster, internal
-//! topics and offsets, is [fenced](Fence).
+//! It creates its outputs with its owner's rights, and never an input. What it leaves in the cluster,
+//! internal topics and offsets, is [fenced](Fence).
 
 use std::sync::Arc;
 

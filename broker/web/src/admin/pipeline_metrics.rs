@@ -51,10 +51,14 @@ const PIPELINE_METRICS: &[PipelineMetric] = &[
     ("pipeline_remote_inputs", "Partitions that tasks read from other nodes", |p| {
         p.tasks.iter().filter(|task| task.remote).count() as f64
     }),
-    ("pipeline_tasks_stopped", "Tasks that have stopped; at least 1 if a SQL pipeline cannot run", |p| {
-        let tasks = p.tasks.iter().filter(|task| task.stopped.is_some()).count();
-        tasks.max(usize::from(p.state == "stopped")) as f64
-    }),
+    (
+        "pipeline_tasks_stopped",
+        "Tasks that have stopped; at least 1 if a SQL pipeline cannot run",
+        |p| {
+            let tasks = p.tasks.iter().filter(|task| task.stopped.is_some()).count();
+            tasks.max(usize::from(p.state == "stopped")) as f64
+        },
+    ),
     (
         "pipeline_latency_p50_seconds",
         "Median latency from the record's timestamp to its readable output",

@@ -250,7 +250,12 @@ async fn execute(node: &Node, access: Access, pipeline: Pipeline, action: Action
 }
 
 /// Executes an action for a SQL pipeline that has no tasks on any node.
-async fn execute_without_tasks(node: &Node, access: Access, name: &str, action: Action) -> Response {
+async fn execute_without_tasks(
+    node: &Node,
+    access: Access,
+    name: &str,
+    action: Action,
+) -> Response {
     let status = || {
         let mut status = node.pipelines.statuses(Some(name)).pop()?;
         hide_in_status(&mut status, &access);

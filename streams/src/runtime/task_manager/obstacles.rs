@@ -31,7 +31,8 @@ pub(super) fn of_changelog(
     };
     if access.topic(&log).is_some() {
         let mut others = program.read_with(first)[1..].iter();
-        let other = others.find(|topic| access.topic(&name_of(&program.namespace, topic)).is_some())?;
+        let other =
+            others.find(|topic| access.topic(&name_of(&program.namespace, topic)).is_some())?;
         return Some(format!(
             "{first} and {other} are joined or merged, but have separate changelogs from another version: {}",
             choice()

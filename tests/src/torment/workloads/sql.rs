@@ -65,7 +65,12 @@ fn any_node(site: &Site) -> Tested<Sql> {
     nodes.find(answers).ok_or_else(|| "no node answers".into())
 }
 
-fn write(config: &ClientConfig, topic: &Topic, written: &Mutex<Counts>, stop: &AtomicBool) -> Tested {
+fn write(
+    config: &ClientConfig,
+    topic: &Topic,
+    written: &Mutex<Counts>,
+    stop: &AtomicBool,
+) -> Tested {
     let producer = Sender::new(config)?;
     while !stop.load(Ordering::Relaxed) {
         for part in 0..topic.partitions() {
@@ -92,7 +97,8 @@ impl Workload for Statements {
     }
 
     fn audit(&self, site: &Site) -> Tested {
-        let (sql, text) = (any_node(site)?, sums(self.rebuilds.fetch_add(1, Ordering::Relaxed) + 1));
+        let (sql, text) =
+            (any_node(site)?, sums(self.rebuilds.fetch_add(1, Ordering::Relaxed) + 1));
         sql.run(&text)?;
         eventually("the rebuild is complete", || sql.runs("sql_sum", &text))?;
         self.progress().map(drop)
@@ -101,8 +107,13 @@ impl Workload for Statements {
     fn finish(self: Box<Self>, _: &Site) -> Tested<String> {
         Worker::finish_all(vec![self.writer])?;
         let written = self.written.lock().clone();
-        eventually("all records are copied", || Ok(check_copies(&*self.copies.records()?)? == written))?;
-        eventually("all records are summed", || Ok(check_sums(&*self.sums.records()?)? == written))?;
+        eventually("all records are copied", || {
+            Ok(check_copies(&*self.copies.records()?)? == written)
+        })?;
+        eventually(
+            "all records are summed",
+            || Ok(check_sums(&*self.sums.records()?)? == written),
+        )?;
         let (records, rebuilds) = (written.values().sum::<u64>(), self.rebuilds.into_inner());
         Ok(format!("{records} records copied and summed, {rebuilds} rebuilds"))
     }
@@ -148,13 +159,15 @@ mod tests {
     use crate::harness::reader::Record;
 
     fn topic(values: impl IntoIterator<Item = Value>) -> Records {
-        let record = |it: Value| Record { offset: 0, key: None, value: Some(it.to_string().into()) };
+        let record =
+            |it: Value| Record { offset: 0, key: None, value: Some(it.to_string().into()) };
         vec![values.into_iter().map(record).collect()]
     }
 
     #[test]
     fn checks_reject_a_repeated_and_a_lost_record() {
-        let copies = |numbers: [u64; 3]| topic(numbers.map(|it| json!({ "part": 0, "number": it })));
+        let copies =
+            |numbers: [u64; 3]| topic(numbers.map(|it| json!({ "part": 0, "number": it })));
         let passed = [[0, 1, 2], [0, 1, 1], [0, 2, 3]].map(|it| check_copies(&copies(it)).is_ok());
         assert_eq!(passed, [true, false, false]);
         let sums = |sum: u64| topic([json!({ "part": 0, "count": 3, "sum": sum })]);

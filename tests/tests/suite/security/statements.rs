@@ -19,7 +19,8 @@ struct Copier {
 
 impl Copier {
     fn new(broker: &Broker) -> Tested<Self> {
-        let input = requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "in", 1, &[])?;
+        let input =
+            requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "in", 1, &[])?;
         let text = format!(
             "CREATE OR REPLACE PIPELINE copier WITH (errors = 'failed') AS INSERT INTO copies SELECT * FROM \"{input}\""
         );
@@ -65,7 +66,8 @@ pub(super) fn owner() -> Tested {
     let broker = Broker::start(BrokerOptions::new(BINARY).secured())?;
     let (copier, ada, bob) = (Copier::new(&broker)?, new_user(&broker)?, new_user(&broker)?);
     let (mut of_ada, mut of_bob) = (Rules::of(&broker, &ada)?, Rules::of(&broker, &bob)?);
-    let [as_ada, as_bob] = [&ada, &bob].map(|user| Sql::at(broker.admin()).logged_in(user, PASSWORD));
+    let [as_ada, as_bob] =
+        [&ada, &bob].map(|user| Sql::at(broker.admin()).logged_in(user, PASSWORD));
     for (missing, resource, name, operation) in copier.rights() {
         as_ada.refuse(&copier.text, &missing)?;
         of_ada.allow_on(resource, name, operation)?;
@@ -107,11 +109,15 @@ pub(super) fn owner() -> Tested {
 pub(super) fn routes_and_secrets() -> Tested {
     let secrets = tempfile::tempdir()?;
     std::fs::write(secrets.path().join("crm"), "postgres://crm:hunter2@127.0.0.1:1/crm\n")?;
-    let options = BrokerOptions::new(BINARY).set("secrets.dir", &secrets.path().display().to_string());
+    let options =
+        BrokerOptions::new(BINARY).set("secrets.dir", &secrets.path().display().to_string());
     let broker = Broker::start(options.secured())?;
     let (input, user) = (Copier::new(&broker)?.input, new_user(&broker)?);
-    let (mut rules, sql) = (Rules::of(&broker, &user)?, Sql::at(broker.admin()).logged_in(&user, PASSWORD));
-    for (resource, operation) in [(GROUP, READ), (GROUP, ALTER_CONFIGS), (TOPIC, READ), (TOPIC, CREATE)] {
+    let (mut rules, sql) =
+        (Rules::of(&broker, &user)?, Sql::at(broker.admin()).logged_in(&user, PASSWORD));
+    for (resource, operation) in
+        [(GROUP, READ), (GROUP, ALTER_CONFIGS), (TOPIC, READ), (TOPIC, CREATE)]
+    {
         rules.allow(resource, operation)?;
     }
     for topic in ["routed", "router.errors", "routed.cz", "sink.errors"] {

@@ -35,7 +35,11 @@ fn bring_back(cluster: &mut Cluster, node: usize) -> Tested {
         let mut all = topics(&cluster.bootstrap())?;
         all.push("__consumer_offsets".to_owned());
         for topic in all {
-            if cluster.partitions(&topic)?.iter().any(|it| it.isr_nodes.len() < it.replica_nodes.len()) {
+            if cluster
+                .partitions(&topic)?
+                .iter()
+                .any(|it| it.isr_nodes.len() < it.replica_nodes.len())
+            {
                 return Ok(None);
             }
         }
@@ -80,8 +84,11 @@ pub(super) fn interrupted() -> Tested {
 
         let dropping = other.clone();
         // It may report that the drop is not complete yet.
-        let command = thread::spawn(move || dropping.send("DROP PIPELINE sums", &Value::Null).is_ok());
-        await_true(&cluster, || Ok(other.report("sums")?["state"] == "dropping" || command.is_finished()))?;
+        let command =
+            thread::spawn(move || dropping.send("DROP PIPELINE sums", &Value::Null).is_ok());
+        await_true(&cluster, || {
+            Ok(other.report("sums")?["state"] == "dropping" || command.is_finished())
+        })?;
         cluster.node(node).kill9()?;
         command.join().map_err(|_| "the command has panicked")?;
         await_true(&cluster, || Ok(other.report("sums")?.is_null()))?;

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 use vltava_tests::harness::sql::Sql;
-use vltava_tests::harness::{Broker, BrokerOptions, RawClient, Tested, eventually, process, requests};
+use vltava_tests::harness::{
+    Broker, BrokerOptions, RawClient, Tested, eventually, process, requests,
+};
 use vltava_tests::numbers::{COUNTS, NUMBERS};
 
 use super::{REBUILT, SUMS, await_sums, create_topic, order, records, topics, totals};
@@ -63,8 +65,20 @@ pub(super) fn taken_names() -> Tested {
     sql.refuse(&format!("DROP PIPELINE {COUNTS}"), "only those of SQL")?;
 
     let mut command = vltava();
-    command.args(["group", "reset", "readers", "--topic", NUMBERS, "--to-earliest", "--execute"]);
-    process::succeed(command.env("VLTAVA_BOOTSTRAP", broker.bootstrap()), b"", Duration::from_mins(1))?;
+    command.args([
+        "group",
+        "reset-offsets",
+        "readers",
+        "--topic",
+        NUMBERS,
+        "--to-earliest",
+        "--execute",
+    ]);
+    process::succeed(
+        command.env("VLTAVA_BOOTSTRAP", broker.bootstrap()),
+        b"",
+        Duration::from_mins(1),
+    )?;
     sql.refuse(&copy("readers", NUMBERS, "out"), "has members or offsets")
 }
 
@@ -87,7 +101,10 @@ pub(super) fn replace_and_drop() -> Tested {
     await_sums(bootstrap, str::to_owned)?;
     assert_eq!(totals(bootstrap, "most")?["ada"], 7);
 
-    assert_eq!(output(&broker, "pipeline reset sums --to-earliest")?.lines().last(), Some("sums was reset, and is running"));
+    assert_eq!(
+        output(&broker, "pipeline reset sums --to-earliest")?.lines().last(),
+        Some("sums was reset, and is running")
+    );
     eventually("the maximum is computed again", || Ok(totals(bootstrap, "most")?["ada"] == 50))?;
     await_sums(bootstrap, str::to_owned)?;
 
@@ -97,7 +114,8 @@ pub(super) fn replace_and_drop() -> Tested {
     assert!(sql.report("sums")?.is_null());
     // With the old state, the sums would double. With the old offsets or the pause, they would not change.
     sql.run(&SUMS.replace("AS spent", "AS again"))?;
-    let all: i64 = records(bootstrap, "orders")?.iter().filter_map(|it| it.1["total"].as_i64()).sum();
+    let all: i64 =
+        records(bootstrap, "orders")?.iter().filter_map(|it| it.1["total"].as_i64()).sum();
     eventually("it starts clean", || Ok(totals(bootstrap, "again")?["ada"] == all))
 }
 
@@ -120,10 +138,13 @@ pub(super) fn rebuild() -> Tested {
     order(bootstrap, "BOB", 1)?;
     await_sums(bootstrap, str::to_lowercase)?;
     sql.run("DROP PIPELINE sums")?;
-    eventually("all state is gone", || Ok(topics(bootstrap)? == ["orders", "sums.errors", "totals"]))?;
+    eventually("all state is gone", || {
+        Ok(topics(bootstrap)? == ["orders", "sums.errors", "totals"])
+    })?;
 
     sql.run(&copy("stream", "orders", "copies"))?;
-    let again = "CREATE OR REPLACE PIPELINE stream REBUILD AS INSERT INTO copies SELECT * FROM orders";
+    let again =
+        "CREATE OR REPLACE PIPELINE stream REBUILD AS INSERT INTO copies SELECT * FROM orders";
     sql.refuse(again, "the same table")
 }
 
@@ -135,8 +156,11 @@ pub(super) fn missing_input() -> Tested {
     broker.restart()?;
     let sql = Sql::at(broker.admin());
     eventually("it has stopped", || Ok(sql.report("copier")?["state"] == "stopped"))?;
-    for command in ["pipeline list", "pipeline describe copier", "pipeline resume copier", "doctor"] {
-        eventually(command, || Ok(output(&broker, command)?.contains("statement is no longer valid")))?;
+    for command in ["pipeline list", "pipeline describe copier", "pipeline resume copier", "doctor"]
+    {
+        eventually(command, || {
+            Ok(output(&broker, command)?.contains("statement is no longer valid"))
+        })?;
     }
     let metrics = sql.request("GET /metrics", "")?.body;
     assert!(metrics.contains("pipeline_tasks_stopped{pipeline=\"copier\"} 1"), "{metrics}");

@@ -107,7 +107,8 @@ fn number_and_size_are_limited() {
         let statements = std::sync::Arc::make_mut(&mut image.statements);
         statements.extend((1..most).map(|at| (format!("p{at}"), statement.clone())));
         assert_eq!(create(&mut image, &sized(most, 1)), Err(Refusal::Limit));
-        create(&mut image, &NewStatement { mode: Mode::Replace(first), ..sized(0, bytes) }).unwrap();
+        create(&mut image, &NewStatement { mode: Mode::Replace(first), ..sized(0, bytes) })
+            .unwrap();
     }
 }
 
@@ -165,7 +166,8 @@ fn drop_deletes_state_and_pause_but_no_output() {
         add_topic(&mut image, topic);
     }
     let config = [(PAUSED.to_owned(), "true".to_owned())].into();
-    let pause = MetadataRecord::ResourceConfig { kind: ResourceKind::Group, name: "p".into(), config };
+    let pause =
+        MetadataRecord::ResourceConfig { kind: ResourceKind::Group, name: "p".into(), config };
     image.apply(image.applied, pause).unwrap();
     assert!(matches!(finish_drop(&image, &running)[..], [Err(_)]));
     assert!(matches!(delete_state(&image, &running)[..], [Err(_)]));
@@ -187,7 +189,10 @@ fn rebuilding() -> (MetadataImage, Fence) {
     let old = create(&mut image, &new("p", &["a"], "t")).unwrap();
     let wanted = NewStatement { mode: Mode::Rebuild(old), ..new("p", &["b"], "t") };
     let rebuild = create(&mut image, &wanted).unwrap();
-    assert_eq!(create(&mut image, &wanted), Err(Refusal::Rebuilding("p".into(), rebuild.name.clone())));
+    assert_eq!(
+        create(&mut image, &wanted),
+        Err(Refusal::Rebuilding("p".into(), rebuild.name.clone()))
+    );
     add_topic(&mut image, "__streams.p.a");
     add_topic(&mut image, &format!("__streams.{}.b", rebuild.name));
     (image, rebuild)

@@ -13,7 +13,10 @@ use vltava_node::access::Access;
 use vltava_node::peers::hello::Purpose;
 use vltava_node::peers::request::{PeerApi, PeerRequest};
 
-use super::{Action, await_start, describe_elsewhere, execute, execute_without_tasks, failed, no_pipeline, remove};
+use super::{
+    Action, await_start, describe_elsewhere, execute, execute_without_tasks, failed, no_pipeline,
+    remove,
+};
 use crate::admin::guard::missing_right;
 
 /// How long the other node may take. `finish` waits for eight seconds, and then five for one more task.
