@@ -1,8 +1,8 @@
 //! The state that a pipeline shares with its jobs.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,7 @@ use vltava_protocol::ids::{Timestamp, TopicName, TopicPartition};
 use crate::log_access::LogAccess;
 use crate::runtime::sink_status::SinkTasks;
 use crate::runtime::task_status::TaskStatus;
+use crate::runtime::throttle::CpuShare;
 use crate::runtime::{Job, Spawner};
 use crate::task::StreamTask;
 use crate::task::placement::warn_of_scattered;
@@ -32,13 +33,15 @@ pub(crate) struct Shared {
     access: Arc<dyn LogAccess>,
     tasks: RwLock<Vec<Arc<TaskStatus>>>,
     pub(crate) sinks: SinkTasks,
+    pub(crate) cpu: CpuShare,
     pub(crate) state: Mutex<State>,
     stopped: Condvar,
     pub(crate) wakers: Mutex<Vec<Waker>>,
     /// How often the node's topics have changed.
     changes: AtomicU64,
     activity: Mutex<Activity>,
-    is_ending: AtomicBool,
+    /// When it was asked to stop.
+    ending_since: OnceLock<Instant>,
     is_killed: AtomicBool,
     /// The number of jobs that have not ended.
     pub(crate) running: AtomicUsize,
@@ -93,6 +96,7 @@ impl Shared {
             has_scattered,
         };
         Self {
+            cpu: CpuShare::new(program.limits.cpu_share),
             program,
             access,
             running: AtomicUsize::new(0),
@@ -103,7 +107,7 @@ impl Shared {
             wakers: Mutex::default(),
             changes: AtomicU64::new(0),
             activity: Mutex::default(),
-            is_ending: AtomicBool::new(false),
+            ending_since: OnceLock::new(),
             is_killed: AtomicBool::new(false),
         }
     }
@@ -214,7 +218,7 @@ impl Shared {
     }
 
     pub(crate) fn is_ending(&self) -> bool {
-        self.is_ending.load(Ordering::Acquire)
+        self.ending_since.get().is_some()
     }
 
     pub(crate) fn is_killed(&self) -> bool {
@@ -263,10 +267,16 @@ impl Shared {
         }
     }
 
-    pub(crate) fn end(&self) {
-        self.is_ending.store(true, Ordering::Release);
+    /// Makes the tasks read nothing more, and end when they have finished what they have started.
+    /// Returns when that was first asked for.
+    pub(crate) fn begin_end(&self) -> Instant {
+        let since = *self.ending_since.get_or_init(Instant::now);
         self.wake();
-        let deadline = Instant::now() + STOP_WAIT;
+        since
+    }
+
+    pub(crate) fn end(&self) {
+        let deadline = self.begin_end() + STOP_WAIT;
         let mut state = self.state.lock();
         while self.running.load(Ordering::Acquire) > 0 {
             if self.stopped.wait_until(&mut state, deadline).timed_out() {

@@ -25,18 +25,19 @@ const NODE_LAYERS: &[&str] = &[
     "pipelines",
     "access",
     "stream_port",
+    "statements",
     "background",
 ];
 
 const STREAMS_LAYERS: &[&str] = &[
     "bugs",
-    "buffer",
     "crash_notes",
     "log_access",
     "format",
     "typed",
     "windows",
     "record",
+    "buffer",
     "state",
     "repartition",
     "task",
