@@ -7,14 +7,16 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 
+use crate::buffer::Buffer;
 use crate::format::Format;
+use crate::record::RawRecord;
 use crate::repartition::is_repartition;
 use crate::state::changelog;
 use crate::state::schema::{self, ExpectedStores, StoreSchemas};
 use crate::state::timers::Timer;
 use crate::task::chain::{Head, Root, Running};
 use crate::task::outputs::Outputs;
-use crate::task::outputs::failures::{Policy, Seal};
+use crate::task::outputs::failures::{Policy, Rewrite, Seal};
 use crate::task::placement::{self, ByKey};
 use crate::task::processor::{
     Entry, Fault, InputBatch, Meter, OnFault, ProcessorId, ProcessorNode, Run, Site, Stage,
@@ -73,6 +75,7 @@ pub struct Program {
     pub(crate) sinks: Vec<SinkNode>,
     pub(crate) on_fault: OnFault,
     pub(crate) limits: Limits,
+    rewrite: Option<Rewrite>,
     seal: Option<Seal>,
     is_at_least_once: bool,
     forgotten: BTreeSet<String>,
@@ -148,6 +151,18 @@ impl Topology {
     #[must_use]
     pub fn on_fault(mut self, on_fault: OnFault) -> Self {
         self.on_fault = on_fault;
+        self
+    }
+
+    /// Lets `write` replace the key and the value of each record that fails, is rejected or is late. After a
+    /// repartition topic, these are in a format that only the topology knows. What it does not write stays.
+    /// It must not panic.
+    #[must_use]
+    pub fn rewrite_dead_letters(
+        self,
+        write: impl Fn(&RawRecord<'_>, &mut Buffer, &mut Buffer) + Send + Sync + 'static,
+    ) -> Self {
+        self.plan.lock().rewrite = Some(Arc::new(write));
         self
     }
 
@@ -257,6 +272,7 @@ impl Topology {
             sinks: std::mem::take(&mut plan.sinks),
             on_fault: self.on_fault.clone(),
             limits: self.limits,
+            rewrite: plan.rewrite.take(),
             seal: plan.seal.take(),
             is_at_least_once: self.is_at_least_once,
             forgotten: self.forgotten.clone(),
@@ -517,6 +533,7 @@ impl Program {
             OnFault::Skip => Policy::Skip,
             OnFault::DeadLetter(topic) => Policy::DeadLetter(outputs.open(topic)),
         };
+        outputs.failures.rewrite.clone_from(&self.rewrite);
         outputs.failures.seal.clone_from(&self.seal);
         outputs.failures.state_bytes_max = self.limits.task_state_bytes;
         outputs.placement.nodes = self.by_key.clone();

@@ -106,8 +106,13 @@ impl TimeWindows {
     }
 
     /// Why they cannot follow their time zone, if they cannot.
-    pub(crate) fn zone_error(&self) -> Option<ZoneError> {
+    pub fn zone_error(&self) -> Option<ZoneError> {
         self.zone.clone()?.err()
+    }
+
+    /// The tumbling or hopping windows that contain a time, the earliest first.
+    pub fn windows_at(&self, time: Timestamp) -> impl Iterator<Item = Window> {
+        self.starts(time.0).map(|start| self.at(start))
     }
 
     fn zone(&self) -> Option<&Zone> {

@@ -6,7 +6,7 @@ use vltava_protocol::ids::REPARTITION_PREFIX;
 
 use super::{Function, Next, Operator};
 use crate::format::Format;
-use crate::record::Record;
+use crate::record::{RawRecord, Record};
 use crate::repartition::read_watermark;
 use crate::task::chain::Chain;
 use crate::task::outputs::{OutputId, Outputs};
@@ -25,19 +25,35 @@ impl<C: Chain> Stream<C> {
     /// record fails if the name is not valid, or if its task has already written to 100 other such topics:
     /// names are often made from untrusted input.
     #[track_caller]
-    pub fn to_each<F>(self, name: F) -> End
+    pub fn to_each<F>(self, mut name: F) -> End
     where
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut String) + Function,
     {
-        self.route(NAMES_MAX, None, name)
+        self.route(NAMES_MAX, None, move |record, topic| {
+            name(record, topic);
+            record.raw()
+        })
     }
 
     /// Like [`Stream::to_each`], but each task writes to at most `most` such topics. Records for further
     /// topics go to the topic `rest`.
     #[track_caller]
-    pub fn to_each_of<F>(self, most: usize, rest: &str, name: F) -> End
+    pub fn to_each_of<F>(self, most: usize, rest: &str, mut name: F) -> End
     where
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut String) + Function,
+    {
+        self.to_each_as(most, rest, move |record, topic| {
+            name(record, topic);
+            record.raw()
+        })
+    }
+
+    /// Like [`Stream::to_each_of`], but writes the record that `name` returns. So the name can travel in a
+    /// part of the key or the value that is not written.
+    #[track_caller]
+    pub fn to_each_as<F>(self, most: usize, rest: &str, name: F) -> End
+    where
+        F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut String) -> RawRecord<'a> + Function,
     {
         self.route(most, Some(rest), name)
     }
@@ -45,7 +61,7 @@ impl<C: Chain> Stream<C> {
     #[track_caller]
     fn route<F>(self, most: usize, rest: Option<&str>, name: F) -> End
     where
-        F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut String) + Function,
+        F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut String) -> RawRecord<'a> + Function,
     {
         let (topic, names) = (String::new(), BTreeSet::new());
         self.end("to_each", rest, ToEach { name, topic, most, names, rest: rest.map(To::new) })
@@ -111,7 +127,7 @@ struct ToEach<F> {
 
 impl<K: Format, V: Format, F> Operator<K, V> for ToEach<F>
 where
-    F: for<'a> FnMut(Record<'a, K, V>, &mut String) + Function,
+    F: for<'a> FnMut(Record<'a, K, V>, &mut String) -> RawRecord<'a> + Function,
 {
     type Key = K;
     type Value = V;
@@ -133,15 +149,16 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         self.topic.clear();
-        (self.name)(record.shorten(), &mut self.topic);
+        let named = (self.name)(record.shorten(), &mut self.topic);
         if !self.names.contains(&self.topic) {
             if self.names.len() >= self.most {
                 let rest = self.rest.as_mut().ok_or_else(|| next.fault(FaultCause::TopicCount))?;
-                return rest.process(record, next, cx);
+                let output = rest.output.expect("`init` has opened it");
+                return cx.outputs.write(output, &named).map_err(|cause| next.fault(cause));
             }
             self.names.insert(self.topic.clone());
         }
         let output = cx.outputs.topic(&self.topic).map_err(|cause| next.fault(cause))?;
-        cx.outputs.write(output, &record.raw()).map_err(|cause| next.fault(cause))
+        cx.outputs.write(output, &named).map_err(|cause| next.fault(cause))
     }
 }

@@ -14,6 +14,7 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::record::{Header, Record as WireRecord, Records};
 
+use crate::buffer::Buffer;
 use crate::record::RawRecord;
 use crate::repartition::{InputWatermark, Progress, RepartitionInput, is_repartition, watermark};
 use crate::state::output::OutputBatch;
@@ -444,6 +445,11 @@ impl Outputs {
         node: ProcessorId,
         reason: &str,
     ) -> usize {
+        let (mut key, mut value) = (Buffer::default(), Buffer::default());
+        if let Some(rewrite) = &self.failures.rewrite {
+            rewrite(record, &mut key, &mut value);
+        }
+        let record = record.with(key.get().or(record.key), value.get().or(record.value));
         let seal = self.failures.seal.as_ref();
         let sealed = seal.zip(record.value).and_then(|(seal, value)| seal(value));
         let record = record.with(record.key, sealed.as_deref().map(str::as_bytes).or(record.value));

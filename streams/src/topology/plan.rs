@@ -13,7 +13,7 @@ use crate::repartition::is_repartition;
 use crate::state::changelog;
 use crate::state::schema::with_version;
 use crate::task::chain::{Head, Root};
-use crate::task::outputs::failures::Seal;
+use crate::task::outputs::failures::{Rewrite, Seal};
 use crate::task::processor::{ProcessorId, ProcessorNode, Site};
 use crate::topology::Source;
 use crate::topology::sink::SinkNode;
@@ -169,6 +169,7 @@ pub(crate) struct Plan {
     /// The place of new nodes, if the topology is made from a text.
     pub(crate) text_site: Option<Site>,
     pub(crate) seal: Option<Seal>,
+    pub(crate) rewrite: Option<Rewrite>,
     pub(crate) nodes: Vec<ProcessorNode>,
     pub(crate) sources: Vec<Source>,
     pub(crate) sinks: Vec<SinkNode>,
@@ -179,6 +180,8 @@ pub(crate) struct Plan {
     invalid_zones: Vec<(ProcessorId, ZoneError)>,
     /// The tables that are read before their streams.
     pub(crate) read_first: Vec<ProcessorId>,
+    /// The sources that are always read from the beginning.
+    pub(crate) whole: Vec<ProcessorId>,
     pub(crate) start: Start,
     /// The stores of its nodes.
     pub(crate) stores: Vec<Store>,
@@ -193,6 +196,7 @@ impl Plan {
             site,
             text_site: None,
             seal: None,
+            rewrite: None,
             nodes: Vec::new(),
             sources: Vec::new(),
             sinks: Vec::new(),
@@ -201,6 +205,7 @@ impl Plan {
             impossible_patterns: Vec::new(),
             invalid_zones: Vec::new(),
             read_first: Vec::new(),
+            whole: Vec::new(),
             start: Start::default(),
             stores: Vec::new(),
             partitions: BTreeMap::new(),

@@ -6,9 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vltava_protocol::ids::{REPARTITION_PREFIX, Timestamp, TopicName};
 
+use crate::format::Format;
 use crate::task::processor::{ProcessorId, ProcessorNode};
 use crate::task::time::InputTime;
 use crate::topology::plan::{BuildError, Plan};
+use crate::topology::stream::BoxedStream;
 use crate::topology::{Program, Topology};
 
 /// Operators that fill a table, and emit nothing to a stream.
@@ -38,6 +40,15 @@ impl Topology {
     #[must_use]
     pub fn start_at(self, start: Start) -> Self {
         self.plan.lock().start = start;
+        self
+    }
+}
+
+impl<K: Format, V: Format> BoxedStream<K, V> {
+    /// Reads the topic of this stream from its beginning, whatever [`Topology::start_at`] says: for a table
+    /// that is read as a stream of its changes.
+    pub fn from_beginning(self) -> Self {
+        self.node.plan.lock().whole.push(self.node.id);
         self
     }
 }
@@ -112,7 +123,7 @@ impl Timing {
         let is_read_as_table = |at: &usize| {
             is_table(at) && nodes[*at].input.is_some_and(|input| nodes[input.0].input.is_none())
         };
-        let tables = leading_to(&is_read_as_table);
+        let tables = leading_to(&|at| is_read_as_table(at) || plan.whole.contains(&ProcessorId(*at)));
         let first = leading_to(&|at| plan.read_first.contains(&ProcessorId(*at)));
         Ok(Self { inputs: all, tables, first, start: plan.start })
     }

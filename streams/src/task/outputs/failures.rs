@@ -9,6 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::{OutputId, Outputs, RECORD_BYTES_MAX};
+use crate::buffer::Buffer;
 use crate::record::RawRecord;
 use crate::task::processor::{Fault, FaultCause, Meter, ProcessorId, TaskContext};
 
@@ -72,10 +73,14 @@ pub(crate) enum Policy {
 /// Encrypts the value of a dead letter, unless it is encrypted.
 pub(crate) type Seal = Arc<dyn Fn(&[u8]) -> Option<String> + Send + Sync>;
 
+/// See [`Topology::rewrite_dead_letters`](crate::Topology::rewrite_dead_letters).
+pub(crate) type Rewrite = Arc<dyn Fn(&RawRecord<'_>, &mut Buffer, &mut Buffer) + Send + Sync>;
+
 /// What a task needs for the records that fail.
 #[derive(Default)]
 pub(crate) struct Failures {
     pub(crate) policy: Policy,
+    pub(crate) rewrite: Option<Rewrite>,
     pub(crate) seal: Option<Seal>,
     /// See [`Limits::task_state_bytes`](crate::Limits::task_state_bytes).
     pub(crate) state_bytes_max: Option<usize>,
