@@ -445,6 +445,9 @@ config_table! {
     sasl_enabled_mechanisms: Vec<String> =
         key("sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512,PLAIN")
             .bound(Bound::Each(MECHANISMS));
+    /// A directory with the secrets that SQL statements name, one file each: the address of a database, or
+    /// keys for sealed fields. Every node needs the same files. Not a key of Kafka's.
+    secrets_dir: Option<String> = unset("secrets.dir");
     /// The replicas that must be in sync to change the state of a share group.
     _: i16 = key("share.coordinator.state.topic.min.isr", "2").at_least(1).no_effect(WITH_OFFSETS);
     /// Replicas of the topic with the state of share groups.
@@ -464,6 +467,12 @@ config_table! {
     socket_response_max_bytes: i32 = key("socket.response.max.bytes", "67108864").at_least(1 << 20);
     /// The send buffer of connections.
     _: i32 = key("socket.send.buffer.bytes", "102400").no_effect(BUFFERS);
+    /// How much of a core the tasks of one SQL pipeline may use on a node, in percent; by default, there is
+    /// no limit. Not a key of Kafka's.
+    sql_cpu_percent: Option<i32> = unset("sql.cpu.percent").at_least(1);
+    /// The most state of one task of a SQL pipeline. Beyond that, a record that would add to it fails. Not a
+    /// key of Kafka's.
+    sql_task_state_bytes: i64 = key("sql.task.state.bytes", "4294967296").at_least(1);
     /// PEM files with the certificate chain of this broker and its private key, in one file or several. They
     /// are read again when they change.
     ssl_keystore_location: Option<Vec<String>> = unset("ssl.keystore.location");
