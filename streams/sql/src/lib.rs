@@ -27,8 +27,11 @@
 pub mod ast;
 mod catalog;
 mod error;
+mod expr;
 mod syntax;
+mod value;
 
 pub use catalog::{Catalog, DatabaseTable, TopicInfo};
 pub use error::{Span, SqlError};
+pub use expr::{Expression, FunctionInfo, functions};
 pub use syntax::{KEYWORDS, TEXT_BYTES_MAX, is_complete, parse};
