@@ -2,33 +2,37 @@
 //! once, checked when it is built, and run by as many tasks as its topics have partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::Location;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 
+use crate::buffer::Buffer;
 use crate::format::Format;
+use crate::record::RawRecord;
 use crate::repartition::is_repartition;
 use crate::state::changelog;
 use crate::state::schema::{self, ExpectedStores, StoreSchemas};
 use crate::state::timers::Timer;
 use crate::task::chain::{Head, Root, Running};
 use crate::task::outputs::Outputs;
+use crate::task::outputs::failures::{Policy, Rewrite, Seal};
 use crate::task::placement::{self, ByKey};
 use crate::task::processor::{
-    Entry, Fault, InputBatch, Meter, OnFault, Policy, ProcessorId, ProcessorNode, Run, Stage,
+    Entry, Fault, InputBatch, Meter, OnFault, ProcessorId, ProcessorNode, Run, Site, Stage,
     TaskContext,
 };
 use crate::task::time::InputTime;
 use crate::task::{Input, StreamTask};
 use crate::topology::explain::Explanation;
+use crate::topology::limits::Limits;
 use crate::topology::plan::{BuildError, Plan, PlanNode, Store};
 use crate::topology::sink::SinkNode;
 use crate::topology::stream::Stream;
 use crate::topology::timing::Timing;
 
 pub(crate) mod explain;
+pub(crate) mod limits;
 pub(crate) mod operator;
 pub(crate) mod plan;
 pub(crate) mod sink;
@@ -54,17 +58,25 @@ pub(crate) mod timing;
 pub struct Topology {
     pub(crate) plan: Arc<Mutex<Plan>>,
     on_fault: OnFault,
+    limits: Limits,
     is_at_least_once: bool,
     forgotten: BTreeSet<String>,
+    /// See [`Topology::renamed`].
+    new_name: Option<String>,
 }
 
 /// A topology that has been checked and can run.
 pub struct Program {
     name: String,
+    /// The name that its internal topics have.
+    pub(crate) namespace: String,
     nodes: Arc<[ProcessorNode]>,
     sources: Vec<Source>,
     pub(crate) sinks: Vec<SinkNode>,
     pub(crate) on_fault: OnFault,
+    pub(crate) limits: Limits,
+    rewrite: Option<Rewrite>,
+    seal: Option<Seal>,
     is_at_least_once: bool,
     forgotten: BTreeSet<String>,
     has_state: bool,
@@ -121,16 +133,36 @@ impl Topology {
     /// An empty topology. Its name is also the consumer group for its offsets.
     #[track_caller]
     pub fn new(name: &str) -> Self {
-        let plan = Plan::new(name, Location::caller());
+        let plan = Plan::new(name, Site::caller());
         let (plan, on_fault) = (Arc::new(Mutex::new(plan)), OnFault::default());
-        Self { plan, on_fault, is_at_least_once: false, forgotten: BTreeSet::new() }
+        Self {
+            plan,
+            on_fault,
+            limits: Limits::default(),
+            is_at_least_once: false,
+            forgotten: BTreeSet::new(),
+            new_name: None,
+        }
     }
 
-    /// Sets what to do with records that fail: those that an operator cannot read in its format, and those
-    /// for which the user's code panics.
+    /// Sets what to do with records that fail: those that an operator cannot read in its format, those
+    /// beyond a limit, and those for which the user's code panics or calls
+    /// [`fail_record`](crate::fail_record).
     #[must_use]
     pub fn on_fault(mut self, on_fault: OnFault) -> Self {
         self.on_fault = on_fault;
+        self
+    }
+
+    /// Lets `write` replace the key and the value of each record that fails, is rejected or is late. After a
+    /// repartition topic, these are in a format that only the topology knows. What it does not write stays.
+    /// It must not panic.
+    #[must_use]
+    pub fn rewrite_dead_letters(
+        self,
+        write: impl Fn(&RawRecord<'_>, &mut Buffer, &mut Buffer) + Send + Sync + 'static,
+    ) -> Self {
+        self.plan.lock().rewrite = Some(Arc::new(write));
         self
     }
 
@@ -152,6 +184,23 @@ impl Topology {
     pub fn forget(mut self, store: &str) -> Self {
         self.forgotten.insert(store.to_owned());
         self
+    }
+
+    /// Runs under another name, which is also that of its consumer group. The internal topics keep the name
+    /// that the topology was created with, so it continues with the state that it had under that one.
+    #[must_use]
+    pub fn renamed(self, name: &str) -> Self {
+        Self { new_name: Some(name.to_owned()), ..self }
+    }
+
+    /// For a topology that is made from a text: sets the place in it of the nodes that are added from now on.
+    /// Errors and [`explain`](Topology::explain) show that instead of a place in the Rust source.
+    pub fn at(&self, line: u32, column: u32) {
+        let mut plan = self.plan.lock();
+        if plan.nodes.is_empty() {
+            plan.site = Site::Text { line, column };
+        }
+        plan.text_site = Some(Site::Text { line, column });
     }
 
     /// Reads a topic, with keys and values in these formats. Each partition has its own task, which reads it
@@ -194,7 +243,7 @@ impl Topology {
         plan.check()?;
         if let Some(store) = plan.stores.first().filter(|_| self.is_at_least_once) {
             let ProcessorNode { name, site, .. } = &plan.nodes[store.node.0];
-            return Err(BuildError::AtLeastOnce { node: name.clone(), site });
+            return Err(BuildError::AtLeastOnce { node: name.clone(), site: *site });
         }
         let has_state = !plan.stores.is_empty();
         let source = |source: &Source| (source.node, TopicName::new(&source.topic));
@@ -216,11 +265,15 @@ impl Topology {
             partitions: std::mem::take(&mut plan.partitions),
             by_key: placement::by_key(&plan.nodes, &plan.stateful_nodes()),
             stores: std::mem::take(&mut plan.stores),
-            name: plan.name.clone(),
+            name: self.new_name.clone().unwrap_or_else(|| plan.name.clone()),
+            namespace: plan.name.clone(),
             nodes: std::mem::take(&mut plan.nodes).into(),
             sources: std::mem::take(&mut plan.sources),
             sinks: std::mem::take(&mut plan.sinks),
             on_fault: self.on_fault.clone(),
+            limits: self.limits,
+            rewrite: plan.rewrite.take(),
+            seal: plan.seal.take(),
             is_at_least_once: self.is_at_least_once,
             forgotten: self.forgotten.clone(),
         })
@@ -236,7 +289,7 @@ pub(crate) fn read_topic<K: Format, V: Format>(
 ) -> Stream<Root<K, V>> {
     let (key, value) = root.formats;
     let formats = Some((K::NAME, V::NAME));
-    let node = ProcessorNode::new("stream", Some(topic), formats, Location::caller());
+    let node = ProcessorNode::new("stream", Some(topic), formats, Site::caller());
     let id = plan.lock().add(node);
     let node = PlanNode { plan: plan.clone(), id };
     node.check_formats(key, value);
@@ -319,14 +372,14 @@ impl Program {
 
     /// The changelog of the tasks that read a topic.
     pub(crate) fn changelog_of(&self, topic: &TopicName) -> TopicName {
-        changelog::name_of(&self.name, &self.read_with(topic)[0])
+        changelog::name_of(&self.namespace, &self.read_with(topic)[0])
     }
 
     /// Names each task after the topic that has a changelog already, if one has. So a version that joins or
     /// merges one more topic continues with the state of the version before.
     pub(crate) fn adopt_changelogs(&mut self, exists: impl Fn(&TopicName) -> bool) {
         for group in &mut self.groups {
-            let has_log = |topic| exists(&changelog::name_of(&self.name, topic));
+            let has_log = |topic| exists(&changelog::name_of(&self.namespace, topic));
             if let Some(at) = group.iter().position(has_log) {
                 group[..=at].rotate_right(1);
             }
@@ -475,12 +528,14 @@ impl Program {
     /// The task that reads `partition` of each of these topics, starting at the given offsets.
     pub fn task(&self, partition: PartitionIndex, inputs: &[(TopicName, Offset)]) -> StreamTask {
         let mut outputs = Outputs::new(self.nodes.clone());
-        let policy = match &self.on_fault {
+        outputs.failures.policy = match &self.on_fault {
             OnFault::Stop => Policy::Stop,
             OnFault::Skip => Policy::Skip,
             OnFault::DeadLetter(topic) => Policy::DeadLetter(outputs.open(topic)),
         };
-        outputs.stops_on_fault = policy == Policy::Stop;
+        outputs.failures.rewrite.clone_from(&self.rewrite);
+        outputs.failures.seal.clone_from(&self.seal);
+        outputs.failures.state_bytes_max = self.limits.task_state_bytes;
         outputs.placement.nodes = self.by_key.clone();
         let mut input = |(at, (topic, position)): (usize, &(TopicName, Offset))| {
             let (time, clocks) = (self.input_time(topic), outputs.clocks.count());
@@ -499,7 +554,7 @@ impl Program {
             Input::new(source, *position, stages, time)
         };
         let inputs = inputs.iter().enumerate().map(&mut input).collect();
-        StreamTask::new(inputs, outputs, policy, self.nodes.len())
+        StreamTask::new(inputs, outputs)
     }
 }
 

@@ -13,6 +13,7 @@ use crate::repartition::is_repartition;
 use crate::state::changelog;
 use crate::state::schema::with_version;
 use crate::task::chain::{Head, Root};
+use crate::task::outputs::failures::{Rewrite, Seal};
 use crate::task::processor::{ProcessorId, ProcessorNode, Site};
 use crate::topology::Source;
 use crate::topology::sink::SinkNode;
@@ -165,6 +166,10 @@ pub(crate) struct Store {
 pub(crate) struct Plan {
     pub(crate) name: String,
     pub(crate) site: Site,
+    /// The place of new nodes, if the topology is made from a text.
+    pub(crate) text_site: Option<Site>,
+    pub(crate) seal: Option<Seal>,
+    pub(crate) rewrite: Option<Rewrite>,
     pub(crate) nodes: Vec<ProcessorNode>,
     pub(crate) sources: Vec<Source>,
     pub(crate) sinks: Vec<SinkNode>,
@@ -175,6 +180,8 @@ pub(crate) struct Plan {
     invalid_zones: Vec<(ProcessorId, ZoneError)>,
     /// The tables that are read before their streams.
     pub(crate) read_first: Vec<ProcessorId>,
+    /// The sources that are always read from the beginning.
+    pub(crate) whole: Vec<ProcessorId>,
     pub(crate) start: Start,
     /// The stores of its nodes.
     pub(crate) stores: Vec<Store>,
@@ -187,6 +194,9 @@ impl Plan {
         Self {
             name: name.to_owned(),
             site,
+            text_site: None,
+            seal: None,
+            rewrite: None,
             nodes: Vec::new(),
             sources: Vec::new(),
             sinks: Vec::new(),
@@ -195,6 +205,7 @@ impl Plan {
             impossible_patterns: Vec::new(),
             invalid_zones: Vec::new(),
             read_first: Vec::new(),
+            whole: Vec::new(),
             start: Start::default(),
             stores: Vec::new(),
             partitions: BTreeMap::new(),
@@ -207,6 +218,7 @@ impl Plan {
         if node.name.is_empty() {
             node.name = format!("{}-{}", node.operator, id.0);
         }
+        node.site = self.text_site.unwrap_or(node.site);
         self.nodes.push(node);
         id
     }
@@ -223,15 +235,15 @@ impl Plan {
         }
         if let Some((id, error)) = self.unknown_formats.first().copied() {
             let ProcessorNode { name, site, .. } = &self.nodes[id.0];
-            return Err(BuildError::Format { node: name.clone(), site, error });
+            return Err(BuildError::Format { node: name.clone(), site: *site, error });
         }
         if let Some((id, error)) = self.impossible_patterns.first().cloned() {
             let ProcessorNode { name, site, .. } = &self.nodes[id.0];
-            return Err(BuildError::Pattern { node: name.clone(), site, error });
+            return Err(BuildError::Pattern { node: name.clone(), site: *site, error });
         }
         if let Some((id, error)) = self.invalid_zones.first().cloned() {
             let ProcessorNode { name, site, .. } = &self.nodes[id.0];
-            return Err(BuildError::Zone { node: name.clone(), site, error });
+            return Err(BuildError::Zone { node: name.clone(), site: *site, error });
         }
         if let Some(store) = self.stores.iter().find(|store| !is_store_name(&store.name)) {
             let site = self.nodes[store.node.0].site;
@@ -257,12 +269,12 @@ impl Plan {
         }
         for ProcessorNode { name, site, topic, .. } in &self.nodes {
             if let Some(Err(error)) = topic.as_deref().map(TopicName::validate) {
-                return Err(BuildError::Topic { node: name.clone(), site, error });
+                return Err(BuildError::Topic { node: name.clone(), site: *site, error });
             }
         }
         if let Some(id) = self.open.first() {
             let ProcessorNode { name, site, .. } = &self.nodes[id.0];
-            return Err(BuildError::LeadsNowhere { node: name.clone(), site });
+            return Err(BuildError::LeadsNowhere { node: name.clone(), site: *site });
         }
         Ok(())
     }

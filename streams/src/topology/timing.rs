@@ -6,9 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vltava_protocol::ids::{REPARTITION_PREFIX, Timestamp, TopicName};
 
+use crate::format::Format;
 use crate::task::processor::{ProcessorId, ProcessorNode};
 use crate::task::time::InputTime;
 use crate::topology::plan::{BuildError, Plan};
+use crate::topology::stream::BoxedStream;
 use crate::topology::{Program, Topology};
 
 /// Operators that fill a table, and emit nothing to a stream.
@@ -42,6 +44,15 @@ impl Topology {
     }
 }
 
+impl<K: Format, V: Format> BoxedStream<K, V> {
+    /// Reads the topic of this stream from its beginning, whatever [`Topology::start_at`] says: for a table
+    /// that is read as a stream of its changes.
+    pub fn from_beginning(self) -> Self {
+        self.node.plan.lock().whole.push(self.node.id);
+        self
+    }
+}
+
 /// The part of a program that concerns time.
 #[derive(Debug)]
 pub(crate) struct Timing {
@@ -70,9 +81,9 @@ impl Timing {
         let only_fills_tables = |topic: &TopicName| {
             let after = after(topic);
             let is_end = |at: usize| !nodes.iter().any(|node| inputs(node).any(|it| it == at));
-            // An aggregate is the only operator with state that never holds a record back.
+            // Few operators with state never hold a record back.
             let needs_time = |at: usize| match nodes[at].operator {
-                "aggregate" | "late" | "rejects" => false,
+                "aggregate" | "changes" | "expire_after" | "late" | "rejects" => false,
                 _ => stateful.contains(&at) || is_end(at),
             };
             after.iter().all(|at| is_table(at) || !needs_time(*at))
@@ -97,7 +108,7 @@ impl Timing {
                 members.intersection(&untimed).find(uses_time).filter(|_| is_event_time)
             {
                 let ProcessorNode { name, site, .. } = &nodes[*at];
-                return Err(BuildError::Untimed { node: name.clone(), site });
+                return Err(BuildError::Untimed { node: name.clone(), site: *site });
             }
             // Without a stream, the tables have their own time, so that old versions expire.
             let of_tables =
@@ -112,7 +123,8 @@ impl Timing {
         let is_read_as_table = |at: &usize| {
             is_table(at) && nodes[*at].input.is_some_and(|input| nodes[input.0].input.is_none())
         };
-        let tables = leading_to(&is_read_as_table);
+        let tables =
+            leading_to(&|at| is_read_as_table(at) || plan.whole.contains(&ProcessorId(*at)));
         let first = leading_to(&|at| plan.read_first.contains(&ProcessorId(*at)));
         Ok(Self { inputs: all, tables, first, start: plan.start })
     }
@@ -206,5 +218,5 @@ fn check_place(
         return Ok(());
     };
     let ProcessorNode { name, site, .. } = &nodes[timed];
-    Err(BuildError::TimedTooLate { node: name.clone(), site, after: after.name.clone() })
+    Err(BuildError::TimedTooLate { node: name.clone(), site: *site, after: after.name.clone() })
 }

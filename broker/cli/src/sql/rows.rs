@@ -131,7 +131,13 @@ mod tests {
 
     fn fields(topic: Option<&str>, value: Option<&str>) -> Fields {
         let value = value.map(|json| RawValue::from_string(json.to_owned()).unwrap());
-        Fields::of(&Row { topic: topic.map(str::to_owned), key: Some("k".into()), time: 0, value })
+        Fields::of(&Row {
+            topic: topic.map(str::to_owned),
+            key: Some("k".into()),
+            time: 0,
+            headers: Vec::new(),
+            value,
+        })
     }
 
     #[test]

@@ -15,6 +15,8 @@ use super::{Caller, Operation, Principal};
 pub const CLUSTER_NAME: &str = "kafka-cluster";
 /// Matches every name in a literal pattern, every principal after `User:`, and every host.
 pub const WILDCARD: &str = "*";
+/// What comes before the name of a secret in a rule: see [`AclRules::allows_secret`].
+pub const SECRET_PREFIX: &str = "secret:";
 /// The prefix of all principals in rules.
 const USER: &str = "User:";
 /// The name of a client that has not logged in.
@@ -356,6 +358,48 @@ impl AclRules {
         verdict
     }
 
+    /// Like [`AclRules::decide`], for all names that start with `prefix`: one allow must cover them all, and
+    /// no deny any of them.
+    pub fn decide_prefix(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        resource: ResourceType,
+        prefix: &str,
+    ) -> Verdict<'_> {
+        let kinds = [PatternType::Literal, PatternType::Prefixed];
+        let patterns = kinds.into_iter().filter_map(|pattern| self.patterns(resource, pattern));
+        let mut verdict = Verdict::NoRule;
+        for rule in patterns.flat_map(|patterns| patterns.rules.values().flatten()) {
+            let AclBinding { name, pattern, permission, .. } = &rule.binding;
+            let covers = match pattern {
+                PatternType::Literal => name == WILDCARD,
+                PatternType::Prefixed => prefix.starts_with(name),
+            };
+            if !covers && !name.starts_with(prefix) {
+                continue;
+            }
+            match (rule.is_of(caller) && rule.matches(operation), permission) {
+                (true, Permission::Deny) => return Verdict::Denied(&rule.binding),
+                (true, Permission::Allow) if covers => verdict = Verdict::Allowed(&rule.binding),
+                _ if verdict == Verdict::NoRule => verdict = Verdict::Unmatched,
+                _ => {}
+            }
+        }
+        verdict
+    }
+
+    /// Whether a caller may use a secret: that needs `READ` on the topic `secret:<name>`, which cannot exist.
+    /// Only rules that name [`SECRET_PREFIX`] allow it, so one for all topics does not.
+    pub fn allows_secret(&self, caller: &Caller, secret: &str) -> bool {
+        let name = format!("{SECRET_PREFIX}{secret}");
+        let rules = self.of(ResourceType::Topic, &name);
+        let rules: Vec<_> =
+            rules.filter(|rule| rule.is_of(caller) && rule.matches(Operation::Read)).collect();
+        rules.iter().all(|rule| rule.binding.permission == Permission::Allow)
+            && rules.iter().any(|rule| rule.binding.name.starts_with(SECRET_PREFIX))
+    }
+
     /// Whether a caller may perform `operation` on at least one resource of a type. An allow counts unless
     /// denies cover all of its names (`Authorizer.authorizeByResourceType`).
     pub fn allows_any(
@@ -396,6 +440,64 @@ mod tests {
     use rand_chacha::ChaCha8Rng;
 
     use super::*;
+
+    /// Rules for `ada`: a name that ends with `*` is a prefix, and one that starts with `!` is denied.
+    fn reading(names: &[&str]) -> AclRules {
+        let mut rules = AclRules::default();
+        for name in names {
+            let (permission, name) = name
+                .strip_prefix('!')
+                .map_or((Permission::Allow, *name), |it| (Permission::Deny, it));
+            let prefix = name.strip_suffix('*').filter(|prefix| !prefix.is_empty());
+            rules.insert(AclBinding {
+                resource: ResourceType::Topic,
+                pattern: if prefix.is_some() {
+                    PatternType::Prefixed
+                } else {
+                    PatternType::Literal
+                },
+                name: prefix.unwrap_or(name).to_owned(),
+                principal: "User:ada".to_owned(),
+                host: WILDCARD.to_owned(),
+                operation: Operation::Read,
+                permission,
+            });
+        }
+        rules
+    }
+
+    #[test]
+    fn prefix_is_allowed_exactly_if_all_its_names_are() {
+        let all = ["*", "a*", "ab*", "abc*", "ab", "abc", "b*", "!a*", "!abc*", "!abc", "!a", "!*"];
+        let ada = user("ada", "::1");
+        for chosen in 0..1 << all.len() {
+            let names: Vec<_> =
+                (0..all.len()).filter(|at| chosen >> at & 1 == 1).map(|at| all[at]).collect();
+            let rules = reading(&names);
+            let allows = |verdict: Verdict<'_>| matches!(verdict, Verdict::Allowed(_));
+            let each =
+                |name| allows(rules.decide(&ada, Operation::Read, ResourceType::Topic, name));
+            let whole =
+                allows(rules.decide_prefix(&ada, Operation::Read, ResourceType::Topic, "ab"));
+            assert_eq!(whole, ["ab", "abc", "abcd", "abx"].into_iter().all(each), "{names:?}");
+        }
+    }
+
+    #[test]
+    fn secret_needs_a_rule_that_names_secrets() {
+        for (names, expected) in [
+            (&["secret:crm"][..], true),
+            (&["secret:*"], true),
+            (&["*", "s*", "crm", "secret:other"], false),
+            (&["secret:*", "!secret:c*"], false),
+        ] {
+            assert_eq!(
+                reading(names).allows_secret(&user("ada", "::1"), "crm"),
+                expected,
+                "{names:?}"
+            );
+        }
+    }
 
     fn user(name: &str, host: &str) -> Caller {
         Caller { principal: Principal::User(Arc::from(name)), host: host.parse().unwrap() }

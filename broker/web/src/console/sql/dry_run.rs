@@ -1,13 +1,14 @@
 //! The topics that the pipelines of a dry run would have written, for its later statements.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use vltava_protocol::ids::Timestamp;
-use vltava_protocol::record::{BatchBuilder, BatchFields, Codec};
+use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header};
 use vltava_sql::run::{Answer, Row};
-use vltava_sql::{Catalog, Plan, TopicInfo};
-use vltava_streams::Keys;
+use vltava_sql::{Catalog, DatabaseTable, Plan, TopicInfo};
+use vltava_streams::{Keys, Sink};
 
 use super::session::Stop;
 
@@ -38,7 +39,10 @@ impl Topics {
     pub(super) fn add(&mut self, plan: &Plan, answer: &Answer) {
         let size = |row: &Row| {
             let value = row.value.as_ref().map_or(0, |value| value.get().len());
-            size_of::<Row>() + row.key.as_ref().map_or(0, String::len) + value
+            let length =
+                |text: &Option<String>| size_of::<String>() + text.as_ref().map_or(0, String::len);
+            let headers = row.headers.iter().map(|(name, value)| name.len() + length(value));
+            size_of::<Row>() + length(&row.key) + value + headers.sum::<usize>()
         };
         self.bytes += answer.rows.iter().map(size).sum::<usize>();
         let lacks_rows = answer.rows_omitted > 0 || self.bytes > BYTES_MAX;
@@ -60,9 +64,14 @@ impl Topics {
             return Err(Stop::failed(message, "read fewer records, with --last"));
         }
         let mut batch = BatchBuilder::new(Codec::None, None);
-        for Row { key, value, time, .. } in &results.rows {
+        for Row { key, value, time, headers, .. } in &results.rows {
             let value = value.as_ref().map(|value| value.get().as_bytes());
-            batch.append(Timestamp(*time), key.as_ref().map(String::as_bytes), value, &[]);
+            let headers = headers.iter().map(|(name, value)| Header {
+                key: name.as_bytes(),
+                value: value.as_ref().map(String::as_bytes),
+            });
+            let headers: Vec<_> = headers.collect();
+            batch.append(Timestamp(*time), key.as_ref().map(String::as_bytes), value, &headers);
         }
         if batch.is_empty() {
             return Ok(Some(Bytes::new()));
@@ -87,5 +96,9 @@ impl Catalog for Topics {
 
     fn keys(&self, secret: &str) -> Result<Keys, String> {
         self.cluster.keys(secret)
+    }
+
+    fn database(&self, secret: &str, table: &DatabaseTable) -> Result<Arc<dyn Sink>, String> {
+        self.cluster.database(secret, table)
     }
 }

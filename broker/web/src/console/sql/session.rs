@@ -30,8 +30,9 @@ const STREAMS_MAX: usize = 3;
 const ADMISSION_WAIT: Duration = Duration::from_secs(2);
 /// Sessions that compute at a time. Each pauses for as long as it has worked, so all use one core at most.
 const WORKERS_MAX: usize = 2;
-/// Shorter pauses are added up, because timers are not that precise.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// Shorter pauses are added up, and longer ones are split.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Lines are sent once they are this long together.
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -161,13 +162,15 @@ impl Session {
     /// Computes something, in its turn.
     pub(super) fn work<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, Stop> {
         let _permit = self.wait(self.capacity.workers.clone().acquire_owned())?;
-        if self.worked >= PAUSE_MIN {
-            let worked = std::mem::take(&mut self.worked);
-            self.sleep(worked)?;
-        }
         let started = Instant::now();
         let done = work();
         self.worked += started.elapsed();
+        if self.worked >= PAUSE_MIN {
+            // Not in `wait`, or a client could avoid the pause by leaving.
+            let pause = self.worked.min(PAUSE_MAX);
+            std::thread::sleep(pause);
+            self.worked -= pause;
+        }
         Ok(done)
     }
 

@@ -261,7 +261,11 @@ impl Runner<'_> {
                 Ok(Some(Line::Confirm { changes: preview.notes, confirmed }))
             }
             Created::Done { notes } => {
-                let done = if token.is_some() { "replaced" } else { "created" };
+                let done = match token {
+                    Some(_) if create.rebuild => "is being rebuilt",
+                    Some(_) => "replaced",
+                    None => "created",
+                };
                 self.say(format!("pipeline {} {done}", create.name.text))?;
                 notes.into_iter().try_for_each(|note| self.say(note))?;
                 Ok(None)
@@ -308,7 +312,7 @@ impl From<StatementError> for Stop {
 
 fn row(fields: &impl Serialize) -> Row {
     let value = to_raw_value(fields).expect("a row has no maps");
-    Row { topic: None, key: None, time: 0, value: Some(value) }
+    Row { topic: None, key: None, time: 0, headers: Vec::new(), value: Some(value) }
 }
 
 fn missing(kind: &str, name: &Name, list: &str) -> Stop {
