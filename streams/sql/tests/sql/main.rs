@@ -1,0 +1,8 @@
+//! Tests of whole statements, without a broker.
+
+#![allow(clippy::unwrap_used)]
+
+mod examples;
+mod fuzz;
+mod run;
+mod support;

@@ -1,0 +1,161 @@
+//! Finished answers, dry runs and `DESCRIBE`.
+
+use bytes::Bytes;
+use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
+use vltava_protocol::record::compression::Codec;
+use vltava_sql::run::{Answer, Describer, Field, Limits, Mode, Run, RunError, Step};
+use vltava_sql::{Plan, parse};
+use vltava_streams::testing::TestRecord;
+
+use crate::support::{Cluster, LIMITS, START, batch, values};
+
+fn plan(cluster: &Cluster, text: &str) -> Plan {
+    let plan = parse(text).and_then(|statements| cluster.plan(&statements[0]));
+    plan.unwrap_or_else(|error| panic!("{}", error.render(text))).unwrap()
+}
+
+fn answer(cluster: &Cluster, text: &str, mode: Mode, rows_max: usize) -> Answer {
+    cluster.run(&plan(cluster, text), mode, Limits { rows_max, ..LIMITS }).unwrap()
+}
+
+/// The topic `t`, whose three partitions have the numbers below `count`, a second apart.
+fn numbers(count: i32) -> Cluster {
+    let mut cluster = Cluster::default();
+    cluster.create("t").partitions = 3;
+    for n in 0..count {
+        let record = TestRecord::keyless(format!("{{\"n\":{n}}}"));
+        let time = Timestamp(START.0 + i64::from(n) * 1000);
+        cluster.send("t", record.at(time).to_partition(PartitionIndex(n % 3)));
+    }
+    cluster
+}
+
+fn summary(field: &Field) -> String {
+    format!("{} {:?} {}", field.name, field.types, field.nulls).replace('"', "")
+}
+
+#[test]
+fn answer_with_too_many_rows_keeps_the_right_ones_and_counts_the_others() {
+    let cluster = numbers(100);
+    for (text, kept, omitted) in [
+        ("SELECT n FROM t", [98, 99], 98),
+        ("SELECT n FROM t LIMIT 5", [0, 1], 3),
+        ("SELECT n FROM t ORDER BY n % 10 DESC, n LIMIT 500", [9, 19], 98),
+        ("SELECT max(n) AS n FROM t GROUP BY n % 10 ORDER BY 1 DESC LIMIT 2", [99, 98], 0),
+    ] {
+        let answer = answer(&cluster, text, Mode::Answer, 2);
+        assert_eq!(values(&answer), kept.map(|n| format!("{{\"n\":{n}}}")), "{text}");
+        assert_eq!(answer.rows_omitted, omitted, "{text}");
+    }
+}
+
+#[test]
+fn limit_ends_the_reading() {
+    for mode in [Mode::Answer, Mode::Changes] {
+        assert_eq!(
+            answer(&numbers(100), "SELECT n FROM t WHERE n > 4 LIMIT 2", mode, 9).records_read,
+            7
+        );
+    }
+}
+
+#[test]
+fn state_beyond_the_limit_is_an_error() {
+    let cluster = numbers(1000);
+    let limits = Limits { rows_max: 10, bytes_max: 20_000 };
+    let run = |text| cluster.run(&plan(&cluster, text), Mode::Answer, limits);
+    assert!(matches!(run("SELECT n, count(*) FROM t GROUP BY n"), Err(RunError::Memory { .. })));
+    assert_eq!(values(&run("SELECT count(*) AS n FROM t").unwrap()), [r#"{"n":1000}"#]);
+    assert_eq!(run("SELECT * FROM t").unwrap().rows_omitted, 990);
+}
+
+#[test]
+fn batches_of_whole_partitions_are_merged_by_time_and_keep_their_offsets() {
+    let cluster = numbers(900);
+    let text = "CREATE PIPELINE p AS INSERT INTO u SELECT min(_offset) AS first, count(*) AS n \
+        FROM TUMBLE(t, _time, INTERVAL '5 minutes') GROUP BY window_start";
+    let mut run = Run::new(&plan(&cluster, text), &cluster, Mode::Try, LIMITS).unwrap();
+    for partition in 0..3 {
+        let records =
+            cluster.records.iter().skip(partition as usize).step_by(3).map(|it| it.1.clone());
+        let batch = batch(1000, Codec::Lz4, &records.collect::<Vec<_>>());
+        run.push(0, partition, Offset(1010), &Bytes::from([&batch[..], &batch[..]].concat()))
+            .unwrap();
+        run.end(0, partition);
+    }
+    while run.step().unwrap() == Step::Busy {}
+    let answer = run.finish().unwrap();
+    let windows =
+        [r#"{"first":1010,"n":270}"#, r#"{"first":1100,"n":300}"#, r#"{"first":1200,"n":300}"#];
+    assert_eq!((values(&answer), answer.rejected_count), (windows.to_vec(), 0));
+}
+
+#[test]
+fn dry_run_reports_types_rejects_and_state() {
+    let mut cluster = Cluster::default();
+    for value in [r#"{"c":"a","n":1}"#, r#"{"c":"b"}"#, r#"{"c":"a","n":"2"}"#] {
+        cluster.send("t", TestRecord::keyless(value));
+    }
+    let text = "CREATE PIPELINE p AS INSERT INTO u SELECT c, sum(n + 1) AS n FROM t GROUP BY c";
+    let answer = answer(&cluster, text, Mode::Try, 1);
+    let columns: Vec<_> = answer.columns.iter().map(summary).collect();
+    assert_eq!(columns, ["c [(text, 2)] 0", "n [(number, 1)] 1"]);
+    let [rejected] = &answer.rejected[..] else { panic!("{answer:?}") };
+    assert!(
+        rejected.reason.contains("text") && rejected.origin.as_deref() == Some("t/0/2"),
+        "{rejected:?}"
+    );
+    assert!(answer.state_bytes > 0 && answer.rows[0].topic.as_deref() == Some("u"));
+}
+
+#[test]
+fn dry_run_keeps_rows_that_would_expire_later() {
+    let mut cluster = Cluster::default();
+    cluster.send("t", TestRecord::new("k", r#"{"n":1}"#));
+    let text =
+        "CREATE PIPELINE p AS INSERT INTO u SELECT n FROM TABLE(t, keep => INTERVAL '1 day')";
+    assert_eq!(values(&answer(&cluster, text, Mode::Try, 9)), [r#"{"n":1}"#]);
+}
+
+#[test]
+fn join_of_numbers_with_text_gets_a_warning() {
+    let mut cluster = Cluster::default();
+    cluster.send("a", TestRecord::keyless(r#"{"id":1}"#));
+    cluster.send("b", TestRecord::keyless(r#"{"id":"1"}"#));
+    let join = |on| {
+        let within = "b._time BETWEEN a._time AND a._time + INTERVAL '1 minute'";
+        answer(&cluster, &format!("SELECT a.id FROM a JOIN b ON {on} AND {within}"), Mode::Try, 9)
+    };
+    assert!(join("a.id = b.id").warnings[0].contains("number on the left and text on the right"));
+    let cast = join("a.id::text = b.id::text");
+    assert_eq!((cast.rows.len(), cast.warnings), (1, vec![]));
+}
+
+#[test]
+fn description_counts_the_types_of_nested_fields() {
+    let records = [
+        TestRecord::new("k", r#"{"id":1,"to":{"city":"Brno"},"items":[{"sku":"a"},{},null]}"#),
+        TestRecord::keyless(r#"{"id":"2","to":{}}"#),
+        TestRecord::keyless(r#"{"id":3,"to":null}"#),
+        TestRecord::keyless("[1]"),
+        TestRecord::default(),
+    ];
+    let mut describer = Describer::default();
+    describer.push(&batch(0, Codec::None, &records)).unwrap();
+    let it = describer.finish();
+    assert_eq!(
+        (it.records, it.tombstones, it.not_objects, it.keyless, it.is_cut_off),
+        (5, 1, 1, 4, false)
+    );
+    assert_eq!(
+        it.fields.iter().map(summary).collect::<Vec<_>>(),
+        [
+            "id [(number, 2), (text, 1)] 0",
+            "to [(object, 2)] 1",
+            "to.city [(text, 1)] 1",
+            "items [(array, 1)] 2",
+            "items[] [(object, 2)] 1",
+            "items[].sku [(text, 1)] 1",
+        ]
+    );
+}

@@ -1,0 +1,133 @@
+//! Topics in memory, and a caller of [`Run`] that reads them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use vltava_protocol::ids::{Offset, Timestamp};
+use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
+use vltava_protocol::record::compression::Codec;
+use vltava_protocol::record::partitioner::partition_of_key;
+use vltava_protocol::record::record::Header;
+use vltava_sql::ast::Statement;
+use vltava_sql::run::{Answer, Limits, Mode, Run, RunError, Step};
+use vltava_sql::{Catalog, DatabaseTable, Plan, SqlError, TopicInfo};
+use vltava_streams::testing::TestRecord;
+use vltava_streams::{Keys, Sink, SinkConnection, SinkError, SinkSource};
+
+/// 2024-01-01T00:00:00Z, and the value of `now()`, at noon of that day.
+pub(crate) const START: Timestamp = Timestamp(1_704_067_200_000);
+const NOW: Timestamp = Timestamp(START.0 + 12 * 3_600_000);
+
+pub(crate) const LIMITS: Limits = Limits { rows_max: 1000, bytes_max: 64 << 20 };
+
+/// Topics, and their records in the order in which they were written.
+#[derive(Clone, Default)]
+pub(crate) struct Cluster {
+    pub(crate) topics: BTreeMap<String, TopicInfo>,
+    pub(crate) records: Vec<(String, TestRecord)>,
+}
+
+/// A database to which nothing connects.
+struct Unreachable;
+
+impl Sink for Unreachable {
+    fn connect(&self, _: &SinkSource<'_>) -> Result<Box<dyn SinkConnection>, SinkError> {
+        panic!("a run has connected to a database")
+    }
+}
+
+impl Catalog for Cluster {
+    fn topic(&self, name: &str) -> Option<TopicInfo> {
+        self.topics.get(name).copied()
+    }
+
+    fn topic_names(&self) -> Vec<String> {
+        self.topics.keys().cloned().collect()
+    }
+
+    fn keys(&self, _: &str) -> Result<Keys, String> {
+        Ok(Keys::parse(&format!("k1={}=", "A".repeat(43))).unwrap())
+    }
+
+    fn database(&self, _: &str, _: &DatabaseTable) -> Result<Arc<dyn Sink>, String> {
+        Ok(Arc::new(Unreachable))
+    }
+}
+
+impl Cluster {
+    /// A topic, which is created with one partition if it does not exist.
+    pub(crate) fn create(&mut self, topic: &str) -> &mut TopicInfo {
+        self.topics.entry(topic.to_owned()).or_insert(TopicInfo { partitions: 1, is_table: false })
+    }
+
+    /// Writes a record; by default, a millisecond after the previous one.
+    pub(crate) fn send(&mut self, topic: &str, mut record: TestRecord) {
+        self.create(topic);
+        record.timestamp.get_or_insert(Timestamp(START.0 + self.records.len() as i64));
+        self.records.push((topic.to_owned(), record));
+    }
+
+    /// The plan of a statement, if it has one.
+    pub(crate) fn plan(&self, statement: &Statement) -> Result<Option<Plan>, SqlError> {
+        match statement {
+            Statement::CreatePipeline(create) => Plan::of_pipeline(create, self).map(Some),
+            Statement::Select { query, emit_changes } => {
+                Plan::of_query(query, *emit_changes, NOW, self).map(Some)
+            }
+            Statement::Explain(statement) => self.plan(statement),
+            _ => Ok(None),
+        }
+    }
+
+    /// Runs a plan. With [`Mode::Changes`], each record arrives after the previous one is processed.
+    /// Otherwise they are all there from the start.
+    pub(crate) fn run(&self, plan: &Plan, mode: Mode, limits: Limits) -> Result<Answer, RunError> {
+        let mut run = Run::new(plan, self, mode, limits)?;
+        let mut ends = BTreeMap::new();
+        let mut batches = Vec::new();
+        for (topic, record) in &self.records {
+            let Some(source) = run.sources().iter().position(|it| it.topic == *topic) else {
+                continue;
+            };
+            let of_key =
+                record.key.as_ref().map(|key| partition_of_key(key, self.topics[topic].partitions));
+            let place = (source, record.partition.or(of_key).map_or(0, |it| it.0));
+            let end = ends.entry(place).or_insert(0);
+            batches.push((place, batch(*end, Codec::None, std::slice::from_ref(record))));
+            *end += 1;
+        }
+        loop {
+            let wanted = match run.step()? {
+                Step::Busy => continue,
+                Step::Read { source, partition } => Some((source, partition)),
+                Step::Idle if !batches.is_empty() => None,
+                Step::Idle | Step::Done => return run.finish(),
+            };
+            let is_next = |place| wanted.is_none_or(|it| it == place && mode != Mode::Changes);
+            if let Some(at) = batches.iter().position(|(place, _)| is_next(*place)) {
+                let ((source, partition), batch) = batches.remove(at);
+                run.push(source, partition, Offset::ZERO, &batch)?;
+            } else if let Some((source, partition)) = wanted {
+                run.end(source, partition);
+            }
+        }
+    }
+}
+
+/// A batch of records that starts at an offset.
+pub(crate) fn batch(offset: i64, codec: Codec, records: &[TestRecord]) -> Bytes {
+    let mut builder = BatchBuilder::new(codec, None);
+    for TestRecord { key, value, headers, timestamp, .. } in records {
+        let headers =
+            headers.iter().map(|it| Header { key: it.0.as_bytes(), value: it.1.as_deref() });
+        let headers: Vec<_> = headers.collect();
+        builder.append(timestamp.unwrap_or(START), key.as_deref(), value.as_deref(), &headers);
+    }
+    builder.build(&BatchFields { base_offset: Offset(offset), ..BatchFields::default() }).unwrap()
+}
+
+/// The values of the rows of an answer.
+pub(crate) fn values(answer: &Answer) -> Vec<&str> {
+    answer.rows.iter().map(|row| row.value.as_ref().map_or("null", |it| it.get())).collect()
+}
