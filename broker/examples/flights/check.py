@@ -10,6 +10,8 @@ Each order of the flights gets a new cluster, and is checked live and after a re
 - sorted by `time_hour`: no flight is late;
 - in the file's own order, whose months run 1, 10, 11, 12, 2 to 9: each flight is in a window or late.
 
+With --sql, the nodes are plain brokers, and the pipeline is flights.sql.
+
 With --export DIR it only writes the CSV files that the guide uses.
 """
 
@@ -47,12 +49,16 @@ def free_addresses(count):
 
 
 class Cluster:
-    def __init__(self, binaries, nodes, directory):
-        self.vltava, self.processes = binaries / "vltava", []
+    def __init__(self, binaries, nodes, directory, is_sql):
+        self.vltava, self.processes, self.is_sql = binaries / "vltava", [], is_sql
         addresses = free_addresses(3 * nodes)
         self.listen, self.admin, peers = (addresses[at::3] for at in range(3))
+        program = [binaries / "examples/flights"]
+        if is_sql:
+            program = [self.vltava, "serve", "--set", "log.retention.ms=-1", "--set", "num.partitions=6"]
+            peers = [f"{at + 1}={peer}" for at, peer in enumerate(peers)]
         for at in range(nodes):
-            command = [binaries / "examples/flights", "--node-id", str(at + 1)]
+            command = [*program, "--node-id", str(at + 1)]
             command += ["--listen", self.listen[at], "--admin", self.admin[at]]
             command += ["--data-dir", directory / f"node-{at + 1}"]
             command += ["--peers", ",".join(peers)] if nodes > 1 else []
@@ -74,14 +80,20 @@ class Cluster:
     def pipeline(self, *arguments):
         return self.run("pipeline", *arguments, "--admin", self.admin[0], check=True).stdout
 
-    def await_pipeline(self):
+    def await_success(self, *arguments):
         deadline = time.monotonic() + TIMEOUT_S
         for admin in self.admin:
-            describe = ["pipeline", "describe", "flights", "--json", "--admin", admin]
-            while self.run(*describe, stderr=subprocess.DEVNULL).returncode != 0:
+            while self.run(*arguments, "--admin", admin, stderr=subprocess.DEVNULL).returncode != 0:
                 if time.monotonic() > deadline or any(it.poll() is not None for it in self.processes):
                     sys.exit("the pipeline has not started")
                 time.sleep(0.2)
+
+    def start_pipeline(self):
+        if self.is_sql:
+            self.await_success("health")
+            self.client("topic", "create", "flights", "airlines")
+            self.run("sql", pathlib.Path(__file__).with_name("flights.sql"), "--admin", self.admin[0], check=True)
+        self.await_success("pipeline", "describe", "flights", "--json")
 
     def records(self, topic):
         lines = self.client("consume", topic, "--from-beginning", *TO_END, "--format", "json")
@@ -112,8 +124,12 @@ def compare(cluster, what, windows, late, total):
     found = []
     for record in cluster.records("flights.daily"):
         sums = json.loads(record["value"])
-        window = header(record, "vltava.window")
-        found.append((record["key"], window, sums["airline"], sums["flights"], sums["miles"]))
+        if cluster.is_sql:
+            start, end = (int(pd.Timestamp(sums[it]).timestamp()) * 1000 for it in ["window_start", "window_end"])
+            carrier, window = sums["carrier"], f"{start}/{end}"
+        else:
+            carrier, window = record["key"], header(record, "vltava.window")
+        found.append((carrier, window, sums["airline"], sums["flights"], sums["miles"]))
     found_late = [header(it, "vltava.origin") for it in cluster.records("flights.late")] if late else []
     in_windows = sum(window[3] for window in found)
     print(f"{what}: {len(found):,} windows with {in_windows:,} flights, {len(found_late):,} late")
@@ -124,7 +140,7 @@ def compare(cluster, what, windows, late, total):
 
 
 def check(cluster, what, directory, flights, airlines):
-    cluster.await_pipeline()
+    cluster.start_pipeline()
     flights.to_csv(directory / "flights.csv", index=False)
     airlines.to_csv(directory / "airlines.csv", index=False)
     cluster.client("produce", "airlines", "--file", directory / "airlines.csv", "--key-field", "carrier")
@@ -148,6 +164,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--binaries", type=pathlib.Path, default="target/release")
     parser.add_argument("--nodes", type=int, default=5)
+    parser.add_argument("--sql", action="store_true")
     parser.add_argument("--keep", type=pathlib.Path, metavar="DIR", help="keep the data and the logs here")
     parser.add_argument("--export", type=pathlib.Path, metavar="DIR")
     args = parser.parse_args()
@@ -161,7 +178,7 @@ def main():
         for what, rows in [("sorted", by_time), ("unsorted", flights)]:
             directory = (args.keep or pathlib.Path(temporary)) / what
             directory.mkdir(parents=True)
-            with contextlib.closing(Cluster(args.binaries, args.nodes, directory)) as cluster:
+            with contextlib.closing(Cluster(args.binaries, args.nodes, directory, args.sql)) as cluster:
                 check(cluster, what, directory, rows, airlines)
     print("all windows and late flights are equal to pandas")
 

@@ -222,6 +222,11 @@ impl Run {
         self.results.take_rejected()
     }
 
+    /// The number of all records so far that have failed or were late.
+    pub fn rejected_count(&self) -> u64 {
+        self.results.rejected_count
+    }
+
     /// Closes all windows, keeps the last row of each key of a table, sorts, and limits.
     pub fn finish(mut self) -> Result<Answer, RunError> {
         if let Some(stepper) = &mut self.stepper {

@@ -114,7 +114,7 @@ pub(super) struct Results {
     bytes: usize,
     columns: Describer,
     rejected: Vec<Rejected>,
-    rejected_count: u64,
+    pub(super) rejected_count: u64,
 }
 
 impl Results {

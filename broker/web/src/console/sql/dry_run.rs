@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use vltava_node::statements::SqlCatalog;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header};
 use vltava_sql::run::{Answer, Row};
@@ -17,7 +18,7 @@ const BYTES_MAX: usize = 32 << 20;
 
 /// The topics of the cluster, with those of a dry run in front of them. Each of these has one partition.
 pub(super) struct Topics {
-    cluster: Box<dyn Catalog>,
+    cluster: SqlCatalog,
     results: BTreeMap<String, Results>,
     bytes: usize,
 }
@@ -31,7 +32,7 @@ struct Results {
 }
 
 impl Topics {
-    pub(super) fn new(cluster: Box<dyn Catalog>) -> Self {
+    pub(super) fn new(cluster: SqlCatalog) -> Self {
         Self { cluster, results: BTreeMap::new(), bytes: 0 }
     }
 

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
+use vltava_findings::text::plural;
 use vltava_protocol::ids::Offset;
 use vltava_sql::Plan;
 use vltava_sql::answer::{Line, Summary};
@@ -29,6 +30,8 @@ pub(super) struct Query {
     is_stream: bool,
     /// The time between two polls.
     pause: Duration,
+    /// The rejected records that `EMIT CHANGES` has reported.
+    rejected: u64,
     place: OwnedSemaphorePermit,
 }
 
@@ -74,7 +77,7 @@ impl Query {
             cursor.check_partitions(session, source.partitions)?;
             inputs.push(Input::Topic(cursor));
         }
-        Ok(Self { run, inputs, is_stream, pause: POLL_PAUSE_MIN, place })
+        Ok(Self { run, inputs, is_stream, pause: POLL_PAUSE_MIN, rejected: 0, place })
     }
 
     /// Processes all records up to the ends. `EMIT CHANGES` continues, and ends only at its `LIMIT`.
@@ -141,8 +144,11 @@ impl Query {
 
     fn send_changes(&mut self, session: &mut Session) -> Result<(), Stop> {
         let rows = self.run.take_rows().into_iter().map(Line::Change);
-        let rejected = self.run.take_rejected().into_iter().map(Line::Rejected);
-        rows.chain(rejected).try_for_each(|line| session.send(&line))?;
+        let (rejected, all) = (self.run.take_rejected(), self.run.rejected_count());
+        let unlisted = all - std::mem::replace(&mut self.rejected, all) - rejected.len() as u64;
+        let warning = (unlisted > 0).then(|| format!("not listed: {}", plural(unlisted, "rejected record")));
+        let lines = rows.chain(rejected.into_iter().map(Line::Rejected));
+        lines.chain(warning.map(Line::Warning)).try_for_each(|line| session.send(&line))?;
         session.flush()
     }
 }

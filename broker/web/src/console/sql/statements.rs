@@ -3,8 +3,6 @@
 use serde::Serialize;
 use serde_json::value::to_raw_value;
 use vltava_findings::text::{self, plural};
-use vltava_metadata::decide::ControlError;
-use vltava_metadata::image::TopicKind;
 use vltava_node::statements::{Created, StatementError};
 use vltava_sql::answer::{Confirmation, Line, ROWS_DEFAULT, ROWS_MAX, Request, Summary};
 use vltava_sql::ast::{self, CreatePipeline, Name, Statement};
@@ -38,16 +36,12 @@ pub(super) fn run(session: &mut Session, request: &Request) -> Result<Line, Stop
         ));
     }
     let mut runner =
-        Runner { topics: Topics::new(Box::new(session.access().sql_catalog())), session, request };
+        Runner { topics: Topics::new(session.access().sql_catalog()), session, request };
     for (index, statement) in statements.iter().enumerate().skip(first) {
         if let Some(last) = runner.run(index, statement)? {
             return Ok(last);
         }
         runner.session.flush()?;
-        if !request.dry_run {
-            // With the topics that the statement has created.
-            runner.topics = Topics::new(Box::new(runner.session.access().sql_catalog()));
-        }
     }
     Ok(Line::End {})
 }
@@ -197,7 +191,7 @@ impl Runner<'_> {
             kind: &'static str,
         }
         let listed = |topic: &String| {
-            let info = self.topics.topic(topic).filter(|_| !TopicKind::of(topic).is_internal())?;
+            let info = self.topics.topic(topic)?;
             let kind = if info.is_table { "table" } else { "stream" };
             Some(row(&Listed { topic, partitions: info.partitions, kind }))
         };
@@ -296,7 +290,7 @@ impl Runner<'_> {
         } else {
             (session.complete(access.resume_pipeline(&name.text)), "resumes")
         };
-        changed.map_err(|error: ControlError| Stop::failed(error, ""))?;
+        changed.map_err(|error| Stop::failed(error, ""))?;
         self.say(format!("pipeline {} {done}", name.text))
     }
 }
