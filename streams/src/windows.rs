@@ -47,7 +47,8 @@ impl Window {
         Headers::write(&[header, partial][..=usize::from(is_partial)], out)
     }
 
-    pub(crate) fn read(headers: Headers<'_>) -> Option<Self> {
+    /// The window in the headers of its result.
+    pub fn read(headers: Headers<'_>) -> Option<Self> {
         let header = headers.iter().find(|header| header.key == WINDOW_HEADER.as_bytes())?;
         let (start, end) = std::str::from_utf8(header.value?).ok()?.split_once('/')?;
         Some(Self { start: Timestamp(start.parse().ok()?), end: Timestamp(end.parse().ok()?) })

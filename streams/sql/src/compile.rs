@@ -1,20 +1,25 @@
 //! A statement that is ready to run: what it reads, writes and stores, and its topology.
 
-use vltava_streams::{Timestamp, Topology};
+use std::fmt;
+use std::sync::Arc;
 
-use crate::ast::{CreatePipeline, Query};
+use vltava_streams::{BuildError, Site, Timestamp, Topology};
+
+use crate::ast::{CreatePipeline, Query, Target};
 use crate::catalog::Catalog;
 use crate::error::{Span, SqlError};
+use crate::lower::{StoreShape, constant_rows, lower};
+use crate::plan::options::Options;
+use crate::plan::tree::{Source, Tree};
+use crate::plan::{Bound, Input, bind_pipeline, bind_query};
 
 /// The topic to which the topology of a query writes its rows. It exists only in memory.
 pub const QUERY_RESULT: &str = "__query.result";
 /// The topic to which the topology of a query writes rejected and late records.
 pub const QUERY_ERRORS: &str = "__query.errors";
-/// The header of each row of a query with `ORDER BY`. The rows are in order if these bytes ascend.
-pub const SORT_HEADER: &str = "vltava.sort";
 
-/// A statement whose names are resolved, and whose topology is known to build. `Clone + Send + Sync`.
-#[derive(Clone, Debug)]
+/// A statement whose names are resolved, and whose topology is known to build.
+#[derive(Clone)]
 pub struct Plan {
     /// The topics that it reads, each once: tables first. Empty for a query without `FROM`.
     pub reads: Vec<Input>,
@@ -24,27 +29,18 @@ pub struct Plan {
     pub columns: Vec<String>,
     /// The secrets that it uses, by name.
     pub secrets: Vec<String>,
-    /// Its stores.
+    /// Its stores, and its repartition topics.
     pub stores: Vec<StoreShape>,
-    /// Whether the rows of a query have a [`SORT_HEADER`].
+    /// Whether the rows of a query have a [`SORT_HEADER`](crate::SORT_HEADER).
     pub is_sorted: bool,
     /// The `LIMIT` of a query. The topology does not apply it.
     pub limit: Option<u64>,
     /// For a query without `FROM`: its only row, as JSON, or none. Such a plan has no topology.
     pub constant: Option<Vec<Vec<u8>>>,
-}
-
-/// A topic that a statement reads.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Input {
-    /// Its name.
-    pub topic: String,
-    /// Whether it is read as `TABLE(topic)`, and so always from its beginning.
-    pub is_table: bool,
-    /// Whether all its records come before those of the streams, whatever their timestamps.
-    pub is_read_first: bool,
-    /// Where the statement names it.
-    pub span: Span,
+    /// For a query that aggregates all records: its row as JSON, if the topology has written none.
+    pub if_empty: Option<Vec<u8>>,
+    name: String,
+    tree: Arc<Tree>,
 }
 
 /// The topics that a statement writes.
@@ -64,30 +60,126 @@ pub struct Writes {
     pub others: Vec<String>,
 }
 
-/// A store of a statement. Another statement can continue with its state if name and shape are equal.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoreShape {
-    /// Its name in the topology, such as `group-by-customer`.
-    pub name: String,
-    /// What its content means: sources, keys, windows and stored columns.
-    pub shape: String,
-    /// The aggregates in it, such as `sum(total)`. One that is added starts empty, and the others continue.
-    pub aggregates: Vec<String>,
-    /// The conditions that its records have passed. If they change, the state continues, but rests on the
-    /// old ones.
-    pub filters: Vec<String>,
-}
-
 impl Plan {
     /// Binds a pipeline.
-    pub fn of_pipeline(create: &CreatePipeline, catalog: &dyn Catalog) -> Result<Self, SqlError> {}
+    pub fn of_pipeline(create: &CreatePipeline, catalog: &dyn Catalog) -> Result<Self, SqlError> {
+        let topic = match &create.target {
+            Target::Topic(topic) => Some(topic.text.clone()),
+            Target::Database { .. } => None,
+        };
+        Self::new(bind_pipeline(create, catalog)?, &create.name.text, topic, create.name.span)
+    }
 
-    /// Binds a query. `now` is the value of `now()`. Its topology writes to [`QUERY_RESULT`] and [`QUERY_ERRORS`].
-    pub fn of_query(query: &Query, emit_changes: bool, now: Timestamp, catalog: &dyn Catalog) -> Result<Self, SqlError> {}
+    /// Binds a query. `now` is the value of `now()`. Its topology writes to [`QUERY_RESULT`] and
+    /// [`QUERY_ERRORS`].
+    pub fn of_query(
+        query: &Query,
+        emit_changes: bool,
+        now: Timestamp,
+        catalog: &dyn Catalog,
+    ) -> Result<Self, SqlError> {
+        let options = Options::of_query(QUERY_ERRORS, emit_changes);
+        let bound = bind_query(query, options, (now, !emit_changes), catalog)?;
+        // The first rows of a query that does not end are a table, whose changes have no limit.
+        let is_ranked = emit_changes && !query.order_by.is_empty();
+        let limit = query.limit.filter(|_| !is_ranked).map(|(limit, _)| limit);
+        let span = bound.tree.root.span;
+        Ok(Self { limit, ..Self::new(bound, "query", Some(QUERY_RESULT.to_owned()), span)? })
+    }
 
-    /// A new topology with this name. With `target`, it writes its results there instead of `writes.topic`.
-    pub fn topology(&self, name: &str, target: Option<&str>) -> Topology {}
+    fn new(bound: Bound, name: &str, topic: Option<String>, span: Span) -> Result<Self, SqlError> {
+        let Bound { tree, reads } = bound;
+        let (output, options) = (&tree.output, &tree.options);
+        let writes = Writes {
+            topic,
+            prefix: output.topic.map(|slot| tree.columns[slot].prefix.clone()),
+            is_table: output.table.is_some(),
+            errors: options.errors.clone(),
+            late: options.late.clone().filter(|late| *late != options.errors),
+            others: Vec::new(),
+        };
+        let columns = output.fields.iter().map(|(name, _)| name.as_deref().unwrap_or("*").to_owned());
+        let mut plan = Self {
+            reads,
+            writes,
+            columns: columns.collect(),
+            secrets: Vec::new(),
+            stores: Vec::new(),
+            is_sorted: !output.order.is_empty(),
+            limit: None,
+            constant: None,
+            if_empty: None,
+            name: name.to_owned(),
+            tree: Arc::new(tree),
+        };
+        if matches!(*plan.tree.root.source, Source::Nothing) {
+            let failed = |failure| SqlError::new(span, failure, "correct the expression");
+            plan.constant = Some(constant_rows(&plan.tree).map_err(failed)?);
+            return Ok(plan);
+        }
+        let lowered = lower(&plan.tree, name, plan.target());
+        lowered.topology.build().map_err(|error| cannot_build(&error, span))?;
+        Ok(Self { stores: lowered.stores, if_empty: lowered.if_empty, ..plan })
+    }
 
-    /// The text of `EXPLAIN`.
-    pub fn explain(&self) -> String {}
+    fn target(&self) -> &str {
+        self.writes.topic.as_deref().unwrap_or_default()
+    }
+
+    /// A new topology with this name. With `target`, it writes its results there instead of to
+    /// [`Writes::topic`].
+    pub fn topology(&self, name: &str, target: Option<&str>) -> Topology {
+        lower(&self.tree, name, target.unwrap_or(self.target())).topology
+    }
+
+    /// The text of `EXPLAIN`: what it reads, writes and keeps, and its operators.
+    pub fn explain(&self) -> String {
+        if self.constant.is_some() {
+            return "reads nothing\n".to_owned();
+        }
+        let mut lines = Vec::new();
+        for read in &self.reads {
+            let kind = if read.is_table { "table" } else { "stream" };
+            let order = if read.is_read_first { ", before the streams" } else { "" };
+            lines.push(format!("reads the {kind} {}{order}", read.topic));
+        }
+        let Writes { topic, prefix, is_table, errors, late, others } = &self.writes;
+        let (kind, columns) = (if *is_table { "table" } else { "stream" }, self.columns.join(", "));
+        match topic.as_ref().filter(|_| !self.tree.output.is_query) {
+            Some(topic) => lines.push(format!("writes the {kind} {topic}: {columns}")),
+            None => lines.push(format!("gives a {kind}: {columns}")),
+        }
+        if !self.tree.output.is_query {
+            lines.extend(prefix.iter().map(|it| format!("writes topics that start with {it}")));
+            lines.extend(others.iter().map(|topic| format!("writes {topic}")));
+            lines.push(format!("writes records that fail to {errors}"));
+            lines.extend(late.iter().map(|late| format!("writes late records to {late}")));
+        }
+        for StoreShape { name, shape, aggregates, .. } in &self.stores {
+            let colon = if aggregates.is_empty() { "" } else { ": " };
+            lines.push(format!("keeps {name}: {shape}{colon}{}", aggregates.join(", ")));
+        }
+        format!("{}\n\n{}", lines.join("\n"), self.topology(&self.name, None).explain())
+    }
+}
+
+fn cannot_build(error: &BuildError, span: Span) -> SqlError {
+    match error {
+        BuildError::Untimed { site: Site::Text { line, column }, .. } => SqlError::new(
+            Span { line: *line, column: *column, length: 1 },
+            "this would run in event time, which a table does not have",
+            "compute the table in a pipeline of its own",
+        ),
+        BuildError::Changelog { .. } | BuildError::Topic { .. } | BuildError::Dot { .. } => {
+            SqlError::new(span, error, "choose a shorter name, of letters, digits, '_' and '-'")
+        }
+        _ => SqlError::new(span, error, "split the statement into several pipelines"),
+    }
+}
+
+impl fmt::Debug for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut plan = f.debug_struct("Plan");
+        plan.field("reads", &self.reads).field("writes", &self.writes).finish_non_exhaustive()
+    }
 }

@@ -115,7 +115,7 @@ struct Rows {
     is_read_first: bool,
 }
 
-/// Says that records have a key, and are in its partition.
+/// Says that rows are in the partition of a key.
 #[derive(Clone)]
 struct Placed {
     key: Key,
@@ -230,23 +230,34 @@ impl<'a> Binder<'a> {
         Store { name: self.name(words, &shape), shape, filters: rows.filters.clone() }
     }
 
-    /// The key by which rows are grouped: the one that they have, if it consists of these slots.
-    fn key_of(rows: &Rows, slots: Vec<Slot>) -> Key {
-        let placed = rows.placed.as_ref().filter(|placed| placed.key.slots == slots);
-        Key { form: placed.map_or(KeyForm::Typed, |placed| placed.key.form), slots }
+    /// Brings rows with equal values of `key` into the partition of that key, unless they are there.
+    fn keyed(&mut self, rows: Rows, key: Key) -> (Keyed, Placed) {
+        let placed = rows.placed.clone().filter(|placed| placed.key == key);
+        let is_rekeyed = rows.table.as_ref().is_some_and(|own| *own != key);
+        self.place(rows, key, placed, is_rekeyed)
     }
 
-    /// Brings rows with equal values of `key` together, unless they are.
-    fn keyed(&mut self, rows: Rows, key: Key) -> (Keyed, Placed) {
-        let shape = format!("{} by {}", rows.origin, self.texts(&key.slots));
-        let is_rekeyed = rows.table.as_ref().is_some_and(|own| *own != key);
-        let current = is_rekeyed.then(|| self.store(&format!("rows {shape}"), shape.clone(), &rows));
-        let placed = rows.placed.filter(|placed| placed.key == key && !is_rekeyed);
-        let words = if key.slots.is_empty() { "all" } else { "by" };
-        let words = format!("{words} {}", self.texts(&key.slots));
-        let repartition = placed.is_none().then(|| self.name(&words, &shape));
+    /// Brings rows with equal values in `slots` into one partition. They are in one already if some of these
+    /// values have decided where they are.
+    fn grouped(&mut self, rows: Rows, slots: Vec<Slot>) -> (Keyed, Placed) {
+        let is_enough = |placed: &Placed| {
+            // A query has no option to say that the producers have put equal keys elsewhere.
+            let is_trusted = self.now.is_none() || placed.partitions.is_none();
+            is_trusted && placed.key.slots.iter().all(|slot| slots.contains(slot))
+        };
+        let (placed, is_table) = (rows.placed.clone().filter(is_enough), rows.table.is_some());
+        self.place(rows, Key { slots, form: KeyForm::Typed }, placed, is_table)
+    }
+
+    fn place(&mut self, rows: Rows, key: Key, placed: Option<Placed>, keeps_rows: bool) -> (Keyed, Placed) {
+        let by = if key.slots.is_empty() { "all".to_owned() } else { format!("by {}", self.texts(&key.slots)) };
+        let shape = format!("{} {by}", rows.origin);
+        let current = keeps_rows.then(|| self.store(&format!("rows {by}"), shape.clone(), &rows));
+        let repartition = placed.is_none().then(|| self.name(&by, &shape));
+        let by_producer = placed.as_ref().filter(|placed| placed.key.form == KeyForm::Topic);
+        let placed_by = by_producer.map(|placed| placed.key.slots[0]);
         let placed = placed.unwrap_or_else(|| Placed { key: key.clone(), partitions: None });
-        (Keyed { node: rows.node, key, repartition, rows: current }, placed)
+        (Keyed { node: rows.node, key, repartition, placed_by, rows: current }, placed)
     }
 
     /// Checks the limits, with this many more columns.

@@ -2,7 +2,7 @@
 
 use super::scope::Names;
 use super::tree::{AggregateCall, Aggregation, Node, Op, Slot, Source, Window};
-use super::{Binder, Placed, Rows};
+use super::{Binder, Rows};
 use crate::ast::{Call, Expr, ExprKind, Name};
 use crate::error::{Span, SqlError};
 use crate::expr::{Aggregate, Binding, children};
@@ -133,8 +133,8 @@ impl Binder<'_> {
         span: Span,
     ) -> Rows {
         rows.node.ops.extend(group.before);
-        let key = Self::key_of(&rows, group.keys.iter().map(|(_, slot)| *slot).collect());
-        let mut by = match self.texts(&key.slots) {
+        let slots: Vec<_> = group.keys.iter().map(|(_, slot)| *slot).collect();
+        let mut by = match self.texts(&slots) {
             keys if keys.is_empty() => "all".to_owned(),
             keys => format!("by {keys}"),
         };
@@ -142,7 +142,8 @@ impl Binder<'_> {
         let origin = format!("({} grouped {by})", rows.origin);
         let store = self.store(&format!("group {by}"), origin.clone(), &rows);
         let filters = rows.filters.clone();
-        let (input, placed): (_, Placed) = self.keyed(rows, key.clone());
+        let (input, placed) = self.grouped(rows, slots);
+        let key = input.key.clone();
         let aggregates = group.aggregates.into_iter().map(|(_, call)| call).collect();
         let aggregation =
             Aggregation { input, aggregates, window: window.clone(), store, needs_key: false };

@@ -134,9 +134,13 @@ impl<'a> Binder<'a> {
             return Err(SqlError::new(joining.span, message, help));
         };
         let [left, right] = joining.keys(self, Some(form))?;
-        let conditions = joining.conditions(self, joining.pushable())?;
         let own = joining.sides[0].rows.table.clone().expect("it is a table");
         let is_full = joining.keeps[1];
+        if left == own && form == KeyForm::Typed && !is_full {
+            // Both tables can have a group whose key is NULL, and these do not match.
+            joining.others.extend(joining.equalities.iter().map(|equality| equality.condition));
+        }
+        let conditions = joining.conditions(self, joining.pushable())?;
         if is_full && (left != own || !conditions.is_empty()) {
             let help = "compare only the keys of the two tables, or write LEFT JOIN";
             return Err(SqlError::new(joining.span, "this FULL JOIN is not possible", help));
@@ -211,7 +215,7 @@ impl<'a> Binder<'a> {
         let filters = [left.rows.filters.clone(), right.rows.filters.clone(), texts].concat();
         let (left_input, right_input, placed) = if matches!(method, JoinMethod::Foreign(_)) {
             // The operator has its own repartition topics.
-            let input = |rows: Rows, key| Keyed { node: rows.node, key, repartition: None, rows: None };
+            let input = |rows: Rows, key| Keyed { node: rows.node, key, repartition: None, placed_by: None, rows: None };
             let placed = Placed { key: left_key.clone(), partitions: None };
             (input(left.rows, left_key), input(right.rows, right_key), placed)
         } else {

@@ -179,8 +179,8 @@ impl<'a> Binder<'a> {
         let first = self.texts(&[order[0].slot]);
         let store = self.store(&format!("top {first}"), origin.clone(), &rows);
         let table = Key { slots: [&partition[..], &[place]].concat(), form: KeyForm::Typed };
-        let (filters, key) = (rows.filters.clone(), Self::key_of(&rows, partition));
-        let (input, _) = self.keyed(rows, key);
+        let filters = rows.filters.clone();
+        let (input, _) = self.grouped(rows, partition);
         let node = Node::new(Source::Top(Top { input, order, place, store }), span);
         Ok(Rows { table: Some(table), rank: Some(place), ..self.after(node, &origin, filters) })
     }
@@ -210,8 +210,7 @@ impl<'a> Binder<'a> {
         let origin = format!("({} distinct on {by})", rows.origin);
         let store = self.store(&format!("distinct {by}"), origin.clone(), &rows);
         let (time, window, filters) = (rows.time, rows.window.clone(), rows.filters.clone());
-        let key = Self::key_of(&rows, on);
-        let (input, placed) = self.keyed(rows, key);
+        let (input, placed) = self.grouped(rows, on);
         let rows = self.after(Node::new(Source::Dedup { input, store }, span), &origin, filters);
         Ok(Rows { time, window, placed: Some(placed), ..rows })
     }

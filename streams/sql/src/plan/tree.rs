@@ -120,9 +120,11 @@ pub(crate) enum KeyForm {
 pub(crate) struct Keyed {
     pub(crate) node: Node,
     pub(crate) key: Key,
-    /// The name of the repartition topic, unless the records have this key and its partition already.
+    /// The name of the repartition topic, unless rows with equal keys are in one partition already.
     pub(crate) repartition: Option<String>,
-    /// For a table that is keyed by other values than its own key: the store with its current rows.
+    /// If they are, because of the key of a topic: its slot. Rows with a NULL there can be anywhere.
+    pub(crate) placed_by: Option<Slot>,
+    /// For a table whose rows are grouped, or get another key: the store with its current rows.
     pub(crate) rows: Option<Store>,
 }
 

@@ -1,0 +1,370 @@
+//! Turns a bound statement into the operators of a topology.
+//!
+//! All steps without state between two operators with state become one `flat_map`. It reads a record once,
+//! and writes only the columns that are needed after it. A record that fails is rolled back, and goes to the
+//! topic for errors.
+//!
+//! The branches of a union stay apart until they are repartitioned or written. So their topics need not have
+//! the same number of partitions.
+
+mod aggregate;
+mod bytes;
+mod join;
+mod keyed;
+mod output;
+mod reader;
+mod top;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use vltava_streams::{
+    BoxedStream, Emitter, OnFault, Raw, RawRecord, Reject, Timestamp, Topology, fail_record, raw,
+};
+
+use crate::error::Span;
+use crate::expr::Program;
+use crate::plan::options::FOREVER;
+use crate::plan::shorten;
+use crate::plan::tree::{Keyed, Node, Op, Reading, Slot, Slots, Source, Store, Tree};
+use crate::value::{Arena, Failure, Fields, Value, with_arena};
+use bytes::RowFormat;
+use keyed::NullKeys;
+pub use output::SORT_HEADER;
+pub(crate) use output::constant_rows;
+use reader::{Layout, Parts, Reader, needed_fields};
+
+/// The header with which a step reports a failure to the operator after it.
+const FAILED_HEADER: &str = "vltava.failed";
+/// Longer versions of stores end with a hash.
+const VERSION_BYTES_MAX: usize = 500;
+
+/// A store of a statement. Another statement can continue with its state if name and shape are equal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoreShape {
+    /// Its name in the topology, such as `group-by-orders.customer`.
+    pub name: String,
+    /// What its content means: sources, keys, windows and stored columns.
+    pub shape: String,
+    /// The aggregates in it, such as `sum(orders.total)`. One that is added starts empty, and the others
+    /// continue.
+    pub aggregates: Vec<String>,
+    /// The conditions that its records have passed. If they change, the state continues, but rests on the
+    /// old ones.
+    pub filters: Vec<String>,
+}
+
+/// The result of lowering.
+pub(crate) struct Lowered {
+    pub(crate) topology: Topology,
+    pub(crate) stores: Vec<StoreShape>,
+    /// The row of a query that aggregates all records, if there are none.
+    pub(crate) if_empty: Option<Vec<u8>>,
+}
+
+type Records = BoxedStream<Raw, Raw>;
+
+/// A stream of records, and how the next operator gets rows from them.
+struct Branch {
+    records: Records,
+    reader: Reader,
+    is_table: bool,
+    /// Whether the operator before it keeps its change if a row fails. Otherwise a group whose result cannot
+    /// be computed for a moment would lose a record.
+    is_settled: bool,
+}
+
+/// What a step writes a record from.
+#[derive(Clone, Copy)]
+struct Row<'a> {
+    /// `None` if the row of a table is deleted.
+    slots: Option<&'a [Value<'a>]>,
+    record: &'a RawRecord<'a>,
+    arena: &'a Arena,
+}
+
+/// Writes the records for a row. If it fails, it has written none.
+type Write = Arc<dyn Fn(Row<'_>, &mut Emitter) -> Result<(), Failure> + Send + Sync>;
+
+struct Lowering<'t> {
+    tree: &'t Tree,
+    app: &'t Topology,
+    stores: Vec<StoreShape>,
+    /// The columns in all rows, by their hash.
+    texts: BTreeMap<u32, String>,
+    /// Whether the records of the current node get their time from a later one.
+    is_before_timed: bool,
+}
+
+pub(crate) fn lower(tree: &Tree, name: &str, target: &str) -> Lowered {
+    let options = &tree.options;
+    let app = Topology::new(name).on_fault(OnFault::DeadLetter(options.errors.clone()));
+    let app = app.start_at(options.start).limits(options.limits);
+    let (stores, texts) = (Vec::new(), BTreeMap::new());
+    let mut lowering = Lowering { tree, app: &app, stores, texts, is_before_timed: false };
+    lowering.at(tree.root.span);
+    let if_empty = lowering.output(target);
+    let Lowering { stores, texts, .. } = lowering;
+    let topology =
+        app.rewrite_dead_letters(move |record, key, value| bytes::show(record, &texts, key, value));
+    Lowered { topology, stores, if_empty }
+}
+
+impl Lowering<'_> {
+    fn at(&self, span: Span) {
+        self.app.at(span.line, span.column);
+    }
+
+    /// The rows of a node, with values in the needed slots.
+    fn node(&mut self, node: &Node, mut needed: Slots) -> Vec<Branch> {
+        let ops = prune(self.tree, &node.ops, &mut needed);
+        let mut branches = self.source(node, needed);
+        for branch in &mut branches {
+            branch.reader.ops.extend(ops.iter().cloned());
+        }
+        self.at(node.span);
+        branches
+    }
+
+    fn source(&mut self, node: &Node, needed: Slots) -> Vec<Branch> {
+        let branch = match &*node.source {
+            Source::Nothing => return Vec::new(),
+            Source::Union { inputs, .. } => return self.union(inputs, &needed),
+            Source::Timed { input, time, store } => return self.timed(input, *time, store, needed),
+            Source::Scan { topic, reading, record } => {
+                self.at(node.span);
+                self.scan(topic, *reading, Parts::new(*record, &self.tree.columns, &needed))
+            }
+            Source::Aggregation(aggregation) => self.aggregation(aggregation, &needed, node.span),
+            Source::Dedup { input, store } => self.dedup(input, store, &needed, node.span),
+            Source::Top(top) => self.top(top, needed, node.span),
+            Source::Join(join) => self.join(join, needed, node.span),
+        };
+        vec![branch]
+    }
+
+    /// A stream whose records are read in this layout.
+    fn branch(&self, records: Records, layout: Layout) -> Branch {
+        let reader = Reader { layout, ops: Vec::new(), slot_count: self.tree.columns.len() };
+        Branch { records, reader, is_table: false, is_settled: false }
+    }
+
+    fn scan(&mut self, topic: &str, reading: Reading, parts: Parts) -> Branch {
+        let mut records = self.app.stream(topic, (raw(), raw()));
+        if let Reading::Table { keep } = reading {
+            records = records.from_beginning();
+            if let Some(keep) = keep {
+                let store = self.own_store(&format!("ages-of-{topic}"), format!("TABLE({topic})"));
+                self.keep(&store, &[]);
+                records = records.expire_after(&store.name, keep).boxed();
+            }
+        } else if self.tree.is_timed && !self.is_before_timed {
+            let store = self.own_store(&format!("time-of-{topic}._time"), topic.to_owned());
+            self.keep(&store, &[]);
+            records = self.clock(records, &store.name, Arc::new(|record| Ok(record.timestamp)));
+        }
+        let layout = Layout::Json { parts, skips_nulls: reading == Reading::Records };
+        let is_table = matches!(reading, Reading::Table { .. });
+        Branch { is_table, ..self.branch(records, layout) }
+    }
+
+    fn union(&mut self, inputs: &[Node], needed: &Slots) -> Vec<Branch> {
+        let mut all = Vec::new();
+        for (at, input) in inputs.iter().enumerate() {
+            let columns = &self.tree.columns;
+            let part = |slot: &Slot| columns[*slot].parts[at];
+            let copies = needed.iter().map(|slot| (Op::Let(*slot, Program::slot(part(slot))), None));
+            for mut branch in self.node(input, needed.iter().map(part).collect()) {
+                branch.reader.ops.extend(copies.clone());
+                all.push(branch);
+            }
+        }
+        all
+    }
+
+    fn timed(&mut self, input: &Node, time: Slot, store: &Store, mut needed: Slots) -> Vec<Branch> {
+        needed.insert(time);
+        let outer = std::mem::replace(&mut self.is_before_timed, true);
+        let branches = self.node(input, needed.clone());
+        self.is_before_timed = outer;
+        let mut timed = Vec::new();
+        for mut branch in branches {
+            if branch.reader.ops.iter().any(|(op, _)| !matches!(op, Op::Let(..))) {
+                // These steps cannot run again after the clock: they would see other rows or another time.
+                let format = self.format(&needed);
+                let records = self.step(branch, keyed::unchanged_key(format.clone()));
+                branch = self.branch(records, Layout::Row(format));
+            } else if matches!(branch.reader.layout, Layout::Json { skips_nulls: true, .. }) {
+                branch.records = branch.records.filter(|record| record.value.is_some()).boxed();
+            }
+            let store = self.own_store(&store.name, store.shape.clone());
+            self.keep(&store, &[]);
+            let reader = branch.reader.clone();
+            let read = move |record: &RawRecord<'_>| {
+                let mut found = Timestamp::NONE;
+                with_arena(|arena| {
+                    reader.rows(record, arena, &mut |slots| {
+                        found = Timestamp(millis_of(slots[time])?);
+                        Ok(())
+                    })
+                })?;
+                Ok(found)
+            };
+            branch.records = self.clock(branch.records, &store.name, Arc::new(read));
+            timed.push(branch);
+        }
+        timed
+    }
+
+    fn clock(&self, records: Records, name: &str, read: ReadTime) -> Records {
+        let options = &self.tree.options;
+        let time = records.timed(name, options.grace, move |record| {
+            read(&record.raw()).map_err(Reject::from)
+        });
+        let mut time = time.ahead_at_most(options.ahead).late_to(self.late());
+        if let Some(idle) = options.idle {
+            time = time.idle_after(idle);
+        }
+        time.rejects_to(&options.errors).boxed()
+    }
+
+    fn late(&self) -> &str {
+        self.tree.options.late.as_ref().unwrap_or(&self.tree.options.errors)
+    }
+
+    /// The grace period of windows and joins. In event time, it has passed before records reach them.
+    fn grace(&self) -> Duration {
+        if self.tree.is_timed { Duration::ZERO } else { self.tree.options.grace }
+    }
+
+    fn dedup(&mut self, input: &Keyed, store: &Store, needed: &Slots, span: Span) -> Branch {
+        let (records, format) = self.rows(input, needed, NullKeys::Group);
+        self.at(span);
+        let keep = self.tree.options.keep.unwrap_or(FOREVER);
+        let records = records.dedup(&store.name, keep, |record, id| {
+            id.bytes(record.key.unwrap_or_default());
+        });
+        let records = records.version(self.keep(store, &[])).boxed();
+        self.branch(records, Layout::Row(format))
+    }
+
+    /// The operator that reads the records of a branch, and writes each row.
+    fn step(&self, branch: Branch, write: Write) -> Records {
+        let Branch { records, reader, is_table, is_settled } = branch;
+        let reader = Arc::new(reader);
+        let records = records.flat_map((raw(), raw()), move |record, out| {
+            let record = record.raw();
+            match with_arena(|arena| run(&reader, is_table, &write, &record, arena, out)) {
+                Ok(()) => {}
+                Err(failure) if is_settled => {
+                    out.emit(record.key, None);
+                    out.set_header(FAILED_HEADER, Some(failure.to_string().as_bytes()));
+                }
+                Err(failure) => fail_record(failure),
+            }
+        });
+        if is_settled { self.reject_failed(records.boxed()) } else { records.boxed() }
+    }
+
+    /// Rejects the records with a [`FAILED_HEADER`], which rolls nothing back.
+    fn reject_failed(&self, records: Records) -> Records {
+        let tried = records.try_map(raw(), |record, out| {
+            if let Some(value) = record.value {
+                out.bytes(value);
+                return Ok(());
+            }
+            let failed = record.headers().iter().find(|it| it.key == FAILED_HEADER.as_bytes());
+            let Some(reason) = failed.and_then(|header| header.value) else { return Ok(()) };
+            Err(Reject::new(String::from_utf8_lossy(reason).into_owned()))
+        });
+        tried.rejects_to(&self.tree.options.errors).boxed()
+    }
+
+    /// A row with these columns, in an order that does not depend on the statement.
+    fn format(&mut self, slots: &Slots) -> RowFormat {
+        let mut slots: Vec<_> = slots.iter().copied().collect();
+        slots.sort_by_key(|slot| &self.tree.columns[*slot].text);
+        RowFormat::new(slots, &self.tree.columns, &mut self.texts)
+    }
+
+    /// A store that the plan does not have, or has once for several branches.
+    fn own_store(&self, name: &str, shape: String) -> Store {
+        let name = shorten(name, 80);
+        let numbered = (2..=self.stores.len() + 1).map(|number| format!("{name}-{number}"));
+        let is_free = |name: &String| self.stores.iter().all(|store| store.name != *name);
+        let name = std::iter::once(name.clone()).chain(numbered).find(is_free).unwrap_or_default();
+        Store { name, shape, filters: Vec::new() }
+    }
+
+    /// Notes a store that has these columns. Returns its version.
+    fn keep(&mut self, store: &Store, slots: &[Slot]) -> String {
+        let texts: Vec<_> = slots.iter().map(|slot| &self.tree.columns[*slot].text[..]).collect();
+        let mut shape = store.shape.clone();
+        if !texts.is_empty() {
+            shape = format!("{shape} with {}", texts.join(", "));
+        }
+        let version = shorten(&shape, VERSION_BYTES_MAX);
+        let (name, filters) = (store.name.clone(), store.filters.clone());
+        self.stores.push(StoreShape { name, shape, aggregates: Vec::new(), filters });
+        version
+    }
+}
+
+type ReadTime = Arc<dyn Fn(&RawRecord<'_>) -> Result<Timestamp, Failure> + Send + Sync>;
+
+fn millis_of(time: Value<'_>) -> Result<i64, Failure> {
+    if time.is_null() { Err(Failure::new("its time is NULL")) } else { time.to_millis() }
+}
+
+fn run<'a>(
+    reader: &'a Reader,
+    is_table: bool,
+    write: &Write,
+    record: &RawRecord<'a>,
+    arena: &'a Arena,
+    out: &mut Emitter,
+) -> Result<(), Failure> {
+    if is_table && record.key.is_none() {
+        return Err(Failure::new("it has no key, so it is no row of a table"));
+    }
+    let mut has_row = false;
+    if !is_table || record.value.is_some() {
+        reader.rows(record, arena, &mut |slots| {
+            has_row = true;
+            write(Row { slots: Some(slots), record, arena }, out)
+        })?;
+    }
+    if is_table && !has_row { write(Row { slots: None, record, arena }, out) } else { Ok(()) }
+}
+
+/// The steps whose results are needed. `needed` becomes what they need of their source.
+fn prune(tree: &Tree, ops: &[Op], needed: &mut Slots) -> Vec<(Op, Option<Fields>)> {
+    let mut kept = Vec::new();
+    for op in ops.iter().rev() {
+        let is_needed = op.result().is_some_and(|slot| needed.remove(&slot));
+        let mut fields = None;
+        match op {
+            Op::Let(..) | Op::Time(_) | Op::Key(..) if !is_needed => continue,
+            Op::Time(_) => {}
+            Op::Let(_, program) | Op::Filter(program) => needed.extend(program.slots()),
+            Op::Key(_, values) => needed.extend(values),
+            Op::Unnest { element, array, .. } => {
+                let element = &tree.columns[*element];
+                fields = needed_fields(element, needed);
+                needed.retain(|slot| element.members.iter().all(|(_, member)| member != slot));
+                needed.extend(array.slots());
+            }
+        }
+        kept.push((op.clone(), fields));
+    }
+    kept.reverse();
+    kept
+}
+
+/// The result of a closure's work; if it fails, so does the record.
+fn checked(work: impl FnOnce(&Arena) -> Result<(), Failure>) {
+    if let Err(failure) = with_arena(work) {
+        fail_record(failure);
+    }
+}

@@ -1,0 +1,391 @@
+//! Groups and their aggregates.
+//!
+//! ```text
+//! state   0xFA | rows i64 | for each aggregate: hash of its text u32 | part
+//! set     for each value: part with its key | how often it is there i64
+//! ```
+//!
+//! Each aggregate finds its part by its hash. So one that is added to a statement starts empty, and the
+//! others continue.
+//!
+//! `DISTINCT` needs the values that a group has had. Where a record is in one group, and none leaves it, each
+//! value is a row in a store of its own, which lets only the first one through. Otherwise they are a set in
+//! the state of the group, which is rewritten for each record, and so has a limit.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use vltava_streams::{
+    Buffer, Event, RawRecord, TimeWindows, Timestamp, expiring, raw, sessions,
+};
+
+use super::bytes::{
+    RowFormat, STATE, damaged, length_of, read_pair, read_part, write_pair, write_part,
+};
+use super::keyed::{Encode, NullKeys};
+use super::reader::Layout;
+use super::{Branch, Lowering, Records, checked};
+use crate::error::Span;
+use crate::expr::{Accumulator, Aggregate};
+use crate::plan::hash;
+use crate::plan::tree::{Aggregation, Slot, Slots, Store, Window, WindowKind};
+use crate::value::{self, Arena, Failure, Value, read_key};
+
+/// The most values in a set.
+const SET_VALUES_MAX: usize = 10_000;
+
+/// The aggregates of a group, and how rows change them.
+struct Aggregates {
+    calls: Vec<Call>,
+    /// Its slots are the indexes of the calls.
+    input: RowFormat,
+    /// Whether each record is a pair: a row that leaves the group, and one that enters it.
+    is_over_table: bool,
+}
+
+struct Call {
+    id: [u8; 4],
+    function: Aggregate,
+    has_set: bool,
+    result: Slot,
+}
+
+/// Reads the results of groups.
+#[derive(Clone)]
+pub(super) struct Groups {
+    aggregates: Arc<Aggregates>,
+    pub(super) keys: Vec<Slot>,
+    pub(super) window: Option<Window>,
+}
+
+/// The state of a group.
+struct State<'a> {
+    rows: i64,
+    all: &'a [u8],
+    /// What follows the part that was last found.
+    rest: &'a [u8],
+}
+
+impl Lowering<'_> {
+    pub(super) fn aggregation(&mut self, plan: &Aggregation, needed: &Slots, span: Span) -> Branch {
+        let Aggregation { input, window, store, .. } = plan;
+        let (tree, is_over_table) = (self.tree, input.rows.is_some());
+        let keep = tree.options.keep.filter(|_| window.is_none() && !is_over_table);
+        let mut used: Vec<_> = plan.aggregates.iter().filter(|it| needed.contains(&it.result)).collect();
+        used.sort_by_key(|call| &tree.columns[call.result].text);
+        let (has_marks, windows) = match window.as_ref().map(|window| &window.kind) {
+            None => (keep.is_none() && !is_over_table, None),
+            Some(WindowKind::Tumble(windows)) => (true, Some(windows)),
+            Some(_) => (false, None),
+        };
+        let (mut calls, mut texts) = (Vec::<Call>::new(), Vec::new());
+        for call in &used {
+            let has_set = call.is_distinct && !has_marks;
+            let mut text = tree.columns[call.result].text.clone() + if has_set { " in a set" } else { "" };
+            while calls.iter().any(|other| other.id == hash(&text).to_be_bytes()) {
+                text.push('\'');
+            }
+            let id = hash(&text).to_be_bytes();
+            calls.push(Call { id, function: call.function, has_set, result: call.result });
+            texts.push(text);
+        }
+        let inputs = used.iter().map(|call| call.input).collect();
+        let format = RowFormat::new(inputs, &tree.columns, &mut self.texts);
+        let nulls = if plan.needs_key { NullKeys::Fail } else { NullKeys::Group };
+        let mut records = self.keyed(input, (&format, &[]), nulls, checked_inputs(&format, &calls));
+        self.at(span);
+        let format = format.positional();
+        for (at, _) in used.iter().enumerate().filter(|(_, call)| call.is_distinct && has_marks) {
+            let name = format!("{}.{:08x}", store.name, hash(&texts[at]));
+            let shape = format!("values of {} in {}", texts[at], store.shape);
+            let marks = Store { name, shape, filters: store.filters.clone() };
+            records = self.first_values(records, &marks, (&format, at), windows);
+        }
+        let aggregates = Arc::new(Aggregates { calls, input: format, is_over_table });
+        let version = self.keep(store, &[]);
+        self.stores.last_mut().expect("it was just added").aggregates = texts;
+        let records = self.accumulate(records, plan, (&aggregates, keep)).version(version);
+        let groups = Groups { aggregates, keys: input.key.slots.clone(), window: window.clone() };
+        let is_table = window.is_none();
+        Branch { is_table, is_settled: is_table, ..self.branch(records, Layout::Groups(groups)) }
+    }
+
+    fn accumulate(
+        &self,
+        records: Records,
+        plan: &Aggregation,
+        (aggregates, keep): (&Arc<Aggregates>, Option<Duration>),
+    ) -> Records {
+        let (name, own) = (&plan.store.name, aggregates.clone());
+        match plan.window.as_ref().map(|window| &window.kind) {
+            None => {
+                let store = keep.map_or_else(|| name.into(), |keep| expiring(name, keep));
+                records
+                    .aggregate(store, raw(), move |state, row, out| own.update(state.flatten(), row.value, out))
+                    .boxed()
+            }
+            Some(WindowKind::Tumble(windows) | WindowKind::Hop(windows)) => records
+                .window(windows.clone().grace(self.grace()))
+                .late_to(self.late())
+                .aggregate(name, raw(), move |state, row, out| own.update(state.flatten(), row.value, out))
+                .boxed(),
+            Some(WindowKind::Session(gap)) => {
+                let merging = aggregates.clone();
+                records
+                    .window(sessions(*gap).grace(self.grace()))
+                    .late_to(self.late())
+                    .aggregate(
+                        name,
+                        raw(),
+                        move |state, row, out| own.update(state.flatten(), row.value, out),
+                        move |one, other, out| checked(|arena| merging.merge(one, other, arena, out)),
+                    )
+                    .boxed()
+            }
+        }
+    }
+
+    /// Replaces the input of an aggregate with NULL if its group has had that value before.
+    fn first_values(
+        &mut self,
+        records: Records,
+        store: &Store,
+        (format, at): (&RowFormat, usize),
+        windows: Option<&TimeWindows>,
+    ) -> Records {
+        let grace_ms = self.grace().as_millis() as i64;
+        let (reading, windows) = (format.clone(), windows.cloned());
+        // The key becomes a pair: the group's key, and the window's end with the value, unless that is NULL.
+        let marked = records.flat_map((raw(), raw()), move |record, out| {
+            checked(|arena| {
+                let inputs = arena.slots(reading.slots().len());
+                reading.read_some(record.value.unwrap_or_default(), inputs)?;
+                let window = windows.as_ref().and_then(|it| it.windows_at(record.timestamp()).next());
+                let mut mark = arena.buffer();
+                mark.extend(window.map_or(-1, |it| it.end.0.saturating_add(grace_ms)).to_be_bytes());
+                mark.extend_from_slice(value::key(&inputs[at..=at], arena)?);
+                out.emit_with(|key, value| {
+                    write_pair(record.key, Some(&mark[..]).filter(|_| !inputs[at].is_null()), key);
+                    value.bytes(record.value.unwrap_or_default());
+                });
+                Ok(())
+            });
+        });
+        let format = format.clone();
+        let first = marked.process(&store.name, (raw(), raw()), raw(), move |event, seen, work| {
+            let Event::Record(record) = event else { return work.state().null() };
+            checked(|arena| {
+                let [group, mark] = read_pair(record.key)?;
+                if seen.is_some() {
+                    let (inputs, mut row) = (arena.slots(format.slots().len()), arena.buffer());
+                    format.read_some(record.value.unwrap_or_default(), inputs)?;
+                    inputs[at] = Value::Null;
+                    format.write(inputs, &mut row);
+                    work.emit(group, Some(&row));
+                    return Ok(());
+                }
+                if let Some(closes) = mark.and_then(<[u8]>::first_chunk).map(|it| i64::from_be_bytes(*it)) {
+                    work.state().bytes(&[1]);
+                    if closes >= 0 {
+                        work.wake_at(Timestamp(closes));
+                    }
+                }
+                work.emit(group, record.value);
+                Ok(())
+            });
+        });
+        first.version(self.keep(store, &[])).boxed()
+    }
+}
+
+/// Writes the inputs of the aggregates. One of the wrong type fails here, where its record is still whole.
+fn checked_inputs(format: &RowFormat, calls: &[Call]) -> Encode {
+    let functions = calls.iter().map(|call| call.function).zip(format.slots().iter().copied());
+    let functions: Vec<_> = functions.filter(|(function, _)| *function != Aggregate::Count).collect();
+    let format = format.clone();
+    Arc::new(move |slots, _, out| {
+        for (function, slot) in &functions {
+            Accumulator::new(*function).add(slots[*slot])?;
+        }
+        format.write(slots, out);
+        Ok(())
+    })
+}
+
+impl Aggregates {
+    fn update(&self, state: Option<&[u8]>, record: Option<&[u8]>, out: &mut Buffer) {
+        checked(|arena| {
+            let [old, new] = if self.is_over_table { read_pair(record)? } else { [None, record] };
+            let mut state = State::new(state)?;
+            let rows = state.rows + i64::from(new.is_some()) - i64::from(old.is_some());
+            if rows <= 0 {
+                return Ok(());
+            }
+            let (old, new) = (self.inputs(old, arena)?, self.inputs(new, arena)?);
+            State::begin(rows, out);
+            let mut part = arena.buffer();
+            for (at, call) in self.calls.iter().enumerate() {
+                let [old, new] = [old, new].map(|inputs| inputs.get(at).copied().unwrap_or(Value::Null));
+                let mut before = state.part(call.id)?;
+                part.clear();
+                if call.has_set {
+                    part.extend_from_slice(before);
+                    for (value, times) in [(old, -1), (new, 1)].into_iter().filter(|it| !it.0.is_null()) {
+                        add_to_set(&mut part, value::key(&[value], arena)?, times)?;
+                    }
+                } else {
+                    let mut accumulator = Accumulator::read(call.function, &mut before)?;
+                    if !old.is_null() {
+                        accumulator.subtract(old)?;
+                    }
+                    accumulator.add(new)?;
+                    accumulator.write(&mut part);
+                }
+                out.bytes(&call.id);
+                write_part(Some(&part), out);
+            }
+            Ok(())
+        });
+    }
+
+    /// An input that a row lacks is NULL: the row is older than its aggregate.
+    fn inputs<'a>(&self, row: Option<&'a [u8]>, arena: &'a Arena) -> Result<&'a [Value<'a>], Failure> {
+        let Some(row) = row else { return Ok(&[]) };
+        let inputs = arena.slots(self.calls.len());
+        self.input.read_some(row, inputs)?;
+        Ok(inputs)
+    }
+
+    fn merge(
+        &self,
+        one: Option<&[u8]>,
+        other: Option<&[u8]>,
+        arena: &Arena,
+        out: &mut Buffer,
+    ) -> Result<(), Failure> {
+        let (mut one, mut other) = (State::new(one)?, State::new(other)?);
+        State::begin(one.rows + other.rows, out);
+        for call in &self.calls {
+            let (mut first, mut second, mut part) = (one.part(call.id)?, other.part(call.id)?, arena.buffer());
+            if call.has_set {
+                part.extend_from_slice(first);
+                while !second.is_empty() {
+                    let (key, times) = next_in_set(&mut second)?;
+                    add_to_set(&mut part, key, times)?;
+                }
+            } else {
+                let mut accumulator = Accumulator::read(call.function, &mut first)?;
+                accumulator.merge(&Accumulator::read(call.function, &mut second)?)?;
+                accumulator.write(&mut part);
+            }
+            out.bytes(&call.id);
+            write_part(Some(&part), out);
+        }
+        Ok(())
+    }
+}
+
+impl Groups {
+    /// Sets the slots of keys, bounds and aggregates. A record without a value is a group without rows.
+    pub(super) fn read<'a>(
+        &self,
+        record: &RawRecord<'a>,
+        slots: &mut [Value<'a>],
+        arena: &'a Arena,
+    ) -> Result<(), Failure> {
+        if !self.keys.is_empty() {
+            let keys = arena.slots(self.keys.len());
+            read_key(record.key.unwrap_or_default(), keys)?;
+            self.keys.iter().zip(keys).for_each(|(slot, key)| slots[*slot] = *key);
+        }
+        if let Some(window) = &self.window {
+            let bounds = vltava_streams::Window::read(record.headers).ok_or_else(damaged)?;
+            let (start, mut end) = (bounds.start.0, bounds.end.0);
+            if let WindowKind::Session(gap) = window.kind {
+                // The operator ends a session right after its last record.
+                end = end.saturating_add(gap.as_millis() as i64 - 1);
+            }
+            (slots[window.start], slots[window.end]) = (Value::from_millis(start), Value::from_millis(end));
+        }
+        let mut state = State::new(record.value)?;
+        for call in &self.aggregates.calls {
+            let mut part = state.part(call.id)?;
+            let mut accumulator = Accumulator::new(call.function);
+            if call.has_set {
+                while !part.is_empty() {
+                    let mut value = [Value::Null];
+                    read_key(next_in_set(&mut part)?.0, &mut value)?;
+                    accumulator.add(value[0])?;
+                }
+            } else {
+                accumulator = Accumulator::read(call.function, &mut part)?;
+            }
+            slots[call.result] = accumulator.result()?;
+        }
+        Ok(())
+    }
+}
+
+impl<'a> State<'a> {
+    fn new(state: Option<&'a [u8]>) -> Result<Self, Failure> {
+        let Some(state) = state else { return Ok(Self { rows: 0, all: &[], rest: &[] }) };
+        let rest = state.strip_prefix(&[STATE]).and_then(<[u8]>::split_first_chunk);
+        let (rows, all) = rest.ok_or_else(damaged)?;
+        Ok(Self { rows: i64::from_be_bytes(*rows), all, rest: all })
+    }
+
+    fn begin(rows: i64, out: &mut Buffer) {
+        out.bytes(&[STATE]);
+        out.int64(rows);
+    }
+
+    /// The part of an aggregate; empty if it has none yet. Usually it is the next one.
+    fn part(&mut self, id: [u8; 4]) -> Result<&'a [u8], Failure> {
+        for mut rest in [self.rest, self.all] {
+            while let Some(own) = rest.split_off(..id.len()) {
+                let part = read_part(&mut rest)?;
+                if own == id {
+                    self.rest = rest;
+                    return Ok(part.unwrap_or_default());
+                }
+            }
+        }
+        Ok(&[])
+    }
+}
+
+/// Takes a value's key from the start of a set, and how often it is there.
+fn next_in_set<'a>(set: &mut &'a [u8]) -> Result<(&'a [u8], i64), Failure> {
+    let key = read_part(set)?.unwrap_or_default();
+    let (times, rest) = set.split_first_chunk().ok_or_else(damaged)?;
+    *set = rest;
+    Ok((key, i64::from_be_bytes(*times)))
+}
+
+fn add_to_set(set: &mut Vec<u8>, key: &[u8], times: i64) -> Result<(), Failure> {
+    let (mut rest, mut count) = (&set[..], 0);
+    while !rest.is_empty() {
+        let start = set.len() - rest.len();
+        let (own, before) = next_in_set(&mut rest)?;
+        if own == key {
+            let end = set.len() - rest.len();
+            if before + times > 0 {
+                set[end - size_of::<i64>()..end].copy_from_slice(&(before + times).to_be_bytes());
+            } else {
+                set.drain(start..end);
+            }
+            return Ok(());
+        }
+        count += 1;
+    }
+    if times > 0 && count >= SET_VALUES_MAX {
+        return Err(Failure::new(format!(
+            "its group has {SET_VALUES_MAX} distinct values already: group by them in a subquery, and \
+             count its rows"
+        )));
+    }
+    if times > 0 {
+        set.extend([&length_of(Some(key))[..], key, &times.to_be_bytes()].concat());
+    }
+    Ok(())
+}

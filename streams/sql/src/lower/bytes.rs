@@ -1,0 +1,234 @@
+//! The bytes of rows and keys between operators, and how they are shown when a record fails.
+//!
+//! ```text
+//! row     0xF8 | count u16 | for each column: hash of its text u32 | the values
+//! pair    0xF9 | part | part
+//! state   0xFA | see `aggregate`
+//! list    part | part | …
+//! part    length u32, or 0xFFFFFFFF if it is missing | bytes
+//! ```
+//!
+//! A row names its columns, because a statement can be replaced while rows are in its repartition topics.
+//! None of these starts like UTF-8.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use vltava_streams::{Buffer, RawRecord};
+
+use crate::plan::hash;
+use crate::plan::tree::{Column, Key, KeyForm, Slot};
+use crate::value::{self, Arena, Failure, RowWriter, Value, read_value, with_arena, write_value};
+
+const ROW: u8 = 0xf8;
+const PAIR: u8 = 0xf9;
+pub(super) const STATE: u8 = 0xfa;
+const MISSING: u32 = u32::MAX;
+/// How bytes that are not UTF-8 are a value.
+const BINARY: (&str, &str) = ("{\"base64\":\"", "\"}");
+
+/// The columns of a row.
+#[derive(Clone)]
+pub(super) struct RowFormat {
+    /// All that comes before the values.
+    header: Vec<u8>,
+    slots: Vec<Slot>,
+}
+
+impl RowFormat {
+    /// `texts` gets the text of each hash.
+    pub(super) fn new(slots: Vec<Slot>, columns: &[Column], texts: &mut BTreeMap<u32, String>) -> Self {
+        let mut ids = Vec::new();
+        for slot in &slots {
+            // A topic that is joined with itself has each column twice.
+            let mut text = columns[*slot].text.clone();
+            while ids.contains(&hash(&text)) {
+                text.push('\'');
+            }
+            ids.push(hash(&text));
+            texts.insert(hash(&text), text);
+        }
+        let mut header = vec![ROW];
+        header.extend((ids.len() as u16).to_be_bytes());
+        header.extend(ids.into_iter().flat_map(u32::to_be_bytes));
+        Self { header, slots }
+    }
+
+    /// The same bytes, with the columns in the first slots.
+    pub(super) fn positional(&self) -> Self {
+        Self { header: self.header.clone(), slots: (0..self.slots.len()).collect() }
+    }
+
+    pub(super) fn slots(&self) -> &[Slot] {
+        &self.slots
+    }
+
+    pub(super) fn write(&self, slots: &[Value<'_>], out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.header);
+        for slot in &self.slots {
+            write_value(slots[*slot], out);
+        }
+    }
+
+    /// Sets the slots of its columns. Fails if the row lacks one.
+    pub(super) fn read<'a>(&self, row: &'a [u8], slots: &mut [Value<'a>]) -> Result<(), Failure> {
+        if self.read_some(row, slots)? == self.slots.len() {
+            return Ok(());
+        }
+        Err(Failure::new("an earlier version of the statement has stored this row with other columns"))
+    }
+
+    /// Sets the slots of the columns that the row has, and returns their number.
+    pub(super) fn read_some<'a>(&self, row: &'a [u8], slots: &mut [Value<'a>]) -> Result<usize, Failure> {
+        if let Some(mut values) = row.strip_prefix(&self.header[..]) {
+            for slot in &self.slots {
+                slots[*slot] = read_value(&mut values).ok_or_else(damaged)?;
+            }
+            return Ok(self.slots.len());
+        }
+        let (own, mut found) = (self.header[3..].as_chunks::<4>().0, 0);
+        for (id, value) in columns_of(row).ok_or_else(damaged)? {
+            if let Some(at) = own.iter().position(|own| *own == id.to_be_bytes()) {
+                slots[self.slots[at]] = value;
+                found += 1;
+            }
+        }
+        Ok(found)
+    }
+}
+
+fn columns_of(row: &[u8]) -> Option<Vec<(u32, Value<'_>)>> {
+    let (count, rest) = row.strip_prefix(&[ROW])?.split_first_chunk()?;
+    let (ids, mut values) = rest.split_at_checked(4 * usize::from(u16::from_be_bytes(*count)))?;
+    let ids = ids.as_chunks::<4>().0.iter();
+    ids.map(|id| Some((u32::from_be_bytes(*id), read_value(&mut values)?))).collect()
+}
+
+pub(super) fn damaged() -> Failure {
+    Failure::new("an internal row of the pipeline is damaged")
+}
+
+/// What stands before the bytes of a part.
+pub(super) fn length_of(part: Option<&[u8]>) -> [u8; 4] {
+    part.map_or(MISSING, |part| part.len() as u32).to_be_bytes()
+}
+
+pub(super) fn write_part(part: Option<&[u8]>, out: &mut Buffer) {
+    out.bytes(&length_of(part));
+    out.bytes(part.unwrap_or_default());
+}
+
+/// Takes a part from the start of `bytes`.
+pub(super) fn read_part<'a>(bytes: &mut &'a [u8]) -> Result<Option<&'a [u8]>, Failure> {
+    let (length, rest) = bytes.split_first_chunk().ok_or_else(damaged)?;
+    *bytes = rest;
+    match u32::from_be_bytes(*length) {
+        MISSING => Ok(None),
+        length => bytes.split_off(..length as usize).map(Some).ok_or_else(damaged),
+    }
+}
+
+pub(super) fn read_list(mut list: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || (!list.is_empty()).then(|| read_part(&mut list).ok()?)?)
+}
+
+pub(super) fn write_pair(first: Option<&[u8]>, second: Option<&[u8]>, out: &mut Buffer) {
+    out.bytes(&[PAIR]);
+    write_part(first, out);
+    write_part(second, out);
+}
+
+/// Like [`write_pair`], in an arena.
+pub(super) fn pair<'a>(first: &[u8], second: &[u8], arena: &'a Arena) -> &'a [u8] {
+    let mut out = arena.buffer();
+    out.push(PAIR);
+    for part in [first, second] {
+        out.extend(length_of(Some(part)));
+        out.extend_from_slice(part);
+    }
+    out.finish()
+}
+
+pub(super) fn read_pair(pair: Option<&[u8]>) -> Result<[Option<&[u8]>; 2], Failure> {
+    let mut parts = pair.and_then(|pair| pair.strip_prefix(&[PAIR])).ok_or_else(damaged)?;
+    Ok([read_part(&mut parts)?, read_part(&mut parts)?])
+}
+
+/// The values in some slots.
+pub(super) fn gather<'a>(wanted: &[Slot], slots: &[Value<'a>], arena: &'a Arena) -> &'a [Value<'a>] {
+    let values = arena.slots(wanted.len());
+    for (value, slot) in values.iter_mut().zip(wanted) {
+        *value = slots[*slot];
+    }
+    values
+}
+
+/// The key of a record whose row has these slots.
+pub(super) fn key_of<'a>(
+    key: &Key,
+    slots: &[Value<'a>],
+    arena: &'a Arena,
+) -> Result<Option<&'a [u8]>, Failure> {
+    let values = gather(&key.slots, slots, arena);
+    match key.form {
+        KeyForm::Typed => value::key(values, arena).map(Some),
+        KeyForm::Topic => topic_key(values, arena),
+    }
+}
+
+/// The key that values have in a user's topic.
+pub(super) fn topic_key<'a>(values: &[Value<'a>], arena: &'a Arena) -> Result<Option<&'a [u8]>, Failure> {
+    match values {
+        [] => Ok(Some(b"all")),
+        [value] => binary(*value, arena).map_or_else(|| value::record_key(values, arena), |it| Ok(Some(it))),
+        _ => value::record_key(values, arena),
+    }
+}
+
+/// The key or a header of a record as a value: its text, or `{"base64": …}` if it is not UTF-8.
+pub(super) fn value_of<'a>(bytes: Option<&'a [u8]>, arena: &'a Arena) -> Value<'a> {
+    let Some(bytes) = bytes else { return Value::Null };
+    str::from_utf8(bytes).map_or_else(
+        |_| Value::Json(arena.text(&format!("{}{}{}", BINARY.0, BASE64_STANDARD.encode(bytes), BINARY.1))),
+        Value::Text,
+    )
+}
+
+/// The bytes of a value that [`value_of`] has encoded.
+pub(super) fn binary<'a>(value: Value<'_>, arena: &'a Arena) -> Option<&'a [u8]> {
+    let Value::Json(object) = value else { return None };
+    let encoded = object.strip_prefix(BINARY.0)?.strip_suffix(BINARY.1)?;
+    Some(arena.bytes(&BASE64_STANDARD.decode(encoded).ok()?))
+}
+
+/// Writes the key and the value of an internal record as JSON. It writes nothing for a user's record.
+pub(super) fn show(
+    record: &RawRecord<'_>,
+    texts: &BTreeMap<u32, String>,
+    key: &mut Buffer,
+    value: &mut Buffer,
+) {
+    let Some(bytes @ [ROW | PAIR | STATE, ..]) = record.value else { return };
+    let mut columns = BTreeMap::new();
+    let mut next = vec![bytes];
+    while let Some(part) = next.pop() {
+        // Of a row before and after a change, the second replaces the first.
+        next.extend(read_pair(Some(part)).into_iter().flatten().flatten().rev());
+        let known = columns_of(part).into_iter().flatten();
+        columns.extend(known.filter_map(|(id, value)| Some((texts.get(&id)?.as_str(), value))));
+    }
+    if columns.is_empty() && !record.source.topic.as_str().starts_with("__") && bytes[0] != STATE {
+        return;
+    }
+    with_arena(|arena| {
+        let values: Vec<_> = columns.values().copied().collect();
+        if let Ok(row) = RowWriter::new(columns.keys().copied().map(Some)).write(&values, arena) {
+            value.text(row);
+        }
+        if let Some(mut typed) = record.key.and_then(|key| key.strip_prefix(&[0xff])) {
+            let values: Vec<_> = std::iter::from_fn(|| read_value(&mut typed)).collect();
+            key.bytes(topic_key(&values, arena).ok().flatten().unwrap_or(b"null"));
+        }
+    });
+}

@@ -1,0 +1,187 @@
+//! Joins. Their operators only pair the rows of both sides; the next step reads them.
+
+use vltava_streams::{
+    Borrowed, Buffer, JoinWindow, Raw, Table, fail_record, json, nullable, raw,
+};
+
+use super::bytes::{RowFormat, read_list, read_pair, write_pair, write_part};
+use super::keyed::NullKeys;
+use super::reader::{Layout, Matched, Pairs, Parts};
+use super::{Branch, Lowering, Records, checked, prune};
+use crate::error::Span;
+use crate::expr::Program;
+use crate::plan::tree::{Join, JoinMethod, Key, Reading, Slot, Slots, Source};
+use crate::value::Failure;
+
+/// The most rows of a table that have the same values in the columns by which a stream looks them up.
+const LISTED_ROWS_MAX: usize = 1000;
+
+impl Lowering<'_> {
+    pub(super) fn join(&mut self, join: &Join, mut needed: Slots, span: Span) -> Branch {
+        needed.extend(join.conditions.iter().flat_map(Program::slots));
+        let right_slots = &needed & &join.right.node.slots(&self.tree.columns);
+        let needed = [&needed - &right_slots, right_slots.clone()];
+        let (records, left, right) = match &join.method {
+            JoinMethod::Lookup { is_read_first } => self.lookup(join, &needed, *is_read_first, span),
+            JoinMethod::Foreign(reference) => self.foreign(join, &needed, reference, span),
+            JoinMethod::Interval(window) => self.by_key(join, &needed, Some(*window), span),
+            JoinMethod::ByKey => self.by_key(join, &needed, None, span),
+        };
+        let (conditions, keeps_left) = (join.conditions.clone(), join.keeps_left);
+        let layout = Layout::Joined(Pairs { left, right, right_slots, conditions, keeps_left });
+        let is_table = matches!(join.method, JoinMethod::Foreign(_) | JoinMethod::ByKey);
+        Branch { is_table, is_settled: is_table, ..self.branch(records, layout) }
+    }
+
+    fn lookup(
+        &mut self,
+        join: &Join,
+        needed: &[Slots; 2],
+        is_read_first: bool,
+        span: Span,
+    ) -> (Records, RowFormat, Matched) {
+        // A record without a key goes on, so that the operator counts it if it is dropped.
+        let (records, left) = self.rows(&join.left, &needed[0], NullKeys::Keep);
+        let name = &join.store.name;
+        if let Some((topic, parts)) = self.whole_table(join, &needed[1]) {
+            self.at(span);
+            self.keep(&join.store, &[]);
+            let table = self.app.stream(topic, (raw(), nullable(json()))).into_table(name);
+            return (look_up(records, table, join, is_read_first), left, Matched::Json(parts));
+        }
+        let (mut rows, format) = self.rows(&join.right, &needed[1], NullKeys::Drop);
+        self.at(span);
+        self.keep(&join.store, format.slots());
+        let mut right = Matched::Row(format.clone());
+        if join.right.rows.is_some() {
+            let lists = self.own_store(&format!("{name}.lists"), join.store.shape.clone());
+            let listed = rows.aggregate(&lists.name, raw(), |list, change, out| {
+                checked(|_| update_list(list.flatten(), change.value, out));
+            });
+            rows = listed.version(self.keep(&lists, format.slots())).boxed();
+            right = Matched::List(format);
+        }
+        (look_up(records, rows.into_table(name), join, is_read_first), left, right)
+    }
+
+    /// The topic of the table, if its records can be stored as they are. Then the store does not depend on
+    /// the columns that a statement uses, and the runtime can repair it if compaction has removed a deletion.
+    fn whole_table<'j>(&self, join: &'j Join, needed: &Slots) -> Option<(&'j str, Parts)> {
+        let (right, mut needed) = (&join.right, needed.clone());
+        let Source::Scan { topic, reading: Reading::Table { keep: None }, record } = &*right.node.source
+        else {
+            return None;
+        };
+        let is_plain = prune(self.tree, &right.node.ops, &mut needed).is_empty();
+        let parts = Parts::new(*record, &self.tree.columns, &needed);
+        let is_in_place = right.repartition.is_none() && right.rows.is_none();
+        (is_plain && is_in_place && parts.are_in_table()).then_some((topic, parts))
+    }
+
+    /// Two streams within a window, or else two tables.
+    fn by_key(
+        &mut self,
+        join: &Join,
+        needed: &[Slots; 2],
+        window: Option<JoinWindow>,
+        span: Span,
+    ) -> (Records, RowFormat, Matched) {
+        let (keeps_left, keeps_right) = (join.keeps_left, join.keeps_right);
+        let nulls = |keeps: bool| if keeps { NullKeys::Keep } else { NullKeys::Drop };
+        let (one, left) = self.rows(&join.left, &needed[0], nulls(keeps_left));
+        let (other, right) = self.rows(&join.right, &needed[1], nulls(keeps_right));
+        self.at(span);
+        let (name, options) = (&join.store.name, &self.tree.options);
+        let most = options.matches_limit.map(|most| u32::try_from(most).unwrap_or(u32::MAX));
+        let window = window.map(|window| window.grace(self.grace()));
+        let joined = match window.map(|window| most.map_or(window, |most| window.most(most))) {
+            Some(window) if keeps_right => {
+                one.outer_join_within(name, other, window, raw(), |_, left, right, out| {
+                    write_pair(left.flatten(), right.flatten(), out);
+                })
+            }
+            Some(window) if keeps_left => {
+                one.left_join_within(name, other, window, raw(), |_, left, right, out| {
+                    write_pair(left, right.flatten(), out);
+                })
+            }
+            Some(window) => one.join_within(name, other, window, raw(), |_, left, right, out| {
+                write_pair(left, right, out);
+            }),
+            None => one.join_table(name, other, raw(), move |left, right, out| {
+                let (left, right) = (left.flatten(), right.flatten());
+                let has_left = left.is_some() && (keeps_left || right.is_some());
+                if has_left || keeps_right && right.is_some() {
+                    write_pair(left, right, out);
+                }
+            }),
+        };
+        let version = self.keep(&join.store, &[left.slots(), right.slots()].concat());
+        (joined.version(version), left, Matched::Row(right))
+    }
+
+    fn foreign(
+        &mut self,
+        join: &Join,
+        needed: &[Slots; 2],
+        reference: &[Slot],
+        span: Span,
+    ) -> (Records, RowFormat, Matched) {
+        let reference = Key { slots: reference.to_vec(), form: join.right.key.form };
+        let left = self.format(&needed[0]);
+        let one = self.referring(&join.left, reference, &left);
+        let (other, right) = self.rows(&join.right, &needed[1], NullKeys::Drop);
+        self.at(span);
+        let keeps_left = join.keeps_left;
+        let joined = one.join_foreign(
+            &join.store.name,
+            other,
+            |record, key| {
+                if let Ok([Some(reference), _]) = read_pair(record.value) {
+                    key.bytes(reference);
+                }
+            },
+            raw(),
+            move |left, right, out| match (read_pair(left), right.flatten()) {
+                (Err(failure), _) => fail_record(failure),
+                (Ok(_), None) if !keeps_left => {}
+                (Ok([_, left]), right) => write_pair(left, right, out),
+            },
+        );
+        let version = self.keep(&join.store, &[left.slots(), right.slots()].concat());
+        (joined.version(version).boxed(), left, Matched::Row(right))
+    }
+}
+
+fn look_up<T: Borrowed>(
+    records: Records,
+    mut table: Table<Raw, T>,
+    join: &Join,
+    is_read_first: bool,
+) -> Records {
+    if is_read_first {
+        table = table.read_first();
+    }
+    if join.keeps_left {
+        let joined = records.left_join(&table, raw(), |record, row, out| {
+            write_pair(record.value, row.and_then(T::bytes), out);
+        });
+        return joined.boxed();
+    }
+    records.join(&table, raw(), |record, row, out| write_pair(record.value, T::bytes(row), out)).boxed()
+}
+
+/// Applies a pair of an old row and a new one to the list of the rows with one key.
+fn update_list(list: Option<&[u8]>, change: Option<&[u8]>, out: &mut Buffer) -> Result<(), Failure> {
+    let [mut old, new] = read_pair(change)?;
+    let kept = read_list(list.unwrap_or_default()).filter(|row| old.take_if(|old| old == row).is_none());
+    for (count, row) in kept.chain(new).enumerate() {
+        if count == LISTED_ROWS_MAX {
+            return Err(Failure::new(format!(
+                "{LISTED_ROWS_MAX} rows of the table have its values in the columns of ON already"
+            )));
+        }
+        write_part(Some(row), out);
+    }
+    Ok(())
+}

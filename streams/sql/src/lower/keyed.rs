@@ -1,0 +1,210 @@
+//! The inputs of operators with state: rows with a key, in the partition of that key.
+
+use std::sync::Arc;
+
+use vltava_streams::{Emitter, fail_record, raw};
+
+use super::bytes::{RowFormat, key_of, read_pair, write_pair};
+use super::{Branch, Lowering, Records, Row, StoreShape, Write};
+use crate::plan::tree::{Key, Keyed, Slot, Slots};
+use crate::value::{Arena, Failure, Value};
+
+/// Writes the value of a record from the slots of its row.
+pub(super) type Encode =
+    Arc<dyn Fn(&[Value<'_>], Row<'_>, &mut Vec<u8>) -> Result<(), Failure> + Send + Sync>;
+
+/// What happens to a row with a NULL in its key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum NullKeys {
+    /// NULL is a value like the others.
+    Group,
+    /// The same, but a row whose only key is NULL fails.
+    Fail,
+    /// It matches nothing, and is dropped.
+    Drop,
+    /// It matches nothing, and has no key.
+    Keep,
+}
+
+pub(super) const NULL_KEY: &str =
+    "its group is NULL, which cannot be the key of a table: write coalesce(…, 'unknown') in GROUP BY";
+
+/// Computes the key of a row.
+#[derive(Clone)]
+struct KeyWriter {
+    key: Key,
+    nulls: NullKeys,
+    placed_by: Option<Slot>,
+}
+
+impl KeyWriter {
+    fn key<'a>(&self, slots: &[Value<'a>], arena: &'a Arena) -> Result<Option<&'a [u8]>, Failure> {
+        let is_null = |slot: &Slot| slots[*slot].is_null();
+        match self.nulls {
+            NullKeys::Drop | NullKeys::Keep if self.key.slots.iter().any(is_null) => Ok(None),
+            NullKeys::Fail if self.key.slots.len() == 1 && is_null(&self.key.slots[0]) => {
+                Err(Failure::new(NULL_KEY))
+            }
+            _ if self.placed_by.as_ref().is_some_and(is_null) => Err(Failure::new(
+                "it has no key, so it could be in any partition: set the option repartition = true",
+            )),
+            _ => key_of(&self.key, slots, arena),
+        }
+    }
+}
+
+impl Lowering<'_> {
+    /// The needed columns of each row.
+    pub(super) fn rows(&mut self, input: &Keyed, needed: &Slots, nulls: NullKeys) -> (Records, RowFormat) {
+        let format = self.format(needed);
+        (self.keyed(input, (&format, format.slots()), nulls, plain(format.clone())), format)
+    }
+
+    /// Records whose values `encode` writes. The rows in them have `format`; a statement cannot continue with
+    /// those of one whose `columns` differ.
+    ///
+    /// If the input has a store for its rows, each value is a pair: the row before a change, and after it.
+    /// Otherwise a table has nulls for its deleted rows.
+    pub(super) fn keyed(
+        &mut self,
+        input: &Keyed,
+        (format, columns): (&RowFormat, &[Slot]),
+        nulls: NullKeys,
+        encode: Encode,
+    ) -> Records {
+        let needed = format.slots().iter().chain(&input.key.slots).copied().collect();
+        let branches = self.node(&input.node, needed);
+        self.keyed_branches(input, branches, (format, columns), nulls, encode)
+    }
+
+    /// Like [`Self::keyed`], for branches that have more slots than the format.
+    pub(super) fn keyed_branches(
+        &mut self,
+        input: &Keyed,
+        branches: Vec<Branch>,
+        (format, columns): (&RowFormat, &[Slot]),
+        nulls: NullKeys,
+        encode: Encode,
+    ) -> Records {
+        let key = KeyWriter { key: input.key.clone(), nulls, placed_by: input.placed_by };
+        let mut all: Option<Records> = None;
+        for (at, branch) in branches.into_iter().enumerate() {
+            let (key, encode) = (key.clone(), encode.clone());
+            let mut records = match &input.rows {
+                Some(store) => {
+                    let rows = self.step(branch, with_reference(key, encode));
+                    let changes = rows.changes(&store.name, (raw(), raw()), |change, out| {
+                        if let Err(failure) = regroup(change.before.flatten(), change.after.flatten(), out) {
+                            fail_record(failure);
+                        }
+                    });
+                    changes.version(self.keep(store, format.slots())).boxed()
+                }
+                None if branch.is_table => self.step(branch, with_own_key(encode)),
+                None => self.step(branch, with_key(key, encode)),
+            };
+            if let Some(name) = &input.repartition {
+                let name = if at == 0 { name.clone() } else { format!("{name}.{}", at + 1) };
+                records = records.repartition(&name);
+                let texts: Vec<_> = columns.iter().map(|it| &self.tree.columns[*it].text[..]).collect();
+                let shape = if texts.is_empty() {
+                    "repartition".to_owned()
+                } else {
+                    format!("repartition with {}", texts.join(", "))
+                };
+                self.stores.push(StoreShape { name, shape, aggregates: Vec::new(), filters: Vec::new() });
+            }
+            all = Some(match all {
+                Some(all) => all.merge(records),
+                None => records,
+            });
+        }
+        all.expect("only a query without FROM has no branch, and it has no state")
+    }
+
+    /// The rows of a table, each as a pair of the key in `reference` and the row.
+    pub(super) fn referring(&mut self, input: &Keyed, reference: Key, format: &RowFormat) -> Records {
+        let needed = format.slots().iter().chain(&reference.slots).copied().collect();
+        let branch = self.node(&input.node, needed).pop().expect("a table has one branch");
+        let key = KeyWriter { key: reference, nulls: NullKeys::Keep, placed_by: None };
+        self.step(branch, with_reference(key, plain(format.clone())))
+    }
+}
+
+fn plain(format: RowFormat) -> Encode {
+    Arc::new(move |slots, _, out| {
+        format.write(slots, out);
+        Ok(())
+    })
+}
+
+/// Writes rows with the key that their record has.
+pub(super) fn unchanged_key(format: RowFormat) -> Write {
+    with_own_key(plain(format))
+}
+
+fn with_own_key(encode: Encode) -> Write {
+    Arc::new(move |row, out| {
+        let mut value = row.arena.buffer();
+        if let Some(slots) = row.slots {
+            encode(slots, row, &mut value)?;
+        }
+        out.emit(row.record.key, row.slots.map(|_| &value[..]));
+        Ok(())
+    })
+}
+
+fn with_key(key: KeyWriter, encode: Encode) -> Write {
+    Arc::new(move |row, out| {
+        let (Some(slots), mut value) = (row.slots, row.arena.buffer()) else { return Ok(()) };
+        let bytes = key.key(slots, row.arena)?;
+        if bytes.is_some() || key.nulls != NullKeys::Drop {
+            encode(slots, row, &mut value)?;
+            row.arena.charge(value.len())?;
+            out.emit(bytes, Some(&value));
+        }
+        Ok(())
+    })
+}
+
+/// Writes the rows of a table with its own key, each as a pair of another key and the row.
+fn with_reference(key: KeyWriter, encode: Encode) -> Write {
+    Arc::new(move |row, out| {
+        let (Some(slots), mut value) = (row.slots, row.arena.buffer()) else {
+            out.emit(row.record.key, None);
+            return Ok(());
+        };
+        let reference = key.key(slots, row.arena)?;
+        encode(slots, row, &mut value)?;
+        out.emit_with(|key, pair| {
+            key.bytes(row.record.key.unwrap_or_default());
+            write_pair(reference, Some(&value), pair);
+        });
+        Ok(())
+    })
+}
+
+/// Takes a row out of its old group, and then puts it into its new one. If they are the same, that is one
+/// record, so that the group is never without the row.
+fn regroup(before: Option<&[u8]>, after: Option<&[u8]>, out: &mut Emitter) -> Result<(), Failure> {
+    if before == after {
+        return Ok(());
+    }
+    let read = |pair: Option<_>| if pair.is_some() { read_pair(pair) } else { Ok([None, None]) };
+    let ([old_key, old], [new_key, new]) = (read(before)?, read(after)?);
+    let mut emit = |key: Option<&[u8]>, old, new| {
+        if let Some(key) = key {
+            out.emit_with(|own, pair| {
+                own.bytes(key);
+                write_pair(old, new, pair);
+            });
+        }
+    };
+    if old_key == new_key {
+        emit(old_key, old, new);
+    } else {
+        emit(old_key, old, None);
+        emit(new_key, None, new);
+    }
+    Ok(())
+}

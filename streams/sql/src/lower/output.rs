@@ -1,0 +1,194 @@
+//! Writes rows as the records of the result.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
+use vltava_protocol::record::record::Headers;
+use vltava_streams::{Emitter, RawRecord, Timestamp, raw};
+
+use super::bytes::{binary, gather, read_pair, topic_key, write_pair};
+use super::keyed::NULL_KEY;
+use super::reader::{Layout, Reader};
+use super::top::write_order;
+use super::{Lowering, Row, millis_of, prune};
+use crate::plan::options::show;
+use crate::plan::tree::{KeyForm, Output, Slot, Slots, Tree};
+use crate::value::{Arena, Failure, RowWriter, Value, read_key, with_arena};
+
+/// The header of each row of a query with `ORDER BY`. The rows are in order if these bytes ascend.
+pub const SORT_HEADER: &str = "vltava.sort";
+/// The most topics that `_topic` names in one task. The records for further ones go to the target.
+const TOPICS_MAX: usize = 100;
+
+struct Writer {
+    output: Output,
+    row: RowWriter,
+    fields: Vec<Slot>,
+    /// How far `_time` may be after the timestamp of its record.
+    ahead: Duration,
+}
+
+impl Lowering<'_> {
+    /// Lowers the whole statement. Returns [`Lowered::if_empty`](super::Lowered::if_empty).
+    pub(super) fn output(&mut self, target: &str) -> Option<Vec<u8>> {
+        let (tree, mut if_empty) = (self.tree, None);
+        let writer = Arc::new(Writer::new(tree));
+        for branch in self.node(&tree.root, writer.needed()) {
+            let can_drop = branch.reader.can_drop();
+            if let Layout::Groups(groups) = &branch.reader.layout
+                && tree.output.is_query
+                && groups.keys.is_empty()
+                && groups.window.is_none()
+                && !can_drop
+            {
+                if_empty = writer.without_record(&branch.reader).ok().and_then(|mut rows| rows.pop());
+            }
+            let writer = writer.clone();
+            let mut records = self.step(branch, Arc::new(move |row, out| writer.write(row, out)));
+            if let Some(key) = tree.output.table.as_ref().filter(|_| can_drop) {
+                // A row that no longer passes a condition is deleted, and one that never did is not.
+                let store = self.own_store("written", "keys of the result".to_owned());
+                let written = records.changes(&store.name, (raw(), raw()), |change, out| {
+                    out.emit(change.key, change.after.flatten());
+                });
+                records = written.version(self.keep(&store, &key.slots)).boxed();
+            }
+            if tree.output.topic.is_none() {
+                records.to(target);
+                continue;
+            }
+            let rest = target.to_owned();
+            records.to_each_as(TOPICS_MAX, target, move |record, name| {
+                let [topic, key] = read_pair(record.key).unwrap_or_default();
+                name.push_str(topic.and_then(|topic| str::from_utf8(topic).ok()).unwrap_or(&rest));
+                RawRecord { key, ..record.raw() }
+            });
+        }
+        if_empty
+    }
+}
+
+/// The rows of a query without `FROM`, as JSON.
+pub(crate) fn constant_rows(tree: &Tree) -> Result<Vec<Vec<u8>>, Failure> {
+    let writer = Writer::new(tree);
+    let ops = prune(tree, &tree.root.ops, &mut writer.needed());
+    writer.without_record(&Reader { layout: Layout::Nothing, ops, slot_count: tree.columns.len() })
+}
+
+impl Writer {
+    fn new(tree: &Tree) -> Self {
+        let output = tree.output.clone();
+        let row = RowWriter::new(output.fields.iter().map(|(name, _)| name.as_deref()));
+        let fields = output.fields.iter().map(|(_, slot)| *slot).collect();
+        Self { output, row, fields, ahead: tree.options.ahead }
+    }
+
+    fn needed(&self) -> Slots {
+        let Output { table, key, time, headers, topic, order, .. } = &self.output;
+        let key = Some(*key).filter(|_| table.is_none());
+        let parts = [key, *time, *headers, *topic].into_iter().flatten();
+        self.fields.iter().copied().chain(parts).chain(order.iter().map(|key| key.slot)).collect()
+    }
+
+    fn without_record(&self, reader: &Reader) -> Result<Vec<Vec<u8>>, Failure> {
+        let source = &TopicPartition::new(TopicName::new("none"), PartitionIndex(0));
+        let (offset, timestamp, headers) = (Offset::ZERO, Timestamp(0), Headers::default());
+        let record = RawRecord { source, offset, timestamp, key: None, value: None, headers };
+        let mut rows = Vec::new();
+        with_arena(|arena| {
+            reader.rows(&record, arena, &mut |slots| {
+                rows.push(self.row.write(gather(&self.fields, slots, arena), arena)?.as_bytes().to_vec());
+                Ok(())
+            })
+        })?;
+        Ok(rows)
+    }
+
+    fn write(&self, Row { slots, record, arena }: Row<'_>, out: &mut Emitter) -> Result<(), Failure> {
+        let output = &self.output;
+        let Some(slots) = slots else {
+            // A row whose key cannot be written has never been there.
+            if let Ok(key) = self.table_key(record, arena) {
+                out.emit(key, None);
+            }
+            return Ok(());
+        };
+        let key = match output.table {
+            Some(_) => self.table_key(record, arena)?,
+            None => topic_key(&slots[output.key..=output.key], arena)?,
+        };
+        let value = self.row.write(gather(&self.fields, slots, arena), arena)?.as_bytes();
+        let time = output.time.map(|slot| self.time(slots[slot], record)).transpose()?;
+        let headers = output.headers.map(|slot| headers(slots[slot], arena)).transpose()?;
+        match output.topic.map(|slot| topic(slots[slot])).transpose()? {
+            // The name of the topic travels in the key, up to the operator that writes the record.
+            Some(topic) => out.emit_with(|pair, own| {
+                write_pair(topic.map(str::as_bytes), key, pair);
+                own.bytes(value);
+            }),
+            None => out.emit(key, Some(value)),
+        }
+        if let Some(time) = time {
+            out.set_timestamp(time);
+        }
+        if let Some(headers) = headers {
+            out.clear_headers();
+            for (name, value) in headers {
+                out.set_header(name, value);
+            }
+        }
+        if !output.order.is_empty() {
+            let mut rank = arena.buffer();
+            write_order(&output.order, slots, &mut rank);
+            out.set_header(SORT_HEADER, Some(&rank));
+        }
+        Ok(())
+    }
+
+    /// The key of a table's row in its topic. A query keeps the typed one, which tells 1 from '1'.
+    fn table_key<'a>(&self, record: &RawRecord<'a>, arena: &'a Arena) -> Result<Option<&'a [u8]>, Failure> {
+        let key = self.output.table.as_ref().filter(|key| key.form == KeyForm::Typed);
+        let Some(key) = key.filter(|_| !self.output.is_query) else { return Ok(record.key) };
+        let values = arena.slots(key.slots.len());
+        read_key(record.key.unwrap_or_default(), values)?;
+        topic_key(values, arena)?.map(Some).ok_or_else(|| Failure::new(NULL_KEY))
+    }
+
+    fn time(&self, value: Value<'_>, record: &RawRecord<'_>) -> Result<Timestamp, Failure> {
+        match millis_of(value)? {
+            ..0 => Err(Failure::new("_time is before 1970, which a timestamp cannot be")),
+            time if time.saturating_sub(record.timestamp.0) > self.ahead.as_millis() as i64 => {
+                let ahead = show(self.ahead);
+                Err(Failure::new(format!(
+                    "_time is more than {ahead} after the timestamp of its record: raise the option ahead"
+                )))
+            }
+            time => Ok(Timestamp(time)),
+        }
+    }
+}
+
+fn topic(value: Value<'_>) -> Result<Option<&str>, Failure> {
+    match value {
+        Value::Null => Ok(None),
+        Value::Text(name) if TopicName::validate(name).is_ok() => Ok(Some(name)),
+        _ => Err(Failure::new("_topic is not a valid name of a topic")),
+    }
+}
+
+type Header<'a> = (&'a str, Option<&'a [u8]>);
+
+fn headers<'a>(object: Value<'a>, arena: &'a Arena) -> Result<Vec<Header<'a>>, Failure> {
+    match object {
+        Value::Null => return Ok(Vec::new()),
+        Value::Json(text) if text.starts_with('{') => {}
+        other => return Err(Failure::new(format!("_headers is {}, not an object", other.type_name()))),
+    }
+    let header = |entry: Result<(&'a str, Value<'a>), Failure>| {
+        let (name, value) = entry?;
+        let text = value.to_text(arena)?.map(str::as_bytes);
+        Ok((name, binary(value, arena).or(text)))
+    };
+    object.entries(arena)?.map(header).collect()
+}

@@ -1,0 +1,248 @@
+//! Reads a record into slots, and runs the steps without state that follow.
+
+use vltava_streams::{RawRecord, Timestamp};
+
+use super::aggregate::Groups;
+use super::bytes::{RowFormat, damaged, gather, read_list, read_pair, topic_key, value_of};
+use crate::expr::Program;
+use crate::plan::tree::{Column, Member, Op, Slot, Slots};
+use crate::value::{Arena, Failure, Fields, RowWriter, Value};
+
+/// The work of one row of an `UNNEST` or a join, in the unit of [`Arena::charge`].
+const ROW_WORK: usize = 64;
+
+/// What one operator does with a record before it writes.
+#[derive(Clone)]
+pub(super) struct Reader {
+    pub(super) layout: Layout,
+    /// Each with the fields that are needed of an `UNNEST`'s element.
+    pub(super) ops: Vec<(Op, Option<Fields>)>,
+    pub(super) slot_count: usize,
+}
+
+/// What the value of a record is.
+#[derive(Clone)]
+pub(super) enum Layout {
+    Nothing,
+    /// A user's record. With `skips_nulls`, one without a value is no row.
+    Json { parts: Parts, skips_nulls: bool },
+    Row(RowFormat),
+    Groups(Groups),
+    /// A row and its place in a ranking.
+    Ranked(RowFormat, Slot),
+    Joined(Pairs),
+}
+
+/// The parts of a user's record that are needed.
+#[derive(Clone)]
+pub(super) struct Parts {
+    /// The slot of the whole object and its fields, if any of them is needed.
+    object: Option<(Slot, Fields)>,
+    others: Vec<(Member, Slot)>,
+}
+
+/// The result of a join operator: a left row and what it has matched.
+#[derive(Clone)]
+pub(super) struct Pairs {
+    pub(super) left: RowFormat,
+    pub(super) right: Matched,
+    pub(super) right_slots: Slots,
+    pub(super) conditions: Vec<Program>,
+    pub(super) keeps_left: bool,
+}
+
+#[derive(Clone)]
+pub(super) enum Matched {
+    Json(Parts),
+    Row(RowFormat),
+    List(RowFormat),
+}
+
+/// Gets each row that a record has become.
+type Each<'e> = dyn FnMut(&[Value<'_>]) -> Result<(), Failure> + 'e;
+
+impl Reader {
+    pub(super) fn rows<'a>(
+        &'a self,
+        record: &RawRecord<'a>,
+        arena: &'a Arena,
+        each: &mut Each<'_>,
+    ) -> Result<(), Failure> {
+        let slots = arena.slots(self.slot_count);
+        match &self.layout {
+            Layout::Nothing => {}
+            Layout::Json { skips_nulls: true, .. } if record.value.is_none() => return Ok(()),
+            Layout::Json { parts, .. } => parts.read(record, slots, arena)?,
+            Layout::Row(format) => format.read(record.value.unwrap_or_default(), slots)?,
+            Layout::Groups(groups) => groups.read(record, slots, arena)?,
+            Layout::Ranked(format, place) => {
+                let [Some(row), Some(&[high, low])] = read_pair(record.value)? else {
+                    return Err(damaged());
+                };
+                format.read(row, slots)?;
+                slots[*place] = Value::integer(u16::from_be_bytes([high, low]).into());
+            }
+            Layout::Joined(pairs) => return self.joined(pairs, record, slots, arena, each),
+        }
+        self.run(0, record.timestamp, slots, arena, each)
+    }
+
+    fn joined<'a>(
+        &'a self,
+        pairs: &'a Pairs,
+        record: &RawRecord<'a>,
+        slots: &mut [Value<'a>],
+        arena: &'a Arena,
+        each: &mut Each<'_>,
+    ) -> Result<(), Failure> {
+        let [left, right] = read_pair(record.value)?;
+        if let Some(left) = left {
+            pairs.left.read(left, slots)?;
+        }
+        let (single, list) =
+            if matches!(pairs.right, Matched::List(_)) { (None, right) } else { (right, None) };
+        let mut has_match = false;
+        'rows: for row in single.into_iter().chain(read_list(list.unwrap_or_default())) {
+            arena.charge(ROW_WORK)?;
+            match &pairs.right {
+                Matched::Json(parts) => {
+                    parts.read(&RawRecord { value: Some(row), ..*record }, slots, arena)?;
+                }
+                Matched::Row(format) | Matched::List(format) => format.read(row, slots)?,
+            }
+            for condition in &pairs.conditions {
+                if !condition.is_true(slots, arena)? {
+                    continue 'rows;
+                }
+            }
+            has_match = true;
+            self.run(0, record.timestamp, slots, arena, each)?;
+        }
+        if has_match || !pairs.keeps_left {
+            return Ok(());
+        }
+        for slot in &pairs.right_slots {
+            slots[*slot] = Value::Null;
+        }
+        self.run(0, record.timestamp, slots, arena, each)
+    }
+
+    /// Runs the steps from an index on. It calls itself once for each `UNNEST`.
+    fn run<'a>(
+        &'a self,
+        from: usize,
+        time: Timestamp,
+        slots: &mut [Value<'a>],
+        arena: &'a Arena,
+        each: &mut Each<'_>,
+    ) -> Result<(), Failure> {
+        for (at, (op, fields)) in self.ops.iter().enumerate().skip(from) {
+            match op {
+                Op::Let(slot, program) => slots[*slot] = program.eval(slots, arena)?,
+                Op::Time(slot) => slots[*slot] = Value::from_millis(time.0),
+                Op::Key(slot, values) => {
+                    slots[*slot] = value_of(topic_key(gather(values, slots, arena), arena)?, arena);
+                }
+                Op::Filter(condition) if condition.is_true(slots, arena)? => {}
+                Op::Filter(_) => return Ok(()),
+                Op::Unnest { element, array, keeps_empty } => {
+                    let mut elements = array.eval(slots, arena)?.elements(arena)?.peekable();
+                    let null = (*keeps_empty && elements.peek().is_none()).then_some(Ok(Value::Null));
+                    for value in elements.chain(null) {
+                        arena.charge(ROW_WORK)?;
+                        slots[*element] = value?;
+                        if let Some(fields) = fields {
+                            read_element(fields, slots[*element], slots, arena)?;
+                        }
+                        self.run(at + 1, time, slots, arena, each)?;
+                    }
+                    return Ok(());
+                }
+            }
+        }
+        each(slots)
+    }
+
+    /// Whether it can turn a row into none.
+    pub(super) fn can_drop(&self) -> bool {
+        self.ops.iter().any(|(op, _)| matches!(op, Op::Filter(_)))
+            || matches!(&self.layout, Layout::Joined(it) if !it.keeps_left && !it.conditions.is_empty())
+    }
+}
+
+fn read_element<'a>(
+    fields: &Fields,
+    element: Value<'a>,
+    slots: &mut [Value<'a>],
+    arena: &'a Arena,
+) -> Result<(), Failure> {
+    match element {
+        Value::Null => fields.iter().for_each(|(_, slot)| slots[slot] = Value::Null),
+        Value::Json(object) if object.starts_with('{') => _ = fields.read(object.as_bytes(), slots, arena)?,
+        other => {
+            let kind = other.type_name();
+            return Err(Failure::new(format!("an element of UNNEST is {kind} here, and has no fields")));
+        }
+    }
+    Ok(())
+}
+
+/// The fields of an object that are needed, if there are any.
+pub(super) fn needed_fields(object: &Column, needed: &Slots) -> Option<Fields> {
+    let mut fields = None::<Fields>;
+    for (member, slot) in object.members.iter().filter(|(_, slot)| needed.contains(slot)) {
+        if let Member::Field(name) = member {
+            fields.get_or_insert_default().add(name, *slot);
+        }
+    }
+    fields
+}
+
+impl Parts {
+    pub(super) fn new(record: Slot, columns: &[Column], needed: &Slots) -> Self {
+        let fields = needed_fields(&columns[record], needed);
+        let fields = fields.or_else(|| needed.contains(&record).then(Fields::default));
+        let is_other = |(member, slot): &&(Member, Slot)| {
+            needed.contains(slot) && !matches!(member, Member::Field(_))
+        };
+        let others = columns[record].members.iter().filter(is_other).cloned().collect();
+        Self { object: fields.map(|fields| (record, fields)), others }
+    }
+
+    /// Whether key and value are all that is needed.
+    pub(super) fn are_in_table(&self) -> bool {
+        self.others.iter().all(|(member, _)| matches!(member, Member::Key | Member::Value))
+    }
+
+    fn read<'a>(
+        &self,
+        record: &RawRecord<'a>,
+        slots: &mut [Value<'a>],
+        arena: &'a Arena,
+    ) -> Result<(), Failure> {
+        if let (Some((slot, fields)), Some(value)) = (&self.object, record.value) {
+            slots[*slot] = fields.read(value, slots, arena)?;
+        }
+        for (member, slot) in &self.others {
+            slots[*slot] = match (member, record.value) {
+                (Member::Key, _) => value_of(record.key, arena),
+                (Member::Value, Some(value)) => Value::parse_json(value, arena)?,
+                (Member::Headers, _) => headers(record, arena)?,
+                (Member::Topic, _) => Value::Text(record.source.topic.as_str()),
+                (Member::Partition, _) => Value::integer(record.source.partition.0.into()),
+                (Member::Offset, _) => Value::integer(record.offset.0),
+                (Member::Value | Member::Field(_), _) => Value::Null,
+            };
+        }
+        Ok(())
+    }
+}
+
+/// The headers as an object. Of several with one name, it has the last.
+fn headers<'a>(record: &RawRecord<'a>, arena: &'a Arena) -> Result<Value<'a>, Failure> {
+    let all = record.headers.iter();
+    let all = all.map(|header| (String::from_utf8_lossy(header.key), value_of(header.value, arena)));
+    let all: std::collections::BTreeMap<_, _> = all.collect();
+    let values: Vec<_> = all.values().copied().collect();
+    RowWriter::new(all.keys().map(|name| Some(&**name))).write(&values, arena).map(Value::Json)
+}
