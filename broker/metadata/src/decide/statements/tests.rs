@@ -10,13 +10,10 @@ use super::*;
 
 fn new(name: &str, reads: &[&str], writes: &str) -> NewStatement {
     let reads = reads.iter().map(|topic| ((*topic).to_owned(), 1)).collect();
-    let uses = match writes.strip_suffix('*') {
-        Some(prefix) => Uses { reads, prefix: Some(prefix.to_owned()), ..Uses::default() },
-        None => {
-            let (writes, table) = ([writes.to_owned()].into(), Some(writes.to_owned()));
-            Uses { reads, writes, table, ..Uses::default() }
-        }
-    };
+    let prefix = writes.strip_suffix('*').map(str::to_owned);
+    let table = prefix.is_none().then(|| writes.to_owned());
+    let writes = table.iter().cloned().collect();
+    let uses = Uses { reads, writes, table, prefix, ..Uses::default() };
     let (name, text, owner) = (name.to_owned(), "text".to_owned(), "User:ada ::1".to_owned());
     NewStatement { name, text, dialect: 1, owner, uses, mode: Mode::Create }
 }
