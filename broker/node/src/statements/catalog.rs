@@ -94,6 +94,7 @@ impl SqlCatalog {
     }
 }
 
+#[allow(clippy::disallowed_methods, reason = "operators write these files")]
 fn read_secret(directory: &Path, name: &str) -> Result<String, String> {
     if !name.bytes().all(|it| it.is_ascii_alphanumeric() || b"_-".contains(&it)) {
         return Err("a name has only letters, digits, `_` and `-`".to_owned());
@@ -162,6 +163,7 @@ pub(super) fn bind_stored(access: Access, statement: &Statement) -> Result<Plan,
 }
 
 #[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "it acts as the operator")]
 mod tests {
     use super::*;
 

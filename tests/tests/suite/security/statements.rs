@@ -106,6 +106,7 @@ pub(super) fn owner() -> Tested {
     eventually("it continues with its new owner", || Ok(copies(&broker)? == 3))
 }
 
+#[allow(clippy::disallowed_methods, reason = "it acts as the operator")]
 pub(super) fn routes_and_secrets() -> Tested {
     let secrets = tempfile::tempdir()?;
     std::fs::write(secrets.path().join("crm"), "postgres://crm:hunter2@127.0.0.1:1/crm\n")?;
