@@ -67,7 +67,11 @@ enum Step {
     /// Jumps unless the top is NULL, which it pops.
     Coalesce(usize),
     /// Pops an operand of `AND` or `OR` into the result so far, below it. Jumps if it is the decisive value.
-    Logic { decisive: bool, jump: usize, label: Label },
+    Logic {
+        decisive: bool,
+        jump: usize,
+        label: Label,
+    },
 }
 
 struct Call {
@@ -95,7 +99,9 @@ impl Program {
 
     /// The slots that it reads.
     pub(crate) fn slots(&self) -> impl Iterator<Item = usize> {
-        self.steps.iter().filter_map(|step| if let Step::Slot(slot) = step { Some(*slot) } else { None })
+        self.steps
+            .iter()
+            .filter_map(|step| if let Step::Slot(slot) = step { Some(*slot) } else { None })
     }
 
     /// Fails where the result does not fit `param`.
@@ -124,7 +130,8 @@ impl Program {
     fn run<'a>(&'a self, slots: &[Value<'a>], arena: &'a Arena) -> Outcome<'a> {
         arena.charge(self.steps.len())?;
         let mut small = [Value::Null; SMALL_STACK];
-        let stack = if self.depth <= SMALL_STACK { &mut small[..] } else { arena.slots(self.depth) };
+        let stack =
+            if self.depth <= SMALL_STACK { &mut small[..] } else { arena.slots(self.depth) };
         let (mut next, mut height) = (0, 0);
         while let Some(step) = self.steps.get(next) {
             next += 1;

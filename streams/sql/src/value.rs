@@ -410,7 +410,9 @@ impl Failure {
     }
 
     pub(crate) fn no_offset() -> Self {
-        Self::new("a time without an offset is not an instant: add one, or write AT TIME ZONE 'UTC'")
+        Self::new(
+            "a time without an offset is not an instant: add one, or write AT TIME ZONE 'UTC'",
+        )
     }
 
     fn duplicate(name: &str) -> Self {

@@ -172,7 +172,9 @@ impl<'a> Accumulator<'a> {
             (_, Value::Null) => return Ok(()),
             (Count, _) => {}
             (Min | Max, _) => one.value = value,
-            (BoolAnd | BoolOr, Value::Bool(it)) => one.sum = Decimal::from(sign * i64::from(it)).into(),
+            (BoolAnd | BoolOr, Value::Bool(it)) => {
+                one.sum = Decimal::from(sign * i64::from(it)).into()
+            }
             (BoolAnd | BoolOr, _) => return Err(Param::Bool.refuse(value, "the value")),
             (Sum | Avg, Value::Interval(it)) => one.value = operators::interval(it.times(sign))?,
             (_, Value::Number(number)) => {
@@ -194,7 +196,11 @@ impl<'a> Accumulator<'a> {
         let value = match (self.aggregate, self.value, other.value) {
             (_, _, new) if self.count == 0 => new,
             (Aggregate::Min | Aggregate::Max, old, new) => {
-                let better = if self.aggregate == Aggregate::Min { Ordering::Less } else { Ordering::Greater };
+                let better = if self.aggregate == Aggregate::Min {
+                    Ordering::Less
+                } else {
+                    Ordering::Greater
+                };
                 if new.compare(old)? == Some(better.reverse()) { old } else { new }
             }
             (_, Value::Null, Value::Null) => Value::Null,
@@ -224,12 +230,13 @@ impl<'a> Accumulator<'a> {
         match self.aggregate {
             Aggregate::Count => Ok(Value::integer(self.count)),
             _ if self.count <= 0 => Ok(Value::Null),
-            Aggregate::Min | Aggregate::Max => Ok(self.value),
             Aggregate::BoolAnd => Ok(Value::Bool(self.sum.coefficient == I256::from(self.count))),
             Aggregate::BoolOr => Ok(Value::Bool(self.sum.coefficient > 0)),
             Aggregate::Sum if self.value.is_null() => operators::decimal(self.sum.narrowed()),
-            Aggregate::Sum => Ok(self.value),
-            Aggregate::Avg if self.value.is_null() => operators::decimal(self.sum.divided(self.count.into())),
+            Aggregate::Sum | Aggregate::Min | Aggregate::Max => Ok(self.value),
+            Aggregate::Avg if self.value.is_null() => {
+                operators::decimal(self.sum.divided(self.count.into()))
+            }
             Aggregate::Avg => operators::divide(self.value, Value::integer(self.count)),
             Aggregate::VarSamp | Aggregate::StddevSamp if self.count == 1 => Ok(Value::Null),
             _ => operators::decimal(self.spread()),
@@ -245,7 +252,8 @@ impl<'a> Accumulator<'a> {
         if numerator.coefficient <= 0 {
             return Some(0.into());
         }
-        let variance = numerator.divided(count.times((self.count - i64::from(is_sample)).into())?)?;
+        let variance =
+            numerator.divided(count.times((self.count - i64::from(is_sample)).into())?)?;
         let is_root = matches!(self.aggregate, Aggregate::StddevPop | Aggregate::StddevSamp);
         if is_root { variance.sqrt_at(variance.scale()) } else { Some(variance) }
     }

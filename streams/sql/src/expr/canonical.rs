@@ -107,7 +107,11 @@ impl Printer<'_> {
     fn call(&self, call: &Call) -> String {
         let name = &call.name.text;
         let distinct = if call.is_distinct { "DISTINCT " } else { "" };
-        let args = if name == "count" && call.args.is_empty() { "*".into() } else { self.list(&call.args) };
+        let args = if name == "count" && call.args.is_empty() {
+            "*".into()
+        } else {
+            self.list(&call.args)
+        };
         let mut parts = vec![format!("{name}({distinct}{args})")];
         parts.extend(call.filter.iter().map(|it| format!("FILTER (WHERE {})", self.text(it))));
         if let Some(over) = &call.over {
@@ -183,7 +187,9 @@ pub(crate) fn children(expr: &Expr) -> Vec<&Expr> {
         ExprKind::Index(left, right)
         | ExprKind::Binary(left, _, right)
         | ExprKind::IsNotDistinct(left, right) => vec![left, right],
-        ExprKind::Array(items) | ExprKind::And(items) | ExprKind::Or(items) => items.iter().collect(),
+        ExprKind::Array(items) | ExprKind::And(items) | ExprKind::Or(items) => {
+            items.iter().collect()
+        }
         ExprKind::Between { value, low, high } => vec![value, low, high],
         ExprKind::In { value, list } => [&**value].into_iter().chain(list).collect(),
         ExprKind::Case { value, branches, otherwise } => {

@@ -46,7 +46,10 @@ impl Type {
         let Some((found, names)) = TYPES.iter().find(|(_, names)| names.contains(&name)) else {
             let names = TYPES.iter().flat_map(|(_, names)| names.iter().copied());
             let help = closest(name, names).map_or_else(
-                || "write text, decimal, integer, boolean, timestamptz, date, interval or jsonb".into(),
+                || {
+                    "write text, decimal, integer, boolean, timestamptz, date, interval or jsonb"
+                        .into()
+                },
                 |near| format!("did you mean {near}?"),
             );
             return Err(SqlError::new(span, format_args!("there is no type {name}"), help));
@@ -62,7 +65,7 @@ impl Type {
             (_, []) => Ok(*found),
             ("decimal", [precision]) => decimal(*precision, 0),
             ("decimal", [precision, scale]) => decimal(*precision, *scale),
-            ("text", [length @ 1..]) => Ok(Self::Text(Some(*length as usize))),
+            ("text", [length]) if *length > 0 => Ok(Self::Text(Some(*length as usize))),
             _ => {
                 let message = format!("the type {name} does not take these arguments");
                 Err(SqlError::new(span, message, format_args!("write just {name}")))
@@ -99,7 +102,9 @@ impl Type {
             (_, Self::Integer(_) | Self::Decimal(_), Value::Number(_)) => {
                 Err(Failure::new(format_args!("the number is out of range for {self}")))
             }
-            (_, _, Value::Text(_)) => Err(Failure::new(format_args!("the text is not a valid {self}"))),
+            (_, _, Value::Text(_)) => {
+                Err(Failure::new(format_args!("the text is not a valid {self}")))
+            }
             _ => Err(Failure::new(format_args!("cannot cast {} to {self}", value.described()))),
         }
     }
@@ -110,7 +115,9 @@ impl fmt::Display for Type {
         match self {
             Self::Decimal(Some((precision, scale))) => write!(f, "decimal({precision}, {scale})"),
             Self::Text(Some(length)) => write!(f, "varchar({length})"),
-            _ => f.write_str(TYPES.iter().find(|(it, _)| it == self).map_or("", |(_, names)| names[0])),
+            _ => f.write_str(
+                TYPES.iter().find(|(it, _)| it == self).map_or("", |(_, names)| names[0]),
+            ),
         }
     }
 }
@@ -122,7 +129,9 @@ fn to_bool(value: Value<'_>) -> Option<bool> {
         Value::Text(text) => {
             // As in PostgreSQL, an unambiguous start of a word is enough.
             let text = text.trim_ascii();
-            let starts = |word: &&str| word.get(..text.len()).is_some_and(|it| it.eq_ignore_ascii_case(text));
+            let starts = |word: &&str| {
+                word.get(..text.len()).is_some_and(|it| it.eq_ignore_ascii_case(text))
+            };
             let is_true = ["true", "yes", "on", "1"].iter().any(starts);
             (is_true != ["false", "no", "off", "0"].iter().any(starts)).then_some(is_true)
         }

@@ -36,7 +36,10 @@ pub(crate) enum Binding {
     /// It is inlined, and reads the same slots.
     Program(Program),
     /// A function of the scope's own. It also gets NULLs, and is never computed in advance.
-    Function { args: Vec<Expr>, run: Run },
+    Function {
+        args: Vec<Expr>,
+        run: Run,
+    },
 }
 
 pub(crate) fn compile(expr: &Expr, scope: &mut dyn Scope) -> Result<Program, SqlError> {
@@ -122,8 +125,10 @@ impl Code {
     fn land(&mut self, jumps: &[usize]) {
         let target = self.steps.len();
         for &index in jumps {
-            if let Step::Jump(jump) | Step::When(jump, _) | Step::Coalesce(jump) | Step::Logic { jump, .. } =
-                &mut self.steps[index]
+            if let Step::Jump(jump)
+            | Step::When(jump, _)
+            | Step::Coalesce(jump)
+            | Step::Logic { jump, .. } = &mut self.steps[index]
             {
                 *jump = target - index - 1;
             }
@@ -136,7 +141,8 @@ impl Code {
         let converted = with_arena(|arena| {
             let value = match value {
                 Value::Text(text) if self.is_literal && param.takes_json() => {
-                    Value::parse_json(text.as_bytes(), arena).map_err(|it| it.within(&self.label))?
+                    Value::parse_json(text.as_bytes(), arena)
+                        .map_err(|it| it.within(&self.label))?
                 }
                 _ => value,
             };
@@ -165,7 +171,11 @@ impl Code {
         };
         let call = self.call_of(run, &params, &args, function.is_strict);
         // Matching a pattern may take long, and a statement may have many.
-        if matches!(function.body, Body::Plain(_)) { self.folded(call, args) } else { self.call(call, args) }
+        if matches!(function.body, Body::Plain(_)) {
+            self.folded(call, args)
+        } else {
+            self.call(call, args)
+        }
     }
 
     fn call_of(&self, run: Run, params: &[Param], args: &[Self], is_strict: bool) -> Call {
@@ -270,10 +280,11 @@ impl Code {
     }
 
     /// A list of constants of one type is sorted and searched, however long it is.
-    fn is_in(self, mut args: Vec<Self>) -> Result<Self, SqlError> {
+    fn membership(self, mut args: Vec<Self>) -> Result<Self, SqlError> {
         let list: Option<Vec<_>> = args[1..].iter().map(Self::as_constant).collect();
         let all = |list: &[Value<'_>], name| list.iter().all(|it| it.type_name() == name);
-        let Some(mut list) = list.filter(|it| !it.is_empty() && (all(it, "text") || all(it, "number")))
+        let Some(mut list) =
+            list.filter(|it| !it.is_empty() && (all(it, "text") || all(it, "number")))
         else {
             return self.function(&operators::IN, args);
         };
@@ -288,7 +299,11 @@ impl Code {
                 arena.charge(list.len() * 64)?;
                 let mut orders = list.iter().map(|it| value.compare(it.get()));
                 orders.try_fold(Value::Bool(false), |found, order| {
-                    Ok(if order?.is_some_and(std::cmp::Ordering::is_eq) { Value::Bool(true) } else { found })
+                    Ok(if order?.is_some_and(std::cmp::Ordering::is_eq) {
+                        Value::Bool(true)
+                    } else {
+                        found
+                    })
                 })
             }
         });
@@ -325,7 +340,9 @@ impl Compiler<'_> {
         match binding {
             Binding::Slot(slot) => code.steps.push(Step::Slot(slot)),
             Binding::Constant(value) => code.steps.push(Step::Constant(value.into())),
-            Binding::Program(program) => (code.steps, code.depth) = (program.steps.to_vec(), program.depth),
+            Binding::Program(program) => {
+                (code.steps, code.depth) = (program.steps.to_vec(), program.depth)
+            }
             Binding::Function { args, run } => {
                 let args = args.iter().map(|arg| self.expr(arg)).collect::<Result<Vec<_>, _>>()?;
                 let call = Call { label: None, ..code.call_of(run, &[], &args, false) };
@@ -347,7 +364,11 @@ impl Compiler<'_> {
 }
 
 /// The code of a node, from that of its children.
-fn combine(expr: &Expr, function: Option<&Function>, mut args: Vec<Code>) -> Result<Code, SqlError> {
+fn combine(
+    expr: &Expr,
+    function: Option<&Function>,
+    mut args: Vec<Code>,
+) -> Result<Code, SqlError> {
     let code = Code::empty(expr);
     let function = match (&expr.kind, function) {
         (ExprKind::Null, _) => return Ok(code.with_constant(Value::Null)),
@@ -364,7 +385,7 @@ fn combine(expr: &Expr, function: Option<&Function>, mut args: Vec<Code>) -> Res
         (ExprKind::And(_), _) => return code.logic(false, args),
         (ExprKind::Or(_), _) => return code.logic(true, args),
         (ExprKind::Case { value, .. }, _) => return code.case(value.is_some(), args),
-        (ExprKind::In { .. }, _) => return code.is_in(args),
+        (ExprKind::In { .. }, _) => return code.membership(args),
         (ExprKind::Cast { to, is_try, .. }, _) => {
             let (to, is_try) = (Type::named(to)?, *is_try);
             let run: Run = Arc::new(move |values, arena| to.cast(values[0], is_try, arena));
@@ -396,7 +417,8 @@ fn resolve(call: &ast::Call) -> Result<&'static Function, SqlError> {
     let name = &*call.name.text;
     let error = |message: String, help: &str| Err(SqlError::new(call.name.span, message, help));
     if call.over.is_some() {
-        let help = "only row_number() has it, in a subquery whose places WHERE limits; or use TUMBLE";
+        let help =
+            "only row_number() has it, in a subquery whose places WHERE limits; or use TUMBLE";
         return error(format!("{name} cannot have OVER here"), help);
     }
     if Aggregate::named(name).is_some() {

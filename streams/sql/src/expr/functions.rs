@@ -139,7 +139,11 @@ impl Function {
         Self::with_body(names, params, Body::Special)
     }
 
-    pub(super) const fn with_body(names: &'static str, params: &'static [Param], body: Body) -> Self {
+    pub(super) const fn with_body(
+        names: &'static str,
+        params: &'static [Param],
+        body: Body,
+    ) -> Self {
         Self { names, params, optional: 0, is_variadic: false, is_strict: true, body }
     }
 
@@ -157,7 +161,8 @@ impl Function {
     }
 
     fn takes(&self, count: usize) -> bool {
-        count + self.optional >= self.params.len() && (self.is_variadic || count <= self.params.len())
+        count + self.optional >= self.params.len()
+            && (self.is_variadic || count <= self.params.len())
     }
 
     pub(super) fn param(&self, index: usize) -> Param {
@@ -231,7 +236,12 @@ impl Param {
 
     /// Checks an argument, and converts a text that stands for something else. NULL fits everywhere.
     #[inline]
-    pub(super) fn convert<'a>(self, value: Value<'a>, label: &str, arena: &'a Arena) -> Outcome<'a> {
+    pub(super) fn convert<'a>(
+        self,
+        value: Value<'a>,
+        label: &str,
+        arena: &'a Arena,
+    ) -> Outcome<'a> {
         let only_if = |fits: bool| fits.then_some(value);
         let converted = match (self, value) {
             (Self::Any | Self::Json, _)
@@ -320,7 +330,11 @@ impl<'a> Args<'_, 'a> {
     }
 
     pub(super) fn integer_at(self, index: usize) -> Option<i64> {
-        if let Some(Value::Number(number)) = self.values.get(index) { number.to_i64() } else { None }
+        if let Some(Value::Number(number)) = self.values.get(index) {
+            number.to_i64()
+        } else {
+            None
+        }
     }
 
     pub(super) fn integer(self, index: usize) -> i64 {

@@ -8,9 +8,8 @@ use crate::ast::BinaryOperator;
 use crate::value::time::{self, DAY};
 use crate::value::{Decimal, Failure, Interval, Value, Wide};
 
-pub(super) const NOT: Function = Function::new("", &[Param::Bool], |args| {
-    Ok(Value::Bool(args.values[0] == Value::Bool(false)))
-});
+pub(super) const NOT: Function =
+    Function::new("", &[Param::Bool], |args| Ok(Value::Bool(args.values[0] == Value::Bool(false))));
 
 pub(super) const NEGATE: Function = Function::new("", &[Param::Any], |args| match args.values[0] {
     Value::Number(number) => Ok(Value::Number(number.negated())),
@@ -178,7 +177,9 @@ fn multiply<'a>(left: Value<'a>, right: Value<'a>) -> Outcome<'a> {
 
 pub(super) fn divide<'a>(left: Value<'a>, right: Value<'a>) -> Outcome<'a> {
     match (left, right) {
-        (Value::Number(_) | Value::Interval(_), Value::Number(divisor)) if divisor.signum() == 0 => {
+        (Value::Number(_) | Value::Interval(_), Value::Number(divisor))
+            if divisor.signum() == 0 =>
+        {
             Err(division_by_zero())
         }
         (Value::Number(a), Value::Number(b)) => decimal(Wide::from(a).divided(b)),

@@ -112,7 +112,12 @@ fn constant<'a>(args: Constants<'_, 'a>, index: usize) -> Result<Option<&'a str>
     }
 }
 
-fn prepare(args: Constants<'_, '_>, flags_at: usize, known: &str, apply: Apply) -> Result<Run, Refusal> {
+fn prepare(
+    args: Constants<'_, '_>,
+    flags_at: usize,
+    known: &str,
+    apply: Apply,
+) -> Result<Run, Refusal> {
     let flags = constant(args, flags_at)?.unwrap_or_default();
     if let Some(flag) = flags.chars().find(|flag| !known.contains(*flag)) {
         let help = "i ignores case, and g replaces all matches";
@@ -133,7 +138,8 @@ fn build(text: &str, flags: &str, apply: Apply) -> Result<Run, Refusal> {
         return Err(invalid(&format_args!("it is longer than {PATTERN_BYTES_MAX} bytes")));
     }
     let ignores_case = flags.contains('i') || text.starts_with("(?i)");
-    let text = translate(text.trim_start_matches("(?i)"), ignores_case).map_err(|it| invalid(&it))?;
+    let text =
+        translate(text.trim_start_matches("(?i)"), ignores_case).map_err(|it| invalid(&it))?;
     let mut parser = ParserBuilder::new();
     parser.nest_limit(NESTING_MAX).case_insensitive(ignores_case).dot_matches_new_line(true);
     let hir = parser.build().parse(&text).map_err(|error| invalid(&error))?;
@@ -157,7 +163,9 @@ fn build(text: &str, flags: &str, apply: Apply) -> Result<Run, Refusal> {
 fn positions(hir: &Hir) -> usize {
     match hir.kind() {
         HirKind::Literal(literal) => literal.0.len(),
-        HirKind::Repetition(it) => positions(&it.sub).saturating_mul(it.max.unwrap_or(it.min).max(1) as usize),
+        HirKind::Repetition(it) => {
+            positions(&it.sub).saturating_mul(it.max.unwrap_or(it.min).max(1) as usize)
+        }
         kind => kind.subs().iter().map(positions).fold(1, usize::saturating_add),
     }
 }
@@ -187,8 +195,12 @@ fn translate(text: &str, ignores_case: bool) -> Result<String, String> {
                 'Z' => out.push_str(r"\z"),
                 known @ ('A' | 'f' | 'n' | 'r' | 't' | 'v') => out.extend(['\\', known]),
                 'b' => return Err(r"a word boundary is \y".into()),
-                other if other.is_alphanumeric() => return Err(format!("\\{other} is not supported")),
-                other if ignores_case && other > FOLDED_RANGE_END_MAX && out.ends_with('-') => return too_wide(),
+                other if other.is_alphanumeric() => {
+                    return Err(format!("\\{other} is not supported"));
+                }
+                other if ignores_case && other > FOLDED_RANGE_END_MAX && out.ends_with('-') => {
+                    return too_wide();
+                }
                 other => regex_syntax::escape_into(other.encode_utf8(&mut [0; 4]), &mut out),
             },
             ('(', None) if rest.as_str().starts_with('?') && !rest.as_str().starts_with("?:") => {
@@ -204,7 +216,8 @@ fn translate(text: &str, ignores_case: bool) -> Result<String, String> {
             }
             ('[', Some(_)) if rest.as_str().starts_with(':') => {
                 let class = rest.as_str()[1..].split_once(":]");
-                let class = class.filter(|(name, _)| name.bytes().all(|it| it.is_ascii_lowercase()));
+                let class =
+                    class.filter(|(name, _)| name.bytes().all(|it| it.is_ascii_lowercase()));
                 let (name, after) = class.ok_or("a class is not like [:alpha:]")?;
                 out.extend(["[:", name, ":]"]);
                 rest = after.chars();
@@ -214,7 +227,9 @@ fn translate(text: &str, ignores_case: bool) -> Result<String, String> {
                 bracket = None;
             }
             ('[' | ']' | '&' | '~', Some(_)) => out.extend(['\\', symbol]),
-            (_, Some(_)) if ignores_case && symbol > FOLDED_RANGE_END_MAX && out.ends_with('-') => return too_wide(),
+            (_, Some(_)) if ignores_case && symbol > FOLDED_RANGE_END_MAX && out.ends_with('-') => {
+                return too_wide();
+            }
             _ => out.push(symbol),
         }
     }
@@ -227,7 +242,9 @@ fn similar_to(args: Constants<'_, '_>) -> Result<Run, Refusal> {
     let (mut regex, mut is_in_bracket) = ("^(?:".to_owned(), false);
     while let Some(symbol) = symbols.next() {
         match symbol {
-            _ if Some(symbol) == escape => regex.extend(symbols.next().into_iter().flat_map(|it| ['\\', it])),
+            _ if Some(symbol) == escape => {
+                regex.extend(symbols.next().into_iter().flat_map(|it| ['\\', it]))
+            }
             '\\' => regex.push_str(r"\\"),
             _ if is_in_bracket || symbol == '[' => {
                 regex.push(symbol);
@@ -297,7 +314,8 @@ fn count<'a>(pattern: &Pattern, args: Args<'_, 'a>) -> Outcome<'a> {
 
 /// The groups of the first match, or the whole match if there are none.
 fn groups<'a>(pattern: &Pattern, args: Args<'_, 'a>) -> Outcome<'a> {
-    let (text, mut groups, count) = (args.text(0), [None; 2 * GROUPS_MAX], pattern.regex.captures_len());
+    let (text, mut groups, count) =
+        (args.text(0), [None; 2 * GROUPS_MAX], pattern.regex.captures_len());
     if pattern.find(text, 0, &mut groups).is_none() {
         return Ok(Value::Null);
     }

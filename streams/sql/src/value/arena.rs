@@ -75,7 +75,7 @@ impl Arena {
     }
 
     /// `count` NULLs.
-    pub(crate) fn slots<'a>(&'a self, count: usize) -> &'a mut [Value<'a>] {
+    pub(crate) fn slots(&self, count: usize) -> &mut [Value<'_>] {
         self.filled(count, Value::Null)
     }
 

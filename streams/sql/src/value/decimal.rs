@@ -159,7 +159,8 @@ impl Decimal {
     }
 
     pub(crate) fn plus(self, other: Self) -> Option<Self> {
-        let quick = self.aligned(other).and_then(|(a, b, scale)| Self::new(a.checked_add(b)?, scale));
+        let quick =
+            self.aligned(other).and_then(|(a, b, scale)| Self::new(a.checked_add(b)?, scale));
         quick.or_else(|| {
             let (coarse, fine) =
                 if self.scale() < other.scale() { (self, other) } else { (other, self) };
@@ -216,7 +217,8 @@ impl Decimal {
         if self.signum() <= 0 {
             return Self::new(0, scale).filter(|_| self.signum() == 0);
         }
-        let scale = scale.min((2 * DIGITS_MAX - self.digits() + self.scale()) / 2).min(SCALE_MAX);
+        let scale =
+            scale.min(DIGITS_MAX + (self.scale() - self.digits()).div_euclid(2)).min(SCALE_MAX);
         let square = Wide::from(self).rescaled(2 * scale, Rounding::TowardZero)?.coefficient;
         // Newton's method, from above.
         let mut root = I256::ONE << (256 - square.leading_zeros()).div_ceil(2);
@@ -365,7 +367,8 @@ impl Wide {
     /// The quotient, with the scale of PostgreSQL's `select_div_scale`. `None` also for a division by zero.
     pub(crate) fn divided(self, divisor: Decimal) -> Option<Decimal> {
         let divisor = Self::from(divisor);
-        let ((weight, first), (divisor_weight, divisor_first)) = (self.leading(), divisor.leading());
+        let ((weight, first), (divisor_weight, divisor_first)) =
+            (self.leading(), divisor.leading());
         let weight = weight - divisor_weight - i32::from(first <= divisor_first);
         let mut scale = (QUOTIENT_DIGITS - 4 * weight).max(self.scale).max(divisor.scale);
         if self.coefficient != 0 {

@@ -174,7 +174,9 @@ pub(crate) fn read_value<'a>(bytes: &mut &'a [u8]) -> Option<Value<'a>> {
             days: read_integer(bytes)?,
             micros: read_integer(bytes)?,
         }),
-        9 => Value::Json(text(bytes).filter(|it| it.starts_with(['[', '{']) && it.ends_with([']', '}']))?),
+        9 => Value::Json(
+            text(bytes).filter(|it| it.starts_with(['[', '{']) && it.ends_with([']', '}']))?,
+        ),
         _ => return None,
     })
 }

@@ -193,10 +193,12 @@ impl Interval {
     /// Writes `1 year 2 mons 3 days 04:05:06`.
     pub(super) fn write(self, out: &mut Writer<'_>) {
         let (mut space, mut plus) = ("", "");
-        for (count, unit) in [(self.months / 12, "year"), (self.months % 12, "mon"), (self.days, "day")]
+        for (count, unit) in
+            [(self.months / 12, "year"), (self.months % 12, "mon"), (self.days, "day")]
         {
             if count != 0 {
-                let (sign, s) = (if count > 0 { plus } else { "" }, if count == 1 { "" } else { "s" });
+                let (sign, s) =
+                    (if count > 0 { plus } else { "" }, if count == 1 { "" } else { "s" });
                 write!(out, "{space}{sign}{count} {unit}{s}");
                 (space, plus) = (" ", if count < 0 { "+" } else { "" });
             }

@@ -23,7 +23,11 @@ pub(crate) struct Member<'a> {
 impl<'a> Member<'a> {
     #[inline]
     pub(crate) fn name(self, arena: &'a Arena) -> Result<&'a str, Failure> {
-        if self.is_name_escaped { unescape(self.written_name, arena) } else { Ok(self.written_name) }
+        if self.is_name_escaped {
+            unescape(self.written_name, arena)
+        } else {
+            Ok(self.written_name)
+        }
     }
 
     #[inline]
@@ -72,7 +76,8 @@ impl<'a> Members<'a> {
         let mut member = Member::default();
         if self.is_object {
             let (end, is_escaped) = string_end(bytes, behind(bytes, at, b'"')?)?;
-            (member.written_name, member.is_name_escaped) = (&self.text[at + 1..end - 1], is_escaped);
+            (member.written_name, member.is_name_escaped) =
+                (&self.text[at + 1..end - 1], is_escaped);
             at = skip_space(bytes, behind(bytes, skip_space(bytes, end), b':')?);
         }
         self.at = match bytes.get(at)? {
@@ -101,7 +106,9 @@ impl<'a> Iterator for Members<'a> {
 
 #[cold]
 pub(super) fn malformed() -> Failure {
-    Failure::new(format_args!("the value is not JSON, or is nested more than {DEPTH_MAX} levels deep"))
+    Failure::new(format_args!(
+        "the value is not JSON, or is nested more than {DEPTH_MAX} levels deep"
+    ))
 }
 
 /// Without the white space that JSON allows around a value.
@@ -126,7 +133,11 @@ pub(crate) fn value<'a>(json: &'a str, arena: &'a Arena) -> Result<Value<'a>, Fa
     Ok(match json.as_bytes()[0] {
         b'"' => {
             let text = &json[1..json.len() - 1];
-            Value::Text(if text.as_bytes().contains(&b'\\') { unescape(text, arena)? } else { text })
+            Value::Text(if text.as_bytes().contains(&b'\\') {
+                unescape(text, arena)?
+            } else {
+                text
+            })
         }
         b'[' | b'{' => Value::Json(json),
         b't' => Value::Bool(true),
@@ -156,7 +167,8 @@ fn next_special(bytes: &[u8], mut at: usize) -> usize {
     while let Some(chunk) = bytes[at..].first_chunk() {
         let word = u64::from_le_bytes(*chunk);
         let below = |word: u64, byte: u64| word.wrapping_sub(ONES * byte) & !word;
-        let found = below(word, 0x20) | below(word ^ (ONES * 0x22), 1) | below(word ^ (ONES * 0x5c), 1);
+        let found =
+            below(word, 0x20) | below(word ^ (ONES * 0x22), 1) | below(word ^ (ONES * 0x5c), 1);
         if found & (ONES << 7) != 0 {
             return at + (found & (ONES << 7)).trailing_zeros() as usize / 8;
         }
@@ -260,7 +272,8 @@ fn unescape<'a>(mut rest: &str, arena: &'a Arena) -> Result<&'a str, Failure> {
             b't' => ('\t', 1),
             b'u' => {
                 let units = [unit(escape), escape[5..].strip_prefix('\\').and_then(unit)];
-                let Some(Ok(character)) = char::decode_utf16(units.into_iter().flatten()).next() else {
+                let Some(Ok(character)) = char::decode_utf16(units.into_iter().flatten()).next()
+                else {
                     return Err(Failure::new("a text has half of a surrogate pair"));
                 };
                 (character, character.len_utf16() * 6 - 1)

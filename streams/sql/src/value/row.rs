@@ -145,7 +145,9 @@ pub(super) fn check_case<'a>(
         }
     }
     similar.map_or(Ok(()), |other| {
-        Err(Failure::new(format_args!("there is no field {name}, but {other}: names keep their case")))
+        Err(Failure::new(format_args!(
+            "there is no field {name}, but {other}: names keep their case"
+        )))
     })
 }
 
@@ -165,7 +167,8 @@ impl RowWriter {
         let mut prefix = |name: &str| {
             named.add(name, 0);
             with_arena(|arena| {
-                let name = Value::Text(name).to_json(arena).expect("a statement is shorter than a row");
+                let name =
+                    Value::Text(name).to_json(arena).expect("a statement is shorter than a row");
                 format!("{name}:").into()
             })
         };

@@ -63,7 +63,8 @@ impl Civil {
     pub(crate) fn of(micros: i64) -> Self {
         let (days, time) = (micros.div_euclid(DAY), micros.rem_euclid(DAY));
         // Eras have 400 years, and years start in March.
-        let (era, day) = ((days + 719_468).div_euclid(146_097), (days + 719_468).rem_euclid(146_097));
+        let (era, day) =
+            ((days + 719_468).div_euclid(146_097), (days + 719_468).rem_euclid(146_097));
         let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
         let day = day - (365 * year + year / 4 - year / 100);
         let month = (5 * day + 2) / 153;
@@ -122,12 +123,12 @@ pub(crate) fn offset_at(zone: &TimeZone, instant: i64) -> i64 {
 /// The instant at which a zone's clock shows a time. As in PostgreSQL, a time that is skipped or repeated
 /// gets the later of its two readings.
 pub(crate) fn instant_of(zone: &TimeZone, local: i64) -> Result<i64, Failure> {
-    let offset = match zone.to_ambiguous_timestamp(Offset::UTC.to_datetime(timestamp(local))).offset()
-    {
-        AmbiguousOffset::Unambiguous { offset }
-        | AmbiguousOffset::Gap { before: offset, .. }
-        | AmbiguousOffset::Fold { after: offset, .. } => offset,
-    };
+    let offset =
+        match zone.to_ambiguous_timestamp(Offset::UTC.to_datetime(timestamp(local))).offset() {
+            AmbiguousOffset::Unambiguous { offset }
+            | AmbiguousOffset::Gap { before: offset, .. }
+            | AmbiguousOffset::Fold { after: offset, .. } => offset,
+        };
     checked(local - i64::from(offset.seconds()) * SECOND)
 }
 

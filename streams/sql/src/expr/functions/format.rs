@@ -19,10 +19,21 @@ pub(super) const FUNCTIONS: &[Function] = &[
 const FORMAT_WORK: usize = 16;
 
 const MONTHS: [&str; 12] = [
-    "January", "February", "March", "April", "May", "June", "July", "August", "September", "October",
-    "November", "December",
+    "January",
+    "February",
+    "March",
+    "April",
+    "May",
+    "June",
+    "July",
+    "August",
+    "September",
+    "October",
+    "November",
+    "December",
 ];
-const DAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
+const DAYS: [&str; 7] =
+    ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Field {
@@ -95,7 +106,8 @@ fn next_piece<'a>(format: &mut &'a str) -> Option<Piece<'a>> {
     let text = cursor.0;
     let mut piece = Piece::Plain(&text[..text.chars().next()?.len_utf8()]);
     if text.as_bytes()[0].is_ascii_alphabetic()
-        && let Some(&(name, field, width)) = PATTERNS.iter().find(|(name, ..)| Cursor(text).take(name))
+        && let Some(&(name, field, width)) =
+            PATTERNS.iter().find(|(name, ..)| Cursor(text).take(name))
     {
         piece = Piece::Pattern { field, width, is_padded, written: &text[..name.len()] };
     }
@@ -105,7 +117,9 @@ fn next_piece<'a>(format: &mut &'a str) -> Option<Piece<'a>> {
 }
 
 fn unsupported(pattern: &str) -> Failure {
-    Failure::new(format_args!("the pattern {pattern} is not supported here: put plain text in double quotes"))
+    Failure::new(format_args!(
+        "the pattern {pattern} is not supported here: put plain text in double quotes"
+    ))
 }
 
 fn to_char<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
@@ -124,7 +138,12 @@ fn to_char<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
                 let is_instant = matches!(time, Value::Instant(_));
                 if let Some(word) = word(field, civil, is_instant) {
                     let word = &word[..word.len().min(width.max(3))];
-                    write_word(word, written, if is_padded && width == 9 { 9 } else { 0 }, &mut out);
+                    write_word(
+                        word,
+                        written,
+                        if is_padded && width == 9 { 9 } else { 0 },
+                        &mut out,
+                    );
                 } else {
                     let number = number(field, width, civil).ok_or_else(|| unsupported(written))?;
                     let is_padded = is_padded || field == Field::Fraction;
@@ -151,7 +170,9 @@ fn word(field: Field, civil: Civil, is_instant: bool) -> Option<&'static str> {
 
 /// In the case of the pattern: `MON`, `Mon` or `mon`.
 fn write_word(word: &str, pattern: &str, width: usize, out: &mut Writer<'_>) {
-    for (index, letter) in word.chars().chain(std::iter::repeat(' ')).take(width.max(word.len())).enumerate() {
+    for (index, letter) in
+        word.chars().chain(std::iter::repeat(' ')).take(width.max(word.len())).enumerate()
+    {
         let is_upper = pattern.as_bytes()[index.min(1)].is_ascii_uppercase();
         out.push(if is_upper { letter.to_ascii_uppercase() } else { letter.to_ascii_lowercase() });
     }
@@ -197,7 +218,13 @@ fn write_number(number: Decimal, args: Args<'_, '_>, out: &mut Writer<'_>) -> Re
     let digits = if digits == "0" && !fraction.is_empty() { "" } else { digits };
     let mut places = whole.bytes().filter(u8::is_ascii_digit).count();
     let is_overflow = digits.len() > places;
-    let sign = if rounded.signum() < 0 { "-" } else if is_padded { " " } else { "" };
+    let sign = if rounded.signum() < 0 {
+        "-"
+    } else if is_padded {
+        " "
+    } else {
+        ""
+    };
     let mut has_begun = false;
     for symbol in whole.bytes() {
         let is_digit = symbol.is_ascii_digit();
@@ -249,7 +276,9 @@ impl Parsed {
             Field::DayName => drop(name(&DAYS)?),
             Field::Meridiem => self.is_afternoon = Some(name(&["AM", "PM"])? == 1),
             Field::Year if width == 4 => self.year = Some(text.digits(1, 4)?),
-            Field::Year => self.year = text.digits(1, 2).map(|it| it + if it < 70 { 2000 } else { 1900 }),
+            Field::Year => {
+                self.year = text.digits(1, 2).map(|it| it + if it < 70 { 2000 } else { 1900 })
+            }
             Field::Month => self.month = Some(text.digits(1, 2)?),
             Field::Day => self.day = Some(text.digits(1, 2)?),
             Field::Hour => self.hour = text.digits(1, 2).filter(|it| *it < 24)?,
@@ -264,7 +293,9 @@ impl Parsed {
                 let digits = text.digits(1, width)?;
                 self.micros += digits * 10_i64.pow((6 + text.0.len() - before) as u32);
             }
-            Field::OffsetMinutes => self.offset.as_mut()?.1 += text.digits(2, 2).filter(|it| *it < 60)? * MINUTE,
+            Field::OffsetMinutes => {
+                self.offset.as_mut()?.1 += text.digits(2, 2).filter(|it| *it < 60)? * MINUTE
+            }
             Field::OffsetHours => {
                 let is_negative = name(&["+", "-"])? == 1;
                 self.offset = Some((is_negative, text.digits(1, 2).filter(|it| *it < 16)? * HOUR));

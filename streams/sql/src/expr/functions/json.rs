@@ -27,13 +27,16 @@ pub(in crate::expr) const INDEX: Function = Function::new("", &[Any, Any], |args
         return value.field(name, arena);
     }
     let mut members = value.members('[', arena)?;
-    let member = usize::try_from(index(args)?.saturating_sub(1)).ok().and_then(|it| members.nth(it));
+    let member =
+        usize::try_from(index(args)?.saturating_sub(1)).ok().and_then(|it| members.nth(it));
     member.map_or(Ok(Value::Null), |member| member?.value(arena))
 });
 
 pub(super) const FUNCTIONS: &[Function] = &[
     BUILD_ARRAY,
-    Function::new("jsonb_build_object json_build_object", &[Any], build_object).variadic().taking_nulls(),
+    Function::new("jsonb_build_object json_build_object", &[Any], build_object)
+        .variadic()
+        .taking_nulls(),
     Function::new("to_jsonb to_json", &[Any], |args| Ok(args.values[0])),
     Function::new("jsonb_typeof json_typeof", &[Json], |args| {
         Ok(Value::Text(match args.values[0] {
@@ -221,7 +224,9 @@ fn follow<'a>(mut value: Value<'a>, path: Steps<'_, 'a>, arena: &'a Arena) -> Ou
 /// `{a,0}` as an array, or `None` if the text is not of that form.
 pub(super) fn parse_path<'a>(text: &str, arena: &'a Arena) -> Result<Option<Value<'a>>, Failure> {
     let names = text.strip_prefix('{').and_then(|text| text.strip_suffix('}'));
-    let Some(names) = names.filter(|it| !it.contains(['"', '\\', '{', '}'])) else { return Ok(None) };
+    let Some(names) = names.filter(|it| !it.contains(['"', '\\', '{', '}'])) else {
+        return Ok(None);
+    };
     let array = container('[', arena, &mut |out| {
         for name in names.split_terminator(',') {
             out.separate();
@@ -281,7 +286,9 @@ pub(in crate::expr) fn concat<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
     let ((left, right), arena) = (args.pair(), args.arena);
     if let (Value::Json(newer), true, true) = (right, left.is_object(), right.is_object()) {
         let newer = jsonb::sorted(newer, arena)?;
-        let is_new = |name: &str| newer.binary_search_by_key(&(name.len(), name), |it| (it.0.len(), it.0)).is_ok();
+        let is_new = |name: &str| {
+            newer.binary_search_by_key(&(name.len(), name), |it| (it.0.len(), it.0)).is_ok()
+        };
         return container('{', arena, &mut |out| {
             let mut keeps = |name| Ok(!matches!(name, Value::Text(name) if is_new(name)));
             copy_members(left, out, &mut keeps, arena)?;
@@ -307,7 +314,9 @@ pub(in crate::expr) fn without<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
     let index = match (from, removed) {
         (_, Value::Text(_)) => None,
         _ if removed.is_array() => None,
-        (Value::Json(array), Value::Number(_)) if from.is_array() => Some(position(array, index(args)?)),
+        (Value::Json(array), Value::Number(_)) if from.is_array() => {
+            Some(position(array, index(args)?))
+        }
         _ => return Err(Failure::mismatch("subtract", from, removed)),
     };
     let mut at = -1;

@@ -11,7 +11,8 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function::new("sign", &[Number], |args| Ok(Value::integer(args.number(0).signum()))),
     Function::new("round", &[Number, Integer], |args| round(args, Rounding::HalfAwayFromZero))
         .optional(1),
-    Function::new("trunc", &[Number, Integer], |args| round(args, Rounding::TowardZero)).optional(1),
+    Function::new("trunc", &[Number, Integer], |args| round(args, Rounding::TowardZero))
+        .optional(1),
     Function::new("floor", &[Number], |args| round(args, Rounding::Floor)),
     Function::new("ceil ceiling", &[Number], |args| round(args, Rounding::Ceiling)),
     Function::new("div", &[Number, Number], |args| decimal(divided_whole(args)?.0)),

@@ -71,7 +71,8 @@ pub(super) const FUNCTIONS: &[Function] = &[
         written(args.arena, &|out| out.push(character))
     }),
     Function::new("to_hex", &[Number], |args| {
-        let number = args.integer_at(0).ok_or_else(|| Failure::new("the number is not a bigint"))?;
+        let number =
+            args.integer_at(0).ok_or_else(|| Failure::new("the number is not a bigint"))?;
         written(args.arena, &|out| write!(out, "{number:x}"))
     }),
     Function::new("md5", &[Text], |args| hex(&Md5::digest(args.text(0)), args.arena)),
@@ -102,7 +103,11 @@ fn split_signed(text: &str, count: i64) -> (&str, &str) {
 /// One character for one, as in PostgreSQL: `ß` stays.
 pub(in crate::expr) fn to_case(character: char, is_upper: bool) -> char {
     if character.is_ascii() {
-        return if is_upper { character.to_ascii_uppercase() } else { character.to_ascii_lowercase() };
+        return if is_upper {
+            character.to_ascii_uppercase()
+        } else {
+            character.to_ascii_lowercase()
+        };
     }
     if is_upper {
         let mut upper = character.to_uppercase();
@@ -180,7 +185,9 @@ fn translate<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
     written(args.arena, &|out| {
         for character in args.text(0).chars() {
             let index = args.text(1).chars().position(|it| it == character);
-            if let Some(new) = index.map_or(Some(character), |index| args.text(2).chars().nth(index)) {
+            if let Some(new) =
+                index.map_or(Some(character), |index| args.text(2).chars().nth(index))
+            {
                 out.push(new);
             }
         }
@@ -256,7 +263,8 @@ fn format<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
         match after.as_bytes().first() {
             Some(b'%') => out.push('%'),
             Some(b's') => {
-                let value = values.next().ok_or_else(|| Failure::new("there are too few arguments"))?;
+                let value =
+                    values.next().ok_or_else(|| Failure::new("there are too few arguments"))?;
                 out.push_str(printed(*value, args.arena)?.unwrap_or_default());
             }
             _ => return Err(Failure::new("a format can contain only %s and %%")),

@@ -24,9 +24,11 @@ pub(super) const FUNCTIONS: &[Function] = &[
         time::checked(micros_of(args.number(0))).map(Value::Instant)
     }),
     Function::new("make_date", &[Integer; 3], |args| make(args).map(Value::date)),
-    Function::new("make_timestamp", &[Integer, Integer, Integer, Integer, Integer, Number], |args| {
-        make(args).map(Value::Local)
-    }),
+    Function::new(
+        "make_timestamp",
+        &[Integer, Integer, Integer, Integer, Integer, Number],
+        |args| make(args).map(Value::Local),
+    ),
     Function::new(
         "make_timestamptz",
         &[Integer, Integer, Integer, Integer, Integer, Number, Zone],
@@ -39,7 +41,11 @@ fn micros(args: Args<'_, '_>, index: usize) -> i64 {
 }
 
 fn instant(args: Args<'_, '_>, index: usize) -> Result<i64, Failure> {
-    if let Value::Instant(micros) = args.values[index] { Ok(micros) } else { Err(Failure::no_offset()) }
+    if let Value::Instant(micros) = args.values[index] {
+        Ok(micros)
+    } else {
+        Err(Failure::no_offset())
+    }
 }
 
 fn interval(args: Args<'_, '_>, index: usize) -> Interval {
@@ -59,7 +65,9 @@ fn micros_of(seconds: Decimal) -> Option<i64> {
 fn timezone<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
     let (zone, micros) = (args.arena.zone(args.text(0))?, micros(args, 1));
     match args.values[1] {
-        Value::Instant(_) => time::checked(micros + time::offset_at(&zone, micros)).map(Value::Local),
+        Value::Instant(_) => {
+            time::checked(micros + time::offset_at(&zone, micros)).map(Value::Local)
+        }
         _ => time::instant_of(&zone, micros).map(Value::Instant),
     }
 }
@@ -73,7 +81,11 @@ fn date_trunc<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
     let offset = time::offset_at(&zone, instant);
     let local = truncated(instant + offset, unit);
     // Within a day the offset is kept, so that an hour that is repeated stays two hours.
-    let start = if unit < Unit::Day { time::checked(local - offset) } else { time::instant_of(&zone, local) };
+    let start = if unit < Unit::Day {
+        time::checked(local - offset)
+    } else {
+        time::instant_of(&zone, local)
+    };
     start.map(Value::Instant)
 }
 
@@ -97,7 +109,8 @@ fn truncated(micros: i64, unit: Unit) -> i64 {
 fn date_bin<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
     let stride = interval(args, 0);
     let length = i64::try_from(stride.length()).ok().filter(|it| *it > 0 && stride.months == 0);
-    let length = length.ok_or_else(|| Failure::new("the stride must be positive, and without months"))?;
+    let length =
+        length.ok_or_else(|| Failure::new("the stride must be positive, and without months"))?;
     let (source, origin) = args.values[1].on_one_clock(args.values[2])?.unwrap_or_default();
     time_like(args.values[1], source.checked_sub((source - origin).rem_euclid(length)))
 }
@@ -136,9 +149,13 @@ fn age<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
 /// From year, month and day, and optionally hour, minute and second.
 fn make(args: Args<'_, '_>) -> Result<i64, Failure> {
     let made = || {
-        let (hours, minutes, seconds) = (args.integer(3), args.integer(4), micros_of(args.number(5))?);
-        let fits = (0..=24).contains(&hours) && (0..60).contains(&minutes) && (0..=MINUTE).contains(&seconds);
-        let clock = fits.then(|| hours * HOUR + minutes * MINUTE + seconds).filter(|it| *it <= DAY)?;
+        let (hours, minutes, seconds) =
+            (args.integer(3), args.integer(4), micros_of(args.number(5))?);
+        let fits = (0..=24).contains(&hours)
+            && (0..60).contains(&minutes)
+            && (0..=MINUTE).contains(&seconds);
+        let clock =
+            fits.then(|| hours * HOUR + minutes * MINUTE + seconds).filter(|it| *it <= DAY)?;
         Some(time::midnight(args.integer(0), args.integer(1), args.integer(2))? + clock)
     };
     time::checked(made().ok_or_else(|| Failure::new("there is no such date or time"))?)
@@ -170,7 +187,8 @@ impl Part {
 }
 
 fn extract(args: Args<'_, '_>) -> Result<Decimal, Failure> {
-    let (part, value) = (Part::named(args.text(0)).expect("the parameter is a part"), args.values[1]);
+    let (part, value) =
+        (Part::named(args.text(0)).expect("the parameter is a part"), args.values[1]);
     let extracted = match (value.to_time(), value) {
         (Some(time), _) => of_time(part, time),
         (None, Value::Interval(interval)) => of_interval(part, interval),
