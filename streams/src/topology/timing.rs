@@ -123,7 +123,8 @@ impl Timing {
         let is_read_as_table = |at: &usize| {
             is_table(at) && nodes[*at].input.is_some_and(|input| nodes[input.0].input.is_none())
         };
-        let tables = leading_to(&|at| is_read_as_table(at) || plan.whole.contains(&ProcessorId(*at)));
+        let tables =
+            leading_to(&|at| is_read_as_table(at) || plan.whole.contains(&ProcessorId(*at)));
         let first = leading_to(&|at| plan.read_first.contains(&ProcessorId(*at)));
         Ok(Self { inputs: all, tables, first, start: plan.start })
     }
