@@ -98,7 +98,8 @@ impl Plan {
             late: options.late.clone().filter(|late| *late != options.errors),
             others: Vec::new(),
         };
-        let columns = output.fields.iter().map(|(name, _)| name.as_deref().unwrap_or("*").to_owned());
+        let columns =
+            output.fields.iter().map(|(name, _)| name.as_deref().unwrap_or("*").to_owned());
         let mut plan = Self {
             reads,
             writes,

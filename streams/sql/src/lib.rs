@@ -19,19 +19,28 @@
 //! expr                   expressions as flat steps; functions and aggregates
 //! plan                   resolves names, and checks what a statement means
 //! lower                  turns a plan into operators
+//! compile                both together: what a statement reads, writes and keeps
 //! run                    runs a plan in memory, over records that the caller reads
 //! ```
 
 #![warn(missing_docs)]
 
+pub mod answer;
 pub mod ast;
 mod catalog;
+mod compile;
 mod error;
 mod expr;
+mod lower;
+mod plan;
+pub mod run;
 mod syntax;
 mod value;
 
 pub use catalog::{Catalog, DatabaseTable, TopicInfo};
+pub use compile::{Plan, QUERY_ERRORS, QUERY_RESULT, Writes};
 pub use error::{Span, SqlError};
 pub use expr::{Expression, FunctionInfo, functions};
+pub use lower::{SORT_HEADER, StoreShape};
+pub use plan::Input;
 pub use syntax::{KEYWORDS, TEXT_BYTES_MAX, is_complete, parse};

@@ -174,7 +174,8 @@ impl Lowering<'_> {
         for (at, input) in inputs.iter().enumerate() {
             let columns = &self.tree.columns;
             let part = |slot: &Slot| columns[*slot].parts[at];
-            let copies = needed.iter().map(|slot| (Op::Let(*slot, Program::slot(part(slot))), None));
+            let copies =
+                needed.iter().map(|slot| (Op::Let(*slot, Program::slot(part(slot))), None));
             for mut branch in self.node(input, needed.iter().map(part).collect()) {
                 branch.reader.ops.extend(copies.clone());
                 all.push(branch);
@@ -219,9 +220,8 @@ impl Lowering<'_> {
 
     fn clock(&self, records: Records, name: &str, read: ReadTime) -> Records {
         let options = &self.tree.options;
-        let time = records.timed(name, options.grace, move |record| {
-            read(&record.raw()).map_err(Reject::from)
-        });
+        let time = records
+            .timed(name, options.grace, move |record| read(&record.raw()).map_err(Reject::from));
         let mut time = time.ahead_at_most(options.ahead).late_to(self.late());
         if let Some(idle) = options.idle {
             time = time.idle_after(idle);

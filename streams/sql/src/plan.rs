@@ -249,8 +249,18 @@ impl<'a> Binder<'a> {
         self.place(rows, Key { slots, form: KeyForm::Typed }, placed, is_table)
     }
 
-    fn place(&mut self, rows: Rows, key: Key, placed: Option<Placed>, keeps_rows: bool) -> (Keyed, Placed) {
-        let by = if key.slots.is_empty() { "all".to_owned() } else { format!("by {}", self.texts(&key.slots)) };
+    fn place(
+        &mut self,
+        rows: Rows,
+        key: Key,
+        placed: Option<Placed>,
+        keeps_rows: bool,
+    ) -> (Keyed, Placed) {
+        let by = if key.slots.is_empty() {
+            "all".to_owned()
+        } else {
+            format!("by {}", self.texts(&key.slots))
+        };
         let shape = format!("{} {by}", rows.origin);
         let current = keeps_rows.then(|| self.store(&format!("rows {by}"), shape.clone(), &rows));
         let repartition = placed.is_none().then(|| self.name(&by, &shape));

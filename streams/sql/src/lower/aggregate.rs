@@ -15,9 +15,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use vltava_streams::{
-    Buffer, Event, RawRecord, TimeWindows, Timestamp, expiring, raw, sessions,
-};
+use vltava_streams::{Buffer, Event, RawRecord, TimeWindows, Timestamp, expiring, raw, sessions};
 
 use super::bytes::{
     RowFormat, STATE, damaged, length_of, read_pair, read_part, write_pair, write_part,
@@ -71,7 +69,8 @@ impl Lowering<'_> {
         let Aggregation { input, window, store, .. } = plan;
         let (tree, is_over_table) = (self.tree, input.rows.is_some());
         let keep = tree.options.keep.filter(|_| window.is_none() && !is_over_table);
-        let mut used: Vec<_> = plan.aggregates.iter().filter(|it| needed.contains(&it.result)).collect();
+        let mut used: Vec<_> =
+            plan.aggregates.iter().filter(|it| needed.contains(&it.result)).collect();
         used.sort_by_key(|call| &tree.columns[call.result].text);
         let (has_marks, windows) = match window.as_ref().map(|window| &window.kind) {
             None => (keep.is_none() && !is_over_table, None),
@@ -81,7 +80,8 @@ impl Lowering<'_> {
         let (mut calls, mut texts) = (Vec::<Call>::new(), Vec::new());
         for call in &used {
             let has_set = call.is_distinct && !has_marks;
-            let mut text = tree.columns[call.result].text.clone() + if has_set { " in a set" } else { "" };
+            let mut text =
+                tree.columns[call.result].text.clone() + if has_set { " in a set" } else { "" };
             while calls.iter().any(|other| other.id == hash(&text).to_be_bytes()) {
                 text.push('\'');
             }
@@ -121,13 +121,17 @@ impl Lowering<'_> {
             None => {
                 let store = keep.map_or_else(|| name.into(), |keep| expiring(name, keep));
                 records
-                    .aggregate(store, raw(), move |state, row, out| own.update(state.flatten(), row.value, out))
+                    .aggregate(store, raw(), move |state, row, out| {
+                        own.update(state.flatten(), row.value, out)
+                    })
                     .boxed()
             }
             Some(WindowKind::Tumble(windows) | WindowKind::Hop(windows)) => records
                 .window(windows.clone().grace(self.grace()))
                 .late_to(self.late())
-                .aggregate(name, raw(), move |state, row, out| own.update(state.flatten(), row.value, out))
+                .aggregate(name, raw(), move |state, row, out| {
+                    own.update(state.flatten(), row.value, out)
+                })
                 .boxed(),
             Some(WindowKind::Session(gap)) => {
                 let merging = aggregates.clone();
@@ -138,7 +142,9 @@ impl Lowering<'_> {
                         name,
                         raw(),
                         move |state, row, out| own.update(state.flatten(), row.value, out),
-                        move |one, other, out| checked(|arena| merging.merge(one, other, arena, out)),
+                        move |one, other, out| {
+                            checked(|arena| merging.merge(one, other, arena, out))
+                        },
                     )
                     .boxed()
             }
@@ -160,9 +166,12 @@ impl Lowering<'_> {
             checked(|arena| {
                 let inputs = arena.slots(reading.slots().len());
                 reading.read_some(record.value.unwrap_or_default(), inputs)?;
-                let window = windows.as_ref().and_then(|it| it.windows_at(record.timestamp()).next());
+                let window =
+                    windows.as_ref().and_then(|it| it.windows_at(record.timestamp()).next());
                 let mut mark = arena.buffer();
-                mark.extend(window.map_or(-1, |it| it.end.0.saturating_add(grace_ms)).to_be_bytes());
+                mark.extend(
+                    window.map_or(-1, |it| it.end.0.saturating_add(grace_ms)).to_be_bytes(),
+                );
                 mark.extend_from_slice(value::key(&inputs[at..=at], arena)?);
                 out.emit_with(|key, value| {
                     write_pair(record.key, Some(&mark[..]).filter(|_| !inputs[at].is_null()), key);
@@ -184,7 +193,9 @@ impl Lowering<'_> {
                     work.emit(group, Some(&row));
                     return Ok(());
                 }
-                if let Some(closes) = mark.and_then(<[u8]>::first_chunk).map(|it| i64::from_be_bytes(*it)) {
+                if let Some(closes) =
+                    mark.and_then(<[u8]>::first_chunk).map(|it| i64::from_be_bytes(*it))
+                {
                     work.state().bytes(&[1]);
                     if closes >= 0 {
                         work.wake_at(Timestamp(closes));
@@ -201,7 +212,8 @@ impl Lowering<'_> {
 /// Writes the inputs of the aggregates. One of the wrong type fails here, where its record is still whole.
 fn checked_inputs(format: &RowFormat, calls: &[Call]) -> Encode {
     let functions = calls.iter().map(|call| call.function).zip(format.slots().iter().copied());
-    let functions: Vec<_> = functions.filter(|(function, _)| *function != Aggregate::Count).collect();
+    let functions: Vec<_> =
+        functions.filter(|(function, _)| *function != Aggregate::Count).collect();
     let format = format.clone();
     Arc::new(move |slots, _, out| {
         for (function, slot) in &functions {
@@ -225,12 +237,15 @@ impl Aggregates {
             State::begin(rows, out);
             let mut part = arena.buffer();
             for (at, call) in self.calls.iter().enumerate() {
-                let [old, new] = [old, new].map(|inputs| inputs.get(at).copied().unwrap_or(Value::Null));
+                let [old, new] =
+                    [old, new].map(|inputs| inputs.get(at).copied().unwrap_or(Value::Null));
                 let mut before = state.part(call.id)?;
                 part.clear();
                 if call.has_set {
                     part.extend_from_slice(before);
-                    for (value, times) in [(old, -1), (new, 1)].into_iter().filter(|it| !it.0.is_null()) {
+                    for (value, times) in
+                        [(old, -1), (new, 1)].into_iter().filter(|it| !it.0.is_null())
+                    {
                         add_to_set(&mut part, value::key(&[value], arena)?, times)?;
                     }
                 } else {
@@ -249,7 +264,11 @@ impl Aggregates {
     }
 
     /// An input that a row lacks is NULL: the row is older than its aggregate.
-    fn inputs<'a>(&self, row: Option<&'a [u8]>, arena: &'a Arena) -> Result<&'a [Value<'a>], Failure> {
+    fn inputs<'a>(
+        &self,
+        row: Option<&'a [u8]>,
+        arena: &'a Arena,
+    ) -> Result<&'a [Value<'a>], Failure> {
         let Some(row) = row else { return Ok(&[]) };
         let inputs = arena.slots(self.calls.len());
         self.input.read_some(row, inputs)?;
@@ -266,7 +285,8 @@ impl Aggregates {
         let (mut one, mut other) = (State::new(one)?, State::new(other)?);
         State::begin(one.rows + other.rows, out);
         for call in &self.calls {
-            let (mut first, mut second, mut part) = (one.part(call.id)?, other.part(call.id)?, arena.buffer());
+            let (mut first, mut second, mut part) =
+                (one.part(call.id)?, other.part(call.id)?, arena.buffer());
             if call.has_set {
                 part.extend_from_slice(first);
                 while !second.is_empty() {
@@ -305,7 +325,8 @@ impl Groups {
                 // The operator ends a session right after its last record.
                 end = end.saturating_add(gap.as_millis() as i64 - 1);
             }
-            (slots[window.start], slots[window.end]) = (Value::from_millis(start), Value::from_millis(end));
+            (slots[window.start], slots[window.end]) =
+                (Value::from_millis(start), Value::from_millis(end));
         }
         let mut state = State::new(record.value)?;
         for call in &self.aggregates.calls {

@@ -38,7 +38,11 @@ pub(super) struct RowFormat {
 
 impl RowFormat {
     /// `texts` gets the text of each hash.
-    pub(super) fn new(slots: Vec<Slot>, columns: &[Column], texts: &mut BTreeMap<u32, String>) -> Self {
+    pub(super) fn new(
+        slots: Vec<Slot>,
+        columns: &[Column],
+        texts: &mut BTreeMap<u32, String>,
+    ) -> Self {
         let mut ids = Vec::new();
         for slot in &slots {
             // A topic that is joined with itself has each column twice.
@@ -76,11 +80,17 @@ impl RowFormat {
         if self.read_some(row, slots)? == self.slots.len() {
             return Ok(());
         }
-        Err(Failure::new("an earlier version of the statement has stored this row with other columns"))
+        Err(Failure::new(
+            "an earlier version of the statement has stored this row with other columns",
+        ))
     }
 
     /// Sets the slots of the columns that the row has, and returns their number.
-    pub(super) fn read_some<'a>(&self, row: &'a [u8], slots: &mut [Value<'a>]) -> Result<usize, Failure> {
+    pub(super) fn read_some<'a>(
+        &self,
+        row: &'a [u8],
+        slots: &mut [Value<'a>],
+    ) -> Result<usize, Failure> {
         if let Some(mut values) = row.strip_prefix(&self.header[..]) {
             for slot in &self.slots {
                 slots[*slot] = read_value(&mut values).ok_or_else(damaged)?;
@@ -156,7 +166,11 @@ pub(super) fn read_pair(pair: Option<&[u8]>) -> Result<[Option<&[u8]>; 2], Failu
 }
 
 /// The values in some slots.
-pub(super) fn gather<'a>(wanted: &[Slot], slots: &[Value<'a>], arena: &'a Arena) -> &'a [Value<'a>] {
+pub(super) fn gather<'a>(
+    wanted: &[Slot],
+    slots: &[Value<'a>],
+    arena: &'a Arena,
+) -> &'a [Value<'a>] {
     let values = arena.slots(wanted.len());
     for (value, slot) in values.iter_mut().zip(wanted) {
         *value = slots[*slot];
@@ -178,10 +192,14 @@ pub(super) fn key_of<'a>(
 }
 
 /// The key that values have in a user's topic.
-pub(super) fn topic_key<'a>(values: &[Value<'a>], arena: &'a Arena) -> Result<Option<&'a [u8]>, Failure> {
+pub(super) fn topic_key<'a>(
+    values: &[Value<'a>],
+    arena: &'a Arena,
+) -> Result<Option<&'a [u8]>, Failure> {
     match values {
         [] => Ok(Some(b"all")),
-        [value] => binary(*value, arena).map_or_else(|| value::record_key(values, arena), |it| Ok(Some(it))),
+        [value] => binary(*value, arena)
+            .map_or_else(|| value::record_key(values, arena), |it| Ok(Some(it))),
         _ => value::record_key(values, arena),
     }
 }
@@ -190,7 +208,14 @@ pub(super) fn topic_key<'a>(values: &[Value<'a>], arena: &'a Arena) -> Result<Op
 pub(super) fn value_of<'a>(bytes: Option<&'a [u8]>, arena: &'a Arena) -> Value<'a> {
     let Some(bytes) = bytes else { return Value::Null };
     str::from_utf8(bytes).map_or_else(
-        |_| Value::Json(arena.text(&format!("{}{}{}", BINARY.0, BASE64_STANDARD.encode(bytes), BINARY.1))),
+        |_| {
+            Value::Json(arena.text(&format!(
+                "{}{}{}",
+                BINARY.0,
+                BASE64_STANDARD.encode(bytes),
+                BINARY.1
+            )))
+        },
         Value::Text,
     )
 }

@@ -1,8 +1,6 @@
 //! Joins. Their operators only pair the rows of both sides; the next step reads them.
 
-use vltava_streams::{
-    Borrowed, Buffer, JoinWindow, Raw, Table, fail_record, json, nullable, raw,
-};
+use vltava_streams::{Borrowed, Buffer, JoinWindow, Raw, Table, fail_record, json, nullable, raw};
 
 use super::bytes::{RowFormat, read_list, read_pair, write_pair, write_part};
 use super::keyed::NullKeys;
@@ -22,7 +20,9 @@ impl Lowering<'_> {
         let right_slots = &needed & &join.right.node.slots(&self.tree.columns);
         let needed = [&needed - &right_slots, right_slots.clone()];
         let (records, left, right) = match &join.method {
-            JoinMethod::Lookup { is_read_first } => self.lookup(join, &needed, *is_read_first, span),
+            JoinMethod::Lookup { is_read_first } => {
+                self.lookup(join, &needed, *is_read_first, span)
+            }
             JoinMethod::Foreign(reference) => self.foreign(join, &needed, reference, span),
             JoinMethod::Interval(window) => self.by_key(join, &needed, Some(*window), span),
             JoinMethod::ByKey => self.by_key(join, &needed, None, span),
@@ -68,7 +68,8 @@ impl Lowering<'_> {
     /// the columns that a statement uses, and the runtime can repair it if compaction has removed a deletion.
     fn whole_table<'j>(&self, join: &'j Join, needed: &Slots) -> Option<(&'j str, Parts)> {
         let (right, mut needed) = (&join.right, needed.clone());
-        let Source::Scan { topic, reading: Reading::Table { keep: None }, record } = &*right.node.source
+        let Source::Scan { topic, reading: Reading::Table { keep: None }, record } =
+            &*right.node.source
         else {
             return None;
         };
@@ -168,13 +169,20 @@ fn look_up<T: Borrowed>(
         });
         return joined.boxed();
     }
-    records.join(&table, raw(), |record, row, out| write_pair(record.value, T::bytes(row), out)).boxed()
+    records
+        .join(&table, raw(), |record, row, out| write_pair(record.value, T::bytes(row), out))
+        .boxed()
 }
 
 /// Applies a pair of an old row and a new one to the list of the rows with one key.
-fn update_list(list: Option<&[u8]>, change: Option<&[u8]>, out: &mut Buffer) -> Result<(), Failure> {
+fn update_list(
+    list: Option<&[u8]>,
+    change: Option<&[u8]>,
+    out: &mut Buffer,
+) -> Result<(), Failure> {
     let [mut old, new] = read_pair(change)?;
-    let kept = read_list(list.unwrap_or_default()).filter(|row| old.take_if(|old| old == row).is_none());
+    let kept =
+        read_list(list.unwrap_or_default()).filter(|row| old.take_if(|old| old == row).is_none());
     for (count, row) in kept.chain(new).enumerate() {
         if count == LISTED_ROWS_MAX {
             return Err(Failure::new(format!(

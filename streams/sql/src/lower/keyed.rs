@@ -26,8 +26,7 @@ pub(super) enum NullKeys {
     Keep,
 }
 
-pub(super) const NULL_KEY: &str =
-    "its group is NULL, which cannot be the key of a table: write coalesce(…, 'unknown') in GROUP BY";
+pub(super) const NULL_KEY: &str = "its group is NULL, which cannot be the key of a table: write coalesce(…, 'unknown') in GROUP BY";
 
 /// Computes the key of a row.
 #[derive(Clone)]
@@ -55,7 +54,12 @@ impl KeyWriter {
 
 impl Lowering<'_> {
     /// The needed columns of each row.
-    pub(super) fn rows(&mut self, input: &Keyed, needed: &Slots, nulls: NullKeys) -> (Records, RowFormat) {
+    pub(super) fn rows(
+        &mut self,
+        input: &Keyed,
+        needed: &Slots,
+        nulls: NullKeys,
+    ) -> (Records, RowFormat) {
         let format = self.format(needed);
         (self.keyed(input, (&format, format.slots()), nulls, plain(format.clone())), format)
     }
@@ -94,7 +98,9 @@ impl Lowering<'_> {
                 Some(store) => {
                     let rows = self.step(branch, with_reference(key, encode));
                     let changes = rows.changes(&store.name, (raw(), raw()), |change, out| {
-                        if let Err(failure) = regroup(change.before.flatten(), change.after.flatten(), out) {
+                        if let Err(failure) =
+                            regroup(change.before.flatten(), change.after.flatten(), out)
+                        {
                             fail_record(failure);
                         }
                     });
@@ -106,13 +112,19 @@ impl Lowering<'_> {
             if let Some(name) = &input.repartition {
                 let name = if at == 0 { name.clone() } else { format!("{name}.{}", at + 1) };
                 records = records.repartition(&name);
-                let texts: Vec<_> = columns.iter().map(|it| &self.tree.columns[*it].text[..]).collect();
+                let texts: Vec<_> =
+                    columns.iter().map(|it| &self.tree.columns[*it].text[..]).collect();
                 let shape = if texts.is_empty() {
                     "repartition".to_owned()
                 } else {
                     format!("repartition with {}", texts.join(", "))
                 };
-                self.stores.push(StoreShape { name, shape, aggregates: Vec::new(), filters: Vec::new() });
+                self.stores.push(StoreShape {
+                    name,
+                    shape,
+                    aggregates: Vec::new(),
+                    filters: Vec::new(),
+                });
             }
             all = Some(match all {
                 Some(all) => all.merge(records),
@@ -123,7 +135,12 @@ impl Lowering<'_> {
     }
 
     /// The rows of a table, each as a pair of the key in `reference` and the row.
-    pub(super) fn referring(&mut self, input: &Keyed, reference: Key, format: &RowFormat) -> Records {
+    pub(super) fn referring(
+        &mut self,
+        input: &Keyed,
+        reference: Key,
+        format: &RowFormat,
+    ) -> Records {
         let needed = format.slots().iter().chain(&reference.slots).copied().collect();
         let branch = self.node(&input.node, needed).pop().expect("a table has one branch");
         let key = KeyWriter { key: reference, nulls: NullKeys::Keep, placed_by: None };

@@ -42,7 +42,8 @@ impl Lowering<'_> {
                 && groups.window.is_none()
                 && !can_drop
             {
-                if_empty = writer.without_record(&branch.reader).ok().and_then(|mut rows| rows.pop());
+                if_empty =
+                    writer.without_record(&branch.reader).ok().and_then(|mut rows| rows.pop());
             }
             let writer = writer.clone();
             let mut records = self.step(branch, Arc::new(move |row, out| writer.write(row, out)));
@@ -98,14 +99,20 @@ impl Writer {
         let mut rows = Vec::new();
         with_arena(|arena| {
             reader.rows(&record, arena, &mut |slots| {
-                rows.push(self.row.write(gather(&self.fields, slots, arena), arena)?.as_bytes().to_vec());
+                rows.push(
+                    self.row.write(gather(&self.fields, slots, arena), arena)?.as_bytes().to_vec(),
+                );
                 Ok(())
             })
         })?;
         Ok(rows)
     }
 
-    fn write(&self, Row { slots, record, arena }: Row<'_>, out: &mut Emitter) -> Result<(), Failure> {
+    fn write(
+        &self,
+        Row { slots, record, arena }: Row<'_>,
+        out: &mut Emitter,
+    ) -> Result<(), Failure> {
         let output = &self.output;
         let Some(slots) = slots else {
             // A row whose key cannot be written has never been there.
@@ -147,7 +154,11 @@ impl Writer {
     }
 
     /// The key of a table's row in its topic. A query keeps the typed one, which tells 1 from '1'.
-    fn table_key<'a>(&self, record: &RawRecord<'a>, arena: &'a Arena) -> Result<Option<&'a [u8]>, Failure> {
+    fn table_key<'a>(
+        &self,
+        record: &RawRecord<'a>,
+        arena: &'a Arena,
+    ) -> Result<Option<&'a [u8]>, Failure> {
         let key = self.output.table.as_ref().filter(|key| key.form == KeyForm::Typed);
         let Some(key) = key.filter(|_| !self.output.is_query) else { return Ok(record.key) };
         let values = arena.slots(key.slots.len());
@@ -183,7 +194,9 @@ fn headers<'a>(object: Value<'a>, arena: &'a Arena) -> Result<Vec<Header<'a>>, F
     match object {
         Value::Null => return Ok(Vec::new()),
         Value::Json(text) if text.starts_with('{') => {}
-        other => return Err(Failure::new(format!("_headers is {}, not an object", other.type_name()))),
+        other => {
+            return Err(Failure::new(format!("_headers is {}, not an object", other.type_name())));
+        }
     }
     let header = |entry: Result<(&'a str, Value<'a>), Failure>| {
         let (name, value) = entry?;

@@ -25,7 +25,10 @@ pub(super) struct Reader {
 pub(super) enum Layout {
     Nothing,
     /// A user's record. With `skips_nulls`, one without a value is no row.
-    Json { parts: Parts, skips_nulls: bool },
+    Json {
+        parts: Parts,
+        skips_nulls: bool,
+    },
     Row(RowFormat),
     Groups(Groups),
     /// A row and its place in a ranking.
@@ -147,7 +150,8 @@ impl Reader {
                 Op::Filter(_) => return Ok(()),
                 Op::Unnest { element, array, keeps_empty } => {
                     let mut elements = array.eval(slots, arena)?.elements(arena)?.peekable();
-                    let null = (*keeps_empty && elements.peek().is_none()).then_some(Ok(Value::Null));
+                    let null =
+                        (*keeps_empty && elements.peek().is_none()).then_some(Ok(Value::Null));
                     for value in elements.chain(null) {
                         arena.charge(ROW_WORK)?;
                         slots[*element] = value?;
@@ -178,10 +182,14 @@ fn read_element<'a>(
 ) -> Result<(), Failure> {
     match element {
         Value::Null => fields.iter().for_each(|(_, slot)| slots[slot] = Value::Null),
-        Value::Json(object) if object.starts_with('{') => _ = fields.read(object.as_bytes(), slots, arena)?,
+        Value::Json(object) if object.starts_with('{') => {
+            _ = fields.read(object.as_bytes(), slots, arena)?
+        }
         other => {
             let kind = other.type_name();
-            return Err(Failure::new(format!("an element of UNNEST is {kind} here, and has no fields")));
+            return Err(Failure::new(format!(
+                "an element of UNNEST is {kind} here, and has no fields"
+            )));
         }
     }
     Ok(())
@@ -241,7 +249,8 @@ impl Parts {
 /// The headers as an object. Of several with one name, it has the last.
 fn headers<'a>(record: &RawRecord<'a>, arena: &'a Arena) -> Result<Value<'a>, Failure> {
     let all = record.headers.iter();
-    let all = all.map(|header| (String::from_utf8_lossy(header.key), value_of(header.value, arena)));
+    let all =
+        all.map(|header| (String::from_utf8_lossy(header.key), value_of(header.value, arena)));
     let all: std::collections::BTreeMap<_, _> = all.collect();
     let values: Vec<_> = all.values().copied().collect();
     RowWriter::new(all.keys().map(|name| Some(&**name))).write(&values, arena).map(Value::Json)

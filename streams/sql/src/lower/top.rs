@@ -44,7 +44,8 @@ impl Lowering<'_> {
             out.extend_from_slice(pair(&columns, &rank, row.arena));
             Ok(())
         });
-        let items = self.keyed_branches(&top.input, branches, (&format, &[]), NullKeys::Group, encode);
+        let items =
+            self.keyed_branches(&top.input, branches, (&format, &[]), NullKeys::Group, encode);
         self.at(span);
         let count = self.tree.columns[top.place].places.expect("the binder has checked it");
         let places = Places { count, key_values: top.input.key.slots.len() };
@@ -57,7 +58,8 @@ impl Lowering<'_> {
             over_table(items, (&store.name, &shown.name), &version, places)
         } else {
             let keep = self.tree.options.keep;
-            let store = keep.map_or_else(|| (&store.name).into(), |keep| expiring(&store.name, keep));
+            let store =
+                keep.map_or_else(|| (&store.name).into(), |keep| expiring(&store.name, keep));
             let lists = items.aggregate(store, raw(), move |state, item, out| {
                 checked(|_| insert(state.flatten(), item.value, count, out));
             });
@@ -65,7 +67,9 @@ impl Lowering<'_> {
                 checked(|arena| {
                     let (from, list) = split_state(record.value)?;
                     let mut changed = read_list(list).enumerate().skip(from);
-                    changed.try_for_each(|(at, item)| places.emit(record.key, at, Some(item), arena, out))
+                    changed.try_for_each(|(at, item)| {
+                        places.emit(record.key, at, Some(item), arena, out)
+                    })
                 });
             });
             changed.boxed()
@@ -104,13 +108,20 @@ fn insert(
     Ok(())
 }
 
-fn over_table(changes: Records, (all, shown): (&str, &str), version: &str, places: Places) -> Records {
+fn over_table(
+    changes: Records,
+    (all, shown): (&str, &str),
+    version: &str,
+    places: Places,
+) -> Records {
     let items = changes.flat_map((raw(), raw()), |record, out| {
         checked(|_| {
             let [old, new] = read_pair(record.value)?;
-            let rank = |item: Option<_>| item.map_or(Ok(None), |_| read_pair(item).map(|[_, rank]| rank));
+            let rank =
+                |item: Option<_>| item.map_or(Ok(None), |_| read_pair(item).map(|[_, rank]| rank));
             let (old_rank, new_rank) = (rank(old)?, rank(new)?);
-            for (rank, item) in [(old_rank.filter(|_| old_rank != new_rank), None), (new_rank, new)] {
+            for (rank, item) in [(old_rank.filter(|_| old_rank != new_rank), None), (new_rank, new)]
+            {
                 if rank.is_some() {
                     out.emit(record.key, item);
                     out.clear_headers();
@@ -134,8 +145,8 @@ fn over_table(changes: Records, (all, shown): (&str, &str), version: &str, place
     );
     let changed = lists.version(version).changes(shown, (raw(), raw()), move |change, out| {
         checked(|arena| {
-            let [mut before, mut after] =
-                [change.before, change.after].map(|list| read_list(list.flatten().unwrap_or_default()));
+            let [mut before, mut after] = [change.before, change.after]
+                .map(|list| read_list(list.flatten().unwrap_or_default()));
             for at in 0..places.count {
                 match (before.next(), after.next()) {
                     (None, None) => break,

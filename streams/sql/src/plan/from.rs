@@ -4,9 +4,7 @@ use vltava_streams::{hopping, tumbling};
 
 use super::options::{boolean, dotted, length, show, text};
 use super::scope::Names;
-use super::tree::{
-    Key, KeyForm, Member, Node, Op, Reading, Source, Window, WindowKind,
-};
+use super::tree::{Key, KeyForm, Member, Node, Op, Reading, Source, Window, WindowKind};
 use super::{Binder, Input, Placed, Relation, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{self, Argument, Expr, ExprKind, Name, RelationKind};
 use crate::error::{Span, SqlError, closest};
@@ -136,7 +134,8 @@ impl<'a> Binder<'a> {
         if info.is_table && reading == Reading::Records {
             let message = format!("{topic} is a table: each record replaces an earlier one");
             let name = quoted(topic);
-            let help = format!("write TABLE({name}) for its rows, or CHANGES({name}) for each change");
+            let help =
+                format!("write TABLE({name}) for its rows, or CHANGES({name}) for each change");
             return Err(SqlError::new(span, message, help));
         }
         let is_table = matches!(reading, Reading::Table { .. });
@@ -343,7 +342,8 @@ impl<'a> Binder<'a> {
         let element = self.column(&format!("unnest({text})"));
         left.rows.node.ops.push(Op::Unnest { element, array, keeps_empty });
         let kind = if keeps_empty { " LEFT JOIN" } else { "," };
-        left.rows.origin = shorten(&format!("{}{kind} UNNEST({text})", left.rows.origin), TEXT_BYTES_MAX);
+        left.rows.origin =
+            shorten(&format!("{}{kind} UNNEST({text})", left.rows.origin), TEXT_BYTES_MAX);
         left.add(
             Relation {
                 alias: Some(alias.text.clone()),
@@ -360,7 +360,10 @@ impl<'a> Binder<'a> {
 
 impl Joined {
     pub(super) fn names<'s, 'a>(&'s self, binder: &'s mut Binder<'a>) -> Names<'s, 'a> {
-        Names { window: self.window.as_ref(), ..Names::new(binder, &self.relations, self.rows.time) }
+        Names {
+            window: self.window.as_ref(),
+            ..Names::new(binder, &self.relations, self.rows.time)
+        }
     }
 
     fn add(&mut self, relation: Relation, span: Span) -> Result<(), SqlError> {

@@ -31,7 +31,12 @@ fn aggregate_of(expr: &Expr) -> Option<(Aggregate, &Call)> {
 
 impl Names<'_, '_> {
     /// Groups by these expressions. From then on, only they and aggregates have values.
-    pub(super) fn group_by(&mut self, by: &[&Expr], rows: &Rows, span: Span) -> Result<(), SqlError> {
+    pub(super) fn group_by(
+        &mut self,
+        by: &[&Expr],
+        rows: &Rows,
+        span: Span,
+    ) -> Result<(), SqlError> {
         let (mut keys, mut before, mut has_window) = (Vec::new(), Vec::new(), false);
         for expr in by {
             if let (ExprKind::Path(path), Some(window)) = (&expr.kind, self.window)

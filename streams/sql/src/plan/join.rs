@@ -98,7 +98,8 @@ impl<'a> Binder<'a> {
 
     fn lookup(&mut self, mut joining: Joining<'_>) -> Result<Joined, SqlError> {
         if joining.keeps[1] {
-            let message = "a join with a stream cannot keep the rows of the table that have no match";
+            let message =
+                "a join with a stream cannot keep the rows of the table that have no match";
             return Err(SqlError::new(joining.span, message, "write stream LEFT JOIN TABLE(…)"));
         }
         let form = joining.use_right_key();
@@ -130,7 +131,8 @@ impl<'a> Binder<'a> {
         }
         let Some(form) = joining.use_right_key() else {
             let message = "a row could match many rows of the other table";
-            let help = "compare the key of the table that is joined: its _key, or all of its GROUP BY";
+            let help =
+                "compare the key of the table that is joined: its _key, or all of its GROUP BY";
             return Err(SqlError::new(joining.span, message, help));
         };
         let [left, right] = joining.keys(self, Some(form))?;
@@ -201,13 +203,15 @@ impl<'a> Binder<'a> {
             _ => &left_key.slots,
         };
         let (left_text, right_text) = (self.texts(left_slots), self.texts(&right_key.slots));
-        let kind = ["JOIN", "LEFT JOIN", "FULL JOIN"][usize::from(keeps[0]) + usize::from(keeps[1])];
+        let kind =
+            ["JOIN", "LEFT JOIN", "FULL JOIN"][usize::from(keeps[0]) + usize::from(keeps[1])];
         let (from, to) = (&left.rows.origin, &right.rows.origin);
         let origin = format!("{from} {kind} {to} ON {left_text} = {right_text}{interval}");
         let store = if matches!(method, JoinMethod::Lookup { .. }) {
             self.store(&format!("table {right_text}"), format!("{to} by {right_text}"), &right.rows)
         } else {
-            let mut store = self.store(&format!("join {left_text} {right_text}"), origin.clone(), &left.rows);
+            let mut store =
+                self.store(&format!("join {left_text} {right_text}"), origin.clone(), &left.rows);
             store.filters.extend(right.rows.filters.iter().cloned());
             store
         };
@@ -215,7 +219,13 @@ impl<'a> Binder<'a> {
         let filters = [left.rows.filters.clone(), right.rows.filters.clone(), texts].concat();
         let (left_input, right_input, placed) = if matches!(method, JoinMethod::Foreign(_)) {
             // The operator has its own repartition topics.
-            let input = |rows: Rows, key| Keyed { node: rows.node, key, repartition: None, placed_by: None, rows: None };
+            let input = |rows: Rows, key| Keyed {
+                node: rows.node,
+                key,
+                repartition: None,
+                placed_by: None,
+                rows: None,
+            };
             let placed = Placed { key: left_key.clone(), partitions: None };
             (input(left.rows, left_key), input(right.rows, right_key), placed)
         } else {
@@ -224,7 +234,8 @@ impl<'a> Binder<'a> {
             (left, right, Placed { partitions: placed.partitions.or(partitions), ..placed })
         };
         // A record of a stream whose key has a NULL gets no key, and can be in any partition.
-        let is_placed = !keeps[0] || !matches!(method, JoinMethod::Lookup { .. } | JoinMethod::Interval(_));
+        let is_placed =
+            !keeps[0] || !matches!(method, JoinMethod::Lookup { .. } | JoinMethod::Interval(_));
         let [keeps_left, keeps_right] = keeps;
         let (left_window, left, right) = (left.window, left_input, right_input);
         let join = Join { method, left, right, keeps_left, keeps_right, conditions, store };
@@ -310,7 +321,11 @@ impl<'e> Joining<'e> {
     }
 
     /// Computes the operands of the equalities on their sides. `form` is that of the right table's own key.
-    fn keys(&mut self, binder: &mut Binder<'_>, form: Option<KeyForm>) -> Result<[Key; 2], SqlError> {
+    fn keys(
+        &mut self,
+        binder: &mut Binder<'_>,
+        form: Option<KeyForm>,
+    ) -> Result<[Key; 2], SqlError> {
         if self.equalities.is_empty() && form.is_none() {
             let message = "a join needs a column of one side that equals one of the other";
             return Err(SqlError::new(self.span, message, "write JOIN … ON a.id = b.id"));
@@ -319,7 +334,11 @@ impl<'e> Joining<'e> {
         for equality in &self.equalities {
             for (side, operand) in equality.operands.into_iter().enumerate() {
                 let (program, text) = self.names(binder).program(operand)?;
-                slots[side].push(binder.assign(program, &text, &mut self.sides[side].rows.node.ops));
+                slots[side].push(binder.assign(
+                    program,
+                    &text,
+                    &mut self.sides[side].rows.node.ops,
+                ));
             }
         }
         let is_key = |slots: &Vec<Slot>| self.relations.iter().any(|it| *slots == [it.key]);
@@ -361,7 +380,8 @@ impl<'e> Joining<'e> {
     /// Whether both sides are results of windows, and only those with the same end match. They have the same
     /// timestamp.
     fn has_equal_windows(&self) -> bool {
-        let [Some(left), Some(right)] = self.sides.each_ref().map(|it| it.rows.window.as_ref()) else {
+        let [Some(left), Some(right)] = self.sides.each_ref().map(|it| it.rows.window.as_ref())
+        else {
             return false;
         };
         let are_alike = left.text == right.text && !matches!(left.kind, WindowKind::Session(_));
@@ -392,7 +412,8 @@ impl<'e> Joining<'e> {
         });
         let is_bounded = |it: &Distance<'_>| it.is_time && it.least.is_some() && it.most.is_some();
         let Some(distance) = { combined }.find(is_bounded) else {
-            let message = "a join of two streams needs a limit in time, or it would keep all records";
+            let message =
+                "a join of two streams needs a limit in time, or it would keep all records";
             let help = "add AND b._time BETWEEN a._time AND a._time + INTERVAL '10 minutes', or join \
                         with TABLE(…)";
             return Err(SqlError::new(self.span, message, help));
@@ -423,7 +444,9 @@ impl<'e> Joining<'e> {
         other: &'e Expr,
     ) -> Result<Option<Distance<'e>>, SqlError> {
         let ((one, one_ms), (other, other_ms)) = (without_offset(one), without_offset(other));
-        let Some((pair, is_swapped)) = self.opposite(binder, [one, other])? else { return Ok(None) };
+        let Some((pair, is_swapped)) = self.opposite(binder, [one, other])? else {
+            return Ok(None);
+        };
         let limit = one_ms.unwrap_or(0) - other_ms.unwrap_or(0);
         // The limits of `other - one`.
         let (least, most) = match operator {
@@ -458,7 +481,10 @@ fn comparisons(condition: &Expr) -> Vec<(&Expr, BinaryOperator, &Expr)> {
     match &condition.kind {
         ExprKind::Binary(one, operator, other) => vec![(one, *operator, other)],
         ExprKind::Between { value, low, high } => {
-            vec![(low, BinaryOperator::LessOrEqual, value), (value, BinaryOperator::LessOrEqual, high)]
+            vec![
+                (low, BinaryOperator::LessOrEqual, value),
+                (value, BinaryOperator::LessOrEqual, high),
+            ]
         }
         _ => Vec::new(),
     }

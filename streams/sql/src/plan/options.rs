@@ -173,10 +173,15 @@ pub(crate) fn duration(expr: &Expr) -> Result<Duration, SqlError> {
         let help = "write it as INTERVAL '1 minute'";
         return Err(SqlError::new(expr.span, "an interval is expected here", help));
     };
-    let is_valid = |it: &Duration| *it <= DURATION_MAX && it.subsec_nanos().is_multiple_of(1_000_000);
+    let is_valid =
+        |it: &Duration| *it <= DURATION_MAX && it.subsec_nanos().is_multiple_of(1_000_000);
     interval.to_duration().filter(is_valid).ok_or_else(|| {
         let message = "this interval must have a fixed length, from 0 to 100 years";
-        SqlError::new(expr.span, message, "write it in days, hours, minutes, seconds or milliseconds")
+        SqlError::new(
+            expr.span,
+            message,
+            "write it in days, hours, minutes, seconds or milliseconds",
+        )
     })
 }
 

@@ -15,7 +15,9 @@ impl Binder<'_> {
         selected: Selected,
         create: Option<&CreatePipeline>,
     ) -> Result<Bound, SqlError> {
-        if let Some((_, span)) = self.ranks.iter().find(|(it, _)| self.columns[*it].places.is_none()) {
+        if let Some((_, span)) =
+            self.ranks.iter().find(|(it, _)| self.columns[*it].places.is_none())
+        {
             let message = "row_number() needs a limit, because all rows could change their places";
             let help = "write SELECT * FROM (SELECT …, row_number() OVER (…) AS place …) WHERE place <= 10";
             return Err(SqlError::new(*span, message, help));
@@ -39,7 +41,11 @@ impl Binder<'_> {
                 Some("_topic") => self.set_topic(&mut output, slot, span)?,
                 Some(name @ ("_partition" | "_offset" | "_value")) => {
                     let message = format!("{name} cannot be written");
-                    return Err(SqlError::new(span, message, "give the column another name, with AS"));
+                    return Err(SqlError::new(
+                        span,
+                        message,
+                        "give the column another name, with AS",
+                    ));
                 }
                 _ => output.fields.push((name, slot)),
             }
@@ -68,7 +74,8 @@ impl Binder<'_> {
         }
         let prefix = &self.columns[slot].prefix;
         if prefix.is_empty() {
-            let message = "_topic must start with a fixed text, so that rights and cycles can be checked";
+            let message =
+                "_topic must start with a fixed text, so that rights and cycles can be checked";
             return Err(SqlError::new(span, message, "write 'orders.' || country AS _topic"));
         }
         // More follows the prefix, so it need not be a valid name by itself.
@@ -89,7 +96,8 @@ impl Binder<'_> {
         let others = || std::iter::once(&self.options.errors).chain(&self.options.late);
         for written in others().chain([&target.text]) {
             if let Some(read) = self.reads.iter().find(|read| read.topic == *written) {
-                let message = format!("the pipeline would read {written} and write to it, without end");
+                let message =
+                    format!("the pipeline would read {written} and write to it, without end");
                 return Err(SqlError::new(read.span, message, "write to another topic"));
             }
         }

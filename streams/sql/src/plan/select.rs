@@ -49,7 +49,11 @@ struct Ranking {
 
 impl<'a> Binder<'a> {
     /// With `is_answer`, the caller sorts and limits the rows.
-    pub(super) fn query(&mut self, query: &'a Query, is_answer: bool) -> Result<Selected, SqlError> {
+    pub(super) fn query(
+        &mut self,
+        query: &'a Query,
+        is_answer: bool,
+    ) -> Result<Selected, SqlError> {
         let depth = self.with.len();
         self.with.extend(&query.with);
         let mut selected = match &query.selects[..] {
@@ -239,14 +243,16 @@ impl<'a> Binder<'a> {
         let mut unite = |part: &dyn Fn(&Relation) -> Option<Slot>| {
             let parts: Vec<_> = all.iter().map(|it| part(&it.relation)).collect::<Option<_>>()?;
             let slot = self.column(&format!("({})", self.texts(&parts)));
-            self.columns[slot].prefix = common(parts.iter().map(|it| &self.columns[*it].prefix[..]));
+            self.columns[slot].prefix =
+                common(parts.iter().map(|it| &self.columns[*it].prefix[..]));
             self.columns[slot].parts = parts;
             slots.push(slot);
             Some(slot)
         };
         let first = &all[0].relation;
         let items = first.items.iter().enumerate();
-        let items = items.filter_map(|(at, it)| Some((it.0.clone(), unite(&|it| Some(it.items[at].1))?)));
+        let items =
+            items.filter_map(|(at, it)| Some((it.0.clone(), unite(&|it| Some(it.items[at].1))?)));
         let items: Vec<_> = items.collect();
         let (record, key) = (unite(&|it| it.record), unite(&|it| Some(it.key)));
         let origin = all.iter().map(|it| &it.rows.origin[..]).collect::<Vec<_>>().join(" UNION ");
@@ -310,7 +316,12 @@ impl Projection {
         self.push(Item { name: Some(name), slot, span, is_implicit: false })
     }
 
-    fn add_all(&mut self, names: &Names<'_, '_>, of: Option<&str>, span: Span) -> Result<(), SqlError> {
+    fn add_all(
+        &mut self,
+        names: &Names<'_, '_>,
+        of: Option<&str>,
+        span: Span,
+    ) -> Result<(), SqlError> {
         if names.group.is_some() {
             let help = "list the keys of GROUP BY, and aggregates such as count(*)";
             return Err(SqlError::new(span, "* has no single value for a group", help));
@@ -334,12 +345,17 @@ impl Projection {
     }
 
     fn push(&mut self, item: Item) -> Result<(), SqlError> {
-        let same = self.items.iter_mut().find(|other| other.name.is_some() && other.name == item.name);
+        let same =
+            self.items.iter_mut().find(|other| other.name.is_some() && other.name == item.name);
         match same {
             None => self.items.push(item),
             Some(other) if other.is_implicit == item.is_implicit => {
                 let message = format!("two columns are called {}", item.name.unwrap_or_default());
-                return Err(SqlError::new(item.span, message, "give one of them another name, with AS"));
+                return Err(SqlError::new(
+                    item.span,
+                    message,
+                    "give one of them another name, with AS",
+                ));
             }
             Some(other) if other.is_implicit => *other = item,
             Some(_) => {}
@@ -353,7 +369,8 @@ impl Projection {
         over: Option<&Over>,
         span: Span,
     ) -> Result<Slot, SqlError> {
-        let Some(over) = over.filter(|over| !over.order_by.is_empty() && self.ranking.is_none()) else {
+        let Some(over) = over.filter(|over| !over.order_by.is_empty() && self.ranking.is_none())
+        else {
             let message = "a SELECT can have one row_number(), and it needs an order";
             let help = "write row_number() OVER (PARTITION BY … ORDER BY …)";
             return Err(SqlError::new(span, message, help));
@@ -413,7 +430,11 @@ impl Projection {
 }
 
 fn check_has_from(rows: &Rows) -> Result<(), SqlError> {
-    if matches!(*rows.node.source, Source::Nothing) { Err(needs_from(rows.node.span)) } else { Ok(()) }
+    if matches!(*rows.node.source, Source::Nothing) {
+        Err(needs_from(rows.node.span))
+    } else {
+        Ok(())
+    }
 }
 
 /// The expressions of the columns, with their aliases.
@@ -427,7 +448,9 @@ fn expressions(select: &Select) -> impl Iterator<Item = (&Expr, Option<&str>)> {
 /// The column that a key of `GROUP BY` names by its number or its alias; otherwise the key itself.
 fn selected_as<'e>(select: &'e Select, key: &'e Expr) -> &'e Expr {
     let column = match &key.kind {
-        ExprKind::Number(_) => count(key).ok().and_then(|number| expressions(select).nth(number - 1)),
+        ExprKind::Number(_) => {
+            count(key).ok().and_then(|number| expressions(select).nth(number - 1))
+        }
         ExprKind::Path(path) if path.len() == 1 => expressions(select)
             .find(|(expr, alias)| *alias == Some(path[0].text.as_str()) && !has_aggregate(expr)),
         _ => None,

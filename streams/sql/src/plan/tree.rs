@@ -67,12 +67,26 @@ pub(crate) enum Source {
     /// One row without columns: a `SELECT` without `FROM`.
     Nothing,
     /// The value of each record is in the slot `record`.
-    Scan { topic: String, reading: Reading, record: Slot },
-    Union { inputs: Vec<Node>, slots: Vec<Slot> },
+    Scan {
+        topic: String,
+        reading: Reading,
+        record: Slot,
+    },
+    Union {
+        inputs: Vec<Node>,
+        slots: Vec<Slot>,
+    },
     /// Gives each record the time in a slot.
-    Timed { input: Node, time: Slot, store: Store },
+    Timed {
+        input: Node,
+        time: Slot,
+        store: Store,
+    },
     Aggregation(Aggregation),
-    Dedup { input: Keyed, store: Store },
+    Dedup {
+        input: Keyed,
+        store: Store,
+    },
     Top(Top),
     Join(Join),
 }
@@ -97,7 +111,11 @@ pub(crate) enum Op {
     Key(Slot, Vec<Slot>),
     Filter(Program),
     /// One row for each element of an array. With `keeps_empty`, one with a NULL if there is none.
-    Unnest { element: Slot, array: Program, keeps_empty: bool },
+    Unnest {
+        element: Slot,
+        array: Program,
+        keeps_empty: bool,
+    },
 }
 
 /// The values in the key of a record.
