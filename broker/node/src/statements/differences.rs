@@ -18,7 +18,6 @@ use vltava_protocol::record::batch::split_batches;
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header, Record};
 
 use crate::access::Access;
-use crate::stream_port::find_offset;
 
 /// About how much memory one part may take.
 const PART_BYTES_MAX: usize = 128 << 20;
@@ -64,7 +63,9 @@ impl TableUpdate<'_> {
 
     async fn end(&self, topic: &TopicImage, index: PartitionIndex) -> Result<Offset, String> {
         let tp = TopicPartition::new(topic.name.clone(), index);
-        let end = find_offset::find(self.access.node().clone(), tp.clone(), None).await;
+        let end =
+            async { self.access.topic(Operation::Read, topic.id)?.find_offset(index, None).await };
+        let end = end.await;
         end.map_err(|code| format!("cannot find the end of {tp}: {code}"))
     }
 
