@@ -11,7 +11,7 @@ use crate::error::{Span, SqlError};
 impl Binder<'_> {
     /// `create` is `None` for a query, whose columns are all fields of its rows.
     pub(super) fn finish(
-        mut self,
+        self,
         selected: Selected,
         create: Option<&CreatePipeline>,
     ) -> Result<Bound, SqlError> {

@@ -11,7 +11,7 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::record::Records;
 
 use super::error::RunError;
-use crate::compile::Input;
+use crate::plan::Input;
 
 /// The most records that are processed in one step.
 const STEP_RECORDS_MAX: i32 = 256;

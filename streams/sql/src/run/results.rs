@@ -9,7 +9,8 @@ use vltava_streams::{ORIGIN_HEADER, REASON_HEADER};
 
 use super::Mode;
 use super::describe::{Describer, Field};
-use crate::compile::{Plan, QUERY_RESULT, SORT_HEADER};
+use crate::compile::{Plan, QUERY_RESULT};
+use crate::lower::SORT_HEADER;
 
 /// The most rejected records that are kept until they are taken.
 const REJECTED_MAX: usize = 100;
