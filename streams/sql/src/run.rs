@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
 use vltava_streams::Program;
-use vltava_streams::testing::Stepper;
+use vltava_streams::testing::{Stepper, TestRecord};
 
 use crate::catalog::Catalog;
 use crate::compile::{Plan, QUERY_RESULT};
@@ -40,18 +40,19 @@ pub use results::{Answer, Rejected, Row};
 const END_OF_TIME: Timestamp = Timestamp(i64::MAX / 2);
 
 /// The operators whose final results do not depend on how the records of different partitions interleave.
-const UNORDERED: [&str; 10] = [
-    "aggregate",
-    "branch",
-    "changes",
-    "dead_letters",
-    "filter",
-    "flat_map",
-    "merge",
-    "repartition",
-    "stream",
-    "to",
+#[rustfmt::skip]
+const UNORDERED: [&str; 12] = [
+    "aggregate", "branch", "changes", "dead_letters", "filter", "flat_map", "merge", "rejects", "repartition",
+    "stream", "to", "try_map",
 ];
+
+/// The operators that hold results back until time has passed.
+#[rustfmt::skip]
+const WAITING: [&str; 7] =
+    ["in_order", "left_join_within", "outer_join_within", "pattern", "sessions", "silence", "window"];
+
+const EXPIRED: &str = "to close the last windows, time has advanced so far that all rows of the tables with \
+    keep have expired; leave keep out to see them in the last results";
 
 /// What a run is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,7 +137,7 @@ impl Run {
         let mut results = Results::new(plan, mode, limits.rows_max);
         let stepper = if let Some(rows) = &plan.constant {
             for row in rows {
-                results.add(QUERY_RESULT, vltava_streams::testing::TestRecord::keyless(row));
+                results.add(QUERY_RESULT, TestRecord::keyless(row));
             }
             None
         } else {
@@ -224,9 +225,19 @@ impl Run {
 
     /// Closes all windows, keeps the last row of each key of a table, sorts, and limits.
     pub fn finish(mut self) -> Result<Answer, RunError> {
+        let mut warnings = self.join_keys.warnings();
         if let Some(stepper) = &mut self.stepper {
-            stepper.finish(END_OF_TIME);
-            self.is_working = true;
+            let has = |names: &[&str]| {
+                stepper.program().nodes().iter().any(|it| names.contains(&it.operator))
+            };
+            let (waits, expires) = (has(&WAITING), has(&["expire_after"]));
+            if waits && expires {
+                warnings.push(EXPIRED.to_owned());
+            }
+            if waits || !expires {
+                stepper.finish(END_OF_TIME);
+                self.is_working = true;
+            }
         }
         while self.is_working && !self.results.is_full() {
             self.work()?;
@@ -234,7 +245,7 @@ impl Run {
         Ok(Answer {
             records_read: self.inputs.records,
             state_bytes: self.state_bytes as u64,
-            warnings: self.join_keys.warnings(),
+            warnings,
             ..self.results.finish()
         })
     }

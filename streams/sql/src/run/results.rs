@@ -106,6 +106,8 @@ pub(super) struct Results {
     table_topic: Option<String>,
     /// The topics of rejected records.
     rejects: Vec<String>,
+    /// See [`Plan::if_empty`].
+    if_empty: Option<Vec<u8>>,
     limit: u64,
     rows_max: usize,
     table: BTreeMap<Option<Vec<u8>>, Entry>,
@@ -133,6 +135,7 @@ impl Results {
             choice,
             table_topic: is_table.then(|| writes.topic.clone().unwrap_or_default()),
             rejects: writes.late.iter().chain([&writes.errors]).cloned().collect(),
+            if_empty: plan.if_empty.clone().filter(|_| mode != Mode::Changes),
             limit,
             rows_max: rows_max.min(usize::try_from(limit).unwrap_or(usize::MAX)),
             table: BTreeMap::new(),
@@ -226,6 +229,9 @@ impl Results {
     /// The answer, as far as it concerns the outputs.
     pub(super) fn finish(mut self) -> Answer {
         std::mem::take(&mut self.table).into_values().for_each(|entry| self.append(entry));
+        if let Some(row) = self.if_empty.take().filter(|_| self.count == 0) {
+            self.append(entry_of(QUERY_RESULT, TestRecord::keyless(row)));
+        }
         let mut rows_omitted = 0;
         if self.mode != Mode::Changes {
             self.choose();
