@@ -230,11 +230,10 @@ impl<'a> Accumulator<'a> {
         match self.aggregate {
             Aggregate::Count => Ok(Value::integer(self.count)),
             _ if self.count <= 0 => Ok(Value::Null),
-            Aggregate::Min | Aggregate::Max => Ok(self.value),
             Aggregate::BoolAnd => Ok(Value::Bool(self.sum.coefficient == I256::from(self.count))),
             Aggregate::BoolOr => Ok(Value::Bool(self.sum.coefficient > 0)),
             Aggregate::Sum if self.value.is_null() => operators::decimal(self.sum.narrowed()),
-            Aggregate::Sum => Ok(self.value),
+            Aggregate::Sum | Aggregate::Min | Aggregate::Max => Ok(self.value),
             Aggregate::Avg if self.value.is_null() => {
                 operators::decimal(self.sum.divided(self.count.into()))
             }

@@ -65,7 +65,7 @@ impl Type {
             (_, []) => Ok(*found),
             ("decimal", [precision]) => decimal(*precision, 0),
             ("decimal", [precision, scale]) => decimal(*precision, *scale),
-            ("text", [length @ 1..]) => Ok(Self::Text(Some(*length as usize))),
+            ("text", [length]) if *length > 0 => Ok(Self::Text(Some(*length as usize))),
             _ => {
                 let message = format!("the type {name} does not take these arguments");
                 Err(SqlError::new(span, message, format_args!("write just {name}")))

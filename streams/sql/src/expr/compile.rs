@@ -280,7 +280,7 @@ impl Code {
     }
 
     /// A list of constants of one type is sorted and searched, however long it is.
-    fn is_in(self, mut args: Vec<Self>) -> Result<Self, SqlError> {
+    fn membership(self, mut args: Vec<Self>) -> Result<Self, SqlError> {
         let list: Option<Vec<_>> = args[1..].iter().map(Self::as_constant).collect();
         let all = |list: &[Value<'_>], name| list.iter().all(|it| it.type_name() == name);
         let Some(mut list) =
@@ -385,7 +385,7 @@ fn combine(
         (ExprKind::And(_), _) => return code.logic(false, args),
         (ExprKind::Or(_), _) => return code.logic(true, args),
         (ExprKind::Case { value, .. }, _) => return code.case(value.is_some(), args),
-        (ExprKind::In { .. }, _) => return code.is_in(args),
+        (ExprKind::In { .. }, _) => return code.membership(args),
         (ExprKind::Cast { to, is_try, .. }, _) => {
             let (to, is_try) = (Type::named(to)?, *is_try);
             let run: Run = Arc::new(move |values, arena| to.cast(values[0], is_try, arena));

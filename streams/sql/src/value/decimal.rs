@@ -217,7 +217,8 @@ impl Decimal {
         if self.signum() <= 0 {
             return Self::new(0, scale).filter(|_| self.signum() == 0);
         }
-        let scale = scale.min((2 * DIGITS_MAX - self.digits() + self.scale()) / 2).min(SCALE_MAX);
+        let scale =
+            scale.min(DIGITS_MAX + (self.scale() - self.digits()).div_euclid(2)).min(SCALE_MAX);
         let square = Wide::from(self).rescaled(2 * scale, Rounding::TowardZero)?.coefficient;
         // Newton's method, from above.
         let mut root = I256::ONE << (256 - square.leading_zeros()).div_ceil(2);
