@@ -215,7 +215,10 @@ fn write_number(number: Decimal, args: Args<'_, '_>, out: &mut Writer<'_>) -> Re
     let rounded = rounded.ok_or_else(Failure::overflow)?;
     let text = Value::Number(rounded.abs()).to_json(args.arena)?;
     let (digits, decimals) = text.split_once('.').unwrap_or((text, ""));
-    let digits = if digits == "0" && !fraction.is_empty() { "" } else { digits };
+    // Without padding, zeros at the end are left out unless the format has a 0 there.
+    let needed = decimals.trim_end_matches('0').len().max(fraction.trim_end_matches('9').len());
+    let count = if is_padded { fraction.len() } else { needed };
+    let digits = if digits == "0" && count > 0 { "" } else { digits };
     let mut places = whole.bytes().filter(u8::is_ascii_digit).count();
     let is_overflow = digits.len() > places;
     let sign = if rounded.signum() < 0 {
@@ -243,9 +246,7 @@ fn write_number(number: Decimal, args: Args<'_, '_>, out: &mut Writer<'_>) -> Re
     }
     out.push_str(if has_begun { "" } else { sign });
     out.push_str(if has_point { "." } else { "" });
-    // Without padding, zeros at the end are left out unless the format has a 0 there.
-    let needed = decimals.trim_end_matches('0').len().max(fraction.trim_end_matches('9').len());
-    let count = if is_padded || is_overflow { fraction.len() } else { needed };
+    let count = if is_overflow { fraction.len() } else { count };
     for digit in decimals.chars().chain(std::iter::repeat('0')).take(count) {
         out.push(if is_overflow { '#' } else { digit });
     }

@@ -66,7 +66,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         jsonb::write(args.values[0], Style::WithoutNulls, &mut out, args.arena)?;
         out.finish().map(Value::Json)
     }),
-    Function::new("jsonb_set", &[Json, Path, Json, Bool], set).optional(1),
+    Function::new("jsonb_set", &[Json, Path, Json, Bool], set).optional(1).taking_nulls(),
     Function::new("array_append", &[Array, Any], |args| {
         container('[', args.arena, &mut |out| {
             copy_members(args.values[0], out, &mut |_| Ok(true), args.arena)?;
@@ -334,9 +334,16 @@ pub(in crate::expr) fn without<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
 /// Follows the path, and replaces the text of what it finds there.
 fn set<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
     let (root, new, arena) = (args.values[0], args.values[2], args.arena);
+    let creates = args.values.get(3).copied().unwrap_or(Value::Bool(true));
+    if root.is_null() || args.values[1].is_null() || creates.is_null() {
+        return Ok(Value::Null);
+    }
     let Value::Json(text) = root else {
         return Err(Failure::new(format_args!("cannot set a path in {}", root.described())));
     };
+    if creates == Value::Bool(false) && Members::of(text).next().is_none() {
+        return Ok(root);
+    }
     let (mut parent, mut path) = (root, args.values[1].elements(arena)?.peekable());
     while let (Some(name), Value::Json(inner)) = (path.next(), parent) {
         let name = name?.to_text(arena)?.ok_or_else(|| Failure::new("the path contains NULL"))?;
@@ -349,7 +356,7 @@ fn set<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
             parent = found(child, arena)?;
             continue;
         }
-        if child.is_none() && args.values.get(3) == Some(&Value::Bool(false)) {
+        if child.is_none() && creates == Value::Bool(false) {
             break;
         }
         let is_first = parent.is_array() && index.is_ok_and(|index| index < 0);
