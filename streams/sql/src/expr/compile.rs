@@ -15,6 +15,8 @@ use crate::value::{DIGITS_MAX, Decimal, OwnedValue, Value, with_arena};
 const STEPS_MAX: usize = 4096;
 /// A longer constant is computed for each record, so that a short statement cannot hold much memory.
 const FOLDED_BYTES_MAX: usize = 1024;
+/// So is a constant that takes more work, so that a statement compiles quickly.
+const FOLDING_WORK_MAX: usize = 128 << 10;
 const LABEL_BYTES_MAX: usize = 80;
 
 /// What the names in an expression mean.
@@ -197,8 +199,12 @@ impl Code {
         if let Some(constants) = constants {
             let limit = FOLDED_BYTES_MAX.max(constants.iter().map(|it| it.size()).sum());
             let folded = with_arena(|arena| {
-                let value = call.apply(&mut constants.clone(), arena);
-                value.map(|value| (value.size() <= limit).then(|| OwnedValue::new(value)))
+                arena.restrict(FOLDING_WORK_MAX + 4 * limit);
+ match call.apply(&mut constants.clone(), arena) {
+ Ok(value) => Ok((value.size() <= limit).then(|| OwnedValue::new(value))),
+ Err(_) if arena.charge(0).is_err() => Ok(None),
+ Err(failure) => Err(failure),
+ }
             });
             if let Some(value) = folded.map_err(|failure| always_fails(self.span, failure))? {
                 return Ok(self.with_constant(value.get()));
@@ -290,11 +296,12 @@ impl Code {
         };
         list.sort_unstable_by(|a, b| a.total_cmp(*b));
         let list: Vec<_> = list.into_iter().map(OwnedValue::new).collect();
-        let run: Run = Arc::new(move |values, arena| match (values[0], list[0].get()) {
+        let label = args[0].label.clone();
+let run: Run = Arc::new(move |values, arena| match (values[0], list[0].get()) {
             (Value::Text(_), Value::Text(_)) | (Value::Number(_), Value::Number(_)) => {
                 Ok(Value::Bool(list.binary_search_by(|it| it.get().total_cmp(values[0])).is_ok()))
             }
-            (text @ Value::Text(_), _) => Err(Param::Number.refuse(text, "the value")),
+            (text @ Value::Text(_), _) => Err(Param::Number.refuse(text, &label)),
             (value, _) => {
                 arena.charge(list.len() * 64)?;
                 let mut orders = list.iter().map(|it| value.compare(it.get()));

@@ -68,6 +68,11 @@ impl Arena {
         Ok(())
     }
 
+    /// Leaves only this much of the work.
+    pub(crate) fn restrict(&self, work: usize) {
+        self.work.set(self.work.get().max(WORK_MAX.saturating_sub(work)));
+    }
+
     /// Counts work of a bounded size. The next [`Arena::charge`] fails if it was too much.
     #[inline]
     fn count(&self, work: usize) {
@@ -113,7 +118,8 @@ impl Arena {
 
     fn writer_of(&self, limit: usize) -> Writer<'_> {
         let text = String::from_utf8(self.take_buffer()).expect("the buffer is empty");
-        Writer { arena: self, text, limit, is_full: false }
+        let limit = limit.min(WORK_MAX.saturating_sub(self.work.get()));
+ Writer { arena: self, text, limit, is_full: false }
     }
 
     fn take_buffer(&self) -> Vec<u8> {
@@ -239,7 +245,8 @@ impl<'a> Writer<'a> {
     }
 
     pub(crate) fn finish(self) -> Result<&'a str, Failure> {
-        self.arena.charge(self.text.len())?;
+        // This fails first if the limit was the rest of the work.
+ self.arena.charge(if self.is_full { self.limit + 1 } else { self.text.len() })?;
         if self.is_full {
             let limit = self.limit >> 20;
             return Err(Failure::new(format_args!("the result is longer than {limit} MiB")));

@@ -183,20 +183,35 @@ impl Decimal {
         Wide::from(self).times(other.into())?.narrowed()
     }
 
-    /// The whole quotient and the remainder. `None` also for a division by zero.
-    pub(crate) fn divided_whole(self, divisor: Self) -> Option<(Option<Self>, Self)> {
-        if let Some((a, b, scale)) = self.aligned(divisor) {
-            return Some((Self::new(a.checked_div(b)?, 0), Self::new(a % b, scale)?));
+    /// The whole quotient. `None` also for a division by zero.
+    pub(crate) fn divided_whole(self, divisor: Self) -> Option<Self> {
+        if self.abs() < divisor.abs() {
+            return Some(0.into());
         }
         let scale = self.scale().max(divisor.scale());
-        let raise = |it: Self| Wide::from(it).rescaled(scale, Rounding::TowardZero);
-        if self.abs() < divisor.abs() {
-            return Some((Some(0.into()), self.rounded(scale, Rounding::TowardZero)?));
+        let raise = |it: Self| Some(Wide::from(it).rescaled(scale, Rounding::TowardZero)?.coefficient);
+        Self::new(raise(self)?.checked_div(raise(divisor)?)?.try_into().ok()?, 0)
+    }
+
+    /// It has the sign of the dividend. `None` for a division by zero.
+    pub(crate) fn remainder(self, divisor: Self) -> Option<Self> {
+        if let Some((a, b, scale)) = self.aligned(divisor) {
+            return Self::new(a.checked_rem(b)?, scale);
         }
-        let (a, b) = (raise(self)?.coefficient, raise(divisor)?.coefficient);
-        let (quotient, rest) = a.checked_div_rem(b)?;
-        let quotient = Wide { coefficient: quotient, scale: 0 }.narrowed();
-        Some((quotient, Wide { coefficient: rest, scale }.narrowed()?))
+        let scale = self.scale().max(divisor.scale());
+        if self.abs() < divisor.abs() {
+            return self.rounded(scale, Rounding::TowardZero);
+        }
+        let divisor = Wide::from(divisor).rescaled(scale, Rounding::TowardZero)?.coefficient;
+        // In steps, because the dividend may be too long at the divisor's scale.
+        let mut rest = Wide::from(self);
+        loop {
+            rest = rest.rescaled(scale.min(rest.scale + DIGITS_MAX), Rounding::TowardZero)?;
+            rest.coefficient = rest.coefficient.checked_rem(divisor)?;
+            if rest.scale == scale {
+                return rest.narrowed();
+            }
+        }
     }
 
     /// With `scale` digits after the point, or as many as fit. A negative scale rounds to tens, hundreds, …

@@ -15,7 +15,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         .optional(1),
     Function::new("floor", &[Number], |args| round(args, Rounding::Floor)),
     Function::new("ceil ceiling", &[Number], |args| round(args, Rounding::Ceiling)),
-    Function::new("div", &[Number, Number], |args| decimal(divided_whole(args)?.0)),
+    Function::new("div", &[Number, Number], |args| divide(args, Decimal::divided_whole)),
     Function::new("mod", &[Number, Number], remainder),
     Function::new("scale", &[Number], |args| Ok(Value::integer(args.number(0).scale().into()))),
     Function::new("trim_scale", &[Number], |args| Ok(Value::Number(args.number(0).trimmed()))),
@@ -45,15 +45,15 @@ fn round<'a>(args: Args<'_, 'a>, rounding: Rounding) -> Outcome<'a> {
     decimal(args.number(0).rounded(args.integer(1) as i32, rounding))
 }
 
-fn divided_whole(args: Args<'_, '_>) -> Result<(Option<Decimal>, Decimal), Failure> {
+fn divide<'a>(args: Args<'_, 'a>, divide: fn(Decimal, Decimal) -> Option<Decimal>) -> Outcome<'a> {
     if args.number(1).signum() == 0 {
         return Err(division_by_zero());
     }
-    args.number(0).divided_whole(args.number(1)).ok_or_else(Failure::overflow)
+    decimal(divide(args.number(0), args.number(1)))
 }
 
 pub(in crate::expr) fn remainder<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
-    Ok(Value::Number(divided_whole(args)?.1))
+    divide(args, Decimal::remainder)
 }
 
 /// Exact for a whole exponent that is not negative, as far as the digits reach.
