@@ -200,11 +200,11 @@ impl Code {
             let limit = FOLDED_BYTES_MAX.max(constants.iter().map(|it| it.size()).sum());
             let folded = with_arena(|arena| {
                 arena.restrict(FOLDING_WORK_MAX + 4 * limit);
- match call.apply(&mut constants.clone(), arena) {
- Ok(value) => Ok((value.size() <= limit).then(|| OwnedValue::new(value))),
- Err(_) if arena.charge(0).is_err() => Ok(None),
- Err(failure) => Err(failure),
- }
+                match call.apply(&mut constants.clone(), arena) {
+                    Ok(value) => Ok((value.size() <= limit).then(|| OwnedValue::new(value))),
+                    Err(_) if arena.charge(0).is_err() => Ok(None),
+                    Err(failure) => Err(failure),
+                }
             });
             if let Some(value) = folded.map_err(|failure| always_fails(self.span, failure))? {
                 return Ok(self.with_constant(value.get()));
@@ -297,7 +297,7 @@ impl Code {
         list.sort_unstable_by(|a, b| a.total_cmp(*b));
         let list: Vec<_> = list.into_iter().map(OwnedValue::new).collect();
         let label = args[0].label.clone();
-let run: Run = Arc::new(move |values, arena| match (values[0], list[0].get()) {
+        let run: Run = Arc::new(move |values, arena| match (values[0], list[0].get()) {
             (Value::Text(_), Value::Text(_)) | (Value::Number(_), Value::Number(_)) => {
                 Ok(Value::Bool(list.binary_search_by(|it| it.get().total_cmp(values[0])).is_ok()))
             }

@@ -11,7 +11,8 @@ use crate::ast::{SelectItem, Statement};
 use crate::value::{Decimal, RowWriter, key};
 
 fn parse(text: &str) -> Expr {
-    let statements = crate::parse(&format!("SELECT {text}")).unwrap_or_else(|it| panic!("{text}: {it}"));
+    let statements =
+        crate::parse(&format!("SELECT {text}")).unwrap_or_else(|it| panic!("{text}: {it}"));
     let [Statement::Select { query, .. }] = &*statements else { panic!("{text}") };
     let [SelectItem::Expr { expr, .. }] = &*query.selects[0].items else { panic!("{text}") };
     expr.clone()
@@ -22,7 +23,12 @@ fn evaluate(text: &str, record: &str) -> String {
     match Expression::new(&parse(text)).map(|it| it.evaluate(record.as_bytes())) {
         Ok(Ok(value)) => value,
         Ok(Err(reject)) => reject.reason().to_owned(),
-        Err(error) => format!("{}: {}; {}", error.span.column as usize - "SELECT ".len(), error.message, error.help),
+        Err(error) => format!(
+            "{}: {}; {}",
+            error.span.column as usize - "SELECT ".len(),
+            error.message,
+            error.help
+        ),
     }
 }
 
@@ -50,8 +56,13 @@ fn failure_names_the_field_and_what_to_write() {
         assert_eq!(evaluate(text, record), expected);
     }
     assert!(evaluate("at::timestamptz", record).contains("AT TIME ZONE"));
-    assert!(evaluate("date_trunc('dya', at)", record).starts_with("12: 'dya' is text here, and not a unit"));
-    assert!(evaluate("timezone('Mars', at)", record).starts_with("10: time zone \"Mars\" is unknown"));
+    assert!(
+        evaluate("date_trunc('dya', at)", record)
+            .starts_with("12: 'dya' is text here, and not a unit")
+    );
+    assert!(
+        evaluate("timezone('Mars', at)", record).starts_with("10: time zone \"Mars\" is unknown")
+    );
 }
 
 #[test]
@@ -117,16 +128,20 @@ fn inlined_columns_cannot_grow_exponentially() {
         }
     }
     let doubled = |levels| {
-        (0..levels).try_fold(Program::slot(0), |inner, _| compile(&parse("a + a"), &mut Inner(inner)))
+        (0..levels)
+            .try_fold(Program::slot(0), |inner, _| compile(&parse("a + a"), &mut Inner(inner)))
     };
     let program = doubled(10).unwrap();
-    with_arena(|arena| assert_eq!(program.eval(&[Value::integer(1)], arena), Ok(Value::integer(1024))));
+    with_arena(|arena| {
+        assert_eq!(program.eval(&[Value::integer(1)], arena), Ok(Value::integer(1024)))
+    });
     assert!(doubled(40).unwrap_err().message.contains("steps"));
 }
 
 #[test]
 fn record_allocates_nothing_once_the_arena_has_grown() {
-    let record = br#"{"id":"a\tb","total":12.50,"at":"2026-01-31T10:00:00Z","items":[{"sku":"x"}]}"#;
+    let record =
+        br#"{"id":"a\tb","total":12.50,"at":"2026-01-31T10:00:00Z","items":[{"sku":"x"}]}"#;
     let mut fields = Fields::default();
     let programs = [
         "total * 1.21 / 3",
@@ -174,7 +189,8 @@ fn extreme_arguments_never_panic_or_make_invalid_json() {
     });
     let operators = "+ - * / % ^ || = < -> ->> #> @> ?".split(' ').map(|it| format!("a {it} b"));
     let casts = "int decimal(38,38) text bool timestamptz timestamp date interval jsonb".split(' ');
-    let mut templates: Vec<_> = operators.chain(casts.map(|it| format!("a::{it}"))).map(|it| parse(&it)).collect();
+    let mut templates: Vec<_> =
+        operators.chain(casts.map(|it| format!("a::{it}"))).map(|it| parse(&it)).collect();
     templates.extend(["-a", "a[b]", "a.b", "a BETWEEN b AND c", "a IN (b, c)"].map(parse));
     for (name, count) in calls {
         let mut call = parse(&format!("f({})", vec!["a"; count].join(",")));
@@ -257,7 +273,8 @@ fn aggregates_do_not_depend_on_order_merging_or_rows_that_are_gone() {
             (Aggregate::BoolAnd | Aggregate::BoolOr, choice) => Value::Bool(choice > 2),
             _ => Value::Number(Decimal::new(i128::from(random.random::<i64>()) << 20, 12).unwrap()),
         };
-        let (mut kept, gone): (Vec<_>, Vec<_>) = ((0..5).map(|_| value()).collect(), vec![value(), value()]);
+        let (mut kept, gone): (Vec<_>, Vec<_>) =
+            ((0..5).map(|_| value()).collect(), vec![value(), value()]);
         kept.truncate(random.random_range(0..=5));
         let expected = result(&accumulate(aggregate, &kept));
         kept.shuffle(&mut random);

@@ -119,7 +119,7 @@ impl Arena {
     fn writer_of(&self, limit: usize) -> Writer<'_> {
         let text = String::from_utf8(self.take_buffer()).expect("the buffer is empty");
         let limit = limit.min(WORK_MAX.saturating_sub(self.work.get()));
- Writer { arena: self, text, limit, is_full: false }
+        Writer { arena: self, text, limit, is_full: false }
     }
 
     fn take_buffer(&self) -> Vec<u8> {
@@ -246,7 +246,7 @@ impl<'a> Writer<'a> {
 
     pub(crate) fn finish(self) -> Result<&'a str, Failure> {
         // This fails first if the limit was the rest of the work.
- self.arena.charge(if self.is_full { self.limit + 1 } else { self.text.len() })?;
+        self.arena.charge(if self.is_full { self.limit + 1 } else { self.text.len() })?;
         if self.is_full {
             let limit = self.limit >> 20;
             return Err(Failure::new(format_args!("the result is longer than {limit} MiB")));

@@ -189,7 +189,8 @@ impl Decimal {
             return Some(0.into());
         }
         let scale = self.scale().max(divisor.scale());
-        let raise = |it: Self| Some(Wide::from(it).rescaled(scale, Rounding::TowardZero)?.coefficient);
+        let raise =
+            |it: Self| Some(Wide::from(it).rescaled(scale, Rounding::TowardZero)?.coefficient);
         Self::new(raise(self)?.checked_div(raise(divisor)?)?.try_into().ok()?, 0)
     }
 

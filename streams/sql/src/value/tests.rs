@@ -21,7 +21,9 @@ fn read(record: &str, wanted: &[&str]) -> String {
     with_arena(|arena| {
         let slots = arena.slots(wanted.len());
         match fields.read(record.as_bytes(), slots, arena) {
-            Ok(_) => slots.iter().map(|it| it.to_json(arena).unwrap()).collect::<Vec<_>>().join(" "),
+            Ok(_) => {
+                slots.iter().map(|it| it.to_json(arena).unwrap()).collect::<Vec<_>>().join(" ")
+            }
             Err(failure) => failure.to_string(),
         }
     })
@@ -47,14 +49,16 @@ fn mutated_json_is_accepted_exactly_if_serde_json_accepts_it() {
             }
         }
         let text = String::from_utf8_lossy(&bytes);
-        let is_valid = str::from_utf8(&bytes).is_ok() && serde_json::from_str::<IgnoredAny>(&text).is_ok();
+        let is_valid =
+            str::from_utf8(&bytes).is_ok() && serde_json::from_str::<IgnoredAny>(&text).is_ok();
         with_arena(|arena| {
             let value = Value::parse_json(&bytes, arena);
             assert_eq!(value.is_ok(), is_valid, "{text}");
             let Ok(value) = value else { return };
             accepted += 1;
             // Strings and structure survive; numbers may be written differently.
-            let tree = |text| serde_json::from_str::<serde_json::Value>(text).ok().map(without_numbers);
+            let tree =
+                |text| serde_json::from_str::<serde_json::Value>(text).ok().map(without_numbers);
             if let Ok(written) = jsonb::canonical(value, arena) {
                 assert_eq!(tree(written), tree(&text), "{text}");
             }
@@ -68,7 +72,9 @@ fn without_numbers(value: serde_json::Value) -> serde_json::Value {
     match value {
         Number(_) => 0.into(),
         Array(items) => items.into_iter().map(without_numbers).collect(),
-        Object(fields) => fields.into_iter().map(|(name, it)| (name, without_numbers(it))).collect(),
+        Object(fields) => {
+            fields.into_iter().map(|(name, it)| (name, without_numbers(it))).collect()
+        }
         other => other,
     }
 }
@@ -84,7 +90,10 @@ fn wanted_fields_are_read_exactly_or_the_record_is_refused() {
         (r#"{"a":1,"\u0061":900000}"#, "the field a occurs twice"),
         (r#"{"c":1,"a":1,"c":1}"#, "the field c occurs twice"),
         (r#"{"a":1e38}"#, "a: a number has more than 38 digits"),
-        (r#"{"a":1.00000000000000000000000000000000000001}"#, "a: a number has more than 38 digits"),
+        (
+            r#"{"a":1.00000000000000000000000000000000000001}"#,
+            "a: a number has more than 38 digits",
+        ),
         (r#"{"a":"\ud83d"}"#, "a: a text has half of a surrogate pair"),
         ("[1]", "the value is not a JSON object"),
         (r#"{"a":1} {"a":2}"#, "the value is not JSON, or is nested more than 128 levels deep"),
@@ -122,12 +131,17 @@ fn nesting_is_limited_to_128_levels() {
 fn named_column_replaces_a_field_of_a_star() {
     let write = |columns: &[Option<&str>], values: &[Value<'_>]| {
         let writer = RowWriter::new(columns.iter().copied());
-        with_arena(|arena| writer.write(values, arena).map_or_else(|it| it.to_string(), str::to_owned))
+        with_arena(|arena| {
+            writer.write(values, arena).map_or_else(|it| it.to_string(), str::to_owned)
+        })
     };
     let (order, other) = (Value::Json(r#"{ "id": 1e0, "total": 5 }"#), Value::Json(r#"{"id":2}"#));
     assert_eq!(write(&[None], &[order]), r#"{ "id": 1e0, "total": 5 }"#);
     assert_eq!(
-        write(&[None, Some("total"), Some("a\"b"), None], &[order, number("6.50"), Value::Null, Value::Null]),
+        write(
+            &[None, Some("total"), Some("a\"b"), None],
+            &[order, number("6.50"), Value::Null, Value::Null]
+        ),
         r#"{"id":1e0,"total":6.50,"a\"b":null}"#
     );
     assert_eq!(write(&[None, None], &[order, other]), "the field id occurs twice");
@@ -137,15 +151,24 @@ fn named_column_replaces_a_field_of_a_star() {
 /// In ascending order; those of one row are equal.
 fn ordered() -> Vec<Vec<Value<'static>>> {
     let numbers = [
-        "-99999999999999999999999999999999999999", "-10 -10.0", "-9.5", "-1e-300", "0 0.00 -0", "1e-300",
-        "0.1", "1 1.0 1.0000000000000000000000000000000000000", "1.0000000000000000000000000000000000001",
-        "2", "1e37",
+        "-99999999999999999999999999999999999999",
+        "-10 -10.0",
+        "-9.5",
+        "-1e-300",
+        "0 0.00 -0",
+        "1e-300",
+        "0.1",
+        "1 1.0 1.0000000000000000000000000000000000000",
+        "1.0000000000000000000000000000000000001",
+        "2",
+        "1e37",
     ];
     let interval = |text| Value::Interval(Interval::parse(text).unwrap());
     let mut rows = vec![vec![Value::Bool(false)], vec![Value::Bool(true)]];
     rows.extend(numbers.map(|row| row.split(' ').map(number).collect()));
     rows.extend(["", "\0", "1", "a", "a\0", "ab", "é"].map(|text| vec![Value::Text(text)]));
-    let times = [Value::Date(-1), Value::Date(0), Value::Local(0), Value::Instant(-1), Value::Instant(0)];
+    let times =
+        [Value::Date(-1), Value::Date(0), Value::Local(0), Value::Instant(-1), Value::Instant(0)];
     rows.extend(times.map(|time| vec![time]));
     rows.extend([vec![interval("-1 s")], vec![interval("1 mon"), interval("720 h")]]);
     rows.extend([Value::Json("[1]"), Value::Json(r#"{"a":1}"#), Value::Null].map(|it| vec![it]));
@@ -155,8 +178,10 @@ fn ordered() -> Vec<Vec<Value<'static>>> {
 #[test]
 fn keys_and_sort_keys_agree_with_the_order_of_values() {
     let rows = ordered();
-    let values = || rows.iter().enumerate().flat_map(|(rank, row)| row.iter().map(move |it| (rank, *it)));
-    for ((rank, value), (other_rank, other)) in values().flat_map(|a| values().map(move |b| (a, b))) {
+    let values =
+        || rows.iter().enumerate().flat_map(|(rank, row)| row.iter().map(move |it| (rank, *it)));
+    for ((rank, value), (other_rank, other)) in values().flat_map(|a| values().map(move |b| (a, b)))
+    {
         let expected = rank.cmp(&other_rank);
         assert_eq!(value.total_cmp(other), expected, "{value:?} {other:?}");
         for is_descending in [false, true] {
@@ -168,9 +193,14 @@ fn keys_and_sort_keys_agree_with_the_order_of_values() {
                 bytes
             };
             let expected = if is_descending { expected.reverse() } else { expected };
-            assert_eq!(bytes(value, true).cmp(&bytes(other, false)), expected.then(Ordering::Greater));
+            assert_eq!(
+                bytes(value, true).cmp(&bytes(other, false)),
+                expected.then(Ordering::Greater)
+            );
         }
-        with_arena(|arena| assert_eq!(key(&[value], arena) == key(&[other], arena), expected.is_eq()));
+        with_arena(|arena| {
+            assert_eq!(key(&[value], arena) == key(&[other], arena), expected.is_eq())
+        });
     }
 }
 
@@ -195,7 +225,10 @@ fn keys_have_fixed_bytes() {
     with_arena(|arena| {
         let (text, object) = (Value::Text("c-17"), Value::Json(r#"{"b": 1.0, "a": [ ]}"#));
         assert_eq!(key(&[text], arena), Ok(&b"c-17"[..]));
-        assert_eq!(key(&[number("1.50"), Value::Null, text], arena), Ok(&b"\xff\x03\x02\x1e\0\x04\x08c-17"[..]));
+        assert_eq!(
+            key(&[number("1.50"), Value::Null, text], arena),
+            Ok(&b"\xff\x03\x02\x1e\0\x04\x08c-17"[..])
+        );
         assert_eq!(key(&[object], arena), key(&[Value::Json(r#"{"a":[],"b":1}"#)], arena));
         for (values, expected) in [
             (&[text][..], "c-17"),
@@ -212,10 +245,17 @@ fn keys_have_fixed_bytes() {
 fn calendar_agrees_with_the_library() {
     for days in (time::days(1, 1, 1)..time::days(9999, 12, 29)).step_by(97) {
         let timestamp = jiff::Timestamp::from_second(days * 86_400).unwrap();
-        let (date, civil) = (jiff::tz::Offset::UTC.to_datetime(timestamp).date(), Civil::of(days * DAY));
+        let (date, civil) =
+            (jiff::tz::Offset::UTC.to_datetime(timestamp).date(), Civil::of(days * DAY));
         let week = date.iso_week_date();
-        assert_eq!(time::midnight(date.year().into(), date.month().into(), date.day().into()), Some(days * DAY));
-        assert_eq!((civil.year, civil.month, civil.day), (date.year().into(), date.month().into(), date.day().into()));
+        assert_eq!(
+            time::midnight(date.year().into(), date.month().into(), date.day().into()),
+            Some(days * DAY)
+        );
+        assert_eq!(
+            (civil.year, civil.month, civil.day),
+            (date.year().into(), date.month().into(), date.day().into())
+        );
         assert_eq!(civil.iso_week(), (week.year().into(), week.week().into()));
     }
 }

@@ -18,7 +18,8 @@ const SESSION: &str = "SET timezone = 'UTC'; SET intervalstyle = 'postgres'; SET
 /// of their rows.
 pub(super) fn compare(count: usize, seed: u64, query: &dyn Fn(&str) -> Vec<String>) {
     let (grammar, mut random) = (Grammar::load(), ChaCha8Rng::seed_from_u64(seed));
-    let records: Vec<_> = (0..RECORDS).map(|_| grammar.expand("record", 0, &mut random).0).collect();
+    let records: Vec<_> =
+        (0..RECORDS).map(|_| grammar.expand("record", 0, &mut random).0).collect();
     query(include_str!("expressions.sql"));
     query(&format!(
         "INSERT INTO records SELECT (jsonb_populate_record(NULL::records, \
@@ -38,7 +39,9 @@ pub(super) fn compare(count: usize, seed: u64, query: &dyn Fn(&str) -> Vec<Strin
             .collect();
         let rows = cases.iter().map(|(_, theirs, id)| format!("($sql${theirs}$sql$, {id})"));
         let rows = rows.collect::<Vec<_>>().join(",");
-        let answers = query(&format!("{SESSION} SELECT evaluate(column1, column2) FROM (VALUES {rows}) AS cases"));
+        let answers = query(&format!(
+            "{SESSION} SELECT evaluate(column1, column2) FROM (VALUES {rows}) AS cases"
+        ));
         assert_eq!(answers.len(), cases.len());
         for ((ours, _, id), expected) in cases.iter().zip(answers) {
             let record = &records[*id];
@@ -49,11 +52,17 @@ pub(super) fn compare(count: usize, seed: u64, query: &dyn Fn(&str) -> Vec<Strin
                 Ok(Err(_)) if expected.starts_with("error") => errors += 1,
                 Err(error) if fails_always(error) && expected.starts_with("error") => errors += 1,
                 // A constant that fails is an error in the statement, also in a branch that is not taken.
-                Err(error) if fails_always(error) && ["CASE", "AND", "OR", "coalesce"].iter().any(|it| ours.contains(it)) => {
+                Err(error)
+                    if fails_always(error)
+                        && ["CASE", "AND", "OR", "coalesce"].iter().any(|it| ours.contains(it)) =>
+                {
                     skipped += 1;
                 }
                 _ if expected == "skipped" => skipped += 1,
-                _ => differences.push((ours.len(), format!("{ours}\n  {record}\n  {actual:?}\n  PostgreSQL: {expected}"))),
+                _ => differences.push((
+                    ours.len(),
+                    format!("{ours}\n  {record}\n  {actual:?}\n  PostgreSQL: {expected}"),
+                )),
             }
         }
     }
@@ -67,7 +76,9 @@ pub(super) fn compare(count: usize, seed: u64, query: &dyn Fn(&str) -> Vec<Strin
 fn compile(text: &str) -> Result<Expression, SqlError> {
     let statements = vltava_sql::parse(&format!("SELECT {text}"))?;
     let [Statement::Select { query, .. }] = &*statements else { panic!("{text} is no query") };
-    let [SelectItem::Expr { expr, .. }] = &*query.selects[0].items else { panic!("{text} is no expression") };
+    let [SelectItem::Expr { expr, .. }] = &*query.selects[0].items else {
+        panic!("{text} is no expression")
+    };
     Expression::new(expr)
 }
 
@@ -83,7 +94,8 @@ impl Grammar {
                     name = line.trim_matches(['[', ']']);
                     continue;
                 }
-                let weighted = line.split_once("* ").and_then(|(it, rest)| Some((it.parse().ok()?, rest)));
+                let weighted =
+                    line.split_once("* ").and_then(|(it, rest)| Some((it.parse().ok()?, rest)));
                 let (weight, line) = weighted.unwrap_or((1, line));
                 sections.entry(name).or_default().extend(std::iter::repeat_n(line, weight));
             }
@@ -126,7 +138,8 @@ fn replace(template: &str, with: &mut dyn FnMut(&str) -> String) -> String {
     let mut pieces = template.split('$');
     let mut text = pieces.next().unwrap().to_owned();
     for piece in pieces {
-        let end = piece.find(|it: char| !it.is_ascii_alphanumeric() && it != '_').unwrap_or(piece.len());
+        let end =
+            piece.find(|it: char| !it.is_ascii_alphanumeric() && it != '_').unwrap_or(piece.len());
         let braced = piece.strip_prefix('{').and_then(|piece| piece.split_once('}'));
         let (name, rest) = braced.unwrap_or(piece.split_at(end));
         text += &if name.is_empty() { "$".to_owned() } else { with(name) };
