@@ -35,7 +35,7 @@ const SMALL_STACK: usize = 6;
 type Outcome<'a> = Result<Value<'a>, Failure>;
 
 /// Computes a value from the values of its arguments.
-pub(crate) type Run = Arc<dyn for<'a> Fn(&[Value<'a>], &'a Arena) -> Outcome<'a> + Send + Sync>;
+type Run = Arc<dyn for<'a> Fn(&[Value<'a>], &'a Arena) -> Outcome<'a> + Send + Sync>;
 
 /// A compiled expression.
 #[derive(Clone, Debug)]

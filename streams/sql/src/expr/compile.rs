@@ -37,11 +37,6 @@ pub(crate) enum Binding {
     Constant(OwnedValue),
     /// It is inlined, and reads the same slots.
     Program(Program),
-    /// A function of the scope's own. It also gets NULLs, and is never computed in advance.
-    Function {
-        args: Vec<Expr>,
-        run: Run,
-    },
 }
 
 pub(crate) fn compile(expr: &Expr, scope: &mut dyn Scope) -> Result<Program, SqlError> {
@@ -95,6 +90,15 @@ impl Code {
 
     fn with_constant(mut self, value: Value<'_>) -> Self {
         self.steps = vec![Step::Constant(OwnedValue::new(value).into())];
+        self
+    }
+
+    fn bound(mut self, binding: Binding) -> Self {
+        match binding {
+            Binding::Slot(slot) => self.steps.push(Step::Slot(slot)),
+            Binding::Constant(value) => self.steps.push(Step::Constant(value.into())),
+            Binding::Program(it) => (self.steps, self.depth) = (it.steps.to_vec(), it.depth),
+        }
         self
     }
 
@@ -326,7 +330,7 @@ impl Compiler<'_> {
     /// This is what recurses, so its frame is kept small.
     fn expr(&mut self, expr: &Expr) -> Result<Code, SqlError> {
         if let Some(binding) = self.scope.substitute(expr)? {
-            return self.bound(Code::empty(expr), binding);
+            return Ok(Code::empty(expr).bound(binding));
         }
         let function = match &expr.kind {
             ExprKind::Path(path) => return self.path(expr, path),
@@ -343,26 +347,10 @@ impl Compiler<'_> {
         combine(expr, function, args)
     }
 
-    fn bound(&mut self, mut code: Code, binding: Binding) -> Result<Code, SqlError> {
-        match binding {
-            Binding::Slot(slot) => code.steps.push(Step::Slot(slot)),
-            Binding::Constant(value) => code.steps.push(Step::Constant(value.into())),
-            Binding::Program(program) => {
-                (code.steps, code.depth) = (program.steps.to_vec(), program.depth)
-            }
-            Binding::Function { args, run } => {
-                let args = args.iter().map(|arg| self.expr(arg)).collect::<Result<Vec<_>, _>>()?;
-                let call = Call { label: None, ..code.call_of(run, &[], &args, false) };
-                return code.call(call, args);
-            }
-        }
-        Ok(code)
-    }
-
     fn path(&mut self, expr: &Expr, path: &[Name]) -> Result<Code, SqlError> {
         let (binding, taken) = self.scope.column(path)?;
         let whole = Code::empty(expr);
-        let mut code = self.bound(whole.fresh(), binding)?;
+        let mut code = whole.fresh().bound(binding);
         for name in path.iter().skip(taken) {
             code = whole.fresh().field(code, name)?;
         }

@@ -19,18 +19,8 @@ use super::{Failure, Value};
 /// Starts every key that is not a single text. It does not occur in UTF-8.
 const PACKED_KEY: u8 = 0xff;
 
-/// Values with their types and scales. [`unpack`] reads them.
-pub(crate) fn pack<'a>(values: &[Value<'_>], arena: &'a Arena) -> Result<&'a [u8], Failure> {
-    let mut out = arena.buffer();
-    for &value in values {
-        arena.charge(value.size())?;
-        write_value(value, &mut out);
-    }
-    Ok(out.finish())
-}
-
 /// Fills `values`, and returns the rest of the bytes.
-pub(crate) fn unpack<'a>(
+fn unpack<'a>(
     mut bytes: &'a [u8],
     values: &mut [Value<'a>],
 ) -> Result<&'a [u8], Failure> {
@@ -129,6 +119,7 @@ pub(crate) fn write_sort_key(
     }
 }
 
+/// Appends a packed value.
 pub(crate) fn write_value(value: Value<'_>, out: &mut Vec<u8>) {
     let mut write = |tag: u8, integers: &[i128]| {
         out.push(tag);
@@ -151,6 +142,7 @@ pub(crate) fn write_value(value: Value<'_>, out: &mut Vec<u8>) {
     }
 }
 
+/// Reads a packed value, and advances. `None` if the bytes are damaged.
 pub(crate) fn read_value<'a>(bytes: &mut &'a [u8]) -> Option<Value<'a>> {
     let text = |bytes: &mut &'a [u8]| {
         let length = read_integer(bytes)?;

@@ -208,12 +208,13 @@ fn keys_and_sort_keys_agree_with_the_order_of_values() {
 fn packed_values_and_keys_are_read_back() {
     let values = ordered().concat();
     with_arena(|arena| {
-        let (packed, read) = (pack(&values, arena).unwrap(), arena.slots(values.len()));
-        assert_eq!(unpack(packed, read), Ok(&[][..]));
-        assert_eq!(format!("{read:?}"), format!("{values:?}"), "with the scales");
-        assert!((0..packed.len()).all(|cut| unpack(&packed[..cut], read).is_err()));
         for &value in &values {
-            read_key(key(&[value], arena).unwrap(), &mut read[..1]).unwrap();
+            let (mut packed, mut read) = (Vec::new(), [Value::Null]);
+            write_value(value, &mut packed);
+            let unpacked = read_value(&mut &packed[..]).unwrap();
+            assert_eq!(format!("{unpacked:?}"), format!("{value:?}"), "with its scale");
+            assert!((0..packed.len()).all(|cut| read_value(&mut &packed[..cut]).is_none()));
+            read_key(key(&[value], arena).unwrap(), &mut read).unwrap();
             assert!(read[0].total_cmp(value).is_eq(), "{value:?}");
         }
     });
