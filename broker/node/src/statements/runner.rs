@@ -12,7 +12,7 @@ use std::{io, thread};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep_until};
-use vltava_metadata::statements::{Fence, Phase, Statement, Statements};
+use vltava_metadata::statements::{Fence, Phase, Statement, Statements, Uses};
 use vltava_streams::log_access::LogAccess;
 use vltava_streams::{Host, Limits, Pipeline, Runtime, raw};
 
@@ -37,6 +37,8 @@ struct Basis {
     denial: Option<String>,
     /// Whether each input is a table; `None` if it does not exist.
     inputs: Vec<Option<bool>>,
+    /// Whether an output for a stream has become a table.
+    has_foreign_table: bool,
 }
 
 enum State {
@@ -111,9 +113,16 @@ fn stop_without_right(node: &Arc<Node>) {
 fn wanted(node: &Arc<Node>, statements: &Statements) -> BTreeMap<String, Basis> {
     let (access, image) = (system(node), node.follower.image());
     let basis = |(name, statement): (&String, &Arc<Statement>)| {
-        let inputs = statement.uses.reads.keys().map(|it| image.topic(it).map(|it| is_table(it)));
-        let denial = access.authorize_statement(name, statement).err();
-        (name.clone(), Basis { statement: statement.clone(), denial, inputs: inputs.collect() })
+        let Uses { reads, writes, table, .. } = &statement.uses;
+        let is_table = |topic: &String| image.topic(topic).map(|topic| is_table(topic));
+        let mut streams = writes.iter().filter(|topic| Some(*topic) != table.as_ref());
+        let basis = Basis {
+            statement: statement.clone(),
+            denial: access.authorize_statement(name, statement).err(),
+            inputs: reads.keys().map(is_table).collect(),
+            has_foreign_table: streams.any(|topic| is_table(topic) == Some(true)),
+        };
+        (name.clone(), basis)
     };
     statements.iter().filter(|(_, it)| it.phase == Phase::Running).map(basis).collect()
 }
