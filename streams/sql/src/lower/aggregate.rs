@@ -92,7 +92,8 @@ impl Lowering<'_> {
         let inputs = used.iter().map(|call| call.input).collect();
         let format = RowFormat::new(inputs, &tree.columns, &mut self.texts);
         let nulls = if plan.needs_key { NullKeys::Fail } else { NullKeys::Group };
-        let mut records = self.keyed(input, (&format, &[]), nulls, checked_inputs(&format, &calls));
+        let mut records =
+            self.keyed(input, (&format, &[]), nulls, &checked_inputs(&format, &calls));
         self.at(span);
         let format = format.positional();
         for (at, _) in used.iter().enumerate().filter(|(_, call)| call.is_distinct && has_marks) {
@@ -122,7 +123,7 @@ impl Lowering<'_> {
                 let store = keep.map_or_else(|| name.into(), |keep| expiring(name, keep));
                 records
                     .aggregate(store, raw(), move |state, row, out| {
-                        own.update(state.flatten(), row.value, out)
+                        own.update(state.flatten(), row.value, out);
                     })
                     .boxed()
             }
@@ -130,7 +131,7 @@ impl Lowering<'_> {
                 .window(windows.clone().grace(self.grace()))
                 .late_to(self.late())
                 .aggregate(name, raw(), move |state, row, out| {
-                    own.update(state.flatten(), row.value, out)
+                    own.update(state.flatten(), row.value, out);
                 })
                 .boxed(),
             Some(WindowKind::Session(gap)) => {
@@ -143,7 +144,7 @@ impl Lowering<'_> {
                         raw(),
                         move |state, row, out| own.update(state.flatten(), row.value, out),
                         move |one, other, out| {
-                            checked(|arena| merging.merge(one, other, arena, out))
+                            checked(|arena| merging.merge(one, other, arena, out));
                         },
                     )
                     .boxed()

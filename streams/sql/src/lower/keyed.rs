@@ -61,7 +61,7 @@ impl Lowering<'_> {
         nulls: NullKeys,
     ) -> (Records, RowFormat) {
         let format = self.format(needed);
-        (self.keyed(input, (&format, format.slots()), nulls, plain(format.clone())), format)
+        (self.keyed(input, (&format, format.slots()), nulls, &plain(format.clone())), format)
     }
 
     /// Records whose values `encode` writes. The rows in them have `format`; a statement cannot continue with
@@ -74,7 +74,7 @@ impl Lowering<'_> {
         input: &Keyed,
         (format, columns): (&RowFormat, &[Slot]),
         nulls: NullKeys,
-        encode: Encode,
+        encode: &Encode,
     ) -> Records {
         let needed = format.slots().iter().chain(&input.key.slots).copied().collect();
         let branches = self.node(&input.node, needed);
@@ -88,7 +88,7 @@ impl Lowering<'_> {
         branches: Vec<Branch>,
         (format, columns): (&RowFormat, &[Slot]),
         nulls: NullKeys,
-        encode: Encode,
+        encode: &Encode,
     ) -> Records {
         let key = KeyWriter { key: input.key.clone(), nulls, placed_by: input.placed_by };
         let mut all: Option<Records> = None;

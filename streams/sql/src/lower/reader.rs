@@ -183,7 +183,7 @@ fn read_element<'a>(
     match element {
         Value::Null => fields.iter().for_each(|(_, slot)| slots[slot] = Value::Null),
         Value::Json(object) if object.starts_with('{') => {
-            _ = fields.read(object.as_bytes(), slots, arena)?
+            fields.read(object.as_bytes(), slots, arena)?;
         }
         other => {
             let kind = other.type_name();
