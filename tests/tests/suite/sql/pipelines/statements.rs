@@ -1,7 +1,8 @@
 //! Random statements, each with the same question for PostgreSQL.
 //!
 //! Every relation has the same columns, so any operator can follow any other: a unique text `id`, the texts
-//! `k` and `j`, which come from the keys of the tables, and the numbers `n` and `m`. All but `id` can be NULL.
+//! `k` and `j`, which come from the keys of the tables, and the numbers `n` and `m`. All but `id` can be
+//! NULL.
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
