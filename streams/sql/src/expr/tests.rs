@@ -318,7 +318,6 @@ fn aggregates_have_the_digits_of_postgresql() {
         ("2 4.5 -0.125", "6.375 2.1250000000000000 -0.125 4.5 3.5729166666666667 5.3593750000000000 1.8902160370356259 2.3150323971815168"),
         ("100000 99999 31", "200030 66676.666666666667 31 100000 2220822442.88888889 3331233664.33333333 47125.60283847 57716.84038765"),
     ];
-    let text = std::fs::read_to_string("/tmp/w/s5/expr-tmp/agg.txt").unwrap(); let cases = cases.into_iter().chain(text.lines().map(|it| it.split_once('|').unwrap())); // TEMP
     for (values, expected) in cases {
         let values: Vec<_> = values.split(' ').map(|it| Value::Number(Decimal::parse(it).unwrap())).collect();
         assert_eq!(results(&names, &values), expected);
