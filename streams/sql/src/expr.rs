@@ -93,9 +93,7 @@ impl Program {
         if let [Step::Slot(slot)] = *self.steps { Some(slot) } else { None }
     }
 
-    pub(crate) fn as_constant(&self) -> Option<Value<'_>> {
-        if let [Step::Constant(value)] = &*self.steps { Some(value.get()) } else { None }
-    }
+    
 
     /// The slots that it reads.
     pub(crate) fn slots(&self) -> impl Iterator<Item = usize> {

@@ -11,7 +11,7 @@ use crate::ast::{self, BinaryOperator, Expr, ExprKind, Name};
 use crate::error::{Span, SqlError};
 use crate::value::{DIGITS_MAX, Decimal, OwnedValue, Value, with_arena};
 
-/// Columns of subqueries are inlined, which can double the steps at each level.
+/// Bounds the stack, and what one expression costs for each record.
 const STEPS_MAX: usize = 4096;
 /// A longer constant is computed for each record, so that a short statement cannot hold much memory.
 const FOLDED_BYTES_MAX: usize = 1024;
@@ -35,8 +35,7 @@ pub(crate) trait Scope {
 pub(crate) enum Binding {
     Slot(usize),
     Constant(OwnedValue),
-    /// It is inlined, and reads the same slots.
-    Program(Program),
+    
 }
 
 pub(crate) fn compile(expr: &Expr, scope: &mut dyn Scope) -> Result<Program, SqlError> {
@@ -97,7 +96,7 @@ impl Code {
         match binding {
             Binding::Slot(slot) => self.steps.push(Step::Slot(slot)),
             Binding::Constant(value) => self.steps.push(Step::Constant(value.into())),
-            Binding::Program(it) => (self.steps, self.depth) = (it.steps.to_vec(), it.depth),
+            
         }
         self
     }
@@ -116,7 +115,7 @@ impl Code {
         self.steps.extend(other.steps);
         if self.steps.len() > STEPS_MAX {
             let message = format!("the expression has more than {STEPS_MAX} steps");
-            return Err(SqlError::new(self.span, message, "split it over two pipelines"));
+            return Err(SqlError::new(self.span, message, "compute a part of it in a subquery"));
         }
         Ok(())
     }

@@ -92,6 +92,7 @@ fn size_and_work_are_bounded() {
         ("translate(s, s, s)", "too much work"),
         ("s ~ '(a{40}){40}b'", "too much work"),
         (&many, "too much work"),
+(&many.replace("s,", "s,s,s,s,s,"), "more than 4096 steps"),
         ("s ~ '(a{1000}){1000}'", "it is too large"),
         ("s ~* '[a-😀]'", "too wide"),
         ("s ~ s", "must be constant"),
@@ -102,7 +103,7 @@ fn size_and_work_are_bounded() {
         assert!(result.contains(expected), "{text}: {result}");
     }
     let large = Expression::new(&parse("repeat('a', 2000)")).unwrap();
-    assert_eq!(large.program.as_constant(), None, "a short statement holds little memory");
+    assert!(large.program.steps.len() > 1, "a short statement holds little memory");
 }
 
 #[test]
@@ -117,25 +118,6 @@ fn quadratic_searches_are_charged() {
             assert!(program.eval(slots, arena).unwrap_err().to_string().contains("too much work"));
         });
     }
-}
-
-#[test]
-fn inlined_columns_cannot_grow_exponentially() {
-    struct Inner(Program);
-    impl Scope for Inner {
-        fn column(&mut self, _: &[Name]) -> Result<(Binding, usize), SqlError> {
-            Ok((Binding::Program(self.0.clone()), 1))
-        }
-    }
-    let doubled = |levels| {
-        (0..levels)
-            .try_fold(Program::slot(0), |inner, _| compile(&parse("a + a"), &mut Inner(inner)))
-    };
-    let program = doubled(10).unwrap();
-    with_arena(|arena| {
-        assert_eq!(program.eval(&[Value::integer(1)], arena), Ok(Value::integer(1024)))
-    });
-    assert!(doubled(40).unwrap_err().message.contains("steps"));
 }
 
 #[test]
