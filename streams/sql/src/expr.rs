@@ -93,8 +93,6 @@ impl Program {
         if let [Step::Slot(slot)] = *self.steps { Some(slot) } else { None }
     }
 
-    
-
     /// The slots that it reads.
     pub(crate) fn slots(&self) -> impl Iterator<Item = usize> {
         self.steps

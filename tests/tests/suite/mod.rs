@@ -14,6 +14,7 @@ mod orders;
 mod pipelines;
 mod security;
 mod share_groups;
+mod sql;
 mod statements;
 mod tools;
 mod torment;
@@ -60,6 +61,7 @@ pub(crate) fn main(tier: Tier) -> ExitCode {
     suite.add_area("pipelines", pipelines::add);
     suite.add_area("security", security::add);
     suite.add_area("share_groups", share_groups::add);
+    suite.add_area("sql", sql::add);
     suite.add_area("statements", statements::add);
     suite.add_area("tools", tools::add);
     suite.add_area("torment", torment::add);

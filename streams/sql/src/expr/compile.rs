@@ -35,7 +35,6 @@ pub(crate) trait Scope {
 pub(crate) enum Binding {
     Slot(usize),
     Constant(OwnedValue),
-    
 }
 
 pub(crate) fn compile(expr: &Expr, scope: &mut dyn Scope) -> Result<Program, SqlError> {
@@ -96,7 +95,6 @@ impl Code {
         match binding {
             Binding::Slot(slot) => self.steps.push(Step::Slot(slot)),
             Binding::Constant(value) => self.steps.push(Step::Constant(value.into())),
-            
         }
         self
     }

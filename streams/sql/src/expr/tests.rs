@@ -92,7 +92,7 @@ fn size_and_work_are_bounded() {
         ("translate(s, s, s)", "too much work"),
         ("s ~ '(a{40}){40}b'", "too much work"),
         (&many, "too much work"),
-(&many.replace("s,", "s,s,s,s,s,"), "more than 4096 steps"),
+        (&many.replace("s,", "s,s,s,s,s,"), "more than 4096 steps"),
         ("s ~ '(a{1000}){1000}'", "it is too large"),
         ("s ~* '[a-😀]'", "too wide"),
         ("s ~ s", "must be constant"),
@@ -301,9 +301,14 @@ fn aggregates_have_the_digits_of_postgresql() {
         ("100000 99999 31", "200030 66676.666666666667 31 100000 2220822442.88888889 3331233664.33333333 47125.60283847 57716.84038765"),
     ];
     for (values, expected) in cases {
-        let values: Vec<_> = values.split(' ').map(|it| Value::Number(Decimal::parse(it).unwrap())).collect();
+        let values: Vec<_> =
+            values.split(' ').map(|it| Value::Number(Decimal::parse(it).unwrap())).collect();
         assert_eq!(results(&names, &values), expected);
     }
-    let intervals = ["1 mon", "2 days", "01:00:01"].map(|it| Value::Interval(Value::Text(it).to_interval().unwrap()));
-    assert_eq!(results(&names[..2], &intervals), r#""1 mon 2 days 01:00:01" "10 days 16:20:00.333333""#);
+    let intervals = ["1 mon", "2 days", "01:00:01"]
+        .map(|it| Value::Interval(Value::Text(it).to_interval().unwrap()));
+    assert_eq!(
+        results(&names[..2], &intervals),
+        r#""1 mon 2 days 01:00:01" "10 days 16:20:00.333333""#
+    );
 }

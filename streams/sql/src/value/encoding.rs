@@ -20,10 +20,7 @@ use super::{Failure, Value};
 const PACKED_KEY: u8 = 0xff;
 
 /// Fills `values`, and returns the rest of the bytes.
-fn unpack<'a>(
-    mut bytes: &'a [u8],
-    values: &mut [Value<'a>],
-) -> Result<&'a [u8], Failure> {
+fn unpack<'a>(mut bytes: &'a [u8], values: &mut [Value<'a>]) -> Result<&'a [u8], Failure> {
     for value in values {
         *value = read_value(&mut bytes).ok_or_else(Failure::damaged)?;
     }

@@ -1,0 +1,29 @@
+//! SQL against a real PostgreSQL. `VLTAVA_SQL_CASES` sets the number of cases, for long runs.
+
+#![allow(clippy::unwrap_used)]
+
+mod expressions;
+mod pipelines;
+
+use vltava_tests::harness::{Suite, Tested};
+
+use super::databases::server::{Kind, Server};
+
+pub(super) fn add(suite: &mut Suite) {
+    let needs = [Kind::Postgres.need()];
+    suite
+        .add("expressions_equal_postgresql", expressions_equal_postgresql)
+        .needs(&needs)
+        .takes(6, 100);
+    suite
+        .add("pipelines_equal_postgresql", pipelines::equal_postgresql)
+        .needs(&needs)
+        .takes(10, 100);
+}
+
+fn expressions_equal_postgresql() -> Tested {
+    let cases = std::env::var("VLTAVA_SQL_CASES").map_or(10_000, |cases| cases.parse().unwrap());
+    let server = Server::start(Kind::Postgres)?;
+    expressions::compare(cases, 1, &|sql| server.try_run("", sql).unwrap());
+    Ok(())
+}
