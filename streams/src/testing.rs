@@ -455,17 +455,19 @@ impl TestDriver {
                 task.state().take_changed();
             }
             unknown.extend(task.unknown_topics().cloned());
-            let earlier = outputs.len();
-            task.take_outputs(&mut outputs);
-            for batch in &mut outputs[earlier..] {
-                self.producers.number((topic.clone(), *partition), batch);
-            }
         }
         for topic in &unknown {
             self.create(topic, self.program.partitions_of(topic).unwrap_or(1));
             let count = self.topics[topic].partitions.len() as i32;
             for task in self.tasks.values_mut() {
                 task.set_topic(topic, count, usize::MAX);
+            }
+        }
+        for (key, task) in &mut self.tasks {
+            let earlier = outputs.len();
+            task.take_outputs(&mut outputs);
+            for batch in &mut outputs[earlier..] {
+                self.producers.number(key.clone(), batch);
             }
         }
         if outputs.is_empty() && unknown.is_empty() && !is_any_full && !self.follow_writers() {
