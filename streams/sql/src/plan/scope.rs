@@ -1,5 +1,7 @@
 //! Resolves the names in an expression.
 
+use std::collections::BTreeMap;
+
 use super::group::Group;
 use super::options::dotted;
 use super::tree::{Member, Op, Slot, Window};
@@ -21,11 +23,13 @@ pub(super) struct Names<'s, 'a> {
     pub(super) window: Option<&'s Window>,
     /// After `GROUP BY`, only keys and aggregates have values.
     pub(super) group: Option<Group>,
+    /// The slots of the expressions that are computed already, by their [identity](Self::identify).
+    pub(super) computed: BTreeMap<String, Slot>,
 }
 
 impl<'s, 'a> Names<'s, 'a> {
     pub(super) fn new(binder: &'s mut Binder<'a>, relations: &'s [Relation], time: Slot) -> Self {
-        Self { binder, relations, time, window: None, group: None }
+        Self { binder, relations, time, window: None, group: None, computed: BTreeMap::new() }
     }
 
     /// Compiles an expression, and describes it.
@@ -38,7 +42,12 @@ impl<'s, 'a> Names<'s, 'a> {
     /// The slot with the value of an expression. The step that computes it is added to `ops`.
     pub(super) fn slot(&mut self, expr: &Expr, ops: &mut Vec<Op>) -> Result<Slot, SqlError> {
         let (program, text) = self.program(expr)?;
-        Ok(self.binder.assign(program, &text, ops))
+        // Equal expressions share a slot, so a column is known to be the key that another clause computes.
+        let identity = self.identify(expr);
+        Ok(*self
+            .computed
+            .entry(identity)
+            .or_insert_with(|| self.binder.assign(program, &text, ops)))
     }
 
     /// The text of an expression without aliases: `sum(orders.total)`.

@@ -10,8 +10,9 @@ use super::tokens::{is_bare_alias, is_reserved, offset_of, span_of, starts_with}
 use crate::ast::{Expr, Name, OrderBy};
 use crate::error::{Span, SqlError};
 
-/// How deep `sqlparser` may recurse: a level for each pair of parentheses, and each right operand.
-const RECURSION_MAX: usize = 48;
+/// How deep `sqlparser` may recurse: a level for each pair of parentheses, and each right operand. A
+/// level takes up to 56 KiB of the stack in a debug build.
+const RECURSION_MAX: usize = 24;
 
 /// How deep queries and patterns may be nested.
 const NESTING_MAX: usize = 12;

@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
 use sqlparser::ast::{
-    DataType, Expr, ObjectName, TypedString, UnaryOperator, Value, ValueWithSpan,
+    CastKind, DataType, Expr, ObjectName, TypedString, UnaryOperator, Value, ValueWithSpan,
 };
 use sqlparser::dialect::{Dialect, Precedence};
 use sqlparser::keywords::Keyword;
@@ -103,7 +103,7 @@ impl Vltava {
         let ParserError::ParserError(text) = error else {
             return too_deep(parser, self.furthest.get());
         };
-        // It has backtracked, and its text is the only source of what it has expected and where.
+        // Its text is the only source of what it has expected and where.
         let furthest = self.furthest.get().max(parser.index());
         let is_named = |at: &usize| text.ends_with(&parser.token_at(*at).span.start.to_string());
         let index = (furthest.saturating_sub(1)..furthest + 4).find(is_named).unwrap_or(furthest);
@@ -140,7 +140,7 @@ impl Vltava {
             Keyword::ARRAY | Keyword::CASE | Keyword::CAST | Keyword::EXTRACT | Keyword::NOT
             | Keyword::OVERLAY | Keyword::POSITION | Keyword::SUBSTRING | Keyword::TRIM | Keyword::TRY_CAST => {
                 self.mark(parser);
-                None
+                Some(special(parser, keyword))
             }
             _ if is_one_of(first, "select with") && is(&parser.get_current_token().token, "(") => {
                 Some(self.refuse(subquery(parser, parser.index())))
@@ -150,6 +150,28 @@ impl Vltava {
             }
             _ => Some(named(parser)),
         }
+    }
+}
+
+/// Parses an operand that starts with a keyword. The way that `sqlparser` takes there needs twice the stack,
+/// and backtracks after an error.
+fn special(parser: &mut Parser<'_>, keyword: Keyword) -> Result<Expr, ParserError> {
+    if keyword == Keyword::SUBSTRING {
+        return parser.parse_substring();
+    }
+    let word = parser.parse_identifier()?;
+    match keyword {
+        Keyword::ARRAY => {
+            parser.expect_token(&Token::LBracket).and_then(|_| parser.parse_array_expr(true))
+        }
+        Keyword::CASE => parser.parse_case_expr(),
+        Keyword::CAST => parser.parse_cast_expr(CastKind::Cast),
+        Keyword::EXTRACT => parser.parse_extract_expr(),
+        Keyword::OVERLAY => parser.parse_overlay_expr(),
+        Keyword::POSITION => parser.parse_position_expr(word),
+        Keyword::TRIM => parser.parse_trim_expr(),
+        Keyword::TRY_CAST => parser.parse_cast_expr(CastKind::TryCast),
+        _ => parser.parse_not(),
     }
 }
 
@@ -228,9 +250,9 @@ impl Dialect for Vltava {
         self.operators.set(self.operators.get() + usize::from(self.mark(parser)));
         // After `IN (`, it first tries a query, whose parentheses need far more stack.
         let is_list =
-            |at: &usize| starts_with((*at..).map(|at| parser.token_at(at)), "in ( ( ( ( ( ( ( (");
+            |at: &usize| starts_with((*at..).map(|at| parser.token_at(at)), "in ( ( ( ( ( (");
         if let Some(at) = (parser.index()..parser.index() + 2).find(is_list) {
-            return Some(self.refuse(too_deep(parser, at + 8)));
+            return Some(self.refuse(too_deep(parser, at + 6)));
         }
         (self.operators.get() > OPERATORS_MAX).then(|| {
             self.refuse(SqlError::new(
@@ -250,11 +272,6 @@ impl Dialect for Vltava {
     /// It asks only for the operands of `NOT`, `BETWEEN` and `LIKE`.
     fn prec_value(&self, precedence: Precedence) -> u8 {
         (if matches!(precedence, Precedence::UnaryNot) { Level::Not } else { Level::Between }) as u8
-    }
-
-    /// Otherwise it would parse a `CAST` with an error again, as a function.
-    fn is_reserved_for_identifier(&self, _: Keyword) -> bool {
-        true
     }
 
     fn allow_extract_custom(&self) -> bool {

@@ -189,6 +189,7 @@ fn deep_and_long_statements_run_or_are_refused() {
             ("SELECT ", "NOT ", "b", "", " AS a FROM t"),
             ("SELECT ", "CAST(", "a", " AS int)", " AS a FROM t"),
             ("SELECT ", "CASE WHEN b THEN ", "a", " END", " AS a FROM t"),
+            ("SELECT ", "a IN (((((sign(", "a", "))))))::int", " AS a FROM t"),
             ("SELECT ", "trim(", "s", ")", " AS a FROM t"),
             ("SELECT ", "position(s IN ", "s", ")::text", " AS a FROM t"),
             ("SELECT ", "b IN (", "b", ")", " AS a FROM t"),
@@ -211,7 +212,7 @@ fn deep_and_long_statements_run_or_are_refused() {
             let text =
                 |depth| [start, &open.repeat(depth), core, &close.repeat(depth), end].concat();
             let most = (TEXT_BYTES_MAX - text(0).len()) / (open.len() + close.len());
-            let depths = || (1..70).chain([100, 499, 501, most, most + 1]);
+            let depths = || (1..26).chain([31, 32, 62, 63, 64, 499, 501, most, most + 1]);
             let deepest = depths().take_while(|depth| exercise(&cluster, &text(*depth))).last();
             assert!(deepest.is_some_and(|it| it < most), "{} runs up to {deepest:?}", text(1));
             for depth in depths().filter(|depth| Some(*depth) > deepest) {
@@ -220,8 +221,9 @@ fn deep_and_long_statements_run_or_are_refused() {
                 exercise(&cluster, &[start, &open.repeat(depth), core, " ?? ;"].concat());
             }
         }
+        exercise(&cluster, &format!("SELECT {}", "sum(a) OVER (ORDER BY ".repeat(100)));
         // The deepest expression within the deepest query.
-        let value = ["CAST(".repeat(46), "a".to_owned(), " AS int)".repeat(46)].concat();
+        let value = ["abs(".repeat(23), "a".to_owned(), ")".repeat(23)].concat();
         let text =
             format!("{}SELECT {value} AS a FROM t{}", "SELECT a FROM (".repeat(12), ")".repeat(12));
         assert!(parse(&text).is_ok());

@@ -71,7 +71,8 @@ impl Case {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let (is_timed, is_disordered) = (random.random_ratio(1, 3), random.random::<bool>());
         let depth = *[1, 1, 2, 2, 2, 3, 3].choose(&mut random).unwrap();
-        let mut generator = Generator { random: &mut random, is_timed, with: Vec::new() };
+        let mut generator =
+            Generator { random: &mut random, is_timed, tables: 0, with: Vec::new() };
         let relation = generator.relation(depth);
         let (ours, theirs): (Vec<_>, Vec<_>) = generator.with.into_iter().unzip();
         let select = |with: Vec<String>, from| {

@@ -22,6 +22,8 @@ pub(super) struct Relation {
     pub(super) is_table: bool,
     /// The column that is the key of a table, if one is.
     key: Option<&'static str>,
+    /// Whether that is the key of a topic's records, and not one that the statement has computed.
+    has_own_key: bool,
     /// Whether the timestamps of a stream are defined, and no record is late.
     has_time: bool,
 }
@@ -30,6 +32,8 @@ pub(super) struct Generator<'a> {
     pub(super) random: &'a mut ChaCha8Rng,
     /// Whether streams take their time from the field `at`.
     pub(super) is_timed: bool,
+    /// How many tables are read. In event time, a statement can read each only once.
+    pub(super) tables: usize,
     /// The queries of `WITH`: ours and theirs.
     pub(super) with: Vec<(String, String)>,
 }
@@ -199,6 +203,9 @@ impl Generator<'_> {
     }
 
     fn lookup(&mut self, a: &Relation, depth: u32) -> Relation {
+        if self.is_timed && self.tables == TABLES.len() {
+            return self.reshape(a);
+        }
         let b = self.table(depth, true, false);
         let key = b.key.filter(|_| self.random.random_ratio(3, 4)).unwrap_or("j");
         let join =
@@ -269,11 +276,21 @@ impl Generator<'_> {
     /// With `is_static`, it does not change after the first record of a stream.
     fn table(&mut self, depth: u32, is_static: bool, needs_key: bool) -> Relation {
         let Some(below) = depth.checked_sub(1) else {
-            let topic = self.one_of(&TABLES).to_owned();
+            let topic =
+                if self.is_timed { TABLES[self.tables] } else { self.one_of(&TABLES) }.to_owned();
+            self.tables += 1;
             let (ours, key) = (format!("TABLE({topic})"), Some("_key"));
-            return Relation { ours, theirs: topic, is_table: true, key, ..Relation::default() };
+            return Relation {
+                ours,
+                theirs: topic,
+                is_table: true,
+                has_own_key: true,
+                key,
+                ..Relation::default()
+            };
         };
-        let kind = self.random.random_range(0..8);
+        // A join of tables cannot share a task with a stream in event time.
+        let kind = self.random.random_range(0..if self.is_timed { 5 } else { 8 });
         let is_over_stream = kind < 4 && !is_static && self.random.random_ratio(2, 3);
         let a = if is_over_stream {
             self.stream(below, false)
@@ -302,8 +319,9 @@ impl Generator<'_> {
                 Some("k"),
             ),
             2..4 => {
-                let columns = "coalesce(a.k, '-') || coalesce(a.j, '-') AS id, a.k, a.j";
-                (columns.to_owned(), " GROUP BY a.k, a.j".to_owned(), None)
+                let columns =
+                    "coalesce(a.k, '-') || coalesce(lower(a.j), '-') AS id, a.k, lower(a.j) AS j";
+                (columns.to_owned(), " GROUP BY a.k, lower(a.j)".to_owned(), None)
             }
             _ => (
                 "'all'::text AS id, 'k0'::text AS k, 'k1'::text AS j".to_owned(),
@@ -314,7 +332,12 @@ impl Generator<'_> {
         let having = if by.is_empty() { " HAVING count(*) > 0" } else { self.having() };
         let rest = format!("{{a}} a{}{by}{having}", self.maybe("WHERE", &["a"]));
         let columns = format!("{columns}, {}", self.aggregates(a.is_table));
-        Relation { is_table: true, key, ..select_untimed(&columns, &rest, a, a) }
+        Relation {
+            is_table: true,
+            has_own_key: false,
+            key,
+            ..select_untimed(&columns, &rest, a, a)
+        }
     }
 
     fn top(&mut self, a: &Relation, needs_key: bool) -> Relation {
@@ -328,7 +351,7 @@ impl Generator<'_> {
                 a,
                 a,
             );
-            return Relation { is_table: true, key: None, ..first };
+            return Relation { is_table: true, has_own_key: false, key: None, ..first };
         }
         let k = self.one_of(&["coalesce(a.k, 'k9')", "coalesce(a.j, 'k9')"]);
         let columns = format!(
@@ -337,13 +360,16 @@ impl Generator<'_> {
         let ranked =
             select_untimed(&columns, &format!("{{a}} a{}", self.maybe("WHERE", &["a"])), a, a);
         let first = select(COLUMNS, &format!("{{a}} a WHERE a.m <= {places}"), &ranked, a);
-        Relation { is_table: true, key: (places == 1).then_some("k"), ..first }
+        Relation { is_table: true, has_own_key: false, key: (places == 1).then_some("k"), ..first }
     }
 
     fn join_tables(&mut self, a: &Relation, b: &Relation, needs_key: bool) -> Relation {
         let key = b.key.expect("it was asked for");
         let own = a.key.filter(|_| self.random.random()).unwrap_or("j");
-        let is_full = own != "j" && !needs_key && self.random.random_ratio(1, 3);
+        let is_full = own != "j"
+            && a.has_own_key == b.has_own_key
+            && !needs_key
+            && self.random.random_ratio(1, 3);
         let joins = ["{a} a JOIN {b} b", "{a} a LEFT JOIN {b} b", "{b} b RIGHT JOIN {a} a"];
         let join = if is_full { "{a} a FULL JOIN {b} b" } else { self.one_of(&joins) };
         let and = if is_full { String::new() } else { self.maybe("AND", &["a", "b"]) };
