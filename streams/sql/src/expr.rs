@@ -35,7 +35,7 @@ const SMALL_STACK: usize = 6;
 type Outcome<'a> = Result<Value<'a>, Failure>;
 
 /// Computes a value from the values of its arguments.
-pub(crate) type Run = Arc<dyn for<'a> Fn(&[Value<'a>], &'a Arena) -> Outcome<'a> + Send + Sync>;
+type Run = Arc<dyn for<'a> Fn(&[Value<'a>], &'a Arena) -> Outcome<'a> + Send + Sync>;
 
 /// A compiled expression.
 #[derive(Clone, Debug)]
@@ -91,10 +91,6 @@ impl Program {
 
     pub(crate) fn as_slot(&self) -> Option<usize> {
         if let [Step::Slot(slot)] = *self.steps { Some(slot) } else { None }
-    }
-
-    pub(crate) fn as_constant(&self) -> Option<Value<'_>> {
-        if let [Step::Constant(value)] = &*self.steps { Some(value.get()) } else { None }
     }
 
     /// The slots that it reads.
