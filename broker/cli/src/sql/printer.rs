@@ -57,7 +57,7 @@ impl Printer {
                 note("Waiting for records. Ctrl-C ends the query.");
             }
             Line::Message(message) if self.is_json => {
-                output::json_line(&json!({ "_message": message }))?
+                output::json_line(&json!({ "_message": message }))?;
             }
             Line::Message(message) => output::lines(message.trim_end())?,
             Line::Warning(warning) => output::warn(&warning),

@@ -56,8 +56,8 @@ impl Cursor {
         let mut cursor =
             Self { name: name.to_owned(), id: image.id, ranges: Vec::new(), is_sample: false };
         for index in (0..image.partitions.len() as i32).map(PartitionIndex) {
-            let end =
-                cursor.retry(session, index, async |topic| topic.find_offset(index, None).await)?;
+            let end = cursor
+                .retry(session, index, &async |topic| topic.find_offset(index, None).await)?;
             let next = access.log_start_offset(&image, index).min(end);
             cursor.ranges.push(Range { next, end, has_read: false });
         }
@@ -117,7 +117,7 @@ impl Cursor {
     fn read(&self, session: &Session, partition: i32) -> Result<RecordsRead, Stop> {
         let (index, Range { next, end, .. }) =
             (PartitionIndex(partition), self.ranges[partition as usize]);
-        self.retry(session, index, async |topic| {
+        self.retry(session, index, &async |topic| {
             let read = topic.read(index, StartOffset::At(next), Duration::ZERO).await?;
             let is_behind = next < end && read.batches.is_empty() && !read.is_out_of_range;
             if is_behind { Err(ErrorCode::ReplicaNotAvailable) } else { Ok(read) }
@@ -139,7 +139,7 @@ impl Cursor {
         &self,
         session: &Session,
         index: PartitionIndex,
-        request: impl AsyncFn(Topic<'_>) -> Result<T, ErrorCode>,
+        request: &impl AsyncFn(Topic<'_>) -> Result<T, ErrorCode>,
     ) -> Result<T, Stop> {
         let started = Instant::now();
         loop {
@@ -232,7 +232,9 @@ mod tests {
     fn read(offsets: &[i64]) -> RecordsRead {
         let batch = |offset: &i64| {
             let mut builder = BatchBuilder::new(Codec::None, None);
-            (0..2).for_each(|_| builder.append(Timestamp(0), None, Some(b"{}"), &[]));
+            for _ in 0..2 {
+                builder.append(Timestamp(0), None, Some(b"{}"), &[]);
+            }
             builder
                 .build(&BatchFields { base_offset: Offset(*offset), ..BatchFields::default() })
                 .unwrap()

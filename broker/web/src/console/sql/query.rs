@@ -112,7 +112,7 @@ impl Query {
         };
         match batches {
             Some(Batches { from, bytes }) => {
-                session.work(|| self.run.push(source, partition, from, &bytes))??
+                session.work(|| self.run.push(source, partition, from, &bytes))??;
             }
             None => self.run.end(source, partition),
         }
@@ -146,7 +146,8 @@ impl Query {
         let rows = self.run.take_rows().into_iter().map(Line::Change);
         let (rejected, all) = (self.run.take_rejected(), self.run.rejected_count());
         let unlisted = all - std::mem::replace(&mut self.rejected, all) - rejected.len() as u64;
-        let warning = (unlisted > 0).then(|| format!("not listed: {}", plural(unlisted, "rejected record")));
+        let warning =
+            (unlisted > 0).then(|| format!("not listed: {}", plural(unlisted, "rejected record")));
         let lines = rows.chain(rejected.into_iter().map(Line::Rejected));
         lines.chain(warning.map(Line::Warning)).try_for_each(|line| session.send(&line))?;
         session.flush()
