@@ -195,13 +195,15 @@ pub(crate) struct WatermarkSchedule {
     is_idle: bool,
     /// The progress in the last watermarks, if all partitions got the same.
     sent: Option<Progress>,
+    /// How far the task's time had advanced by then.
+    sent_time: Timestamp,
     /// When the task ran out of input.
     silent: Option<Instant>,
 }
 
 impl WatermarkSchedule {
     pub(crate) fn new() -> Self {
-        Self { last: None, is_idle: false, sent: None, silent: None }
+        Self { last: None, is_idle: false, sent: None, sent_time: Timestamp::NONE, silent: None }
     }
 
     /// Call this when the task has read something.
@@ -228,9 +230,11 @@ impl WatermarkSchedule {
     /// Call this when the task writes an entry. Returns whether all partitions get a watermark, and with
     /// which progress. `progress` is that of an idle task. If a task has read only watermarks, which may be
     /// its own, this does not count as a change; otherwise it would respond to itself forever.
+    /// `time` must change whenever that of a watermark would.
     pub(crate) fn on_write(
         &mut self,
         partitions: usize,
+        time: Timestamp,
         progress: Progress,
         now: Instant,
     ) -> (bool, Progress) {
@@ -238,10 +242,11 @@ impl WatermarkSchedule {
         let is_idle = self.silent.is_some_and(|silent| now - silent >= interval);
         let progress = Progress { idle: progress.idle.filter(|_| is_idle), ..progress };
         let is_due = self.last.is_none_or(|last| now - last >= interval);
-        let is_new = !is_idle || self.sent.as_ref() != Some(&progress);
+        let is_new = self.sent.as_ref() != Some(&progress) || !is_idle && time != self.sent_time;
         let is_for_all = is_idle != self.is_idle || is_due && is_new;
         if is_for_all {
             (self.last, self.is_idle, self.sent) = (Some(now), is_idle, Some(progress.clone()));
+            self.sent_time = time;
         }
         (is_for_all, progress)
     }
@@ -320,6 +325,25 @@ mod tests {
         assert!(is_idle_after(1, 5));
         assert!(!is_idle_after(0, 6), "the other one may still get what came of it");
         assert!(is_idle_after(1, 6));
+    }
+
+    #[test]
+    fn busy_task_sends_only_watermarks_that_have_changed() {
+        let (mut schedule, start) = (WatermarkSchedule::new(), Instant::now());
+        let writes = [
+            (0, 5, 1),
+            (200, 5, 1),
+            (400, 6, 1),
+            (410, 7, 1),
+            (600, 7, 1),
+            (800, 7, 1),
+            (900, 7, 2),
+        ];
+        let sent = writes.map(|(ms, time, read)| {
+            let progress = Progress { upstream: (Timestamp::NONE, 0), read, idle: None };
+            schedule.on_write(1, Timestamp(time), progress, start + Duration::from_millis(ms)).0
+        });
+        assert_eq!(sent, [true, false, true, false, true, false, true]);
     }
 
     #[test]

@@ -144,7 +144,8 @@ impl StatefulExecutor {
     /// Adds watermarks to the outputs of an entry.
     pub(super) fn write_watermarks(&mut self) {
         let (partitions, progress) = (self.task.repartitions(), self.task.progress());
-        let (to_all, progress) = self.watermarks.on_write(partitions, progress, self.now);
+        let time = self.task.fired_before();
+        let (to_all, progress) = self.watermarks.on_write(partitions, time, progress, self.now);
         if self.task.write_watermarks(to_all, &progress) && !to_all {
             self.watermarks.on_some();
         }
