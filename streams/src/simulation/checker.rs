@@ -346,10 +346,8 @@ impl Checker {
             let Partition { tp, replicas, .. } = &partitions[task.log];
             let start = replicas.iter().map(|replica| replica.start).max().unwrap_or_default();
             let undelivered = task.outputs.values().filter_map(|(all, _)| {
-                let is_out_of_contact = |(_, output): &&(Offset, Output)| {
-                    output.end() > changelog::number(&task.rows, &output.delivered())
-                };
-                all.iter().find(is_out_of_contact)
+                let delivered = changelog::number(&task.rows, &all.first()?.1.delivered());
+                all.get(all.partition_point(|(_, output)| output.end() <= delivered))
             });
             let held = undelivered.map(|(end, _)| *end).min();
             let end = held.unwrap_or(Offset(i64::MAX));

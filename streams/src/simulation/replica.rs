@@ -156,8 +156,9 @@ impl Replica {
 
     /// The start of the committed records from leaders after `epoch`.
     pub(super) fn begin_behind(&self, epoch: LeaderEpoch) -> Option<Offset> {
-        let is_later = |entry: &Entry| entry.epoch > epoch.0 && entry.batch.is_some();
-        let first = self.log[..self.committed].iter().position(is_later)?;
+        let committed = &self.log[..self.committed];
+        let later = committed.partition_point(|entry| entry.epoch <= epoch.0);
+        let first = later + committed[later..].iter().position(|entry| entry.batch.is_some())?;
         Some(self.end_of(first))
     }
 
@@ -432,24 +433,25 @@ impl Partition {
         let is_older = |loss: &&Loss| to.leader_epoch.0 <= loss.epoch;
         let mut gaps = self.losses.iter().filter(|loss| loss.next > loss.end);
         let gap = gaps.rfind(|loss| is_older(loss) && loss.next == to.offset);
-        let (batches, end, epoch) = match (gap, self.losses.iter().find(is_older)) {
+        let (lost, end, epoch) = match gap {
             // The reader has read up to the gap, and skipped it.
-            (Some(gap), _) => (gap.batches.clone(), gap.end, gap.epoch + 1),
-            (None, Some(loss)) => (loss.batches.clone(), to.offset, to.leader_epoch.0),
-            (None, None) => {
-                let batches = self.truth().batches_from(Offset::ZERO).cloned().collect();
-                (batches, to.offset, to.leader_epoch.0)
-            }
+            Some(gap) => (Some(gap), gap.end, gap.epoch + 1),
+            None => (self.losses.iter().find(is_older), to.offset, to.leader_epoch.0),
         };
         let losses =
             self.losses.iter().filter(|it| (from.leader_epoch.0..epoch).contains(&it.epoch));
         let begin = losses.map(|loss| loss.end).fold(from.offset, Offset::min);
-        let last = batches.last().and_then(|last| BatchHeader::parse(last).ok());
-        if begin > end || end > last.map_or(Offset::ZERO, |last| last.end_offset()) {
-            return None;
-        }
-        let read = records(batches.iter()).into_iter();
-        Some(read.filter(|(at, _)| (begin..end).contains(at)).map(|(_, record)| record).collect())
+        let is_before_end = |batch: &&Bytes| parse(batch).0.base_offset < end;
+        let (last, read) = if let Some(Loss { batches, .. }) = lost {
+            let first = batches.partition_point(|batch| parse(batch).0.end_offset() <= begin);
+            let last = batches.last().map_or(Offset::ZERO, |last| parse(last).0.end_offset());
+            (last, records(batches[first..].iter().take_while(is_before_end)))
+        } else {
+            let truth = self.truth();
+            (truth.high_watermark(), records(truth.batches_from(begin).take_while(is_before_end)))
+        };
+        let read = read.into_iter().filter(|(at, _)| (begin..end).contains(at));
+        (begin <= end && end <= last).then(|| read.map(|(_, record)| record).collect())
     }
 
     /// The records that this partition has lost.
