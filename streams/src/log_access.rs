@@ -31,6 +31,9 @@ pub trait LogAccess: Send + Sync {
     /// The current topic with this name.
     fn topic(&self, name: &TopicName) -> Option<Topic>;
 
+    /// Waits until [`Self::topic`] includes every change that was committed in the cluster before this call.
+    fn catch_up(&self) -> Pending<ErrorCode>;
+
     /// The names of all topics with this prefix.
     fn topics(&self, prefix: &str) -> Vec<TopicName>;
 

@@ -11,12 +11,17 @@
 //! | --- | --- |
 //! | `VLTAVA_SIM_SEED=n` | runs that seed |
 //! | `VLTAVA_SIM_SEEDS=n` | runs that many random seeds, and plants every bug with up to that many seeds |
-//! | `VLTAVA_SIM_PROGRAM=name` | chooses only random seeds that run this [`Program`] |
+//! | both | runs that many seeds, from that one on |
+//! | `VLTAVA_SIM_PROGRAM=name` | chooses only seeds that run this [`Program`] |
 //! | `VLTAVA_SIM_BUG=name` | plants only the bugs whose names contain this |
+//!
+//! The filter `each_record_is` runs the seeds without the planted bugs. A long run prints its progress.
 
 use std::collections::hash_map::RandomState;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::hash::{BuildHasher, Hasher};
+use std::io::Write;
+use std::panic::catch_unwind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -32,6 +37,7 @@ use crate::bugs::{Bug, plant};
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::{Runtime, TaskBudget};
 use crate::state::changelog;
+use crate::task::panic_message;
 use checker::{Plain, records};
 use cluster::{BEGUN_MS, Cluster, NodeLogs, State};
 use disks::Disks;
@@ -55,6 +61,8 @@ mod waits;
 const SEEDS: u64 = 60;
 /// Seeds that have failed once. Every test run tries them too.
 const REGRESSION_SEEDS: &[u64] = &[157_997_743_449_766];
+/// A run of more seeds than this prints its progress after each such number.
+const REPORTED_SEEDS: usize = 100;
 /// The number of steps with faults.
 const STEPS: usize = 1500;
 /// How soon after the last fault everything must be processed.
@@ -430,6 +438,7 @@ impl World {
             state.has_mid_turn_faults = false;
             state.now + RECOVERY_MS_MAX
         };
+        let mut checked = None;
         loop {
             let mut is_idle = true;
             for _ in 0..20 {
@@ -437,7 +446,11 @@ impl World {
                 self.cluster.0.lock().exchange();
                 is_idle = self.turns(1000)?;
             }
-            let result = self.check_results().and_then(|()| self.check_status());
+            // The results are the same until something is committed, and most of this time is silence.
+            let version = self.cluster.0.lock().version();
+            checked.take_if(|(known, _)| *known != version);
+            let (_, results) = checked.get_or_insert_with(|| (version, self.check_results()));
+            let result = results.clone().and_then(|()| self.check_status());
             if result.is_ok() && is_idle {
                 self.check_tasks();
                 return self.turns(0).map(drop);
@@ -521,8 +534,8 @@ fn draw_program(random: &mut ChaCha8Rng) -> Program {
     }
 }
 
-/// Seeds that differ from run to run.
-fn random_seeds(count: u64) -> Vec<u64> {
+/// Seeds from `first` on. By default, they differ from run to run.
+fn seeds_from(first: Option<u64>, count: u64) -> Vec<u64> {
     let name = std::env::var("VLTAVA_SIM_PROGRAM").ok();
     let only = name.map(|name| {
         let mut drawn = (0..1000).map(|seed| draw_program(&mut ChaCha8Rng::seed_from_u64(seed)));
@@ -532,27 +545,37 @@ fn random_seeds(count: u64) -> Vec<u64> {
     let is_wanted = |seed: &u64| {
         only.is_none_or(|only| only == draw_program(&mut ChaCha8Rng::seed_from_u64(*seed)))
     };
-    let first = RandomState::new().build_hasher().finish() >> 16;
+    let first = first.unwrap_or_else(|| RandomState::new().build_hasher().finish() >> 16);
     (first..u64::MAX).filter(is_wanted).take(count as usize).collect()
 }
 
 #[test]
 fn each_record_is_processed_exactly_once_under_faults() {
     let seeds = match (number_in("VLTAVA_SIM_SEED"), number_in("VLTAVA_SIM_SEEDS")) {
-        (Some(seed), _) => vec![seed],
-        (None, Some(count)) => random_seeds(count),
+        (first, Some(count)) => seeds_from(first, count),
+        (Some(seed), None) => vec![seed],
         (None, None) => (0..SEEDS).chain(REGRESSION_SEEDS.iter().copied()).collect(),
     };
-    let mut failed = BTreeMap::new();
-    for seed in seeds {
-        if let Err(wrong) = run(seed) {
-            println!(
-                "VLTAVA_SIM_SEED={seed} cargo test -p vltava-streams --lib simulation: {wrong}"
-            );
-            failed.insert(seed, wrong);
+    // Not with `eprintln`, which the test harness holds back until the end.
+    let report = |line: String| writeln!(std::io::stderr(), "{line}").unwrap();
+    let mut failed = Vec::new();
+    for (done, seed) in seeds.iter().copied().enumerate() {
+        if seeds.len() > REPORTED_SEEDS && done % REPORTED_SEEDS == 0 {
+            let (all, failures) = (seeds.len(), failed.len());
+            report(format!("{done} of {all} seeds done, {failures} failed; the next is {seed}"));
+        }
+        let result = catch_unwind(|| run(seed)).unwrap_or_else(|panic| {
+            let program = draw_program(&mut ChaCha8Rng::seed_from_u64(seed));
+            Err(format!("{program:?}: panic: {}", panic_message(panic.as_ref())))
+        });
+        if let Err(wrong) = result {
+            report(format!(
+                "VLTAVA_SIM_SEED={seed} cargo test --workspace --lib each_record_is: {wrong}"
+            ));
+            failed.push(seed);
         }
     }
-    assert!(failed.is_empty(), "{} seeds fail", failed.len());
+    assert!(failed.is_empty(), "these seeds fail: {failed:?}");
 }
 
 /// Each planted bug must be found within this many seeds.

@@ -29,6 +29,7 @@ use crate::state::timers::Timer;
 use crate::task::outcome::{InputRecord, Outcome};
 use crate::task::outputs::Outputs;
 use crate::task::outputs::traced::NextId;
+use crate::task::placement::Placement;
 use crate::task::processor::{
     Fault, FaultCause, InputBatch, Meter, Policy, Rest, Run, Stage, Stop, TaskContext,
 };
@@ -439,6 +440,11 @@ impl StreamTask {
         (placement.partition, placement.partitions) = (partition.0, partitions);
     }
 
+    /// Where its keys are expected.
+    pub(crate) fn placement(&mut self) -> &mut Placement {
+        &mut self.outputs.placement
+    }
+
     /// Sets how many tasks write to an input and send watermarks.
     pub(crate) fn set_writers(&mut self, input: usize, writers: i32) {
         let (source, known) = (&self.inputs[input].source, &mut self.outputs.repartition_inputs);
@@ -571,6 +577,11 @@ impl StreamTask {
     /// The output topics whose number of partitions is known.
     pub fn known_topics(&self) -> impl Iterator<Item = &TopicName> {
         self.outputs.known()
+    }
+
+    /// The number of partitions of an output topic, if it is known.
+    pub(crate) fn partitions_of(&self, topic: &TopicName) -> Option<i32> {
+        self.outputs.partitions_of(topic)
     }
 
     /// Sets the number of partitions of an output topic, which may grow, and its largest batch. Larger

@@ -30,6 +30,7 @@ use crate::topology::timing::Timing;
 
 pub(crate) mod explain;
 pub(crate) mod operator;
+mod order;
 pub(crate) mod plan;
 pub(crate) mod sink;
 pub(crate) mod stream;

@@ -121,6 +121,12 @@ impl LogAccess for NodeLogs {
         Some(Topic { id, partitions, batch_bytes_max })
     }
 
+    fn catch_up(&self) -> Answer<()> {
+        self.spawn(|node| async move {
+            node.controller.newest_image().await.map(drop).map_err(|error| error.code())
+        })
+    }
+
     fn topics(&self, prefix: &str) -> Vec<TopicName> {
         let Some(node) = self.node.upgrade() else { return Vec::new() };
         let image = node.follower.image();

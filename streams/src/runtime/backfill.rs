@@ -4,25 +4,23 @@
 //! and a restart does not ask for the end again.
 
 use std::collections::BTreeSet;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName, TopicPartition};
 
-use crate::log_access::{LogAccess, Position, Ticket, TopicIdPartition};
-use crate::runtime::blocking::wait;
+use crate::log_access::{LogAccess, Position, TopicIdPartition};
+use crate::runtime::blocking::{repeat, retry};
 use crate::runtime::pipeline::{Pipeline, RunError};
-use crate::runtime::query::QueryError;
+use crate::runtime::query::{self, QueryError};
 use crate::runtime::store_request::StoreRequest;
 use crate::task::clocks::NEVER;
 use crate::topology::Program;
+use crate::topology::sink::SinkNode;
 use crate::topology::timing::Start;
 
 /// How long a start waits for the leaders of its partitions, and for the coordinator.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause before a request is repeated.
-const RETRY: Duration = Duration::from_millis(20);
 
 /// Why a pipeline has not finished.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -45,7 +43,10 @@ impl Pipeline {
     /// Ends a backfill: declares that the input topics now have all records before `until`, by default the
     /// present. The tasks on all nodes process everything that the topics contain, then advance their time to
     /// `until`, which closes the windows and runs the timers up to then. Returns when all resulting outputs
-    /// are committed. It does not wait for sinks.
+    /// are committed, and its sinks have written them. It does not wait for records that arrive meanwhile.
+    ///
+    /// Tasks that read a topic of the same pipeline finish after those that write it. In a loop that is not
+    /// possible, so results that return to its start may be late there.
     ///
     /// The pipeline keeps running. From now on, records before `until` are late, until it is reset.
     ///
@@ -61,64 +62,114 @@ impl Pipeline {
             return Err(FinishError::NoState);
         }
         let deadline = Instant::now() + timeout.min(Duration::from_hours(24 * 365));
-        let firsts = upstream_first(self.program());
+        let firsts = self.program().upstream_first();
         // No time advances before all tasks have read everything.
         for until in [None, Some(until)] {
             for first in &firsts {
-                self.finish_tasks(first, until, deadline)?;
+                let request = |tp: TopicPartition| {
+                    let end_of = |topic: &TopicName| {
+                        Ok((topic.to_string(), self.end_of(topic, tp.partition, deadline)?))
+                    };
+                    let ends = self.program().read_with(first).iter().map(end_of);
+                    let ends = ends.collect::<Result<_, FinishError>>()?;
+                    Ok((tp, StoreRequest::Finish { ends, until }))
+                };
+                self.await_finished(self.tasks_of(first).map(request), deadline)?;
+            }
+        }
+        self.finish_sinks(deadline)
+    }
+
+    /// Waits until the sinks have written their topics up to the present ends.
+    fn finish_sinks(&self, deadline: Instant) -> Result<(), FinishError> {
+        for SinkNode { node, topic, .. } in &self.program().sinks {
+            let request = |TopicIdPartition { tp, .. }| {
+                let end = self.end_of(topic, tp.partition, deadline)?;
+                let sink = self.program().nodes()[node.0].name.clone();
+                Ok((tp, StoreRequest::Written { sink, end }))
+            };
+            if let Some(known) = self.access().topic(topic) {
+                self.await_finished(known.partitions_from(topic, 0).map(request), deadline)?;
             }
         }
         Ok(())
     }
 
-    /// Waits until the tasks with this first topic have read their inputs to the present ends, advanced to
-    /// `until`, and delivered their outputs.
-    fn finish_tasks(
+    fn end_of(
         &self,
-        first: &TopicName,
-        until: Option<Timestamp>,
+        topic: &TopicName,
+        partition: PartitionIndex,
         deadline: Instant,
-    ) -> Result<(), FinishError> {
-        let mut pending = Vec::new();
-        for tp in self.tasks_of(first) {
-            let end_of = |topic: &TopicName| {
-                let tp = TopicPartition::new(topic.clone(), tp.partition);
-                let end = retry(deadline, || self.access().find_offset(&tp, None));
-                Ok((topic.to_string(), end.map_err(|_| FinishError::TimedOut)?))
-            };
-            let ends = self.program().read_with(first).iter().map(end_of);
-            let ends = ends.collect::<Result<_, FinishError>>()?;
-            pending.push((tp, StoreRequest::Finish { ends, until }));
-        }
-        loop {
-            for (tp, request) in std::mem::take(&mut pending) {
-                match self.ask_anywhere(&tp, &request).map(|it| (it.refusal, it.is_finished)) {
-                    Ok((Some(reason), _)) => return Err(FinishError::Refused(reason)),
-                    Ok((None, true)) => {}
-                    _ if Instant::now() >= deadline => return Err(FinishError::TimedOut),
-                    _ => pending.push((tp, request)),
-                }
-            }
-            if pending.is_empty() {
-                return Ok(());
-            }
-            thread::sleep(RETRY);
-        }
+    ) -> Result<Offset, FinishError> {
+        let tp = TopicPartition::new(topic.clone(), partition);
+        retry(deadline, || self.access().find_offset(&tp, None)).map_err(|_| FinishError::TimedOut)
     }
 
-    /// Notifies all tasks that they skip the records before `start`, or none. They mark the results of
-    /// windows that began earlier as [partial](crate::Record::is_partial). Call this after a
-    /// [reset](Self::reset), while the pipeline is still paused. Blocks like a query.
+    /// Repeats the request to each task until that has finished.
+    fn await_finished(
+        &self,
+        requests: impl Iterator<Item = Result<(TopicPartition, StoreRequest), FinishError>>,
+        deadline: Instant,
+    ) -> Result<(), FinishError> {
+        let mut pending = requests.collect::<Result<Vec<_>, _>>()?;
+        let ask_all = || {
+            let mut refusal = self.why_unfinished();
+            pending.retain(|(tp, request)| {
+                let now = Instant::now();
+                let is_open = refusal.is_none() && now < deadline;
+                let reply = is_open.then(|| self.ask_once(tp, request, now + query::TIMEOUT));
+                let reply = reply.flatten().unwrap_or_default();
+                refusal = refusal.take().or(reply.refusal);
+                !reply.is_finished
+            });
+            let refused = refusal.map(|reason| Err(FinishError::Refused(reason)));
+            refused.or(pending.is_empty().then_some(Ok(())))
+        };
+        repeat(deadline, ask_all).unwrap_or(Err(FinishError::TimedOut))
+    }
+
+    /// Notifies all tasks that they skip the records before `start`; by default, those before the committed
+    /// offsets. They mark the results of windows that began earlier as
+    /// [partial](crate::Record::is_partial). Call this after a [reset](Self::reset), while the pipeline is
+    /// still paused. Blocks like a query.
     pub fn mark_start(&self, start: Option<Timestamp>) -> Result<(), QueryError> {
         let program = self.program();
-        let is_default = start.is_none() && program.start() == Start::Beginning;
-        if is_default || !program.has_state() {
+        if !program.has_state() {
             return Ok(());
         }
-        let request = StoreRequest::Start(start.unwrap_or(NEVER));
+        let start = start.map_or_else(|| self.time_after_skipped(), Ok);
+        let start = start.map_err(|_| QueryError::Unanswered)?;
+        if start == NEVER && program.start() == Start::Beginning {
+            return Ok(());
+        }
+        let request = StoreRequest::Start(start);
         let firsts = program.first_topics();
         let mut tasks = firsts.iter().flat_map(|first| self.tasks_of(first));
         tasks.try_for_each(|tp| self.ask_anywhere(&tp, &request).map(drop))
+    }
+
+    /// The time after the newest record before the committed offsets, or [`NEVER`] if there is none. Tables
+    /// that are only looked up do not count, nor do topics that the pipeline writes again.
+    fn time_after_skipped(&self) -> Result<Timestamp, ErrorCode> {
+        let (program, access, outputs) = (self.program(), self.access(), self.program().outputs());
+        let deadline = || Instant::now() + query::TIMEOUT;
+        let mut partitions = Vec::new();
+        for name in
+            program.topics().iter().filter(|it| !program.is_looked_up(it) && !outputs.contains(it))
+        {
+            partitions
+                .extend(access.topic(name).into_iter().flat_map(|it| it.partitions_from(name, 0)));
+        }
+        let committed = retry(deadline(), || access.committed(program.name(), &partitions))?;
+        let mut start = 0;
+        for (TopicIdPartition { tp, .. }, position) in partitions.iter().zip(committed) {
+            let Some(position) = position.filter(|it| it.offset > Offset::ZERO) else { continue };
+            let find = |time| retry(deadline(), || access.find_offset(tp, time));
+            let offset = position.offset.min(find(None)?);
+            // Timestamps are not sorted, but the first offset at or after a time grows with that time.
+            start = first_from(start, |time| Ok(find(Some(Timestamp(time)))? >= offset))?;
+        }
+        Ok(if start == 0 { NEVER } else { Timestamp(start) })
     }
 
     fn tasks_of(&self, first: &TopicName) -> impl Iterator<Item = TopicPartition> {
@@ -159,38 +210,15 @@ pub(super) fn commit_start(
     Ok(())
 }
 
-/// Repeats a request until it succeeds. After the deadline, returns the last error.
-fn retry<T>(
-    deadline: Instant,
-    request: impl Fn() -> Box<dyn Ticket<Result<T, ErrorCode>>>,
-) -> Result<T, ErrorCode> {
-    loop {
-        match wait(request().as_mut(), deadline).unwrap_or(Err(ErrorCode::RequestTimedOut)) {
-            Err(_) if Instant::now() < deadline => thread::sleep(RETRY),
-            result => return result,
-        }
+/// The first number from `low` on for which `holds` is true, as it must be for all greater ones.
+fn first_from(
+    mut low: i64,
+    holds: impl Fn(i64) -> Result<bool, ErrorCode>,
+) -> Result<i64, ErrorCode> {
+    let mut high = if holds(low)? { low } else { i64::MAX };
+    while low < high {
+        let middle = low.midpoint(high);
+        (low, high) = if holds(middle)? { (low, middle) } else { (middle + 1, high) };
     }
-}
-
-/// The first topic of each group of tasks, each after those whose tasks write to it.
-fn upstream_first(program: &Program) -> Vec<TopicName> {
-    fn visit(
-        program: &Program,
-        first: &TopicName,
-        seen: &mut BTreeSet<TopicName>,
-        order: &mut Vec<TopicName>,
-    ) {
-        if !seen.insert(first.clone()) {
-            return;
-        }
-        for from in program.read_with(first).iter().filter_map(|it| program.written_from(it)) {
-            visit(program, &program.read_with(&from)[0], seen, order);
-        }
-        order.push(first.clone());
-    }
-    let (mut seen, mut order) = (BTreeSet::new(), Vec::new());
-    for first in &program.first_topics() {
-        visit(program, first, &mut seen, &mut order);
-    }
-    order
+    Ok(low)
 }

@@ -76,8 +76,8 @@ impl OutputTopics {
             let Some(topic) = pipeline.access().topic(&name) else {
                 let pipeline_name = pipeline.name();
                 tracing::warn!(pipeline = pipeline_name, topic = %name, "an output topic was deleted: it is created again");
-                let partitions = pipeline.program().partitions_of(&name);
-                drop(pipeline.access().create_topic(&name, partitions, None));
+                // With as many partitions as before: there may be outputs for each of them.
+                drop(pipeline.access().create_topic(&name, task.partitions_of(&name), None));
                 continue;
             };
             task.set_topic(&name, topic.partitions, topic.batch_bytes_max);

@@ -11,13 +11,13 @@ use vltava_protocol::ids::{Offset, PartitionIndex, TopicId, TopicName, TopicPart
 use crate::log_access::{Committed, LogAccess, Position};
 use crate::runtime::Runtime;
 use crate::runtime::backfill::commit_start;
-use crate::runtime::blocking::wait;
+use crate::runtime::blocking::retry;
 use crate::runtime::committer::Committer;
 use crate::runtime::purger::Purger;
 use crate::runtime::shared::Shared;
 use crate::runtime::sink::SinkThreads;
 use crate::runtime::status::PipelineStatus;
-use crate::runtime::store_request::PendingRequest;
+use crate::runtime::store_request::{PendingRequest, StoreReply};
 use crate::runtime::task_manager::TaskManager;
 use crate::runtime::task_status::TaskStatus;
 use crate::task::processor::Site;
@@ -31,8 +31,6 @@ use topics::{create_changelogs, source_partitions, would_lose_state};
 
 /// How long a start waits for each response of the node.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause before a rejected request is repeated.
-const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Where a topology can run: a broker, or a replacement for one in tests.
 pub trait Host {
@@ -61,23 +59,6 @@ pub enum RunError {
         /// The node that reads it.
         node: String,
         /// Where the node was made.
-        site: Site,
-    },
-    /// Two topics that are read together have different numbers of partitions, so equal keys would not meet.
-    #[error(
-        "{topic}, read at {site}, has {partitions} partitions, and {other}, with which it is joined or \
-         merged, has {others}"
-    )]
-    Partitions {
-        /// One topic.
-        topic: TopicName,
-        /// Its number of partitions.
-        partitions: i32,
-        /// The other topic.
-        other: TopicName,
-        /// The other topic's number of partitions.
-        others: i32,
-        /// Where the first one is read.
         site: Site,
     },
     /// The changelog topic cannot be created.
@@ -128,8 +109,9 @@ impl Topology {
     /// the offset committed under the topology's name, or else at the start of the log. Blocks until the node
     /// has responded, so do not call it on an async worker.
     ///
-    /// If the topology does not fit the state in the cluster, that is not an error here, because only a
-    /// running broker can reset it. The pipeline is then `stopped`, and [`Pipeline::status`] says why.
+    /// If the topology does not fit the topics or the state in the cluster, that is not an error here,
+    /// because only a running broker can change them. The pipeline is then `stopped`, and
+    /// [`Pipeline::status`] says why.
     pub fn run_in(self, host: &impl Host) -> Result<Pipeline, RunError> {
         let (program, runtime) = (self.build()?, host.runtime()?);
         let pipeline = Pipeline::new(program, host.log_access())?;
@@ -301,6 +283,26 @@ impl Pipeline {
         true
     }
 
+    /// Replies whether a sink has written a partition up to `end`. `None` if another node writes it.
+    pub(crate) fn ask_sink(
+        &self,
+        sink: &str,
+        tp: &TopicPartition,
+        end: Offset,
+    ) -> Option<StoreReply> {
+        let all = self.shared.sinks.all();
+        let task = &all.iter().find(|it| it.sink == sink && it.task.tp == *tp)?.task;
+        let is_finished = task.committable_offset() >= end;
+        let refusal = self.shared.why_unfinished(task.is_stopped());
+        (!task.is_standby()).then(|| StoreReply { refusal, is_finished, ..StoreReply::default() })
+    }
+
+    /// Why it cannot finish a backfill, as far as this node knows. Tasks with an obstacle may have no
+    /// executor that could reply.
+    pub(crate) fn why_unfinished(&self) -> Option<String> {
+        self.shared.why_unfinished(self.shared.tasks().iter().any(|task| task.has_obstacle()))
+    }
+
     /// Restarts stopped tasks, unless the pipeline is paused.
     pub(crate) fn try_again(&self) {
         if !self.shared.is_paused() {
@@ -381,18 +383,8 @@ fn offsets(
     application: &str,
     ask: impl Fn() -> Committed,
 ) -> Result<Vec<Option<Position>>, RunError> {
-    let deadline = Instant::now() + RESPONSE_TIMEOUT;
-    loop {
-        let answer = wait(ask().as_mut(), deadline);
-        match answer.unwrap_or(Err(ErrorCode::RequestTimedOut)) {
-            Ok(offsets) => return Ok(offsets),
-            Err(code) if Instant::now() >= deadline => {
-                let application = application.to_owned();
-                return Err(RunError::CommittedOffsets { application, code });
-            }
-            Err(_) => std::thread::sleep(RETRY_BACKOFF),
-        }
-    }
+    retry(Instant::now() + RESPONSE_TIMEOUT, ask)
+        .map_err(|code| RunError::CommittedOffsets { application: application.to_owned(), code })
 }
 
 impl std::fmt::Debug for Pipeline {

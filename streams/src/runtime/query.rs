@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::mpsc::sync_channel;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName, TopicPartition};
@@ -14,7 +13,7 @@ use vltava_protocol::record::partitioner::{librdkafka_partition_of_key, partitio
 
 use crate::operators::{Held, window_rows, windows_between};
 use crate::repartition::is_repartition;
-use crate::runtime::blocking::wait;
+use crate::runtime::blocking::{repeat, wait};
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::store_request::{
     ForwardedRequest, PendingRequest, RowRange, StoreReply, StoreRequest, forwarded,
@@ -22,9 +21,7 @@ use crate::runtime::store_request::{
 use crate::state::changelog::{global_prefix, name_of, store_prefix};
 
 /// How long to wait for an answer: a task may be replaying its changelog.
-const TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause before the next attempt, because the leader may be changing.
-const RETRY: Duration = Duration::from_millis(50);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 /// The most rows per answer.
 pub const ROWS_MAX: usize = 1000;
 
@@ -141,6 +138,9 @@ impl Pipeline {
         request: StoreRequest,
         end: Instant,
     ) -> Option<StoreReply> {
+        if let StoreRequest::Written { sink, end } = &request {
+            return self.ask_sink(sink, tp, *end);
+        }
         let (reply, replied) = sync_channel(1);
         let is_to_forget = matches!(request, StoreRequest::Forget(_));
         if !self.ask(tp, PendingRequest { request, reply }) {
@@ -161,23 +161,25 @@ impl Pipeline {
         request: &StoreRequest,
     ) -> Result<StoreReply, QueryError> {
         let end = Instant::now() + TIMEOUT;
-        let log = TopicPartition::new(name_of(self.name(), &tp.topic), tp.partition);
-        let forwarded = forwarded(tp, request.clone());
-        loop {
-            if let Some(reply) = self.ask_here(tp, request.clone(), end) {
-                return Ok(reply);
-            }
-            let mut ticket = self.access().ask(self.name(), &log, &forwarded);
-            if let Some(Ok(reply)) = wait(&mut *ticket, end)
-                && let Ok(reply) = serde_json::from_str(&reply)
-            {
-                return Ok(reply);
-            }
-            if Instant::now() + RETRY >= end {
-                return Err(QueryError::Unanswered);
-            }
-            thread::sleep(RETRY);
-        }
+        // The leader may be changing.
+        repeat(end, || self.ask_once(tp, request, end)).ok_or(QueryError::Unanswered)
+    }
+
+    /// Like [`Self::ask_anywhere`], but with a single attempt.
+    pub(super) fn ask_once(
+        &self,
+        tp: &TopicPartition,
+        request: &StoreRequest,
+        end: Instant,
+    ) -> Option<StoreReply> {
+        self.ask_here(tp, request.clone(), end).or_else(|| {
+            let led = match request {
+                StoreRequest::Written { .. } => tp.clone(),
+                _ => TopicPartition::new(name_of(self.name(), &tp.topic), tp.partition),
+            };
+            let mut ticket = self.access().ask(self.name(), &led, &forwarded(tp, request.clone()));
+            serde_json::from_str(&wait(&mut *ticket, end)?.ok()?).ok()
+        })
     }
 }
 

@@ -183,6 +183,19 @@ impl Shared {
         self.activity.lock().is_paused
     }
 
+    /// Why a task cannot finish a backfill. It names no topic, because the caller may have no right to
+    /// describe it.
+    pub(crate) fn why_unfinished(&self, is_stopped: bool) -> Option<String> {
+        let name = self.name();
+        match () {
+            () if is_stopped => {
+                Some(format!("a task has stopped: `vltava pipeline describe {name}` says why"))
+            }
+            () if self.is_paused() => Some("the pipeline is paused".to_owned()),
+            () => None,
+        }
+    }
+
     /// The last call of `resume` that the task manager has not handled yet.
     pub(crate) fn resuming(&self) -> Option<u64> {
         let activity = self.activity.lock();

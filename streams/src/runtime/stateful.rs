@@ -20,11 +20,12 @@ use std::sync::mpsc::SyncSender;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
+use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{ProducerId, Timestamp, TopicPartition};
 
 use crate::bugs::{Bug, planted};
 use crate::crash_notes::TaskNotes;
-use crate::log_access::{AppendError, PartitionAccess, Position, Role, Watch};
+use crate::log_access::{AppendError, PartitionAccess, Pending, Position, Role, Watch};
 use crate::repartition::{WatermarkSchedule, is_repartition};
 use crate::runtime::delivery::{Delivery, DeliveryError};
 use crate::runtime::inputs::{Inputs, Unreadable};
@@ -44,6 +45,7 @@ use crate::task::StreamTask;
 mod checkpoints;
 mod event_time;
 mod leadership;
+mod partitions;
 mod progress;
 mod report;
 mod restore;
@@ -85,6 +87,8 @@ pub(crate) struct StatefulExecutor {
     progress: Progress,
     /// It has state by key, so it may read only while its topics have as many partitions as its changelog.
     is_keyed: bool,
+    /// The request for the newest metadata that the current step waits for.
+    catching_up: Option<Pending<ErrorCode>>,
     /// What a follower has found out about the stores in the changelog.
     standby_check: stores::StandbyCheck,
     /// Stores are being cleared, or parked timers restored.
@@ -157,6 +161,7 @@ impl StatefulExecutor {
             start: Start::default(),
             progress: Progress::default(),
             is_keyed,
+            catching_up: None,
             standby_check: stores::StandbyCheck::default(),
             is_clearing: false,
             has_changes: false,
@@ -205,6 +210,8 @@ impl StatefulExecutor {
             || self.pipeline.is_ending()
             || self.is_stopped()
             || self.steps.is_full()
+            || self.progress.is_full()
+            || failure.is_some() && self.is_output_removed()
             || self.checkpoints.must_wait()
             || self.delivery.bytes() > self.budget.uncommitted_bytes;
         if self.is_clearing && !is_held {
@@ -289,6 +296,7 @@ impl StatefulExecutor {
         let rows = self.task.state();
         self.is_clearing =
             rows.get(changelog::CLEARING).or_else(|| rows.get(changelog::RETURNING)).is_some();
+        self.restore_partitioner();
         let time = self.restore_time();
         self.fired_before = self.task.fired_before();
         self.update_writers();
@@ -316,7 +324,7 @@ impl StatefulExecutor {
                     self.checkpoints.on_committed(step.end, step.entry.len());
                     self.fired_before = step.fired_before;
                     step.outputs.into_iter().for_each(|output| self.delivery.add(output));
-                    self.progress.on_committed(step.end.offset, step.positions);
+                    self.progress.on_committed(step.end.offset, step.positions, step.fired_before);
                 }
                 Err(error) => {
                     tracing::info!(pipeline = self.pipeline.name(), %error, "an entry may be lost");
@@ -429,6 +437,7 @@ impl StatefulExecutor {
         if !self.has_changes {
             return Ok(());
         }
+        self.confirm_partitions(waker)?;
         self.find_topics(waker)?;
         self.has_changes = false;
         self.progress.on_entry(self.now);

@@ -17,6 +17,9 @@ pub(crate) enum StoreRequest {
     Forget(String),
     /// Once the inputs have been read up to these offsets, by topic, advance time to `until`.
     Finish { ends: Vec<(String, Offset)>, until: Option<Timestamp> },
+    /// Whether the sink of this name has written the partition up to `end`. The leader of that partition
+    /// replies.
+    Written { sink: String, end: Offset },
     /// Records before this time are skipped.
     Start(Timestamp),
     /// Explain a record of the input with this index.
@@ -89,7 +92,7 @@ pub(crate) struct StoreReply {
     pub(crate) positions: Vec<(String, i32, i64)>,
     /// Why the task has rejected the request.
     pub(crate) refusal: Option<String>,
-    /// A [`StoreRequest::Finish`] is complete, and its outputs are committed.
+    /// A [`StoreRequest::Finish`] is complete and its outputs are committed, or a sink has written enough.
     #[serde(default)]
     pub(crate) is_finished: bool,
     /// The answer to [`StoreRequest::Why`].

@@ -51,6 +51,10 @@ pub enum WaitReason {
     Output,
     /// The output topic does not exist, and cannot be created.
     MissingOutput,
+    /// The task has outputs for it, but its topic was created again with fewer partitions.
+    RemovedOutput,
+    /// The task reads it, and has found keys that may have moved. It must know whether the topic has grown.
+    Metadata,
     /// It is the task's changelog. The state exceeds the memory budget, and its checkpoint does not advance.
     Checkpoint,
     /// The task reads it, and needs the coordinator of the pipeline's group to know where it starts.
@@ -63,7 +67,7 @@ pub enum WaitReason {
 
 impl WaitReason {
     /// All reasons.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::NoLeader,
         Self::Unreachable,
         Self::Unreadable,
@@ -71,6 +75,8 @@ impl WaitReason {
         Self::Changelog,
         Self::Output,
         Self::MissingOutput,
+        Self::RemovedOutput,
+        Self::Metadata,
         Self::Checkpoint,
         Self::Coordinator,
         Self::Restore,
@@ -87,6 +93,8 @@ impl WaitReason {
             Self::Changelog => "changelog",
             Self::Output => "output",
             Self::MissingOutput => "missing_output",
+            Self::RemovedOutput => "removed_output",
+            Self::Metadata => "metadata",
             Self::Checkpoint => "checkpoint",
             Self::Coordinator => "coordinator",
             Self::Restore => "restore",
@@ -124,6 +132,16 @@ impl fmt::Display for Wait {
             WaitReason::Changelog => write!(f, "the changelog {tp} accepts no records"),
             WaitReason::Output => write!(f, "the output {tp} accepts no records"),
             WaitReason::MissingOutput => write!(f, "the output topic {topic} cannot be created"),
+            WaitReason::RemovedOutput => {
+                let count = self.partition.saturating_add(1);
+                write!(
+                    f,
+                    "the output {tp} no longer exists: {topic} needs at least {count} partitions"
+                )
+            }
+            WaitReason::Metadata => {
+                write!(f, "the metadata leader does not confirm the partitions of {topic}")
+            }
             WaitReason::Checkpoint => {
                 write!(f, "the state of {tp} exceeds the memory, and is not on the disk yet")
             }

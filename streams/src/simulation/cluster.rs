@@ -127,6 +127,11 @@ impl State {
         self.topics.get(&tp.topic)?.1.get(usize::try_from(tp.partition.0).ok()?).copied()
     }
 
+    /// Changes whenever the results of a history may have, while no log loses its end.
+    pub(super) fn version(&self) -> (usize, Option<u64>) {
+        (self.partitions.iter().map(|it| it.truth().committed).sum(), self.changes.switched_after)
+    }
+
     /// Whether its process is running.
     pub(super) fn works(&self, node: usize) -> bool {
         self.nodes[node].is_up && self.nodes[node].frozen <= self.now
@@ -246,6 +251,12 @@ impl LogAccess for NodeLogs {
         let (id, partitions) = state.topics.get(name)?;
         let partitions = state.changes.partitions(self.node, name, partitions.len() as i32)?;
         Some(Topic { id: *id, partitions, batch_bytes_max: BATCH_BYTES_MAX })
+    }
+
+    fn catch_up(&self) -> Pending<ErrorCode> {
+        let state = self.cluster.0.lock();
+        let is_cut = state.nodes[self.node].cut > state.now;
+        known(if is_cut { Err(ErrorCode::NotController) } else { Ok(()) })
     }
 
     fn topics(&self, prefix: &str) -> Vec<TopicName> {

@@ -78,13 +78,26 @@ impl World {
     }
 
     /// Checks that no task reports a wait, a restoration, an error or an unknown lag once everything is
-    /// processed.
+    /// processed, or keeps a checkpoint without a replica.
     pub(super) fn check_status(&self) -> Result<(), String> {
         for (node, process) in self.processes.iter().enumerate() {
             let Some(process) = process.as_ref().filter(|_| self.cluster.0.lock().works(node))
             else {
                 continue;
             };
+            let mut unused = None;
+            process.runtime.visit_jobs(|job| {
+                let Some(task) = job.task().filter(|it| it.checkpoint_end().is_some()) else {
+                    return;
+                };
+                let (state, log) = (self.cluster.0.lock(), task.log());
+                if state.partition_of(&log).is_some_and(|at| !state.partitions[at].is_on(node)) {
+                    unused = Some(log);
+                }
+            });
+            if let Some(log) = unused {
+                return Err(format!("node {node} keeps a checkpoint of {log} without a replica"));
+            }
             for task in process.pipeline.status_at(self.now()).tasks {
                 let is_unwell =
                     task.waits.is_some() || !task.restoring.is_empty() || task.error.is_some();

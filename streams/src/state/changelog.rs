@@ -132,6 +132,9 @@ fn prefix(tag: u8, store: &str) -> Vec<u8> {
 /// The global tables that have been read to the end, as required before the first join.
 pub(crate) const TABLES_READ: &[u8] = &[OWN, b'g'];
 
+/// The partitioner that has placed the keys of the task's inputs.
+pub(crate) const PARTITIONER: &[u8] = &[OWN, b'h'];
+
 /// The schemas of the stores: see [`crate::state::schema`].
 pub(crate) const SCHEMAS: &[u8] = &[OWN, b'k'];
 

@@ -243,6 +243,11 @@ impl Outputs {
         self.topics.iter().filter(|topic| topic.is_known).map(|topic| &topic.name)
     }
 
+    pub(crate) fn partitions_of(&self, name: &TopicName) -> Option<i32> {
+        let topic = &self.topics[self.by_name.get(name.as_str())?.0];
+        topic.is_known.then_some(topic.slots.len() as i32)
+    }
+
     /// Sets the number of partitions of a topic, and distributes the records that waited for it. If the topic
     /// has grown, keys go to their new partitions from now on, as with other producers. Returns whether the
     /// topic accepts all of them: if one is too large, this is noticed only now, after its input was

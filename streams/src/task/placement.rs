@@ -53,9 +53,57 @@ pub(crate) struct Placement {
     /// The partition that the task reads, and the number of partitions; 0 if they do not matter.
     pub(crate) partition: i32,
     pub(crate) partitions: i32,
+    /// The partitioner that has placed the last keys of its user topics. `None` if that does not matter.
+    pub(crate) partitioner: Option<Partitioner>,
+    /// It has read keys that this partitioner would not have put here. The topic may have grown.
+    pub(crate) has_stray_keys: bool,
+}
+
+/// How a producer chooses the partition of a key. The numbers are stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Partitioner {
+    /// No key so far has fitted exactly one of the others.
+    Unknown = 0,
+    Kafka = 1,
+    Librdkafka = 2,
+}
+
+impl Partitioner {
+    pub(crate) fn decode(row: Option<&[u8]>) -> Self {
+        let is_stored = |it: &Self| row == Some(&[*it as u8]);
+        [Self::Kafka, Self::Librdkafka].into_iter().find(is_stored).unwrap_or(Self::Unknown)
+    }
 }
 
 impl Placement {
+    /// Notes the key of a record in a user topic.
+    #[inline]
+    pub(crate) fn observe(&mut self, key: Option<&[u8]>) {
+        let (Some(known), Some(key), 2..) = (self.partitioner, key, self.partitions) else {
+            return;
+        };
+        let is_expected = (known == Partitioner::Librdkafka || self.is_kafkas(key))
+            && (known == Partitioner::Kafka || self.is_librdkafkas(key));
+        if !is_expected {
+            self.has_stray_keys = true;
+            self.partitioner = Some(match () {
+                () if self.is_kafkas(key) => Partitioner::Kafka,
+                () if self.is_librdkafkas(key) => Partitioner::Librdkafka,
+                () => known,
+            });
+        }
+    }
+
+    #[inline]
+    fn is_kafkas(&self, key: &[u8]) -> bool {
+        partition_of_key(key, self.partitions).0 == self.partition
+    }
+
+    #[inline]
+    fn is_librdkafkas(&self, key: &[u8]) -> bool {
+        librdkafka_partition_of_key(key, self.partitions).0 == self.partition
+    }
+
     /// Checks that a key is in the partition where others expect it. Returns false if it would never be
     /// found.
     #[inline]
@@ -63,10 +111,9 @@ impl Placement {
         let Some(key) = key.filter(|_| by_key != ByKey::No && self.partitions > 1) else {
             return true;
         };
-        let is_kafkas = partition_of_key(key, self.partitions).0 == self.partition;
-        let is_librdkafkas = librdkafka_partition_of_key(key, self.partitions).0 == self.partition;
+        let is_kafkas = self.is_kafkas(key);
         meter.not_kafkas += u64::from(!is_kafkas);
-        meter.not_librdkafkas += u64::from(!is_librdkafkas);
+        meter.not_librdkafkas += u64::from(!self.is_librdkafkas(key));
         by_key != ByKey::Placed || is_kafkas
     }
 }
@@ -162,6 +209,29 @@ mod tests {
     use super::*;
     use crate::task::chain::Root;
     use crate::{Stream, Topology, Utf8, utf8};
+
+    #[test]
+    fn moved_keys_are_stray_and_others_at_most_once() {
+        for place in [partition_of_key, librdkafka_partition_of_key] {
+            let keys = || (0..200).map(|number: i32| number.to_string().into_bytes());
+            for moved in keys().filter(|key| place(key, 3).0 == 1 && place(key, 2).0 != 1) {
+                let partitioner = Some(Partitioner::Unknown);
+                let mut task =
+                    Placement { partition: 1, partitions: 2, partitioner, ..Placement::default() };
+                let mut is_stray = |key: &Vec<u8>| {
+                    task.observe(Some(key));
+                    std::mem::take(&mut task.has_stray_keys)
+                };
+                assert_eq!(
+                    keys().filter(|key| place(key, 2).0 == 1).filter(&mut is_stray).count(),
+                    1
+                );
+                assert!(is_stray(&moved));
+                let known = task.partitioner.unwrap();
+                assert_eq!(Partitioner::decode(Some(&[known as u8])), known);
+            }
+        }
+    }
 
     #[test]
     fn records_are_compared_only_by_keys_that_were_placed() {

@@ -250,6 +250,9 @@ pub trait Processor<K: Format, V: Format>: Send {
                 }
                 run.outputs.time = now;
                 run.outputs.begin_record();
+                if !run.has_watermarks {
+                    run.outputs.placement.observe(raw.key);
+                }
             }
             run.current = raw.offset;
             if let Some(progress) = read_watermark(&raw).filter(|_| run.has_watermarks) {

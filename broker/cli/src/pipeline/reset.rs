@@ -152,15 +152,10 @@ fn warn_of_partial_windows(status: &PipelineStatus, start: Option<Timestamp>) {
     if !status.nodes.iter().any(|node| WINDOWS.contains(&node.operator.as_str())) {
         return;
     }
-    output::warn(&match start {
-        Some(start) => format!(
-            "windows that began before {} may lack records: their results have the header {PARTIAL_HEADER}",
-            time::show(start)
-        ),
-        None => "the first windows may lack the records before the new offsets, and their results are not \
-                 marked: only a reset to a time marks them"
-            .to_owned(),
-    });
+    let start = start.map_or_else(|| "the newest skipped record".to_owned(), time::show);
+    output::warn(&format!(
+        "windows that began before {start} may lack records: their results have the header {PARTIAL_HEADER}"
+    ));
 }
 
 /// Deletes what is left of a pipeline that does not run anywhere. If it is started again, it begins with

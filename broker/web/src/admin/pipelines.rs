@@ -55,7 +55,8 @@ const REMOTE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// store that only another version of the pipeline uses.
 ///
 /// `POST /pipelines/<name>/reset?start=` names the time, in milliseconds, before which the new offsets skip
-/// records: the results of windows that began earlier are marked as partial.
+/// records: the results of windows that began earlier are marked as partial. By default, it is the time after
+/// the newest skipped record.
 ///
 /// `POST /pipelines/<name>/finish` ends a backfill: see [`Pipeline::finish`]. `?until=` is a time in
 /// milliseconds. The status is 202 if tasks are still working; repeat the request then.

@@ -133,6 +133,7 @@ fn waits(tasks: &[TaskInfo]) -> Vec<PipelineWait> {
             | WaitReason::Unreachable
             | WaitReason::Unreadable
             | WaitReason::Coordinator
+            | WaitReason::Metadata
             | WaitReason::Changelog
             | WaitReason::Output => WaitKind::Partition,
             WaitReason::OpenTransaction => WaitKind::Transaction,

@@ -1,7 +1,7 @@
 //! Finds or creates the topics that a pipeline needs to start.
 //!
-//! User topics come first. The internal topics are created only when all user topics fit together, so a start
-//! that fails leaves nothing behind.
+//! User topics come first, so a start that lacks one leaves nothing behind. Topics whose partitions do not
+//! fit together are no error here: their tasks report that as an obstacle, which ends when they fit.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use vltava_protocol::ids::{
     CHANGELOG_PREFIX, Offset, PartitionIndex, REPARTITION_PREFIX, TopicName, TopicPartition,
 };
 
-use super::{Pipeline, RETRY_BACKOFF, RunError};
+use super::{Pipeline, RunError};
 use crate::log_access::{LogAccess, Topic, TopicIdPartition, View};
 use crate::repartition::is_repartition;
 use crate::runtime::blocking::wait;
@@ -19,6 +19,8 @@ use crate::topology::Program;
 
 /// How long it tries to create a topic.
 const CREATION_WAIT: Duration = Duration::from_secs(10);
+/// The pause before a rejected request is repeated.
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// How long it waits for the leader of a partition.
 const LEADER_WAIT: Duration = Duration::from_secs(2);
 
@@ -52,7 +54,6 @@ pub(super) fn source_partitions(
     for topic in sinks.chain(topics.iter().filter(|topic| !is_repartition(topic))) {
         find_topic(program, access, topic)?;
     }
-    compare(program, access)?;
     for topic in topics.iter().filter(|topic| is_repartition(topic)) {
         let partitions = own_partitions(program, access, topic);
         let known = access.topic(topic);
@@ -63,38 +64,16 @@ pub(super) fn source_partitions(
         }
         if is_outgrown || known.is_none() {
             let group = program.group_of(topic);
-            let follows = group.iter().find(|other| access.topic(other).is_some());
+            let fits = |other: &&TopicName| {
+                access.topic(other).is_some_and(|it| it.partitions >= partitions)
+            };
+            let follows = group.iter().find(fits);
             create(access, topic, partitions, follows.unwrap_or(topic))?;
         }
     }
-    compare(program, access)?;
     let known = |name| Some((name, access.topic(name)?));
     let known = topics.iter().filter_map(known);
     Ok(known.flat_map(|(name, topic)| topic.partitions_from(name, 0)).collect())
-}
-
-/// Checks that topics that are read together have the same number of partitions. A pipeline that has run
-/// before starts anyway, and its tasks report the difference.
-fn compare(program: &Program, access: &dyn LogAccess) -> Result<(), RunError> {
-    for first in program.first_topics() {
-        let known = |name| Some((name, access.topic(name)?.partitions));
-        let known: Vec<_> = program.group_of(&first).iter().filter_map(known).collect();
-        let Some((other, others)) = known.first().copied() else { continue };
-        let Some((topic, partitions)) = known.iter().find(|(_, it)| *it != others) else {
-            continue;
-        };
-        if access.topic(&program.changelog_of(&first)).is_none() {
-            let node = program.reader_of(topic).expect("it is one of the program's topics");
-            return Err(RunError::Partitions {
-                topic: (*topic).clone(),
-                partitions: *partitions,
-                other: other.clone(),
-                others,
-                site: node.site,
-            });
-        }
-    }
-    Ok(())
 }
 
 /// Finds or creates a user topic. A new one gets the number of partitions that the program sets, or that of
@@ -126,17 +105,18 @@ fn missing(program: &Program, topic: &TopicName) -> RunError {
     RunError::MissingSource { topic: topic.clone(), node, site }
 }
 
-/// The number of partitions of a repartition topic: that of the topics read with it, if one of these is
-/// fixed; otherwise what the program sets, or the number of the largest topic from which its records come.
+/// The number of partitions of a repartition topic: that of the largest user topic that is read with it,
+/// because the others can only grow, or of one that has records. Otherwise what the program sets, or the
+/// number of the largest topic from which its records come.
 fn own_partitions(program: &Program, access: &dyn LogAccess, name: &TopicName) -> i32 {
     let group = program.group_of(name);
-    let fixed = |other| {
-        let is_fixed = |topic: &Topic| !is_repartition(other) || is_written(access, other, *topic);
-        Some(access.topic(other).filter(is_fixed)?.partitions)
-    };
+    let of_users = group.iter().filter(|other| !is_repartition(other));
+    let largest = of_users.filter_map(|other| Some(access.topic(other)?.partitions)).max();
+    let written =
+        |other| Some(access.topic(other).filter(|it| is_written(access, other, *it))?.partitions);
     let wanted = || group.iter().find_map(|other| program.partitions_of(other));
     let from = group.iter().filter_map(|other| access.topic(&program.written_from(other)?));
-    let partitions = group.iter().find_map(fixed).or_else(wanted);
+    let partitions = largest.or_else(|| group.iter().find_map(written)).or_else(wanted);
     partitions.or_else(|| from.map(|topic| topic.partitions).max()).unwrap_or(1)
 }
 

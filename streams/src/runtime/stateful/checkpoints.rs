@@ -18,6 +18,9 @@ use crate::state::checkpoint::{Checkpoint, CheckpointError, Mark};
 use crate::state::store::StateStore;
 use crate::state::store::budget::{Share, Sizes};
 
+/// A reason to delete a checkpoint.
+pub(super) const NO_REPLICA: &str = "this node has no replica of the changelog";
+
 /// What a task knows about its checkpoint and its memory.
 pub(super) struct Checkpoints {
     /// `None` if the node has no disk for state.
@@ -223,15 +226,19 @@ impl StatefulExecutor {
         self.leadership.epoch().filter(|_| self.replaying.is_none())
     }
 
+    /// Whether this node is assigned a replica of the changelog.
+    pub(super) fn has_replica(&self) -> bool {
+        self.pipeline.access().has_replica(self.log.topic_id(), self.inputs.first().tp.partition)
+    }
+
     /// Drops the state and the checkpoint if the replica of the changelog has left this node.
     pub(super) fn check_replica(&mut self) {
-        let (id, partition) = (self.log.topic_id(), self.inputs.first().tp.partition);
-        if self.pipeline.access().has_replica(id, partition) {
+        if self.has_replica() {
             return;
         }
         let writer = self.checkpoints.writer.as_ref();
         if writer.is_some_and(|writer| writer.progress().saved.is_some()) {
-            self.checkpoints.discard("this node has no replica of the changelog");
+            self.checkpoints.discard(NO_REPLICA);
         }
         if self.task.state().entry() > Offset::ZERO {
             self.resign();

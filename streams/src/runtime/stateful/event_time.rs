@@ -7,6 +7,7 @@ use vltava_protocol::ids::{Offset, Timestamp};
 use super::StatefulExecutor;
 use crate::log_access::Position;
 use crate::runtime::store_request::StoreReply;
+use crate::runtime::task_status::TaskStatus;
 use crate::task::clocks::NEVER;
 use crate::topology::timing::Start;
 
@@ -47,26 +48,26 @@ impl StatefulExecutor {
         ends: &[(String, Offset)],
         until: Option<Timestamp>,
     ) -> StoreReply {
-        let source = &self.inputs.first().tp;
-        let refusal = match () {
-            () if self.is_stopped() => Some(format!("the task of {source} has stopped")),
-            () if self.pipeline.is_paused() => Some("the pipeline is paused".to_owned()),
-            () => None,
+        let refusal = self.pipeline.why_unfinished(self.is_stopped());
+        let has_reached = |position_of: fn(&TaskStatus) -> Offset| {
+            self.inputs.statuses().all(|status| {
+                let end = ends.iter().find(|(topic, _)| topic == status.tp.topic.as_str());
+                end.is_some_and(|(_, end)| position_of(status) >= *end)
+            })
         };
-        let has_read = self.inputs.statuses().enumerate().all(|(input, status)| {
-            let end = ends.iter().find(|(topic, _)| topic == status.tp.topic.as_str());
-            end.is_some_and(|(_, end)| self.task.position(input) >= *end)
-        });
-        if refusal.is_some() || !has_read {
+        if refusal.is_some() || !has_reached(TaskStatus::position) {
             return StoreReply { refusal, ..StoreReply::default() };
         }
+        // Later steps do not count: under sustained input, there is always one in progress.
+        let has_passed = |fired_before: Timestamp| until.is_none_or(|until| fired_before > until);
+        let is_finished = has_reached(TaskStatus::committable_offset)
+            && self.delivered_before().is_some_and(has_passed);
         if let Some(until) = until {
             self.has_changes |= self.task.finish(until);
         }
-        let is_finished = until.is_none_or(|until| self.task.fired_before() > until)
-            && !self.has_changes
-            && self.steps.are_committed()
-            && self.delivery.bytes() == 0;
+        if !is_finished && has_passed(self.task.fired_before()) {
+            self.write_progress_now();
+        }
         StoreReply { is_finished, ..StoreReply::default() }
     }
 }

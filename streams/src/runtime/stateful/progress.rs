@@ -3,14 +3,18 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use vltava_protocol::ids::Offset;
+use vltava_protocol::ids::{Offset, Timestamp};
 
 use super::StatefulExecutor;
 use crate::log_access::Position;
+use crate::state::output::Output;
 
 /// An entry with neither outputs nor rows of stores follows the one before after this time at the earliest.
 /// Otherwise a filter that drops all records would sync the disk for each read.
 const ENTRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The most steps that wait for the delivery of an earlier one. An output that is small and cannot be
+/// delivered would otherwise let them, and the changelog, grow without limit.
+const UNDELIVERED_MAX: usize = 10_000;
 
 /// The progress of a task within one leadership.
 #[derive(Default)]
@@ -19,7 +23,9 @@ pub(super) struct Progress {
     /// When to write the positions and deliveries that are in no entry yet.
     due: Option<Instant>,
     /// The committed steps whose positions are not committable yet, each with the end of its entry.
-    committed: VecDeque<(Offset, Vec<Position>)>,
+    committed: VecDeque<(Offset, Vec<Position>, Timestamp)>,
+    /// The last committable step: the end of its entry, and the time before which its timers had run.
+    committable: Option<(Offset, Timestamp)>,
 }
 
 impl Progress {
@@ -32,8 +38,18 @@ impl Progress {
         (self.last_entry, self.due) = (Some(now), None);
     }
 
-    pub(super) fn on_committed(&mut self, end: Offset, positions: Vec<Position>) {
-        self.committed.push_back((end, positions));
+    pub(super) fn on_committed(
+        &mut self,
+        end: Offset,
+        positions: Vec<Position>,
+        fired_before: Timestamp,
+    ) {
+        self.committed.push_back((end, positions, fired_before));
+    }
+
+    /// Whether the task should wait because too many steps are not committable.
+    pub(super) fn is_full(&self) -> bool {
+        self.committed.len() >= UNDELIVERED_MAX
     }
 
     /// When the next entry is needed, even if nothing else changes.
@@ -60,20 +76,40 @@ impl StatefulExecutor {
             && (self.is_stopped() || self.pipeline.is_paused() && self.is_output_missing());
         let undelivered =
             self.delivery.oldest_entry().filter(|_| !is_stuck).unwrap_or(Offset(i64::MAX));
-        let committed = &mut self.progress.committed;
-        while let Some((_, positions)) = committed.pop_front_if(|(end, _)| *end <= undelivered) {
+        let Progress { committed, committable, .. } = &mut self.progress;
+        while let Some((end, positions, fired)) = committed.pop_front_if(|it| it.0 <= undelivered) {
+            *committable = Some((end, fired));
             for (status, position) in self.inputs.statuses().zip(positions) {
                 status.set_committable(position);
             }
         }
     }
 
+    /// The time before which all timers had run in the last committable step. `None` unless there is such a
+    /// step in this leadership, and all outputs up to it are delivered.
+    pub(super) fn delivered_before(&self) -> Option<Timestamp> {
+        let (end, fired_before) = self.progress.committable?;
+        self.delivery.oldest_entry().is_none_or(|oldest| end <= oldest).then_some(fired_before)
+    }
+
+    /// Requests an entry, unless a step is about to become committable.
+    pub(super) fn write_progress_now(&mut self) {
+        self.has_changes |= self.steps.are_committed() && self.progress.committed.is_empty();
+    }
+
     /// Whether the topic of the oldest undelivered output was deleted, or created again with fewer
     /// partitions.
     fn is_output_missing(&self) -> bool {
+        let is_deleted = |output: &Output| self.pipeline.access().topic(&output.tp.topic).is_none();
+        self.delivery.oldest().is_some_and(is_deleted) || self.is_output_removed()
+    }
+
+    /// Whether the topic of the oldest undelivered output has too few partitions. The task then waits: in
+    /// another partition, the output could follow newer records of its key. And this node may only be behind.
+    pub(super) fn is_output_removed(&self) -> bool {
         self.delivery.oldest().is_some_and(|output| {
             let topic = self.pipeline.access().topic(&output.tp.topic);
-            topic.is_none_or(|topic| topic.partitions <= output.tp.partition.0)
+            topic.is_some_and(|topic| topic.partitions <= output.tp.partition.0)
         })
     }
 }

@@ -37,6 +37,9 @@ impl StatefulExecutor {
         } else if is_active || is_restoring {
             self.list_writes(&first.led(), is_reading, &mut causes);
         }
+        if self.has_changes && self.task.placement().has_stray_keys {
+            causes.push(Cause::new(WaitReason::Metadata, &first.tp, self.steps.last() as i64));
+        }
         if (is_reading || is_restoring) && self.checkpoints.must_wait() {
             let end = self.checkpoints.end().unwrap_or_default();
             causes.push(Cause::new(WaitReason::Checkpoint, &first.led(), end.0));
@@ -57,7 +60,12 @@ impl StatefulExecutor {
             causes.push(Cause::new(WaitReason::Changelog, log, self.steps.committed() as i64));
         }
         if let Some(output) = self.delivery.oldest() {
-            causes.push(Cause::new(WaitReason::Output, &output.tp, output.first));
+            let reason = if self.is_output_removed() {
+                WaitReason::RemovedOutput
+            } else {
+                WaitReason::Output
+            };
+            causes.push(Cause::new(reason, &output.tp, output.first));
         }
         // Topics are looked up before a read, and before an entry is written.
         let unknown = self.task.unknown_topics().next().filter(|_| is_reading || self.has_changes);

@@ -10,6 +10,7 @@ use std::task::{Poll, Waker};
 use vltava_protocol::ids::Offset;
 
 use super::StatefulExecutor;
+use super::checkpoints::NO_REPLICA;
 use crate::bugs::{Bug, planted};
 use crate::log_access::truncation::{Continuity, epoch_of};
 use crate::log_access::{Position, Role, View};
@@ -178,6 +179,10 @@ impl StatefulExecutor {
     /// Why the changelog does not continue a checkpoint that ends at `end`, if it does not. Pauses while this
     /// replica cannot know.
     fn why_stale(&self, end: Position, view: &View) -> Result<Option<&'static str>, Pause> {
+        if !self.has_replica() {
+            // It has moved while this node was down.
+            return Ok(Some(NO_REPLICA));
+        }
         if end.offset <= view.log_start_offset {
             // It may have rows whose removal is no longer in the changelog.
             let reason = "the start of the changelog has passed it";

@@ -3,7 +3,6 @@
 use vltava_protocol::ids::TopicPartition;
 
 use super::StatefulExecutor;
-use crate::runtime::Pause;
 use crate::runtime::store_request::{PendingRequest, StoreReply, StoreRequest};
 use crate::state::changelog::SCHEMAS;
 use crate::state::output::next_sequence;
@@ -73,30 +72,14 @@ impl StatefulExecutor {
         }
     }
 
-    /// Pauses a task with state by key while one of its topics has another number of partitions than its
-    /// changelog. The task manager reports that, or adapts the changelog.
-    pub(super) fn check_partitions(&mut self) -> Result<(), Pause> {
-        if !self.is_keyed {
-            return Ok(());
-        }
-        let (access, first) = (self.pipeline.access(), self.inputs.first());
-        // Also a repartition topic: a start creates it again with more partitions if it is still empty.
-        let mut topics = self.inputs.statuses().map(|status| &status.tp.topic);
-        let log = first.log().and_then(|(log, _)| access.topic(log)).ok_or(Pause::Woken)?;
-        if topics.any(|topic| access.topic(topic).is_none_or(|it| it.partitions != log.partitions))
-        {
-            return Err(Pause::Woken);
-        }
-        self.task.set_place(first.tp.partition, log.partitions);
-        Ok(())
-    }
-
     /// Handles requests about its stores. The replies are sent once the state they depend on is committed.
     pub(super) fn reply(&mut self) {
         for PendingRequest { request, reply } in self.inputs.first().take_requests() {
             let found = match request {
                 StoreRequest::Forget(store) => self.forget(&store),
                 StoreRequest::Finish { ends, until } => self.finish(&ends, until),
+                // Only sinks get this request.
+                StoreRequest::Written { .. } => continue,
                 StoreRequest::Start(start) => {
                     self.task.set_start(start);
                     self.has_changes = true;

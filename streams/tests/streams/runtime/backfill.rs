@@ -1,10 +1,16 @@
 //! Old data on the stream threads: tables first, the start of the input, and its end.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use vltava_protocol::ids::Timestamp;
+use parking_lot::Mutex;
+use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_protocol::record::partitioner::partition_of_key;
-use vltava_streams::{FinishError, Start, Topology, tumbling, utf8};
+use vltava_streams::log_access::Position;
+use vltava_streams::{
+    FinishError, RawRecord, Sink, SinkConnection, SinkError, SinkSource, Start, Topology, tumbling,
+    utf8,
+};
 
 use super::memory_log::MemoryLog;
 use super::{TIMEOUT, runtime, start, until};
@@ -64,6 +70,114 @@ fn finish_closes_the_last_windows_and_survives_a_restart() {
     let _pipeline = start(counting(Start::Beginning), &log, &runtime);
     add(&log, &[260]);
     until("the late records", || log.values("late") == ["50", "260"]);
+}
+
+#[test]
+fn finish_closes_the_windows_of_a_writer_before_those_of_its_reader() {
+    let (log, runtime) = (MemoryLog::new(&[("in", 1), ("between", 1), ("out", 1)]), runtime());
+    let t = Topology::new("twice");
+    for (from, to, size) in [("between", "out", 1000), ("in", "between", 100)] {
+        t.stream(from, (utf8(), utf8()))
+            .timed(from, ms(0), |it| Ok(it.timestamp()))
+            .drop_rejects()
+            .window(tumbling(ms(size)))
+            .count(&format!("counts-of-{from}"))
+            .map_values(utf8(), |it, out| write!(out, "{}", it.value))
+            .to(to);
+    }
+    add(&log, &[5, 105, 205]);
+    start(t, &log, &runtime).finish(None, TIMEOUT).unwrap();
+    assert_eq!(log.values("out"), ["3"]);
+}
+
+#[test]
+fn finish_ends_although_each_step_is_followed_by_another() {
+    let (log, runtime) = (MemoryLog::new(&[("in", 1), ("out", 1)]), runtime());
+    let (t, producer) = (Topology::new("busy"), log.clone());
+    let is_busy = Arc::new(AtomicBool::new(true));
+    let is_producing = is_busy.clone();
+    t.stream("in", (utf8(), utf8()))
+        .peek(move |_| {
+            if is_producing.load(Ordering::Relaxed) {
+                add(&producer, &[1]);
+            }
+        })
+        .count("counts")
+        .map_values(utf8(), |it, out| write!(out, "{}", it.value))
+        .to("out");
+    add(&log, &[1]);
+    let pipeline = start(t, &log, &runtime);
+    let finished = pipeline.finish(None, TIMEOUT);
+    is_busy.store(false, Ordering::Relaxed);
+    assert_eq!(finished, Ok(()));
+}
+
+/// A sink with its position, and the error with which its next transactions fail.
+#[derive(Clone)]
+struct Table(Arc<Mutex<(Position, Vec<SinkError>)>>);
+
+impl Sink for Table {
+    fn connect(&self, _: &SinkSource<'_>) -> Result<Box<dyn SinkConnection>, SinkError> {
+        Ok(Box::new(self.clone()))
+    }
+}
+
+impl SinkConnection for Table {
+    fn begin(&mut self) -> Result<Position, SinkError> {
+        Ok(self.0.lock().0)
+    }
+
+    fn commit(&mut self, changes: &[RawRecord<'_>], next: Position) -> Result<(), SinkError> {
+        let (position, errors) = &mut *self.0.lock();
+        if let Some(error) = errors.pop_if(|_| !changes.is_empty()) {
+            return Err(error);
+        }
+        *position = next;
+        Ok(())
+    }
+}
+
+#[test]
+fn finish_waits_for_sinks_and_is_refused_by_a_stopped_one() {
+    let refusal = "a task has stopped: `vltava pipeline describe counting` says why".to_owned();
+    for (error, expected, written) in [
+        (SinkError::Transient("down".into()), Ok(()), 1),
+        (SinkError::Stop("no table".into()), Err(FinishError::Refused(refusal)), 0),
+    ] {
+        let (log, runtime) = (log_with(&[5]), runtime());
+        let table = Table(Arc::new(Mutex::new((Position::at(Offset::ZERO), vec![error]))));
+        let t = counting(Start::Beginning);
+        t.sink("table", "out", table.clone());
+        let pipeline = start(t, &log, &runtime);
+        assert_eq!(pipeline.finish(None, TIMEOUT), expected);
+        assert_eq!(table.0.lock().0.offset, Offset(written));
+    }
+}
+
+#[test]
+fn reset_to_an_offset_marks_the_windows_up_to_the_newest_skipped_record() {
+    for (offset, expected) in [
+        (0, &["0=1", "100=2", "200=2"][..]),
+        (1, &["100=2", "200=2"]),
+        (2, &["100=1 partial", "200=2"]),
+        (4, &["200=1 partial"]),
+    ] {
+        let (log, runtime) = (log_with(&[]), runtime());
+        let pipeline = start(counting(Start::Beginning), &log, &runtime);
+        until("the tasks", || pipeline.status().tasks.iter().all(|task| !task.standby));
+        pipeline.pause();
+        until("the pause", || !pipeline.is_running());
+        add(&log, &[5, 100, 200, 199, 250]);
+        log.reset_offset("counting", "in", offset);
+        pipeline.reset().unwrap();
+        pipeline.watch().refresh();
+        until("the new tasks", || pipeline.is_whole());
+        pipeline.mark_start(None).unwrap();
+        pipeline.resume();
+        until("the resume", || !pipeline.is_resuming());
+        pipeline.finish(None, TIMEOUT).unwrap();
+        assert_eq!(log.values("out"), expected, "from {offset}");
+    }
 }
 
 #[test]

@@ -120,3 +120,19 @@ fn task_recovers_after_its_state_disk_is_fixed() {
     assert_eq!(log.values("out").len(), KEYS, "each once");
     until("the end of the error", || pipeline.status().tasks[0].error.is_none());
 }
+
+#[test]
+fn checkpoint_is_deleted_if_its_replica_has_moved_while_the_node_was_down() {
+    let log = MemoryLog::new(&[("in", 1), ("out", 1)]);
+    let directory = tempfile::tempdir().unwrap();
+    let threads = runtime(directory.path());
+    let pipeline = start(counting(), &log, &threads);
+    append(&log);
+    until("a checkpoint", || pipeline.status().tasks[0].after_checkpoint.is_some());
+    drop((pipeline, threads));
+    assert_eq!(tables(directory.path()), 1);
+    log.move_away("__streams.counting.in");
+    let threads = runtime(directory.path());
+    let _pipeline = start(counting(), &log, &threads);
+    until("the deletion", || tables(directory.path()) == 0);
+}

@@ -45,6 +45,10 @@ pub(crate) struct MemoryLog {
     is_closed: AtomicBool,
     /// Whether committed offsets are forgotten soon.
     is_forgetful: AtomicBool,
+    /// The topics that have grown without this node's knowledge, each with the partitions that it knows.
+    stale: Mutex<BTreeMap<String, i32>>,
+    /// The topics whose replicas have left this node.
+    moved: Mutex<BTreeSet<TopicId>>,
     /// That of the faults, if there are any.
     seed: Mutex<Option<u64>>,
 }
@@ -204,6 +208,20 @@ impl MemoryLog {
     /// Gives a topic so many partitions.
     pub(crate) fn grow(&self, topic: &str, partitions: i32) {
         self.create(topic, partitions);
+    }
+
+    /// Like [`Self::grow`], but the node learns of it only when it catches up.
+    pub(crate) fn grow_elsewhere(&self, topic: &str, partitions: i32) {
+        let known = self.partitions(topic) as i32;
+        self.stale.lock().insert(topic.to_owned(), known);
+        self.grow(topic, partitions);
+    }
+
+    /// Moves the replica of a topic's first partition to another node.
+    pub(crate) fn move_away(&self, topic: &str) {
+        let partition = self.partition(topic, 0).unwrap();
+        self.moved.lock().insert(partition.topic);
+        *partition.state.lock() = State { is_follower: true, ..State::default() };
     }
 
     pub(crate) fn partitions(&self, topic: &str) -> usize {
@@ -398,8 +416,18 @@ impl LogAccess for MemoryLog {
     fn topic(&self, name: &TopicName) -> Option<Topic> {
         let topics = self.topics.lock();
         let (id, partitions) = topics.get(name.as_str())?;
-        let (partitions, batch_bytes_max) = (partitions.len() as i32, BATCH_BYTES_MAX);
-        Some(Topic { id: *id, partitions, batch_bytes_max })
+        let stale = self.stale.lock().get(name.as_str()).copied();
+        let partitions = stale.unwrap_or(partitions.len() as i32);
+        Some(Topic { id: *id, partitions, batch_bytes_max: BATCH_BYTES_MAX })
+    }
+
+    fn catch_up(&self) -> Pending<ErrorCode> {
+        self.stale.lock().clear();
+        known(Ok(()))
+    }
+
+    fn has_replica(&self, topic: TopicId, _: PartitionIndex) -> bool {
+        !self.moved.lock().contains(&topic)
     }
 
     fn topics(&self, prefix: &str) -> Vec<TopicName> {

@@ -2,11 +2,15 @@
 
 use std::time::Duration;
 
-use vltava_protocol::ids::Timestamp;
-use vltava_streams::{NodeStatus, Pipeline, RunError, Topology, int64, nullable, tumbling, utf8};
+use vltava_protocol::ids::{Timestamp, TopicName};
+use vltava_protocol::record::partitioner::partition_of_key;
+use vltava_streams::log_access::LogAccess;
+use vltava_streams::{
+    FinishError, NodeStatus, Pipeline, Topology, WaitReason, int64, nullable, tumbling, utf8,
+};
 
 use super::memory_log::MemoryLog;
-use super::{runtime, start, until};
+use super::{TIMEOUT, numbering, runtime, start, until};
 
 /// Orders with their customer, found by key and by what the order says.
 fn joins() -> Topology {
@@ -28,18 +32,23 @@ fn joins() -> Topology {
 }
 
 #[test]
-fn failed_start_creates_no_internal_topics() {
-    let log = MemoryLog::new(&[("orders", 4), ("customers", 2)]);
+fn first_start_with_unequal_partitions_stops_the_tasks_until_they_fit() {
     let referring = "__repartition.joins.addressed.referring";
+    // Something else has left an empty repartition topic.
+    let log = MemoryLog::new(&[("orders", 4), ("customers", 2), (referring, 2)]);
     let threads = runtime();
-    let refused = Pipeline::start(joins().build().unwrap(), log.clone(), &threads);
-    assert!(matches!(refused, Err(RunError::Partitions { .. })), "{refused:?}");
-    assert_eq!(log.partitions(referring), 0);
-    // Something else has left an empty one.
-    log.grow(referring, 2);
-    log.grow("customers", 4);
-    let _pipeline = start(joins(), &log, &threads);
+    let pipeline = start(joins(), &log, &threads);
+    let stopped = pipeline.status().tasks.into_iter().find_map(|task| task.stopped);
+    assert!(
+        stopped.as_ref().is_some_and(|it| it.contains("have 4 and 2 partitions")),
+        "{stopped:?}"
+    );
+    let refused = pipeline.finish(None, TIMEOUT);
+    assert!(matches!(refused, Err(FinishError::Refused(_))), "{refused:?}");
     assert_eq!(log.partitions(referring), 4);
+    log.grow("customers", 4);
+    pipeline.watch().refresh();
+    until("all tasks", || pipeline.is_whole());
     log.set("customers", "c", Some("Anna"));
     log.set("orders", "o", Some("c"));
     until("the customer", || log.values("addressed").contains(&"Anna".to_owned()));
@@ -149,6 +158,57 @@ fn new_partition_stops_all_tasks_with_keyed_state() {
     drop(pipeline);
     let read = [0, 1].map(|partition| log.committed("minutes", "items", partition).unwrap_or(0));
     assert_eq!(read, [1, 0]);
+}
+
+#[test]
+fn node_with_old_metadata_writes_no_result_for_a_moved_key() {
+    let (log, threads) = (MemoryLog::new(&[("in", 2), ("out", 1)]), runtime());
+    let place = |key: &str, partitions| partition_of_key(key.as_bytes(), partitions).0;
+    let mut keys = (0..100).map(|number: i32| number.to_string());
+    let key = keys.find(|key| (place(key, 2), place(key, 3)) == (0, 1)).unwrap();
+    let pipeline = start(numbering(), &log, &threads);
+    log.set("in", &key, Some("a"));
+    until("the first number", || log.values("out") == ["1 a"]);
+    log.grow_elsewhere("in", 3);
+    log.set("in", &key, Some("b"));
+    until("the new metadata", || log.topic(&TopicName::new("in")).unwrap().partitions == 3);
+    pipeline.watch().refresh();
+    until("the stop", || pipeline.status().tasks.iter().all(|task| task.stopped.is_some()));
+    drop(pipeline);
+    assert_eq!(log.values("out"), ["1 a"]);
+    assert_eq!(log.committed("numbering", "in", 1).unwrap_or(0), 0);
+}
+
+#[test]
+fn task_waits_while_an_output_partition_is_gone_and_loses_nothing() {
+    let (log, threads) = (MemoryLog::new(&[("in", 1), ("out", 2)]), runtime());
+    let place = |key: &&str| partition_of_key(key.as_bytes(), 2).0;
+    let keys =
+        [0, 1].map(|at| ["a", "b", "c", "d", "e"].into_iter().find(|it| place(it) == at).unwrap());
+    let pipeline = start(numbering(), &log, &threads);
+    let task = || pipeline.status().tasks.remove(0);
+    log.set("in", keys[0], Some("x"));
+    until("the first number", || task().committable_offset == 1);
+    // The task makes one more output before it is notified.
+    log.delete("out");
+    log.grow("out", 1);
+    log.set("in", keys[1], Some("y"));
+    let waits = || task().waits.is_some_and(|wait| wait.reason == WaitReason::RemovedOutput);
+    until("the reason", waits);
+    pipeline.watch().refresh();
+    log.set("in", keys[0], Some("z"));
+    // A reply follows a whole turn, and the second turn began after the record.
+    (0..2).for_each(|_| drop(pipeline.store("n").unwrap().get(b"").unwrap()));
+    assert_eq!((task().position, task().lag), (2, 2));
+    log.grow("out", 2);
+    pipeline.watch().refresh();
+    until("both numbers", || log.values("out") == ["2 z", "1 y"]);
+    // A deleted topic is created again as it was.
+    log.delete("out");
+    pipeline.watch().refresh();
+    log.set("in", keys[1], Some("w"));
+    until("the next number", || log.values("out") == ["2 w"]);
+    assert_eq!(log.partitions("out"), 2);
 }
 
 #[test]
