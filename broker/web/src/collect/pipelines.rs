@@ -17,6 +17,7 @@ use vltava_streams::{
 };
 
 use super::samples::{PipelineCounts, Window};
+use super::visible::sources;
 
 /// How much to read from the end of each partition of a dead letter topic.
 const DEAD_LETTERS_BYTES: u64 = 64 << 10;
@@ -68,10 +69,7 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
     let dead_letter_topic = outlets(&mut nodes, &of_node);
     let tasks = &status.tasks;
     let stopped = tasks.iter().find(|task| task.stopped.is_some());
-    let is_data = |topic: &&String| !TopicKind::of(topic).is_internal();
-    let reads = distinct(tasks.iter().map(|task| &task.topic).filter(is_data).cloned().collect());
-    let topics = status.nodes.iter().filter_map(|node| node.topic.as_ref());
-    let writes = topics.chain(&status.outputs).filter(is_data).filter(|it| !reads.contains(*it));
+    let (reads, writes) = reads_and_writes(&status);
     let rejects_per_s = rounded(nodes.iter().map(|node| node.rejects_per_s).sum());
     let reasons = match &dead_letter_topic {
         Some(topic) if rejects_per_s > 0.0 => reasons(node, topic, tasks),
@@ -85,7 +83,8 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
     let out_of_order = status.nodes.iter().map(|node| node.out_of_order).sum();
     let inputs =
         nodes.iter().filter(|node| node.input.is_none() && node.operator != "dead_letters");
-    let inputs = inputs.filter(|node| node.topic.as_ref().is_some_and(|topic| is_data(&topic)));
+    let inputs =
+        inputs.filter(|node| node.topic.as_ref().is_some_and(|topic| reads.contains(topic)));
     PipelineStats {
         is_lag_unknown: tasks.iter().any(|task| task.is_lag_unknown),
         waits: waits(tasks),
@@ -104,7 +103,7 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
         p50_us: status.turnaround_us.p50,
         p99_us: status.turnaround_us.p99,
         busy_share: per_s(&|it| it.busy_ms) / 1e3,
-        writes: distinct(writes.cloned().collect()),
+        writes,
         reads,
         state_bytes: 0,
         deleted_unread: missing(|task| task.deleted_unread),
@@ -123,6 +122,16 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
             _ => PipelineState::Other,
         },
     }
+}
+
+/// The topics that a pipeline reads, and the other user topics that it writes. The first list decides who may
+/// see parts of its records, so it includes internal topics such as `__consumer_offsets`.
+fn reads_and_writes(status: &PipelineStatus) -> (Vec<String>, Vec<String>) {
+    let reads = distinct(sources(status).map(str::to_owned).collect());
+    let named = status.nodes.iter().filter_map(|node| node.topic.as_ref());
+    let is_output = |topic: &&String| !TopicKind::of(topic).is_internal() && !reads.contains(topic);
+    let writes = distinct(named.chain(&status.outputs).filter(is_output).cloned().collect());
+    (reads, writes)
 }
 
 /// What tasks have long been waiting for.
@@ -241,4 +250,32 @@ fn distinct<T: Ord>(mut names: Vec<T>) -> Vec<T> {
     names.sort_unstable();
     names.dedup();
     names
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn internal_topic_is_read_unless_the_pipeline_itself_writes_it() {
+        let node = |topic: &str, input: Option<&str>| {
+            json!({
+                "name": topic, "operator": "", "topic": topic, "input": input,
+                "records": 0, "bytes": 0, "rejects": 0, "faults": 0, "micros": 0,
+            })
+        };
+        let read = ["__consumer_offsets", "__repartition.bank.by-key", "orders"];
+        let others = [node("__repartition.shop.by-key", None), node("out", Some("orders"))];
+        let nodes = [&read.map(|topic| node(topic, None))[..], &others].concat();
+        let quantiles = json!({ "count": 0, "p50": 0, "p99": 0, "p999": 0, "max": 0 });
+        let status = json!({
+            "name": "shop", "state": "running", "outputs": [], "named_outputs": [], "busy_seconds": 0,
+            "latency_us": quantiles, "turnaround_us": quantiles, "tasks": [], "nodes": nodes,
+        });
+        let (reads, writes) = reads_and_writes(&serde_json::from_value(status).unwrap());
+        assert_eq!(reads, read);
+        assert_eq!(writes, ["out"]);
+    }
 }
