@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::group_report::GroupReport;
 use crate::rules::{About, Commands, FINDINGS_MAX, Finding, LATE_MS, Level, Step, findings};
 use crate::stats::{
-    ClientStats, GroupKind, GroupStats, NodeStats, PipelineNode, PipelineState, PipelineStats,
-    PipelineWait, all_clients, rounded,
+    ClientStats, GroupKind, GroupStats, NodeStats, PipelineNode, PipelineStats, PipelineWait,
+    all_clients, rounded,
 };
 
 /// Groups on the first page: those with the greatest lag.
@@ -203,7 +203,8 @@ pub(crate) fn all_pipelines(nodes: &[NodeStats]) -> Vec<PipelineStats> {
     all
 }
 
-/// Adds the part of another node to a pipeline.
+/// Adds the part of another node to a pipeline. These are rates, of which each node has measured its own;
+/// the counters of `vltava pipeline describe` are added by the stream runtime, with the same rules.
 fn add(whole: &mut PipelineStats, part: &PipelineStats) {
     if whole.stopped.is_none() {
         (whole.stopped, whole.needs_decision) = (part.stopped.clone(), part.needs_decision);
@@ -212,43 +213,46 @@ fn add(whole: &mut PipelineStats, part: &PipelineStats) {
         whole.keeps_rejects = part.keeps_rejects;
         whole.dead_letter_topic.clone_from(&part.dead_letter_topic);
     }
-    let is_less_urgent =
-        part.state == PipelineState::Waiting && whole.state != PipelineState::Running;
-    if part.state != PipelineState::Running && !is_less_urgent {
-        whole.state = part.state;
-    }
+    whole.state = whole.state.max(part.state);
     whole.lag_records += part.lag_records;
     whole.lag_ms = whole.lag_ms.max(part.lag_ms);
     whole.is_lag_unknown |= part.is_lag_unknown;
     whole.waits.extend(part.waits.iter().cloned());
     PipelineWait::merge(&mut whole.waits);
-    whole.other_leaders.extend(&part.other_leaders);
-    whole.other_leaders.sort_unstable();
-    whole.other_leaders.dedup();
+    add_distinct(&mut whole.other_leaders, &part.other_leaders);
     whole.records_per_s += part.records_per_s;
     whole.rejects_per_s += part.rejects_per_s;
     whole.busy_share += part.busy_share;
     whole.state_bytes = whole.state_bytes.max(part.state_bytes);
     whole.deleted_unread += part.deleted_unread;
     whole.lost_after_reading += part.lost_after_reading;
-    whole.writes.extend(part.writes.iter().cloned());
-    whole.writes.sort_unstable();
-    whole.writes.dedup();
-    whole.scattered.extend(part.scattered.iter().cloned());
-    whole.scattered.sort_unstable();
-    whole.scattered.dedup();
+    add_distinct(&mut whole.reads, &part.reads);
+    add_distinct(&mut whole.writes, &part.writes);
+    add_distinct(&mut whole.scattered, &part.scattered);
     whole.out_of_order += part.out_of_order;
     whole.p50_us = whole.p50_us.max(part.p50_us);
     whole.p99_us = whole.p99_us.max(part.p99_us);
     if whole.reasons.is_empty() {
         whole.reasons.clone_from(&part.reasons);
     }
-    for (whole, part) in whole.nodes.iter_mut().zip(&part.nodes) {
-        let PipelineNode { records_per_s, rejects_per_s, late_per_s, .. } = part;
-        whole.records_per_s += records_per_s;
-        whole.rejects_per_s += rejects_per_s;
-        whole.late_per_s += late_per_s;
+    // During an upgrade, nodes have different topologies.
+    for node in &part.nodes {
+        let is_same = |it: &&mut PipelineNode| it.name == node.name && it.operator == node.operator;
+        match whole.nodes.iter_mut().find(is_same) {
+            Some(known) => {
+                known.records_per_s += node.records_per_s;
+                known.rejects_per_s += node.rejects_per_s;
+                known.late_per_s += node.late_per_s;
+            }
+            None => whole.nodes.push(node.clone()),
+        }
     }
+}
+
+fn add_distinct<T: Ord + Clone>(whole: &mut Vec<T>, part: &[T]) {
+    whole.extend_from_slice(part);
+    whole.sort_unstable();
+    whole.dedup();
 }
 
 /// The commands that are useful for a group in its current state.
@@ -261,4 +265,37 @@ pub fn group_steps(commands: &Commands, report: &GroupReport) -> Vec<Step> {
     }
     steps.push(step("To see its lag, its rebalances, and which member is slow:", "group explain"));
     steps
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stats::PipelineState;
+
+    #[test]
+    fn pipeline_has_the_most_urgent_state_and_operators_are_added_by_name() {
+        let node = |state, names: &[&str]| {
+            let operator = |name: &&str| PipelineNode {
+                name: (*name).to_owned(),
+                records_per_s: 1.0,
+                ..PipelineNode::default()
+            };
+            let nodes = names.iter().map(operator).collect();
+            let pipelines = vec![PipelineStats { state, nodes, ..PipelineStats::default() }];
+            NodeStats { pipelines, ..NodeStats::default() }
+        };
+        let mut nodes = [
+            node(PipelineState::Stopped, &["in", "out"]),
+            node(PipelineState::Paused, &["in", "new", "out"]),
+        ];
+        for _ in 0..2 {
+            let whole = all_pipelines(&nodes).remove(0);
+            let rates = whole.nodes.iter().map(|it| format!("{} {}", it.name, it.records_per_s));
+            let mut rates: Vec<_> = rates.collect();
+            rates.sort_unstable();
+            assert_eq!(rates, ["in 2", "new 1", "out 2"]);
+            assert_eq!(whole.state, PipelineState::Stopped);
+            nodes.reverse();
+        }
+    }
 }

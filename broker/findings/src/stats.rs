@@ -292,6 +292,7 @@ pub struct PipelineStats {
     pub out_of_order: u64,
     /// Its topology, in the order in which the operators were added.
     pub nodes: Vec<PipelineNode>,
+    /// Its inputs, including internal topics other than its own.
     pub reads: Vec<String>,
     pub writes: Vec<String>,
 }
@@ -341,20 +342,21 @@ pub enum WaitKind {
     Other,
 }
 
-/// What a pipeline is doing.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+/// What a pipeline is doing, the least urgent first. The most urgent state of any node is that of the
+/// pipeline.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PipelineState {
     #[default]
     Running,
     /// An operator has paused it.
     Paused,
-    /// A task has stopped because of an error.
-    Stopped,
-    /// A task has been processing the same records for too long.
-    Stuck,
     /// A task has been unable to continue for too long.
     Waiting,
+    /// A task has been processing the same records for too long.
+    Stuck,
+    /// A task has stopped because of an error.
+    Stopped,
     /// A state of a newer node.
     #[serde(other)]
     Other,
