@@ -19,6 +19,8 @@ mod reset;
 mod why;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Longer than the broker waits for the tasks in a request that changes them, also if it forwards that.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to count records for their rate.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -191,7 +193,7 @@ pub async fn run(command: PipelineCommand) -> Result<(), CommandError> {
             let (pipeline, kept) = (percent_encoded(&name), percent_encoded(&store));
             let path = format!("/pipelines/{pipeline}/forget/{kept}");
             let status: PipelineStatus =
-                read(&list.admin, &post(&list.admin, &path, TIMEOUT).await?)?;
+                read(&list.admin, &post(&list.admin, &path, CHANGE_TIMEOUT).await?)?;
             if list.json {
                 return output::json(&status);
             }
@@ -258,7 +260,7 @@ async fn control(args: &NameArgs, action: &str) -> Result<(), CommandError> {
     let ListArgs { admin, json } = &args.list;
     if *json {
         let path = format!("/pipelines/{}/{action}", percent_encoded(&args.name));
-        let status: PipelineStatus = read(admin, &post(admin, &path, TIMEOUT).await?)?;
+        let status: PipelineStatus = read(admin, &post(admin, &path, CHANGE_TIMEOUT).await?)?;
         return output::json(&status);
     }
     let status = change_state(admin, &args.name, action).await?;
@@ -272,7 +274,7 @@ async fn change_state(
     action: &str,
 ) -> Result<PipelineStatus, CommandError> {
     let path = format!("/pipelines/{}/{action}", percent_encoded(name));
-    let status: PipelineStatus = read(admin, &post(admin, &path, TIMEOUT).await?)?;
+    let status: PipelineStatus = read(admin, &post(admin, &path, CHANGE_TIMEOUT).await?)?;
     let reason = status.tasks.iter().find_map(|task| task.stopped.as_ref());
     match (reason, action) {
         (Some(reason), "resume") => {

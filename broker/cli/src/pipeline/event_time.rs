@@ -1,18 +1,14 @@
 //! `vltava pipeline finish`, and what `describe` says about event time.
 
-use std::time::Duration;
-
 use clap::Args;
 use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
 use vltava_streams::PipelineStatus;
 
-use super::NameArgs;
+use super::{CHANGE_TIMEOUT, NameArgs};
 use crate::admin::{percent_encoded, post, read};
 use crate::{CommandError, output};
 
-/// Longer than the broker waits for its tasks in one request.
-const TIMEOUT: Duration = Duration::from_secs(30);
 /// The status of a response while tasks are still working.
 const ACCEPTED: u16 = 202;
 
@@ -30,14 +26,14 @@ pub(super) async fn finish(FinishArgs { pipeline, until }: FinishArgs) -> Result
     let NameArgs { name, list } = pipeline;
     let query = until.map(|until| format!("?until={}", until.0)).unwrap_or_default();
     let path = format!("/pipelines/{}/finish{query}", percent_encoded(&name));
-    let mut answer = post(&list.admin, &path, TIMEOUT).await?;
+    let mut answer = post(&list.admin, &path, CHANGE_TIMEOUT).await?;
     if answer.status == ACCEPTED {
         output::warn(&format!(
             "{name} has not finished yet, still waiting: `vltava pipeline describe` shows its progress"
         ));
     }
     while answer.status == ACCEPTED {
-        answer = post(&list.admin, &path, TIMEOUT).await?;
+        answer = post(&list.admin, &path, CHANGE_TIMEOUT).await?;
     }
     let status: PipelineStatus = read(&list.admin, &answer)?;
     if list.json {

@@ -13,7 +13,7 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::Timestamp;
 use vltava_streams::{PARTIAL_HEADER, PipelineStatus};
 
-use super::{TIMEOUT, change_state, read};
+use super::{CHANGE_TIMEOUT, TIMEOUT, change_state, read};
 use crate::admin::{get, percent_encoded, post};
 use crate::group::reset::{
     OffsetJson, ReadFrom, Reset, TargetArgs, as_json, execute, plan_all, table,
@@ -124,7 +124,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
             before.push((topic, ends));
         }
         execute(&mut connected, &name, &moved).await?;
-        let begun = post(&admin, &format!("{path}/reset{query}"), TIMEOUT).await?;
+        let begun = post(&admin, &format!("{path}/reset{query}"), CHANGE_TIMEOUT).await?;
         read::<PipelineStatus>(&admin, &begun)?;
         for (topic, ends) in &before {
             connected.delete_records(topic, ends).await?;
@@ -172,7 +172,7 @@ async fn remove(
     json: bool,
 ) -> Result<(), CommandError> {
     let path = format!("/pipelines/{}/reset", percent_encoded(name));
-    let Removed { deleted } = read(admin, &post(admin, &path, TIMEOUT).await?)?;
+    let Removed { deleted } = read(admin, &post(admin, &path, CHANGE_TIMEOUT).await?)?;
     match client.delete_group(name).await {
         Err(ClientError::Refused { code, .. }) if code == ErrorCode::GroupIdNotFound.code() => {}
         other => other?,
