@@ -103,10 +103,10 @@ impl Pipelines {
         }
     }
 
-    /// The running pipelines, each with the topics that this node should lead for it.
+    /// The running and paused pipelines, each with the topics that this node should lead for it.
     pub fn led_topics(&self) -> Vec<(String, Vec<TopicName>)> {
-        let running = self.all().into_iter().filter(Pipeline::is_running);
-        running.map(|pipeline| (pipeline.name().to_owned(), pipeline.led_topics())).collect()
+        let leading = self.all().into_iter().filter(Pipeline::can_lead);
+        leading.map(|pipeline| (pipeline.name().to_owned(), pipeline.led_topics())).collect()
     }
 
     /// Follows the cluster's metadata from now on: pauses and resumes pipelines, and notifies them of

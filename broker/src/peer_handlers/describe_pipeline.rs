@@ -14,6 +14,8 @@ pub(super) async fn handle(
     Ok(PipelineState {
         is_running: pipeline.as_ref().is_some_and(Pipeline::is_running),
         is_known: pipeline.is_some(),
+        can_lead: pipeline.as_ref().is_some_and(Pipeline::can_lead),
+        active_inputs: pipeline.as_ref().map_or(0, Pipeline::active_inputs),
         restoring: pipeline.as_ref().map(Pipeline::restoring).unwrap_or_default(),
     })
 }

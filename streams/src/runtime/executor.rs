@@ -373,16 +373,18 @@ impl TaskExecutor {
             return Err(Pause::Retry);
         }
         let begun = Instant::now();
+        if !self.pipeline.begin_work(&self.status, begun) {
+            return Ok(true);
+        }
         self.since = woken.unwrap_or(begun);
-        self.status.set_works_since(Some(begun));
         self.task.noted(&mut self.notes, |task| {
             for batch in &batches {
                 task.feed(INPUT, batch);
             }
         });
+        self.status.set_position(self.task.position(INPUT));
         self.status.set_works_since(None);
         self.pipeline.collect(&mut self.task, begun.elapsed());
-        self.status.set_position(self.task.position(INPUT));
         if let Some(stop) = self.task.stopped() {
             self.stop(&stop.to_string());
         }

@@ -275,7 +275,29 @@ impl Pipeline {
             .filter(|task| !task.is_standby() && (is_paused || task.is_stopped()))
             .peekable();
         let is_held = is_paused || tasks.iter().any(|task| task.has_obstacle());
-        !is_held && resting.peek().is_none() || !resting.all(|task| task.is_fully_committed())
+        !is_held && resting.peek().is_none()
+            || resting.any(|task| task.is_working() || !task.is_fully_committed())
+    }
+
+    /// Whether this node should lead the partitions of its tasks. Paused tasks need a leader with the program
+    /// too, because they respond to queries and apply resets.
+    pub fn can_lead(&self) -> bool {
+        self.shared.is_paused() || self.is_running()
+    }
+
+    /// The number of input partitions whose tasks have started on this node.
+    pub fn active_inputs(&self) -> usize {
+        let tasks = self.shared.tasks();
+        tasks.iter().filter(|task| !task.is_standby() && self.shared.is_present(task)).count()
+    }
+
+    /// The sum of [`Self::active_inputs`] on all nodes, once every task that can start has done so.
+    pub fn expected_inputs(&self) -> usize {
+        let (topics, tasks) = (self.program().topics(), self.shared.tasks());
+        let known = topics.iter().filter_map(|topic| self.access().topic(topic));
+        let all: usize = known.map(|topic| topic.partitions.unsigned_abs() as usize).sum();
+        let blocked = tasks.iter().filter(|task| task.is_standby() && task.is_stopped());
+        all.saturating_sub(blocked.filter(|task| self.shared.is_present(task)).count())
     }
 
     pub(crate) fn program(&self) -> &Program {

@@ -189,6 +189,14 @@ impl Shared {
         activity.is_resuming.then_some(activity.resumes)
     }
 
+    /// Records that a task starts to process records, unless the pipeline is paused. So a pause either
+    /// prevents the work, or waits for it.
+    pub(crate) fn begin_work(&self, task: &TaskStatus, since: Instant) -> bool {
+        let activity = self.activity.lock();
+        task.set_works_since((!activity.is_paused).then_some(since));
+        !activity.is_paused
+    }
+
     pub(crate) fn pause(&self) {
         let mut activity = self.activity.lock();
         (activity.is_paused, activity.is_resuming) = (true, false);

@@ -371,11 +371,13 @@ impl StatefulExecutor {
                 return Err(Pause::Retry);
             }
         }
+        self.since = Instant::now();
+        if !self.pipeline.begin_work(self.inputs.first(), self.since) {
+            return Ok(true);
+        }
         self.update_clocks();
         self.update_writers();
-        self.since = Instant::now();
         let (records, step_bytes) = (self.task.records(), self.task.step_bytes());
-        self.inputs.first().set_works_since(Some(self.since));
         self.task.noted(&mut self.notes, |task| self.inputs.feed(task));
         if self.has_read_streams(&before) {
             self.silence = None;
@@ -384,9 +386,9 @@ impl StatefulExecutor {
                 self.watermarks.on_read();
             }
         }
+        let positions = self.publish_positions();
         self.inputs.first().set_works_since(None);
         self.pipeline.collect(&mut self.task, self.since.elapsed());
-        let positions = self.publish_positions();
         self.has_changes |= self.task.step_bytes() != step_bytes;
         if positions != before {
             self.progress.on_unwritten(self.now);

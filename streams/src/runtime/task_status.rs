@@ -147,6 +147,11 @@ impl TaskStatus {
         *self.works_since.lock() = since;
     }
 
+    /// Whether it is processing records. Its position does not include them yet.
+    pub(crate) fn is_working(&self) -> bool {
+        self.works_since.lock().is_some()
+    }
+
     /// How long it has worked on its last read; zero if it is done.
     pub(crate) fn working_time(&self) -> Duration {
         self.works_since.lock().map_or(Duration::ZERO, |since| since.elapsed())

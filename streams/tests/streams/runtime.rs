@@ -1,6 +1,6 @@
 //! Pipelines at work on the stream threads, over a log in memory that can refuse and lose batches.
 
-use std::sync::Arc;
+use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
 
 use vltava_protocol::ErrorCode;
@@ -180,6 +180,28 @@ fn the_offsets_of_an_idle_pipeline_do_not_expire() {
     until("a commit", is_committed);
     log.forget_offsets();
     until("another commit", is_committed);
+}
+
+#[test]
+fn paused_pipeline_is_running_until_its_records_in_progress_are_committed() {
+    for is_at_least_once in [false, true] {
+        let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
+        let barrier = Arc::new(Barrier::new(2));
+        let (t, blocked) = (Topology::new("slow"), barrier.clone());
+        let t = if is_at_least_once { t.at_least_once() } else { t };
+        let block = move || (0..2).for_each(|_| _ = blocked.wait());
+        t.stream("in", (raw(), utf8())).peek(move |_| block()).to("out");
+        let pipeline = start(t, &log, &runtime);
+        until("the first commit", || log.committed("slow", "in", 0) == Some(0));
+        log.append("in", 0, "a");
+        barrier.wait();
+        pipeline.pause();
+        let is_running = pipeline.is_running();
+        barrier.wait();
+        assert!(is_running);
+        until("the pause", || !pipeline.is_running());
+        assert_eq!(log.committed("slow", "in", 0), Some(1));
+    }
 }
 
 #[test]

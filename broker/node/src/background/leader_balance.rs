@@ -38,8 +38,8 @@ impl Elsewhere {
         self.0[&key].as_ref()
     }
 
-    async fn runs(&mut self, node: &Node, other: NodeId, pipeline: &str) -> bool {
-        self.state(node, other, pipeline).await.is_some_and(|state| state.is_running)
+    async fn can_lead(&mut self, node: &Node, other: NodeId, pipeline: &str) -> bool {
+        self.state(node, other, pipeline).await.is_some_and(|state| state.can_lead)
     }
 }
 
@@ -118,7 +118,7 @@ async fn give(node: &Node, pipelines: &Sources, elsewhere: &mut Elsewhere) {
         let topic = &partition.tp().topic;
         let mut is_read_there = true;
         for (pipeline, _) in pipelines.iter().filter(|(_, sources)| sources.contains(topic)) {
-            is_read_there &= elsewhere.runs(node, transferee, pipeline).await;
+            is_read_there &= elsewhere.can_lead(node, transferee, pipeline).await;
         }
         if is_read_there {
             tracing::debug!(partition = %partition.tp(), to = %transferee, "transferring leadership");
@@ -148,7 +148,7 @@ async fn claim(node: &Node, pipelines: &Sources, elsewhere: &mut Elsewhere) {
             if leader.node == own
                 || !leader.in_sync.contains(&own)
                 || !node.peers.is_alive(leader.node)
-                || elsewhere.runs(node, leader.node, pipeline).await
+                || elsewhere.can_lead(node, leader.node, pipeline).await
             {
                 continue;
             }

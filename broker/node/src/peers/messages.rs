@@ -144,6 +144,12 @@ pub struct PipelineState {
     pub is_running: bool,
     /// Whether the node has the pipeline, running or paused.
     pub is_known: bool,
+    /// Whether the node should lead the partitions of its tasks.
+    #[serde(default)]
+    pub can_lead: bool,
+    /// The number of input partitions whose tasks have started on the node.
+    #[serde(default)]
+    pub active_inputs: usize,
     /// The changelogs of the tasks whose state the node is still restoring.
     #[serde(default)]
     pub restoring: Vec<PartitionId>,

@@ -12,7 +12,7 @@ use axum::{Extension, Json, Router};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::task::JoinError;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use vltava_metadata::decide::{ControlError, TopicRef};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::Node;
@@ -301,6 +301,8 @@ async fn wait_for_pause(
 ) -> Result<(), ChangeError> {
     access.pause_pipeline(pipeline.name()).await?;
     let paused = async {
+        // A task that starts later commits its offsets once, and would replace those of an operator.
+        until_started(node, pipeline).await;
         until(|| !pipeline.is_running()).await;
         while runs_elsewhere(node, pipeline.name()).await {
             tokio::time::sleep(REMOTE_POLL_INTERVAL).await;
@@ -322,8 +324,11 @@ async fn wait_for_reset(
     }
     let handle = pipeline.clone();
     spawn_blocking(move || handle.reset()).await??;
-    let restarted = timeout(CHANGE_WAIT, until(|| pipeline.is_whole())).await;
+    let deadline = Instant::now() + CHANGE_WAIT;
+    let restarted = timeout_at(deadline, until(|| pipeline.is_whole())).await;
     restarted.map_err(|_| ChangeError::Restarting(name.to_owned()))?;
+    // A task without a leader applies its offsets later.
+    let _ = timeout_at(deadline, until_started(node, pipeline)).await;
     let handle = pipeline.clone();
     Ok(spawn_blocking(move || handle.mark_start(start)).await??)
 }
@@ -347,6 +352,18 @@ async fn describe_elsewhere(node: &Node, name: &str) -> Vec<(NodeId, Option<Pipe
             .push((other, if is_up { node.peers.ask(other, &request).await.ok() } else { None }));
     }
     responses
+}
+
+/// Waits until each task that can start has done so, on whichever node.
+async fn until_started(node: &Node, pipeline: &Pipeline) {
+    loop {
+        let others = describe_elsewhere(node, pipeline.name()).await;
+        let elsewhere = others.into_iter().filter_map(|(_, state)| Some(state?.active_inputs));
+        if elsewhere.sum::<usize>() + pipeline.active_inputs() >= pipeline.expected_inputs() {
+            return;
+        }
+        tokio::time::sleep(REMOTE_POLL_INTERVAL).await;
+    }
 }
 
 async fn runs_elsewhere(node: &Node, name: &str) -> bool {
