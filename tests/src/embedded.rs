@@ -10,6 +10,7 @@ use clap::Parser;
 use vltava::{Broker, Config};
 use vltava_node::security::setup::Setup;
 
+use crate::numbers::{event_time, parts};
 use crate::{ballast, fragile, numbers, pairs};
 
 #[derive(Parser)]
@@ -37,7 +38,7 @@ enum Command {
         /// Also run the pipelines that count.
         #[arg(long)]
         counts: bool,
-        /// Also run a filter and a join.
+        /// Also run the filters, the join and the pipeline in event time.
         #[arg(long)]
         parts: bool,
         /// Also run the pipelines that crash at some records.
@@ -100,8 +101,10 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     let _pipeline = numbers::topology().run_in(&broker)?;
     let _counting = counts.then(|| numbers::counts().run_in(&broker)).transpose()?;
     let _by_the_second = counts.then(|| numbers::seconds().run_in(&broker)).transpose()?;
-    let _filter = parts.then(|| numbers::parts::filter().run_in(&broker)).transpose()?;
-    let _join = parts.then(|| numbers::parts::join().run_in(&broker)).transpose()?;
+    let topologies =
+        [parts::filter, parts::filter_at_least_once, parts::join, event_time::topology];
+    let topologies = topologies.into_iter().filter(|_| parts);
+    let _parts = topologies.map(|make| make().run_in(&broker)).collect::<Result<Vec<_>, _>>()?;
     let _ballast = ballast.then(|| ballast::topology().run_in(&broker)).transpose()?;
     let _pairs = pairs.then(|| pairs::topology().run_in(&broker)).transpose()?;
     let names = fragile::FRAGILE.iter().filter(|_| fragile);

@@ -6,6 +6,7 @@
 //! producer and one input partition, so its order is known.
 
 pub mod audit;
+pub mod event_time;
 pub mod parts;
 
 use std::fmt;

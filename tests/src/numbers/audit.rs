@@ -94,10 +94,7 @@ pub fn read_windows(bootstrap: &str) -> Tested<(Windows, Windows)> {
     for partition in 0..PARTITIONS {
         for (offset, record) in read(bootstrap, PER_SECOND, partition)? {
             let (key, count) = parse_count(record.key.as_deref(), record.value.as_deref())?;
-            let header = record.headers.into_iter().find(|(name, _)| name == WINDOW_HEADER);
-            let window = String::from_utf8(header.and_then(|it| it.1).ok_or("no window")?)?;
-            let start = window.split('/').next().unwrap_or_default().parse()?;
-            if counted.insert((key.parse()?, start), count).is_some() {
+            if counted.insert((key.parse()?, window_start(&record)?), count).is_some() {
                 return Err(
                     format!("{PER_SECOND} [{partition}] {offset}: a window comes twice").into()
                 );
@@ -115,6 +112,17 @@ pub fn read_windows(bootstrap: &str) -> Tested<(Windows, Windows)> {
         }
         None => Ok((made, counted)),
     }
+}
+
+/// The value of a header that must exist.
+pub(super) fn header<'r>(record: &'r RawRecord, name: &str) -> Tested<&'r str> {
+    let value = record.headers.iter().find(|it| it.0 == name).and_then(|it| it.1.as_deref());
+    Ok(std::str::from_utf8(value.ok_or_else(|| format!("a record lacks the header {name}"))?)?)
+}
+
+/// The start of the window of a result.
+pub(super) fn window_start(record: &RawRecord) -> Tested<i64> {
+    Ok(header(record, WINDOW_HEADER)?.split('/').next().unwrap_or_default().parse()?)
 }
 
 /// A number of records by key.

@@ -3,6 +3,7 @@
 //! Nodes use mutual TLS. The operator and the mirrors use TLS and SCRAM. Each workload logs in as its own
 //! user, who has rights only on its own names. Audits use a listener without a login.
 
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
@@ -107,6 +108,12 @@ impl Site {
         self.bootstrap(|it| &it.tls)
     }
 
+    /// The admin listener of the first node that runs.
+    pub(super) fn admin(&self) -> Tested<&str> {
+        let mut all = self.addresses.iter().map(|it| it.admin.as_str());
+        Ok(all.find(|admin| TcpStream::connect(admin).is_ok()).ok_or("no node runs")?)
+    }
+
     fn bootstrap(&self, listener: fn(&Addresses) -> &str) -> String {
         self.addresses.iter().map(listener).collect::<Vec<_>>().join(",")
     }
@@ -146,11 +153,16 @@ impl Site {
     ) -> Tested<Topic> {
         let topic = Topic::new(name, configs, change);
         self.run(&topic.create_command())?;
-        self.topics.lock().push(topic.clone());
+        self.add_topic(&topic);
         Ok(topic)
     }
 
-    /// The topics that were created here, by name.
+    /// Lets the operator change a topic that exists.
+    pub(super) fn add_topic(&self, topic: &Topic) {
+        self.topics.lock().push(topic.clone());
+    }
+
+    /// The topics that the operator changes, by name.
     pub(super) fn topics(&self) -> Vec<Topic> {
         let mut topics = self.topics.lock().clone();
         topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));

@@ -2,7 +2,10 @@
 //!
 //! A finding names a stall if it is about a topic, group, pipeline or client of that workload, or if it is a
 //! critical one about the cluster or a node. A warning that a node is down does not: the others should have
-//! continued. Once the finding is gone, the workload has [`STALL`] again to continue.
+//! continued. Nor does the finding that a pipeline waits: the cause must have its own. Once the finding is
+//! gone, the workload has [`STALL`] again to continue.
+//!
+//! A named stall must end too: after each step, the round waits two minutes for every counter.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,6 +31,8 @@ struct Diagnosis {
 #[derive(Debug, Deserialize)]
 struct Finding {
     level: String,
+    #[serde(default)]
+    rule: String,
     title: String,
     about: About,
 }
@@ -47,8 +52,8 @@ impl Finding {
     fn names(&self, counter: &Counter) -> bool {
         match &self.about {
             About::Node(_) | About::Cluster => self.level == "critical",
-            // Such as rejected records, or inputs on other nodes: the pipeline should continue.
-            About::Pipeline(_) if self.level == "info" => false,
+            // After rejected records, or with inputs on other nodes, a pipeline should continue.
+            About::Pipeline(_) if self.level == "info" || self.rule == "PipelineWaits" => false,
             About::Group(name)
             | About::Topic(name)
             | About::Pipeline(name)
@@ -153,6 +158,8 @@ mod tests {
     const LEADERLESS: &str = r#"[{"level":"critical","title":"","about":{"kind":"cluster"}}]"#;
     const NODE_DOWN: &str = r#"[{"level":"warning","title":"","about":{"kind":"node","name":2}}]"#;
     const OWN: &str = r#"[{"level":"warning","title":"","about":{"kind":"group","name":"own-1"}}]"#;
+    const WAITS: &str = r#"[{"level":"warning","rule":"PipelineWaits","title":"",
+        "about":{"kind":"pipeline","name":"own"}}]"#;
     const OTHER: &str = r#"[{"level":"critical","title":"","about":{"kind":"group","name":"x"}}]"#;
 
     /// Whether these samples pass: the second, the value of one counter, and the findings. Another counter
@@ -171,9 +178,14 @@ mod tests {
     #[test]
     fn stall_of_one_counter_fails_unless_a_finding_names_it() {
         assert!(passes(&[(29, 0, "[]"), (30, 1, "[]"), (59, 1, "[]")]));
-        for (findings, names) in
-            [("[]", false), (NODE_DOWN, false), (OTHER, false), (OWN, true), (LEADERLESS, true)]
-        {
+        for (findings, names) in [
+            ("[]", false),
+            (NODE_DOWN, false),
+            (OTHER, false),
+            (WAITS, false),
+            (OWN, true),
+            (LEADERLESS, true),
+        ] {
             assert_eq!(passes(&[(30, 0, findings)]), names, "{findings}");
         }
     }

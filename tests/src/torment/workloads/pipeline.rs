@@ -1,20 +1,25 @@
 //! The pipelines of [`numbers`](crate::numbers), which the nodes run: a count, a window behind `group_by`, a
-//! filter, and a join of two topics that are placed independently. Every result exists exactly once, and
-//! equals that of a plain loop over the inputs.
+//! window in event time behind a table that is read first, a join of two topics that are placed
+//! independently, and two filters whose input gets more partitions. Every result equals that of a plain loop
+//! over the inputs, and exists exactly once; those of one filter at least once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::producers::Producers;
+use vltava_streams::PipelineReport;
+
+use super::producers::{PRODUCERS, Producers};
 use super::{Counters, Started, Workload, by_partition};
-use crate::harness::Tested;
 use crate::harness::load::{Acknowledged, producer_config};
 use crate::harness::reader::{Reader, Record, reader_config};
-use crate::numbers::parts::{self, EVEN, FILTER, JOIN, OTHERS, PAIRS};
+use crate::harness::{Tested, eventually, process};
+use crate::numbers::event_time::{self, EVENT_TIME, SUMS, WEIGHTS};
+use crate::numbers::parts::{self, EVEN, EVEN_AT_LEAST_ONCE, FILTER, GROWING, JOIN, OTHERS, PAIRS};
 use crate::numbers::{COUNTED, COUNTS, NUMBERS, PER_SECOND, Part, SECONDS, audit};
-use crate::torment::site::{Change, PARTITIONS, Site, Topic};
+use crate::torment::site::{COMMAND_DEADLINE, Change, PARTITIONS, Site, Topic};
 
-pub(super) const PREFIXES: &[&str] = &["pipeline", NUMBERS, COUNTS, SECONDS, FILTER, JOIN];
+pub(super) const PREFIXES: &[&str] =
+    &["pipeline", NUMBERS, COUNTS, SECONDS, FILTER, JOIN, EVENT_TIME];
 /// How many of the newest outputs of a partition are searched for progress.
 const RECENT: usize = 200;
 /// A record that was acknowledged this soon after its timestamp, far within the grace, must not be late.
@@ -23,9 +28,12 @@ const IN_TIME_MS: i64 = 2_000;
 struct Pipelines {
     numbers: Producers,
     others: Producers,
+    growing: Producers,
     counts: Reader,
     windows: Reader,
+    sums: Reader,
     even: Reader,
+    even_at_least_once: Reader,
     pairs: Reader,
 }
 
@@ -33,20 +41,27 @@ pub(super) fn start(site: &Site, _: &str) -> Started {
     let user = site.add_user(NUMBERS)?;
     // The join has created this topic before a user could. Without the setting, it is as if a user had.
     site.run(&format!("config alter topic {OTHERS} --delete placement.follows"))?;
+    let mut produce = site.command(&format!("produce {WEIGHTS} --key-separator ,"));
+    process::succeed(&mut produce, event_time::rows().as_bytes(), COMMAND_DEADLINE)?;
     let config = user.config(|bootstrap| reader_config(bootstrap, "numbers-reader"));
     let read = |name| Reader::start(&config, name, Arc::new(PARTITIONS.into()));
-    // The operator only moves these topics: more partitions would separate keys from their state.
     let write = |name| {
         let topic = Topic::new(name, &[], Change::AddPartitions);
         Producers::start(&user.config(producer_config), topic, site.plain())
     };
+    // The operator only moves the other inputs: more partitions would separate keys from their state.
+    let growing = write(GROWING)?;
+    site.add_topic(&growing.topic);
     Ok(Box::new(Pipelines {
         counts: read(COUNTED)?,
         windows: read(PER_SECOND)?,
+        sums: read(SUMS)?,
         even: read(EVEN)?,
+        even_at_least_once: read(EVEN_AT_LEAST_ONCE)?,
         pairs: read(PAIRS)?,
         numbers: write(NUMBERS)?,
         others: write(OTHERS)?,
+        growing,
     }))
 }
 
@@ -61,14 +76,21 @@ impl Workload for Pipelines {
             let part = record.value.as_deref().and_then(Part::parse).ok_or("not a part")?;
             Ok((part.partition, part.number))
         };
-        let others = self.others.progress()?.into_iter();
+        let writes = |input: &Producers| -> Tested<Counters> {
+            let named = |(what, count)| (format!("{} {what}", input.topic.name), count);
+            Ok(input.progress()?.into_iter().map(named).collect())
+        };
+        let growing = self.growing.topic.partitions();
         Ok([
-            self.numbers.progress()?,
-            others.map(|(what, count)| (format!("other {what}"), count)).collect(),
-            by_task("counts", &self.counts, count)?,
-            by_task("filter", &self.even, number)?,
-            by_task("join", &self.pairs, number)?,
-            windows_by_key(&self.windows)?,
+            writes(&self.numbers)?,
+            writes(&self.others)?,
+            writes(&self.growing)?,
+            by_task("counts", PARTITIONS, &self.counts, count)?,
+            by_task("filter", growing, &self.even, number)?,
+            by_task("filter at least once", growing, &self.even_at_least_once, number)?,
+            by_task("join", PARTITIONS, &self.pairs, number)?,
+            by_key("windows of producer", PRODUCERS, &self.windows)?,
+            by_key("windows in event time of key", event_time::KEYS, &self.sums)?,
         ]
         .concat())
     }
@@ -76,31 +98,48 @@ impl Workload for Pipelines {
     fn audit(&self, site: &Site) -> Tested {
         self.numbers.audit(site)?;
         self.others.audit(site)?;
+        self.growing.audit(site)?;
         audit::read_counts(&site.plain())?;
         audit::read_windows(&site.plain())?;
-        parts::audit(&site.plain())
+        event_time::audit(&site.plain())?;
+        parts::audit(&site.plain(), self.growing.topic.partitions())
     }
 
     fn finish(self: Box<Self>, site: &Site) -> Tested<String> {
-        let bootstrap = site.plain();
-        let (records, _) = (self.numbers.stop()?, self.others.stop()?);
+        let (bootstrap, growing) = (site.plain(), self.growing.topic.partitions());
+        let (records, ..) = (self.numbers.stop()?, self.others.stop()?, self.growing.stop()?);
         audit::await_counts(&bootstrap)?;
-        let even = parts::await_complete(&bootstrap, EVEN)?;
-        let pairs = parts::await_complete(&bootstrap, PAIRS)?;
+        let even = parts::await_complete(&bootstrap, EVEN, growing)?;
+        parts::await_complete(&bootstrap, EVEN_AT_LEAST_ONCE, growing)?;
+        let pairs = parts::await_complete(&bootstrap, PAIRS, growing)?;
+        site.run(&format!("pipeline finish {EVENT_TIME} --admin {}", site.admin()?))?;
+        let in_event_time = event_time::await_complete(&bootstrap)?;
+        await_no_lag(site, NUMBERS)?;
         audit::await_windows(&bootstrap)?;
         let late = audit::read_late(&bootstrap)?;
         check_late(&late, &records)?;
         let (records, windows) = (records.len(), self.windows.counts()?.values().sum::<u64>());
         let late = late.len();
         Ok(format!(
-            "{records} counted, {even} filtered, {pairs} joined, {windows} windows, {late} late"
+            "{records} counted, {even} filtered from {growing} partitions, {pairs} joined, {windows} \
+             windows, {late} late; in event time {in_event_time}"
         ))
     }
+}
+
+/// Waits until a pipeline whose outputs have no counter has processed all its input.
+fn await_no_lag(site: &Site, pipeline: &str) -> Tested {
+    let describe = format!("pipeline describe {pipeline} --json --admin {}", site.admin()?);
+    eventually(&format!("{pipeline} has no lag"), || {
+        let report: PipelineReport = serde_json::from_str(&site.run(&describe)?)?;
+        Ok(report.status.tasks.iter().all(|task| task.lag == 0 && !task.is_lag_unknown))
+    })
 }
 
 /// For each task, the highest value in the newest outputs. `parse` returns the task and the value of one.
 fn by_task(
     what: &str,
+    tasks: i32,
     outputs: &Reader,
     parse: impl Fn(&Record) -> Tested<(i32, u64)>,
 ) -> Tested<Counters> {
@@ -110,18 +149,18 @@ fn by_task(
         let highest: &mut u64 = values.entry(task).or_default();
         *highest = value.max(*highest);
     }
-    Ok(by_partition(what, PARTITIONS, &values))
+    Ok(by_partition(what, tasks, &values))
 }
 
-/// The number of windows of each producer. Their keys may belong to different tasks.
-fn windows_by_key(windows: &Reader) -> Tested<Counters> {
+/// The number of windows of each key, which is a number below `keys`. They may belong to different tasks.
+fn by_key(what: &str, keys: u32, windows: &Reader) -> Tested<Counters> {
     let records = windows.records()?;
-    let count = |producer: u32| {
-        let key = Some(producer.to_string().into_bytes());
+    let count = |number: u32| {
+        let key = Some(number.to_string().into_bytes());
         let count = records.iter().flatten().filter(|record| record.key == key).count();
-        (format!("windows of producer {producer}"), count as u64)
+        (format!("{what} {number}"), count as u64)
     };
-    Ok((0..super::producers::PRODUCERS).map(count).collect())
+    Ok((0..keys).map(count).collect())
 }
 
 /// Checks that only delayed records were late. Otherwise a stalled task was taken for an idle one.

@@ -15,6 +15,7 @@ fn short_round() -> Tested {
     let binaries = Binaries { vltava: BINARY, pipelines: PIPELINES_BINARY };
     let steps = vec![
         Step::Command(Command::BalanceLeaders, None),
+        Step::Command(Command::AddPartitions, None),
         Step::Command(Command::RecreateTopics, Some(Fault::Kill { node: 2, ms: 2730 })),
         Step::Command(
             Command::Move { choice: 51448 },
