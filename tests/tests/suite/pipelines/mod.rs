@@ -43,7 +43,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite
         .add("join_reads_from_other_nodes", remote::join_reads_from_other_nodes)
         .system()
-        .takes(35, 40);
+        .takes(50, 40);
     for (name, test) in [
         ("nothing_is_lost_by_sigkill", crash::nothing_is_lost as fn() -> Tested),
         ("results_are_those_of_the_reference", reference::same_as_kafka_streams),

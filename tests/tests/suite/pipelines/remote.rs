@@ -10,9 +10,12 @@ use kafka_protocol::messages::{AlterPartitionReassignmentsRequest, BrokerId, Top
 use kafka_protocol::protocol::StrBytes;
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
-use vltava_tests::harness::{Cluster, Failed, RawClient, Tested, load, process};
+use serde_json::Value;
+use vltava_streams::{PipelineReport, TaskInfo};
+use vltava_tests::harness::{Cluster, Failed, RawClient, Tested, eventually, load, process};
 use vltava_tests::pairs::{BILLS, PAID, PAIRS, PAYMENTS};
 
+use super::state::request;
 use crate::suite::{PIPELINES_BINARY, vltava};
 
 const PARTITIONS: i32 = 2;
@@ -21,7 +24,8 @@ const CHANGELOG: &str = "__streams.pairs.bills";
 const TASKS_NODE: usize = 5;
 const DEADLINE: Duration = Duration::from_mins(2);
 
-/// Each pair is joined once while replicas come and go, and the pipeline says why it waits.
+/// Each pair is joined once while replicas come and go, and the pipeline says why it waits. The commands that
+/// `doctor` recommends make all reads local.
 pub(crate) fn join_reads_from_other_nodes() -> Tested {
     let mut cluster = Cluster::start_with(PIPELINES_BINARY, 5, |options, _| {
         options.argument("--pairs").set("num.partitions", &PARTITIONS.to_string())
@@ -62,7 +66,45 @@ pub(crate) fn join_reads_from_other_nodes() -> Tested {
     await_output(&cluster, &describe, &["pairs is waiting", cause])?;
     await_output(&cluster, &["doctor", "--admin", &admin], &["pairs cannot continue", cause])?;
     transactional.commit_transaction(DEADLINE)?;
-    await_pairs(&cluster, 600)
+    await_pairs(&cluster, 600)?;
+
+    // The changelog leaves its node, which transfers the tasks once the next node has restored them. So the
+    // bills in their state are still found.
+    send(&producer, BILLS, 600..700)?;
+    cluster.await_that(|_| Ok(report(&admin)?.iter().all(is_up_to_date).then_some(())))?;
+    follow_advice(&cluster, &admin)?;
+    cluster.await_that(|_| {
+        let is_local = |task: &TaskInfo| is_up_to_date(task) && !task.remote;
+        Ok(report(&admin)?.iter().all(is_local).then_some(()))
+    })?;
+    send(&producer, PAYMENTS, 600..700)?;
+    await_pairs(&cluster, 700)
+}
+
+/// The tasks on all nodes.
+fn report(admin: &str) -> Tested<Vec<TaskInfo>> {
+    Ok(serde_json::from_str::<PipelineReport>(&request(admin, "GET", PAIRS)?)?.status.tasks)
+}
+
+fn is_up_to_date(task: &TaskInfo) -> bool {
+    task.lag == 0 && !task.is_lag_unknown
+}
+
+/// Runs the first command that `doctor` recommends for a remote input, until there is no such finding.
+fn follow_advice(cluster: &Cluster, admin: &str) -> Tested {
+    let advice = || -> Tested<Option<String>> {
+        let doctor = ["doctor", "--json", "--admin", admin];
+        let output = process::run(vltava().args(doctor), b"", DEADLINE)?.stdout;
+        let overview: Value = serde_json::from_str(&output)?;
+        let mut findings = overview["findings"].as_array().ok_or("no findings")?.iter();
+        let finding = findings.find(|finding| finding["rule"] == "PipelineInputRemote");
+        Ok(finding.and_then(|it| Some(it["steps"][0]["command"].as_str()?.to_owned())))
+    };
+    cluster.await_that(|_| advice())?;
+    eventually("no input is reported as remote", || {
+        let Some(command) = advice()? else { return Ok(true) };
+        process::succeed(vltava().args(command.split(' ').skip(1)), b"", DEADLINE).map(|_| false)
+    })
 }
 
 /// Moves all partitions of a topic to these nodes, and waits until they are there.

@@ -65,7 +65,8 @@ pub(crate) fn another_node_counts_on() -> Tested {
     for admin in &admins {
         assert_eq!(kept_as_of(admin)?, counted, "{admin}");
     }
-    // A reset on any node makes all of them delete their state and count again.
+    // A reset on any node makes all of them delete their state and count again, also right after another.
+    reset(&admins[NODES - 1], &cluster.bootstrap())?;
     for admin in &admins {
         reset(admin, &cluster.bootstrap())?;
         cluster.await_that(|_| {

@@ -1,14 +1,17 @@
 //! Nodes with different programs: each node answers for the pipelines of all.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 use vltava_tests::harness::http::request;
-use vltava_tests::harness::{Cluster, RawBatch, Tested, now_ms, requests};
-use vltava_tests::numbers::{COUNTS, NUMBERS, SECONDS};
+use vltava_tests::harness::{Cluster, RawBatch, Tested, load, now_ms, process, requests};
+use vltava_tests::numbers::{COUNTED, COUNTS, NUMBERS, SECONDS};
 
-use crate::suite::PIPELINES_BINARY;
+use crate::suite::{PIPELINES_BINARY, vltava};
 
 /// Only this node has the pipelines that count.
 const COUNTING: usize = 3;
+const DEADLINE: Duration = Duration::from_mins(1);
 
 pub(crate) fn any_node_answers() -> Tested {
     let mut cluster = Cluster::start_with(PIPELINES_BINARY, COUNTING, |options, node| {
@@ -41,6 +44,7 @@ pub(crate) fn any_node_answers() -> Tested {
             it["state"] == state
         })?;
     }
+    changes_are_forwarded(&cluster, &admin)?;
 
     cluster.node(COUNTING).kill9()?;
     for line in ["GET /pipelines", "GET /console/api/pipelines"] {
@@ -52,4 +56,29 @@ pub(crate) fn any_node_answers() -> Tested {
         assert!(error.contains("node 3 did not"), "{error}");
     }
     Ok(())
+}
+
+/// Sends `finish`, `forget` and `reset` to a node without the program. Its input has one record.
+fn changes_are_forwarded(cluster: &Cluster, admin: &str) -> Tested {
+    let run = |line: &str, expected: &str| -> Tested {
+        let mut command = vltava();
+        command.arg("pipeline").args(line.split(' ')).args(["--admin", admin]);
+        let output =
+            process::run(command.env("VLTAVA_BOOTSTRAP", cluster.bootstrap()), b"", DEADLINE)?;
+        let output = output.stdout + &output.stderr;
+        assert!(output.contains(expected), "{line}: {output}");
+        Ok(())
+    };
+    run("finish seconds", "seconds has processed its input")?;
+    // Only the task knows which stores it has.
+    run("forget counts counts", "counts uses")?;
+
+    // A new changelog may be led by a node without the program, and must move while the pipeline is paused.
+    run("reset seconds --to-latest", "seconds was reset, and is running")?;
+    run("reset counts --to-earliest", "counts was reset, and is running")?;
+    cluster.await_that(|cluster| {
+        let (_, counts) = load::read_from_leader(&cluster.bootstrap(), COUNTED, 0)?;
+        let is_one = |value: &Option<Vec<u8>>| value.as_deref() == Some(&1_i64.to_be_bytes()[..]);
+        Ok((counts.len() == 2 && counts.iter().all(|(_, it)| is_one(&it.value))).then_some(()))
+    })
 }
