@@ -61,6 +61,9 @@ impl Pipeline {
         if !self.program().has_state() {
             return Err(FinishError::NoState);
         }
+        if let Some(reason) = self.why_unfinished() {
+            return Err(FinishError::Refused(reason));
+        }
         let deadline = Instant::now() + timeout.min(Duration::from_hours(24 * 365));
         let firsts = self.program().upstream_first();
         // No time advances before all tasks have read everything.
@@ -113,7 +116,7 @@ impl Pipeline {
     ) -> Result<(), FinishError> {
         let mut pending = requests.collect::<Result<Vec<_>, _>>()?;
         let ask_all = || {
-            let mut refusal = self.why_unfinished();
+            let mut refusal = None;
             pending.retain(|(tp, request)| {
                 let now = Instant::now();
                 let is_open = refusal.is_none() && now < deadline;

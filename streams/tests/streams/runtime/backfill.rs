@@ -162,12 +162,13 @@ fn reset_to_an_offset_marks_the_windows_up_to_the_newest_skipped_record() {
         (2, &["100=1 partial", "200=2"]),
         (4, &["200=1 partial"]),
     ] {
-        let (log, runtime) = (log_with(&[]), runtime());
+        let (log, runtime) = (MemoryLog::new(&[("in", 2), ("names", 2), ("out", 1)]), runtime());
         let pipeline = start(counting(Start::Beginning), &log, &runtime);
         until("the tasks", || pipeline.status().tasks.iter().all(|task| !task.standby));
         pipeline.pause();
         until("the pause", || !pipeline.is_running());
         add(&log, &[5, 100, 200, 199, 250]);
+        log.set("names", "k", Some("name"));
         log.reset_offset("counting", "in", offset);
         pipeline.reset().unwrap();
         pipeline.watch().refresh();
