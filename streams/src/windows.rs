@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use smallvec::SmallVec;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::record::{Header, Headers};
 
@@ -41,8 +42,11 @@ impl Window {
 
     /// Writes the headers of the window's result to `out`.
     pub(crate) fn write_result(self, is_partial: bool, out: &mut Vec<u8>) -> Headers<'_> {
-        let text = format!("{}/{}", self.start, self.end);
-        let header = Header { key: WINDOW_HEADER.as_bytes(), value: Some(text.as_bytes()) };
+        let mut text = SmallVec::<[u8; 64]>::new();
+        text.extend_from_slice(itoa::Buffer::new().format(self.start.0).as_bytes());
+        text.push(b'/');
+        text.extend_from_slice(itoa::Buffer::new().format(self.end.0).as_bytes());
+        let header = Header { key: WINDOW_HEADER.as_bytes(), value: Some(&text) };
         let partial = Header { key: PARTIAL_HEADER.as_bytes(), value: Some(b"true") };
         Headers::write(&[header, partial][..=usize::from(is_partial)], out)
     }

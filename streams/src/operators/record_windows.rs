@@ -69,11 +69,11 @@ where
         let known = self.kept.get(rows, COUNT);
         let oldest = known.as_ref().map_or(at, |known| known.at.min(at));
         let count =
-            known.and_then(|known| known.value?.try_into().ok()).map_or(0, i64::from_be_bytes);
+            known.and_then(|known| known.value?[..].try_into().ok()).map_or(0, i64::from_be_bytes);
         let before = self.kept.get(rows, VALUE);
         let held = self.kept.fold(before.as_ref(), record, &mut self.update, next)?;
         let is_full = count + 1 >= self.windows.count;
-        let number = Held { at: oldest, value: Some((count + 1).to_be_bytes().to_vec()) };
+        let number = Held { at: oldest, value: Some((count + 1).to_be_bytes()[..].into()) };
         self.kept.put(rows, VALUE, Some(&held).filter(|_| !is_full));
         self.kept.put(rows, COUNT, Some(&number).filter(|_| !is_full));
         if is_full || self.kept.emits_updates {

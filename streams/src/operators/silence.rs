@@ -83,7 +83,7 @@ impl<K: Format, V: Format> Operator<K, V> for Silence<K, V> {
         if known.as_ref().is_some_and(|known| known.at > at) {
             return Ok(());
         }
-        let last = Held { at, value: raw.value.map(<[u8]>::to_vec) };
+        let last = Held { at, value: raw.value.map(Into::into) };
         cx.outputs.state.put(&row, Some(&last.encode()));
         if known.is_none() {
             self.set_timer(cx.outputs, at, key);

@@ -13,7 +13,7 @@ use crate::buffer::Buffer;
 use crate::format::Format;
 use crate::record::RawRecord;
 use crate::state::changelog::store_prefix;
-use crate::state::store::StateStore;
+use crate::state::store::{Key, StateStore};
 use crate::state::timers::{Timer, from_ordered, ordered};
 use crate::task::chain::{Chain, Root};
 use crate::task::outcome::EffectKind;
@@ -263,10 +263,10 @@ impl<K: Format, L: Format, R: Format, V: Format, F> Near<K, L, R, V, F>
 where
     F: for<'a> FnMut(K::View<'a>, Option<L::View<'a>>, Option<R::View<'a>>, &mut Buffer) + Function,
 {
-    fn row(&self, side: u8, key: &[u8], at: i64, number: u32) -> Vec<u8> {
+    fn row(&self, side: u8, key: &[u8], at: i64, number: u32) -> Key {
         let length = (key.len() as u32).to_be_bytes();
         let (at, number) = (ordered(at), number.to_be_bytes());
-        [&self.prefix, &[side][..], &length, key, &at, &number].concat()
+        Key::concat(&[&self.prefix, &[side], &length, key, &at, &number])
     }
 
     /// The next free number: several records of a key can have the same timestamp.
@@ -487,7 +487,7 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
         let Some(place) = timer.of(&self.prefix) else { return Ok(false) };
-        let row = [&self.prefix, place].concat();
+        let row = Key::concat(&[&self.prefix, place]);
         let Some(kept) = cx.outputs.state.take(&row) else { return Ok(true) };
         if place.first() == Some(&PIECES) {
             return self.join_piece(&row, &kept, next, cx).map(|()| true);

@@ -74,7 +74,7 @@ impl<K: Format, V: Format> Operator<K, V> for Suppress<K, V> {
         let key = raw.key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
         let row = [&self.prefix, key].concat();
         let is_first = cx.outputs.state.get(&row).is_none();
-        let last = Held { at: raw.timestamp.0, value: raw.value.map(<[u8]>::to_vec) };
+        let last = Held { at: raw.timestamp.0, value: raw.value.map(Into::into) };
         cx.outputs.state.put(&row, Some(&last.encode()));
         if is_first {
             let due = raw.timestamp.0.saturating_add(self.time_ms).saturating_add(self.late_ms);

@@ -169,7 +169,7 @@ impl TableRows {
         if at.0 < known && outputs.state.between(&later, &long_ago).next().is_some() {
             return;
         }
-        let version = Held { at: at.0, value: value.map(<[u8]>::to_vec) };
+        let version = Held { at: at.0, value: value.map(Into::into) };
         outputs.state.put(&row, Some(&version.encode()));
         let due = Timestamp(at.0.saturating_add(history));
         outputs.state.set_timer(due, &self.prefix, &row[self.prefix.len()..]);

@@ -1,5 +1,6 @@
 //! Windows: groups the records of each key.
 
+use smallvec::SmallVec;
 use vltava_protocol::ids::Timestamp;
 
 use super::{Function, Next};
@@ -7,7 +8,7 @@ use crate::buffer::Buffer;
 use crate::format::Format;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
-use crate::state::store::StateStore;
+use crate::state::store::{StateStore, Value};
 use crate::state::timers::{from_ordered, ordered};
 use crate::task::chain::Chain;
 use crate::task::outcome::EffectKind;
@@ -141,20 +142,24 @@ pub(crate) struct Held {
     /// The timestamp of its newest record.
     pub(super) at: i64,
     /// `None` is a null.
-    pub(crate) value: Option<Vec<u8>>,
+    pub(crate) value: Option<Value>,
 }
 
 impl Held {
     pub(crate) fn decode(row: &[u8]) -> Option<Self> {
         let (at, rest) = row.split_first_chunk()?;
         let (is_present, value) = rest.split_first()?;
-        Some(Self { at: i64::from_be_bytes(*at), value: (*is_present > 0).then(|| value.to_vec()) })
+        Some(Self {
+            at: i64::from_be_bytes(*at),
+            value: (*is_present > 0).then(|| Value::from_slice(value)),
+        })
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
-        let value = self.value.as_deref();
-        let is_present = [u8::from(value.is_some())];
-        [&self.at.to_be_bytes()[..], &is_present, value.unwrap_or_default()].concat()
+    pub(super) fn encode(&self) -> SmallVec<[u8; 64]> {
+        let mut row = SmallVec::from_slice(&self.at.to_be_bytes());
+        row.push(u8::from(self.value.is_some()));
+        row.extend_from_slice(self.value.as_deref().unwrap_or_default());
+        row
     }
 }
 
@@ -255,7 +260,7 @@ impl<K: Format, V: Format> WindowStore<K, V> {
         let value = value.map(|value| self.formats.1.view(Some(value))).transpose();
         self.after.clear();
         update(value.map_err(|it| next.fault(it))?, record.shorten(), &mut self.after);
-        Ok(Held { at: newest, value: self.after.get().map(<[u8]>::to_vec) })
+        Ok(Held { at: newest, value: self.after.get().map(Value::from_slice) })
     }
 
     /// Merges two windows.
@@ -275,7 +280,7 @@ impl<K: Format, V: Format> WindowStore<K, V> {
                 let view = |value| self.formats.1.view(Some(value)).map_err(|it| next.fault(it));
                 self.after.clear();
                 merge(view(&one)?, view(&other)?, &mut self.after);
-                self.after.get().map(<[u8]>::to_vec)
+                self.after.get().map(Value::from_slice)
             }
             (one, other) => one.or(other),
         };

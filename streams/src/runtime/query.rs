@@ -280,7 +280,7 @@ impl StoreReader<'_> {
         let (length, row) = row.split_first_chunk()?;
         let (key, start) = row.split_at_checked(u32::from_be_bytes(*length) as usize)?;
         let start = start.first_chunk().map(|start| crate::state::timers::from_ordered(*start));
-        let value = Held::decode(&value)?.value?;
+        let value = Held::decode(&value)?.value?.into_vec();
         Some(Kept { key: key.to_vec(), start: start.map(Timestamp), value })
     }
 }

@@ -449,10 +449,9 @@ impl StatefulExecutor {
         }
         rows.put_size();
         rows.begin_record();
+        let output_bytes: usize = outputs.iter().map(|output| output.bytes.len()).sum();
+        let new_bytes = rows.changed_bytes() + output_bytes;
         let mut keys = rows.take_changed();
-        let row_bytes = keys.iter().map(|key| key.len() + rows.get(key).map_or(0, <[u8]>::len));
-        let output_bytes = outputs.iter().map(|output| output.bytes.len());
-        let new_bytes = row_bytes.chain(output_bytes).sum();
         let log_end = self.log.view().high_watermark;
         self.compactor.rewrite(rows, &mut keys, new_bytes, step, log_end);
         let end = rows.entry() + (keys.len() + outputs.len()) as i64;

@@ -73,9 +73,9 @@ impl ChangelogCompactor {
             if !is_there && !is_left_out(key) {
                 keys.push(Key::from_slice(key));
             }
-            last = Some(key.to_vec());
+            last = Some(key);
         }
-        *at = last.filter(|_| bytes >= most).ok_or(step);
+        *at = last.filter(|_| bytes >= most).map(<[u8]>::to_vec).ok_or(step);
     }
 
     /// The offset before which the changelog can be deleted, once the last step of the compaction is

@@ -22,12 +22,12 @@ use crate::state::checkpoint::CheckpointError;
 use crate::state::timers::{TIMER, due_of};
 
 pub(crate) mod budget;
+mod key;
 mod overlay;
 
+pub(crate) use key::Key;
 use overlay::{End, Merged, Overlay};
 
-/// Short keys are stored inline, so comparing keys follows no pointers.
-pub(crate) type Key = SmallVec<[u8; 32]>;
 pub(crate) type Value = SmallVec<[u8; 16]>;
 
 /// The approximate memory overhead of a row: its slot in the map, and the allocator's.
@@ -81,7 +81,7 @@ impl StateStore {
 
     #[inline]
     pub(crate) fn get(&self, key: &[u8]) -> Option<&[u8]> {
-        match self.map.get(key) {
+        match Key::inline(key).map_or_else(|| self.map.get(key), |key| self.map.get(&key)) {
             Some(value) => Some(value),
             None => noted(self.overlay.as_ref()?.get(key), &self.failure)?,
         }
@@ -132,7 +132,10 @@ impl StateStore {
     pub(crate) fn apply(&mut self, key: &[u8], value: Option<&[u8]>) -> Option<Value> {
         let before = match value {
             Some(value) => self.map.insert(Key::from_slice(key), Value::from_slice(value)),
-            None => self.map.remove(key),
+            None => match Key::inline(key) {
+                Some(key) => self.map.remove(&key),
+                None => self.map.remove(key),
+            },
         };
         self.map_bytes += value.map_or(0, |value| key.len() + value.len());
         self.map_bytes -= before.as_ref().map_or(0, |before| key.len() + before.len());
@@ -241,7 +244,7 @@ impl StateStore {
     }
 
     fn range<'r>(&'r self, first: Bound<&[u8]>, last: Bound<&[u8]>) -> Range<'r> {
-        let map = self.map.range::<[u8], _>((first, last));
+        let map = self.map.range((first.map(Key::from_slice), last.map(Key::from_slice)));
         match &self.overlay {
             None => Range::Memory(map),
             Some(overlay) => Range::Merged(overlay.merge(map, (first, last), &self.failure)),

@@ -6,7 +6,7 @@
 use vltava_protocol::ids::Timestamp;
 
 use crate::bugs::{Bug, planted};
-use crate::state::store::StateStore;
+use crate::state::store::{Key, StateStore};
 
 /// The prefix of a timer's key, followed by `due | prefix of the store | payload`.
 pub(crate) const TIMER: u8 = 3;
@@ -51,8 +51,8 @@ pub(crate) fn due_of(row: &[u8]) -> Timestamp {
     Timer::parse(row).due
 }
 
-fn row(due: Timestamp, prefix: &[u8], what: &[u8]) -> Vec<u8> {
-    [&[TIMER], &ordered(due.0)[..], prefix, what].concat()
+fn row(due: Timestamp, prefix: &[u8], what: &[u8]) -> Key {
+    Key::concat(&[&[TIMER], &ordered(due.0), prefix, what])
 }
 
 impl StateStore {
@@ -67,9 +67,9 @@ impl StateStore {
     }
 
     /// Removes and returns the first timer that is due at `now`.
-    pub(crate) fn take_due(&mut self, now: Timestamp) -> Option<Vec<u8>> {
+    pub(crate) fn take_due(&mut self, now: Timestamp) -> Option<Key> {
         self.next_due.filter(|due| *due <= now)?;
-        let row = self.first_timer()?.to_vec();
+        let row = Key::from_slice(self.first_timer()?);
         self.put(&row, None);
         Some(row)
     }
