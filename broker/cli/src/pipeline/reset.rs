@@ -13,7 +13,7 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::Timestamp;
 use vltava_streams::{PARTIAL_HEADER, PipelineStatus};
 
-use super::{TIMEOUT, change_state, headline, read};
+use super::{CHANGE_TIMEOUT, TIMEOUT, change_state, headline, read};
 use crate::admin::{get, percent_encoded, post};
 use crate::group::reset::{
     OffsetJson, ReadFrom, Reset, TargetArgs, as_json, execute, plan_all, table,
@@ -128,7 +128,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
             before.push((topic, ends));
         }
         execute(&mut connected, &name, &moved).await?;
-        let begun = post(&admin, &format!("{path}/reset{query}"), TIMEOUT).await?;
+        let begun = post(&admin, &format!("{path}/reset{query}"), CHANGE_TIMEOUT).await?;
         read::<PipelineStatus>(&admin, &begun)?;
         for (topic, ends) in &before {
             connected.delete_records(topic, ends).await?;
@@ -156,15 +156,10 @@ fn warn_of_partial_windows(status: &PipelineStatus, start: Option<Timestamp>) {
     if !status.nodes.iter().any(|node| WINDOWS.contains(&node.operator.as_str())) {
         return;
     }
-    output::warn(&match start {
-        Some(start) => format!(
-            "windows that began before {} may lack records: their results have the header {PARTIAL_HEADER}",
-            time::show(start)
-        ),
-        None => "the first windows may lack the records before the new offsets, and their results are not \
-                 marked: only a reset to a time marks them"
-            .to_owned(),
-    });
+    let start = start.map_or_else(|| "the newest skipped record".to_owned(), time::show);
+    output::warn(&format!(
+        "windows that began before {start} may lack records: their results have the header {PARTIAL_HEADER}"
+    ));
 }
 
 /// Deletes what is left of a pipeline that does not run anywhere. If it is started again, it begins with
@@ -176,7 +171,7 @@ async fn remove(
     json: bool,
 ) -> Result<(), CommandError> {
     let path = format!("/pipelines/{}/reset", percent_encoded(name));
-    let Removed { deleted } = read(admin, &post(admin, &path, TIMEOUT).await?)?;
+    let Removed { deleted } = read(admin, &post(admin, &path, CHANGE_TIMEOUT).await?)?;
     match client.delete_group(name).await {
         Err(ClientError::Refused { code, .. }) if code == ErrorCode::GroupIdNotFound.code() => {}
         other => other?,

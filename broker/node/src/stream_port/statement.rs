@@ -53,7 +53,9 @@ impl Running {
         }
         let owner = access(node).authorize_statement(&self.fence.name, &self.statement);
         let owner = owner.map_err(|_| ErrorCode::TopicAuthorizationFailed)?;
-        match owner.create_topics(vec![output_topic(uses, &name)], false).await.remove(0) {
+        let mut topic = output_topic(uses, &name);
+        topic.partitions = partitions.unwrap_or(topic.partitions);
+        match owner.create_topics(vec![topic], false).await.remove(0) {
             Ok(_) | Err(ControlError::Exists(_)) => Ok(()),
             Err(error) => Err(error.code()),
         }
