@@ -1,6 +1,6 @@
 //! An online shop's orders, from HTTP to the warehouse, in one process with the broker: validated, encrypted,
 //! deduplicated, split, routed, rate-limited, counted, written to a database, and searched for fraud and for
-//! products that are bought together. The topology is in `pipeline.rs`.
+//! products that are bought together. The topology is in `pipeline.rs`; `orders.sql` has it in SQL.
 //!
 //! ```console
 //! $ cargo run --release --example orders -- --seconds 120
@@ -11,6 +11,8 @@
 //! like those in `readers`.
 
 mod generator;
+#[cfg(test)]
+mod in_sql;
 mod now;
 mod page;
 mod pipeline;

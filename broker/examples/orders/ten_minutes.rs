@@ -8,7 +8,7 @@ use vltava_protocol::ids::Timestamp;
 use vltava_streams::testing::{TestDriver, TestRecord};
 use vltava_streams::{Keys, REASON_HEADER};
 
-use crate::generator::{Generator, Message, TOGETHER, card};
+use crate::generator::{Generator, Message, Planted, TOGETHER, card};
 use crate::pipeline::{
     ALARMS, CUSTOMERS, Customer, GROUPS, INCOMING, INVALID, ORDERS, REVENUE, topology,
 };
@@ -16,38 +16,41 @@ use crate::pipeline::{
 const KEYS: &str = "test=MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE=";
 const MINUTES: i64 = 10;
 
-fn keys() -> Keys {
+pub(crate) fn keys() -> Keys {
     Keys::parse(KEYS).unwrap()
 }
 
-fn driver() -> TestDriver {
+pub(crate) fn driver() -> TestDriver {
     let driver = TestDriver::new(topology(&keys()).build().unwrap());
     [INCOMING, ORDERS, CUSTOMERS].iter().fold(driver, |it, topic| it.partitions(topic, 4))
 }
 
-fn value(record: &TestRecord) -> Value {
+pub(crate) fn value(record: &TestRecord) -> Value {
     serde_json::from_str(record.value_text().unwrap()).unwrap()
+}
+
+/// What the shop sends, each with its topic, and the expected results.
+pub(crate) fn messages() -> (Vec<(&'static str, TestRecord)>, Planted) {
+    let (mut messages, mut generator) = (Vec::new(), Generator::new(7, 10, 0));
+    while messages.last().is_none_or(|(at, _)| *at < MINUTES * 60_000) {
+        messages.push(generator.next());
+    }
+    messages.extend(generator.rest());
+    let record = |(at, message): (i64, Message)| {
+        // As it arrives over HTTP.
+        let key = Value::from(message.key).to_string();
+        (message.topic, TestRecord::new(&key, message.value.to_string()).at(Timestamp(at)))
+    };
+    (messages.into_iter().map(record).collect(), generator.planted().clone())
 }
 
 #[test]
 fn pipeline_detects_all_planted_anomalies() {
-    let (mut driver, mut generator) = (driver(), Generator::new(7, 10, 0));
-    let mut send = |at: i64, message: Message| {
-        // As it arrives over HTTP.
-        let key = Value::from(message.key).to_string();
-        let record = TestRecord::new(&key, message.value.to_string());
-        driver.send(message.topic, record.at(Timestamp(at)));
-    };
-    loop {
-        let (at, message) = generator.next();
-        send(at, message);
-        if at >= MINUTES * 60_000 {
-            break;
-        }
+    let (mut driver, (messages, planted)) = (driver(), messages());
+    for (topic, record) in messages {
+        driver.send(topic, record);
     }
-    generator.rest().for_each(|(at, message)| send(at, message));
     driver.advance(Duration::from_mins(5));
-    let planted = generator.planted().clone();
 
     let orders = driver.read(ORDERS);
     let ids: BTreeSet<_> = orders.iter().filter_map(TestRecord::key_text).collect();
