@@ -4,11 +4,11 @@
 //! nothing of it. Changelogs contain the state, so its bytes must never change:
 //!
 //! ```text
-//! count                     count
-//! min, max                  count, a packed value
-//! bool_and, bool_or, sum,   count, the sum of the numbers (or of the trues), the sum of the intervals or NULL
-//! avg
-//! variances, deviations     count, the sum, NULL, the sum of the squares
+//! count                   count
+//! min, max                count, a packed value
+//! sum, avg                count, the sum of the numbers, the packed sum of the intervals or NULL
+//! bool_and, bool_or       count, the number of trues as a sum, NULL
+//! variances, deviations   count, the sum, NULL, the sum of the squares
 //! ```
 
 use std::cmp::Ordering;
@@ -173,7 +173,7 @@ impl<'a> Accumulator<'a> {
             (Count, _) => {}
             (Min | Max, _) => one.value = value,
             (BoolAnd | BoolOr, Value::Bool(it)) => {
-                one.sum = Decimal::from(sign * i64::from(it)).into()
+                one.sum = Decimal::from(sign * i64::from(it)).into();
             }
             (BoolAnd | BoolOr, _) => return Err(Param::Bool.refuse(value, "the value")),
             (Sum | Avg, Value::Interval(it)) => one.value = operators::interval(it.times(sign))?,

@@ -243,7 +243,7 @@ fn similar_to(args: Constants<'_, '_>) -> Result<Run, Refusal> {
     while let Some(symbol) = symbols.next() {
         match symbol {
             _ if Some(symbol) == escape => {
-                regex.extend(symbols.next().into_iter().flat_map(|it| ['\\', it]))
+                regex.extend(symbols.next().into_iter().flat_map(|it| ['\\', it]));
             }
             '\\' => regex.push_str(r"\\"),
             _ if is_in_bracket || symbol == '[' => {

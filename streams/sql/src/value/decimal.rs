@@ -217,6 +217,9 @@ impl Decimal {
 
     /// With `scale` digits after the point, or as many as fit. A negative scale rounds to tens, hundreds, …
     pub(crate) fn rounded(self, scale: i32, rounding: Rounding) -> Option<Self> {
+        if scale == self.scale() {
+            return Some(self);
+        }
         let room = if self.signum() == 0 { SCALE_MAX } else { DIGITS_MAX - self.digits() };
         let scale = scale.clamp(-DIGITS_MAX - 1, (self.scale() + room).min(SCALE_MAX));
         Wide::from(self).rescaled(scale, rounding)?.rescaled(scale.max(0), rounding)?.narrowed()

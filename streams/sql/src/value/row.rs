@@ -94,9 +94,9 @@ impl Names {
     /// A word of the filter, and three bits in it.
     #[inline]
     fn place(name: &str) -> (usize, u64) {
-        let hash = name.bytes().fold(0_u64, |hash, byte| {
-            (hash.rotate_left(5) ^ u64::from(byte | 0x20)).wrapping_mul(0x517c_c1b7_2722_0a95)
-        });
+        let folded =
+            name.bytes().fold(0_u64, |sum, byte| sum.rotate_left(7) ^ u64::from(byte | 0x20));
+        let hash = folded.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let bit = |shift: u32| 1 << (hash >> shift & 63);
         ((hash >> 59) as usize, bit(53) | bit(47) | bit(41))
     }

@@ -199,7 +199,7 @@ fn keys_and_sort_keys_agree_with_the_order_of_values() {
             );
         }
         with_arena(|arena| {
-            assert_eq!(key(&[value], arena) == key(&[other], arena), expected.is_eq())
+            assert_eq!(key(&[value], arena) == key(&[other], arena), expected.is_eq());
         });
     }
 }

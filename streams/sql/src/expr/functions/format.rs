@@ -278,7 +278,7 @@ impl Parsed {
             Field::Meridiem => self.is_afternoon = Some(name(&["AM", "PM"])? == 1),
             Field::Year if width == 4 => self.year = Some(text.digits(1, 4)?),
             Field::Year => {
-                self.year = text.digits(1, 2).map(|it| it + if it < 70 { 2000 } else { 1900 })
+                self.year = text.digits(1, 2).map(|it| it + if it < 70 { 2000 } else { 1900 });
             }
             Field::Month => self.month = Some(text.digits(1, 2)?),
             Field::Day => self.day = Some(text.digits(1, 2)?),
@@ -295,7 +295,7 @@ impl Parsed {
                 self.micros += digits * 10_i64.pow((6 + text.0.len() - before) as u32);
             }
             Field::OffsetMinutes => {
-                self.offset.as_mut()?.1 += text.digits(2, 2).filter(|it| *it < 60)? * MINUTE
+                self.offset.as_mut()?.1 += text.digits(2, 2).filter(|it| *it < 60)? * MINUTE;
             }
             Field::OffsetHours => {
                 let is_negative = name(&["+", "-"])? == 1;
