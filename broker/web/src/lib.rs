@@ -1,4 +1,4 @@
-//! The HTTP front end of a node: health and metrics, records over HTTP, the console, and alerts.
+//! The HTTP front end of a node: health and metrics, records over HTTP, the console with SQL, and alerts.
 //!
 //! ```text
 //! admin ──> console ──> collect <── alerts        collect: the statistics of all nodes
