@@ -171,7 +171,7 @@ fn record_with_too_many_matches_fails_alone() {
     let window = within(ms(100)).most(2);
     input(&app, "orders")
         .join_within("j", input(&app, "payments"), window, utf8(), |_, a, b, out| {
-            write!(out, "{a}{b}")
+            write!(out, "{a}{b}");
         })
         .to("out");
     let mut driver = driver(app);

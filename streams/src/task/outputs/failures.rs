@@ -191,7 +191,7 @@ impl Outputs {
             Policy::Stop => return Err(self.failures.of_closure(node, reason)),
             Policy::Skip => {}
             Policy::DeadLetter(output) => {
-                _ = self.write_untraced_letter(output, record, node, &reason)
+                _ = self.write_untraced_letter(output, record, node, &reason);
             }
         }
         self.trace.note_rejected(&reason);
