@@ -19,6 +19,7 @@ use vltava_metadata::security::Caller;
 use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::access::append::append_request;
+use vltava_node::access::find_offset::FindOffset;
 use vltava_node::access::read::ReadRecords;
 use vltava_node::access::share::ShareRecords;
 use vltava_node::access::transaction::VerifyTransaction;
@@ -32,13 +33,12 @@ use vltava_node::peers::listener::PeerService;
 use vltava_node::peers::messages::{
     AppendMetadata, CommitPipelineOffsets, DescribeNode, DescribePipeline, DiscardMetadata,
     Heartbeat, JoinCluster, Lags, LogEnds, PipelineOffsets, QueryPipeline, RecoverUnclean,
-    ReportCompaction, ResumePipeline, SkipMetadata, TransferLeadership,
+    ReportCompaction, ResumePipeline, SkipMetadata, StatementRequest, TransferLeadership,
 };
 use vltava_node::peers::reads::Read;
 use vltava_node::peers::request::relay::Relay;
 use vltava_node::peers::request::{Call, PeerApi, PeerRefusal, PeerRequest, Reply};
 use vltava_node::peers::{Peers, membership};
-use vltava_node::stream_port::find_offset::FindOffset;
 use vltava_node::stream_port::partition_access::append_for;
 use vltava_node::stream_port::remote::open_for;
 use vltava_protocol::ErrorCode;
@@ -73,6 +73,7 @@ mod report_compaction;
 mod resume_pipeline;
 mod share_records;
 mod skip_metadata;
+mod statement_request;
 mod transfer_leadership;
 mod verify_transaction;
 mod write_markers;
@@ -158,6 +159,7 @@ static HANDLERS: &[Handler] = &[
     handler!(console, queries::Pipelines),
     handler!(console, OutputQuery),
     handler!(pipeline_request, PipelineRequest),
+    handler!(statement_request, StatementRequest),
 ];
 
 /// Provides this node's services to other nodes.

@@ -119,7 +119,9 @@ pub use runtime::backfill::FinishError;
 pub use runtime::pipeline::{Host, Pipeline, PipelineWatch, RunError};
 pub use runtime::query::{Answered, Kept, QueryError, ROWS_MAX, StoreReader};
 pub use runtime::report::PipelineReport;
-pub use runtime::status::{Missing, NodeStatus, PipelineStatus, Quantiles, TaskInfo};
+pub use runtime::status::{
+    Missing, NodeStatus, PipelineStatus, Quantiles, StatementInfo, TaskInfo,
+};
 pub use runtime::task_status::Restoring;
 pub use runtime::waits::{Wait, WaitReason};
 pub use runtime::{Runtime, RuntimeConfig, TaskBudget};
@@ -140,7 +142,7 @@ pub use topology::timing::Start;
 pub use topology::{Program, Topology};
 pub use typed::{Parsed, Typed, typed};
 pub use vltava_protocol::ids::Timestamp;
-pub use windows::zone::ZoneError;
+pub use windows::zone::{ZoneError, time_zone};
 pub use windows::{
     PARTIAL_HEADER, RecordWindows, SessionWindows, TimeWindows, WINDOW_HEADER, Window, hopping,
     records, sessions, sliding, tumbling,

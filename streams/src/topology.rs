@@ -7,14 +7,16 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 
+use crate::buffer::Buffer;
 use crate::format::Format;
+use crate::record::RawRecord;
 use crate::repartition::is_repartition;
 use crate::state::changelog;
 use crate::state::schema::{self, ExpectedStores, StoreSchemas};
 use crate::state::timers::Timer;
 use crate::task::chain::{Head, Root, Running};
 use crate::task::outputs::Outputs;
-use crate::task::outputs::failures::{Policy, Seal};
+use crate::task::outputs::failures::{Policy, Rewrite, Seal};
 use crate::task::placement::{self, ByKey};
 use crate::task::processor::{
     Entry, Fault, InputBatch, Meter, OnFault, ProcessorId, ProcessorNode, Run, Site, Stage,
@@ -59,16 +61,21 @@ pub struct Topology {
     limits: Limits,
     is_at_least_once: bool,
     forgotten: BTreeSet<String>,
+    /// See [`Topology::renamed`].
+    new_name: Option<String>,
 }
 
 /// A topology that has been checked and can run.
 pub struct Program {
     name: String,
+    /// The name that its internal topics have.
+    pub(crate) namespace: String,
     nodes: Arc<[ProcessorNode]>,
     sources: Vec<Source>,
     pub(crate) sinks: Vec<SinkNode>,
     pub(crate) on_fault: OnFault,
     pub(crate) limits: Limits,
+    rewrite: Option<Rewrite>,
     seal: Option<Seal>,
     is_at_least_once: bool,
     forgotten: BTreeSet<String>,
@@ -134,6 +141,7 @@ impl Topology {
             limits: Limits::default(),
             is_at_least_once: false,
             forgotten: BTreeSet::new(),
+            new_name: None,
         }
     }
 
@@ -143,6 +151,18 @@ impl Topology {
     #[must_use]
     pub fn on_fault(mut self, on_fault: OnFault) -> Self {
         self.on_fault = on_fault;
+        self
+    }
+
+    /// Lets `write` replace the key and the value of each record that fails, is rejected or is late. After a
+    /// repartition topic, these are in a format that only the topology knows. What it does not write stays.
+    /// It must not panic.
+    #[must_use]
+    pub fn rewrite_dead_letters(
+        self,
+        write: impl Fn(&RawRecord<'_>, &mut Buffer, &mut Buffer) + Send + Sync + 'static,
+    ) -> Self {
+        self.plan.lock().rewrite = Some(Arc::new(write));
         self
     }
 
@@ -164,6 +184,13 @@ impl Topology {
     pub fn forget(mut self, store: &str) -> Self {
         self.forgotten.insert(store.to_owned());
         self
+    }
+
+    /// Runs under another name, which is also that of its consumer group. The internal topics keep the name
+    /// that the topology was created with, so it continues with the state that it had under that one.
+    #[must_use]
+    pub fn renamed(self, name: &str) -> Self {
+        Self { new_name: Some(name.to_owned()), ..self }
     }
 
     /// For a topology that is made from a text: sets the place in it of the nodes that are added from now on.
@@ -238,12 +265,14 @@ impl Topology {
             partitions: std::mem::take(&mut plan.partitions),
             by_key: placement::by_key(&plan.nodes, &plan.stateful_nodes()),
             stores: std::mem::take(&mut plan.stores),
-            name: plan.name.clone(),
+            name: self.new_name.clone().unwrap_or_else(|| plan.name.clone()),
+            namespace: plan.name.clone(),
             nodes: std::mem::take(&mut plan.nodes).into(),
             sources: std::mem::take(&mut plan.sources),
             sinks: std::mem::take(&mut plan.sinks),
             on_fault: self.on_fault.clone(),
             limits: self.limits,
+            rewrite: plan.rewrite.take(),
             seal: plan.seal.take(),
             is_at_least_once: self.is_at_least_once,
             forgotten: self.forgotten.clone(),
@@ -343,14 +372,14 @@ impl Program {
 
     /// The changelog of the tasks that read a topic.
     pub(crate) fn changelog_of(&self, topic: &TopicName) -> TopicName {
-        changelog::name_of(&self.name, &self.read_with(topic)[0])
+        changelog::name_of(&self.namespace, &self.read_with(topic)[0])
     }
 
     /// Names each task after the topic that has a changelog already, if one has. So a version that joins or
     /// merges one more topic continues with the state of the version before.
     pub(crate) fn adopt_changelogs(&mut self, exists: impl Fn(&TopicName) -> bool) {
         for group in &mut self.groups {
-            let has_log = |topic| exists(&changelog::name_of(&self.name, topic));
+            let has_log = |topic| exists(&changelog::name_of(&self.namespace, topic));
             if let Some(at) = group.iter().position(has_log) {
                 group[..=at].rotate_right(1);
             }
@@ -504,6 +533,7 @@ impl Program {
             OnFault::Skip => Policy::Skip,
             OnFault::DeadLetter(topic) => Policy::DeadLetter(outputs.open(topic)),
         };
+        outputs.failures.rewrite.clone_from(&self.rewrite);
         outputs.failures.seal.clone_from(&self.seal);
         outputs.failures.state_bytes_max = self.limits.task_state_bytes;
         outputs.placement.nodes = self.by_key.clone();

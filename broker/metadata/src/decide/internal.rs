@@ -3,14 +3,20 @@
 //! The owners shorten their logs themselves, so retention must never apply. And they find a key's partition
 //! by the number of partitions.
 
+use vltava_protocol::ids::RESULTS_PREFIX;
+
 use super::{ControlError, MorePartitions};
 use crate::config::key::ConfigError;
 use crate::config::layers::Overrides;
 use crate::image::TopicKind;
 
-/// The settings that a topic of this kind always has.
-fn fixed_config(kind: TopicKind) -> &'static [(&'static str, &'static str)] {
-    match kind {
+/// The settings that a topic with this name always has.
+fn fixed_config(topic: &str) -> &'static [(&'static str, &'static str)] {
+    match TopicKind::of(topic) {
+        // Those for a database are compacted.
+        _ if topic.starts_with(RESULTS_PREFIX) => {
+            &[("durability", "fsync"), ("retention.bytes", "-1"), ("retention.ms", "-1")]
+        }
         TopicKind::Data => &[],
         TopicKind::Offsets | TopicKind::Transactions => {
             &[("cleanup.policy", "compact"), ("durability", "fsync")]
@@ -30,7 +36,7 @@ pub(super) fn with_fixed_config(
     topic: &str,
     mut config: Overrides,
 ) -> Result<Overrides, ControlError> {
-    for &(name, fixed) in fixed_config(TopicKind::of(topic)) {
+    for &(name, fixed) in fixed_config(topic) {
         let value = config.insert(name.to_owned(), fixed.to_owned());
         if let Some(value) = value.filter(|value| value != fixed) {
             return Err(ConfigError::Value { name, value, rule: rule(topic, name, fixed) }.into());
@@ -41,7 +47,7 @@ pub(super) fn with_fixed_config(
 
 /// Refuses to reset a fixed setting.
 pub(super) fn check_reset(topic: &str, key: &str) -> Result<(), ControlError> {
-    match fixed_config(TopicKind::of(topic)).iter().find(|(name, _)| *name == key) {
+    match fixed_config(topic).iter().find(|(name, _)| *name == key) {
         Some((name, fixed)) => Err(ControlError::ConfigOperation(rule(topic, name, fixed))),
         None => Ok(()),
     }
