@@ -67,12 +67,26 @@ pub(crate) enum Source {
     /// One row without columns: a `SELECT` without `FROM`.
     Nothing,
     /// The value of each record is in the slot `record`.
-    Scan { topic: String, reading: Reading, record: Slot },
-    Union { inputs: Vec<Node>, slots: Vec<Slot> },
+    Scan {
+        topic: String,
+        reading: Reading,
+        record: Slot,
+    },
+    Union {
+        inputs: Vec<Node>,
+        slots: Vec<Slot>,
+    },
     /// Gives each record the time in a slot.
-    Timed { input: Node, time: Slot, store: Store },
+    Timed {
+        input: Node,
+        time: Slot,
+        store: Store,
+    },
     Aggregation(Aggregation),
-    Dedup { input: Keyed, store: Store },
+    Dedup {
+        input: Keyed,
+        store: Store,
+    },
     Top(Top),
     Join(Join),
 }
@@ -97,7 +111,11 @@ pub(crate) enum Op {
     Key(Slot, Vec<Slot>),
     Filter(Program),
     /// One row for each element of an array. With `keeps_empty`, one with a NULL if there is none.
-    Unnest { element: Slot, array: Program, keeps_empty: bool },
+    Unnest {
+        element: Slot,
+        array: Program,
+        keeps_empty: bool,
+    },
 }
 
 /// The values in the key of a record.
@@ -120,9 +138,11 @@ pub(crate) enum KeyForm {
 pub(crate) struct Keyed {
     pub(crate) node: Node,
     pub(crate) key: Key,
-    /// The name of the repartition topic, unless the records have this key and its partition already.
+    /// The name of the repartition topic, unless rows with equal keys are in one partition already.
     pub(crate) repartition: Option<String>,
-    /// For a table that is keyed by other values than its own key: the store with its current rows.
+    /// If they are, because of the key of a topic: its slot. Rows with a NULL there can be anywhere.
+    pub(crate) placed_by: Option<Slot>,
+    /// For a table whose rows are grouped, or get another key: the store with its current rows.
     pub(crate) rows: Option<Store>,
 }
 
