@@ -283,11 +283,6 @@ impl<K: Format, V: Format> Pattern<K, V> {
         self
     }
 
-    /// Checks the pattern, as the build of its topology will.
-    pub fn check(self) -> Result<(), PatternError> {
-        self.compile().map(drop)
-    }
-
     /// The pattern in one line, with a warning if it can be expensive.
     pub(crate) fn explain(&self) -> String {
         if !self.part.doubles() {

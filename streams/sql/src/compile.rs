@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use vltava_protocol::ids::RESULTS_PREFIX;
 use vltava_streams::{BuildError, Site, Timestamp, Topology};
 
 use crate::ast::{CreatePipeline, Query, Target};
@@ -96,7 +97,7 @@ impl Plan {
             is_table: output.table.is_some(),
             errors: options.errors.clone(),
             late: options.late.clone().filter(|late| *late != options.errors),
-            others: Vec::new(),
+            others: tree.uses.topics.clone(),
         };
         let columns =
             output.fields.iter().map(|(name, _)| name.as_deref().unwrap_or("*").to_owned());
@@ -104,7 +105,7 @@ impl Plan {
             reads,
             writes,
             columns: columns.collect(),
-            secrets: Vec::new(),
+            secrets: tree.uses.secrets.clone(),
             stores: Vec::new(),
             is_sorted: !output.order.is_empty(),
             limit: None,
@@ -118,19 +119,20 @@ impl Plan {
             plan.constant = Some(constant_rows(&plan.tree).map_err(failed)?);
             return Ok(plan);
         }
-        let lowered = lower(&plan.tree, name, plan.target());
+        let lowered = lower(&plan.tree, name, &plan.target(name));
         lowered.topology.build().map_err(|error| cannot_build(&error, span))?;
         Ok(Self { stores: lowered.stores, if_empty: lowered.if_empty, ..plan })
     }
 
-    fn target(&self) -> &str {
-        self.writes.topic.as_deref().unwrap_or_default()
+    /// The topic to which a topology with this name writes its results. A database follows an internal one.
+    pub(crate) fn target(&self, name: &str) -> String {
+        self.writes.topic.clone().unwrap_or_else(|| format!("{RESULTS_PREFIX}{name}.rows"))
     }
 
     /// A new topology with this name. With `target`, it writes its results there instead of to
     /// [`Writes::topic`].
     pub fn topology(&self, name: &str, target: Option<&str>) -> Topology {
-        lower(&self.tree, name, target.unwrap_or(self.target())).topology
+        lower(&self.tree, name, target.unwrap_or(&self.target(name))).topology
     }
 
     /// The text of `EXPLAIN`: what it reads, writes and keeps, and its operators.
@@ -146,7 +148,9 @@ impl Plan {
         }
         let Writes { topic, prefix, is_table, errors, late, others } = &self.writes;
         let (kind, columns) = (if *is_table { "table" } else { "stream" }, self.columns.join(", "));
-        match topic.as_ref().filter(|_| !self.tree.output.is_query) {
+        let database =
+            self.tree.uses.database.as_ref().map(|(_, table)| format!("to the database {table}"));
+        match topic.clone().or(database).filter(|_| !self.tree.output.is_query) {
             Some(topic) => lines.push(format!("writes the {kind} {topic}: {columns}")),
             None => lines.push(format!("gives a {kind}: {columns}")),
         }
@@ -170,6 +174,11 @@ fn cannot_build(error: &BuildError, span: Span) -> SqlError {
             Span { line: *line, column: *column, length: 1 },
             "this would run in event time, which a table does not have",
             "compute the table in a pipeline of its own",
+        ),
+        BuildError::Pattern { site: Site::Text { line, column }, .. } => SqlError::new(
+            Span { line: *line, column: *column, length: 1 },
+            "the pattern has too many steps, because each repetition counts",
+            "write a+, and compare count(a._time) in a condition",
         ),
         BuildError::Changelog { .. } | BuildError::Topic { .. } | BuildError::Dot { .. } => {
             SqlError::new(span, error, "choose a shorter name, of letters, digits, '_' and '-'")

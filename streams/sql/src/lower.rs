@@ -12,7 +12,9 @@ mod bytes;
 mod join;
 mod keyed;
 mod output;
+mod pattern;
 mod reader;
+mod special;
 mod top;
 
 use std::collections::BTreeMap;
@@ -101,10 +103,14 @@ pub(crate) fn lower(tree: &Tree, name: &str, target: &str) -> Lowered {
     let options = &tree.options;
     let app = Topology::new(name).on_fault(OnFault::DeadLetter(options.errors.clone()));
     let app = app.start_at(options.start).limits(options.limits);
+    let app = tree.uses.keys.iter().fold(app, Topology::seal_dead_letters);
     let (stores, texts) = (Vec::new(), BTreeMap::new());
     let mut lowering = Lowering { tree, app: &app, stores, texts, is_before_timed: false };
     lowering.at(tree.root.span);
     let if_empty = lowering.output(target);
+    if let Some((sink, _)) = &tree.uses.database {
+        app.sink("database", target, sink.clone());
+    }
     let Lowering { stores, texts, .. } = lowering;
     let topology =
         app.rewrite_dead_letters(move |record, key, value| bytes::show(record, &texts, key, value));
@@ -132,6 +138,9 @@ impl Lowering<'_> {
             Source::Nothing => return Vec::new(),
             Source::Union { inputs, .. } => return self.union(inputs, &needed),
             Source::Timed { input, time, store } => return self.timed(input, *time, store, needed),
+            Source::Special { special, store } => {
+                return self.special(special, store, &needed, node.span);
+            }
             Source::Scan { topic, reading, record } => {
                 self.at(node.span);
                 self.scan(topic, *reading, Parts::new(*record, &self.tree.columns, &needed))

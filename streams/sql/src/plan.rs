@@ -11,8 +11,11 @@ mod group;
 mod join;
 pub(crate) mod options;
 mod output;
+pub(crate) mod pattern;
 mod scope;
+mod secrets;
 mod select;
+pub(crate) mod special;
 pub(crate) mod tree;
 
 use std::collections::BTreeSet;
@@ -25,6 +28,7 @@ use crate::catalog::Catalog;
 use crate::error::{Span, SqlError};
 use crate::expr::Program;
 use options::Options;
+use secrets::Uses;
 use tree::{Column, Key, KeyForm, Keyed, Member, Node, Op, Slot, Store, Tree};
 
 /// The most topics, subqueries and functions in `FROM`. A query of `WITH` counts each time that it is used.
@@ -86,6 +90,7 @@ struct Binder<'a> {
     with: Vec<&'a (Name, Query)>,
     columns: Vec<Column>,
     reads: Vec<Input>,
+    uses: Uses,
     /// The names of the stores and repartition topics so far.
     names: BTreeSet<String>,
     relations: usize,
@@ -146,6 +151,7 @@ impl<'a> Binder<'a> {
             with: Vec::new(),
             columns: Vec::new(),
             reads: Vec::new(),
+            uses: Uses::default(),
             names: BTreeSet::new(),
             relations: 0,
             is_timed: false,

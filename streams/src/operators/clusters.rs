@@ -324,7 +324,8 @@ where
             cx.outputs.trace.note_rejected("a feature is too large or not a number");
             return Ok(());
         }
-        let now = self.centres.now(cx.outputs);
+        // In event time, the task has no time yet at its first records.
+        let now = cx.outputs.time_at(record.timestamp()).0.saturating_sub(self.centres.delay_ms);
         let is_unusual = self.learn(&mut cx.outputs.state, now, features);
         self.centres.plan(&mut cx.outputs.state, self.centres.options.round_after(now));
         if let Some(output) = self.unusual.filter(|_| is_unusual) {

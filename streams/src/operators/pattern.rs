@@ -49,7 +49,8 @@ impl<C: Chain> Stream<C> {
     ///
     /// If a closure calls [`fail_record`](crate::fail_record), the cause may be a record that a partial match
     /// has taken long ago. So nothing is rolled back, or that one would fail all later records of its key.
-    /// Instead, the condition is false and the record is a dead letter; or the match is one, without a value.
+    /// Instead, the result of the condition counts, and the record is also a dead letter; or the match is
+    /// one, without a value, and is not emitted.
     ///
     /// ```
     /// use std::time::Duration;

@@ -149,7 +149,8 @@ fn bad_record_in_a_partial_match_does_not_block_its_key() {
     let found = input(&app, "in").pattern(
         "p",
         |step| {
-            let second = step("b").when(|r| !checked(r.seen.last("a").unwrap().value).is_empty());
+            let second =
+                step("b").when(|r| !checked(r.seen.last("a").unwrap().value).contains('!'));
             step("a").next(second)
         },
         utf8(),

@@ -10,7 +10,7 @@ use crate::ast::{self, Argument, Expr, ExprKind, Name, RelationKind};
 use crate::error::{Span, SqlError, closest};
 
 /// Each function, with its use.
-const FUNCTIONS: [(&str, &str); 7] = [
+const FUNCTIONS: [(&str, &str); 13] = [
     ("table", "TABLE(topic [, read_first => true] [, keep => INTERVAL '7 days'])"),
     ("changes", "CHANGES(topic)"),
     ("timed", "TIMED(topic, time)"),
@@ -18,6 +18,15 @@ const FUNCTIONS: [(&str, &str); 7] = [
     ("hop", "HOP(topic, time, slide, size [, zone => 'Europe/Prague'])"),
     ("session", "SESSION(topic, time, gap)"),
     ("unnest", "FROM orders o, UNNEST(o.items) AS item"),
+    ("seal", "SEAL(topic, 'secret', field, …)"),
+    ("unseal", "UNSEAL(topic, 'secret', field, …)"),
+    ("silence", "SILENCE(topic, key, INTERVAL '5 minutes')"),
+    (
+        "rate_limit",
+        "RATE_LIMIT(topic, rows per second [, burst => 10] [, excess => 'topic' | wait => 1000])",
+    ),
+    ("clusters", "CLUSTERS(topic, feature, …, k => 5)"),
+    ("association_rules", "ASSOCIATION_RULES(topic, time, size, items [, item => 'sku'])"),
 ];
 /// The most windows that one record may be in.
 const OVERLAP_MAX: u128 = 1000;
@@ -31,7 +40,7 @@ pub(super) struct Joined {
 }
 
 /// The arguments of a function in `FROM`.
-struct Arguments<'a> {
+pub(super) struct Arguments<'a> {
     function: &'a Name,
     usage: &'static str,
     all: Vec<(Option<&'a Name>, &'a Expr)>,
@@ -39,21 +48,35 @@ struct Arguments<'a> {
 
 impl<'a> Arguments<'a> {
     /// The arguments without a name. `names` are the others that are allowed.
-    fn positional<const N: usize>(&self, names: &[&str]) -> Result<[&'a Expr; N], SqlError> {
+    pub(super) fn positional<const N: usize>(
+        &self,
+        names: &[&str],
+    ) -> Result<[&'a Expr; N], SqlError> {
+        self.unnamed(names)?.try_into().map_err(|_| self.miscounted())
+    }
+
+    /// Like [`Self::positional`], for any number of them.
+    pub(super) fn unnamed(&self, names: &[&str]) -> Result<Vec<&'a Expr>, SqlError> {
         let help = format!("write {}", self.usage);
         let is_known = |name: &Name| names.iter().any(|it| it.eq_ignore_ascii_case(&name.text));
         if let Some(name) = self.all.iter().filter_map(|it| it.0).find(|name| !is_known(name)) {
             let message = format!("{} has no argument {}", self.function.text, name.text);
             return Err(SqlError::new(name.span, message, help));
         }
-        let unnamed: Vec<_> = self.all.iter().filter(|it| it.0.is_none()).map(|it| it.1).collect();
-        unnamed.try_into().map_err(|_| {
-            let message = format!("{} has the wrong number of arguments", self.function.text);
-            SqlError::new(self.function.span, message, help)
-        })
+        Ok(self.all.iter().filter(|it| it.0.is_none()).map(|it| it.1).collect())
     }
 
-    fn named(&self, wanted: &str) -> Option<&'a Expr> {
+    pub(super) fn miscounted(&self) -> SqlError {
+        let message = format!("{} has the wrong number of arguments", self.function.text);
+        SqlError::new(self.span(), message, format!("write {}", self.usage))
+    }
+
+    /// The name of the function.
+    pub(super) fn span(&self) -> Span {
+        self.function.span
+    }
+
+    pub(super) fn named(&self, wanted: &str) -> Option<&'a Expr> {
         let is_wanted = |name: &Name| name.text.eq_ignore_ascii_case(wanted);
         self.all.iter().find(|(name, _)| name.is_some_and(is_wanted)).map(|(_, value)| *value)
     }
@@ -70,10 +93,7 @@ impl<'a> Binder<'a> {
                 let args = args.iter().map(|Argument { name, value }| (name.as_ref(), value));
                 self.function(name, args.collect())?
             }
-            RelationKind::Pattern(_) => {
-                let message = "MATCH_RECOGNIZE is not available";
-                return Err(SqlError::new(relation.span, message, "use a join"));
-            }
+            RelationKind::Pattern(clause) => self.pattern(clause, relation.span)?,
         };
         if let Some(alias) = &relation.alias {
             joined.relations[0].alias = Some(alias.text.clone());
@@ -203,6 +223,11 @@ impl<'a> Binder<'a> {
                 let message = "UNNEST needs the rows that have the arrays";
                 Err(SqlError::new(span, message, format!("write {usage}")))
             }
+            "seal" | "unseal" => self.sealed(&args, name == "seal"),
+            "silence" => self.silence(&args),
+            "rate_limit" => self.rate_limit(&args),
+            "clusters" => self.clusters(&args),
+            "association_rules" => self.association_rules(&args),
             _ => self.windows(&name, &args),
         }
     }
@@ -275,11 +300,7 @@ impl<'a> Binder<'a> {
         time: &Expr,
     ) -> Result<Joined, SqlError> {
         let joined = self.argument(input)?;
-        if joined.rows.table.is_some() {
-            let message = "this is a table, whose rows have no order in time";
-            let help = "use a stream, such as CHANGES(topic) or the results of a window";
-            return Err(SqlError::new(input.span, message, help));
-        }
+        joined.check_stream(input.span)?;
         let before = joined.rows.time;
         let mut joined = self.timed(joined, time)?;
         let relation = &mut joined.relations[0];
@@ -370,6 +391,14 @@ impl Joined {
         check_alias(&self.relations, &relation, span)?;
         self.relations.push(relation);
         Ok(())
+    }
+
+    pub(super) fn check_stream(&self, span: Span) -> Result<(), SqlError> {
+        if self.rows.table.is_none() {
+            return Ok(());
+        }
+        let help = "use a stream, such as CHANGES(topic) or the results of a window";
+        Err(SqlError::new(span, "this is a table, whose rows have no order in time", help))
     }
 
     pub(super) fn check_no_window(&self, span: Span) -> Result<(), SqlError> {

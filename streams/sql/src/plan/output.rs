@@ -1,7 +1,7 @@
 //! What a statement writes: the parts of its records, and the checks of its topics.
 
 use super::from::needs_from;
-use super::options::check_written;
+use super::options::{Options, check_written};
 use super::select::Selected;
 use super::tree::{Op, Output, Slot, Source, Tree};
 use super::{Binder, Bound, Input};
@@ -11,7 +11,7 @@ use crate::error::{Span, SqlError};
 impl Binder<'_> {
     /// `create` is `None` for a query, whose columns are all fields of its rows.
     pub(super) fn finish(
-        self,
+        mut self,
         selected: Selected,
         create: Option<&CreatePipeline>,
     ) -> Result<Bound, SqlError> {
@@ -62,8 +62,8 @@ impl Binder<'_> {
                 _ => {}
             }
         }
-        let Self { columns, options, is_timed, reads, .. } = self;
-        let tree = Tree { root: rows.node, output, columns, options, is_timed };
+        let Self { columns, options, is_timed, reads, uses, .. } = self;
+        let tree = Tree { root: rows.node, output, columns, options, uses, is_timed };
         Ok(Bound { tree, reads: each_once(reads) })
     }
 
@@ -88,13 +88,18 @@ impl Binder<'_> {
         Ok(())
     }
 
-    fn check_target(&self, create: &CreatePipeline, output: &Output) -> Result<(), SqlError> {
-        let Target::Topic(target) = &create.target else {
-            return Err(SqlError::new(create.name.span, "a database is no target", "name a topic"));
+    fn check_target(&mut self, create: &CreatePipeline, output: &Output) -> Result<(), SqlError> {
+        let target = match &create.target {
+            Target::Topic(target) => {
+                check_written(&target.text, target.span).map(|()| Some(target))?
+            }
+            Target::Database { secret, table } => {
+                self.database((secret, table), output).map(|()| None)?
+            }
         };
-        check_written(&target.text, target.span)?;
-        let others = || std::iter::once(&self.options.errors).chain(&self.options.late);
-        for written in others().chain([&target.text]) {
+        let Options { errors, late, .. } = &self.options;
+        let others = || std::iter::once(errors).chain(late).chain(&self.uses.topics);
+        for written in others().chain(target.map(|target| &target.text)) {
             if let Some(read) = self.reads.iter().find(|read| read.topic == *written) {
                 let message =
                     format!("the pipeline would read {written} and write to it, without end");
@@ -102,11 +107,13 @@ impl Binder<'_> {
             }
         }
         let is_table = |topic: &str| self.catalog.topic(topic).is_some_and(|topic| topic.is_table);
-        if let Some(topic) = others().find(|topic| **topic == target.text || is_table(topic)) {
+        if let Some(topic) =
+            others().find(|topic| target.is_some_and(|it| it.text == **topic) || is_table(topic))
+        {
             let message = format!("{topic} cannot take the records that fail or are late");
             return Err(SqlError::new(create.name.span, message, "give them a topic of their own"));
         }
-        if output.table.is_none() && is_table(&target.text) {
+        if let Some(target) = target.filter(|it| output.table.is_none() && is_table(&it.text)) {
             let message = format!("{} is a table, and the result is a stream", target.text);
             return Err(SqlError::new(target.span, message, "write to another topic"));
         }

@@ -9,6 +9,8 @@ use std::time::Duration;
 use vltava_streams::{JoinWindow, TimeWindows};
 
 use super::options::Options;
+use super::secrets::Uses;
+use super::special::Special;
 use crate::error::Span;
 use crate::expr::{Aggregate, Program};
 
@@ -23,6 +25,7 @@ pub(crate) struct Tree {
     pub(crate) output: Output,
     pub(crate) columns: Vec<Column>,
     pub(crate) options: Options,
+    pub(crate) uses: Uses,
     /// Whether any stream takes its time from a field. Then all streams run in event time.
     pub(crate) is_timed: bool,
 }
@@ -89,6 +92,10 @@ pub(crate) enum Source {
     },
     Top(Top),
     Join(Join),
+    Special {
+        special: Special,
+        store: Store,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -266,6 +273,7 @@ impl Node {
                 let bounds = window.iter().flat_map(|window| [window.start, window.end]);
                 input.key.slots.iter().copied().chain(results).chain(bounds).collect()
             }
+            Source::Special { special, .. } => special.slots(columns),
             Source::Dedup { input, .. } => input.node.slots(columns),
             Source::Top(top) => {
                 top.input.node.slots(columns).into_iter().chain([top.place]).collect()

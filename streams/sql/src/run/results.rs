@@ -133,7 +133,7 @@ impl Results {
         Self {
             mode,
             choice,
-            table_topic: is_table.then(|| writes.topic.clone().unwrap_or_default()),
+            table_topic: is_table.then(|| plan.target("query")),
             rejects: writes.late.iter().chain([&writes.errors]).cloned().collect(),
             if_empty: plan.if_empty.clone().filter(|_| mode != Mode::Changes),
             limit,

@@ -4,5 +4,6 @@
 
 mod examples;
 mod fuzz;
+mod operators;
 mod run;
 mod support;

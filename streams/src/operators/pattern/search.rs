@@ -101,7 +101,6 @@ impl<K: Format, V: Format> RuleCache<'_, K, V> {
         let conditions = &pattern.rules[usize::from(rule)].conditions;
         let holds = conditions.iter().all(|condition| condition(candidate));
         let failure = take_failure();
-        let holds = holds && failure.is_none();
         self.failure = self.failure.take().or(failure);
         if seen.was_used.get() {
             self.of_one.push((rule, holds));

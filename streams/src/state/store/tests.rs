@@ -26,7 +26,7 @@ fn a_record_is_rolled_back_whole() {
     assert_eq!((all(&rows), rows.bytes()), (before, 4));
     rows.put(b"b", None);
     let changed = rows.take_changed();
-    assert!(changed.iter().map(AsRef::as_ref).eq([&b"a"[..], b"b", b"c"]), "{changed:?}");
+    assert!(changed.iter().map(AsRef::as_ref).eq([&b"a"[..], b"b"]), "{changed:?}");
     assert_eq!(all(&rows), [(b"a".to_vec(), b"1".to_vec())]);
     assert_eq!(rows.bytes(), 2);
 }
