@@ -11,10 +11,12 @@ use crate::ast::{self, BinaryOperator, Expr, ExprKind, Name};
 use crate::error::{Span, SqlError};
 use crate::value::{DIGITS_MAX, Decimal, OwnedValue, Value, with_arena};
 
-/// Columns of subqueries are inlined, which can double the steps at each level.
+/// Bounds the stack, and what one expression costs for each record.
 const STEPS_MAX: usize = 4096;
 /// A longer constant is computed for each record, so that a short statement cannot hold much memory.
 const FOLDED_BYTES_MAX: usize = 1024;
+/// So is a constant that takes more work, so that a statement compiles quickly.
+const FOLDING_WORK_MAX: usize = 128 << 10;
 const LABEL_BYTES_MAX: usize = 80;
 
 /// What the names in an expression mean.
@@ -33,13 +35,6 @@ pub(crate) trait Scope {
 pub(crate) enum Binding {
     Slot(usize),
     Constant(OwnedValue),
-    /// It is inlined, and reads the same slots.
-    Program(Program),
-    /// A function of the scope's own. It also gets NULLs, and is never computed in advance.
-    Function {
-        args: Vec<Expr>,
-        run: Run,
-    },
 }
 
 pub(crate) fn compile(expr: &Expr, scope: &mut dyn Scope) -> Result<Program, SqlError> {
@@ -96,6 +91,14 @@ impl Code {
         self
     }
 
+    fn bound(mut self, binding: Binding) -> Self {
+        match binding {
+            Binding::Slot(slot) => self.steps.push(Step::Slot(slot)),
+            Binding::Constant(value) => self.steps.push(Step::Constant(value.into())),
+        }
+        self
+    }
+
     fn as_constant(&self) -> Option<Value<'_>> {
         if let [Step::Constant(value)] = &*self.steps { Some(value.get()) } else { None }
     }
@@ -110,7 +113,7 @@ impl Code {
         self.steps.extend(other.steps);
         if self.steps.len() > STEPS_MAX {
             let message = format!("the expression has more than {STEPS_MAX} steps");
-            return Err(SqlError::new(self.span, message, "split it over two pipelines"));
+            return Err(SqlError::new(self.span, message, "compute a part of it in a subquery"));
         }
         Ok(())
     }
@@ -197,8 +200,12 @@ impl Code {
         if let Some(constants) = constants {
             let limit = FOLDED_BYTES_MAX.max(constants.iter().map(|it| it.size()).sum());
             let folded = with_arena(|arena| {
-                let value = call.apply(&mut constants.clone(), arena);
-                value.map(|value| (value.size() <= limit).then(|| OwnedValue::new(value)))
+                arena.restrict(FOLDING_WORK_MAX + 4 * limit);
+                match call.apply(&mut constants.clone(), arena) {
+                    Ok(value) => Ok((value.size() <= limit).then(|| OwnedValue::new(value))),
+                    Err(_) if arena.charge(0).is_err() => Ok(None),
+                    Err(failure) => Err(failure),
+                }
             });
             if let Some(value) = folded.map_err(|failure| always_fails(self.span, failure))? {
                 return Ok(self.with_constant(value.get()));
@@ -290,11 +297,12 @@ impl Code {
         };
         list.sort_unstable_by(|a, b| a.total_cmp(*b));
         let list: Vec<_> = list.into_iter().map(OwnedValue::new).collect();
+        let label = args[0].label.clone();
         let run: Run = Arc::new(move |values, arena| match (values[0], list[0].get()) {
             (Value::Text(_), Value::Text(_)) | (Value::Number(_), Value::Number(_)) => {
                 Ok(Value::Bool(list.binary_search_by(|it| it.get().total_cmp(values[0])).is_ok()))
             }
-            (text @ Value::Text(_), _) => Err(Param::Number.refuse(text, "the value")),
+            (text @ Value::Text(_), _) => Err(Param::Number.refuse(text, &label)),
             (value, _) => {
                 arena.charge(list.len() * 64)?;
                 let mut orders = list.iter().map(|it| value.compare(it.get()));
@@ -319,7 +327,7 @@ impl Compiler<'_> {
     /// This is what recurses, so its frame is kept small.
     fn expr(&mut self, expr: &Expr) -> Result<Code, SqlError> {
         if let Some(binding) = self.scope.substitute(expr)? {
-            return self.bound(Code::empty(expr), binding);
+            return Ok(Code::empty(expr).bound(binding));
         }
         let function = match &expr.kind {
             ExprKind::Path(path) => return self.path(expr, path),
@@ -336,26 +344,10 @@ impl Compiler<'_> {
         combine(expr, function, args)
     }
 
-    fn bound(&mut self, mut code: Code, binding: Binding) -> Result<Code, SqlError> {
-        match binding {
-            Binding::Slot(slot) => code.steps.push(Step::Slot(slot)),
-            Binding::Constant(value) => code.steps.push(Step::Constant(value.into())),
-            Binding::Program(program) => {
-                (code.steps, code.depth) = (program.steps.to_vec(), program.depth)
-            }
-            Binding::Function { args, run } => {
-                let args = args.iter().map(|arg| self.expr(arg)).collect::<Result<Vec<_>, _>>()?;
-                let call = Call { label: None, ..code.call_of(run, &[], &args, false) };
-                return code.call(call, args);
-            }
-        }
-        Ok(code)
-    }
-
     fn path(&mut self, expr: &Expr, path: &[Name]) -> Result<Code, SqlError> {
         let (binding, taken) = self.scope.column(path)?;
         let whole = Code::empty(expr);
-        let mut code = self.bound(whole.fresh(), binding)?;
+        let mut code = whole.fresh().bound(binding);
         for name in path.iter().skip(taken) {
             code = whole.fresh().field(code, name)?;
         }
