@@ -35,7 +35,7 @@ const SMALL_STACK: usize = 6;
 type Outcome<'a> = Result<Value<'a>, Failure>;
 
 /// Computes a value from the values of its arguments.
-type Run = Arc<dyn for<'a> Fn(&[Value<'a>], &'a Arena) -> Outcome<'a> + Send + Sync>;
+pub(crate) type Run = Arc<dyn for<'a> Fn(&[Value<'a>], &'a Arena) -> Outcome<'a> + Send + Sync>;
 
 /// A compiled expression.
 #[derive(Clone, Debug)]
@@ -87,6 +87,13 @@ struct Call {
 impl Program {
     pub(crate) fn slot(slot: usize) -> Self {
         Self { steps: [Step::Slot(slot)].into(), depth: 1, label: "the value".into() }
+    }
+
+    /// Calls a function with the value in a slot, also with NULL.
+    pub(crate) fn call(run: Run, slot: usize) -> Self {
+        let args = vec![(Param::Any, "the value".into())];
+        let call = Call { run, args, is_strict: false, label: None };
+        Self { steps: [Step::Slot(slot), Step::Call(call.into())].into(), ..Self::slot(slot) }
     }
 
     pub(crate) fn as_slot(&self) -> Option<usize> {

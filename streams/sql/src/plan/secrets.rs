@@ -11,7 +11,7 @@ use super::tree::{Op, Output, Slot};
 use crate::ast::{Expr, ExprKind, Name};
 use crate::catalog::DatabaseTable;
 use crate::error::{Span, SqlError};
-use crate::expr::{Binding, Run, Scope, compile};
+use crate::expr::{Program, Run};
 use crate::value::{Arena, Failure, RowWriter, Value};
 
 /// What a statement uses besides its inputs and its target.
@@ -35,33 +35,18 @@ impl Uses {
     }
 }
 
-/// Compiles to one call with the value of a slot.
-struct Applied {
-    run: Option<Run>,
-    slot: Slot,
-}
-
-impl Scope for Applied {
-    fn substitute(&mut self, expr: &Expr) -> Result<Option<Binding>, SqlError> {
-        let call = self.run.take().map(|run| Binding::Function { args: vec![expr.clone()], run });
-        Ok(call.or(Some(Binding::Slot(self.slot))))
-    }
-
-    fn column(&mut self, path: &[Name]) -> Result<(Binding, usize), SqlError> {
-        Ok((Binding::Slot(self.slot), path.len()))
-    }
-}
-
 impl<'a> Binder<'a> {
     /// `SEAL` or `UNSEAL`: the same records, with another object as their value.
     pub(super) fn sealed(&mut self, args: &Arguments<'a>, seals: bool) -> Result<Joined, SqlError> {
         let all = args.unnamed(&[])?;
         let [input, secret, fields @ ..] = &all[..] else { return Err(args.miscounted()) };
+        if fields.is_empty() {
+            return Err(args.miscounted());
+        }
         let mut names: Vec<String> = Vec::new();
         for field in fields {
             names.push(field_name(field, &names)?);
         }
-        let Some(first) = fields.first() else { return Err(args.miscounted()) };
         let (span, secret) = (secret.span, text(secret)?);
         let keys = self.catalog.keys(&secret).map_err(|reason| unusable(span, &reason))?;
         self.uses.add_secret(&secret);
@@ -84,7 +69,7 @@ impl<'a> Binder<'a> {
         };
         // As the only element of an array, the new object is checked whichever columns are selected, and its
         // fields are read in one pass.
-        let array = compile(first, &mut Applied { run: Some(run), slot: object })?;
+        let array = Program::call(run, object);
         joined.rows.node.ops.push(Op::Unnest { element, array, keeps_empty: false });
         let relation = &mut joined.relations[0];
         // The record's `_value` would be the old object.
