@@ -187,10 +187,31 @@ impl Shared {
         self.activity.lock().is_paused
     }
 
+    /// Why a task cannot finish a backfill. It names no topic, because the caller may have no right to
+    /// describe it.
+    pub(crate) fn why_unfinished(&self, is_stopped: bool) -> Option<String> {
+        let name = self.name();
+        match () {
+            () if is_stopped => {
+                Some(format!("a task has stopped: `vltava pipeline describe {name}` says why"))
+            }
+            () if self.is_paused() => Some("the pipeline is paused".to_owned()),
+            () => None,
+        }
+    }
+
     /// The last call of `resume` that the task manager has not handled yet.
     pub(crate) fn resuming(&self) -> Option<u64> {
         let activity = self.activity.lock();
         activity.is_resuming.then_some(activity.resumes)
+    }
+
+    /// Records that a task starts to process records, unless the pipeline is paused. So a pause either
+    /// prevents the work, or waits for it.
+    pub(crate) fn begin_work(&self, task: &TaskStatus, since: Instant) -> bool {
+        let activity = self.activity.lock();
+        task.set_works_since((!activity.is_paused).then_some(since));
+        !activity.is_paused
     }
 
     pub(crate) fn pause(&self) {
