@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use std::collections::BTreeMap;
+
 use super::group::Group;
 use super::options::dotted;
 use super::tree::{Member, Op, Slot, Window};
-use super::{Binder, Relation};
+use super::{Binder, Relation, TEXT_BYTES_MAX, shorten};
 use crate::ast::{Expr, ExprKind, Name};
 use crate::error::SqlError;
 use crate::expr::{Binding, Program, Scope, canonical_with, children, compile};
@@ -36,7 +38,7 @@ impl<'s, 'a> Names<'s, 'a> {
     pub(super) fn program(&mut self, expr: &Expr) -> Result<(Program, String), SqlError> {
         let program = compile(expr, self)?;
         self.binder.check_size(expr.span, 0)?;
-        Ok((program, self.describe(expr)))
+        Ok((program, shorten(&self.describe(expr), TEXT_BYTES_MAX)))
     }
 
     /// The slot with the value of an expression. The step that computes it is added to `ops`.
@@ -61,19 +63,18 @@ impl<'s, 'a> Names<'s, 'a> {
     }
 
     fn text(&mut self, expr: &Expr, column: fn(&Binder<'_>, Slot) -> String) -> String {
-        let (mut texts, mut next) = (Vec::new(), vec![expr]);
+        let (mut texts, mut next) = (BTreeMap::new(), vec![expr]);
         while let Some(expr) = next.pop() {
             next.extend(children(expr));
             if let ExprKind::Path(path) = &expr.kind
                 && let Ok((slot, taken)) = self.resolve(path)
             {
                 let fields = path[taken..].iter().flat_map(|name| [".", name.text.as_str()]);
-                texts.push((path, column(self.binder, slot) + &fields.collect::<String>()));
+                texts.insert(words(path), column(self.binder, slot) + &fields.collect::<String>());
             }
         }
         canonical_with(expr, &|path| {
-            let known = texts.iter().find(|(other, _)| other[..] == *path);
-            known.map_or_else(|| dotted(path), |(_, text)| text.clone())
+            texts.get(&words(path)).cloned().unwrap_or_else(|| dotted(path))
         })
     }
 
@@ -171,6 +172,10 @@ impl Scope for Names<'_, '_> {
         }
         Ok((Binding::Slot(slot), taken))
     }
+}
+
+fn words(path: &[Name]) -> Vec<String> {
+    path.iter().map(|name| name.text.clone()).collect()
 }
 
 fn part_of_record(name: &str) -> Option<Member> {

@@ -1,5 +1,7 @@
 //! Queries: `WITH`, `UNION ALL`, and the clauses of a `SELECT` in the order in which they apply.
 
+use std::collections::BTreeSet;
+
 use super::from::{Joined, needs_from};
 use super::group::has_aggregate;
 use super::options::count;
@@ -304,15 +306,16 @@ impl Projection {
         } else {
             let plain = column_name(expr).unwrap_or("column");
             let numbered = (2..=self.items.len() + 1).map(|number| format!("{plain}_{number}"));
-            let is_free = |name: &String| {
-                self.items.iter().all(|item| item.is_implicit || item.name.as_ref() != Some(name))
-            };
+            let explicit = self.items.iter().filter(|item| !item.is_implicit);
+            let taken: BTreeSet<_> = explicit.filter_map(|item| item.name.as_ref()).collect();
+            let is_free = |name: &String| !taken.contains(name);
             std::iter::once(plain.to_owned()).chain(numbered).find(is_free).unwrap_or_default()
         };
         if name == "_topic" && !matches!(expr.kind, ExprKind::Path(_)) {
             names.binder.columns[slot].prefix = prefix(expr).unwrap_or_default();
         }
         let span = alias.as_ref().map_or(expr.span, |alias| alias.span);
+        names.binder.check_size(span, self.items.len())?;
         self.push(Item { name: Some(name), slot, span, is_implicit: false })
     }
 
@@ -375,6 +378,7 @@ impl Projection {
             let help = "write row_number() OVER (PARTITION BY … ORDER BY …)";
             return Err(SqlError::new(span, message, help));
         };
+        names.binder.check_size(span, over.partition_by.len())?;
         let partition = over.partition_by.iter().map(|key| names.slot(key, &mut self.ops));
         let partition = partition.collect::<Result<_, _>>()?;
         let order = self.order(names, &over.order_by, false)?;
@@ -387,6 +391,7 @@ impl Projection {
         if on.is_empty() {
             return Ok(self.items.iter().map(|item| item.slot).collect());
         }
+        names.binder.check_size(on[0].span, on.len())?;
         on.iter().map(|key| self.column_or_slot(names, key)).collect()
     }
 
@@ -398,6 +403,7 @@ impl Projection {
         sees_columns: bool,
     ) -> Result<Vec<SortKey>, SqlError> {
         let key = |OrderBy { expr, is_descending, nulls_first }: &OrderBy| {
+            names.binder.check_size(expr.span, keys.len())?;
             let slot = if sees_columns {
                 self.column_or_slot(names, expr)?
             } else {

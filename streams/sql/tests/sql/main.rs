@@ -4,5 +4,6 @@
 
 mod examples;
 mod fuzz;
+mod plans;
 mod run;
 mod support;

@@ -1,0 +1,209 @@
+//! What plans store and repartition, and how their state lasts through failures and replacements.
+
+use std::collections::BTreeMap;
+
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use vltava_sql::{Plan, parse};
+use vltava_streams::testing::{TestDriver, TestRecord};
+use vltava_streams::{Program, REASON_HEADER, Timestamp};
+
+use crate::support::Cluster;
+
+/// A pipeline over topics with three partitions, but `wide`, which has five.
+fn plan(options: &str, query: &str) -> Plan {
+    let mut cluster = Cluster::default();
+    for (topic, partitions) in [("a", 3), ("b", 3), ("wide", 5)] {
+        cluster.create(topic).partitions = partitions;
+    }
+    let text = format!("CREATE PIPELINE p {options} AS INSERT INTO o {query}");
+    cluster.plan(&parse(&text).unwrap()[0]).unwrap().unwrap()
+}
+
+fn program(query: &str) -> Program {
+    plan("", query).topology("p", None).build().unwrap()
+}
+
+/// The final rows of the result.
+fn table(driver: &mut TestDriver, rows: &mut BTreeMap<String, String>) {
+    for record in driver.read("o") {
+        let key = record.key_text().unwrap().to_owned();
+        match record.value_text() {
+            Some(value) => _ = rows.insert(key, value.to_owned()),
+            None => assert!(rows.remove(&key).is_some(), "{key} is deleted, and was not there"),
+        }
+    }
+}
+
+#[test]
+fn filter_with_projection_is_one_operator() {
+    let program =
+        program("SELECT y * 2 AS z FROM (SELECT x + 1 AS y FROM a WHERE x > 0) WHERE y < 9");
+    let operators: Vec<_> = program.nodes().iter().map(|node| node.operator).collect();
+    assert_eq!(operators, ["stream", "flat_map", "to", "dead_letters"]);
+}
+
+#[test]
+fn rows_are_repartitioned_only_if_they_must_and_with_the_needed_columns() {
+    let near = "AND b._time BETWEEN a._time AND a._time + INTERVAL '1 s'";
+    let lookup = "SELECT a.x, b.y FROM a JOIN TABLE(b) b ON a._key = b._key";
+    for (options, query, expected) in [
+        ("", "SELECT count(*) FROM a GROUP BY _key, x", &[][..]),
+        ("", lookup, &[]),
+        ("", &format!("SELECT a.x FROM a JOIN b ON a._key = b._key {near}"), &[]),
+        ("", "SELECT count(*) FROM (SELECT DISTINCT x, y FROM a) GROUP BY x", &["a.x", ""]),
+        (
+            "",
+            "SELECT sum(a.x) FROM a JOIN TABLE(b) b ON a.k = b._key WHERE a.z GROUP BY a.k, b.y",
+            &["a.k, a.x"],
+        ),
+        ("", "SELECT a.x FROM a JOIN TABLE(wide) b ON a._key = b._key", &["a._key, a.x"]),
+        (
+            "",
+            &format!("SELECT b.y FROM a JOIN wide b ON a._key = b._key {near}"),
+            &["a._key", "wide.y"],
+        ),
+        ("WITH (repartition = true)", lookup, &["a._key, a.x", "b.y"]),
+    ] {
+        let stores = plan(options, query).stores;
+        let shapes = stores.iter().filter_map(|store| store.shape.strip_prefix("repartition"));
+        let columns: Vec<_> = shapes.map(|shape| shape.trim_start_matches(" with ")).collect();
+        assert_eq!(columns, expected, "{query}");
+    }
+}
+
+#[test]
+fn shapes_of_stores_change_only_if_their_state_would_be_wrong() {
+    let shapes = |query: &str| -> Vec<_> {
+        plan("", query).stores.into_iter().map(|store| (store.name, store.shape)).collect()
+    };
+    let sums = "SELECT k, sum(x) FROM a GROUP BY k";
+    let window =
+        |time, size| format!("SELECT sum(x) FROM TUMBLE(a, {time}, '{size}') GROUP BY window_end");
+    let lookup = |columns| format!("SELECT {columns} FROM a JOIN TABLE(b) b ON a.k = b._key");
+    let over_table = |columns| format!("SELECT {columns} FROM TABLE(a) GROUP BY k");
+    for (old, new, continues) in [
+        (sums, "SELECT max(t.y), SUM(t.x) * 2 AS s, t.k FROM a t WHERE t.x > 0 GROUP BY 3", true),
+        (sums, "WITH w AS (SELECT k AS key, x FROM a) SELECT sum(x) FROM w GROUP BY key", true),
+        (sums, "SELECT sum(x) FROM a GROUP BY lower(k)", false),
+        (sums, "SELECT sum(x) FROM CHANGES(a) GROUP BY k", false),
+        (sums, "SELECT sum(x) FROM a, UNNEST(l) e GROUP BY k", false),
+        (&window("_time", "1 minute"), &window("_time", "60 seconds"), true),
+        (&window("_time", "1 minute"), &window("_time", "2 minutes"), false),
+        (&window("at", "1 minute"), &window("paid", "1 minute"), false),
+        (&lookup("a.x, a.y"), &lookup("a.y + a.x, b.z"), true),
+        (&lookup("a.x"), &lookup("a.y"), false),
+        (&over_table("sum(x)"), &over_table("sum(x), count(y)"), false),
+    ] {
+        assert_eq!(shapes(old) == shapes(new), continues, "{new}");
+    }
+}
+
+#[test]
+fn aggregates_continue_when_others_are_added_or_removed() {
+    let mut driver =
+        TestDriver::new(program("SELECT sum(x) AS x, count(*) AS n FROM a GROUP BY k"));
+    let record = || TestRecord::keyless(r#"{"k":"k","x":900,"y":1}"#);
+    driver.send("a", record());
+    driver
+        .upgrade(program("SELECT avg(y) > 0 AS a, sum(y) AS y, sum(x) AS x FROM a GROUP BY k"))
+        .unwrap();
+    driver.send("a", record());
+    assert_eq!(driver.read("o")[1].value_text(), Some(r#"{"a":true,"y":1,"x":1800}"#));
+}
+
+#[test]
+fn record_that_fails_or_is_late_after_a_repartition_is_readable() {
+    let query = "SELECT a.x / b.y FROM a JOIN TABLE(b) b ON a.k = b._key";
+    let mut driver = TestDriver::new(program(query));
+    driver.send("b", TestRecord::new("7", r#"{"y":0}"#));
+    driver.send("a", TestRecord::new("k", r#"{"k":7,"x":1.50}"#));
+    let failed = driver.read("p.errors").remove(0);
+    assert_eq!(failed.value_text(), Some(r#"{"a._key":"k","a.x":1.50}"#));
+    assert_eq!(failed.header_text(REASON_HEADER), Some("division by zero"));
+
+    let query = "SELECT sum(x) FROM TUMBLE(a, _time, '1 s') GROUP BY k, l, window_start";
+    let mut driver = TestDriver::new(program(query));
+    for time in [5000, 0] {
+        driver.send("a", TestRecord::keyless(r#"{"k":7,"x":2}"#).at(Timestamp(time)));
+    }
+    let late = driver.read("p.errors").remove(0);
+    assert_eq!((late.key_text(), late.value_text()), (Some("[7,null]"), Some(r#"{"sum(a.x)":2}"#)));
+}
+
+#[test]
+fn distinct_values_of_a_stream_have_no_limit() {
+    let mut driver = TestDriver::new(program("SELECT count(DISTINCT x) AS n FROM a"));
+    for x in (0..10_001).chain([5]) {
+        driver.send("a", TestRecord::keyless(format!(r#"{{"x":{x}}}"#)));
+    }
+    assert_eq!(driver.read("o").last().unwrap().value_text(), Some(r#"{"n":10001}"#));
+}
+
+/// The rows of a table: a group and a number by their key.
+type Rows = BTreeMap<String, (u8, u8)>;
+
+fn groups(rows: &Rows) -> BTreeMap<String, String> {
+    let of = |group: u8| {
+        let mut numbers: Vec<_> =
+            rows.values().filter(|row| row.0 == group).map(|row| row.1).collect();
+        let sum: u8 = numbers.iter().sum();
+        numbers.sort_unstable();
+        numbers.dedup();
+        (sum > 5).then(|| (group.to_string(), format!(r#"{{"s":{sum},"d":{}}}"#, numbers.len())))
+    };
+    (0..3).filter_map(of).collect()
+}
+
+fn ranking(rows: &Rows) -> BTreeMap<String, String> {
+    let of = |group: u8| {
+        let mut rows: Vec<_> = rows.iter().filter(|(_, row)| row.0 == group).collect();
+        rows.sort_by_key(|(_, row)| std::cmp::Reverse(row.1));
+        let first = rows.into_iter().zip(1..=2);
+        first.map(move |((key, _), place)| {
+            (format!("[{group},{place}]"), format!(r#"{{"k":"{key}"}}"#))
+        })
+    };
+    (0..3).flat_map(of).collect()
+}
+
+fn references(rows: &Rows) -> BTreeMap<String, String> {
+    let joined = rows.iter().filter_map(|(key, (group, number))| {
+        let (_, other) = rows.get(&group.to_string()).filter(|(_, other)| other >= number)?;
+        Some((key.clone(), format!(r#"{{"n":{other}}}"#)))
+    });
+    joined.collect()
+}
+
+#[test]
+fn results_over_a_changing_table_equal_plain_loops_after_each_record() {
+    let ranked =
+        "SELECT _key AS k, row_number() OVER (PARTITION BY g ORDER BY n DESC) AS r FROM TABLE(a)";
+    let cases: [(&str, fn(&Rows) -> _); 3] = [
+        (
+            "SELECT sum(n) AS s, count(DISTINCT n) AS d FROM TABLE(a) GROUP BY g HAVING sum(n) > 5",
+            groups,
+        ),
+        (&format!("SELECT k FROM ({ranked}) WHERE r < 3"), ranking),
+        ("SELECT r.n FROM TABLE(a) l JOIN TABLE(a) r ON l.g = r._key AND r.n >= l.n", references),
+    ];
+    for (seed, (query, expected)) in (0..).zip(cases) {
+        let mut random = ChaCha8Rng::seed_from_u64(seed);
+        let mut driver = TestDriver::new(program(query)).partitions("a", 3).crashing().on_disk();
+        let (mut rows, mut result) = (Rows::new(), BTreeMap::new());
+        for _ in 0..300 {
+            let key = random.random_range(0..12).to_string();
+            let mut record = TestRecord { value: None, ..TestRecord::new(&key, "") };
+            rows.remove(&key);
+            if random.random_ratio(3, 4) {
+                let (group, number) = (random.random_range(0..3), random.random_range(0..6));
+                record.value = Some(format!(r#"{{"g":{group},"n":{number}}}"#).into());
+                rows.insert(key, (group, number));
+            }
+            driver.send("a", record);
+            table(&mut driver, &mut result);
+            assert_eq!(result, expected(&rows), "{query}");
+        }
+        assert_eq!(driver.read("p.errors"), []);
+    }
+}
