@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use std::collections::BTreeMap;
-
 use super::group::Group;
 use super::options::dotted;
 use super::tree::{Member, Op, Slot, Window};

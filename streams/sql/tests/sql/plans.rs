@@ -120,7 +120,7 @@ fn record_that_fails_or_is_late_after_a_repartition_is_readable() {
     driver.send("a", TestRecord::new("k", r#"{"k":7,"x":1.50}"#));
     let failed = driver.read("p.errors").remove(0);
     assert_eq!(failed.value_text(), Some(r#"{"a._key":"k","a.x":1.50}"#));
-    assert_eq!(failed.header_text(REASON_HEADER), Some("division by zero"));
+    assert_eq!(failed.header_text(REASON_HEADER), Some("a.x / b.y: division by zero"));
 
     let query = "SELECT sum(x) FROM TUMBLE(a, _time, '1 s') GROUP BY k, l, window_start";
     let mut driver = TestDriver::new(program(query));
@@ -206,4 +206,15 @@ fn results_over_a_changing_table_equal_plain_loops_after_each_record() {
         }
         assert_eq!(driver.read("p.errors"), []);
     }
+}
+
+/// Queries of `WITH` nest without brackets, so only their number limits the depth.
+#[test]
+fn longest_chain_of_named_queries_fits_the_stack() {
+    let link = |at: usize| format!("w{} AS (SELECT DISTINCT x + 1 AS x FROM w{at})", at + 1);
+    let links: Vec<_> = (0..30).map(link).collect();
+    let query = format!("WITH w0 AS (SELECT x FROM a), {} SELECT x FROM w30", links.join(", "));
+    let mut driver = TestDriver::new(program(&query));
+    driver.send("a", TestRecord::keyless(r#"{"x":0}"#));
+    assert_eq!(driver.read("o")[0].value_text(), Some(r#"{"x":30}"#));
 }
