@@ -5,5 +5,6 @@
 mod examples;
 mod fuzz;
 mod operators;
+mod plans;
 mod run;
 mod support;
