@@ -1,4 +1,4 @@
-//! The same ten minutes through `orders.sql` and through the topology in Rust.
+//! The same two minutes of the shop through `orders.sql` and through the topology in Rust.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,6 +13,8 @@ use crate::generator::{TOGETHER, card};
 use crate::pipeline::{ALARMS, CUSTOMERS, GROUPS, INVALID, ORDERS, REVENUE};
 use crate::ten_minutes::{driver, keys, messages, value};
 
+/// Its first two minutes have every kind of anomaly, and enough orders for the rule and the clusters.
+const SEED: u64 = 10;
 const PARTITIONS: i32 = 4;
 const ITEMS: [&str; 5] =
     ["items.books", "items.games", "items.music", "items.phones", "items.toys"];
@@ -80,7 +82,9 @@ fn opened(record: &TestRecord) -> Value {
 #[test]
 fn sql_gives_the_same_results_as_rust() {
     let (mut rust, mut sql) = (driver(), Topics::default());
-    for (topic, record) in messages().0 {
+    let (messages, planted) = messages(SEED, 2);
+    assert!(!planted.frauds.is_empty() && !planted.forgotten.is_empty());
+    for (topic, record) in messages {
         rust.send(topic, record.clone());
         sql.0.entry(topic.to_owned()).or_default().push(record);
     }

@@ -30,9 +30,9 @@ pub(crate) fn value(record: &TestRecord) -> Value {
 }
 
 /// What the shop sends, each with its topic, and the expected results.
-pub(crate) fn messages() -> (Vec<(&'static str, TestRecord)>, Planted) {
-    let (mut messages, mut generator) = (Vec::new(), Generator::new(7, 10, 0));
-    while messages.last().is_none_or(|(at, _)| *at < MINUTES * 60_000) {
+pub(crate) fn messages(seed: u64, minutes: i64) -> (Vec<(&'static str, TestRecord)>, Planted) {
+    let (mut messages, mut generator) = (Vec::new(), Generator::new(seed, 10, 0));
+    while messages.last().is_none_or(|(at, _)| *at < minutes * 60_000) {
         messages.push(generator.next());
     }
     messages.extend(generator.rest());
@@ -46,7 +46,7 @@ pub(crate) fn messages() -> (Vec<(&'static str, TestRecord)>, Planted) {
 
 #[test]
 fn pipeline_detects_all_planted_anomalies() {
-    let (mut driver, (messages, planted)) = (driver(), messages());
+    let (mut driver, (messages, planted)) = (driver(), messages(7, MINUTES));
     for (topic, record) in messages {
         driver.send(topic, record);
     }
