@@ -259,7 +259,6 @@ fn streams() -> Tested {
         let mut lines = Lines::post(&admin, &[], &format!("SELECT id FROM {query} EMIT CHANGES"))?;
         Ok((lines.read()?, lines))
     };
-    let error = |lines: &mut Lines| Tested::Ok(lines.read()?["error"]["message"].clone());
     let ((_, mut first), (_, mut other)) = (follow("orders")?, follow("others")?);
     let leaving = follow("orders")?;
     assert_eq!(
@@ -275,9 +274,9 @@ fn streams() -> Tested {
     assert!(lines.iter().any(|line| line["change"]["value"] == json!({ "id": 4 })), "{lines:?}");
     assert!(lines.iter().any(|line| line["rejected"]["origin"] == "orders/0/4"), "{lines:?}");
     requests::delete_topic(&mut RawClient::connect(broker.bootstrap())?, "others")?;
-    assert_eq!(error(&mut other)?, "the topic others was deleted");
+    assert_eq!(other.read()?["error"]["message"], "the topic others was deleted");
     assert_eq!(broker.terminate()?.code(), Some(0));
-    assert_eq!(error(&mut first)?, "the node is shutting down");
+    assert!(first.read().is_err(), "a response that is cut off has no last line");
     Ok(())
 }
 

@@ -96,10 +96,10 @@ fn every_route_is_listed() -> Tested {
         let methods = methods.filter(|method| item.get(method).is_some());
         served.extend(methods.map(|method| format!("{} {path}", method.to_uppercase())));
     }
-    let mut listed: Vec<_> = ROUTES.iter().map(|it| it.1.replace("/console/api", "")).collect();
+    let routes = ROUTES.chunk_by(|one, next| (one.0, one.1) == (next.0, next.1));
+    let mut listed: Vec<_> = routes.map(|rows| rows[0].1.replace("/console/api", "")).collect();
     served.sort_unstable();
     listed.sort_unstable();
-    listed.dedup();
     assert_eq!(served, listed, "every route needs a row in ROUTES");
     Ok(())
 }

@@ -12,7 +12,7 @@ use crate::suite::cli::sql::Lines;
 
 pub(super) const TESTS: &[BrokerTest] = &[
     ("sql_query_needs_its_right_and_ends_with_it", query),
-    ("sql_is_refused_without_a_login_and_from_other_pages", refusals),
+    ("sql_is_refused_with_a_wrong_login_and_from_other_pages", refusals),
 ];
 
 fn query(broker: &Broker) -> Tested {
@@ -50,7 +50,7 @@ fn refusals(broker: &Broker) -> Tested {
     let valid = r#"{"sql":"SHOW TOPICS"}"#;
     for (headers, body, status) in [
         (&[login, json][..], valid, 200),
-        (&[json], valid, 401),
+        (&[("authorization", "Bearer wrong"), json], valid, 401),
         (&[login, ("content-type", "text/plain")], valid, 403),
         (&[login, json, ("origin", "http://evil.example")], valid, 403),
         (&[login, json], r#"{"sql":"DROP PIPELINE a","dryrun":true}"#, 400),

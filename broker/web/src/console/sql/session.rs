@@ -1,8 +1,8 @@
 //! The thread of one request, and its limits.
 //!
 //! **Invariant:** it computes only in [`Session::work`], which limits its share of the processor, and waits
-//! only in [`Session::wait`], which ends it when the client leaves, the node stops, or a right is removed.
-//! Only a change of a pipeline is not interrupted.
+//! only in [`Session::wait`], which ends it when its connection closes or a right is removed. Only a change
+//! of a pipeline outlasts the connection.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -140,9 +140,6 @@ impl Session {
             tokio::select! {
                 biased;
                 () = self.sender.closed() => Err(Stop::Disconnected),
-                () = self.shutdown.requested() => {
-                    Err(Stop::failed("the node is shutting down", "use another node"))
-                }
                 done = future => Ok(done),
             }
         })?;
@@ -154,9 +151,15 @@ impl Session {
         self.wait(tokio::time::sleep(time))
     }
 
-    /// Waits for a change, even if the client leaves: it must not stay half done.
-    pub(super) fn complete<T>(&self, change: impl Future<Output = T>) -> T {
-        self.runtime.block_on(change)
+    /// Waits for a change, even if the client leaves: only a node that stops may leave it half done.
+    pub(super) fn complete<T>(&self, change: impl Future<Output = T>) -> Result<T, Stop> {
+        self.runtime.block_on(async {
+            tokio::select! {
+                biased;
+                () = self.shutdown.requested() => Err(Stop::Disconnected),
+                done = change => Ok(done),
+            }
+        })
     }
 
     /// Computes something, in its turn.

@@ -249,7 +249,7 @@ impl Runner<'_> {
     fn create(&mut self, index: usize, create: &CreatePipeline) -> Result<Option<Line>, Stop> {
         let confirmed = self.request.confirmed.as_ref().filter(|it| it.statement == index);
         let token = confirmed.map(|confirmed| confirmed.token.as_str());
-        match self.session.complete(self.session.access().create_statement(create, token))? {
+        match self.session.complete(self.session.access().create_statement(create, token))?? {
             Created::Preview(preview) => {
                 let confirmed = Confirmation { statement: index, token: preview.token };
                 Ok(Some(Line::Confirm { changes: preview.notes, confirmed }))
@@ -269,7 +269,7 @@ impl Runner<'_> {
 
     fn drop_pipeline(&mut self, name: &Name, if_exists: bool) -> Result<(), Stop> {
         let existed =
-            self.session.complete(self.session.access().drop_statement(name, if_exists))?;
+            self.session.complete(self.session.access().drop_statement(name, if_exists))??;
         self.say(format!(
             "pipeline {} {}",
             name.text,
@@ -290,7 +290,7 @@ impl Runner<'_> {
         } else {
             (session.complete(access.resume_pipeline(&name.text)), "resumes")
         };
-        changed.map_err(|error| Stop::failed(error, ""))?;
+        changed?.map_err(|error| Stop::failed(error, ""))?;
         self.say(format!("pipeline {} {done}", name.text))
     }
 }
