@@ -207,7 +207,8 @@ where
     }
 
     /// Stores the partial matches of a key. Each key has one timer, for the first match that ends. If that
-    /// match is gone earlier, its timer stays, and looks for others when it fires.
+    /// match is gone earlier, its timer stays, and looks for others when it fires. While nodes are left to
+    /// remove, it is due at once.
     fn close(
         &self,
         key_prefix: &[u8],
@@ -216,7 +217,9 @@ where
         outputs: &mut Outputs,
     ) {
         let (before, mut head) = search.close(&mut outputs.state);
-        let ends = head.partials.iter().filter_map(|partial| self.pattern.ends(partial)).min();
+        let ends = head.partials.iter().filter_map(|partial| self.pattern.ends(partial));
+        let now = outputs.time.0.saturating_sub(self.delay_ms);
+        let ends = ends.chain((!head.releases.is_empty()).then_some(now)).min();
         if head.timer.is_none_or(|timer| ends.is_none_or(|ends| ends < timer)) {
             self.drop_timer(outputs, head.timer, key);
             head.timer = ends;

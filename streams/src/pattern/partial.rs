@@ -5,8 +5,10 @@
 //! without any has no rows.
 //!
 //! ```text
-//! head    key: prefix                value: fingerprint u64 | next record u64 | timer i64 | partial matches
-//!         each: first record u64 | its time i64 | last node u64 | found u8 | transitions u16 | each u16
+//! head    key: prefix                value: fingerprint u64 | next record u64 | timer i64 | releases u32
+//!                                    | releases | partial matches
+//!         release: node u64 | change of its reference count i64
+//!         partial: first record u64 | its time i64 | last node u64 | found u8 | transitions u16 | u16 each
 //! node    key: prefix | 0 | id u64   value: node before u64 | name u16 | time i64 | 0, or 1 | kept
 //! uses    key: prefix | 1 | id u64   value: reference count u64 of a node, if more than 1
 //! prefix  prefix of the store | length of the key u32 | key
@@ -23,6 +25,9 @@ pub(crate) const NO_NODE: u64 = u64::MAX;
 const INDEX_BITS: u32 = 24;
 const NODE: u8 = 0;
 const USES: u8 = 1;
+/// The most nodes that are removed at once. The partial matches of a hot key can have millions, which no
+/// entry of the changelog could remove.
+const REMOVED_MAX: usize = if cfg!(test) { 2 } else { 10_000 };
 
 /// The id of a record's node.
 pub(crate) fn node_id(record: u64, index: usize) -> u64 {
@@ -121,10 +126,13 @@ pub(crate) struct Head {
     /// When its timer is due, if it has one.
     pub(crate) timer: Option<i64>,
     pub(crate) partials: Vec<Partial>,
+    /// The references that have ended, and whose nodes are not removed yet.
+    pub(crate) releases: Uses,
 }
 
 impl Head {
-    pub(crate) const EMPTY: Self = Self { next: 0, timer: None, partials: Vec::new() };
+    pub(crate) const EMPTY: Self =
+        Self { next: 0, timer: None, partials: Vec::new(), releases: Uses(BTreeMap::new()) };
 
     /// The state of a key. If it belongs to another pattern, returns the time of its timer as an error.
     pub(crate) fn read(
@@ -136,16 +144,19 @@ impl Head {
         let known = take(&mut row).map(u64::from_be_bytes);
         let next = take(&mut row).map(u64::from_be_bytes);
         let timer = take(&mut row).map(i64::from_be_bytes).filter(|timer| *timer != i64::MAX);
-        let mut partials = Vec::new();
+        let count = take(&mut row).map_or(0, u32::from_be_bytes);
+        let release =
+            |_| Some((u64::from_be_bytes(take(&mut row)?), i64::from_be_bytes(take(&mut row)?)));
+        let (releases, mut partials) = (Uses((0..count).map_while(release).collect()), Vec::new());
         while let Some(partial) = Partial::decode(&mut row) {
             partials.push(partial);
         }
         let next = next.filter(|_| known == Some(fingerprint)).ok_or(timer)?;
-        Ok(Self { next, timer, partials })
+        Ok(Self { next, timer, partials, releases })
     }
 
     pub(crate) fn write(&self, rows: &mut StateStore, key_prefix: &[u8], fingerprint: u64) {
-        if self.partials.is_empty() {
+        if self.partials.is_empty() && self.releases.is_empty() {
             rows.put(key_prefix, None);
             return;
         }
@@ -153,6 +164,11 @@ impl Head {
         let mut row = fingerprint.to_be_bytes().to_vec();
         row.extend(self.next.to_be_bytes());
         row.extend(timer.to_be_bytes());
+        row.extend((self.releases.0.len() as u32).to_be_bytes());
+        for (node, more) in &self.releases.0 {
+            row.extend(node.to_be_bytes());
+            row.extend(more.to_be_bytes());
+        }
         self.partials.iter().for_each(|partial| partial.encode(&mut row));
         rows.put(key_prefix, Some(&row));
     }
@@ -181,10 +197,14 @@ impl Partial {
 }
 
 /// Changes to the nodes' reference counts.
-#[derive(Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Uses(BTreeMap<u64, i64>);
 
 impl Uses {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn add(&mut self, node: u64, more: i64) {
         if node != NO_NODE {
             *self.0.entry(node).or_default() += more;
@@ -203,11 +223,16 @@ impl Uses {
         self.add(node.before, 1);
     }
 
-    /// Applies the changes, and removes unused nodes.
-    pub(crate) fn remove_unused(mut self, rows: &mut StateStore, key_prefix: &[u8]) {
+    /// Applies the changes, and removes unused nodes up to a limit. Returns the releases that are left.
+    pub(crate) fn remove_unused(mut self, rows: &mut StateStore, key_prefix: &[u8]) -> Self {
+        let (mut left, mut removed) = (Self::default(), 0);
         // A node is newer than its predecessor, so each is visited once.
         while let Some((id, more)) = self.0.pop_last() {
             if more == 0 {
+                continue;
+            }
+            if more < 0 && removed == REMOVED_MAX {
+                left.add(id, more);
                 continue;
             }
             let (node, uses) = (row(key_prefix, NODE, id), row(key_prefix, USES, id));
@@ -218,6 +243,7 @@ impl Uses {
                 let last = rows.get(&node).and_then(Node::decode).map_or(NO_NODE, |it| it.before);
                 self.add(last, -1);
                 rows.put(&node, None);
+                removed += 1;
             }
             if now > 1 {
                 rows.put(&uses, Some(&now.to_be_bytes()));
@@ -225,6 +251,7 @@ impl Uses {
                 rows.put(&uses, None);
             }
         }
+        left
     }
 }
 

@@ -423,6 +423,24 @@ fn random_patterns_match_their_definition() {
 }
 
 #[test]
+fn long_match_is_removed_in_small_steps() {
+    let t = Topology::new("t");
+    let on =
+        |letter: &'static str| super::step::<Utf8, Utf8>(letter).when(move |it| it.value == letter);
+    let pattern = on("a").times(1..).consecutive().next(on("b"));
+    t.stream("in", (utf8(), utf8()))
+        .pattern("run", |_| pattern, utf8(), |_, out| out.text(""))
+        .to("out");
+    // A record or a timer that removed all of these keys at once would change more than 32 MiB.
+    let (mut driver, key) = (TestDriver::new(t.build().unwrap()), "k".repeat(100_000));
+    for value in ["a"; 27].into_iter().chain(["b"]) {
+        driver.send("in", TestRecord::new(&key, value));
+    }
+    assert_eq!((driver.stopped("in", 0).cloned(), driver.read("out").len()), (None, 1));
+    assert_eq!(driver.rows().behind(&[1]).count(), 0);
+}
+
+#[test]
 fn changed_pattern_drops_its_partial_matches() {
     let program = |second: &'static str| -> Program {
         let t = Topology::new("t");

@@ -121,7 +121,7 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
     ) -> Self {
         let partials = before.partials.clone();
         let (fresh, kept, outcomes) = (Vec::new(), Vec::new(), Vec::new());
-        let (uses, failure) = (Uses::default(), None);
+        let (uses, failure) = (before.releases.clone(), None);
         Self {
             pattern,
             value,
@@ -222,9 +222,9 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
             let node = self.fresh(*id).expect("it was taken just now");
             uses.put(rows, self.key_prefix, *id, &node);
         }
-        uses.remove_unused(rows, self.key_prefix);
+        let releases = uses.remove_unused(rows, self.key_prefix);
         let next = next + u64::from(!young.is_empty());
-        let head = Head { next, timer: self.before.timer, partials: self.partials };
+        let head = Head { next, timer: self.before.timer, partials: self.partials, releases };
         (self.before, head)
     }
 
