@@ -236,11 +236,17 @@ impl TestDriver {
         }
     }
 
-    /// The first topics of the tasks that write in event time to those with this first topic.
+    /// The first topics of the tasks that write in event time to those with this first topic. In a [`Stepper`],
+    /// whose results must be those of a node, also the tasks that write with the records' timestamps.
     fn timed_writers(&self, first: &TopicName) -> impl Iterator<Item = &TopicName> {
         let program = &self.program;
         let inputs = program.read_with(first).iter().filter(|topic| {
-            program.input_time(topic) == InputTime::Events && !program.waits_for_itself(topic)
+            let is_followed = match program.input_time(topic) {
+                InputTime::Events => true,
+                InputTime::Timestamps => self.step_bytes_max.is_some(),
+                InputTime::LookedUp => false,
+            };
+            is_followed && !program.waits_for_itself(topic)
         });
         inputs.filter_map(|topic| program.read_with(&program.written_from(topic)?).first())
     }

@@ -74,7 +74,7 @@ impl Stepper {
 
     /// Declares that all records before `until` have been fed. The next steps close the windows up to then.
     pub fn finish(&mut self, until: Timestamp) {
-        // There are no watermarks here, so a task must finish before those that it writes to.
+        // A task finishes before those that it writes to, so that its results are not late there.
         let program = &self.driver.program;
         for topic in program.topics_in_order().iter().rev() {
             let task = (program.read_with(topic)[0].clone(), until);

@@ -91,6 +91,19 @@ fn batches_of_whole_partitions_are_merged_by_time_and_keep_their_offsets() {
 }
 
 #[test]
+fn followed_window_closes_although_the_later_records_are_filtered_out() {
+    let cluster = numbers(100);
+    let text = "SELECT count(*) AS n FROM TUMBLE(t, _time, INTERVAL '1 minute') WHERE n < 2 \
+        GROUP BY window_start EMIT CHANGES";
+    let mut run = Run::new(&plan(&cluster, text), &cluster, Mode::Changes, LIMITS).unwrap();
+    let records: Vec<_> = cluster.records.iter().map(|it| it.1.clone()).collect();
+    run.push(0, 0, Offset::ZERO, &batch(0, Codec::None, &records)).unwrap();
+    (0..3).for_each(|partition| run.end(0, partition));
+    while run.step().unwrap() == Step::Busy {}
+    assert_eq!(values(&Answer { rows: run.take_rows(), ..Answer::default() }), [r#"{"n":2}"#]);
+}
+
+#[test]
 fn dry_run_reports_types_rejects_and_state() {
     let mut cluster = Cluster::default();
     for value in [r#"{"c":"a","n":1}"#, r#"{"c":"b"}"#, r#"{"c":"a","n":"2"}"#] {

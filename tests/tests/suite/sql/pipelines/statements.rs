@@ -148,8 +148,6 @@ impl Generator<'_> {
                 let a = self.stream(below, needs_time);
                 self.lookup(&a, other)
             }
-            // Without event time, only a node's watermarks keep the results of windows from being late.
-            5 | 6 if needs_time && !self.is_timed => self.stream(below, true),
             5 | 6 => {
                 let a = self.stream(below, true);
                 self.windows(&a, !needs_time)
@@ -270,7 +268,7 @@ impl Generator<'_> {
         let time =
             format!("(SELECT window_start + {size_text} - INTERVAL '1 millisecond' AS _time, ");
         relation.theirs = relation.theirs.replacen("(SELECT ", &time, 1);
-        Relation { has_time: self.is_timed && !is_session, ..relation }
+        Relation { has_time: !is_session, ..relation }
     }
 
     /// With `is_static`, it does not change after the first record of a stream.
