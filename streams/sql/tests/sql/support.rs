@@ -80,8 +80,8 @@ impl Cluster {
         }
     }
 
-    /// Runs a plan. With [`Mode::Changes`], each record arrives after the previous one is processed.
-    /// Otherwise they are all there from the start.
+    /// Runs a plan. With [`Mode::Changes`], each record arrives after the previous one is processed,
+    /// except those of a table that is read first. Otherwise they are all there from the start.
     pub(crate) fn run(&self, plan: &Plan, mode: Mode, limits: Limits) -> Result<Answer, RunError> {
         let mut run = Run::new(plan, self, mode, limits)?;
         let mut ends = BTreeMap::new();
@@ -104,7 +104,9 @@ impl Cluster {
                 Step::Idle if !batches.is_empty() => None,
                 Step::Idle | Step::Done => return run.finish(),
             };
-            let is_next = |place| wanted.is_none_or(|it| it == place && mode != Mode::Changes);
+            let is_there =
+                |source: usize| mode != Mode::Changes || plan.reads[source].is_read_first;
+            let is_next = |place| wanted.is_none_or(|it| it == place && is_there(it.0));
             if let Some(at) = batches.iter().position(|(place, _)| is_next(*place)) {
                 let ((source, partition), batch) = batches.remove(at);
                 run.push(source, partition, Offset::ZERO, &batch)?;
