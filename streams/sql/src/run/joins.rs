@@ -57,7 +57,7 @@ impl JoinKeys {
 
     /// One sentence for each join whose sides have different types.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let list = |types: &BTreeSet<&str>| Vec::from_iter(types.iter().copied()).join(" or ");
+        let list = |types: &BTreeSet<&str>| types.iter().copied().collect::<Vec<_>>().join(" or ");
         let warning = |(site, [left, right]): &(String, [String; 2])| {
             let mut pairs = self.sides[left].types.iter().zip(&self.sides[right].types);
             let (left, right) = pairs.find(|(a, b)| a != b && !a.is_empty() && !b.is_empty())?;

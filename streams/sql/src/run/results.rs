@@ -228,7 +228,9 @@ impl Results {
 
     /// The answer, as far as it concerns the outputs.
     pub(super) fn finish(mut self) -> Answer {
-        std::mem::take(&mut self.table).into_values().for_each(|entry| self.append(entry));
+        for entry in std::mem::take(&mut self.table).into_values() {
+            self.append(entry);
+        }
         if let Some(row) = self.if_empty.take().filter(|_| self.count == 0) {
             self.append(entry_of(QUERY_RESULT, TestRecord::keyless(row)));
         }

@@ -175,7 +175,7 @@ impl<'a> Cursor<'a> {
     }
 
     pub(super) fn expr(&mut self) -> Parsed<Expr> {
-        self.convert(Parser::parse_expr, |converter, expr| converter.expr(expr))
+        self.convert(Parser::parse_expr, |mut converter, expr| converter.expr(expr))
     }
 
     /// Parses an expression after these words, if they come next.
@@ -184,16 +184,16 @@ impl<'a> Cursor<'a> {
     }
 
     pub(super) fn order_by(&mut self) -> Parsed<OrderBy> {
-        self.convert(Parser::parse_order_by_expr, |converter, item| converter.order_by(item))
+        self.convert(Parser::parse_order_by_expr, |mut converter, item| converter.order_by(item))
     }
 
     fn convert<Their, Our>(
         &mut self,
         parse: fn(&mut Parser<'a>) -> Result<Their, ParserError>,
-        convert: fn(&mut Converter<'_>, &Their) -> Parsed<Our>,
+        convert: fn(Converter<'_>, &Their) -> Parsed<Our>,
     ) -> Parsed<Our> {
         let start = self.parser.index();
         let tree = parse(&mut self.parser).map_err(|it| self.dialect.error(&self.parser, &it))?;
-        convert(&mut Converter::new(&self.parser, self.dialect.marks.take(), start), &tree)
+        convert(Converter::new(&self.parser, self.dialect.marks.take(), start), &tree)
     }
 }

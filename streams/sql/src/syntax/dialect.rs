@@ -78,6 +78,8 @@ pub(super) fn level(token: &Token, next: &Token) -> Level {
 /// The dialect, with what it has noted about one text.
 #[derive(Debug, Default)]
 pub(super) struct Vltava {
+    /// The index of the end token.
+    end: usize,
     attempts_left: Cell<usize>,
     /// The operators of the current statement.
     pub(super) operators: Cell<usize>,
@@ -92,7 +94,11 @@ pub(super) struct Vltava {
 impl Vltava {
     /// The dialect for a text with this number of tokens.
     pub(super) fn new(tokens: usize) -> Self {
-        Self { attempts_left: Cell::new(tokens * ATTEMPTS_PER_TOKEN), ..Self::default() }
+        Self {
+            end: tokens - 1,
+            attempts_left: Cell::new(tokens * ATTEMPTS_PER_TOKEN),
+            ..Self::default()
+        }
     }
 
     /// Our form of an error of the parser.
@@ -104,13 +110,15 @@ impl Vltava {
             return too_deep(parser, self.furthest.get());
         };
         // Its text is the only source of what it has expected and where.
-        let furthest = self.furthest.get().max(parser.index());
+        let furthest = self.furthest.get().max(parser.index()).min(self.end);
         let is_named = |at: &usize| text.ends_with(&parser.token_at(*at).span.start.to_string());
-        let index = (furthest.saturating_sub(1)..furthest + 4).find(is_named).unwrap_or(furthest);
+        let mut near = furthest.saturating_sub(1)..=self.end.min(furthest + 3);
+        let index = near.find(is_named).unwrap_or(furthest);
         let expected = text.strip_prefix("Expected: ").and_then(|it| it.split_once(", found"));
         let expected = match expected.map_or("the rest of the expression", |it| it.0) {
             it if it.ends_with("after IS") => "NULL, TRUE, FALSE or DISTINCT FROM",
             it if it.contains("ROWS") => ")",
+            "(" => "a list in parentheses",
             it => it,
         };
         unexpected(parser, index, expected)

@@ -105,6 +105,8 @@ fn errors_underline_the_word_and_say_what_to_write() {
         ("SELECT a == 1", "==", "write ="),
         ("SELECT a < b < c", "<", "AND"),
         ("SELECT 1_000", "1", "space"),
+        ("SELECT a. -1", ".", "address.city"),
+        ("SELECT a::", "", "type"),
         ("SELECT 'a", "'", "close it"),
         ("SELECT a IN (SELECT 1)", "SELECT", "JOIN"),
         ("SELECT EXISTS (SELECT 1)", "SELECT", "JOIN"),

@@ -150,6 +150,12 @@ fn normalize(before: &[TokenWithSpan], rest: &[TokenWithSpan]) -> Result<(Token,
             };
             (Token::Word(Word { value, quote_style: word.quote_style, keyword }), count)
         }
+        Token::Period
+            if !rest.get(1).is_some_and(|it| matches!(it.token, Token::Word(_) | Token::Mul)) =>
+        {
+            let help = "write a field as address.city, and an element as items[1]";
+            return Err(SqlError::new(span_of(first.span), "no name follows this dot", help));
+        }
         Token::EscapedStringLiteral(text) => (Token::SingleQuotedString(text.clone()), 1),
         Token::DollarQuotedString(text) => (Token::SingleQuotedString(text.value.clone()), 1),
         Token::CaretAt => (operator("^@").0, 1),

@@ -102,7 +102,7 @@ fn mutate_text(random: &mut ChaCha8Rng, text: &str, other: &str) -> String {
         let (literal, word) = (one_of(LITERALS), one_of(&[KEYWORDS, &symbols].concat()));
         match (random.random_range(0..10), literals.choose(random), names.choose(random)) {
             (0..3, Some(&at), _) | (3, _, Some(&at)) => own[at] = literal,
-            (4 | 5, _, Some(&at)) => own[at] = own[*names.choose(random).unwrap()].clone(),
+            (4 | 5, _, Some(&at)) => own[at] = format!(" {}", own[*names.choose(random).unwrap()]),
             (6, ..) => _ = own.drain(at..end),
             (7, ..) => own.insert(at, word),
             _ => {
@@ -120,13 +120,15 @@ fn mutate_record(random: &mut ChaCha8Rng, record: &mut TestRecord) {
     match (random.random_range(0..12), colons.choose(random)) {
         (0, _) => return record.value = None,
         (1, _) => {
-            record.key = [None, Some(vec![]), Some(vec![0xff, 0])].choose(random).unwrap().clone()
+            record
+                .key
+                .clone_from([None, Some(vec![]), Some(vec![0xff, 0])].choose(random).unwrap());
         }
         (2, _) => {
-            record.timestamp = [i64::MIN, -1, 0, i64::MAX].choose(random).copied().map(Timestamp)
+            record.timestamp = [i64::MIN, -1, 0, i64::MAX].choose(random).copied().map(Timestamp);
         }
         (3, _) => {
-            record.headers.push(("x".to_owned(), random.random::<bool>().then(|| vec![0xff])))
+            record.headers.push(("x".to_owned(), random.random::<bool>().then(|| vec![0xff])));
         }
         (4, _) => value.truncate(random.random_range(0..=value.len())),
         (5, _) => value.insert(random.random_range(0..=value.len()), random.random()),
