@@ -96,7 +96,7 @@ pub(super) fn replace_and_drop() -> Tested {
     assert!(sql.send(SUMS, &stale)?.get("confirm").is_some(), "the preview is out of date");
     sql.refuse(&REBUILT.replace(" REBUILD", ""), "REBUILD")?;
     let with_max = SUMS.replace(" FROM", ", max(total) AS most FROM");
-    assert!(sql.run(&with_max)?.contains("start now: max(total)"));
+    assert!(sql.run(&with_max)?.contains("start now: max(orders.total)"));
     order(bootstrap, "ada", 7)?;
     await_sums(bootstrap, str::to_owned)?;
     assert_eq!(totals(bootstrap, "most")?["ada"], 7);
