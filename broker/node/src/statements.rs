@@ -15,12 +15,12 @@
 use std::sync::Arc;
 
 use tokio::task::JoinHandle;
-use vltava_metadata::security::Caller;
 
 pub use self::catalog::SqlCatalog;
 pub use self::commands::{Created, Effect, Preview, StatementError};
 pub use self::requests::respond;
 use crate::access::Access;
+use crate::peers::request::THIS_NODE;
 use crate::{Node, tasks};
 
 mod catalog;
@@ -56,5 +56,5 @@ impl Drop for Task {
 
 /// Access with the node's own rights.
 fn system(node: &Arc<Node>) -> Access {
-    Access::new(node.clone(), Caller::system("statements"))
+    Access::new(node.clone(), THIS_NODE)
 }

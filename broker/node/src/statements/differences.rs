@@ -13,7 +13,7 @@ use vltava_client::StartOffset;
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::Operation;
 use vltava_metadata::statements::{Fence, Statement};
-use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicPartition};
+use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
 use vltava_protocol::record::batch::split_batches;
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header, Record};
 
@@ -62,11 +62,9 @@ impl TableUpdate<'_> {
     }
 
     async fn end(&self, topic: &TopicImage, index: PartitionIndex) -> Result<Offset, String> {
-        let tp = TopicPartition::new(topic.name.clone(), index);
-        let end =
-            async { self.access.topic(Operation::Read, topic.id)?.find_offset(index, None).await };
-        let end = end.await;
-        end.map_err(|code| format!("cannot find the end of {tp}: {code}"))
+        let failed = |code| format!("cannot find the end of {}-{index}: {code}", topic.name);
+        let topic = self.access.topic(Operation::Read, topic.id).map_err(failed)?;
+        topic.find_offset(index, None).await.map_err(failed)
     }
 
     async fn read(
