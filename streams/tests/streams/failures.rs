@@ -149,7 +149,8 @@ fn bad_record_in_a_partial_match_does_not_block_its_key() {
     let found = input(&app, "in").pattern(
         "p",
         |step| {
-            let second = step("b").when(|r| !checked(r.seen.last("a").unwrap().value).is_empty());
+            let second =
+                step("b").when(|r| !checked(r.seen.last("a").unwrap().value).contains('!'));
             step("a").next(second)
         },
         utf8(),
@@ -171,7 +172,7 @@ fn record_with_too_many_matches_fails_alone() {
     let window = within(ms(100)).most(2);
     input(&app, "orders")
         .join_within("j", input(&app, "payments"), window, utf8(), |_, a, b, out| {
-            write!(out, "{a}{b}")
+            write!(out, "{a}{b}");
         })
         .to("out");
     let mut driver = driver(app);
