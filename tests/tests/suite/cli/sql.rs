@@ -139,6 +139,9 @@ fn rows() -> Tested {
         (&*newest.stdout, &*newest.stderr),
         ("{\"id\":3}\n", "(1 row from the newest 1 record)\n")
     );
+    let followed = sql(&broker, &["--last", "3"], "SELECT id FROM orders LIMIT 2 EMIT CHANGES")?;
+    assert_eq!(followed.stdout, "{\"id\":1}\n{\"id\":2}\n");
+    assert!(followed.stderr.contains("\n(2 rows from "), "{}", followed.stderr);
     let described = succeed(&broker, &["--json", "-c", "DESCRIBE orders"], "")?;
     assert!(described.contains(r#"{"field":"total","types":"number","nulls":0,"#), "{described}");
 

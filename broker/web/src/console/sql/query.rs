@@ -32,6 +32,8 @@ pub(super) struct Query {
     pause: Duration,
     /// The rejected records that `EMIT CHANGES` has reported.
     rejected: u64,
+    /// The rows that it has sent.
+    changes: u64,
     place: OwnedSemaphorePermit,
 }
 
@@ -45,6 +47,8 @@ enum Input {
 pub(super) struct Finished {
     pub(super) answer: Answer,
     is_sample: bool,
+    /// The rows that were sent before.
+    changes: u64,
     /// The answer is a part of the query's memory.
     _place: OwnedSemaphorePermit,
 }
@@ -77,7 +81,7 @@ impl Query {
             cursor.check_partitions(session, source.partitions)?;
             inputs.push(Input::Topic(cursor));
         }
-        Ok(Self { run, inputs, is_stream, pause: POLL_PAUSE_MIN, rejected: 0, place })
+        Ok(Self { run, inputs, is_stream, pause: POLL_PAUSE_MIN, rejected: 0, changes: 0, place })
     }
 
     /// Processes all records up to the ends. `EMIT CHANGES` continues, and ends only at its `LIMIT`.
@@ -99,7 +103,7 @@ impl Query {
         }
         let is_sample = self.inputs.iter().any(|it| matches!(it, Input::Topic(it) if it.is_sample));
         let answer = session.work(|| self.run.finish())??;
-        Ok(Finished { answer, is_sample, _place: self.place })
+        Ok(Finished { answer, is_sample, changes: self.changes, _place: self.place })
     }
 
     fn read(&mut self, session: &mut Session, source: usize, partition: i32) -> Result<(), Stop> {
@@ -144,6 +148,7 @@ impl Query {
 
     fn send_changes(&mut self, session: &mut Session) -> Result<(), Stop> {
         let rows = self.run.take_rows().into_iter().map(Line::Change);
+        self.changes += rows.len() as u64;
         let (rejected, all) = (self.run.take_rejected(), self.run.rejected_count());
         let unlisted = all - std::mem::replace(&mut self.rejected, all) - rejected.len() as u64;
         let warning =
@@ -166,7 +171,7 @@ impl Finished {
         let skipped = rows.len().saturating_sub(rows_max);
         let summary = Summary {
             pipeline: pipeline.map(str::to_owned),
-            rows: (rows.len() - skipped) as u64,
+            rows: self.changes + (rows.len() - skipped) as u64,
             rows_omitted: self.answer.rows_omitted + skipped as u64,
             records_read: Some(self.answer.records_read),
             is_sample: self.is_sample,
