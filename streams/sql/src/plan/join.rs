@@ -144,7 +144,7 @@ impl<'a> Binder<'a> {
         }
         let conditions = joining.conditions(self, joining.pushable())?;
         if is_full && (left != own || !conditions.is_empty()) {
-            let help = "compare only the keys of two topics or of two results of GROUP BY, or write LEFT JOIN";
+            let help = "compare only the keys of two topics or two GROUP BY, or write LEFT JOIN";
             return Err(SqlError::new(joining.span, "this FULL JOIN is not possible", help));
         }
         let method = if left == own { JoinMethod::ByKey } else { JoinMethod::Foreign(left.slots) };

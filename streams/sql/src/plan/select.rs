@@ -464,7 +464,7 @@ fn selected_as<'e>(select: &'e Select, key: &'e Expr) -> &'e Expr {
     column.map_or(key, |(expr, _)| expr)
 }
 
-/// For a condition such as `place <= 3`: the column, its greatest value, and whether it allows all up to that.
+/// For a condition such as `place <= 3`: the column, its greatest value, and whether all smaller ones pass.
 fn upper_limit(condition: &Expr) -> Option<(&Expr, usize, bool)> {
     use BinaryOperator::{Equal, Greater, GreaterOrEqual, Less, LessOrEqual};
     let (column, operator, limit) = match &condition.kind {
