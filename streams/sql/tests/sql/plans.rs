@@ -142,6 +142,8 @@ fn distinct_values_of_a_stream_have_no_limit() {
 
 /// The rows of a table: a group and a number by their key.
 type Rows = BTreeMap<String, (u8, u8)>;
+/// Computes the result of a query from them.
+type Expected = fn(&Rows) -> BTreeMap<String, String>;
 
 fn groups(rows: &Rows) -> BTreeMap<String, String> {
     let of = |group: u8| {
@@ -179,7 +181,7 @@ fn references(rows: &Rows) -> BTreeMap<String, String> {
 fn results_over_a_changing_table_equal_plain_loops_after_each_record() {
     let ranked =
         "SELECT _key AS k, row_number() OVER (PARTITION BY g ORDER BY n DESC) AS r FROM TABLE(a)";
-    let cases: [(&str, fn(&Rows) -> _); 3] = [
+    let cases: [(&str, Expected); 3] = [
         (
             "SELECT sum(n) AS s, count(DISTINCT n) AS d FROM TABLE(a) GROUP BY g HAVING sum(n) > 5",
             groups,
