@@ -133,7 +133,7 @@ impl Results {
         Self {
             mode,
             choice,
-            table_topic: is_table.then(|| writes.topic.clone().unwrap_or_default()),
+            table_topic: is_table.then(|| plan.target("query")),
             rejects: writes.late.iter().chain([&writes.errors]).cloned().collect(),
             if_empty: plan.if_empty.clone().filter(|_| mode != Mode::Changes),
             limit,
@@ -228,7 +228,9 @@ impl Results {
 
     /// The answer, as far as it concerns the outputs.
     pub(super) fn finish(mut self) -> Answer {
-        std::mem::take(&mut self.table).into_values().for_each(|entry| self.append(entry));
+        for entry in std::mem::take(&mut self.table).into_values() {
+            self.append(entry);
+        }
         if let Some(row) = self.if_empty.take().filter(|_| self.count == 0) {
             self.append(entry_of(QUERY_RESULT, TestRecord::keyless(row)));
         }

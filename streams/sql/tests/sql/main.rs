@@ -4,6 +4,7 @@
 
 mod examples;
 mod fuzz;
+mod operators;
 mod plans;
 mod run;
 mod support;

@@ -101,7 +101,6 @@ impl<K: Format, V: Format> RuleCache<'_, K, V> {
         let conditions = &pattern.rules[usize::from(rule)].conditions;
         let holds = conditions.iter().all(|condition| condition(candidate));
         let failure = take_failure();
-        let holds = holds && failure.is_none();
         self.failure = self.failure.take().or(failure);
         if seen.was_used.get() {
             self.of_one.push((rule, holds));
@@ -122,7 +121,7 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
     ) -> Self {
         let partials = before.partials.clone();
         let (fresh, kept, outcomes) = (Vec::new(), Vec::new(), Vec::new());
-        let (uses, failure) = (Uses::default(), None);
+        let (uses, failure) = (before.releases.clone(), None);
         Self {
             pattern,
             value,
@@ -223,9 +222,9 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
             let node = self.fresh(*id).expect("it was taken just now");
             uses.put(rows, self.key_prefix, *id, &node);
         }
-        uses.remove_unused(rows, self.key_prefix);
+        let releases = uses.remove_unused(rows, self.key_prefix);
         let next = next + u64::from(!young.is_empty());
-        let head = Head { next, timer: self.before.timer, partials: self.partials };
+        let head = Head { next, timer: self.before.timer, partials: self.partials, releases };
         (self.before, head)
     }
 
