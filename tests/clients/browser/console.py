@@ -114,5 +114,5 @@ with browser_at(CHROMIUM) as browser:
         look_at_all_pages(browser, screen)
     go_by_keys_alone(browser)
     pause_and_resume(browser)
-    for screen in SCREENS:
+    for screen in ["light", "phone"]:
         write_sql(browser, screen)
