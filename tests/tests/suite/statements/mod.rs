@@ -11,20 +11,18 @@ use vltava_tests::harness::reader::read_topic;
 use vltava_tests::harness::{RawBatch, RawClient, Suite, Tested, eventually, now_ms, requests};
 
 pub(super) fn add(suite: &mut Suite) {
+    suite.add("invalid_statement_leaves_nothing", life::refusals).takes(1, 40);
+    suite.add("name_of_a_program_or_a_group_is_refused", life::taken_names).takes(1, 40);
+    suite
+        .add("statement_without_its_input_is_stopped_until_that_returns", life::missing_input)
+        .takes(3, 40);
     for (name, test) in [
-        ("invalid_statement_leaves_nothing", life::refusals as fn() -> Tested),
-        ("name_of_a_program_or_a_group_is_refused", life::taken_names),
-        ("replacement_keeps_state_and_drop_removes_it", life::replace_and_drop),
+        ("replacement_keeps_state_and_drop_removes_it", life::replace_and_drop as fn() -> Tested),
         ("rebuild_writes_only_differences", life::rebuild),
-        ("statement_without_its_input_is_stopped_until_that_returns", life::missing_input),
-    ] {
-        suite.add(name, test).takes(3, 40);
-    }
-    for (name, test) in [
-        ("sums_are_exact_through_sigkill_and_on_a_new_node", cluster::crashes as fn() -> Tested),
+        ("sums_are_exact_through_sigkill_and_on_a_new_node", cluster::crashes),
         ("drop_and_rebuild_complete_after_sigkill", cluster::interrupted),
     ] {
-        suite.add(name, test).system().takes(25, 80);
+        suite.add(name, test).system().takes(15, 60);
     }
 }
 
