@@ -139,6 +139,9 @@ fn rows() -> Tested {
         (&*newest.stdout, &*newest.stderr),
         ("{\"id\":3}\n", "(1 row from the newest 1 record)\n")
     );
+    let followed = sql(&broker, &["--last", "3"], "SELECT id FROM orders LIMIT 2 EMIT CHANGES")?;
+    assert_eq!(followed.stdout, "{\"id\":1}\n{\"id\":2}\n");
+    assert!(followed.stderr.contains("\n(2 rows from "), "{}", followed.stderr);
     let described = succeed(&broker, &["--json", "-c", "DESCRIBE orders"], "")?;
     assert!(described.contains(r#"{"field":"total","types":"number","nulls":0,"#), "{described}");
 
@@ -259,7 +262,6 @@ fn streams() -> Tested {
         let mut lines = Lines::post(&admin, &[], &format!("SELECT id FROM {query} EMIT CHANGES"))?;
         Ok((lines.read()?, lines))
     };
-    let error = |lines: &mut Lines| Tested::Ok(lines.read()?["error"]["message"].clone());
     let ((_, mut first), (_, mut other)) = (follow("orders")?, follow("others")?);
     let leaving = follow("orders")?;
     assert_eq!(
@@ -275,9 +277,9 @@ fn streams() -> Tested {
     assert!(lines.iter().any(|line| line["change"]["value"] == json!({ "id": 4 })), "{lines:?}");
     assert!(lines.iter().any(|line| line["rejected"]["origin"] == "orders/0/4"), "{lines:?}");
     requests::delete_topic(&mut RawClient::connect(broker.bootstrap())?, "others")?;
-    assert_eq!(error(&mut other)?, "the topic others was deleted");
+    assert_eq!(other.read()?["error"]["message"], "the topic others was deleted");
     assert_eq!(broker.terminate()?.code(), Some(0));
-    assert_eq!(error(&mut first)?, "the node is shutting down");
+    assert!(first.read().is_err(), "a response that is cut off has no last line");
     Ok(())
 }
 
