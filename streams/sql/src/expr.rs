@@ -9,6 +9,7 @@ mod canonical;
 mod cast;
 mod compile;
 mod functions;
+mod list;
 mod operators;
 mod patterns;
 #[cfg(test)]

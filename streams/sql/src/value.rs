@@ -23,7 +23,9 @@ use vltava_streams::Reject;
 
 pub(crate) use arena::{Arena, Writer, with_arena};
 pub(crate) use decimal::{DIGITS_MAX, Decimal, Rounding, Wide};
-pub(crate) use encoding::{key, read_key, read_value, record_key, write_sort_key, write_value};
+pub(crate) use encoding::{
+    key, read_key, read_value, record_key, write_sort_key, write_text, write_value,
+};
 pub(crate) use interval::{Interval, Unit};
 use json::Members;
 pub(crate) use row::{Fields, RowWriter, check_unique};

@@ -9,6 +9,7 @@
 //! sum, avg                count, the sum of the numbers, the packed sum of the intervals or NULL
 //! bool_and, bool_or       count, the number of trues as a sum, NULL
 //! variances, deviations   count, the sum, NULL, the sum of the squares
+//! array_agg, string_agg   the rows of a list, as a packed text
 //! ```
 
 use std::cmp::Ordering;
@@ -17,13 +18,14 @@ use ethnum::I256;
 
 use super::compile::{Scope, compile};
 use super::functions::Param;
+use super::list::List;
 use super::{Outcome, Program, operators};
 use crate::ast::{Call, Expr, ExprKind};
 use crate::error::SqlError;
 use crate::value::encoding::{read_integer, read_value, write_integer, write_value};
-use crate::value::{Decimal, Failure, Value, Wide};
+use crate::value::{Arena, Decimal, Failure, Value, Wide};
 
-/// A function of all rows of a group. Each one skips NULLs.
+/// A function of all rows of a group. Each one skips NULLs; the input of a list is an array of its arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Aggregate {
     Count,
@@ -37,6 +39,8 @@ pub(crate) enum Aggregate {
     VarSamp,
     StddevPop,
     StddevSamp,
+    ArrayAgg,
+    StringAgg,
 }
 
 pub(super) const AGGREGATES: &[(&str, Aggregate)] = &[
@@ -54,6 +58,10 @@ pub(super) const AGGREGATES: &[(&str, Aggregate)] = &[
     ("stddev_pop", Aggregate::StddevPop),
     ("stddev_samp", Aggregate::StddevSamp),
     ("stddev", Aggregate::StddevSamp),
+    ("array_agg", Aggregate::ArrayAgg),
+    ("jsonb_agg", Aggregate::ArrayAgg),
+    ("json_agg", Aggregate::ArrayAgg),
+    ("string_agg", Aggregate::StringAgg),
 ];
 
 impl Aggregate {
@@ -66,6 +74,13 @@ impl Aggregate {
     pub(crate) fn input(self, call: &Call, scope: &mut dyn Scope) -> Result<Program, SqlError> {
         let (name, span) = (&call.name.text, call.name.span);
         let mut input = match (self, &*call.args) {
+            (Self::ArrayAgg, [_]) | (Self::StringAgg, [_, _]) => {
+                Expr { kind: ExprKind::Array(call.args.clone()), span }
+            }
+            (Self::StringAgg, _) => {
+                let help = "write string_agg(name, ', ')";
+                return Err(SqlError::new(span, "string_agg takes two arguments", help));
+            }
             (_, [arg]) => arg.clone(),
             (Self::Count, []) => Expr { kind: ExprKind::Bool(true), span },
             _ => {
@@ -80,7 +95,7 @@ impl Aggregate {
         }
         let program = compile(&input, scope)?;
         Ok(match self {
-            Self::Count => program,
+            Self::Count | Self::ArrayAgg | Self::StringAgg => program,
             Self::Min | Self::Max => program.checked(Param::Scalar, label),
             Self::BoolAnd | Self::BoolOr => program.checked(Param::Bool, label),
             Self::Sum | Self::Avg => program.checked(Param::Amount, label),
@@ -93,8 +108,12 @@ impl Aggregate {
         !matches!(self, Self::Min | Self::Max)
     }
 
+    pub(super) fn is_list(self) -> bool {
+        matches!(self, Self::ArrayAgg | Self::StringAgg)
+    }
+
     fn has_sum(self) -> bool {
-        !matches!(self, Self::Count | Self::Min | Self::Max)
+        !matches!(self, Self::Count | Self::Min | Self::Max) && !self.is_list()
     }
 
     fn has_squares(self) -> bool {
@@ -103,7 +122,7 @@ impl Aggregate {
 }
 
 /// The state of an aggregate for one group.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Accumulator<'a> {
     aggregate: Aggregate,
     count: i64,
@@ -111,12 +130,21 @@ pub(crate) struct Accumulator<'a> {
     squares: Wide,
     /// The least or greatest value, or the sum of intervals.
     value: Value<'a>,
+    /// A list uses no other field.
+    list: List<'a>,
 }
 
 impl<'a> Accumulator<'a> {
     pub(crate) fn new(aggregate: Aggregate) -> Self {
         let zero = Wide::default();
-        Self { aggregate, count: 0, sum: zero, squares: zero, value: Value::Null }
+        Self {
+            aggregate,
+            count: 0,
+            sum: zero,
+            squares: zero,
+            value: Value::Null,
+            list: List::default(),
+        }
     }
 
     /// Reads what [`Accumulator::write`] has written, and advances. No bytes are no rows.
@@ -129,6 +157,10 @@ impl<'a> Accumulator<'a> {
     }
 
     fn read_parts(&mut self, bytes: &mut &'a [u8]) -> Option<()> {
+        if self.aggregate.is_list() {
+            let Value::Text(rows) = read_value(bytes)? else { return None };
+            return self.list.push(rows).ok();
+        }
         self.count = read_integer(bytes)?;
         if self.aggregate.has_sum() {
             self.sum = read_wide(bytes)?;
@@ -143,6 +175,9 @@ impl<'a> Accumulator<'a> {
     }
 
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        if self.aggregate.is_list() {
+            return self.list.write(out);
+        }
         write_integer(self.count.into(), out);
         if self.aggregate.has_sum() {
             write_wide(self.sum, out);
@@ -166,10 +201,15 @@ impl<'a> Accumulator<'a> {
     }
 
     fn change(&mut self, value: Value<'a>, sign: i64) -> Result<(), Failure> {
-        use Aggregate::{Avg, BoolAnd, BoolOr, Count, Max, Min, Sum};
+        use Aggregate::{ArrayAgg, Avg, BoolAnd, BoolOr, Count, Max, Min, StringAgg, Sum};
         let mut one = Self { count: sign, ..Self::new(self.aggregate) };
         match (self.aggregate, value) {
             (_, Value::Null) => return Ok(()),
+            (ArrayAgg | StringAgg, Value::Json(row)) if sign > 0 => return self.list.push(row),
+            (ArrayAgg | StringAgg, Value::Json(row)) => {
+                self.list.remove(row);
+                return Ok(());
+            }
             (Count, _) => {}
             (Min | Max, _) => one.value = value,
             (BoolAnd | BoolOr, Value::Bool(it)) => {
@@ -190,6 +230,9 @@ impl<'a> Accumulator<'a> {
 
     /// Adds the rows of another one. After a failure, it is unchanged.
     pub(crate) fn merge(&mut self, other: &Self) -> Result<(), Failure> {
+        if self.aggregate.is_list() {
+            return self.list.append(&other.list);
+        }
         if other.count == 0 {
             return Ok(());
         }
@@ -215,10 +258,10 @@ impl<'a> Accumulator<'a> {
             squares = squares.plus(other.squares).ok_or_else(Failure::overflow)?;
         }
         let count = self.count.checked_add(other.count).ok_or_else(Failure::overflow)?;
-        let merged = Self { aggregate: self.aggregate, count, sum, squares, value };
+        let merged = Self { count, sum, squares, value, ..Self::new(self.aggregate) };
         // The row that causes an overflow is refused. A window that closes later could refuse nothing.
         if self.aggregate.has_squares() {
-            merged.result()?;
+            merged.scalar()?;
         } else if self.aggregate.has_sum() {
             sum.narrowed().ok_or_else(Failure::overflow)?;
         }
@@ -226,7 +269,16 @@ impl<'a> Accumulator<'a> {
         Ok(())
     }
 
-    pub(crate) fn result(&self) -> Outcome<'a> {
+    pub(crate) fn result(&self, arena: &'a Arena) -> Outcome<'a> {
+        match self.aggregate {
+            Aggregate::ArrayAgg => self.list.to_array(arena),
+            Aggregate::StringAgg => self.list.to_text(arena),
+            _ => self.scalar(),
+        }
+    }
+
+    /// The result of an aggregate that is not a list.
+    pub(super) fn scalar(&self) -> Outcome<'a> {
         match self.aggregate {
             Aggregate::Count => Ok(Value::integer(self.count)),
             _ if self.count <= 0 => Ok(Value::Null),

@@ -12,7 +12,7 @@ mod time;
 use std::cmp::Ordering;
 
 use super::aggregate::AGGREGATES;
-use super::{Outcome, Run, patterns};
+use super::{Aggregate, Outcome, Run, patterns};
 use crate::ast::Name;
 use crate::error::{SqlError, closest};
 use crate::value::{Arena, Decimal, Failure, Unit, Value};
@@ -53,6 +53,18 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("lcase", "lower(text)"),
     ("instr locate", "strpos(text, part)"),
     ("split", "string_to_array(text, separator)"),
+    ("array_concat", "array_cat(a, b)"),
+    ("array_contains", "value = ANY(array)"),
+    ("array_join", "array_to_string(array, separator)"),
+    ("collect_list", "array_agg(value)"),
+    ("collect_set", "array_agg(DISTINCT value)"),
+    ("count_distinct", "count(DISTINCT value)"),
+    ("earliest_by_offset", "SELECT DISTINCT ON (id) * FROM topic"),
+    (
+        "latest_by_offset",
+        "row_number() OVER (PARTITION BY id ORDER BY _time DESC), and keep place 1",
+    ),
+    ("explode", "FROM orders o, UNNEST(o.items) AS item"),
     ("regexp_extract", "regexp_substr(text, pattern)"),
     ("date_format strftime format_timestamp", "to_char(time, 'YYYY-MM-DD')"),
     ("from_unixtime", "to_timestamp(seconds)"),
@@ -73,7 +85,10 @@ pub struct FunctionInfo {
 /// All scalar functions and aggregates. A name with several signatures occurs once for each.
 pub fn functions() -> impl Iterator<Item = FunctionInfo> {
     let scalars = rows().map(|(name, it)| FunctionInfo { name, signature: it.signature(name) });
-    let aggregate = |&(name, _)| FunctionInfo { name, signature: format!("{name}(value)") };
+    let aggregate = |&(name, aggregate)| {
+        let more = if aggregate == Aggregate::StringAgg { ", separator" } else { "" };
+        FunctionInfo { name, signature: format!("{name}(value{more})") }
+    };
     scalars.chain(AGGREGATES.iter().map(aggregate))
 }
 

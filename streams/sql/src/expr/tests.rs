@@ -243,13 +243,13 @@ fn accumulate(aggregate: Aggregate, values: &[Value<'static>]) -> Accumulator<'s
 }
 
 fn result(accumulator: &Accumulator<'_>) -> String {
-    with_arena(|arena| accumulator.result().unwrap().to_json(arena).unwrap().to_owned())
+    with_arena(|arena| accumulator.scalar().unwrap().to_json(arena).unwrap().to_owned())
 }
 
 #[test]
 fn aggregates_do_not_depend_on_order_merging_or_rows_that_are_gone() {
     let mut random = ChaCha8Rng::seed_from_u64(1);
-    for &(name, aggregate) in AGGREGATES.iter().cycle().take(1400) {
+    for &(name, aggregate) in AGGREGATES.iter().filter(|it| !it.1.is_list()).cycle().take(1400) {
         let mut value = || match (aggregate, random.random_range(0..8)) {
             (_, 0) => Value::Null,
             (Aggregate::BoolAnd | Aggregate::BoolOr, choice) => Value::Bool(choice > 2),
@@ -282,7 +282,7 @@ fn row_that_overflows_a_sum_fails_and_changes_nothing() {
     let large = Value::Number(Decimal::parse("9e37").unwrap());
     let mut sum = accumulate(Aggregate::Sum, &[large]);
     assert_eq!(sum.add(large), Err(Failure::overflow()));
-    assert_eq!(sum.result(), Ok(large));
+    assert_eq!(sum.scalar(), Ok(large));
 }
 
 /// The results are those of PostgreSQL 15.

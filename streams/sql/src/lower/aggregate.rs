@@ -342,7 +342,7 @@ impl Groups {
             } else {
                 accumulator = Accumulator::read(call.function, &mut part)?;
             }
-            slots[call.result] = accumulator.result()?;
+            slots[call.result] = accumulator.result(arena)?;
         }
         Ok(())
     }

@@ -171,7 +171,7 @@ impl Matcher {
                 Choice::All(function) => {
                     let mut all = Accumulator::new(function);
                     chosen.iter().rev().try_for_each(|row| all.add(value_of(row)?))?;
-                    slots[*result] = all.result()?;
+                    slots[*result] = all.result(arena)?;
                     continue;
                 }
             };

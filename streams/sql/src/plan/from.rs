@@ -321,7 +321,8 @@ impl<'a> Binder<'a> {
         }
         if rows.has_state {
             let message = "the time of these rows cannot be replaced any more";
-            let help = "write TIMED(topic, time) where the topic is read, and _time here";
+            let help = "write _time without an alias, which after a join is the later of its two times; for \
+                        another time, write TIMED(topic, time) where the topic is read";
             return Err(SqlError::new(expr.span, message, help));
         }
         self.is_timed = true;

@@ -376,6 +376,9 @@ impl<'a> Converter<'a> {
         let is_distinct = *duplicate_treatment == Some(their::DuplicateTreatment::Distinct);
         let is_count = name.text == "count" && args.len() == 1 && !is_distinct;
         let mut converted = Vec::new();
+        let is_named = |arg: &their::FunctionArg| matches!(arg, their::FunctionArg::Named { .. });
+        let first_named = args.iter().position(is_named).filter(|_| name.text == "make_interval");
+        let (args, named) = args.split_at(first_named.unwrap_or(args.len()));
         for arg in args {
             let their::FunctionArg::Unnamed(arg) = arg else {
                 return Err(lacks(
@@ -393,10 +396,43 @@ impl<'a> Converter<'a> {
                 _ => return Err(lacks(span, "* in this function", "name a field")),
             }
         }
+        if !named.is_empty() {
+            self.interval_parts(named, &mut converted, span)?;
+        }
         let filter = filter.as_deref().map(|it| self.expr(it)).transpose()?;
         let over = over.as_ref().map(|it| self.over(it, span)).transpose()?;
         let call = Call { name, args: converted, is_distinct, filter, over };
         Ok(Expr { kind: ExprKind::Call(Box::new(call)), span })
+    }
+
+    /// Puts the named arguments of `make_interval` in their places after `args`. The others are 0.
+    fn interval_parts(
+        &mut self,
+        named: &[their::FunctionArg],
+        args: &mut Vec<Expr>,
+        span: Span,
+    ) -> Result<(), SqlError> {
+        const PARTS: [&str; 7] = ["years", "months", "weeks", "days", "hours", "mins", "secs"];
+        let mut parts: Vec<_> = PARTS.iter().skip(args.len()).map(|name| (name, None)).collect();
+        for arg in named {
+            let their::FunctionArg::Named {
+                name, arg: their::FunctionArgExpr::Expr(value), ..
+            } = arg
+            else {
+                return Err(lacks(span, "such call", "write make_interval(days => 1, hours => 2)"));
+            };
+            let part = parts.iter_mut().find(|(own, _)| own.eq_ignore_ascii_case(&name.value));
+            let Some((_, part @ None)) = part else {
+                let message =
+                    format!("{} is no argument of make_interval, or occurs twice", name.value);
+                let help = format!("write one of {}", PARTS.join(", "));
+                return Err(SqlError::new(span_of(name.span), message, help));
+            };
+            *part = Some(self.expr(value)?);
+        }
+        let zero = || Expr { kind: ExprKind::Number("0".to_owned()), span };
+        args.extend(parts.into_iter().map(|(_, part)| part.unwrap_or_else(zero)));
+        Ok(())
     }
 
     fn over(&mut self, window: &their::WindowType, span: Span) -> Result<Over, SqlError> {

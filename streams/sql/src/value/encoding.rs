@@ -139,6 +139,13 @@ pub(crate) fn write_value(value: Value<'_>, out: &mut Vec<u8>) {
     }
 }
 
+/// Appends a packed text that consists of these pieces.
+pub(crate) fn write_text<'a>(pieces: impl Iterator<Item = &'a str> + Clone, out: &mut Vec<u8>) {
+    out.push(4);
+    write_integer(pieces.clone().map(str::len).sum::<usize>() as i128, out);
+    pieces.for_each(|piece| out.extend_from_slice(piece.as_bytes()));
+}
+
 /// Reads a packed value, and advances. `None` if the bytes are damaged.
 pub(crate) fn read_value<'a>(bytes: &mut &'a [u8]) -> Option<Value<'a>> {
     let text = |bytes: &mut &'a [u8]| {

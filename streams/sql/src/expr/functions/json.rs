@@ -76,6 +76,12 @@ pub(super) const FUNCTIONS: &[Function] = &[
         })
     })
     .taking_nulls(),
+    Function::new("array_cat", &[Array, Array], |args| match args.pair() {
+        (Value::Null, array) | (array, Value::Null) => Ok(array),
+        _ => concat(args),
+    })
+    .taking_nulls(),
+    Function::new("array_remove", &[Array, Any], array_remove).taking_nulls(),
     Function::new("array_position", &[Array, Any], array_position),
     Function::new("any_equal", &[Any, Array], |args| match args.pair() {
         (_, Value::Null) => Ok(Value::Null),
@@ -150,6 +156,18 @@ fn object_keys<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
         }
         Ok(())
     })
+}
+
+fn array_remove<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
+    let ((array, removed), arena) = (args.pair(), args.arena);
+    if array.is_null() {
+        return Ok(Value::Null);
+    }
+    let mut keeps = |element: Value<'a>| -> Result<bool, Failure> {
+        arena.charge(removed.size())?;
+        Ok(!element.equals(removed, arena)?.unwrap_or(element.is_null() && removed.is_null()))
+    };
+    container('[', arena, &mut |out| copy_members(array, out, &mut keeps, arena))
 }
 
 fn array_position<'a>(args: Args<'_, 'a>) -> Outcome<'a> {

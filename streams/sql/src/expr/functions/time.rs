@@ -23,6 +23,12 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function::new("to_timestamp", &[Number], |args| {
         time::checked(micros_of(args.number(0))).map(Value::Instant)
     }),
+    Function::new(
+        "make_interval",
+        &[Integer, Integer, Integer, Integer, Integer, Integer, Number],
+        |args| operators::interval(make_interval(args)),
+    )
+    .optional(7),
     Function::new("make_date", &[Integer; 3], |args| make(args).map(Value::date)),
     Function::new(
         "make_timestamp",
@@ -60,6 +66,13 @@ fn time_like<'a>(like: Value<'_>, micros: Option<i64>) -> Outcome<'a> {
 
 fn micros_of(seconds: Decimal) -> Option<i64> {
     seconds.times(SECOND.into())?.rounded(0, Rounding::HalfAwayFromZero)?.to_i64()
+}
+
+fn make_interval(args: Args<'_, '_>) -> Option<Interval> {
+    let units = [Unit::Year, Unit::Month, Unit::Week, Unit::Day, Unit::Hour, Unit::Minute];
+    let seconds = Interval { micros: micros_of(args.number(units.len()))?, ..Interval::default() };
+    let mut parts = units.iter().enumerate();
+    parts.try_fold(seconds, |sum, (at, unit)| sum.plus(unit.interval().times(args.integer(at))?))
 }
 
 fn timezone<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
