@@ -236,8 +236,8 @@ impl TestDriver {
         }
     }
 
-    /// The first topics of the tasks that write in event time to those with this first topic. In a [`Stepper`],
-    /// whose results must be those of a node, also the tasks that write with the records' timestamps.
+    /// The first topics of the tasks that write in event time to those with this first topic. In a
+    /// [`Stepper`], whose results must be those of a node, also those that write in log time.
     fn timed_writers(&self, first: &TopicName) -> impl Iterator<Item = &TopicName> {
         let program = &self.program;
         let inputs = program.read_with(first).iter().filter(|topic| {

@@ -58,7 +58,8 @@ pub(super) fn level(token: &Token, next: &Token) -> Level {
             Keyword::OR => Level::Or,
             Keyword::AND => Level::And,
             Keyword::IS | Keyword::NOTNULL => Level::Is,
-            Keyword::BETWEEN | Keyword::ILIKE | Keyword::IN | Keyword::LIKE | Keyword::SIMILAR => Level::Between,
+            Keyword::BETWEEN | Keyword::IN => Level::Between,
+            Keyword::ILIKE | Keyword::LIKE | Keyword::SIMILAR => Level::Between,
             Keyword::NOT if is_one_of(next, "between ilike in like similar") => Level::Between,
             Keyword::AT => Level::Zone,
             _ => Level::None,
@@ -146,7 +147,8 @@ impl Vltava {
         match keyword {
             Keyword::NULL | Keyword::TRUE | Keyword::FALSE => None,
             Keyword::ARRAY | Keyword::CASE | Keyword::CAST | Keyword::EXTRACT | Keyword::NOT
-            | Keyword::OVERLAY | Keyword::POSITION | Keyword::SUBSTRING | Keyword::TRIM | Keyword::TRY_CAST => {
+            | Keyword::OVERLAY | Keyword::POSITION | Keyword::SUBSTRING | Keyword::TRIM
+            | Keyword::TRY_CAST => {
                 self.mark(parser);
                 Some(special(parser, keyword))
             }

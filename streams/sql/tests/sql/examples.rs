@@ -14,9 +14,9 @@
 //! -- plan part of the text of EXPLAIN
 //! ```
 //!
-//! The value `null` is a tombstone. A topic keeps its records until another block of the page has new ones for
-//! it. A statement without a result must bind, and reject nothing. Each row of a Markdown table whose last
-//! columns are `example | result` is an example too.
+//! The value `null` is a tombstone. A topic keeps its records until another block of the page has new ones
+//! for it. A statement without a result must bind, and reject nothing. Each row of a Markdown table whose
+//! last columns are `example | result` is an example too.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -137,7 +137,9 @@ impl Case {
                 format!("k{}", self.random.random_range(0..5)),
             );
             let mut value = self.random.random_ratio(5, 6).then(|| self.row(&key));
-            value.iter_mut().for_each(|value| value["k"] = json!(key));
+            if let Some(value) = &mut value {
+                value["k"] = json!(key);
+            }
             self.write(topic, Some(key), value, START_MS - 100_000 + at * 1000);
         }
         let mut newest = 10;
