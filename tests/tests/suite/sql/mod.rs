@@ -16,6 +16,10 @@ pub(super) fn add(suite: &mut Suite) {
         .needs(&needs)
         .takes(6, 100);
     suite
+        .add("nexmark_equals_postgresql", pipelines::nexmark_equals_postgresql)
+        .needs(&needs)
+        .takes(10, 100);
+    suite
         .add("pipelines_equal_postgresql", pipelines::equal_postgresql)
         .needs(&needs)
         .takes(10, 100);

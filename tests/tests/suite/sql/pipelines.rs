@@ -2,6 +2,7 @@
 //! partitions whose tasks fail over, and as finished queries. `VLTAVA_SQL_CASES` sets the number of cases.
 
 mod case;
+mod nexmark;
 mod statements;
 
 use postgres::{Client, NoTls};
@@ -31,5 +32,15 @@ pub(super) fn equal_postgresql() -> Tested {
         failures.join("\n\n")
     );
     assert!(with_rows > cases / 2, "only {with_rows} of {cases} cases have rows");
+    Ok(())
+}
+
+pub(super) fn nexmark_equals_postgresql() -> Tested {
+    let server = Server::start(Kind::Postgres)?;
+    let mut client = Client::connect(&server.address("postgres"), NoTls).unwrap();
+    client.batch_execute(&nexmark::schema()).unwrap();
+    nexmark::compare(&mut |question| {
+        client.query(question, &[]).unwrap().iter().map(|row| row.get(0)).collect()
+    });
     Ok(())
 }

@@ -34,6 +34,7 @@ type Failure = Box<dyn std::error::Error>;
 struct Record {
     topic: &'static str,
     partition: i32,
+    offset: i64,
     key: Option<String>,
     value: Option<Value>,
     batch: bytes::Bytes,
@@ -112,6 +113,19 @@ impl Case {
         case
     }
 
+    /// A case with a given query, over topics of three partitions that have no records yet.
+    pub(super) fn of_query(query: &str, options: &str, topics: &[&str], is_table: bool) -> Self {
+        Self {
+            random: ChaCha8Rng::seed_from_u64(0),
+            partitions: topics.iter().map(|topic| ((*topic).to_owned(), 3)).collect(),
+            records: Vec::new(),
+            options: options.to_owned(),
+            query: query.to_owned(),
+            is_table,
+            question: String::new(),
+        }
+    }
+
     /// Random values of the five columns. A NULL is `null`, or a missing field.
     fn row(&mut self, id: &str) -> Value {
         let random = &mut self.random;
@@ -159,14 +173,19 @@ impl Case {
         }
     }
 
-    fn write(&mut self, topic: &'static str, key: Option<String>, value: Option<Value>, time: i64) {
+    pub(super) fn write(
+        &mut self,
+        topic: &'static str,
+        key: Option<String>,
+        value: Option<Value>,
+        time: i64,
+    ) {
         let count = self.partitions[topic];
         let any = self.random.random_range(0..count);
         let partition = key.as_ref().map_or(any, |key| partition_of_key(key.as_bytes(), count).0);
-        let before =
-            self.records.iter().filter(|it| (it.topic, it.partition) == (topic, partition));
-        let fields =
-            BatchFields { base_offset: Offset(before.count() as i64), ..BatchFields::default() };
+        let before = self.records.iter().rfind(|it| (it.topic, it.partition) == (topic, partition));
+        let offset = before.map_or(0, |before| before.offset + 1);
+        let fields = BatchFields { base_offset: Offset(offset), ..BatchFields::default() };
         let (mut builder, text) =
             (BatchBuilder::new(Codec::None, None), value.as_ref().map(Value::to_string));
         builder.append(
@@ -178,6 +197,7 @@ impl Case {
         self.records.push(Record {
             topic,
             partition,
+            offset,
             key,
             value,
             batch: builder.build(&fields).unwrap(),
@@ -275,7 +295,7 @@ impl Case {
             if record.is_none() {
                 break;
             }
-            if self.random.random_ratio(1, 4) {
+            if self.random.random_ratio(1, (self.records.len() as u32 / 30).max(4)) {
                 stepper.fail_over();
             }
         }
