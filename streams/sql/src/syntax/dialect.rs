@@ -58,8 +58,8 @@ pub(super) fn level(token: &Token, next: &Token) -> Level {
             Keyword::OR => Level::Or,
             Keyword::AND => Level::And,
             Keyword::IS | Keyword::NOTNULL => Level::Is,
-            Keyword::BETWEEN | Keyword::IN => Level::Between,
-            Keyword::ILIKE | Keyword::LIKE | Keyword::SIMILAR => Level::Between,
+            Keyword::BETWEEN | Keyword::IN
+            | Keyword::ILIKE | Keyword::LIKE | Keyword::SIMILAR => Level::Between,
             Keyword::NOT if is_one_of(next, "between ilike in like similar") => Level::Between,
             Keyword::AT => Level::Zone,
             _ => Level::None,
