@@ -5,8 +5,9 @@
 //!                                                    └─> `run` feeds it records: queries and dry runs
 //! ```
 //!
-//! **Architecture invariant:** this crate does no I/O and reads no clock. What it needs of a cluster comes
-//! through [`Catalog`]. Only `syntax` names the parser library.
+//! **Architecture invariant:** this crate reads no clock, and does no I/O except that it reads the rules of
+//! named time zones from the system's files. What it needs of a cluster comes through [`Catalog`]. Only
+//! `syntax` names the parser library.
 //!
 //! # Modules
 //!

@@ -75,7 +75,7 @@ pub(crate) fn bind_query(
     (now, ends): (Timestamp, bool),
     catalog: &dyn Catalog,
 ) -> Result<Bound, SqlError> {
-    let mut binder = Binder::new(catalog, options, Some(now));
+    let mut binder = Binder { ends, ..Binder::new(catalog, options, Some(now)) };
     // The caller limits the rows of a query, and sorts them if it ends.
     let selected = binder.query(query, ends || query.order_by.is_empty())?;
     binder.finish(selected, None)
@@ -86,6 +86,10 @@ struct Binder<'a> {
     options: Options,
     /// The value of `now()`. Only a query has one.
     now: Option<Timestamp>,
+    /// Whether it is a query that ends. Its joins must find the final rows of their tables.
+    ends: bool,
+    /// In such a query, the inputs whose rows look up tables.
+    looking_up: Vec<Input>,
     /// The queries of `WITH` that are visible, the innermost last.
     with: Vec<&'a (Name, Query)>,
     columns: Vec<Column>,
@@ -148,6 +152,8 @@ impl<'a> Binder<'a> {
             catalog,
             options,
             now,
+            ends: false,
+            looking_up: Vec::new(),
             with: Vec::new(),
             columns: Vec::new(),
             reads: Vec::new(),

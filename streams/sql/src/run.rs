@@ -22,6 +22,7 @@ use vltava_streams::testing::{Stepper, TestRecord};
 
 use crate::catalog::Catalog;
 use crate::compile::{Plan, QUERY_RESULT};
+use crate::value::take_work;
 
 mod describe;
 mod error;
@@ -113,6 +114,8 @@ pub struct Run {
     stepper: Option<Stepper>,
     /// Whether the stepper may have work left.
     is_working: bool,
+    /// The work for the records that it was last fed.
+    batch_work: usize,
     results: Results,
     join_keys: JoinKeys,
     bytes_max: usize,
@@ -148,13 +151,16 @@ impl Run {
         };
         let nodes = stepper.as_ref().map_or(&[][..], |stepper| stepper.program().nodes());
         let has_state = stepper.as_ref().map(Stepper::program).is_some_and(Program::has_state);
-        let is_ordered = has_state && nodes.iter().any(|node| !UNORDERED.contains(&node.operator));
+        // The key of a table can be in several partitions.
+        let is_ordered = plan.reads.iter().any(|input| input.is_table)
+            || has_state && nodes.iter().any(|node| !UNORDERED.contains(&node.operator));
         Ok(Self {
             inputs: Inputs::new(&plan.reads, sources.iter().map(|it| it.partitions), is_ordered),
             join_keys: JoinKeys::new(nodes),
             sources,
             stepper,
             is_working: false,
+            batch_work: 0,
             results,
             bytes_max: limits.bytes_max,
             state_bytes: 0,
@@ -183,7 +189,13 @@ impl Run {
                 _ => return Ok(Step::Idle),
             }
         }
+        // The thread may have worked for others.
+        take_work();
         self.work()?;
+        self.batch_work = self.batch_work.saturating_add(take_work());
+        if !self.is_working {
+            self.inputs.pace(std::mem::take(&mut self.batch_work));
+        }
         Ok(Step::Busy)
     }
 

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use vltava_streams::Reject;
 
-pub(crate) use arena::{Arena, Writer, with_arena};
+pub(crate) use arena::{Arena, Writer, take_work, with_arena};
 pub(crate) use decimal::{DIGITS_MAX, Decimal, Rounding, Wide};
 pub(crate) use encoding::{
     key, read_key, read_value, record_key, write_sort_key, write_text, write_value,

@@ -260,9 +260,10 @@ impl<'a> Accumulator<'a> {
         let count = self.count.checked_add(other.count).ok_or_else(Failure::overflow)?;
         let merged = Self { count, sum, squares, value, ..Self::new(self.aggregate) };
         // The row that causes an overflow is refused. A window that closes later could refuse nothing.
-        if self.aggregate.has_squares() {
+        // A row can always leave its group: then it is the result that fails.
+        if other.count > 0 && self.aggregate.has_squares() {
             merged.scalar()?;
-        } else if self.aggregate.has_sum() {
+        } else if other.count > 0 && self.aggregate.has_sum() {
             sum.narrowed().ok_or_else(Failure::overflow)?;
         }
         *self = if count == 0 { Self::new(self.aggregate) } else { merged };

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! state   0xFA | rows i64 | for each aggregate: hash of its text u32 | part
+//!         | with a written key: 0 u32 | part with the typed key
 //! set     for each value: part with its key | how often it is there i64
 //! ```
 //!
@@ -26,11 +27,15 @@ use super::{Branch, Lowering, Records, checked};
 use crate::error::Span;
 use crate::expr::{Accumulator, Aggregate};
 use crate::plan::hash;
-use crate::plan::tree::{Aggregation, Slot, Slots, Store, Window, WindowKind};
+use crate::plan::tree::{Aggregation, KeyForm, Slot, Slots, Store, Window, WindowKind};
 use crate::value::{self, Arena, Failure, Value, read_key};
 
 /// The most values in a set.
 const SET_VALUES_MAX: usize = 10_000;
+/// The most bytes of a row and its key in all its hopping windows together.
+const HOP_BYTES_MAX: usize = 4 << 20;
+/// In a state, what stands before the typed key.
+const KEY_ID: [u8; 4] = [0; 4];
 
 /// The aggregates of a group, and how rows change them.
 struct Aggregates {
@@ -39,6 +44,8 @@ struct Aggregates {
     input: RowFormat,
     /// Whether each record is a pair: a row that leaves the group, and one that enters it.
     is_over_table: bool,
+    /// Whether the key is [`KeyForm::Written`]. Then its value follows the inputs of the calls.
+    stores_key: bool,
 }
 
 struct Call {
@@ -89,11 +96,13 @@ impl Lowering<'_> {
             calls.push(Call { id, function: call.function, has_set, result: call.result });
             texts.push(text);
         }
-        let inputs = used.iter().map(|call| call.input).collect();
+        let stores_key = input.key.form == KeyForm::Written;
+        let key = input.key.slots.iter().copied().filter(|_| stores_key);
+        let inputs = used.iter().map(|call| call.input).chain(key).collect();
         let format = RowFormat::new(inputs, &tree.columns, &mut self.texts);
         let nulls = if plan.needs_key { NullKeys::Fail } else { NullKeys::Group };
         let mut records =
-            self.keyed(input, (&format, &[]), nulls, &checked_inputs(&format, &calls));
+            self.keyed(input, (&format, &[]), nulls, &checked_inputs(plan, &format, &calls));
         self.at(span);
         let format = format.positional();
         for (at, _) in used.iter().enumerate().filter(|(_, call)| call.is_distinct && has_marks) {
@@ -102,7 +111,7 @@ impl Lowering<'_> {
             let marks = Store { name, shape, filters: store.filters.clone() };
             records = self.first_values(records, &marks, (&format, at), windows);
         }
-        let aggregates = Arc::new(Aggregates { calls, input: format, is_over_table });
+        let aggregates = Arc::new(Aggregates { calls, input: format, is_over_table, stores_key });
         let version = self.keep(store, &[]);
         self.stores.last_mut().expect("it was just added").aggregates = texts;
         let records = self.accumulate(records, plan, (&aggregates, keep)).version(version);
@@ -211,16 +220,28 @@ impl Lowering<'_> {
 }
 
 /// Writes the inputs of the aggregates. One of the wrong type fails here, where its record is still whole.
-fn checked_inputs(format: &RowFormat, calls: &[Call]) -> Encode {
+fn checked_inputs(plan: &Aggregation, format: &RowFormat, calls: &[Call]) -> Encode {
     let functions = calls.iter().map(|call| call.function).zip(format.slots().iter().copied());
     let functions: Vec<_> =
         functions.filter(|(function, _)| *function != Aggregate::Count).collect();
-    let format = format.clone();
+    let (format, keys) = (format.clone(), plan.input.key.slots.clone());
+    let overlap = match plan.window.as_ref().map(|window| &window.kind) {
+        Some(WindowKind::Hop(windows)) => windows.windows_at(Timestamp(1 << 42)).count(),
+        _ => 1,
+    };
     Arc::new(move |slots, _, out| {
         for (function, slot) in &functions {
             Accumulator::new(*function).add(slots[*slot])?;
         }
         format.write(slots, out);
+        // The operator checks its limits only when it has stored the row in all its windows.
+        let bytes = || out.len() + keys.iter().map(|key| slots[*key].size()).sum::<usize>();
+        if overlap > 1 && bytes() > HOP_BYTES_MAX / overlap {
+            return Err(Failure::new(format!(
+                "it is in {overlap} windows, so its group and its values can have only {} bytes",
+                HOP_BYTES_MAX / overlap
+            )));
+        }
         Ok(())
     })
 }
@@ -234,6 +255,7 @@ impl Aggregates {
             if rows <= 0 {
                 return Ok(());
             }
+            let has_others = rows > i64::from(new.is_some());
             let (old, new) = (self.inputs(old, arena)?, self.inputs(new, arena)?);
             State::begin(rows, out);
             let mut part = arena.buffer();
@@ -260,6 +282,11 @@ impl Aggregates {
                 out.bytes(&call.id);
                 write_part(Some(&part), out);
             }
+            if self.stores_key {
+                let known = if has_others { Some(state.part(KEY_ID)?) } else { None };
+                out.bytes(&KEY_ID);
+                write_part(typed_key(known, new.last(), arena)?, out);
+            }
             Ok(())
         });
     }
@@ -271,7 +298,7 @@ impl Aggregates {
         arena: &'a Arena,
     ) -> Result<&'a [Value<'a>], Failure> {
         let Some(row) = row else { return Ok(&[]) };
-        let inputs = arena.slots(self.calls.len());
+        let inputs = arena.slots(self.input.slots().len());
         self.input.read_some(row, inputs)?;
         Ok(inputs)
     }
@@ -306,6 +333,25 @@ impl Aggregates {
     }
 }
 
+/// The typed key of a group, from that of its other rows and the value of a new one. They must be equal.
+fn typed_key<'a>(
+    known: Option<&'a [u8]>,
+    new: Option<&Value<'a>>,
+    arena: &'a Arena,
+) -> Result<Option<&'a [u8]>, Failure> {
+    let Some(&new) = new else { return Ok(known) };
+    let key = value::key(&[new], arena)?;
+    let Some(known) = known.filter(|known| *known != key) else { return Ok(Some(key)) };
+    let mut other = [Value::Null];
+    read_key(known, &mut other)?;
+    Err(Failure::new(format!(
+        "its group is {}, and one that is {} has the same key in the topic: cast the value in GROUP BY, \
+         as in id::text",
+        new.type_name(),
+        other[0].type_name()
+    )))
+}
+
 impl Groups {
     /// Sets the slots of keys, bounds and aggregates. A record without a value is a group without rows.
     pub(super) fn read<'a>(
@@ -314,9 +360,11 @@ impl Groups {
         slots: &mut [Value<'a>],
         arena: &'a Arena,
     ) -> Result<(), Failure> {
+        let mut state = State::new(record.value)?;
         if !self.keys.is_empty() {
             let keys = arena.slots(self.keys.len());
-            read_key(record.key.unwrap_or_default(), keys)?;
+            let stored = self.aggregates.stores_key.then(|| state.part(KEY_ID)).transpose()?;
+            read_key(stored.or(record.key).unwrap_or_default(), keys)?;
             self.keys.iter().zip(keys).for_each(|(slot, key)| slots[*slot] = *key);
         }
         if let Some(window) = &self.window {
@@ -329,7 +377,6 @@ impl Groups {
             (slots[window.start], slots[window.end]) =
                 (Value::from_millis(start), Value::from_millis(end));
         }
-        let mut state = State::new(record.value)?;
         for call in &self.aggregates.calls {
             let mut part = state.part(call.id)?;
             let mut accumulator = Accumulator::new(call.function);

@@ -24,6 +24,8 @@ use crate::value::{self, Arena, Failure, RowWriter, Value, read_value, with_aren
 const ROW: u8 = 0xf8;
 const PAIR: u8 = 0xf9;
 pub(super) const STATE: u8 = 0xfa;
+/// The [typed key](value::key) of NULL.
+pub(super) const NULL_GROUP: &[u8] = &[0xff, 0];
 const MISSING: u32 = u32::MAX;
 /// How bytes that are not UTF-8 are a value.
 const BINARY: (&str, &str) = ("{\"base64\":\"", "\"}");
@@ -188,6 +190,7 @@ pub(super) fn key_of<'a>(
     match key.form {
         KeyForm::Typed => value::key(values, arena).map(Some),
         KeyForm::Topic => topic_key(values, arena),
+        KeyForm::Written => Ok(topic_key(values, arena)?.or(Some(NULL_GROUP))),
     }
 }
 

@@ -1,6 +1,10 @@
 //! Joins. Their operators only pair the rows of both sides; the next step reads them.
 
-use vltava_streams::{Borrowed, Buffer, JoinWindow, Raw, Table, fail_record, json, nullable, raw};
+use std::time::Duration;
+
+use vltava_streams::{
+    Borrowed, Buffer, Event, JoinWindow, Raw, Reject, Table, fail_record, json, nullable, raw,
+};
 
 use super::bytes::{RowFormat, read_list, read_pair, write_pair, write_part};
 use super::keyed::NullKeys;
@@ -8,8 +12,8 @@ use super::reader::{Layout, Matched, Pairs, Parts};
 use super::{Branch, Lowering, Records, checked, prune};
 use crate::error::Span;
 use crate::expr::Program;
-use crate::plan::tree::{Join, JoinMethod, Key, Reading, Slot, Slots, Source};
-use crate::value::Failure;
+use crate::plan::tree::{Join, JoinMethod, Key, KeyForm, Reading, Slot, Slots, Source};
+use crate::value::{Failure, read_key};
 
 /// The most rows of a table that have the same values in the columns by which a stream looks them up.
 const LISTED_ROWS_MAX: usize = 1000;
@@ -24,7 +28,7 @@ impl Lowering<'_> {
                 self.lookup(join, &needed, *is_read_first, span)
             }
             JoinMethod::Foreign(reference) => self.foreign(join, &needed, reference, span),
-            JoinMethod::Interval(window) => self.by_key(join, &needed, Some(*window), span),
+            JoinMethod::Interval(window, _) => self.by_key(join, &needed, Some(*window), span),
             JoinMethod::ByKey => self.by_key(join, &needed, None, span),
         };
         let (conditions, keeps_left) = (join.conditions.clone(), join.keeps_left);
@@ -40,7 +44,7 @@ impl Lowering<'_> {
         is_read_first: bool,
         span: Span,
     ) -> (Records, RowFormat, Matched) {
-        // A record without a key goes on, so that the operator counts it if it is dropped.
+        // A record without a key is passed on, so that the operator counts it if it is dropped.
         let (records, left) = self.rows(&join.left, &needed[0], NullKeys::Keep);
         let name = &join.store.name;
         if let Some((topic, parts)) = self.whole_table(join, &needed[1]) {
@@ -89,9 +93,22 @@ impl Lowering<'_> {
     ) -> (Records, RowFormat, Matched) {
         let (keeps_left, keeps_right) = (join.keeps_left, join.keeps_right);
         let nulls = |keeps: bool| if keeps { NullKeys::Keep } else { NullKeys::Drop };
-        let (one, left) = self.rows(&join.left, &needed[0], nulls(keeps_left));
-        let (other, right) = self.rows(&join.right, &needed[1], nulls(keeps_right));
+        let (mut one, left) = self.rows(&join.left, &needed[0], nulls(keeps_left));
+        let (mut other, right) = self.rows(&join.right, &needed[1], nulls(keeps_right));
         self.at(span);
+        match join.method {
+            // In event time, the clock has removed late records. Results of timers are behind the task's time.
+            JoinMethod::Interval(_, length)
+                if !self.tree.is_timed && !join.left.node.waits() && !join.right.node.waits() =>
+            {
+                one = self.without_late(one, join, length, keeps_left);
+                other = self.without_late(other, join, length, keeps_right);
+            }
+            JoinMethod::ByKey if keeps_right && join.right.key.form == KeyForm::Typed => {
+                other = mark_null_keys(other, join.right.key.slots.len());
+            }
+            _ => {}
+        }
         let (name, options) = (&join.store.name, &self.tree.options);
         let most = options.matches_limit.map(|most| u32::try_from(most).unwrap_or(u32::MAX));
         let window = window.map(|window| window.grace(self.grace()));
@@ -119,6 +136,46 @@ impl Lowering<'_> {
         };
         let version = self.keep(&join.store, &[left.slots(), right.slots()].concat());
         (joined.version(version), left, Matched::Row(right))
+    }
+
+    /// Rejects the records that are so late that the join has forgotten all that they could match. `length`
+    /// is that of its interval.
+    fn without_late(
+        &mut self,
+        mut records: Records,
+        join: &Join,
+        length: Duration,
+        has_null_keys: bool,
+    ) -> Records {
+        let store = self.own_store(&format!("{}.late", join.store.name), "nothing".to_owned());
+        self.keep(&store, &[]);
+        if has_null_keys {
+            // The operator that knows the task's time needs a key.
+            let paired = records.flat_map((raw(), raw()), |record, out| {
+                out.emit_with(|key, value| {
+                    write_pair(record.key, None, key);
+                    value.bytes(record.value.unwrap_or_default());
+                });
+            });
+            records = paired.boxed();
+        }
+        let kept_ms = (length + self.grace()).as_millis() as i64;
+        let marked = records.process(&store.name, (raw(), raw()), raw(), move |event, _, work| {
+            let Event::Record(record) = event else { return };
+            let key = if has_null_keys {
+                read_pair(record.key).unwrap_or_default()[0]
+            } else {
+                record.key
+            };
+            let is_late =
+                key.is_some() && record.timestamp().0.saturating_add(kept_ms) < work.now().0;
+            work.emit(key, record.value.filter(|_| !is_late));
+        });
+        let tried = marked.try_map(raw(), |record, out| {
+            out.bytes(record.value.ok_or_else(|| Reject::new("too late for its join"))?);
+            Ok(())
+        });
+        tried.rejects_to(self.late()).boxed()
     }
 
     fn foreign(
@@ -152,6 +209,22 @@ impl Lowering<'_> {
         let version = self.keep(&join.store, &[left.slots(), right.slots()].concat());
         (joined.version(version).boxed(), left, Matched::Row(right))
     }
+}
+
+/// Appends a byte to each key of `count` values that has a NULL, so that it matches none of the other side.
+fn mark_null_keys(records: Records, count: usize) -> Records {
+    let marked = records.flat_map((raw(), raw()), move |record, out| {
+        checked(|arena| {
+            let (bytes, values) = (record.key.unwrap_or_default(), arena.slots(count));
+            read_key(bytes, values)?;
+            let mut key = arena.buffer();
+            key.extend_from_slice(bytes);
+            key.extend(values.iter().any(|it| it.is_null()).then_some(0));
+            out.emit(Some(&key), record.value);
+            Ok(())
+        });
+    });
+    marked.boxed()
 }
 
 fn look_up<T: Borrowed>(

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use vltava_streams::{Emitter, fail_record, raw};
 
-use super::bytes::{RowFormat, key_of, read_pair, write_pair};
-use super::{Branch, Lowering, Records, Row, StoreShape, Write};
-use crate::plan::tree::{Key, Keyed, Slot, Slots};
+use super::bytes::{RowFormat, key_of, pair, read_pair, write_pair};
+use super::reader::Layout;
+use super::{Branch, Lowering, Records, Row, StoreShape, Write, checked};
+use crate::plan::tree::{Key, Keyed, Slot, Slots, Store};
 use crate::value::{Arena, Failure, Value};
 
 /// Writes the value of a record from the slots of its row.
@@ -97,11 +98,16 @@ impl Lowering<'_> {
             let (key, encode) = (key.clone(), encode.clone());
             let mut records = match &input.rows {
                 Some(store) => {
-                    let rows = self.step(branch, with_reference(key, encode));
-                    let changes = rows.changes(&store.name, (raw(), raw()), |change, out| {
-                        if let Err(failure) =
-                            regroup(change.before.flatten(), change.after.flatten(), out)
-                        {
+                    let is_topic = matches!(branch.reader.layout, Layout::Json { .. });
+                    let mut rows = self.step(branch, with_reference(key, encode));
+                    if is_topic && self.tree.output.is_query {
+                        // A key has moved if partitions were added, and only its newest row counts.
+                        rows = rows.repartition(&format!("{}.by-key", store.name));
+                    }
+                    let is_sent = input.repartition.is_some();
+                    let changes = rows.changes(&store.name, (raw(), raw()), move |change, out| {
+                        let rows = [change.before.flatten(), change.after.flatten()];
+                        if let Err(failure) = regroup(rows, change.key.filter(|_| is_sent), out) {
                             fail_record(failure);
                         }
                     });
@@ -126,6 +132,9 @@ impl Lowering<'_> {
                     aggregates: Vec::new(),
                     filters: Vec::new(),
                 });
+                if let Some(store) = &input.rows {
+                    records = self.members(records, store, format);
+                }
             }
             all = Some(match all {
                 Some(all) => all.merge(records),
@@ -133,6 +142,30 @@ impl Lowering<'_> {
             });
         }
         all.expect("only a query without FROM has no branch, and it has no state")
+    }
+
+    /// Turns pairs of a row's own key and the row into pairs of the row that its group has, and the new one.
+    ///
+    /// Only the task of the group knows the first: if a change fails there, the sender has stored it anyway.
+    /// This store is rolled back with the group, so nothing is subtracted that was not added.
+    fn members(&mut self, records: Records, rows: &Store, format: &RowFormat) -> Records {
+        let store = self.own_store(&format!("{}.members", rows.name), rows.shape.clone());
+        let members = records.flat_map((raw(), raw()), |record, out| {
+            checked(|arena| {
+                let [own, row] = read_pair(record.value)?;
+                let key = pair(record.key.unwrap_or_default(), own.unwrap_or_default(), arena);
+                out.emit(Some(key), row);
+                Ok(())
+            });
+        });
+        let changes = members.changes(&store.name, (raw(), raw()), |change, out| {
+            checked(|_| {
+                let [group, _] = read_pair(change.key)?;
+                emit_pair(group, change.before.flatten(), change.after.flatten(), out);
+                Ok(())
+            });
+        });
+        changes.version(self.keep(&store, format.slots())).boxed()
     }
 
     /// The rows of a table, each as a pair of the key in `reference` and the row.
@@ -204,25 +237,34 @@ fn with_reference(key: KeyWriter, encode: Encode) -> Write {
 
 /// Takes a row out of its old group, and then puts it into its new one. If they are the same, that is one
 /// record, so that the group is never without the row.
-fn regroup(before: Option<&[u8]>, after: Option<&[u8]>, out: &mut Emitter) -> Result<(), Failure> {
+///
+/// Each value is a pair of the old row and the new one. With `own`, the row's key, that replaces the old row:
+/// see [`Lowering::members`].
+fn regroup(
+    [before, after]: [Option<&[u8]>; 2],
+    own: Option<&[u8]>,
+    out: &mut Emitter,
+) -> Result<(), Failure> {
     if before == after {
         return Ok(());
     }
     let read = |pair: Option<_>| if pair.is_some() { read_pair(pair) } else { Ok([None, None]) };
     let ([old_key, old], [new_key, new]) = (read(before)?, read(after)?);
-    let mut emit = |key: Option<&[u8]>, old, new| {
-        if let Some(key) = key {
-            out.emit_with(|own, pair| {
-                own.bytes(key);
-                write_pair(old, new, pair);
-            });
-        }
-    };
     if old_key == new_key {
-        emit(old_key, old, new);
+        emit_pair(old_key, own.or(old), new, out);
     } else {
-        emit(old_key, old, None);
-        emit(new_key, None, new);
+        emit_pair(old_key, own.or(old), None, out);
+        emit_pair(new_key, own, new, out);
     }
     Ok(())
+}
+
+/// Emits nothing without a key.
+fn emit_pair(key: Option<&[u8]>, first: Option<&[u8]>, second: Option<&[u8]>, out: &mut Emitter) {
+    if let Some(key) = key {
+        out.emit_with(|own, pair| {
+            own.bytes(key);
+            write_pair(first, second, pair);
+        });
+    }
 }

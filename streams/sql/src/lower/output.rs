@@ -7,14 +7,14 @@ use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 use vltava_protocol::record::record::Headers;
 use vltava_streams::{Emitter, RawRecord, Timestamp, raw};
 
-use super::bytes::{binary, gather, read_pair, topic_key, write_pair};
+use super::bytes::{NULL_GROUP, binary, gather, read_pair, topic_key, write_pair};
 use super::keyed::NULL_KEY;
 use super::reader::{Layout, Reader};
 use super::top::write_order;
 use super::{Lowering, Row, millis_of, prune};
 use crate::plan::options::show;
 use crate::plan::tree::{KeyForm, Output, Slot, Slots, Tree};
-use crate::value::{Arena, Failure, RowWriter, Value, read_key, with_arena};
+use crate::value::{self, Arena, Failure, RowWriter, Value, read_key, with_arena};
 
 /// The header of each row of a query with `ORDER BY`. The rows are in order if these bytes ascend.
 pub const SORT_HEADER: &str = "vltava.sort";
@@ -159,10 +159,19 @@ impl Writer {
         record: &RawRecord<'a>,
         arena: &'a Arena,
     ) -> Result<Option<&'a [u8]>, Failure> {
-        let key = self.output.table.as_ref().filter(|key| key.form == KeyForm::Typed);
-        let Some(key) = key.filter(|_| !self.output.is_query) else { return Ok(record.key) };
+        let key = self.output.table.as_ref().filter(|_| !self.output.is_query);
+        let (Some(key), Some(bytes)) = (key, record.key) else { return Ok(record.key) };
+        match key.form {
+            KeyForm::Written if bytes == NULL_GROUP => return Err(Failure::new(NULL_KEY)),
+            KeyForm::Topic | KeyForm::Written => return Ok(record.key),
+            KeyForm::Typed => {}
+        }
         let values = arena.slots(key.slots.len());
-        read_key(record.key.unwrap_or_default(), values)?;
+        read_key(bytes, values)?;
+        // A FULL JOIN has marked it, because a row of the other side can have the same values.
+        if values.iter().any(|it| it.is_null()) && value::key(values, arena)? != bytes {
+            return Err(Failure::new(NULL_KEY));
+        }
         topic_key(values, arena)?.map(Some).ok_or_else(|| Failure::new(NULL_KEY))
     }
 

@@ -20,6 +20,9 @@ use crate::ast::{self, BinaryOperator, Expr, ExprKind, JoinKind, RelationKind};
 use crate::error::{Span, SqlError};
 use crate::expr::Program;
 
+pub(super) const WRITE_TABLE: &str =
+    "write the table with a pipeline, and join with TABLE(its topic)";
+
 /// A join while it is bound. Pairs are indexed by side: 0 is left, 1 is right.
 struct Joining<'e> {
     sides: [Joined; 2],
@@ -116,8 +119,17 @@ impl<'a> Binder<'a> {
             || table.has_state
             || self.is_timed
             || self.now.is_some();
+        if self.ends {
+            if table.node.waits() {
+                let message =
+                    "this table is complete only at the end of the query, too late for the join";
+                return Err(SqlError::new(joining.span, message, WRITE_TABLE));
+            }
+            let streams = self.reads[joining.reads[0].clone()].iter();
+            self.looking_up.extend(streams.filter(|read| !read.is_read_first).cloned());
+        }
         for read in &mut self.reads[joining.reads[1].clone()] {
-            read.is_read_first |= is_read_first && read.is_table;
+            read.is_read_first |= is_read_first && read.is_table || self.ends;
         }
         let (time, window) = (joining.sides[0].rows.time, joining.sides[0].rows.window.clone());
         let method = JoinMethod::Lookup { is_read_first };
@@ -184,7 +196,7 @@ impl<'a> Binder<'a> {
         joining.align(&keys);
         let [before, after] =
             [-least, most].map(|millis| Duration::from_millis(millis.max(0).unsigned_abs()));
-        let method = JoinMethod::Interval(within(after).before(before));
+        let method = JoinMethod::Interval(within(after).before(before), before + after);
         let text = format!(" from -{} to {}", show(before), show(after));
         let joined = self.finish_join(joining, method, (keys, conditions), &text);
         Ok(Joined { rows: Rows { window, ..joined.rows }, ..joined })
@@ -235,7 +247,7 @@ impl<'a> Binder<'a> {
         };
         // A record of a stream whose key has a NULL gets no key, and can be in any partition.
         let is_placed =
-            !keeps[0] || !matches!(method, JoinMethod::Lookup { .. } | JoinMethod::Interval(_));
+            !keeps[0] || !matches!(method, JoinMethod::Lookup { .. } | JoinMethod::Interval(..));
         let [keeps_left, keeps_right] = keeps;
         let (left_window, left, right) = (left.window, left_input, right_input);
         let join = Join { method, left, right, keeps_left, keeps_right, conditions, store };

@@ -231,3 +231,29 @@ fn share(expr: &Expr) -> Result<f64, SqlError> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ast::Statement;
+
+    fn options(list: &str) -> Options {
+        let text = format!("CREATE PIPELINE p WITH ({list}) AS INSERT INTO o SELECT * FROM a");
+        let Statement::CreatePipeline(create) = &crate::parse(&text).unwrap()[0] else {
+            panic!("{text}")
+        };
+        Options::of_pipeline("p", &create.options).unwrap()
+    }
+
+    #[test]
+    fn start_and_limits_become_those_of_a_topology() {
+        assert_eq!(options("start = 'earliest'").start, Start::Beginning);
+        assert_eq!(options("start = 'latest'").start, Start::End);
+        assert_eq!(
+            options("start = '1970-01-01T01:00:01+01:00'").start,
+            Start::Time(Timestamp(1000))
+        );
+        let limits = Limits { task_state_bytes: Some(2 << 30), cpu_share: Some(0.5) };
+        assert_eq!(options("state_limit = '2 GiB', cpu_limit = 0.5").limits, limits);
+    }
+}

@@ -1,9 +1,10 @@
 //! What a statement writes: the parts of its records, and the checks of its topics.
 
 use super::from::needs_from;
+use super::join::WRITE_TABLE;
 use super::options::{Options, check_written};
 use super::select::Selected;
-use super::tree::{Op, Output, Slot, Source, Tree};
+use super::tree::{KeyForm, Keyed, Op, Output, Slot, Source, Store, Tree};
 use super::{Binder, Bound, Input};
 use crate::ast::{CreatePipeline, Target};
 use crate::error::{Span, SqlError};
@@ -58,13 +59,41 @@ impl Binder<'_> {
                 // The record fails at once, where it is still whole, unless a condition may drop its group.
                 Source::Aggregation(groups) if output.table.is_some() => {
                     groups.needs_key = !rows.node.ops.iter().any(is_filter);
+                    if groups.input.key.slots.len() == 1 {
+                        self.key_as_written(&mut groups.input, &groups.store);
+                        output.table = Some(groups.input.key.clone());
+                    }
                 }
                 _ => {}
             }
         }
+        self.check_lookups()?;
         let Self { columns, options, is_timed, reads, uses, .. } = self;
         let tree = Tree { root: rows.node, output, columns, options, uses, is_timed };
         Ok(Bound { tree, reads: each_once(reads) })
+    }
+
+    fn key_as_written(&mut self, input: &mut Keyed, store: &Store) {
+        input.key.form = KeyForm::Written;
+        if input.repartition.is_none() && input.placed_by.is_none() {
+            // An earlier operator has placed the rows by their typed values.
+            let by = format!("by {}", self.texts(&input.key.slots));
+            input.repartition = Some(self.name(&by, &store.shape));
+        }
+    }
+
+    /// Checks that a query which ends can complete each table before it reads the streams that look it up.
+    fn check_lookups(&self) -> Result<(), SqlError> {
+        let is_first =
+            |topic: &str| self.reads.iter().any(|it| it.is_read_first && it.topic == topic);
+        let Some(stream) = self.looking_up.iter().find(|it| is_first(&it.topic)) else {
+            return Ok(());
+        };
+        let message = format!(
+            "{} looks up a table, and a table is made from it, so neither can be read first",
+            stream.topic
+        );
+        Err(SqlError::new(stream.span, message, WRITE_TABLE))
     }
 
     fn set_topic(&self, output: &mut Output, slot: Slot, span: Span) -> Result<(), SqlError> {

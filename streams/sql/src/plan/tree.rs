@@ -138,6 +138,9 @@ pub(crate) enum KeyForm {
     Topic,
     /// With types and NULLs.
     Typed,
+    /// Of groups by one value that are the result: as `Topic`, but NULL has a key too. So 1 and "1", which
+    /// would replace each other in the topic, meet in one group. It stores its value, and rejects the other.
+    Written,
 }
 
 /// The input of an operator with state by key.
@@ -229,8 +232,8 @@ pub(crate) struct Join {
 pub(crate) enum JoinMethod {
     /// A stream and a table.
     Lookup { is_read_first: bool },
-    /// Two streams.
-    Interval(JoinWindow),
+    /// Two streams, and the length of their interval.
+    Interval(JoinWindow, Duration),
     /// Two tables with equal keys.
     ByKey,
     /// Two tables: the left one has the key of a right row in these slots.
@@ -282,6 +285,23 @@ impl Node {
         };
         slots.extend(self.ops.iter().filter_map(Op::result).flat_map(with_members));
         slots
+    }
+
+    /// Whether it may hold rows back until time has passed.
+    pub(crate) fn waits(&self) -> bool {
+        match &*self.source {
+            Source::Nothing | Source::Scan { .. } => false,
+            Source::Union { inputs, .. } => inputs.iter().any(Self::waits),
+            Source::Timed { input, .. } => input.waits(),
+            Source::Aggregation(it) => it.window.is_some() || it.input.node.waits(),
+            Source::Dedup { input, .. } | Source::Top(Top { input, .. }) => input.node.waits(),
+            Source::Join(join) => {
+                matches!(join.method, JoinMethod::Interval(..)) && join.keeps_left
+                    || join.left.node.waits()
+                    || join.right.node.waits()
+            }
+            Source::Special { .. } => true,
+        }
     }
 
     /// Adds a condition, as early as possible: before the values that it does not need are computed, and

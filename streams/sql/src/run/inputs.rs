@@ -15,6 +15,8 @@ use crate::plan::Input;
 
 /// The most records that are processed in one step.
 const STEP_RECORDS_MAX: i32 = 256;
+/// After a step with more work than this, in the unit of an arena, the next has one record.
+const STEP_WORK_MAX: usize = 4 << 20;
 
 /// What a run can process next.
 pub(super) enum Next {
@@ -45,6 +47,8 @@ pub(super) struct Inputs {
     ready: BinaryHeap<Reverse<(bool, Timestamp, usize)>>,
     /// Whether the order of single records matters. Otherwise, the merge is by steps, which is faster.
     is_ordered: bool,
+    /// The most records of the next step.
+    step_records: i32,
     /// The bytes of all batches.
     pub(super) bytes: usize,
     /// The number of records that were returned.
@@ -86,7 +90,16 @@ impl Inputs {
             }
         }
         let (unknown, ready) = ((0..partitions.len()).collect(), BinaryHeap::new());
-        Self { partitions, firsts, unknown, ready, is_ordered, bytes: 0, records: 0 }
+        Self {
+            partitions,
+            firsts,
+            unknown,
+            ready,
+            is_ordered,
+            step_records: 1,
+            bytes: 0,
+            records: 0,
+        }
     }
 
     pub(super) fn push(
@@ -116,6 +129,12 @@ impl Inputs {
         self.partitions[self.firsts[source] + index as usize].has_ended = true;
     }
 
+    /// Adapts the size of steps to the work that the last records have taken.
+    pub(super) fn pace(&mut self, work: usize) {
+        let doubled = (self.step_records * 2).min(STEP_RECORDS_MAX);
+        self.step_records = if work > STEP_WORK_MAX { 1 } else { doubled };
+    }
+
     pub(super) fn next(&mut self) -> Result<Next, RunError> {
         while let Some(&at) = self.unknown.first() {
             let partition = &mut self.partitions[at];
@@ -135,7 +154,7 @@ impl Inputs {
         let other = self.ready.peek().filter(|_| self.is_ordered);
         let is_in_turn = |time| other.is_none_or(|other| (waits, time, at) < other.0);
         let partition = &mut self.partitions[at];
-        let (batch, count) = partition.take(is_in_turn, &mut self.bytes)?;
+        let (batch, count) = partition.take(self.step_records, is_in_turn, &mut self.bytes)?;
         partition.is_ready = false;
         self.unknown.insert(at);
         self.records += count;
@@ -176,13 +195,14 @@ impl Partition {
     /// Also returns their number.
     fn take(
         &mut self,
+        records_max: i32,
         is_in_turn: impl Fn(Timestamp) -> bool,
         bytes: &mut usize,
     ) -> Result<(Bytes, u64), RunError> {
         let (header, payload) = self.current.as_ref().expect("the partition was ready");
         let mut records = Records::new(payload, header.record_count);
         let (mut builder, mut rest) = (BatchBuilder::new(Codec::None, None), records.rest());
-        while builder.record_count() < STEP_RECORDS_MAX
+        while builder.record_count() < records_max
             && let Some(record) = records.next()
         {
             let record = record.map_err(RunError::batch)?;

@@ -27,6 +27,13 @@ thread_local! {
     /// They belong to threads and not to operators, so that an idle pipeline holds no memory.
     #[allow(clippy::vec_box, reason = "each record moves one out and back")]
     static IDLE: RefCell<Vec<Box<Arena>>> = const { RefCell::new(Vec::new()) };
+    /// The work of all arenas since [`take_work`].
+    static WORK: Cell<usize> = const { Cell::new(0) };
+}
+
+/// The work that this thread has done since the last call.
+pub(crate) fn take_work() -> usize {
+    WORK.take()
 }
 
 /// Runs `work` with an empty arena. Calls may nest.
@@ -54,7 +61,7 @@ impl Arena {
             self.buffers.get_mut().clear();
         }
         self.memory.reset();
-        self.work.set(0);
+        WORK.set(WORK.get().saturating_add(self.work.take()));
         IDLE.with_borrow_mut(|idle| idle.push(self));
     }
 

@@ -5,6 +5,7 @@
 mod examples;
 mod fuzz;
 mod operators;
+mod options;
 mod plans;
 mod run;
 mod support;

@@ -11,7 +11,7 @@ use vltava_streams::{Program, REASON_HEADER, Timestamp};
 use crate::support::Cluster;
 
 /// A pipeline over topics with three partitions, but `wide`, which has five.
-fn plan(options: &str, query: &str) -> Plan {
+pub(crate) fn plan(options: &str, query: &str) -> Plan {
     let mut cluster = Cluster::default();
     for (topic, partitions) in [("a", 3), ("b", 3), ("wide", 5)] {
         cluster.create(topic).partitions = partitions;

@@ -172,3 +172,18 @@ fn description_counts_the_types_of_nested_fields() {
         ]
     );
 }
+
+#[test]
+fn step_has_one_record_if_records_are_expensive() {
+    let steps = |length: usize| {
+        let cluster = numbers(1);
+        let text = "SELECT length(repeat('a', n) || '') + length(upper(repeat('b', n))) \
+            + length(lower(repeat('c', n))) + length(reverse(repeat('d', n))) FROM t";
+        let mut run = Run::new(&plan(&cluster, text), &cluster, Mode::Answer, LIMITS).unwrap();
+        let records = vec![TestRecord::keyless(format!("{{\"n\":{length}}}")); 7];
+        run.push(0, 0, Offset::ZERO, &batch(0, Codec::None, &records)).unwrap();
+        (0..3).for_each(|partition| run.end(0, partition));
+        std::iter::from_fn(|| (run.step().unwrap() == Step::Busy).then_some(())).count()
+    };
+    assert_eq!(steps(900_000) * 3, steps(1) * 7);
+}
