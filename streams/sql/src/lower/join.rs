@@ -97,7 +97,7 @@ impl Lowering<'_> {
         let (mut other, right) = self.rows(&join.right, &needed[1], nulls(keeps_right));
         self.at(span);
         match join.method {
-            // In event time, the clock has removed late records. Results of timers are behind the task's time.
+            // In event time, the clock has removed late records. Results of timers lag on purpose.
             JoinMethod::Interval(_, length)
                 if !self.tree.is_timed && !join.left.node.waits() && !join.right.node.waits() =>
             {
