@@ -37,8 +37,8 @@ Examples:
   vltava sql orders.sql --yes
   vltava sql try orders.sql
 
-Exit status: 0 on success, 1 if a statement fails or is not confirmed, 2 if the command line is invalid, 3 if \
-an answer lacks rows or rejected records."
+Exit status: 0 on success, 1 if a statement fails or is not confirmed, 2 if the command line is invalid, \
+3 if an answer lacks rows or rejected records."
 )]
 pub struct SqlArgs {
     #[command(subcommand)]

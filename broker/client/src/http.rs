@@ -46,8 +46,8 @@ pub async fn post(
     send("POST", address, path, "", limit, security).await?.finish().await
 }
 
-/// Sends a POST request with a JSON body, and returns as soon as the response begins. `limit` applies to that,
-/// and then to each line.
+/// Sends a POST request with a JSON body, and returns as soon as the response begins. `limit` applies to
+/// that, and then to each line.
 pub async fn post_streaming(
     address: &str,
     path: &str,

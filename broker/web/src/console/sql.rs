@@ -7,6 +7,7 @@
 //!
 //! The status is 200 once the request is understood. The last line says whether its statements have run.
 
+mod capacity;
 mod cursor;
 mod dry_run;
 mod query;
@@ -32,7 +33,8 @@ use vltava_findings::text;
 use vltava_node::tasks::spawn_blocking;
 use vltava_sql::answer::Request;
 
-use self::session::{Capacity, Session};
+use self::capacity::Capacity;
+use self::session::Session;
 use super::assets::add_security_headers;
 use super::context::{ConsoleState, RequestContext};
 use super::error::ApiError;
@@ -57,7 +59,7 @@ async fn run(
         ApiError::BadRequest(format!(r#"The body must be like {{"sql": "SHOW TOPICS"}}: {error}"#))
     })?;
     let (sender, lines) = mpsc::channel(1);
-    let session = Session::new(cx.collector, capacity, shutdown, sender);
+    let session = Session::new(cx.collector, &capacity, shutdown, sender);
     // The response owns the thread: it ends at its next wait once `lines` is dropped.
     drop(spawn_blocking(move || session.serve(|session| statements::run(session, &request))));
     let mut heartbeat = interval_at(Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);

@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tokio::sync::OwnedSemaphorePermit;
 use vltava_findings::text::plural;
 use vltava_protocol::ids::Offset;
 use vltava_sql::Plan;
 use vltava_sql::answer::{Line, Summary};
 use vltava_sql::run::{Answer, Limits, Mode, Run, Step};
 
+use super::capacity::Permit;
 use super::cursor::{Batches, Cursor};
 use super::dry_run::Topics;
 use super::session::{Session, Stop};
@@ -34,7 +34,7 @@ pub(super) struct Query {
     rejected: u64,
     /// The rows that it has sent.
     changes: u64,
-    place: OwnedSemaphorePermit,
+    place: Permit,
 }
 
 enum Input {
@@ -50,7 +50,7 @@ pub(super) struct Finished {
     /// The rows that were sent before.
     changes: u64,
     /// The answer is a part of the query's memory.
-    _place: OwnedSemaphorePermit,
+    _place: Permit,
 }
 
 impl Query {
@@ -67,7 +67,7 @@ impl Query {
         let is_stream = matches!(mode, Mode::Changes);
         let place = session.admit(is_stream)?;
         let limits = Limits { rows_max, bytes_max: BYTES_MAX };
-        let run = session.work(|| Run::new(plan, topics, mode, limits))??;
+        let run = session.prepare(|| Run::new(plan, topics, mode, limits))??;
         let mut inputs = Vec::new();
         for source in run.sources() {
             if let Some(records) = topics.records(&source.topic)? {

@@ -1,16 +1,15 @@
 //! The thread of one request, and its limits.
 //!
-//! **Invariant:** it computes only in [`Session::work`], which limits its share of the processor, and waits
-//! only in [`Session::wait`], which ends it when its connection closes or a right is removed. Only a change
-//! of a pipeline outlasts the connection.
+//! **Invariant:** it computes only in [`Session::work`] and [`Session::prepare`], which limit its share of
+//! the processor. It waits only in [`Session::wait`], which ends it when its connection closes or a right is
+//! removed. Only a change of a pipeline outlasts the connection.
 
 use std::fmt::Display;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
 use vltava_metadata::security::acl::{ResourceType, command};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::Access;
@@ -18,42 +17,18 @@ use vltava_sql::answer::Line;
 use vltava_sql::run::RunError;
 use vltava_sql::{Span, SqlError};
 
+use super::capacity::{Activity, Capacity, Permit, Share};
 use crate::collect::Collector;
 use crate::collect::visible::{RECORDS_HIDDEN, shows_records};
 use crate::http::HttpShutdown;
 
-/// Queries at a time on a node, without and with `EMIT CHANGES`. Together they are fewer than the
-/// connections of one address, so that they cannot block other requests.
-const QUERIES_MAX: usize = 4;
-const STREAMS_MAX: usize = 3;
 /// How long a further query waits, for example for one whose client has just left.
 const ADMISSION_WAIT: Duration = Duration::from_secs(2);
-/// Sessions that compute at a time. Each pauses for as long as it has worked, so all use one core at most.
-const WORKERS_MAX: usize = 2;
 /// Shorter pauses are added up, and longer ones are split.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Lines are sent once they are this long together.
 const CHUNK_BYTES: usize = 64 << 10;
-
-/// What the sessions of a node may use together. Clones share it.
-#[derive(Clone, Debug)]
-pub(super) struct Capacity {
-    queries: Arc<Semaphore>,
-    streams: Arc<Semaphore>,
-    workers: Arc<Semaphore>,
-}
-
-impl Default for Capacity {
-    fn default() -> Self {
-        let limit = |permits| Arc::new(Semaphore::new(permits));
-        Self {
-            queries: limit(QUERIES_MAX),
-            streams: limit(STREAMS_MAX),
-            workers: limit(WORKERS_MAX),
-        }
-    }
-}
 
 /// Why a request ends early.
 #[derive(Debug)]
@@ -86,7 +61,7 @@ pub(super) struct Session {
     /// Has the rights of the caller.
     pub(super) collector: Collector,
     runtime: Handle,
-    capacity: Capacity,
+    share: Share,
     shutdown: HttpShutdown,
     sender: mpsc::Sender<Bytes>,
     unsent: Vec<u8>,
@@ -99,15 +74,17 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(
         collector: Collector,
-        capacity: Capacity,
+        capacity: &Capacity,
         shutdown: HttpShutdown,
         sender: mpsc::Sender<Bytes>,
     ) -> Self {
+        let access = collector.access();
+        let share = capacity.share(access.refuses().then(|| access.caller().principal.to_string()));
         let (runtime, worked) = (Handle::current(), Duration::ZERO);
         Self {
             collector,
             runtime,
-            capacity,
+            share,
             shutdown,
             sender,
             unsent: Vec::new(),
@@ -162,9 +139,19 @@ impl Session {
         })
     }
 
-    /// Computes something, in its turn.
+    /// Processes records, in its turn.
     pub(super) fn work<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, Stop> {
-        let _permit = self.wait(self.capacity.workers.clone().acquire_owned())?;
+        self.compute(Activity::Process, work)
+    }
+
+    /// Computes something whose cost does not depend on records, in its turn.
+    pub(super) fn prepare<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, Stop> {
+        self.compute(Activity::Prepare, work)
+    }
+
+    /// Pauses for as long as it has worked, so that a permit stands for half a core.
+    fn compute<T>(&mut self, activity: Activity, work: impl FnOnce() -> T) -> Result<T, Stop> {
+        let _permit = self.wait(self.share.acquire(activity))?;
         let started = Instant::now();
         let done = work();
         self.worked += started.elapsed();
@@ -178,20 +165,21 @@ impl Session {
     }
 
     /// Reserves the place of a query, and so its memory.
-    pub(super) fn admit(&self, is_stream: bool) -> Result<OwnedSemaphorePermit, Stop> {
-        let (places, most, kind) = if is_stream {
-            (&self.capacity.streams, STREAMS_MAX, "queries with EMIT CHANGES")
+    pub(super) fn admit(&self, is_stream: bool) -> Result<Permit, Stop> {
+        let (activity, kind) = if is_stream {
+            (Activity::Stream, "queries with EMIT CHANGES")
         } else {
-            (&self.capacity.queries, QUERIES_MAX, "queries")
+            (Activity::Query, "queries")
         };
-        let place =
-            self.wait(tokio::time::timeout(ADMISSION_WAIT, places.clone().acquire_owned()))?;
-        place.ok().and_then(Result::ok).ok_or_else(|| {
-            Stop::failed(
-                format!("this node already runs {most} {kind}"),
-                "try again, or use another node",
-            )
-        })
+        self.wait(tokio::time::timeout(ADMISSION_WAIT, self.share.acquire(activity)))?.map_err(
+            |_| {
+                let (who, most) = self.share.limit(activity);
+                Stop::failed(
+                    format!("{who} already runs {most} {kind}"),
+                    "try again, or use another node",
+                )
+            },
+        )
     }
 
     /// Fails unless the caller may read a topic. From now on, the session ends with that right.

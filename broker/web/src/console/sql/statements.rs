@@ -27,7 +27,7 @@ struct Runner<'a> {
 
 /// Returns the last line of the response. No statement runs unless all can be parsed.
 pub(super) fn run(session: &mut Session, request: &Request) -> Result<Line, Stop> {
-    let statements = session.work(|| vltava_sql::parse(&request.sql))??;
+    let statements = session.prepare(|| vltava_sql::parse(&request.sql))??;
     let first = request.confirmed.as_ref().map_or(0, |confirmed| confirmed.statement);
     if first > 0 && first >= statements.len() {
         return Err(Stop::failed(
@@ -84,11 +84,11 @@ impl Runner<'_> {
 
     fn bind_query(&mut self, query: &ast::Query, emit_changes: bool) -> Result<Plan, Stop> {
         let now = self.session.access().clock().now();
-        Ok(self.session.work(|| Plan::of_query(query, emit_changes, now, &self.topics))??)
+        Ok(self.session.prepare(|| Plan::of_query(query, emit_changes, now, &self.topics))??)
     }
 
     fn bind_pipeline(&mut self, create: &CreatePipeline) -> Result<Plan, Stop> {
-        Ok(self.session.work(|| Plan::of_pipeline(create, &self.topics))??)
+        Ok(self.session.prepare(|| Plan::of_pipeline(create, &self.topics))??)
     }
 
     fn select(&mut self, query: &ast::Query, emit_changes: bool) -> Result<(), Stop> {
@@ -129,7 +129,7 @@ impl Runner<'_> {
                 ));
             }
         };
-        let text = self.session.work(|| plan.explain())?;
+        let text = self.session.prepare(|| plan.explain())?;
         self.say(text)
     }
 
@@ -195,7 +195,7 @@ impl Runner<'_> {
             let kind = if info.is_table { "table" } else { "stream" };
             Some(row(&Listed { topic, partitions: info.partitions, kind }))
         };
-        let rows = self.session.work(|| {
+        let rows = self.session.prepare(|| {
             let mut names = self.topics.topic_names();
             names.sort_unstable();
             names.iter().filter_map(listed).collect()
