@@ -589,6 +589,11 @@ impl StreamTask {
         self.outputs.set_topic(topic, partitions, batch_bytes_max)
     }
 
+    /// The topics that cannot be created. Records fail that choose one which is not open yet.
+    pub(crate) fn impossible_topics(&mut self) -> &mut Vec<TopicName> {
+        &mut self.outputs.impossible
+    }
+
     /// Like [`StreamTask::set_topic`], for a topic without records so far.
     pub fn know_topic(&mut self, topic: &TopicName, partitions: i32, batch_bytes_max: usize) {
         if self.outputs.topic(topic.as_str()).is_ok() {

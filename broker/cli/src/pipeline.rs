@@ -329,7 +329,7 @@ fn describe(
             .iter()
             .try_for_each(|name| output::line(&format!("it is being rebuilt as {name}")))?;
     }
-    if status.nodes.is_empty() {
+    if status.nodes.is_empty() && status.tasks.is_empty() {
         return Ok(());
     }
     if status.group_taken {

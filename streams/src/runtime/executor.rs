@@ -286,8 +286,8 @@ impl TaskExecutor {
         let from = position.offset;
         tracing::info!(pipeline = self.pipeline.name(), %source, %from, "restarting the task");
         let task = new_task(&self.pipeline, &self.status);
-        let former = std::mem::replace(&mut self.task, task);
-        OutputTopics::copy_known(&self.pipeline, &former, &mut self.task);
+        let mut former = std::mem::replace(&mut self.task, task);
+        OutputTopics::copy_known(&self.pipeline, &mut former, &mut self.task);
         self.unsent.clear();
         self.in_flight.clear();
         self.in_flight_bytes = 0;

@@ -10,6 +10,9 @@ use crate::runtime::Pause;
 use crate::runtime::shared::Shared;
 use crate::task::StreamTask;
 
+/// How many topics that cannot be created a task remembers.
+const IMPOSSIBLE_MAX: usize = 1_000;
+
 /// Looks up and creates the output topics of a task.
 #[derive(Default)]
 pub(crate) struct OutputTopics {
@@ -21,8 +24,8 @@ pub(crate) struct OutputTopics {
 
 impl OutputTopics {
     /// Looks up the topics that the task writes to for the first time, and creates missing ones. Returns
-    /// false if a record is too large for its topic. Then the task must repeat the step, so that only that
-    /// record fails.
+    /// false if a record is too large for its topic, or has chosen one that cannot exist. Then the task must
+    /// repeat the step, so that only that record fails.
     pub(crate) fn find(
         &mut self,
         pipeline: &Shared,
@@ -34,6 +37,17 @@ impl OutputTopics {
             match ticket.poll(waker) {
                 Poll::Pending => return Err(Pause::Woken),
                 Poll::Ready(Ok(())) => {}
+                Poll::Ready(Err(ErrorCode::InvalidTopicException))
+                    if !pipeline.state.lock().named_outputs.contains(topic) =>
+                {
+                    let impossible = task.impossible_topics();
+                    if impossible.len() >= IMPOSSIBLE_MAX {
+                        impossible.remove(0);
+                    }
+                    impossible.push(topic.clone());
+                    self.creating = None;
+                    return Ok(false);
+                }
                 Poll::Ready(Err(code)) => {
                     let pipeline = pipeline.name();
                     tracing::warn!(pipeline, %topic, ?code, "cannot create a topic");
@@ -84,8 +98,9 @@ impl OutputTopics {
         }
     }
 
-    /// Copies the known topics from the previous task to a new one.
-    pub(crate) fn copy_known(pipeline: &Shared, former: &StreamTask, task: &mut StreamTask) {
+    /// Passes what is known of the topics from the previous task to a new one.
+    pub(crate) fn copy_known(pipeline: &Shared, former: &mut StreamTask, task: &mut StreamTask) {
+        *task.impossible_topics() = std::mem::take(former.impossible_topics());
         for name in former.known_topics() {
             if let Some(topic) = pipeline.access().topic(name) {
                 task.know_topic(name, topic.partitions, topic.batch_bytes_max);

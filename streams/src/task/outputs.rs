@@ -58,6 +58,8 @@ pub(crate) struct OutputId(usize);
 pub struct Outputs {
     topics: Vec<Topic>,
     by_name: HashMap<String, OutputId>,
+    /// Topics that records have chosen, and that the cluster does not create. Records for them fail.
+    pub(crate) impossible: Vec<TopicName>,
     /// For the headers of dead letters.
     nodes: Arc<[ProcessorNode]>,
     /// Batches that were filled since the last call of `close`.
@@ -142,6 +144,7 @@ impl Outputs {
         Self {
             topics: Vec::new(),
             by_name: HashMap::new(),
+            impossible: Vec::new(),
             nodes,
             closed: Vec::new(),
             touched: Vec::new(),
@@ -191,6 +194,9 @@ impl Outputs {
             return Err(FaultCause::TopicCount);
         }
         TopicName::validate(name).map_err(|_| FaultCause::TopicName)?;
+        if self.impossible.iter().any(|topic| topic.as_str() == name) {
+            return Err(FaultCause::TopicCollision);
+        }
         let id = OutputId(self.topics.len());
         let slots = vec![Slot::new()];
         let (name_of_topic, batch_bytes_max) = (TopicName::new(name), usize::MAX);

@@ -120,6 +120,8 @@ pub enum FaultCause {
     Malformed(#[from] Malformed),
     #[error("its output topic has an invalid name")]
     TopicName,
+    #[error("the name of its output topic differs from that of another topic only in `.` and `_`")]
+    TopicCollision,
     #[error("its task writes to too many topics already")]
     TopicCount,
     #[error("it is too large for its output topic")]

@@ -88,7 +88,10 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
     }
     let status: PipelineStatus = read(&admin, &known)?;
     if status.nodes.is_empty() {
-        let reason = format!("{}. Only a pipeline that has tasks can be reset", headline(&status));
+        let reason = format!(
+            "{}. A reset needs its tasks, and the right to describe its topics",
+            headline(&status)
+        );
         return Err(CommandError::Failed(reason));
     }
     let sources = sources(&status);
@@ -213,8 +216,9 @@ async fn outputs(
     named: &[String],
 ) -> Result<Vec<ClusterTopic>, CommandError> {
     let refuse = |reason| Err(CommandError::Failed(reason));
-    let mut drained = status.nodes.iter().filter(|node| node.operator == "drain");
-    if let Some(topic) = drained.find_map(|node| node.topic.as_ref()) {
+    let drained = status.nodes.iter().filter(|node| node.operator == "drain");
+    let mut drained = drained.filter_map(|node| node.topic.as_ref());
+    if let Some(topic) = drained.find(|topic| !TopicKind::of(topic).is_internal()) {
         return refuse(format!(
             "records of {topic} are deleted once read, so the outputs could not be created again"
         ));

@@ -69,6 +69,16 @@ impl Metadata<'_> {
                 &format!("{prefix}{WILDCARD}"),
             ));
         }
+        // Any record can name a new topic, and would wait for it.
+        let create = Operation::Create;
+        let routed = uses.prefix.as_ref().filter(|_| !self.may(create, Resource::Cluster));
+        if let Some(prefix) = routed.filter(|it| !self.may_prefix(create, it)) {
+            return Some(MissingRight::new(
+                create,
+                ResourceType::Topic,
+                &format!("{prefix}{WILDCARD}"),
+            ));
+        }
         self.missing_secret(uses)
     }
 
@@ -86,6 +96,12 @@ impl Metadata<'_> {
     /// The name of the pipeline that rebuilds one that the caller may describe.
     pub fn rebuild_of(&self, pipeline: &str) -> Option<&String> {
         rebuild_of(self.statements(), pipeline).map(|(name, _)| name)
+    }
+
+    /// Whether a pipeline has a statement whose text the caller may not see. The names of its operators and
+    /// of its internal topics are parts of that text.
+    pub fn hides_statement(&self, pipeline: &str) -> bool {
+        self.statements().contains_key(pipeline) && self.visible_statement(pipeline).is_none()
     }
 
     /// The statement of a pipeline that the caller may describe, if it may also see the text.

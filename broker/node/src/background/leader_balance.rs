@@ -57,8 +57,7 @@ pub async fn balance(node: &Arc<Node>) {
     let mut pipelines = node.pipelines.led_topics();
     let mut elsewhere = Elsewhere::default();
     find_successors(node, &pipelines, &mut elsewhere).await;
-    let statements = node.follower.image().statements.clone();
-    pipelines.retain(|(name, _)| !statements.contains_key(name));
+    pipelines.retain(|(name, _)| node.pipelines.is_of_program(name));
     give(node, &pipelines, &mut elsewhere).await;
     claim(node, &pipelines, &mut elsewhere).await;
 }

@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::sync::oneshot;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::decide::statements::{
     begin_switch, delete_state, fenced, finish_drop, finish_switch,
@@ -24,6 +25,7 @@ use vltava_metadata::decide::statements::{
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::statements::{Fence, Phase, Statement, base_name, rebuild_of};
 use vltava_protocol::ids::{PartitionIndex, TopicPartition};
+use vltava_streams::Pipeline;
 use vltava_streams::log_access::{Position, TopicIdPartition};
 
 use super::differences::TableUpdate;
@@ -39,7 +41,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const FAILING_MAX: Duration = Duration::from_secs(10);
 const FAILING_PAUSE: Duration = Duration::from_secs(2);
 /// A rebuild has caught up if it takes less than this for the records that its inputs have now.
-const CATCH_UP_MAX: Duration = Duration::from_secs(5);
+const CATCH_UP_MAX: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(node: Arc<Node>) {
     let mut jobs: BTreeMap<String, Task> = BTreeMap::new();
@@ -78,7 +80,13 @@ async fn complete(node: Arc<Node>, fence: Fence) {
         let statement = fence.statement(&image.statements);
         let Some(statement) = statement.filter(|it| waits(&image, &fence.name, it)) else { break };
         let result = match statement.phase {
-            Phase::Running => switch_if_caught_up(&node, &fence, statement).await,
+            Phase::Running => {
+                let has_changed = || fence.statement(&node.follower.image().statements).is_none();
+                tokio::select! {
+                    result = switch_if_caught_up(&node, &fence, statement) => result,
+                    () = node.follower.until(has_changed) => Ok(()),
+                }
+            }
             Phase::Dropping => clear(&node, &fence).await,
             Phase::Switching => {
                 node.pipelines.set_switching(&fence.name, true);
@@ -120,9 +128,7 @@ async fn switch_if_caught_up(
 ) -> Result<(), String> {
     // If it does not run, its own status says why.
     let Some(pipeline) = node.pipelines.get(&fence.name) else { return Ok(()) };
-    let deadline = Instant::now() + CATCH_UP_MAX;
-    let caught_up = move || pipeline.is_whole() && pipeline.catch_up(deadline).is_ok();
-    if !tasks::spawn_blocking(caught_up).await.unwrap_or(false) {
+    if !has_caught_up(pipeline).await {
         return Ok(());
     }
     let image = node.follower.image();
@@ -141,6 +147,18 @@ async fn switch_if_caught_up(
     }
     let begun = node.controller.change_statement(&|image| begin_switch(image, fence)).await;
     begun.map(drop).map_err(|error| format!("cannot begin the switch: {error}"))
+}
+
+/// Waits until a rebuild has processed what its inputs have now, and then what has arrived meanwhile.
+async fn has_caught_up(pipeline: Pipeline) -> bool {
+    let (sender, result) = oneshot::channel();
+    let wait = move || {
+        let catch_up = || pipeline.catch_up(Instant::now() + CATCH_UP_MAX).is_ok();
+        let _ = sender.send(pipeline.is_whole() && catch_up() && catch_up());
+    };
+    // Not on the blocking pool, for which a shutdown waits.
+    let spawned = std::thread::Builder::new().name("rebuild-watch".to_owned()).spawn(wait);
+    spawned.is_ok() && result.await.unwrap_or(false)
 }
 
 /// The topic with the rows of a rebuild, and its table.

@@ -86,6 +86,10 @@ pub(crate) fn hide_names(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     }
     stats.pipelines.retain(|pipeline| sees(Resource::Group(&pipeline.name)));
     stats.pipelines.iter_mut().for_each(|pipeline| hide_in_pipeline(pipeline, &sees_topic));
+    for pipeline in stats.pipelines.iter_mut().filter(|it| metadata.hides_statement(&it.name)) {
+        pipeline.nodes.clear();
+        pipeline.scattered.fill(TOPIC_HIDDEN.to_owned());
+    }
     stats.uneven.retain(|uneven| sees_topic(&uneven.topic));
     stats.transactions.retain(|it| sees(Resource::TransactionalId(&it.transactional_id)));
     for transaction in &mut stats.transactions {
@@ -124,6 +128,9 @@ fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> b
 
 /// Whether the caller may see the name of a topic of a pipeline that it may describe.
 pub(crate) fn sees_pipeline_topic(topic: &str, metadata: &Metadata<'_>) -> bool {
+    if namespace_of(topic).is_some_and(|it| metadata.hides_statement(base_name(it))) {
+        return false;
+    }
     // The name of a changelog ends with that of its source.
     let changelog = topic.strip_prefix(CHANGELOG_PREFIX).and_then(|rest| rest.split_once('.'));
     let topic = changelog.map_or(topic, |(_, source)| source);
@@ -157,6 +164,9 @@ pub(crate) fn hide_in_status(status: &mut PipelineStatus, access: &Access) {
     });
     if let Some(reason) = status.reason.as_mut().filter(|_| status.statement.is_none()) {
         STATEMENT_HIDDEN.clone_into(reason);
+    }
+    if metadata.hides_statement(&status.name) {
+        status.nodes.clear();
     }
     hide_pipeline_topics(status, &metadata);
 }

@@ -62,7 +62,7 @@ impl StatefulExecutor {
         self.inputs.forget();
         let task = self.inputs.task(&self.pipeline);
         let mut former = std::mem::replace(&mut self.task, task);
-        OutputTopics::copy_known(&self.pipeline, &former, &mut self.task);
+        OutputTopics::copy_known(&self.pipeline, &mut former, &mut self.task);
         self.delivery = Delivery::default();
         self.replies.clear();
         self.has_changes = false;

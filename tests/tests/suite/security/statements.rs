@@ -92,6 +92,11 @@ pub(super) fn owner() -> Tested {
         of_ada.allow_on(resource, name, operation)?;
     }
     eventually("it continues", || Ok(copies(&broker)? == 2))?;
+    let report = as_bob.report("copier")?;
+    assert!(
+        report["nodes"] == json!([]) && !report.to_string().contains(&copier.input),
+        "{report}"
+    );
 
     delete_user(&broker, &ada)?;
     for (_, resource, name, operation) in copier.rights() {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use vltava_tests::harness::reader::read_topic;
 use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{
     Broker, BrokerOptions, RawClient, Tested, eventually, process, requests,
@@ -146,6 +147,23 @@ pub(super) fn rebuild() -> Tested {
     let again =
         "CREATE OR REPLACE PIPELINE stream REBUILD AS INSERT INTO copies SELECT * FROM orders";
     sql.refuse(again, "the same table")
+}
+
+pub(super) fn colliding_route() -> Tested {
+    let (broker, sql) = start()?;
+    create_topic(broker.bootstrap(), "to.a_b")?;
+    for customer in ["a.b", "a_b"] {
+        order(broker.bootstrap(), customer, 1)?;
+    }
+    sql.run("CREATE PIPELINE router AS INSERT INTO rest SELECT *, 'to.' || customer AS _topic FROM orders")?;
+    let orders = records(broker.bootstrap(), "orders")?;
+    let count = |customer: &str| orders.iter().filter(|it| it.1["customer"] == customer).count();
+    eventually("later records pass", || {
+        Ok(records(broker.bootstrap(), "to.a_b")?.len() == count("a_b"))
+    })?;
+    let failed =
+        || Ok(read_topic(broker.bootstrap(), "router.errors", 1)?[0].len() == count("a.b"));
+    eventually("the others have failed", failed)
 }
 
 pub(super) fn missing_input() -> Tested {

@@ -187,9 +187,11 @@ fn describe(
     let topic = effect.output.as_ref().map(|output| output.topic.as_str());
     let topic = topic.filter(|topic| sees_pipeline_topic(topic, &metadata));
     let known = stats.iter().flat_map(|it| &it.nodes).find(|node| node.name == effect.node);
-    let node = match known.filter(|node| !node.name.starts_with(&node.operator)) {
+    let is_hidden = stats.iter().any(|it| metadata.hides_statement(&it.name));
+    let name = if is_hidden { "an operator" } else { effect.node.as_str() };
+    let node = match known.filter(|node| !is_hidden && !node.name.starts_with(&node.operator)) {
         Some(node) => format!("{} ({})", node.name, node.operator),
-        None => effect.node.clone(),
+        None => name.to_owned(),
     };
     let text = match effect.kind {
         EffectKind::Stored => format!("it went into the state of {node}"),
@@ -208,5 +210,5 @@ fn describe(
         EffectKind::More => format!("it had more effects, from {node} on, which are not known"),
     };
     let output = followed.and_then(|it| it.record.clone()).filter(|it| may_read(&it.topic));
-    EffectTrace { node: effect.node.clone(), kind: effect.kind, text, output }
+    EffectTrace { node: name.to_owned(), kind: effect.kind, text, output }
 }
