@@ -108,6 +108,9 @@ pub struct Emitter {
     encoded: Vec<u8>,
 }
 
+/// An emitter that one record has made larger returns its memory.
+const EMITTER_BYTES_KEPT_MAX: usize = 4 << 20;
+
 /// A range of the emitter's bytes; `None` is a null.
 type Part = Option<Range<usize>>;
 
@@ -124,6 +127,7 @@ struct Emitted {
 impl Emitter {
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
+        self.bytes.shrink_to(EMITTER_BYTES_KEPT_MAX);
         self.records.clear();
         self.headers.clear();
     }
@@ -180,6 +184,11 @@ impl Emitter {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(bytes);
         start..self.bytes.len()
+    }
+
+    /// The bytes of the keys, values and headers that were added.
+    pub fn added_bytes(&self) -> usize {
+        self.bytes.len()
     }
 
     /// The number of records.

@@ -130,6 +130,7 @@ pub use task::StreamTask;
 pub use task::chain::Chain;
 pub use task::outcome::{Effect, EffectKind, InputRecord, Outcome, OutputRecord, RecordId};
 pub use task::outputs::failures::fail_record;
+pub use task::outputs::work::count_work;
 pub use task::outputs::{NODE_HEADER, ORIGIN_HEADER, REASON_HEADER};
 pub use task::processor::{InputBatch, Meter, OnFault, ProcessorId, ProcessorNode, Site, Stop};
 pub use topology::explain::Explanation;

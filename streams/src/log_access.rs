@@ -131,6 +131,8 @@ pub struct Topic {
     pub partitions: i32,
     /// The largest batch that the topic accepts.
     pub batch_bytes_max: usize,
+    /// Whether it is compacted, and so accepts only records with a key.
+    pub is_compacted: bool,
 }
 
 impl Topic {

@@ -322,7 +322,7 @@ impl StreamTask {
 
     /// Whether the next changelog entry is so large that it must be written first.
     pub(crate) fn is_full(&self) -> bool {
-        self.outputs.step_bytes() > self.step_bytes_max
+        self.outputs.is_full(self.step_bytes_max)
     }
 
     /// The approximate size of the rows and outputs for the next changelog entry.
@@ -333,6 +333,14 @@ impl StreamTask {
     /// Sets the size at which the task is [full](Self::is_full). By default, it never is.
     pub(crate) fn set_step_bytes_max(&mut self, bytes: usize) {
         self.step_bytes_max = bytes;
+    }
+
+    pub(crate) fn outputs(&self) -> &Outputs {
+        &self.outputs
+    }
+
+    pub(crate) fn outputs_mut(&mut self) -> &mut Outputs {
+        &mut self.outputs
     }
 
     /// The topics that its operators have opened so far.

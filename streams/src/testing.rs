@@ -39,6 +39,7 @@ use crate::state::output::OutputBatch;
 use crate::state::schema::reconcile;
 use crate::task::StreamTask;
 use crate::task::clocks::NEVER;
+use crate::task::outputs::work;
 use crate::task::processor::{Meter, Stop};
 use crate::task::time::InputTime;
 use crate::topology::Program;
@@ -125,6 +126,8 @@ pub struct TestDriver {
     is_spilling: bool,
     /// In a [`Stepper`]: the size of a task's changes and outputs at which its turn ends.
     step_bytes_max: Option<usize>,
+    /// Whether that limit, or that of the work, has ended the last turn.
+    was_full: bool,
     /// The counters of tasks that have ended.
     meters: Vec<Meter>,
     producers: why::Producers,
@@ -153,6 +156,7 @@ impl TestDriver {
             is_crashing,
             is_spilling,
             step_bytes_max: None,
+            was_full: false,
             meters,
             producers: why::Producers::default(),
         }
@@ -168,6 +172,9 @@ impl TestDriver {
     fn task(&self, partition: PartitionIndex, inputs: &[(TopicName, Offset)]) -> StreamTask {
         let mut task = self.program.task(partition, inputs);
         task.set_step_bytes_max(self.step_bytes_max.unwrap_or(usize::MAX));
+        if self.step_bytes_max.is_some() {
+            task.outputs_mut().work_max = stepper::STEP_WORK_MAX;
+        }
         let topic = inputs.first().and_then(|(topic, _)| self.topics.get(topic));
         task.set_place(partition, topic.map_or(0, |topic| topic.partitions.len() as i32));
         if inputs.first().is_some_and(|(first, _)| self.timed_writers(first).next().is_some()) {
@@ -433,14 +440,22 @@ impl TestDriver {
 
     /// Runs all tasks until none has anything to do.
     fn run(&mut self) {
-        while self.turn() {}
+        // A stepper leaves the rest to its next steps.
+        while self.turn() && !self.was_full {}
     }
 
     /// Gives each task one turn. Returns whether there may be more to do.
     fn turn(&mut self) -> bool {
         let (mut outputs, mut unknown, mut is_any_full) = (Vec::new(), Vec::new(), false);
         self.update_idle();
+        let mut spent = 0;
         for ((topic, partition), task) in &mut self.tasks {
+            if self.step_bytes_max.is_some() && spent > stepper::TURN_WORK_MAX {
+                is_any_full = true;
+                break;
+            }
+            // What this thread has counted outside of a task is not this task's.
+            work::take();
             let mut inputs: Vec<_> = self.program.read_with(topic).iter().enumerate().collect();
             inputs.sort_by_key(|(_, topic)| !self.program.is_read_first(topic));
             for (input, topic) in inputs {
@@ -457,11 +472,13 @@ impl TestDriver {
             }
             while task.fire() {}
             is_any_full |= task.is_full();
+            spent += task.outputs_mut().end_turn();
             if self.step_bytes_max.is_some() {
                 task.state().take_changed();
             }
             unknown.extend(task.unknown_topics().cloned());
         }
+        self.was_full = is_any_full && self.step_bytes_max.is_some();
         for topic in &unknown {
             self.create(topic, self.program.partitions_of(topic).unwrap_or(1));
             let count = self.topics[topic].partitions.len() as i32;

@@ -129,7 +129,7 @@ impl LogAccess for NodeLogs {
         );
         let batch_bytes_max =
             config.max_message_bytes.min(config.segment_size()).unsigned_abs() as usize;
-        Some(Topic { id, partitions, batch_bytes_max })
+        Some(Topic { id, partitions, batch_bytes_max, is_compacted: config.cleanup_policy.compact })
     }
 
     fn catch_up(&self) -> Answer<()> {

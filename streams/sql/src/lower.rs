@@ -39,6 +39,8 @@ use reader::{Layout, Parts, Reader, needed_fields};
 
 /// The header with which a step reports a failure to the operator after it.
 const FAILED_HEADER: &str = "vltava.failed";
+/// The most bytes of the rows that a step makes from one record.
+const EMITTED_BYTES_MAX: usize = 64 << 20;
 /// Longer versions of stores end with a hash.
 const VERSION_BYTES_MAX: usize = 500;
 
@@ -341,6 +343,10 @@ fn run<'a>(
     if !is_table || record.value.is_some() {
         reader.rows(record, arena, &mut |slots| {
             has_row = true;
+            // A row may repeat the key or the columns of its record, which takes no work to compute.
+            if out.added_bytes() > EMITTED_BYTES_MAX {
+                return Err(Failure::exhausted());
+            }
             write(Row { slots: Some(slots), record, arena }, out)
         })?;
     }

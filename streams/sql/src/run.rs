@@ -118,6 +118,8 @@ pub struct Run {
     bytes_max: usize,
     /// The largest size of the state so far.
     state_bytes: usize,
+    /// Those of the answer, once it has begun to close.
+    warnings: Option<Vec<String>>,
 }
 
 impl Run {
@@ -158,6 +160,7 @@ impl Run {
             results,
             bytes_max: limits.bytes_max,
             state_bytes: 0,
+            warnings: None,
         })
     }
 
@@ -228,8 +231,21 @@ impl Run {
         self.results.rejected_count
     }
 
-    /// Closes all windows, keeps the last row of each key of a table, sorts, and limits.
-    pub fn finish(mut self) -> Result<Answer, RunError> {
+    /// Declares that no records follow, and does a bounded part of the work of closing all windows. Returns
+    /// whether there is more of it.
+    pub fn close(&mut self) -> Result<bool, RunError> {
+        if self.warnings.is_none() {
+            self.warnings = Some(self.end_time());
+        }
+        let has_more = self.is_working && !self.results.is_full();
+        if has_more {
+            self.work()?;
+        }
+        Ok(has_more)
+    }
+
+    /// Lets the next steps close all windows. Returns the warnings of the answer.
+    fn end_time(&mut self) -> Vec<String> {
         let mut warnings = self.join_keys.warnings();
         if let Some(stepper) = &mut self.stepper {
             let has = |names: &[&str]| {
@@ -244,13 +260,16 @@ impl Run {
                 self.is_working = true;
             }
         }
-        while self.is_working && !self.results.is_full() {
-            self.work()?;
-        }
+        warnings
+    }
+
+    /// [Closes](Self::close) all windows, keeps the last row of each key of a table, sorts, and limits.
+    pub fn finish(mut self) -> Result<Answer, RunError> {
+        while self.close()? {}
         Ok(Answer {
             records_read: self.inputs.records,
             state_bytes: self.state_bytes as u64,
-            warnings,
+            warnings: self.warnings.unwrap_or_default(),
             ..self.results.finish()
         })
     }

@@ -422,7 +422,7 @@ impl Failure {
         Self::new(format_args!("the field {name} occurs twice"))
     }
 
-    fn exhausted() -> Self {
+    pub(crate) fn exhausted() -> Self {
         Self::new("the record takes too much work")
     }
 

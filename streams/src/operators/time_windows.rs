@@ -94,6 +94,8 @@ impl<K: Format, V: Format, F> TimeAggregate<K, V, F> {
         if is_new {
             self.kept.set_timer(rows, self.windows.closes(window), CLOSE, start);
         }
+        // The key is stored once for each window, so a record may exceed a limit long before the last one.
+        cx.outputs.checked(next.node, Ok(()))?;
         if self.kept.emits_updates { self.kept.pass_on(window, held, next, cx) } else { Ok(()) }
     }
 

@@ -22,8 +22,8 @@ impl<C: Chain> Stream<C> {
     }
 
     /// Writes each record to the topic that `name` writes for it. Topics are created if they do not exist. A
-    /// record fails if the name is not valid, or if its task has already written to 100 other such topics:
-    /// names are often made from untrusted input.
+    /// record fails if the name is not valid or collides with that of another topic, or if its task has
+    /// already written to 100 other such topics: names are often made from untrusted input.
     #[track_caller]
     pub fn to_each<F>(self, mut name: F) -> End
     where

@@ -21,7 +21,7 @@ pub(crate) struct OutputTopics {
 
 impl OutputTopics {
     /// Looks up the topics that the task writes to for the first time, and creates missing ones. Returns
-    /// false if a record is too large for its topic. Then the task must repeat the step, so that only that
+    /// false if a topic does not accept a record. Then the task must repeat the step, so that only that
     /// record fails.
     pub(crate) fn find(
         &mut self,
@@ -31,15 +31,16 @@ impl OutputTopics {
     ) -> Result<bool, Pause> {
         let access = pipeline.access();
         if let Some((topic, ticket)) = &mut self.creating {
-            match ticket.poll(waker) {
-                Poll::Pending => return Err(Pause::Woken),
-                Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(code)) => {
-                    let pipeline = pipeline.name();
-                    tracing::warn!(pipeline, %topic, ?code, "cannot create a topic");
-                }
+            let Poll::Ready(created) = ticket.poll(waker) else { return Err(Pause::Woken) };
+            if let Err(code) = created {
+                let pipeline = pipeline.name();
+                tracing::warn!(pipeline, %topic, ?code, "cannot create a topic");
             }
+            let is_refused = refuse(task, topic, created);
             self.creating = None;
+            if is_refused {
+                return Ok(false);
+            }
             if task.unknown_topics().all(|topic| access.topic(topic).is_none()) {
                 return Err(Pause::Retry);
             }
@@ -50,14 +51,17 @@ impl OutputTopics {
             if topic.is_none() {
                 let partitions = pipeline.program().partitions_of(&name);
                 let mut ticket = access.create_topic(&name, partitions, None);
-                if ticket.poll(waker).is_pending() {
+                let Poll::Ready(created) = ticket.poll(waker) else {
                     self.creating = Some((name, ticket));
                     return Err(Pause::Woken);
+                };
+                if refuse(task, &name, created) {
+                    return Ok(false);
                 }
                 topic = access.topic(&name);
             }
             let Some(topic) = topic else { return Err(Pause::Retry) };
-            if !task.set_topic(&name, topic.partitions, topic.batch_bytes_max) {
+            if !task.outputs_mut().describe(&name, topic) {
                 return Ok(false);
             }
             pipeline.state.lock().outputs.insert(name);
@@ -80,7 +84,13 @@ impl OutputTopics {
                 drop(pipeline.access().create_topic(&name, task.partitions_of(&name), None));
                 continue;
             };
-            task.set_topic(&name, topic.partitions, topic.batch_bytes_max);
+            task.outputs_mut().describe(&name, topic);
+        }
+        let refused: Vec<_> = task.outputs().refused().cloned().collect();
+        for name in refused {
+            if let Some(topic) = pipeline.access().topic(&name) {
+                task.outputs_mut().describe(&name, topic);
+            }
         }
     }
 
@@ -88,8 +98,17 @@ impl OutputTopics {
     pub(crate) fn copy_known(pipeline: &Shared, former: &StreamTask, task: &mut StreamTask) {
         for name in former.known_topics() {
             if let Some(topic) = pipeline.access().topic(name) {
-                task.know_topic(name, topic.partitions, topic.batch_bytes_max);
+                task.outputs_mut().describe(name, topic);
             }
         }
+        for name in former.outputs().refused() {
+            task.outputs_mut().refuse(name);
+        }
     }
+}
+
+/// Whether the records for a topic fail from now on, because the cluster refuses the name that they have
+/// chosen. After other errors they wait.
+fn refuse(task: &mut StreamTask, topic: &TopicName, created: Result<(), ErrorCode>) -> bool {
+    created == Err(ErrorCode::InvalidTopicException) && task.outputs_mut().refuse(topic)
 }

@@ -429,8 +429,7 @@ impl StatefulExecutor {
         if self.topics.find(&self.pipeline, &mut self.task, waker)? {
             return Ok(());
         }
-        // The limit of a topic was just looked up, and a record is too large for it. Next time only that
-        // record fails.
+        // A topic was just looked up, and does not accept a record. Next time only that record fails.
         self.resign();
         Err(Pause::Retry)
     }

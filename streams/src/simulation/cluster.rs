@@ -250,7 +250,7 @@ impl LogAccess for NodeLogs {
         let state = self.cluster.0.lock();
         let (id, partitions) = state.topics.get(name)?;
         let partitions = state.changes.partitions(self.node, name, partitions.len() as i32)?;
-        Some(Topic { id: *id, partitions, batch_bytes_max: BATCH_BYTES_MAX })
+        Some(Topic { id: *id, partitions, batch_bytes_max: BATCH_BYTES_MAX, is_compacted: false })
     }
 
     fn catch_up(&self) -> Pending<ErrorCode> {

@@ -26,7 +26,9 @@ use crate::task::time::InputTime;
 use crate::task::trace::Trace;
 
 pub(crate) mod failures;
+mod refusals;
 pub(crate) mod traced;
+pub(crate) mod work;
 
 use failures::Failures;
 
@@ -84,6 +86,10 @@ pub struct Outputs {
     pub(crate) stream_time: InputTime,
     /// Bytes written since batches were last returned.
     bytes: usize,
+    /// The [work] for the records since then, without the current one.
+    work: usize,
+    /// The work at which the task is full.
+    pub(crate) work_max: usize,
     /// Records read, without watermarks and without tables that are only looked up.
     pub(crate) records: u64,
     /// Bytes written for the current record.
@@ -106,6 +112,12 @@ struct Topic {
     is_known: bool,
     /// The largest batch that the topic accepts.
     batch_bytes_max: usize,
+    /// It is compacted.
+    needs_keys: bool,
+    /// The topology has its name, which therefore no record has chosen.
+    is_fixed: bool,
+    /// It cannot be created, so its records fail.
+    is_refused: bool,
     /// The slot for records without a key.
     sticky: usize,
     /// Each record goes to all partitions.
@@ -155,6 +167,8 @@ impl Outputs {
             looked_up: Vec::new(),
             stream_time: InputTime::Timestamps,
             bytes: 0,
+            work: 0,
+            work_max: usize::MAX,
             records: 0,
             record_bytes: 0,
             failures: Failures::default(),
@@ -172,7 +186,9 @@ impl Outputs {
 
     /// Opens a topic whose name was checked by the build.
     pub(crate) fn open(&mut self, topic: &str) -> OutputId {
-        self.topic(topic).expect("the build has checked the name")
+        let id = self.topic(topic).expect("the build has checked the name");
+        self.topics[id.0].is_fixed = true;
+        id
     }
 
     /// Opens a topic of which every partition gets all records.
@@ -199,6 +215,9 @@ impl Outputs {
             slots,
             is_known: false,
             batch_bytes_max,
+            needs_keys: false,
+            is_fixed: false,
+            is_refused: false,
             sticky: 0,
             is_broadcast: false,
         });
@@ -239,7 +258,7 @@ impl Outputs {
     }
 
     pub(crate) fn known(&self) -> impl Iterator<Item = &TopicName> {
-        self.topics.iter().filter(|topic| topic.is_known).map(|topic| &topic.name)
+        self.topics.iter().filter(|it| it.is_known && !it.is_refused).map(|topic| &topic.name)
     }
 
     pub(crate) fn partitions_of(&self, name: &TopicName) -> Option<i32> {
@@ -298,6 +317,7 @@ impl Outputs {
     pub(crate) fn begin_record(&mut self) {
         self.record += 1;
         self.record_bytes = 0;
+        self.work = self.work.saturating_add(work::take());
         self.state.begin_record();
         self.trace.end();
         while let Some((id, at, _)) = self.touched.pop() {
@@ -374,6 +394,18 @@ impl Outputs {
         self.bytes + self.state.changed_bytes()
     }
 
+    /// Whether the next record must wait until the batches are returned.
+    #[inline]
+    pub(crate) fn is_full(&self, bytes_max: usize) -> bool {
+        self.step_bytes() > bytes_max || self.work.saturating_add(work::of_record()) > self.work_max
+    }
+
+    /// Ends the current record. Returns the work and the bytes since the batches were last returned.
+    pub(crate) fn end_turn(&mut self) -> usize {
+        self.begin_record();
+        self.work.saturating_add(self.step_bytes())
+    }
+
     /// Keeps what the current timer has done so far, even if the records that it emits fail. If the task
     /// stops at faults, does nothing, because the timer will run again.
     pub(crate) fn savepoint(&mut self) {
@@ -410,7 +442,13 @@ impl Outputs {
         timestamp: Timestamp,
         record: &WireRecord<'_>,
     ) -> Result<(), FaultCause> {
-        let most = self.topics[id.0].batch_bytes_max;
+        let Topic { batch_bytes_max: most, needs_keys, is_refused, .. } = self.topics[id.0];
+        if is_refused {
+            return Err(FaultCause::TopicRefused);
+        }
+        if needs_keys && record.key.is_none() {
+            return Err(FaultCause::NoKeyToCompact);
+        }
         let content = record.key.map_or(0, <[u8]>::len)
             + record.value.map_or(0, <[u8]>::len)
             + record.headers.bytes();
@@ -460,6 +498,9 @@ impl Outputs {
         let record = record.with(record.key, sealed.as_deref().map(str::as_bytes).or(record.value));
         let (nodes, source) = (self.nodes.clone(), record.source);
         let origin = format!("{}/{}/{}", source.topic, source.partition, record.offset);
+        // A compacted topic takes no record without a key.
+        let spare_key = self.topics[id.0].needs_keys.then_some(origin.as_bytes());
+        let record = record.with(record.key.or(spare_key), record.value);
         let added = [
             (REASON_HEADER, &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)]),
             (NODE_HEADER, nodes[node.0].name.as_str()),
@@ -483,7 +524,7 @@ impl Outputs {
         if builder.bytes() > most {
             // The topic would reject it every time. Write only the headers, which name its origin.
             builder.truncate(before);
-            builder.append(record.timestamp, None, None, &added);
+            builder.append(record.timestamp, spare_key, None, &added);
         }
         at
     }
@@ -521,7 +562,7 @@ impl Outputs {
     /// not known. Must not be called while a record is processed.
     pub(crate) fn close(&mut self, batches: &mut impl Extend<OutputBatch>) {
         self.begin_record();
-        self.bytes = 0;
+        (self.bytes, self.work) = (0, 0);
         batches.extend(self.closed.drain(..));
         for topic in self.topics.iter_mut().filter(|topic| topic.is_known) {
             for at in 0..topic.slots.len() {

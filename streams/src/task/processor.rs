@@ -120,6 +120,14 @@ pub enum FaultCause {
     Malformed(#[from] Malformed),
     #[error("its output topic has an invalid name")]
     TopicName,
+    #[error(
+        "its output topic cannot be created: the name differs from that of another topic only in `.` and `_`"
+    )]
+    TopicRefused,
+    #[error("it has no key, but its output topic is compacted")]
+    NoKeyToCompact,
+    #[error("it takes too much work, with the records that are made from it")]
+    TooMuchWork,
     #[error("its task writes to too many topics already")]
     TopicCount,
     #[error("it is too large for its output topic")]
@@ -275,7 +283,7 @@ pub trait Processor<K: Format, V: Format>: Send {
                 // A record that is not processed yet must not advance time.
                 let is_early = raw.timestamp > run.until;
                 let is_due = !is_early && run.outputs.state.next_due.is_some_and(|due| due <= now);
-                let is_full = run.outputs.step_bytes() > run.bytes_max;
+                let is_full = run.outputs.is_full(run.bytes_max);
                 if is_early || is_due || is_full {
                     if is_due {
                         run.outputs.time = now;

@@ -13,6 +13,10 @@ use crate::topology::Program;
 
 /// The size of a task's changes and outputs at which its turn ends.
 const STEP_BYTES_MAX: usize = 256 << 10;
+/// The [counted work](crate::count_work) at which it ends.
+pub(super) const STEP_WORK_MAX: usize = 8 << 20;
+/// The work and the bytes of all tasks at which the remaining ones wait for the next step.
+pub(super) const TURN_WORK_MAX: usize = 32 << 20;
 
 /// A [`TestDriver`] that works in bounded steps, and keeps no record that it has processed.
 #[derive(Debug)]

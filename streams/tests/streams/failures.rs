@@ -1,11 +1,15 @@
 //! Records that closures fail, or that exceed a limit.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_streams::testing::{TestDriver, TestRecord};
 use vltava_streams::{
     BoxedStream, Buffer, BuildError, Event, Keys, Limits, NODE_HEADER, OnFault, REASON_HEADER,
-    Site, Stop, Timestamp, Topology, Utf8, fail_record, tumbling, utf8, within,
+    Site, Stop, Timestamp, Topology, Utf8, count_work, fail_record, hopping, tumbling, utf8,
+    within,
 };
 
 use crate::ms;
@@ -275,4 +279,35 @@ fn topology_from_a_text_names_places_in_that_text() {
     let error = app.build().unwrap_err();
     assert!(error.to_string().contains("defined at line 2, column 7,"), "{error}");
     assert!(matches!(error, BuildError::Topic { site: Site::Text { line: 2, column: 7 }, .. }));
+}
+
+#[test]
+fn large_key_fails_before_it_is_in_all_its_windows() {
+    let (app, calls) = (app(), Arc::new(AtomicUsize::new(0)));
+    let counted = calls.clone();
+    let windows = input(&app, "in").window(hopping(ms(100), ms(1)));
+    let counts = windows.aggregate("w", utf8(), move |_, _, out| {
+        counted.fetch_add(1, Ordering::Relaxed);
+        out.text("x");
+    });
+    counts.to("out");
+    let mut driver = driver(app);
+    send(&mut driver, "in", 1000, &"k".repeat(1 << 20), "");
+    assert!(reasons(&mut driver)[0].contains("exceed 32 MiB"));
+    assert!(calls.load(Ordering::Relaxed) <= 32);
+}
+
+#[test]
+fn work_for_all_records_that_are_made_from_one_has_one_limit() {
+    let app = app();
+    let copies = input(&app, "in").flat_map((utf8(), utf8()), |r, out| {
+        (0..r.value.len()).for_each(|_| out.emit(Some(b"k"), Some(b"v")));
+    });
+    copies.peek(|_| count_work(200 << 20)).to("out");
+    let mut driver = driver(app);
+    for value in ["12", "123", "12"] {
+        send(&mut driver, "in", 0, "k", value);
+    }
+    assert_eq!(values(&mut driver, "out").len(), 4);
+    assert!(reasons(&mut driver)[0].contains("too much work"));
 }

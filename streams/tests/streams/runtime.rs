@@ -1,5 +1,6 @@
 //! Pipelines at work on the stream threads, over a log in memory that can refuse and lose batches.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
 
@@ -310,6 +311,25 @@ fn the_first_record_of_a_new_topic_may_be_too_large() {
     }
     until("both records", || log.values("out") == ["short"] && log.values("dead") == ["long"]);
     assert_eq!(pipeline.status().state, "running");
+}
+
+#[test]
+fn record_that_its_routed_topic_would_refuse_fails_alone() {
+    for is_exactly_once in [true, false] {
+        let (log, runtime) = (MemoryLog::new(&[("in", 1), ("a_b", 1)]), runtime());
+        // In this log, the topics that start with `keyed-` are compacted.
+        let t = Topology::new("t").on_fault(OnFault::DeadLetter("keyed-dead".to_owned()));
+        t.stream("in", (raw(), utf8())).to_each(|r, name| name.push_str(r.value));
+        for topic in ["a.b", "keyed-out", "a_b"] {
+            log.append("in", 0, topic);
+        }
+        let pipeline = start(if is_exactly_once { t } else { t.at_least_once() }, &log, &runtime);
+        // At least once, a record may be there twice.
+        let values = |topic| log.values(topic).into_iter().collect::<BTreeSet<_>>();
+        until("all records", || !values("a_b").is_empty() && values("keyed-dead").len() == 2);
+        assert!(values("keyed-dead").iter().eq(["a.b", "keyed-out"]));
+        assert_ne!(pipeline.status().state, "stopped");
+    }
 }
 
 #[test]

@@ -13,7 +13,7 @@ use vltava_protocol::record::record::Records;
 use super::error::RunError;
 use crate::plan::Input;
 
-/// The most records that are processed in one step.
+/// The most records that are fed at once. They take several steps if they need much work.
 const STEP_RECORDS_MAX: i32 = 256;
 
 /// What a run can process next.

@@ -54,7 +54,7 @@ impl Arena {
             self.buffers.get_mut().clear();
         }
         self.memory.reset();
-        self.work.set(0);
+        vltava_streams::count_work(self.work.take());
         IDLE.with_borrow_mut(|idle| idle.push(self));
     }
 

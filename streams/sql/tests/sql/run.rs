@@ -172,3 +172,37 @@ fn description_counts_the_types_of_nested_fields() {
         ]
     );
 }
+
+#[test]
+fn steps_are_bounded_by_work_while_reading_and_while_closing_windows() {
+    let cluster = numbers(40);
+    let heavy = format!("length(repeat('{}', 900 + n % 2))", "a".repeat(1000));
+    let windows = "(SELECT n, count(*) AS c FROM TUMBLE(t, _time, INTERVAL '1 hour') GROUP BY n, window_start) x";
+    for from in ["t", windows] {
+        let plan = plan(&cluster, &format!("SELECT {heavy} AS size FROM {from}"));
+        let mut run = Run::new(&plan, &cluster, Mode::Changes, LIMITS).unwrap();
+        let records: Vec<_> = cluster.records.iter().map(|it| it.1.clone()).collect();
+        run.push(0, 0, Offset::ZERO, &batch(0, Codec::None, &records)).unwrap();
+        (0..3).for_each(|partition| run.end(0, partition));
+        let mut counts = Vec::new();
+        while run.step().unwrap() == Step::Busy {
+            counts.push(run.take_rows().len());
+        }
+        while run.close().unwrap() {
+            counts.push(run.take_rows().len());
+        }
+        assert_eq!(counts.iter().sum::<usize>(), 40, "{from}");
+        assert!(counts.iter().all(|count| *count <= 10), "{from}: {counts:?}");
+    }
+}
+
+#[test]
+fn rows_that_repeat_a_large_key_fail_their_record() {
+    let mut cluster = Cluster::default();
+    let value = format!(r#"{{"ms":{},"a":{:?}}}"#, START.0, [0; 100]);
+    cluster.send("t", TestRecord::new("k".repeat(1 << 20), value));
+    let text = "SELECT count(*) AS n FROM TUMBLE((SELECT t.ms FROM t, UNNEST(t.a) e), ms, \
+        INTERVAL '1 hour') GROUP BY window_start";
+    let answer = answer(&cluster, text, Mode::Answer, 1);
+    assert!(answer.rejected[0].reason.contains("too much work"), "{:?}", answer.rejected[0].reason);
+}

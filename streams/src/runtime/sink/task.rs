@@ -357,7 +357,7 @@ impl SinkTask {
 
         let mut outputs = Outputs::new(self.pipeline.program().nodes().into());
         let output = outputs.open(topic);
-        outputs.set_topic(&name, found.partitions, found.batch_bytes_max);
+        outputs.describe(&name, found);
         outputs.begin_record();
         outputs.write_dead_letter(output, record, self.node, reason);
         let mut batches = Vec::new();

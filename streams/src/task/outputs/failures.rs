@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::fmt;
 use std::sync::Arc;
 
-use super::{OutputId, Outputs, RECORD_BYTES_MAX};
+use super::{OutputId, Outputs, RECORD_BYTES_MAX, work};
 use crate::buffer::Buffer;
 use crate::record::RawRecord;
 use crate::task::processor::{Fault, FaultCause, Meter, ProcessorId, TaskContext};
@@ -153,7 +153,8 @@ impl Outputs {
         node: ProcessorId,
         done: Result<(), Fault>,
     ) -> Result<(), Fault> {
-        if has_failed() || self.state.touched_bytes() > 0 { self.check(node, done) } else { done }
+        let is_suspect = has_failed() || self.state.touched_bytes() > 0 || work::is_exceeded();
+        if is_suspect { self.check(node, done) } else { done }
     }
 
     fn check(&mut self, node: ProcessorId, done: Result<(), Fault>) -> Result<(), Fault> {
@@ -162,6 +163,9 @@ impl Outputs {
             return Err(self.failures.of_closure(node, reason));
         }
         done?;
+        if work::is_exceeded() {
+            return Err(Fault { node, cause: FaultCause::TooMuchWork });
+        }
         if self.record_bytes + self.state.touched_bytes() > RECORD_BYTES_MAX {
             return Err(Fault { node, cause: FaultCause::TooMuch });
         }

@@ -418,7 +418,8 @@ impl LogAccess for MemoryLog {
         let (id, partitions) = topics.get(name.as_str())?;
         let stale = self.stale.lock().get(name.as_str()).copied();
         let partitions = stale.unwrap_or(partitions.len() as i32);
-        Some(Topic { id: *id, partitions, batch_bytes_max: BATCH_BYTES_MAX })
+        let is_compacted = name.starts_with("keyed-");
+        Some(Topic { id: *id, partitions, batch_bytes_max: BATCH_BYTES_MAX, is_compacted })
     }
 
     fn catch_up(&self) -> Pending<ErrorCode> {
@@ -444,6 +445,10 @@ impl LogAccess for MemoryLog {
     ) -> Pending<ErrorCode> {
         if self.is_closed.load(Ordering::Relaxed) {
             return known(Err(ErrorCode::UnknownTopicOrPartition));
+        }
+        let other = topic.replace('.', "_");
+        if other != topic.as_str() && self.topics.lock().contains_key(other.as_str()) {
+            return known(Err(ErrorCode::InvalidTopicException));
         }
         self.create(topic.as_str(), partitions.unwrap_or(1));
         known(Ok(()))

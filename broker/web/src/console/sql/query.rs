@@ -102,6 +102,7 @@ impl Query {
             }
         }
         let is_sample = self.inputs.iter().any(|it| matches!(it, Input::Topic(it) if it.is_sample));
+        while session.work(|| self.run.close())?? {}
         let answer = session.work(|| self.run.finish())??;
         Ok(Finished { answer, is_sample, changes: self.changes, _place: self.place })
     }

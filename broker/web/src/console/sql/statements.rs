@@ -211,16 +211,21 @@ impl Runner<'_> {
             lag: Option<i64>,
             /// None for a pipeline in Rust.
             owner: Option<&'a str>,
-            reason: Option<&'a str>,
+            reason: Option<String>,
         }
         let rows = self.reports(None)?.into_iter().map(|PipelineReport { status, .. }| {
+            let stopped = status.tasks.iter().find_map(|task| task.stopped.clone());
+            let waits = status.tasks.iter().find_map(|task| task.waits.as_ref());
+            let waits = waits.filter(|_| status.state == "waiting").map(ToString::to_string);
+            let lag: i64 = status.tasks.iter().map(|task| task.lag).sum();
+            // A stopped task may have read records whose results it cannot write.
+            let is_lag_known = !status.is_lag_unknown() && (lag > 0 || stopped.is_none());
             row(&Listed {
                 pipeline: &status.name,
                 state: &status.state,
-                lag: (!status.is_lag_unknown())
-                    .then(|| status.tasks.iter().map(|task| task.lag).sum()),
+                lag: is_lag_known.then_some(lag),
                 owner: status.statement.as_ref().map(|statement| statement.owner.as_str()),
-                reason: status.reason.as_deref(),
+                reason: status.reason.clone().or(stopped).or(waits),
             })
         });
         self.send_rows(rows.collect(), Summary::default())
