@@ -150,7 +150,9 @@ impl Run {
         };
         let nodes = stepper.as_ref().map_or(&[][..], |stepper| stepper.program().nodes());
         let has_state = stepper.as_ref().map(Stepper::program).is_some_and(Program::has_state);
-        let is_ordered = has_state && nodes.iter().any(|node| !UNORDERED.contains(&node.operator));
+        // The key of a table can be in several partitions.
+        let is_ordered = plan.reads.iter().any(|input| input.is_table)
+            || has_state && nodes.iter().any(|node| !UNORDERED.contains(&node.operator));
         Ok(Self {
             inputs: Inputs::new(&plan.reads, sources.iter().map(|it| it.partitions), is_ordered),
             join_keys: JoinKeys::new(nodes),

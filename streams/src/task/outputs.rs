@@ -105,6 +105,7 @@ pub struct Outputs {
 }
 
 #[derive(Debug)]
+#[allow(clippy::struct_excessive_bools)] // Independent facts.
 struct Topic {
     name: TopicName,
     /// One per partition, or a single one while their number is not known.

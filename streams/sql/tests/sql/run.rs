@@ -177,7 +177,8 @@ fn description_counts_the_types_of_nested_fields() {
 fn steps_are_bounded_by_work_while_reading_and_while_closing_windows() {
     let cluster = numbers(40);
     let heavy = format!("length(repeat('{}', 900 + n % 2))", "a".repeat(1000));
-    let windows = "(SELECT n, count(*) AS c FROM TUMBLE(t, _time, INTERVAL '1 hour') GROUP BY n, window_start) x";
+    let windows = "(SELECT n, count(*) AS c FROM TUMBLE(t, _time, INTERVAL '1 hour') \
+        GROUP BY n, window_start) x";
     for from in ["t", windows] {
         let plan = plan(&cluster, &format!("SELECT {heavy} AS size FROM {from}"));
         let mut run = Run::new(&plan, &cluster, Mode::Changes, LIMITS).unwrap();
