@@ -22,7 +22,7 @@ mod bare;
 mod cluster;
 pub(crate) mod contents;
 pub(crate) mod graph;
-mod kafka;
+pub(crate) mod kafka;
 mod kafka_streams;
 mod loads;
 mod machine;

@@ -2,8 +2,8 @@
 //! separated from those of the load.
 //!
 //! It prints its address, like the normal binary does. Then it reads commands: it replies to `start
-//! APPLICATION JOB SOURCE SINK` with `started`, and to `stop` with `stopped`. It exits when its input ends.
-//! Only one pipeline can run at a time.
+//! APPLICATION JOB SOURCE SINK` and `twin NAME` with `started`, and to `stop` with `stopped`. It exits when
+//! its input ends. Only one pipeline can run at a time.
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use clap::Args;
 use vltava::{Broker, Config};
 use vltava_benches::jobs::Job;
+use vltava_benches::twins::TWINS;
 use vltava_streams::Pipeline;
 
 /// Options of the broker.
@@ -20,19 +21,29 @@ pub(crate) struct Options {
     /// The data directory.
     #[arg(long)]
     data_dir: PathBuf,
+    /// Open an admin listener.
+    #[arg(long)]
+    admin: bool,
 }
 
 /// Serves until the input ends.
 pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     let config = Config::new().data_dir(&options.data_dir).set("log.durability", "page-cache");
-    let broker = Broker::start(config)?;
-    say(&format!("vltava ready: kafka={}", broker.bootstrap()))?;
+    let broker = Broker::start(if options.admin { config.admin("127.0.0.1:0") } else { config })?;
+    let admin = broker.admin_addr().map_or_else(|| "off".to_owned(), |admin| admin.to_string());
+    say(&format!("vltava ready: kafka={} admin={admin}", broker.bootstrap()))?;
     let mut running = None;
     for line in io::stdin().lines() {
         let line = line?;
         match line.split(' ').collect::<Vec<_>>()[..] {
             ["start", application, job, source, sink] => {
                 running = Some(start(&broker, application, job, source, sink)?);
+                say("started")?;
+            }
+            ["twin", name] => {
+                let twin =
+                    TWINS.iter().find(|twin| twin.query.name == name).ok_or("unknown twin")?;
+                running = Some(twin.topology().run_in(&broker)?);
                 say("started")?;
             }
             ["stop"] => {

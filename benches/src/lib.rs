@@ -7,5 +7,7 @@
 pub mod fixtures;
 pub mod jobs;
 pub mod logs;
+pub mod nexmark;
 pub mod runs;
 pub mod tasks;
+pub mod twins;

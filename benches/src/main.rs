@@ -16,6 +16,7 @@ mod process;
 mod queues;
 mod scale;
 mod secured;
+mod sql;
 mod table;
 mod transactions;
 mod vltava;
@@ -38,7 +39,7 @@ enum Command {
     Compare(compare::Options),
     /// Measure how long the console's pages take with many topics, and how fast it finds records.
     Console(console::Options),
-    /// Run a broker with pipelines inside, controlled by lines on its input: a part of `compare --streams`.
+    /// Run a broker with pipelines inside, controlled by lines on its input: a part of `compare` and `sql`.
     #[command(hide = true)]
     Embed(embed::Options),
     /// Measure start-up, recovery, memory and idle processor time of one broker, and show the promised
@@ -52,6 +53,8 @@ enum Command {
     Scale(scale::Options),
     /// Measure what TLS and logins cost.
     Secured(secured::Options),
+    /// Measure what SQL costs: beside the same pipelines in Rust, beside Flink SQL, and at rest.
+    Sql(sql::Options),
     /// What the last `cargo bench` measured, best and median sample, limits and ours together.
     Table(table::Options),
     /// Measure how large the coordinators' topics are after a million transactions.
@@ -68,6 +71,7 @@ fn main() -> ExitCode {
         Command::Queues(options) => queues::run(&options).map_err(|error| error.to_string()),
         Command::Scale(options) => scale::run(&options).map_err(|error| error.to_string()),
         Command::Secured(options) => secured::run(&options).map_err(|error| error.to_string()),
+        Command::Sql(options) => sql::run(&options).map_err(|error| error.to_string()),
         Command::Table(options) => {
             table::run(&options).map_err(|error| format!("cannot read criterion's files: {error}"))
         }

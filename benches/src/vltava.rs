@@ -74,10 +74,11 @@ impl Broker {
     }
 
     /// Starts this program again, as a broker that runs pipelines (see [`crate::embed`]).
-    pub(crate) fn start_embedded(dir: &Path) -> Result<Self, BenchError> {
+    pub(crate) fn start_embedded(dir: &Path, flags: &[&str]) -> Result<Self, BenchError> {
         let own = env::current_exe().map_err(io_error("cannot find this program"))?;
         let mut command = Command::new(own);
-        Self::launch(command.arg("embed").arg("--data-dir").arg(dir.join("data")), READY_WITHIN)
+        command.arg("embed").args(flags).arg("--data-dir").arg(dir.join("data"));
+        Self::launch(&mut command, READY_WITHIN)
     }
 
     /// Runs `command`, and waits until it prints that the broker is ready.

@@ -20,7 +20,7 @@ use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batc
 use vltava_protocol::record::record::{Record, Records};
 
 use super::wire::{Wire, wait};
-use crate::client::{check, decode, topic_name};
+use crate::client::{Client, check, decode, topic_name};
 use crate::error::BenchError;
 
 /// The version of a reader's requests: the last one that identifies topics by name.
@@ -202,6 +202,31 @@ pub(crate) fn read_records(
         }
     })?;
     contents.must_equal(expected)
+}
+
+/// Reads a topic with one partition up to its end. The keys of its records do not count.
+pub(crate) fn read_values(address: SocketAddr, topic: &str) -> Result<Contents, BenchError> {
+    let ends = Client::connect(address)?.end_offsets(topic, 1)?;
+    let (mut reader, mut contents) = (Reader::new(topic, 1), Contents::default());
+    let mut wires = [Wire::connect(address)?];
+    while reader.next < ends {
+        wires[0].send(&reader.request())?;
+        let asked = Instant::now();
+        let answer = loop {
+            wait(&mut wires, TIMEOUT)?;
+            match wires[0].next()? {
+                Some(answer) => break answer,
+                None if asked.elapsed() > TIMEOUT => return Err(BenchError::TooLong("a fetch")),
+                None => {}
+            }
+        };
+        reader.take(answer, |header, batch| {
+            for record in records_of(header, batch) {
+                contents.add_record(&[], record.value.unwrap_or_default());
+            }
+        })?;
+    }
+    Ok(contents)
 }
 
 /// Reads a topic with several consumers at once, until each has this many records, or until no more records

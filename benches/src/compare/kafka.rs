@@ -16,7 +16,7 @@ use crate::client::Client;
 use crate::error::{BenchError, foreign, io_error};
 use crate::process::{Process, free_port};
 
-/// The version in `peers/*/pom.xml`.
+/// The version in `peers/kafka*/pom.xml`.
 pub(crate) const VERSION: &str = "4.4.0";
 /// The heap of `kafka-server-start.sh`.
 const HEAP: [&str; 2] = ["-Xms1g", "-Xmx1g"];
@@ -133,7 +133,7 @@ fn project(peer: &str) -> PathBuf {
 
 /// Returns the class path of the artifacts that `peers/PEER/pom.xml` lists, and the directory that contains
 /// them. Downloads the artifacts unless they exist.
-pub(super) fn artifacts(peer: &str) -> Result<(String, PathBuf), BenchError> {
+fn artifacts(peer: &str) -> Result<(String, PathBuf), BenchError> {
     let own = env::current_exe().map_err(io_error("cannot find this program"))?;
     let found = own.ancestors().find(|path| path.join("CACHEDIR.TAG").is_file());
     // It must be absolute, since Maven resolves paths relative to the project.
@@ -153,6 +153,17 @@ pub(super) fn artifacts(peer: &str) -> Result<(String, PathBuf), BenchError> {
     }
     let class_path = fs::read_to_string(&list).map_err(io_error("cannot read a class path"))?;
     Ok((class_path.trim().to_owned(), root))
+}
+
+/// Compiles `peers/PEER/PROGRAM.java`. Returns its class path, with the artifacts that it needs.
+pub(crate) fn compile(peer: &str, program: &str) -> Result<String, BenchError> {
+    let (artifacts, root) = artifacts(peer)?;
+    let classes = root.join(format!("{peer}-classes"));
+    fs::create_dir_all(&classes).map_err(io_error("cannot create a directory for classes"))?;
+    let mut compiler = Command::new("javac");
+    compiler.arg("-cp").arg(&artifacts).arg("-d").arg(&classes);
+    succeed(compiler.arg(project(peer).join(program).with_extension("java")))?;
+    Ok(format!("{}:{artifacts}", classes.display()))
 }
 
 /// The settings of Kafka's own `config/server.properties`, without addresses and paths. Also sets no initial

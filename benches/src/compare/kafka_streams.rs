@@ -3,13 +3,12 @@
 //! Each run has its own virtual machine. Besides the settings of its row, it has the defaults of Kafka
 //! Streams, such as one thread.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-use super::kafka::{JVM, artifacts, succeed};
+use super::kafka::{JVM, compile};
 use crate::dialog::Dialog;
-use crate::error::{BenchError, foreign, io_error};
+use crate::error::{BenchError, foreign};
 use crate::process::Process;
 
 /// The maximum heap size: the same as the broker's.
@@ -26,14 +25,7 @@ pub(crate) struct KafkaStreams {
 impl KafkaStreams {
     /// Downloads the artifacts, unless they exist, and compiles the program.
     pub(crate) fn fetch() -> Result<Self, BenchError> {
-        let (artifacts, root) = artifacts("kafka-streams")?;
-        let classes: PathBuf = root.join("kafka-streams-classes");
-        fs::create_dir_all(&classes).map_err(io_error("cannot create a directory for classes"))?;
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("peers/kafka-streams");
-        let mut compiler = Command::new("javac");
-        compiler.arg("-cp").arg(&artifacts).arg("-d").arg(&classes);
-        succeed(compiler.arg(source.join(PROGRAM).with_extension("java")))?;
-        Ok(Self { class_path: format!("{}:{artifacts}", classes.display()) })
+        Ok(Self { class_path: compile("kafka-streams", PROGRAM)? })
     }
 
     /// Starts the program, which then waits for its job. `settings` are those that differ from the defaults,

@@ -211,7 +211,7 @@ fn launch(kind: Kind, tools: &Tools, dir: &Path) -> Result<Running, BenchError> 
         }
         Kind::PageCache | Kind::StreamsOnVltava => plain("log.durability=page-cache")?,
         Kind::Fsync => plain("log.durability=fsync")?,
-        Kind::Pipeline => Broker::start_embedded(dir)?,
+        Kind::Pipeline => Broker::start_embedded(dir, &[])?,
     };
     let address = broker.address();
     let (process, dialog) = broker.into_parts();

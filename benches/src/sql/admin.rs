@@ -1,0 +1,101 @@
+//! Creates statements and waits for pipelines, over the admin listener.
+
+use std::net::SocketAddr;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use ureq::Agent;
+use ureq::http::{Response, StatusCode};
+use vltava_benches::nexmark::OPTIONS;
+use vltava_streams::{FinishError, PipelineStatus};
+
+use crate::client::Client;
+use crate::error::{BenchError, foreign};
+use crate::vltava::Broker;
+
+const TIMEOUT: Duration = Duration::from_mins(1);
+const POLL: Duration = Duration::from_millis(20);
+
+pub(super) struct Admin {
+    address: SocketAddr,
+    kafka: SocketAddr,
+    agent: Agent,
+}
+
+impl Admin {
+    pub(super) fn of(broker: &Broker) -> Result<Self, BenchError> {
+        let address =
+            broker.admin().ok_or(BenchError::Malformed("a start without admin listener"))?;
+        let config = Agent::config_builder().http_status_as_error(false);
+        let agent = config.timeout_global(Some(TIMEOUT)).build().into();
+        Ok(Self { address, kafka: broker.address(), agent })
+    }
+
+    /// Creates a pipeline that writes the rows of a query to `target`.
+    pub(super) fn create(&self, name: &str, target: &str, query: &str) -> Result<(), BenchError> {
+        let sql =
+            format!("CREATE PIPELINE \"{name}\" WITH ({OPTIONS}) AS INSERT INTO {target} {query}");
+        let lines = body(self.agent.post(self.url("sql")).send_json(json!({ "sql": sql })))?;
+        let last = lines.lines().rfind(|line| !line.is_empty()).unwrap_or_default();
+        let is_done = serde_json::from_str(last).is_ok_and(|last: Value| last.get("end").is_some());
+        if is_done { Ok(()) } else { Err(foreign("creating a statement")(lines)) }
+    }
+
+    /// Waits until a pipeline has committed the results of all its input, and has closed the windows that
+    /// end by `until`, or by now.
+    pub(super) fn catch_up(&self, name: &str, until: Option<i64>) -> Result<(), BenchError> {
+        let (url, end) = (self.url(&format!("pipelines/{name}/finish")), Instant::now() + TIMEOUT);
+        while Instant::now() < end {
+            let until = until.map(|until| ("until", until.to_string()));
+            let response = self.agent.post(&url).query_pairs(until).send_json(json!({}));
+            let is_working = response.as_ref().is_ok_and(|it| it.status() == StatusCode::ACCEPTED);
+            match body(response) {
+                Ok(_) if is_working => {}
+                Err(error) if error.to_string().contains(&FinishError::NoState.to_string()) => {
+                    return self.await_offsets(name, end);
+                }
+                done => return done.map(drop),
+            }
+        }
+        Err(BenchError::TooLong("a pipeline"))
+    }
+
+    /// Waits for a pipeline without state, which has one task.
+    fn await_offsets(&self, name: &str, end: Instant) -> Result<(), BenchError> {
+        let mut client = Client::connect(self.kafka)?;
+        while Instant::now() < end {
+            if let Some(task) = self.status(name)?.tasks.first()
+                && task.committable_offset >= client.end_offsets(&task.topic, 1)?[0]
+            {
+                return Ok(());
+            }
+            thread::sleep(POLL);
+        }
+        Err(BenchError::TooLong("a pipeline"))
+    }
+
+    /// Checks that a pipeline runs, has read records, and that none has failed or was late.
+    pub(super) fn check(&self, name: &str) -> Result<(), BenchError> {
+        let status = self.status(name)?;
+        let has_read = status.nodes.iter().any(|node| node.records > 0);
+        let has_lost = status.nodes.iter().any(|node| node.rejects + node.faults + node.late > 0);
+        let is_fine = status.state == "running" && has_read && !has_lost;
+        if is_fine { Ok(()) } else { Err(foreign(name)(json!(status))) }
+    }
+
+    fn status(&self, name: &str) -> Result<PipelineStatus, BenchError> {
+        let text = body(self.agent.get(self.url(&format!("pipelines/{name}"))).call())?;
+        serde_json::from_str(&text).map_err(foreign("reading a report"))
+    }
+
+    fn url(&self, path: &str) -> String {
+        format!("http://{}/{path}", self.address)
+    }
+}
+
+fn body(response: Result<Response<ureq::Body>, ureq::Error>) -> Result<String, BenchError> {
+    let mut response = response.map_err(foreign("a request"))?;
+    let text = response.body_mut().read_to_string().map_err(foreign("a response"))?;
+    if response.status().is_success() { Ok(text) } else { Err(foreign("a request")(text)) }
+}

@@ -1,0 +1,126 @@
+//! Runs Nexmark's queries in Flink SQL on Apache Kafka: one virtual machine each, for all queries.
+
+use std::net::SocketAddr;
+use std::process::Command;
+use std::time::Duration;
+
+use tempfile::TempDir;
+use vltava_benches::nexmark::Query;
+
+use super::Run;
+use super::input::Input;
+use crate::client::Client;
+use crate::compare::contents::read_values;
+use crate::compare::kafka::{Kafka, compile};
+use crate::dialog::Dialog;
+use crate::error::{BenchError, foreign};
+use crate::process::Process;
+use crate::vltava::scratch;
+
+const PROGRAM: &str = "Nexmark";
+const QUERIES: &str = include_str!("../../peers/flink/nexmark.sql");
+/// The collector is the one that takes the least processor time. The rest is from Flink's own settings.
+const JVM: [&str; 5] = [
+    "-Xms3g",
+    "-Xmx3g",
+    "-XX:+UseParallelGC",
+    "--add-opens=java.base/java.lang=ALL-UNNAMED",
+    "--add-opens=java.base/java.util=ALL-UNNAMED",
+];
+/// The names of the threads that compile code. Their time is not counted, since it ends in a long run.
+const COMPILERS: [&str; 2] = ["C1 Compiler", "C2 Compiler"];
+const ANSWER_WITHIN: Duration = Duration::from_mins(3);
+
+/// Both processes. Dropping it kills them.
+pub(super) struct Flink {
+    process: Process,
+    dialog: Dialog,
+    kafka: Process,
+    address: SocketAddr,
+    _dir: TempDir,
+}
+
+impl Flink {
+    /// Downloads the artifacts, unless they exist, and starts both. `settings` are Flink's, as `key=value`.
+    pub(super) fn start(settings: &[String]) -> Result<Self, BenchError> {
+        let (artifacts, class_path, dir) =
+            (Kafka::fetch()?, compile("flink", PROGRAM)?, scratch()?);
+        artifacts.format(dir.path())?;
+        let (kafka, address) = artifacts.start(dir.path())?;
+        let mut command = Command::new("java");
+        command.args(JVM).arg("-cp").arg(class_path).arg(PROGRAM);
+        command.arg(address.to_string()).arg(dir.path().join("flink")).args(settings);
+        let mut process = Process::start_interactive(&mut command)?;
+        let dialog = Dialog::with(&mut process).ok_or(BenchError::Malformed("a start"))?;
+        Ok(Self { process, dialog, kafka, address, _dir: dir })
+    }
+
+    /// Runs a query under a new `name`. Measures both processes while they receive the second part of the
+    /// input, until a checkpoint has committed the results.
+    pub(super) fn run(
+        &mut self,
+        name: &str,
+        query: &str,
+        input: &Input,
+    ) -> Result<Run, BenchError> {
+        let query = Query::parse(QUERIES).into_iter().find(|it| it.name == query);
+        let query = query.ok_or_else(|| foreign("Flink")("it lacks the query"))?;
+        let (mut client, prefix) = (Client::connect(self.address)?, format!("{name}."));
+        let results = format!("{prefix}results");
+        input.create_topics(&mut client, &prefix)?;
+        client.create_lasting_topic(&results, 1)?;
+        input.warm_up.write(&mut client, &prefix)?;
+        self.ask(&format!("start {name} {} {}", query.note, query.text.replace('\n', " ")))?;
+        let seconds = self.measure(&mut client, input, &prefix);
+        self.ask("stop")?;
+        Ok(Run { seconds: seconds?, results: read_values(self.address, &results)? })
+    }
+
+    fn measure(
+        &mut self,
+        client: &mut Client,
+        input: &Input,
+        prefix: &str,
+    ) -> Result<f64, BenchError> {
+        self.catch_up(client, input, prefix)?;
+        let before = self.processor_time()?;
+        input.measured.write(client, prefix)?;
+        self.catch_up(client, input, prefix)?;
+        Ok(self.processor_time()?.saturating_sub(before).as_secs_f64())
+    }
+
+    fn catch_up(
+        &mut self,
+        client: &mut Client,
+        input: &Input,
+        prefix: &str,
+    ) -> Result<(), BenchError> {
+        let mut words = vec!["await".to_owned()];
+        // The source of the table ends, and commits nothing.
+        for topic in input.topics(prefix).filter(|topic| !topic.ends_with("side")) {
+            words.push(format!("{topic}={}", client.end_offsets(&topic, 1)?[0]));
+        }
+        self.ask(&words.join(" "))
+    }
+
+    fn processor_time(&self) -> Result<Duration, BenchError> {
+        let mut time = Duration::ZERO;
+        for process in [&self.process, &self.kafka] {
+            let compiling =
+                process.threads_time(COMPILERS[0])? + process.threads_time(COMPILERS[1])?;
+            time += process.processor_time()?.saturating_sub(compiling);
+        }
+        Ok(time)
+    }
+
+    fn ask(&mut self, command: &str) -> Result<(), BenchError> {
+        if let Err(error) = self.dialog.ask(command, "done", ANSWER_WITHIN) {
+            return Err(foreign("Flink")(format!(
+                "{error}; its output: {}",
+                self.process.output_tail()
+            )));
+        }
+        let failure = self.dialog.next(ANSWER_WITHIN).ok_or(BenchError::TooLong("an answer"))?;
+        if failure.is_empty() { Ok(()) } else { Err(foreign("Flink")(failure)) }
+    }
+}
