@@ -29,10 +29,8 @@ const STARTED_WITHIN: Duration = Duration::from_mins(1);
 /// The time until idle statements have settled, and how long they are observed after that.
 const REST: Duration = Duration::from_secs(3);
 const IDLE: Duration = Duration::from_secs(10);
-const IDLE_QUERIES: [(&str, &str); 2] = [
-    ("idle-filter", "SELECT auction, price FROM bid WHERE price > 10000"),
-    ("idle-group", "SELECT auction, sum(price) FROM bid GROUP BY auction"),
-];
+const IDLE_QUERY: Query =
+    Query { name: "idle", note: "", text: "SELECT auction, price FROM bid WHERE price > 10000" };
 
 /// Which broker, which rows, and how much input.
 #[derive(Debug, Args)]
@@ -204,16 +202,12 @@ fn run_query(binary: &Path, query: &Query, input: &Input) -> Result<Run, BenchEr
 }
 
 fn at_rest(options: &Options, binary: &Path, failures: &mut Failures) {
-    let queries = IDLE_QUERIES.into_iter().filter(|(name, _)| options.wants("idle", name));
-    for (at, (name, text)) in queries.enumerate() {
-        if at == 0 {
-            let statements = format!("{} statements at rest", options.statements);
-            print_head(&[&statements, "KiB for each", "% of a core for all"]);
-        }
-        let measured = run_idle(binary, &Query { name, note: "", text }, options.statements);
-        if let Some((bytes, share)) = failures.note(name, measured) {
-            println!("| {name} | {:.0} | {:.2} |", bytes / 1024.0, share * 100.0);
-        }
+    if options.wants("idle", IDLE_QUERY.name)
+        && let Some((bytes, share)) =
+            failures.note("idle", run_idle(binary, &IDLE_QUERY, options.statements))
+    {
+        print_head(&["statements at rest", "KiB for each", "% of a core for all"]);
+        println!("| {} | {:.0} | {:.2} |", options.statements, bytes / 1024.0, share * 100.0);
     }
 }
 

@@ -19,11 +19,12 @@ use crate::vltava::scratch;
 
 const PROGRAM: &str = "Nexmark";
 const QUERIES: &str = include_str!("../../peers/flink/nexmark.sql");
-/// The collector is the one that takes the least processor time. The rest is from Flink's own settings.
-const JVM: [&str; 5] = [
+/// The collector is the one for throughput. Compiler threads never end, so their time can be subtracted.
+const JVM: [&str; 6] = [
     "-Xms3g",
     "-Xmx3g",
     "-XX:+UseParallelGC",
+    "-XX:-UseDynamicNumberOfCompilerThreads",
     "--add-opens=java.base/java.lang=ALL-UNNAMED",
     "--add-opens=java.base/java.util=ALL-UNNAMED",
 ];
