@@ -22,7 +22,6 @@ use vltava_streams::testing::{Stepper, TestRecord};
 
 use crate::catalog::Catalog;
 use crate::compile::{Plan, QUERY_RESULT};
-use crate::value::take_work;
 
 mod describe;
 mod error;
@@ -114,13 +113,13 @@ pub struct Run {
     stepper: Option<Stepper>,
     /// Whether the stepper may have work left.
     is_working: bool,
-    /// The work for the records that it was last fed.
-    batch_work: usize,
     results: Results,
     join_keys: JoinKeys,
     bytes_max: usize,
     /// The largest size of the state so far.
     state_bytes: usize,
+    /// Those of the answer, once it has begun to close.
+    warnings: Option<Vec<String>>,
 }
 
 impl Run {
@@ -160,10 +159,10 @@ impl Run {
             sources,
             stepper,
             is_working: false,
-            batch_work: 0,
             results,
             bytes_max: limits.bytes_max,
             state_bytes: 0,
+            warnings: None,
         })
     }
 
@@ -189,13 +188,7 @@ impl Run {
                 _ => return Ok(Step::Idle),
             }
         }
-        // The thread may have worked for others.
-        take_work();
         self.work()?;
-        self.batch_work = self.batch_work.saturating_add(take_work());
-        if !self.is_working {
-            self.inputs.pace(std::mem::take(&mut self.batch_work));
-        }
         Ok(Step::Busy)
     }
 
@@ -240,8 +233,21 @@ impl Run {
         self.results.rejected_count
     }
 
-    /// Closes all windows, keeps the last row of each key of a table, sorts, and limits.
-    pub fn finish(mut self) -> Result<Answer, RunError> {
+    /// Declares that no records follow, and does a bounded part of the work of closing all windows. Returns
+    /// whether there is more of it.
+    pub fn close(&mut self) -> Result<bool, RunError> {
+        if self.warnings.is_none() {
+            self.warnings = Some(self.end_time());
+        }
+        let has_more = self.is_working && !self.results.is_full();
+        if has_more {
+            self.work()?;
+        }
+        Ok(has_more)
+    }
+
+    /// Lets the next steps close all windows. Returns the warnings of the answer.
+    fn end_time(&mut self) -> Vec<String> {
         let mut warnings = self.join_keys.warnings();
         if let Some(stepper) = &mut self.stepper {
             let has = |names: &[&str]| {
@@ -256,13 +262,16 @@ impl Run {
                 self.is_working = true;
             }
         }
-        while self.is_working && !self.results.is_full() {
-            self.work()?;
-        }
+        warnings
+    }
+
+    /// [Closes](Self::close) all windows, keeps the last row of each key of a table, sorts, and limits.
+    pub fn finish(mut self) -> Result<Answer, RunError> {
+        while self.close()? {}
         Ok(Answer {
             records_read: self.inputs.records,
             state_bytes: self.state_bytes as u64,
-            warnings,
+            warnings: self.warnings.unwrap_or_default(),
             ..self.results.finish()
         })
     }
