@@ -59,7 +59,7 @@ CREATE PIPELINE customers AS INSERT INTO customers
 SELECT count(*) AS orders, sum(items) AS items, sum(cents) AS cents FROM "orders.priced" GROUP BY customer;
 
 -- A tiny payment, then three large ones within ten minutes.
-CREATE PIPELINE fraud WITH (within = '10 minutes', grace = '10 seconds') AS INSERT INTO alarms
+CREATE PIPELINE fraud WITH (within = '10 minutes') AS INSERT INTO alarms
 SELECT 'The card of ' || customer || ' paid a tiny amount, and then ' || div(total, 100) || ' in three orders.' AS text
 FROM (SELECT * FROM "orders.priced" WHERE cents < 200 OR cents > 50000) MATCH_RECOGNIZE (
   PARTITION BY card_token ORDER BY _time
