@@ -63,6 +63,8 @@ struct Task {
     /// The epoch in which its log was too long, the undelivered output that prevented its deletion, and how
     /// many times in a row.
     long: (i32, Option<Offset>, u32),
+    /// The end of its log when that was last measured.
+    measured: Offset,
 }
 
 /// A record of a test.
@@ -136,6 +138,7 @@ impl Checker {
             is_whole_from: Offset::ZERO,
             outputs: BTreeMap::new(),
             long: (0, None, 0),
+            measured: Offset::ZERO,
         });
         self.seen.resize(partitions.len(), 0);
     }
@@ -357,6 +360,10 @@ impl Checker {
             };
             let bytes: usize = batches.take_while(is_over).map(Bytes::len).sum();
             let is_long = bytes > LOG_BYTES.max(task.rows.bytes() * LOG_TO_ROWS);
+            // A compaction advances only with new entries.
+            if std::mem::replace(&mut task.measured, task.rows.entry()) == task.measured {
+                continue;
+            }
             // A new leader starts its compaction from the beginning.
             let epoch = partitions[task.log].epoch();
             let (known, before, times) = task.long;
