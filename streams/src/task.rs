@@ -416,7 +416,7 @@ impl StreamTask {
             let record = origin.with(key.map(AsRef::as_ref), value.map(AsRef::as_ref));
             let mut run = Run::new(outputs, meters, policy, offset);
             run.fail(&record, node, &reason);
-            self.stop = run.stop;
+            self.stop = run.stop.map(|_| Stop::Timer(reason));
             return true;
         }
         false
@@ -608,6 +608,7 @@ impl StreamTask {
         for stage in self.inputs.iter_mut().flat_map(|input| &mut input.stages) {
             stage.report(meters);
         }
+        self.outputs.report_outlets(meters);
         for (meter, sum) in self.meters.iter_mut().zip(meters) {
             meter.drain_to(sum);
         }

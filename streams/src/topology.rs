@@ -17,8 +17,8 @@ use crate::task::chain::{Head, Root, Running};
 use crate::task::outputs::Outputs;
 use crate::task::placement::{self, ByKey};
 use crate::task::processor::{
-    Entry, Fault, InputBatch, Meter, OnFault, Policy, ProcessorId, ProcessorNode, Run, Stage,
-    TaskContext,
+    DEAD_LETTERS, Entry, Fault, InputBatch, Meter, OnFault, Policy, ProcessorId, ProcessorNode,
+    Run, Stage, TaskContext,
 };
 use crate::task::time::InputTime;
 use crate::task::{Input, StreamTask};
@@ -189,7 +189,7 @@ impl Topology {
     pub fn build(self) -> Result<Program, BuildError> {
         let mut plan = self.plan.lock();
         if let OnFault::DeadLetter(topic) = &self.on_fault {
-            let node = ProcessorNode::new("dead_letters", Some(topic), None, plan.site);
+            let node = ProcessorNode::new(DEAD_LETTERS, Some(topic), None, plan.site);
             plan.add(ProcessorNode { name: "dead-letters".to_owned(), ..node });
         }
         plan.check()?;

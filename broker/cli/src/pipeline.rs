@@ -67,8 +67,8 @@ pub enum PipelineCommand {
     Forget(ForgetArgs),
     /// Query a state store for a key, or for a range of keys.
     #[command(after_help = "Examples:
-  vltava pipeline query orders revenue sku-17
-  vltava pipeline query orders revenue --from sku-1 --to sku-2")]
+  vltava pipeline query shop revenue sku-17
+  vltava pipeline query shop revenue --from sku-1 --to sku-2")]
     Query(QueryArgs),
     /// Show what a pipeline has done with an input record: which operator dropped, stored or rejected it, and
     /// which outputs it made. A task remembers only its newest records.

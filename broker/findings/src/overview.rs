@@ -208,6 +208,7 @@ pub(crate) fn all_pipelines(nodes: &[NodeStats]) -> Vec<PipelineStats> {
 fn add(whole: &mut PipelineStats, part: &PipelineStats) {
     if whole.stopped.is_none() {
         (whole.stopped, whole.needs_decision) = (part.stopped.clone(), part.needs_decision);
+        whole.fails_at.clone_from(&part.fails_at);
     }
     if part.rejects_per_s > whole.rejects_per_s {
         whole.keeps_rejects = part.keeps_rejects;

@@ -316,7 +316,7 @@ fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
             rule: Rule::PipelineStopped,
             title: format!("{shown} has stopped"),
             cause: sentence(&printable(stopped)),
-            steps: vec![restart_step(pipeline, commands)],
+            steps: rejects::steps_after_stop(pipeline, commands),
             about: about.clone(),
         });
     } else if pipeline.state == PipelineState::Stuck {

@@ -255,6 +255,8 @@ pub struct PipelineStats {
     pub stopped: Option<String>,
     /// `resume` would not help: the reason names what would.
     pub needs_decision: bool,
+    /// The input record at which it has stopped.
+    pub fails_at: Option<RecordPosition>,
     /// Consumers are members of its group, so it cannot commit offsets.
     pub group_taken: bool,
     pub lag_records: i64,

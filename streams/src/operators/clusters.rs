@@ -328,7 +328,8 @@ where
         let is_unusual = self.learn(&mut cx.outputs.state, now, features);
         self.centres.plan(&mut cx.outputs.state, self.centres.options.round_after(now));
         if let Some(output) = self.unusual.filter(|_| is_unusual) {
-            cx.outputs.write_dead_letter(output, &cx.origin, next.node, "unlike nearly all others");
+            let outlet = (next.node, "unusual");
+            cx.outputs.write_dead_letter(output, &cx.origin, outlet, "unlike nearly all others");
         }
         Ok(())
     }

@@ -268,7 +268,12 @@ where
             if let Some(reason) = reason {
                 next.meter.rejects += 1;
                 if let Some(output) = self.timed_out {
-                    cx.outputs.write_untraced_letter(output, &raw, next.node, reason);
+                    cx.outputs.write_untraced_letter(
+                        output,
+                        &raw,
+                        (next.node, "timed_out"),
+                        reason,
+                    );
                 }
                 continue;
             }

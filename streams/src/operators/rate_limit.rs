@@ -149,7 +149,12 @@ impl<K: Format, V: Format> Operator<K, V> for RateLimit<K, V> {
             next.meter.rejects += 1;
             cx.outputs.trace.note_rejected("over the rate");
             if let Some(output) = self.over {
-                cx.outputs.write_dead_letter(output, &cx.origin, next.node, "over the rate");
+                cx.outputs.write_dead_letter(
+                    output,
+                    &cx.origin,
+                    (next.node, "over"),
+                    "over the rate",
+                );
             }
             return Ok(());
         }

@@ -116,14 +116,17 @@ impl Rejects {
         cx: &mut TaskContext<'_>,
     ) {
         cx.outputs.trace.note_rejected(reject.reason());
-        self.write(None, reject.reason(), next, cx);
+        if self.output.is_none() {
+            cx.outputs.count_at((next.node, "rejects"), &cx.origin);
+        }
+        self.write((None, "rejects"), reject.reason(), next, cx);
     }
 
     /// Counts the record that is being processed as rejected, and writes it to `output`, or else to the topic
     /// for rejects. The caller notes the effect in the trace.
     pub(super) fn write<N>(
         &self,
-        output: Option<OutputId>,
+        (output, outlet): (Option<OutputId>, &'static str),
         reason: &str,
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
@@ -136,6 +139,6 @@ impl Rejects {
         });
         let sealed = sealed.as_deref().map(str::as_bytes);
         let letter = cx.origin.with(cx.origin.key, sealed.or(cx.origin.value));
-        cx.outputs.write_dead_letter(output, &letter, next.node, reason);
+        cx.outputs.write_dead_letter(output, &letter, (next.node, outlet), reason);
     }
 }

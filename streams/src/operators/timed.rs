@@ -192,7 +192,7 @@ where
             Ok(_) => {
                 next.meter.late += 1;
                 cx.outputs.trace.note(EffectKind::Late);
-                self.rejects.write(self.late, LATE, next, cx);
+                self.rejects.write((self.late, "late"), LATE, next, cx);
             }
             Err(reject) => self.rejects.reject(&reject, next, cx),
         }

@@ -293,7 +293,8 @@ impl<K: Format, V: Format> WindowStore<K, V> {
         next.meter.late += 1;
         cx.outputs.trace.note(EffectKind::Late);
         if let Some(output) = self.late {
-            cx.outputs.write_dead_letter(output, &cx.origin, next.node, "too late for its window");
+            let outlet = (next.node, "late");
+            cx.outputs.write_dead_letter(output, &cx.origin, outlet, "too late for its window");
         }
     }
 

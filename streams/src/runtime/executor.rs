@@ -387,6 +387,7 @@ impl TaskExecutor {
         self.pipeline.collect(&mut self.task, begun.elapsed());
         if let Some(stop) = self.task.stopped() {
             self.stop(&stop.to_string());
+            self.status.note_failed_record(stop);
         }
         Ok(true)
     }

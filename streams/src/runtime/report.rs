@@ -120,6 +120,7 @@ fn add_task(whole: &mut TaskInfo, mut other: TaskInfo) {
     }
     if whole.stopped.is_none() {
         (whole.stopped, whole.needs_decision) = (other.stopped, other.needs_decision);
+        whole.failed_offset = other.failed_offset;
     }
     // Followers restore the state and write checkpoints, too.
     whole.restoring.append(&mut other.restoring);

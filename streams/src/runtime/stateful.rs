@@ -403,6 +403,7 @@ impl StatefulExecutor {
         }
         if let Some(stop) = self.task.stopped() {
             self.stop(&stop.to_string());
+            self.inputs.statuses().for_each(|status| status.note_failed_record(stop));
         }
         Ok(true)
     }

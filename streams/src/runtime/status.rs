@@ -10,7 +10,7 @@ use crate::runtime::shared::Shared;
 use crate::runtime::task_status::{Location, MissingRecords, Restoring, TaskStatus};
 use crate::runtime::waits::{Cause, Wait, WaitReason};
 use crate::task::placement::scattered;
-use crate::task::processor::{Meter, ProcessorId};
+use crate::task::processor::{DEAD_LETTERS, Meter, ProcessorId};
 
 /// A task that works on one read for longer than this is reported as stuck.
 const STUCK_MS: u64 = 10_000;
@@ -86,6 +86,13 @@ pub struct NodeStatus {
     pub micros: f64,
 }
 
+impl NodeStatus {
+    /// Whether it reads its topic.
+    pub fn is_source(&self) -> bool {
+        self.input.is_none() && self.operator != DEAD_LETTERS
+    }
+}
+
 #[allow(clippy::trivially_copy_pass_by_ref)] // As serde calls it.
 fn is_none(count: &u64) -> bool {
     *count == 0
@@ -150,6 +157,9 @@ pub struct TaskInfo {
     /// `resume` would not help: the reason names what would, and that loses state or records.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_decision: bool,
+    /// The offset of the record at which it has stopped, if that is in this input and not a sink's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_offset: Option<i64>,
     /// Records that were deleted before the task had read them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deleted_unread: Option<Missing>,
@@ -323,6 +333,7 @@ impl TaskInfo {
             sink: None,
             error: checkpoint.error.as_deref().map(str::to_owned),
             needs_decision: task.needs_decision(),
+            failed_offset: task.failed_offset().map(|offset| offset.0),
             stopped,
             deleted_unread: Missing::of(&task.deleted_unread),
             lost_after_reading: Missing::of(&task.lost_after_reading),

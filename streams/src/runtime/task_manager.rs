@@ -24,6 +24,7 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::TopicName;
 
 use crate::log_access::{Committed, Pending, Position, TopicIdPartition};
+use crate::repartition::is_repartition;
 use crate::runtime::executor::TaskExecutor;
 use crate::runtime::shared::Shared;
 use crate::runtime::stateful::StatefulExecutor;
@@ -133,7 +134,14 @@ impl TaskManager {
         for task in self.pipeline.tasks() {
             if !self.pipeline.is_present(&task) && task.retire() {
                 let (pipeline, source) = (self.pipeline.name(), &task.tp);
-                tracing::warn!(pipeline, %source, "the topic or the task's changelog was deleted: the task ends");
+                let topic = self.pipeline.access().topic(&source.topic);
+                let has_input = topic.is_some_and(|topic| topic.id == task.access().topic_id());
+                // A reset deletes the changelogs and the repartition topics of a paused pipeline.
+                if self.pipeline.is_paused() && (has_input || is_repartition(&source.topic)) {
+                    tracing::debug!(pipeline, %source, "the task's state was deleted: the task ends");
+                } else {
+                    tracing::warn!(pipeline, %source, "the topic or the task's changelog was deleted: the task ends");
+                }
                 self.pipeline.wake();
             }
         }

@@ -11,6 +11,7 @@ use crate::log_access::{LogAccess, PartitionAccess, Position, TopicIdPartition};
 use crate::runtime::reader::Response;
 use crate::runtime::store_request::PendingRequest;
 use crate::runtime::waits::Waits;
+use crate::task::processor::Stop;
 
 /// The most requests that wait for a task. It takes none while a closure blocks.
 const REQUESTS_MAX: usize = 1024;
@@ -36,6 +37,8 @@ pub(crate) struct TaskStatus {
     stop: Mutex<Option<String>>,
     /// A restart would stop it for the same reason.
     needs_decision: AtomicBool,
+    /// The record of this input at which it has stopped.
+    failed_offset: Mutex<Option<Offset>>,
     /// The start of its work on the last read, while it is working.
     works_since: Mutex<Option<Instant>>,
     /// Its topic was deleted.
@@ -96,6 +99,7 @@ impl TaskStatus {
             obstacle: Mutex::new(None),
             stop: Mutex::new(None),
             needs_decision: AtomicBool::new(false),
+            failed_offset: Mutex::new(None),
             works_since: Mutex::new(None),
             is_retired: AtomicBool::new(false),
             is_standby: AtomicBool::new(false),
@@ -346,6 +350,21 @@ impl TaskStatus {
         self.needs_decision.store(self.is_stopped(), Ordering::Release);
     }
 
+    /// Notes the record at which the task has stopped, if it is one of this input.
+    pub(crate) fn note_failed_record(&self, stop: &Stop) {
+        if let Stop::Record { partition, offset, .. } = stop
+            && *partition == self.tp
+            && self.is_stopped()
+        {
+            *self.failed_offset.lock() = Some(*offset);
+        }
+    }
+
+    pub(crate) fn failed_offset(&self) -> Option<Offset> {
+        let offset = *self.failed_offset.lock();
+        offset.filter(|_| !self.is_retired() && !self.needs_decision())
+    }
+
     pub(crate) fn needs_decision(&self) -> bool {
         self.has_obstacle() || self.needs_decision.load(Ordering::Acquire)
     }
@@ -364,6 +383,7 @@ impl TaskStatus {
     pub(crate) fn begin_again(&self) {
         if !self.is_retired() {
             *self.stop.lock() = None;
+            *self.failed_offset.lock() = None;
             self.needs_decision.store(false, Ordering::Release);
         }
     }

@@ -20,7 +20,7 @@ use crate::state::output::OutputBatch;
 use crate::state::store::StateStore;
 use crate::task::clocks::{ClockId, Clocks, NEVER};
 use crate::task::placement::Placement;
-use crate::task::processor::{Fault, FaultCause, ProcessorId, ProcessorNode};
+use crate::task::processor::{DEAD_LETTERS, Fault, FaultCause, Meter, ProcessorId, ProcessorNode};
 use crate::task::time::InputTime;
 use crate::task::trace::Trace;
 
@@ -47,6 +47,9 @@ pub const ORIGIN_HEADER: &str = "vltava.origin";
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct OutputId(usize);
 
+/// A node that sets a record aside, and the operator of the node that stands for such records, such as `late`.
+pub(crate) type Outlet = (ProcessorId, &'static str);
+
 /// Collects the records that a task emits, in one batch per partition.
 #[derive(Debug)]
 pub struct Outputs {
@@ -54,6 +57,8 @@ pub struct Outputs {
     by_name: HashMap<String, OutputId>,
     /// For the headers of dead letters.
     nodes: Arc<[ProcessorNode]>,
+    /// The counters of [outlets](Outlet), indexed by node.
+    outlets: Vec<Meter>,
     /// Batches that were filled since the last call of `close`.
     closed: Vec<OutputBatch>,
     /// The slots that the current record has written to, with their state before it.
@@ -141,6 +146,7 @@ impl Outputs {
         Self {
             topics: Vec::new(),
             by_name: HashMap::new(),
+            outlets: vec![Meter::default(); nodes.len()],
             nodes,
             closed: Vec::new(),
             touched: Vec::new(),
@@ -443,10 +449,10 @@ impl Outputs {
         &mut self,
         id: OutputId,
         record: &RawRecord<'_>,
-        node: ProcessorId,
+        outlet: Outlet,
         reason: &str,
     ) {
-        let at = self.write_untraced_letter(id, record, node, reason);
+        let at = self.write_untraced_letter(id, record, outlet, reason);
         self.trace.note_written(self.newest(id, at));
     }
 
@@ -455,14 +461,15 @@ impl Outputs {
         &mut self,
         id: OutputId,
         record: &RawRecord<'_>,
-        node: ProcessorId,
+        outlet: Outlet,
         reason: &str,
     ) -> usize {
+        self.count_at(outlet, record);
         let (nodes, source) = (self.nodes.clone(), record.source);
         let origin = format!("{}/{}/{}", source.topic, source.partition, record.offset);
         let added = [
             (REASON_HEADER, reason),
-            (NODE_HEADER, nodes[node.0].name.as_str()),
+            (NODE_HEADER, nodes[outlet.0.0].name.as_str()),
             (ORIGIN_HEADER, origin.as_str()),
         ];
         let added =
@@ -486,6 +493,21 @@ impl Outputs {
             builder.append(record.timestamp, None, None, &added);
         }
         at
+    }
+
+    /// Counts a record that is set aside.
+    pub(crate) fn count_at(&mut self, (from, operator): Outlet, record: &RawRecord<'_>) {
+        let input = (operator != DEAD_LETTERS).then_some(from);
+        let at = self.nodes.iter().position(|it| it.input == input && it.operator == operator);
+        debug_assert!(at.is_some(), "{} has no outlet {operator}", self.nodes[from.0].name);
+        if let Some(at) = at {
+            self.outlets[at].count(record);
+        }
+    }
+
+    /// Moves the counters of the outlets to `meters`, indexed by node.
+    pub(crate) fn report_outlets(&mut self, meters: &mut [Meter]) {
+        self.outlets.iter_mut().zip(meters).for_each(|(meter, sum)| meter.drain_to(sum));
     }
 
     /// The builder of a slot for a record. The slot's previous state is remembered for a rollback. The

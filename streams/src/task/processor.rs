@@ -28,6 +28,9 @@ pub struct ProcessorId(pub usize);
 /// A place in the user's source.
 pub type Site = &'static Location<'static>;
 
+/// The operator of the node that stands for [`OnFault::DeadLetter`]. It has no input, but is no source.
+pub(crate) const DEAD_LETTERS: &str = "dead_letters";
+
 /// One operator of a topology.
 #[derive(Clone, Debug)]
 pub struct ProcessorNode {
@@ -393,8 +396,10 @@ pub enum OnFault {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Stop {
     /// A record failed, and [`OnFault::Stop`] applies.
-    #[error("record at offset {offset} failed: {reason}")]
+    #[error("record at offset {offset} of {partition} failed: {reason}")]
     Record {
+        /// The input that has the record.
+        partition: TopicPartition,
         /// Offset of the record.
         offset: Offset,
         /// The node in which it failed.
@@ -402,6 +407,9 @@ pub enum Stop {
         /// What went wrong.
         reason: String,
     },
+    /// What a timer has emitted failed, such as the result of a window. No input record can be skipped for it.
+    #[error("the output of a timer or window failed: {0}")]
+    Timer(String),
     /// A batch of the log is corrupt.
     #[error("cannot read a batch of the log: {0}")]
     Batch(RecordError),
@@ -502,11 +510,12 @@ impl<'r> Run<'r> {
         match self.policy {
             Policy::Stop => {
                 let (offset, reason) = (record.offset, reason.to_owned());
-                self.stop = Some(Stop::Record { offset, node, reason });
+                self.stop =
+                    Some(Stop::Record { partition: record.source.clone(), offset, node, reason });
             }
             Policy::Skip => {}
             Policy::DeadLetter(output) => {
-                self.outputs.write_dead_letter(*output, record, node, reason);
+                self.outputs.write_dead_letter(*output, record, (node, DEAD_LETTERS), reason);
             }
         }
     }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::task::processor::{ProcessorId, ProcessorNode};
+use crate::task::processor::{DEAD_LETTERS, ProcessorId, ProcessorNode};
 
 /// Incremented when the JSON changes in a way that could break its readers.
 const VERSION: u32 = 1;
@@ -66,9 +66,10 @@ impl Explanation {
             let beside = node.with.as_deref().and_then(place);
             lines.extend(before.map(|before| format!("  n{before} --> n{at}")));
             lines.extend(beside.map(|beside| format!("  n{beside} -.-> n{at}")));
-            lines.extend(node.topic.as_deref().map(|name| match before {
-                Some(_) => format!("  n{at} --> {}", topic(name)),
-                None => format!("  {} --> n{at}", topic(name)),
+            let is_source = before.is_none() && node.operator != DEAD_LETTERS;
+            lines.extend(node.topic.as_deref().map(|name| match () {
+                () if is_source => format!("  {} --> n{at}", topic(name)),
+                () => format!("  n{at} --> {}", topic(name)),
             }));
         }
         lines.join("\n") + "\n"

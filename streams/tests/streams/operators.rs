@@ -328,7 +328,25 @@ fn a_task_stops_before_the_record_that_fails() {
     }
     assert_eq!(shown(&driver.read("out")), ["-={}"]);
     let stop = driver.stopped("in", 0).unwrap().to_string();
-    assert_eq!(stop, "record at offset 1 failed: json expected: the text is not JSON");
+    assert_eq!(stop, "record at offset 1 of in-0 failed: json expected: the text is not JSON");
+}
+
+#[test]
+fn outlets_count_their_own_records_and_are_drawn_as_writers() {
+    let t = Topology::new("t").on_fault(OnFault::DeadLetter("bad".to_owned()));
+    t.stream("in", (raw(), json()))
+        .try_map(json(), |_, _| Err(Reject::new("never")))
+        .rejects_to("bad")
+        .to("out");
+    let program = t.build().unwrap();
+    let drawn = program.explain().to_mermaid();
+    assert!(drawn.contains("n4 --> t0") && !drawn.contains("t0 -->"), "{drawn}");
+    let mut driver = TestDriver::new(program);
+    for value in ["{}", "{", "[]"] {
+        driver.send("in", TestRecord::keyless(value));
+    }
+    let counts: Vec<_> = driver.meters().iter().map(|it| (it.records, it.bytes)).collect();
+    assert_eq!(counts[2..], [(2, 4), (0, 0), (1, 1)]);
 }
 
 #[test]

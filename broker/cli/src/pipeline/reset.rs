@@ -187,7 +187,7 @@ fn sources(status: &PipelineStatus) -> BTreeMap<String, ReadFrom> {
         readers.any(|node| TABLES.contains(&node.operator.as_str()))
     };
     let mut sources = BTreeMap::new();
-    for node in status.nodes.iter().filter(|node| node.input.is_none()) {
+    for node in status.nodes.iter().filter(|node| node.is_source()) {
         let Some(topic) = &node.topic else { continue };
         if !TopicKind::of(topic).is_internal() {
             let from = match () {
@@ -242,3 +242,28 @@ async fn outputs(
 const WINDOWS: [&str; 3] = ["window", "sessions", "count_items"];
 /// Operators that read a topic as a table.
 const TABLES: [&str; 3] = ["table", "versioned_table", "broadcast"];
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn dead_letter_topic_is_no_source() {
+        let node = |operator: &str, topic: &str| {
+            json!({
+                "name": operator, "operator": operator, "topic": topic,
+                "records": 0, "bytes": 0, "rejects": 0, "faults": 0, "micros": 0,
+            })
+        };
+        let quantiles = json!({ "count": 0, "p50": 0, "p99": 0, "p999": 0, "max": 0 });
+        let status = json!({
+            "name": "floods", "state": "running", "outputs": [], "named_outputs": ["bad"], "tasks": [],
+            "latency_us": quantiles, "turnaround_us": quantiles, "busy_seconds": 0,
+            "nodes": [node("stream", "levels"), node("dead_letters", "bad")],
+        });
+        let sources = sources(&serde_json::from_value(status).unwrap());
+        assert_eq!(Vec::from_iter(sources.keys()), ["levels"]);
+    }
+}

@@ -1,13 +1,35 @@
 //! Findings about the records that a pipeline rejects, and about those that are too late. Each is about
 //! the sum of all nodes.
 
-use super::{About, Commands, Finding, Level, Rule, Step, step};
-use crate::stats::{PipelineNode, PipelineStats};
+use vltava_metadata::shell::word;
+
+use super::{About, Commands, Finding, Level, Rule, Step, restart_step, step};
+use crate::stats::{PipelineNode, PipelineStats, RecordPosition};
 use crate::text::{name, plural, printable};
 
 pub(super) fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
     let late = pipeline.nodes.iter().filter_map(|node| late(pipeline, node, commands));
     late.chain(rejects(pipeline, commands)).collect()
+}
+
+/// What to do about a pipeline that has stopped, perhaps at a record.
+pub(super) fn steps_after_stop(pipeline: &PipelineStats, commands: &Commands) -> Vec<Step> {
+    let restart = restart_step(pipeline, commands);
+    let Some(RecordPosition { topic, partition, offset }) = &pipeline.fails_at else {
+        return vec![restart];
+    };
+    let consume = format!("consume --partition {partition} --offset {offset} --max-messages 1");
+    let (place, next) = (word(&format!("--topic={topic}:{partition}")), offset.saturating_add(1));
+    let skip =
+        commands.about(&format!("group reset-offsets {place} --to-offset {next}"), &pipeline.name);
+    vec![
+        step("To see the record:", commands.about(&consume, topic)),
+        restart,
+        step(
+            "Or skip the record, which then has no output: run this with --execute, and resume:",
+            skip,
+        ),
+    ]
 }
 
 fn per_minute(per_s: f64) -> Option<i64> {
@@ -137,6 +159,20 @@ mod tests {
         }
         let nodes = vec![PipelineNode { late_per_s: 0.0, ..window }];
         assert_eq!(of_two_nodes(&PipelineStats { nodes, ..PipelineStats::default() }), []);
+    }
+
+    #[test]
+    fn record_that_stops_a_task_can_be_seen_and_skipped() {
+        let fails_at = Some(RecordPosition { topic: "levels".to_owned(), partition: 2, offset: 3 });
+        let stopped = Some("it failed".to_owned());
+        let found = of_two_nodes(&PipelineStats { stopped, fails_at, ..Default::default() });
+        let commands: Vec<_> = found[0].steps.iter().map(|it| it.command.as_str()).collect();
+        let expected = [
+            "vltava consume --partition 2 --offset 3 --max-messages 1 levels",
+            "vltava pipeline resume flights",
+            "vltava group reset-offsets --topic=levels:2 --to-offset 4 flights",
+        ];
+        assert_eq!(commands, expected);
     }
 
     #[test]

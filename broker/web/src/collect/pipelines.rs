@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use vltava_findings::stats::{
-    PipelineNode, PipelineState, PipelineStats, PipelineWait, WaitKind, rounded,
+    PipelineNode, PipelineState, PipelineStats, PipelineWait, RecordPosition, WaitKind, rounded,
 };
 use vltava_metadata::image::TopicKind;
 use vltava_node::Node;
@@ -68,7 +68,8 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
     let mut nodes: Vec<PipelineNode> = status.nodes.iter().enumerate().map(rates).collect();
     let dead_letter_topic = outlets(&mut nodes, &of_node);
     let tasks = &status.tasks;
-    let stopped = tasks.iter().find(|task| task.stopped.is_some());
+    let stopped = tasks.iter().filter(|task| task.stopped.is_some());
+    let stopped = stopped.min_by_key(|task| task.failed_offset.is_none());
     let (reads, writes) = reads_and_writes(&status);
     let rejects_per_s = rounded(nodes.iter().map(|node| node.rejects_per_s).sum());
     let reasons = match &dead_letter_topic {
@@ -93,6 +94,7 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
         ),
         stopped: stopped.and_then(|task| task.stopped.clone()),
         needs_decision: stopped.is_some_and(|task| task.needs_decision),
+        fails_at: stopped.and_then(failed_record),
         lag_records: tasks.iter().map(|task| task.lag).sum(),
         lag_ms: tasks.iter().map(|task: &TaskInfo| task.lag_ms).max().unwrap_or(0),
         records_per_s: rounded(inputs.map(|node| node.records_per_s).sum()),
@@ -122,6 +124,12 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
             _ => PipelineState::Other,
         },
     }
+}
+
+/// The record of a user's topic at which a task has stopped.
+fn failed_record(task: &TaskInfo) -> Option<RecordPosition> {
+    let offset = task.failed_offset.filter(|_| !TopicKind::of(&task.topic).is_internal())?;
+    Some(RecordPosition { topic: task.topic.clone(), partition: task.partition, offset })
 }
 
 /// The topics that a pipeline reads, and the other user topics that it writes. The first list decides who may

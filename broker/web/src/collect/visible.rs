@@ -106,6 +106,7 @@ fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> b
     for wait in pipeline.waits.iter_mut().filter(|wait| !sees_topic(&wait.topic)) {
         (wait.topic, wait.cause) = (TOPIC_HIDDEN.to_owned(), WAIT_HIDDEN.to_owned());
     }
+    pipeline.fails_at.take_if(|record| !sees_topic(&record.topic));
     pipeline.dead_letter_topic.take_if(|topic| !sees_topic(topic));
     for node in &mut pipeline.nodes {
         node.topic.take_if(|topic| !sees_topic(topic));
@@ -125,8 +126,7 @@ pub(crate) fn sees_pipeline_topic(topic: &str, metadata: &Metadata<'_>) -> bool 
 
 /// The topics that a pipeline reads, without those that pass records between its own tasks.
 pub(crate) fn sources(status: &PipelineStatus) -> impl Iterator<Item = &str> {
-    let topics =
-        status.nodes.iter().filter(|node| node.input.is_none() && node.operator != "dead_letters");
+    let topics = status.nodes.iter().filter(|node| node.is_source());
     let topics = topics.filter_map(|node| node.topic.as_deref());
     let topics = topics.chain(status.tasks.iter().map(|task| task.topic.as_str()));
     let own = format!("{REPARTITION_PREFIX}{}.", status.name);
@@ -259,6 +259,7 @@ mod tests {
         };
         let pipeline = PipelineStats {
             stopped: Some("card 4111 is invalid".to_owned()),
+            fails_at: Some(RecordPosition { topic: topic(), ..RecordPosition::default() }),
             reasons: vec![("card 4111 has expired".to_owned(), 1)],
             dead_letter_topic: Some(topic()),
             nodes: vec![PipelineNode { topic: Some(topic()), ..PipelineNode::default() }],

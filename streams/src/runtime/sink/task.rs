@@ -22,7 +22,7 @@ use crate::runtime::sink_status::SinkStatus;
 use crate::runtime::waits::Cause;
 use crate::task::outputs::Outputs;
 use crate::task::panic_message;
-use crate::task::processor::{OnFault, ProcessorId};
+use crate::task::processor::{DEAD_LETTERS, OnFault, ProcessorId};
 
 /// How many bytes of the log are read at once.
 const READ_BYTES: usize = 1 << 20;
@@ -318,7 +318,8 @@ impl SinkTask {
         let reason = error.to_string();
         match &self.pipeline.program().on_fault {
             OnFault::Stop => {
-                let reason = format!("record at offset {offset} failed: {reason}");
+                let source = &self.status.task.tp;
+                let reason = format!("record at offset {offset} of {source} failed: {reason}");
                 return Err(SinkError::Stop(reason));
             }
             OnFault::Skip => {}
@@ -359,7 +360,7 @@ impl SinkTask {
         let output = outputs.open(topic);
         outputs.set_topic(&name, found.partitions, found.batch_bytes_max);
         outputs.begin_record();
-        outputs.write_dead_letter(output, record, self.node, reason);
+        outputs.write_dead_letter(output, record, (self.node, DEAD_LETTERS), reason);
         let mut batches = Vec::new();
         outputs.close(&mut batches);
         for batch in batches {
@@ -372,6 +373,7 @@ impl SinkTask {
             let committed = wait(ticket.as_mut(), deadline).ok_or_else(|| lost("no answer"))?;
             committed.map_err(refused)?;
         }
+        outputs.report_outlets(&mut self.pipeline.state.lock().meters);
         Ok(())
     }
 }

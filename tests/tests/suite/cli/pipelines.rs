@@ -79,7 +79,7 @@ fn listed_described_and_paused() -> Tested {
         "NODE OPERATOR RECORDS BYTES REJECTS FAULTS DROPPED RECORDS/S US/RECORD",
         "stream-0 stream 3 ",
         "try_map-1 try_map 3 ",
-        "rejects-2 rejects ",
+        "rejects-2 rejects 1 ",
         "flat_map-3 flat_map 2 ",
         "to_each-4 to_each 3 ",
         "SOURCE BROKER POSITION COMMITTABLE LAG LAG MS KEPT STOPPED",
