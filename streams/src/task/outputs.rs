@@ -47,7 +47,7 @@ pub const ORIGIN_HEADER: &str = "vltava.origin";
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct OutputId(usize);
 
-/// A node that sets a record aside, and the operator of the node that stands for such records, such as `late`.
+/// A node that sets a record aside, and the operator that stands for such records, such as `late`.
 pub(crate) type Outlet = (ProcessorId, &'static str);
 
 /// Collects the records that a task emits, in one batch per partition.

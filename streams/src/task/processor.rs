@@ -407,7 +407,7 @@ pub enum Stop {
         /// What went wrong.
         reason: String,
     },
-    /// What a timer has emitted failed, such as the result of a window. No input record can be skipped for it.
+    /// What a timer has emitted failed, such as the result of a window. Skipping a record does not help.
     #[error("the output of a timer or window failed: {0}")]
     Timer(String),
     /// A batch of the log is corrupt.

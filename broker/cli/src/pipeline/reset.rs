@@ -264,6 +264,6 @@ mod tests {
             "nodes": [node("stream", "levels"), node("dead_letters", "bad")],
         });
         let sources = sources(&serde_json::from_value(status).unwrap());
-        assert_eq!(Vec::from_iter(sources.keys()), ["levels"]);
+        assert_eq!(sources.keys().collect::<Vec<_>>(), ["levels"]);
     }
 }
