@@ -31,6 +31,7 @@ use crate::controller::Controller;
 use crate::coordinator::context::Response;
 use crate::partition::{Leadership, Partition};
 use crate::peers::messages::TransferLeadership;
+use crate::pipelines::moves_running_task;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::metrics::clients::{ClientTraffic, RefusedRecords};
 
@@ -478,7 +479,8 @@ impl Group<'_> {
         };
         if let Some(code) = refusal
             && !self.access.caller.is_system()
-            && self.access.node.pipelines.is_running(self.id)
+            && let Some(pipeline) = self.access.node.pipelines.get(self.id)
+            && (pipeline.is_running() || moves_running_task(&request, &pipeline))
         {
             return Err(code);
         }

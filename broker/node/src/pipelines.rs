@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
+use vltava_coordinator::group::GroupRequest;
 use vltava_metadata::config::broker::BrokerConfig;
 use vltava_metadata::image::{MetadataImage, TopicKind};
 use vltava_protocol::ids::{PartitionIndex, ProducerId, TopicName};
@@ -90,11 +91,6 @@ impl Pipelines {
         self.state.lock().known.get(name)?.upgrade()
     }
 
-    /// Whether this pipeline is running, which means that it owns the offsets of its group.
-    pub fn is_running(&self, name: &str) -> bool {
-        self.get(name).is_some_and(|pipeline| pipeline.is_running())
-    }
-
     /// Restarts the stopped tasks of a pipeline, unless it is paused. Does not wait.
     pub fn resume(&self, name: &str) {
         let state = self.state.lock();
@@ -152,6 +148,21 @@ impl Pipelines {
     }
 }
 
+/// Whether a request sets the offset of a task that may still run while another one has stopped.
+pub(crate) fn moves_running_task(request: &GroupRequest, pipeline: &Pipeline) -> bool {
+    let commit = match request {
+        GroupRequest::OffsetCommit(commit) => commit,
+        GroupRequest::CommitInTransaction(transaction) => &transaction.commit,
+        _ => return false,
+    };
+    commit.topics.iter().any(|topic| {
+        topic
+            .partitions
+            .iter()
+            .any(|(partition, _)| pipeline.may_be_reading(topic.name.as_str(), *partition))
+    })
+}
+
 /// The producers of all tasks in the cluster, running or not: one for each partition of a changelog.
 pub(crate) fn task_producers(image: &MetadataImage) -> HashSet<ProducerId> {
     let logs = image.topics().filter(|topic| topic.kind() == TopicKind::Changelog);
@@ -188,6 +199,7 @@ impl fmt::Debug for Pipelines {
 
 #[cfg(test)]
 mod tests {
+    use vltava_coordinator::group::GroupRequest;
     use vltava_metadata::config::broker::{ClusterFlags, Flags};
     use vltava_metadata::config::settings::Settings;
 

@@ -4,13 +4,15 @@
 //! and a restart does not ask for the end again.
 
 use std::collections::BTreeSet;
+use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName, TopicPartition};
 
-use crate::log_access::{LogAccess, Position, TopicIdPartition};
-use crate::runtime::blocking::{repeat, retry};
+use crate::log_access::remote::{ReadState, RemoteRead};
+use crate::log_access::{LogAccess, Position, Role, Ticket, TopicIdPartition, View};
+use crate::runtime::blocking::{repeat, retry, wait};
 use crate::runtime::pipeline::{Pipeline, RunError};
 use crate::runtime::query::{self, QueryError};
 use crate::runtime::store_request::StoreRequest;
@@ -43,7 +45,8 @@ impl Pipeline {
     /// Ends a backfill: declares that the input topics now have all records before `until`, by default the
     /// present. The tasks on all nodes process everything that the topics contain, then advance their time to
     /// `until`, which closes the windows and runs the timers up to then. Returns when all resulting outputs
-    /// are committed, and its sinks have written them. It does not wait for records that arrive meanwhile.
+    /// are committed, and its sinks have written them. It does not wait for records that arrive meanwhile,
+    /// but it does wait for the transactions that are open in its inputs.
     ///
     /// Tasks that read a topic of the same pipeline finish after those that write it. In a loop that is not
     /// possible, so results that return to its start may be late there.
@@ -98,6 +101,8 @@ impl Pipeline {
         Ok(())
     }
 
+    /// The offset after the last record, even if an open transaction still holds that back: records behind
+    /// the transaction may be older than the time to which `finish` advances.
     fn end_of(
         &self,
         topic: &TopicName,
@@ -105,7 +110,20 @@ impl Pipeline {
         deadline: Instant,
     ) -> Result<Offset, FinishError> {
         let tp = TopicPartition::new(topic.clone(), partition);
-        retry(deadline, || self.access().find_offset(&tp, None)).map_err(|_| FinishError::TimedOut)
+        if self.access().topic(topic).is_none_or(|it| it.partitions <= partition.0) {
+            // The caller may have no right to see its name.
+            return Err(FinishError::Refused("an input topic was deleted".to_owned()));
+        }
+        let stable = retry(deadline, || self.access().find_offset(&tp, None));
+        let stable = stable.map_err(|_| FinishError::TimedOut)?;
+        let of_leader = || {
+            let log = self.access().open(&tp)?;
+            let local = Some(log.view()).filter(|view| view.role == Role::Leader);
+            local.or_else(|| {
+                wait(&mut LeaderView(log.read_remote(Position::at(stable), 0)), deadline)?
+            })
+        };
+        Ok(repeat(deadline, of_leader).ok_or(FinishError::TimedOut)?.end().max(stable))
     }
 
     /// Repeats the request to each task until that has finished.
@@ -178,6 +196,19 @@ impl Pipeline {
     fn tasks_of(&self, first: &TopicName) -> impl Iterator<Item = TopicPartition> {
         let partitions = (0..self.partitions(first)).map(PartitionIndex);
         partitions.map(|partition| TopicPartition::new(first.clone(), partition))
+    }
+}
+
+/// The view in the first response to a read at the leader.
+struct LeaderView(Box<dyn RemoteRead>);
+
+impl Ticket<Option<View>> for LeaderView {
+    fn poll(&mut self, waker: &Waker) -> Poll<Option<View>> {
+        match self.0.poll(waker) {
+            ReadState::Pending => Poll::Pending,
+            ReadState::Waiting(view) => Poll::Ready(Some(view)),
+            ReadState::Done(fetched) => Poll::Ready(fetched.ok().map(|fetched| fetched.view)),
+        }
     }
 }
 

@@ -261,6 +261,17 @@ impl Pipeline {
             || resting.any(|task| task.is_working() || !task.is_fully_committed())
     }
 
+    /// Whether the task of a partition may be running, here or on another node. It would apply an operator's
+    /// offset only at its next restart, and then process records twice.
+    pub fn may_be_reading(&self, topic: &str, partition: PartitionIndex) -> bool {
+        let is_active = |task: &Arc<TaskStatus>| {
+            let rests =
+                task.has_obstacle() || task.is_retired() || task.is_stopped() && !task.is_standby();
+            task.tp.topic.as_str() == topic && task.tp.partition == partition && !rests
+        };
+        !self.shared.is_paused() && self.shared.tasks().iter().any(is_active)
+    }
+
     /// Whether this node should lead the partitions of its tasks. Paused tasks need a leader with the program
     /// too, because they respond to queries and apply resets.
     pub fn can_lead(&self) -> bool {

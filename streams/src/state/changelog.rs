@@ -109,6 +109,9 @@ pub(crate) fn set_position(
     rows.put(&MetadataRow::Position.key(tp), Some(&row.concat()));
 }
 
+/// The rows of all stores are between these two keys.
+pub(crate) const STORE_ROWS: [u8; 2] = [STORE, STORE + 1];
+
 /// The prefix of a store's rows.
 pub(crate) fn store_prefix(store: &str) -> Vec<u8> {
     prefix(STORE, store)

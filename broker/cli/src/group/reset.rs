@@ -18,7 +18,7 @@ use vltava_client::{Client, ClientError, EARLIEST, LATEST};
 use vltava_findings::text::plural;
 use vltava_metadata::time;
 use vltava_node::clock::Clock;
-use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
+use vltava_protocol::ids::{Offset, PartitionIndex, REPARTITION_PREFIX, Timestamp};
 
 use super::position::{or_dash, topics_of};
 use super::scope::{Scope, resolve};
@@ -114,6 +114,10 @@ pub(crate) struct Reset {
 }
 
 impl Reset {
+    fn is_back(&self) -> bool {
+        self.before.is_some_and(|before| self.after < before)
+    }
+
     /// The topic, if the new offset is after the first record that its partition ever had.
     pub(crate) fn skipped_topic(&self) -> Option<&str> {
         (self.after > Offset::ZERO).then_some(&self.tp.0)
@@ -153,6 +157,9 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
              delivers all records from the new offsets on, also those that are done",
         );
     }
+    if !is_share_group && resets.iter().any(Reset::is_back) {
+        refuse_repartitioned(&args.group, committed.keys().map(|(topic, _)| topic.as_str()))?;
+    }
     if args.execute {
         // In one request: members that start again must find all offsets.
         let offsets = changed().map(|reset| (reset.tp.clone(), reset.after)).collect();
@@ -164,6 +171,22 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
         restarted.map_err(with_advice)?;
     }
     print(&args, &resets)
+}
+
+/// Refuses the group of a pipeline with `group_by`. Moving back clears the state of a task, but not of the
+/// tasks after it, which would count the records twice.
+fn refuse_repartitioned<'t>(
+    group: &str,
+    mut topics: impl Iterator<Item = &'t str>,
+) -> Result<(), CommandError> {
+    let prefix = format!("{REPARTITION_PREFIX}{group}.");
+    if topics.any(|topic| topic.starts_with(&prefix)) {
+        return Err(CommandError::Failed(format!(
+            "{group} is a pipeline with `group_by` or `repartition`, and would count records twice if its \
+             offsets moved back: use `vltava pipeline reset`, which also clears its state"
+        )));
+    }
+    Ok(())
 }
 
 /// Whether a group that does not exist yet is meant to be a share group. False if its settings cannot be
@@ -472,6 +495,13 @@ mod tests {
         check(Target::Special(LATEST), None, 20, false);
         check(Target::Time(Timestamp(0)), Some(17), 17, false);
         check(Target::Time(Timestamp(0)), Some(-1), 20, true);
+    }
+
+    #[test]
+    fn only_a_pipeline_with_its_own_repartition_topic_cannot_move_back() {
+        let topics = ["orders", "__repartition.shop.by-item"];
+        assert!(refuse_repartitioned("shop", topics.into_iter()).is_err());
+        assert!(refuse_repartitioned("sho", topics.into_iter()).is_ok());
     }
 
     #[test]

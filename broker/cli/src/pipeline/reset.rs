@@ -10,7 +10,7 @@ use vltava_metadata::image::TopicKind;
 use vltava_metadata::time;
 use vltava_node::clock::Clock;
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::Timestamp;
+use vltava_protocol::ids::{Timestamp, TopicName};
 use vltava_streams::{PARTIAL_HEADER, PipelineStatus};
 
 use super::{CHANGE_TIMEOUT, TIMEOUT, change_state, read};
@@ -222,6 +222,12 @@ async fn outputs(
         ));
     }
     let all = if named.is_empty() { &status.named_outputs } else { named };
+    if named.is_empty() && all.iter().any(|name| TopicName::validate(name).is_err()) {
+        // The broker has replaced its name.
+        return refuse(
+            "you may not describe one of its output topics, so that cannot be emptied".to_owned(),
+        );
+    }
     let mut topics = client.cluster(None, false).await?.topics;
     topics.retain(|topic| all.contains(&topic.name) && !TopicKind::of(&topic.name).is_internal());
     if let Some(missing) = named.iter().find(|name| topics.iter().all(|it| it.name != **name)) {

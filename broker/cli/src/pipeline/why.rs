@@ -83,7 +83,9 @@ pub(super) async fn run(args: WhyArgs) -> Result<(), CommandError> {
         output.iter().try_for_each(|record| output::line(&format!("    {}", shown(record))))?;
     }
     if outcome == "unknown" {
-        output::line("  a task remembers only its newest records, since it started on its node")?;
+        output::line(
+            "  a task remembers only the newest records that it has read, and no skipped or aborted ones",
+        )?;
         for letter in &dead_letters {
             output::line(&format!("  a dead letter names it: {}", shown(letter)))?;
         }

@@ -26,7 +26,7 @@ pub(super) fn steps_after_stop(pipeline: &PipelineStats, commands: &Commands) ->
         step("To see the record:", commands.about(&consume, topic)),
         restart,
         step(
-            "Or skip the record, which then has no output: run this with --execute, and resume:",
+            "Or skip the record, which then has no output: pause, run this with --execute, and resume:",
             skip,
         ),
     ]

@@ -16,6 +16,7 @@ use crate::runtime::shared::Shared;
 use crate::runtime::store_request::{
     PendingRequest, RowRange, StoreReply, StoreRequest, forwarded,
 };
+use crate::state::changelog::STORE_ROWS;
 
 /// How long tasks may wait for the result before they are reported as stopped.
 const UNREPORTED_MAX: Duration = Duration::from_secs(10);
@@ -70,6 +71,8 @@ impl Growth {
             *question = None;
             let Some(reply) = reply else { return true };
             self.has_read |= reply.positions.iter().any(|(_, _, offset)| *offset > 0);
+            // The positions are 0 in a topic that was created again, but the state is kept.
+            self.has_read |= !reply.rows.is_empty();
             false
         });
         (self.has_read || self.open.is_empty()).then_some(self.has_read)
@@ -77,10 +80,10 @@ impl Growth {
 }
 
 impl Question {
-    /// Asks a task for its positions.
+    /// Asks a task for its positions, and for any row of its stores.
     fn ask(pipeline: &Shared, tp: &TopicPartition) -> Self {
-        let no_rows = RowRange { first: Vec::new(), last: Vec::new(), limit: 0, from_end: false };
-        let request = StoreRequest::Rows(no_rows);
+        let [first, last] = STORE_ROWS.map(|tag| vec![tag]);
+        let request = StoreRequest::Rows(RowRange { first, last, limit: 1, from_end: false });
         let tasks = pipeline.tasks();
         let mut active = tasks.iter().filter(|it| it.has_executor() && !it.is_standby());
         if let Some(task) = active.find(|task| task.tp == *tp && !task.is_retired()) {

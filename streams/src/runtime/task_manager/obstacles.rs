@@ -65,9 +65,15 @@ pub(super) fn of_partitions(
     let known = |topic| Some((topic, access.topic(topic)?.partitions));
     let topics = program.read_with(first).iter().map(known).collect::<Option<Vec<_>>>()?;
     let (topic, partitions) = *topics.iter().find(|(_, partitions)| *partitions != tasks)?;
-    let advice = format!(
-        "put `repartition` after its stream, and start over with `vltava pipeline reset {name} --to-earliest`"
-    );
+    let change = if program.is_looked_up(topic) {
+        format!(
+            "read a copy of the table {topic} that was written with as many partitions as its stream has"
+        )
+    } else {
+        "put `repartition` after its stream".to_owned()
+    };
+    let advice =
+        format!("{change}, and start over with `vltava pipeline reset {name} --to-earliest`");
     if let Some((other, others)) = topics.iter().find(|(_, others)| *others != partitions) {
         return Some(format!(
             "{topic} and {other} are read together, but have {partitions} and {others} partitions: give them \

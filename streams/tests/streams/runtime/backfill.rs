@@ -73,6 +73,23 @@ fn finish_closes_the_last_windows_and_survives_a_restart() {
 }
 
 #[test]
+fn finish_waits_for_an_open_transaction_and_refuses_a_deleted_input() {
+    let (log, runtime) = (log_with(&[5]), runtime());
+    let pipeline = start(counting(Start::Beginning), &log, &runtime);
+    until("the first record", || {
+        pipeline.status().nodes.iter().any(|it| it.name == "counts" && it.records == 1)
+    });
+    log.withhold("in", 1);
+    assert_eq!(pipeline.finish(None, ms(200)), Err(FinishError::TimedOut));
+    log.withhold("in", 0);
+    add(&log, &[6]);
+    pipeline.finish(None, TIMEOUT).unwrap();
+    assert_eq!(log.values("out"), ["0=2"]);
+    log.delete("in");
+    assert!(matches!(pipeline.finish(None, TIMEOUT), Err(FinishError::Refused(_))));
+}
+
+#[test]
 fn finish_closes_the_windows_of_a_writer_before_those_of_its_reader() {
     let (log, runtime) = (MemoryLog::new(&[("in", 1), ("between", 1), ("out", 1)]), runtime());
     let t = Topology::new("twice");

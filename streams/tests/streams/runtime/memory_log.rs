@@ -64,6 +64,8 @@ struct State {
     /// The first offset that is there.
     start: i64,
     end: i64,
+    /// The offsets after the end that an open transaction holds back.
+    withheld: i64,
     /// Every append is refused with this.
     refusal: Option<AppendError>,
     /// The tickets of the next appends end in these, last first.
@@ -252,6 +254,10 @@ impl MemoryLog {
     /// Removes all before an offset, as retention does.
     pub(crate) fn expire(&self, topic: &str, before: i64) {
         self.partition(topic, 0).unwrap().state.lock().start = before;
+    }
+
+    pub(crate) fn withhold(&self, topic: &str, offsets: i64) {
+        self.partition(topic, 0).unwrap().state.lock().withheld = offsets;
     }
 
     pub(crate) fn delete(&self, topic: &str) {
@@ -569,7 +575,7 @@ impl PartitionAccess for Replica {
                 () => Role::Leader,
             },
             is_in_sync: !state.is_gone,
-            withheld: 0,
+            withheld: state.withheld,
         }
     }
 

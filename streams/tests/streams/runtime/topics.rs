@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use vltava_protocol::ids::{Timestamp, TopicName};
+use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicName};
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_streams::log_access::LogAccess;
 use vltava_streams::{
-    FinishError, NodeStatus, Pipeline, Topology, WaitReason, int64, nullable, tumbling, utf8,
+    FinishError, NodeStatus, Pipeline, Topology, WaitReason, int64, json, nullable, raw, tumbling,
+    utf8,
 };
 
 use super::memory_log::MemoryLog;
@@ -158,6 +159,37 @@ fn new_partition_stops_all_tasks_with_keyed_state() {
     drop(pipeline);
     let read = [0, 1].map(|partition| log.committed("minutes", "items", partition).unwrap_or(0));
     assert_eq!(read, [1, 0]);
+}
+
+#[test]
+fn topic_that_is_created_again_with_more_partitions_stops_tasks_with_keyed_state() {
+    let (log, threads) = (MemoryLog::new(&[("in", 2), ("out", 1)]), runtime());
+    let pipeline = start(numbering(), &log, &threads);
+    log.set("in", "k", Some("a"));
+    until("the first number", || log.values("out") == ["1 a"]);
+    log.delete("in");
+    log.grow("in", 3);
+    pipeline.watch().refresh();
+    let is_reported = |reason: String| reason.contains("have changed from 2 to 3");
+    until("the reason", || {
+        pipeline.status().tasks.into_iter().filter_map(|it| it.stopped).any(is_reported)
+    });
+    assert_eq!(log.partitions("__streams.numbering.in"), 2);
+}
+
+#[test]
+fn only_the_partition_of_a_stopped_task_may_be_moved_without_a_pause() {
+    let (log, threads) = (MemoryLog::new(&[("in", 2), ("out", 1)]), runtime());
+    let t = Topology::new("picky");
+    t.stream("in", (raw(), json())).to("out");
+    let pipeline = start(t, &log, &threads);
+    log.append("in", 1, "{");
+    let failed = || pipeline.status().tasks.iter().map(|it| it.failed_offset).collect::<Vec<_>>();
+    until("the stop", || failed() == [None, Some(0)]);
+    let reading = || [0, 1].map(|at| pipeline.may_be_reading("in", PartitionIndex(at)));
+    assert_eq!(reading(), [true, false]);
+    pipeline.pause();
+    assert_eq!(reading(), [false, false]);
 }
 
 #[test]
