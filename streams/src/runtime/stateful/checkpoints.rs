@@ -20,6 +20,7 @@ use crate::state::store::budget::{Share, Sizes};
 
 /// A reason to delete a checkpoint.
 pub(super) const NO_REPLICA: &str = "this node has no replica of the changelog";
+const PASSED: &str = "the start of the changelog has passed it";
 
 /// What a task knows about its checkpoint and its memory.
 pub(super) struct Checkpoints {
@@ -105,6 +106,16 @@ impl Checkpoints {
         let saved = self.writer.as_ref().and_then(|writer| writer.progress().saved);
         self.awaited = saved.is_some_and(|it| it.mark.end.offset <= offset).then_some(offset);
         self.awaited.is_none()
+    }
+
+    /// Discards the checkpoint if the changelog starts at or after its end.
+    pub(super) fn discard_if_passed(&mut self, log_start: Offset) {
+        let saved = self.writer.as_ref().and_then(|writer| writer.progress().saved);
+        if saved.is_some_and(|it| it.mark.end.offset <= log_start)
+            && !planted(Bug::PassedCheckpointContinued)
+        {
+            self.discard(PASSED);
+        }
     }
 
     /// The end of the checkpoint, if there is one.
@@ -211,7 +222,7 @@ impl StatefulExecutor {
         let is_passed = self.replaying.is_some()
             && end <= self.log.view().log_start_offset
             && !planted(Bug::PassedCheckpointContinued);
-        is_passed.then_some("the start of the changelog has passed it")
+        is_passed.then_some(PASSED)
     }
 
     /// The end of its checkpoint, for the simulator.

@@ -148,7 +148,8 @@ function outputTrace(record, query) {
 
 /** Effects that somebody should know about. */
 const LOSSES = ["no_match", "late", "rejected", "failed"];
-const FORGOTTEN = ": a task remembers only the newest records that it has read, and no skipped or aborted ones";
+const FORGOTTEN =
+  ": a task remembers only the newest records that it has read, and no skipped or aborted ones";
 
 function pipelineTrace(trace, query) {
   const effect = (it) => [h("li", null, it.text), it.output && outputTrace(it.output, query)];
