@@ -60,8 +60,16 @@ mod waits;
 /// Every test run tries the seeds below this.
 const SEEDS: u64 = 60;
 /// Seeds that have failed once. Every test run tries them too.
-const REGRESSION_SEEDS: &[u64] =
-    &[157_997_743_449_766, 731_000_405, 731_006_689, 731_010_583, 731_015_180, 731_015_337];
+const REGRESSION_SEEDS: &[u64] = &[
+    157_997_743_449_766,
+    731_000_405,
+    731_006_689,
+    731_010_583,
+    731_015_180,
+    731_015_337,
+    731_015_626,
+    731_018_462,
+];
 /// A run of more seeds than this prints its progress after each such number.
 const REPORTED_SEEDS: usize = 100;
 /// The number of steps with faults.
