@@ -209,6 +209,7 @@ fn add(whole: &mut PipelineStats, part: &PipelineStats) {
     if whole.stopped.is_none() {
         (whole.stopped, whole.needs_decision) = (part.stopped.clone(), part.needs_decision);
         whole.cannot_start = part.cannot_start;
+        whole.fails_at.clone_from(&part.fails_at);
     }
     if part.rejects_per_s > whole.rejects_per_s {
         whole.keeps_rejects = part.keeps_rejects;

@@ -258,6 +258,8 @@ pub struct PipelineStats {
     /// It is a SQL pipeline that has stopped as a whole. The reason quotes no record, and the pipeline starts
     /// by itself when the cause is gone.
     pub cannot_start: bool,
+    /// The input record at which it has stopped.
+    pub fails_at: Option<RecordPosition>,
     /// Consumers are members of its group, so it cannot commit offsets.
     pub group_taken: bool,
     pub lag_records: i64,

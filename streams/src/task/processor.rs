@@ -73,6 +73,9 @@ impl fmt::Display for Site {
     }
 }
 
+/// The operator of the node that stands for [`OnFault::DeadLetter`]. It has no input, but is no source.
+pub(crate) const DEAD_LETTERS: &str = "dead_letters";
+
 /// One operator of a topology.
 #[derive(Clone, Debug)]
 pub struct ProcessorNode {
@@ -439,8 +442,10 @@ pub enum OnFault {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Stop {
     /// A record failed, and [`OnFault::Stop`] applies.
-    #[error("record at offset {offset} failed: {reason}")]
+    #[error("record at offset {offset} of {partition} failed: {reason}")]
     Record {
+        /// The input that has the record.
+        partition: TopicPartition,
         /// Offset of the record.
         offset: Offset,
         /// The node in which it failed.
@@ -448,6 +453,9 @@ pub enum Stop {
         /// What went wrong.
         reason: String,
     },
+    /// What a timer has emitted failed, such as the result of a window. Skipping a record does not help.
+    #[error("the output of a timer or window failed: {0}")]
+    Timer(String),
     /// A batch of the log is corrupt.
     #[error("cannot read a batch of the log: {0}")]
     Batch(RecordError),
@@ -527,7 +535,8 @@ impl<'r> Run<'r> {
         self.has_failed = true;
         if self.outputs.stops_on_fault() {
             let (offset, reason) = (record.offset, reason.to_owned());
-            self.stop = Some(Stop::Record { offset, node, reason });
+            self.stop =
+                Some(Stop::Record { partition: record.source.clone(), offset, node, reason });
         }
     }
 }
