@@ -230,7 +230,6 @@ impl fmt::Debug for Pipelines {
 
 #[cfg(test)]
 mod tests {
-    use vltava_coordinator::group::GroupRequest;
     use vltava_metadata::config::broker::{ClusterFlags, Flags};
     use vltava_metadata::config::settings::Settings;
 
