@@ -273,8 +273,6 @@ impl StatefulExecutor {
 
     /// Starts the task with the replayed state.
     fn activate(&mut self, positions: &[StartPosition]) {
-        // The former leader may have deleted entries since this node last followed it.
-        self.checkpoints.discard_if_passed(self.log.view().log_start_offset);
         self.delivery = Delivery::new(self.leadership.producer_epoch());
         let replayed = self.replaying.as_ref().map_or(0, Replay::records);
         for output in self.replaying.take().into_iter().flat_map(|replay| replay.outputs) {

@@ -93,6 +93,11 @@ impl StatefulExecutor {
     /// Replays more of the changelog, as a new leader or as a follower. Returns whether there may be more.
     pub(super) fn replay(&mut self, waker: &Waker) -> Result<bool, Pause> {
         let view = self.log.view();
+        let is_leader = self.leadership.epoch().is_some();
+        if is_leader && !self.leadership.holds(&view) {
+            // This high watermark may not be the changelog's. The next turn resigns.
+            return Ok(true);
+        }
         let Some(Replay { at: Some(at), from, outputs_at, .. }) = self.replaying else {
             return self.begin_replay(&view, waker).map(|()| true);
         };
@@ -142,6 +147,10 @@ impl StatefulExecutor {
         let at = replay.at.unwrap_or(at);
         self.report_replay(from, at, &view);
         self.drop_delivered()?;
+        if is_leader && !has_more {
+            // The former leader may have deleted entries since this node last followed it.
+            self.checkpoints.discard_if_passed(view.log_start_offset);
+        }
         Ok(has_more)
     }
 
