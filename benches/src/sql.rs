@@ -24,6 +24,8 @@ use crate::vltava::{Broker, find_or_build, scratch};
 const SETTINGS: [&str; 1] = ["log.durability=page-cache"];
 /// How often a statement is compared with Rust. The row has the comparison with the median ratio.
 const REPETITIONS: usize = 3;
+/// That comparison includes the start of a pipeline, so it has this many times the records.
+const TWIN_FACTOR: u32 = 3;
 /// The timeout until a pipeline in Rust has started.
 const STARTED_WITHIN: Duration = Duration::from_mins(1);
 /// The time until idle statements have settled, and how long they are observed after that.
@@ -42,7 +44,8 @@ pub(crate) struct Options {
     /// Only these tables (`rust`, `nexmark`, `idle`) or rows (such as `window` or `q5`), separated by commas.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// The measured records of each row. Nexmark's queries read half as many before that, to warm up.
+    /// The measured records of each of Nexmark's queries, after half as many to warm up. The comparison with
+    /// Rust has three times as many.
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u32).range(2..=10_000_000))]
     records: u32,
     /// The number of idle statements.
@@ -91,6 +94,7 @@ fn print_head(columns: &[&str]) {
 }
 
 fn beside_rust(options: &Options, failures: &mut Failures) {
+    let records = options.records * TWIN_FACTOR;
     let twins = TWINS.iter().filter(|twin| options.wants("rust", twin.query.name));
     for (at, twin) in twins.enumerate() {
         if at == 0 {
@@ -102,7 +106,7 @@ fn beside_rust(options: &Options, failures: &mut Failures) {
                 "results",
             ]);
         }
-        let (name, input) = (twin.query.name, Input::new(&twin.query, 0, options.records));
+        let (name, input) = (twin.query.name, Input::new(&twin.query, 0, records));
         let pairs = (0..REPETITIONS).map(|_| {
             let (rust, sql) = (run_twin(twin, &input, false)?, run_twin(twin, &input, true)?);
             sql.results.must_equal(rust.results).map(|()| (sql.seconds / rust.seconds, rust, sql))
@@ -111,7 +115,7 @@ fn beside_rust(options: &Options, failures: &mut Failures) {
             pairs.sort_by(|one, other| one.0.total_cmp(&other.0));
             let (ratio, rust, sql) = pairs[REPETITIONS / 2];
             let results = sql.results.records;
-            let [rust, sql] = [rust, sql].map(|run| run.seconds * 1e6 / f64::from(options.records));
+            let [rust, sql] = [rust, sql].map(|run| run.seconds * 1e6 / f64::from(records));
             println!("| {name} | {rust:.2} | {sql:.2} | {ratio:.2} | {results}, equal |");
         }
     }
@@ -126,8 +130,11 @@ fn run_twin(twin: &Twin, input: &Input, is_sql: bool) -> Result<Run, BenchError>
     let mut client = Client::connect(address)?;
     input.create_topics(&mut client, "")?;
     input.measured.write(&mut client, "")?;
-    client.create_lasting_topic("results", 1)?;
-    client.create_lasting_topic("errors", 1)?;
+    // A statement creates its own outputs.
+    if !is_sql {
+        client.create_lasting_topic("results", 1)?;
+        client.create_lasting_topic("errors", 1)?;
+    }
     client.await_coordinator()?;
     let before = process.processor_time()?;
     if is_sql {
