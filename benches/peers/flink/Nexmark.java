@@ -3,9 +3,17 @@ import java.io.InputStreamReader;
 import java.net.URI;
 import java.util.List;
 import java.util.Map;
+import java.util.Properties;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.execution.JobClient;
+import org.apache.flink.metrics.Gauge;
+import org.apache.flink.metrics.Metric;
+import org.apache.flink.metrics.MetricConfig;
+import org.apache.flink.metrics.MetricGroup;
+import org.apache.flink.metrics.reporter.MetricReporter;
+import org.apache.flink.metrics.reporter.MetricReporterFactory;
 import org.apache.flink.runtime.minicluster.MiniCluster;
 import org.apache.flink.runtime.minicluster.MiniClusterConfiguration;
 import org.apache.flink.table.api.EnvironmentSettings;
@@ -15,8 +23,6 @@ import org.apache.flink.table.api.TableDescriptor;
 import org.apache.flink.table.api.TableEnvironment;
 import org.apache.flink.table.catalog.Column;
 import org.apache.flink.util.ExceptionUtils;
-import org.apache.kafka.clients.admin.Admin;
-import org.apache.kafka.common.TopicPartition;
 
 /**
  * Runs queries in Flink SQL, one at a time, in a cluster inside this process.
@@ -27,12 +33,14 @@ import org.apache.kafka.common.TopicPartition;
  * <ul>
  *   <li>{@code start NAME KEY QUERY} reads the topics {@code NAME.bid} and so on, and writes {@code
  *       NAME.results}. The key is a list of columns, or empty if rows never change.
- *   <li>{@code await TOPIC=OFFSET…} waits until a checkpoint has committed these offsets.
+ *   <li>{@code await TOPIC=OFFSET ...} waits until the query has read up to these offsets, and makes a checkpoint.
  *   <li>{@code stop} cancels the query.
  * </ul>
  */
 public final class Nexmark {
-    private static final long POLL_MS = 50;
+    private static final long POLL_MS = 20;
+    /** A source sends its watermark every 200 ms. */
+    private static final long WATERMARK_MS = 250;
     private static final long TIMEOUT_MS = 90_000;
     private static final String TIME = "`dateTime` TIMESTAMP_LTZ(3), extra STRING, ";
     private static final String STAMP = "stamp TIMESTAMP_LTZ(3) METADATA FROM 'timestamp' VIRTUAL, ";
@@ -47,14 +55,13 @@ public final class Nexmark {
 
     private final String bootstrap;
     private final Configuration settings = new Configuration();
-    private final Admin admin;
+    private final MiniCluster cluster;
     private String name;
     private JobClient job;
     private CompletableFuture<?> end;
 
     private Nexmark(String[] arguments) throws Exception {
         bootstrap = arguments[0];
-        admin = Admin.create(Map.of("bootstrap.servers", bootstrap));
         for (String host : List.of("rest.address", "rest.bind-address", "jobmanager.bind-host",
                 "taskmanager.bind-host")) {
             settings.setString(host, "127.0.0.1");
@@ -65,7 +72,8 @@ public final class Nexmark {
         settings.setString("pipeline.object-reuse", "true");
         settings.setString("restart-strategy.type", "none");
         settings.setString("execution.checkpointing.mode", "EXACTLY_ONCE");
-        settings.setString("execution.checkpointing.interval", "1 s");
+        settings.setString("execution.checkpointing.interval", "10 s");
+        settings.setString("metrics.reporter.offsets.factory.class", Offsets.class.getName());
         settings.setString("execution.checkpointing.dir", "file://" + arguments[1]);
         settings.setString("table.local-time-zone", "UTC");
         settings.setString("table.exec.sink.upsert-materialize", "NONE");
@@ -73,7 +81,7 @@ public final class Nexmark {
             String[] setting = arguments[at].split("=", 2);
             settings.setString(setting[0], setting[1]);
         }
-        MiniCluster cluster = new MiniCluster(new MiniClusterConfiguration.Builder()
+        cluster = new MiniCluster(new MiniClusterConfiguration.Builder()
                 .setConfiguration(settings).setNumSlotsPerTaskManager(1).build());
         cluster.start();
         URI rest = cluster.getRestAddress().get();
@@ -163,20 +171,53 @@ public final class Nexmark {
         long deadline = System.currentTimeMillis() + TIMEOUT_MS;
         for (int at = 1; at < words.length; at++) {
             String[] wanted = words[at].split("=");
-            while (committed(wanted[0]) < Long.parseLong(wanted[1])) {
+            while (!Offsets.hasRead(wanted[0], Long.parseLong(wanted[1]))) {
                 if (end.isDone() || System.currentTimeMillis() > deadline) {
                     end.getNow(null);
-                    throw new IllegalStateException("the query has not committed " + words[at]);
+                    throw new IllegalStateException("the query has not read " + words[at]);
                 }
                 Thread.sleep(POLL_MS);
             }
         }
+        Thread.sleep(WATERMARK_MS);
+        cluster.triggerCheckpoint(job.getJobID()).get();
     }
 
-    private long committed(String topic) throws Exception {
-        var offsets = admin.listConsumerGroupOffsets(name).partitionsToOffsetAndMetadata().get();
-        var offset = offsets.get(new TopicPartition(topic, 0));
-        return offset == null ? 0 : offset.offset();
+    /**
+     * How far the sources have read, from their metrics. The offsets in Kafka cannot show that: a source
+     * without new records commits them up to ten seconds late.
+     */
+    public static final class Offsets implements MetricReporterFactory, MetricReporter {
+        /** The offset of the last record of each source, with its topic. */
+        private static final Map<Gauge<?>, String> SOURCES = new ConcurrentHashMap<>();
+
+        static boolean hasRead(String topic, long end) {
+            return SOURCES.containsValue(topic) && SOURCES.entrySet().stream()
+                    .allMatch(it -> !it.getValue().equals(topic) || (Long) it.getKey().getValue() + 1 >= end);
+        }
+
+        @Override
+        public MetricReporter createMetricReporter(Properties properties) {
+            return this;
+        }
+
+        @Override
+        public void notifyOfAddedMetric(Metric metric, String name, MetricGroup group) {
+            if (name.equals("currentOffset")) {
+                SOURCES.put((Gauge<?>) metric, group.getAllVariables().get("<topic>"));
+            }
+        }
+
+        @Override
+        public void notifyOfRemovedMetric(Metric metric, String name, MetricGroup group) {
+            SOURCES.remove(metric);
+        }
+
+        @Override
+        public void open(MetricConfig config) {}
+
+        @Override
+        public void close() {}
     }
 
     private void stop() throws Exception {

@@ -155,7 +155,7 @@ fn artifacts(peer: &str) -> Result<(String, PathBuf), BenchError> {
     Ok((class_path.trim().to_owned(), root))
 }
 
-/// Compiles `peers/PEER/PROGRAM.java`. Returns its class path, with the artifacts that it needs.
+/// Compiles `peers/PEER/PROGRAM.java`. Returns its class path, with its resources and artifacts.
 pub(crate) fn compile(peer: &str, program: &str) -> Result<String, BenchError> {
     let (artifacts, root) = artifacts(peer)?;
     let classes = root.join(format!("{peer}-classes"));
@@ -163,7 +163,7 @@ pub(crate) fn compile(peer: &str, program: &str) -> Result<String, BenchError> {
     let mut compiler = Command::new("javac");
     compiler.arg("-cp").arg(&artifacts).arg("-d").arg(&classes);
     succeed(compiler.arg(project(peer).join(program).with_extension("java")))?;
-    Ok(format!("{}:{artifacts}", classes.display()))
+    Ok(format!("{}:{}:{artifacts}", classes.display(), project(peer).display()))
 }
 
 /// The settings of Kafka's own `config/server.properties`, without addresses and paths. Also sets no initial

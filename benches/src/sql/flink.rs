@@ -97,7 +97,7 @@ impl Flink {
         prefix: &str,
     ) -> Result<(), BenchError> {
         let mut words = vec!["await".to_owned()];
-        // The source of the table ends, and commits nothing.
+        // The source of the table ends, and its metrics with it.
         for topic in input.topics(prefix).filter(|topic| !topic.ends_with("side")) {
             words.push(format!("{topic}={}", client.end_offsets(&topic, 1)?[0]));
         }
