@@ -415,7 +415,7 @@ impl StreamTask {
                 |outputs, record, reason| {
                     let mut run = Run::new(outputs, offset);
                     run.fail(record, fault.node, reason);
-                    run.stop
+                    run.stop.map(|_| Stop::Timer(reason.to_owned()))
                 },
             );
             return true;
@@ -609,6 +609,7 @@ impl StreamTask {
         for stage in self.inputs.iter_mut().flat_map(|input| &mut input.stages) {
             stage.report(meters);
         }
+        self.outputs.report_outlets(meters);
         self.outputs.failures.report(meters);
     }
 }

@@ -19,8 +19,8 @@ use crate::task::outputs::Outputs;
 use crate::task::outputs::failures::{Policy, Rewrite, Seal};
 use crate::task::placement::{self, ByKey};
 use crate::task::processor::{
-    Entry, Fault, InputBatch, Meter, OnFault, ProcessorId, ProcessorNode, Run, Site, Stage,
-    TaskContext,
+    DEAD_LETTERS, Entry, Fault, InputBatch, Meter, OnFault, ProcessorId, ProcessorNode, Run, Site,
+    Stage, TaskContext,
 };
 use crate::task::time::InputTime;
 use crate::task::{Input, StreamTask};
@@ -238,7 +238,7 @@ impl Topology {
     pub fn build(self) -> Result<Program, BuildError> {
         let mut plan = self.plan.lock();
         if let OnFault::DeadLetter(topic) = &self.on_fault {
-            let node = ProcessorNode::new("dead_letters", Some(topic), None, plan.site);
+            let node = ProcessorNode::new(DEAD_LETTERS, Some(topic), None, plan.site);
             plan.add(ProcessorNode { name: "dead-letters".to_owned(), ..node });
         }
         plan.check()?;

@@ -10,7 +10,7 @@ use vltava_metadata::image::TopicKind;
 use vltava_metadata::time;
 use vltava_node::clock::Clock;
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::Timestamp;
+use vltava_protocol::ids::{Timestamp, TopicName};
 use vltava_streams::{PARTIAL_HEADER, PipelineStatus};
 
 use super::{CHANGE_TIMEOUT, TIMEOUT, change_state, headline, read};
@@ -194,7 +194,7 @@ fn sources(status: &PipelineStatus) -> BTreeMap<String, ReadFrom> {
         readers.any(|node| TABLES.contains(&node.operator.as_str()))
     };
     let mut sources = BTreeMap::new();
-    for node in status.nodes.iter().filter(|node| node.input.is_none()) {
+    for node in status.nodes.iter().filter(|node| node.is_source()) {
         let Some(topic) = &node.topic else { continue };
         if !TopicKind::of(topic).is_internal() {
             let from = match () {
@@ -230,6 +230,12 @@ async fn outputs(
         ));
     }
     let all = if named.is_empty() { &status.named_outputs } else { named };
+    if named.is_empty() && all.iter().any(|name| TopicName::validate(name).is_err()) {
+        // The broker has replaced its name.
+        return refuse(
+            "you may not describe one of its output topics, so that cannot be emptied".to_owned(),
+        );
+    }
     let mut topics = client.cluster(None, false).await?.topics;
     topics.retain(|topic| all.contains(&topic.name) && !TopicKind::of(&topic.name).is_internal());
     if let Some(missing) = named.iter().find(|name| topics.iter().all(|it| it.name != **name)) {
@@ -250,3 +256,28 @@ async fn outputs(
 const WINDOWS: [&str; 3] = ["window", "sessions", "count_items"];
 /// Operators that read a topic as a table.
 const TABLES: [&str; 3] = ["table", "versioned_table", "broadcast"];
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn dead_letter_topic_is_no_source() {
+        let node = |operator: &str, topic: &str| {
+            json!({
+                "name": operator, "operator": operator, "topic": topic,
+                "records": 0, "bytes": 0, "rejects": 0, "faults": 0, "micros": 0,
+            })
+        };
+        let quantiles = json!({ "count": 0, "p50": 0, "p99": 0, "p999": 0, "max": 0 });
+        let status = json!({
+            "name": "floods", "state": "running", "outputs": [], "named_outputs": ["bad"], "tasks": [],
+            "latency_us": quantiles, "turnaround_us": quantiles, "busy_seconds": 0,
+            "nodes": [node("stream", "levels"), node("dead_letters", "bad")],
+        });
+        let sources = sources(&serde_json::from_value(status).unwrap());
+        assert_eq!(sources.keys().collect::<Vec<_>>(), ["levels"]);
+    }
+}

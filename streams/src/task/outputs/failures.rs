@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::{OutputId, Outputs, RECORD_BYTES_MAX, work};
 use crate::buffer::Buffer;
 use crate::record::RawRecord;
-use crate::task::processor::{Fault, FaultCause, Meter, ProcessorId, TaskContext};
+use crate::task::processor::{DEAD_LETTERS, Fault, FaultCause, Meter, ProcessorId, TaskContext};
 
 /// The most bytes of a key that a reason shows.
 const SHOWN_BYTES: usize = 200;
@@ -185,7 +185,7 @@ impl Outputs {
         self.trace.note_failed(node.0, reason);
         self.failures.count(node);
         if let Policy::DeadLetter(output) = self.failures.policy {
-            self.write_dead_letter(output, record, node, reason);
+            self.write_dead_letter(output, record, (node, DEAD_LETTERS), reason);
         }
     }
 
@@ -200,7 +200,7 @@ impl Outputs {
             Policy::Stop => return Err(self.failures.of_closure(node, reason)),
             Policy::Skip => {}
             Policy::DeadLetter(output) => {
-                _ = self.write_untraced_letter(output, record, node, &reason);
+                _ = self.write_untraced_letter(output, record, (node, DEAD_LETTERS), &reason);
             }
         }
         self.trace.note_rejected(&reason);
