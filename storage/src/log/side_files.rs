@@ -41,6 +41,8 @@ impl PartitionLog {
             self.flush_items.push(FlushItem::SideFile(SideFileChange::Index(segment)));
         }
         self.write_producers();
+        // After a crash, the headers of all batches after the saved index are read.
+        self.save_applied();
     }
 
     /// Requests the side files of the whole log, so that the next start need not scan anything. Call this

@@ -313,6 +313,21 @@ fn a_clean_close_leaves_nothing_to_scan() {
 }
 
 #[test]
+fn finished_segments_are_known_to_be_committed_after_a_crash() {
+    let mut log = Harness::new(1, config());
+    for _ in 0..12 {
+        log.produce(&client_batch(1, 200, 1)).unwrap();
+        let last = log.last_index();
+        log.commit(last);
+        log.log.set_applied(last);
+    }
+    log.flush();
+    let disk = log.disk.crash();
+    log.reopen(disk);
+    assert_eq!(log.log.high_watermark(), Offset(8), "two segments of four records");
+}
+
+#[test]
 fn a_missing_first_segment_is_damage() {
     let (mut log, _) = three_segments(config());
     log.flush();
