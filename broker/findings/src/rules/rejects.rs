@@ -1,8 +1,6 @@
 //! Findings about the records that a pipeline rejects, and about those that are too late. Each is about
 //! the sum of all nodes.
 
-use vltava_metadata::shell::word;
-
 use super::{About, Commands, Finding, Level, Rule, Step, restart_step, step};
 use crate::stats::{PipelineNode, PipelineStats, RecordPosition};
 use crate::text::{name, plural, printable};
@@ -19,17 +17,7 @@ pub(super) fn steps_after_stop(pipeline: &PipelineStats, commands: &Commands) ->
         return vec![restart];
     };
     let consume = format!("consume --partition {partition} --offset {offset} --max-messages 1");
-    let (place, next) = (word(&format!("--topic={topic}:{partition}")), offset.saturating_add(1));
-    let skip =
-        commands.about(&format!("group reset-offsets {place} --to-offset {next}"), &pipeline.name);
-    vec![
-        step("To see the record:", commands.about(&consume, topic)),
-        restart,
-        step(
-            "Or skip the record, which then has no output: pause, run this with --execute, and resume:",
-            skip,
-        ),
-    ]
+    vec![step("To see the record:", commands.about(&consume, topic)), restart]
 }
 
 fn per_minute(per_s: f64) -> Option<i64> {
@@ -162,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn record_that_stops_a_task_can_be_seen_and_skipped() {
+    fn record_that_stops_a_task_can_be_seen() {
         let fails_at = Some(RecordPosition { topic: "levels".to_owned(), partition: 2, offset: 3 });
         let stopped = Some("it failed".to_owned());
         let found = of_two_nodes(&PipelineStats { stopped, fails_at, ..Default::default() });
@@ -170,7 +158,6 @@ mod tests {
         let expected = [
             "vltava consume --partition 2 --offset 3 --max-messages 1 levels",
             "vltava pipeline resume flights",
-            "vltava group reset-offsets --topic=levels:2 --to-offset 4 flights",
         ];
         assert_eq!(commands, expected);
     }
