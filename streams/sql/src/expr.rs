@@ -24,11 +24,11 @@ use crate::ast::{Expr, Name};
 use crate::error::SqlError;
 use crate::value::{Arena, Failure, Fields, OwnedValue, Value, with_arena};
 
+use aggregate::AGGREGATES;
 pub(crate) use aggregate::{Accumulator, Aggregate};
 pub(crate) use canonical::{canonical, canonical_with, children, column_name};
 pub(crate) use compile::{Binding, Scope, compile, constant};
 use functions::Param;
-pub use functions::{FunctionInfo, functions};
 
 /// Most expressions need no deeper stack. Theirs is on the thread's.
 const SMALL_STACK: usize = 6;
@@ -37,6 +37,25 @@ type Outcome<'a> = Result<Value<'a>, Failure>;
 
 /// Computes a value from the values of its arguments.
 pub(crate) type Run = Arc<dyn for<'a> Fn(&[Value<'a>], &'a Arena) -> Outcome<'a> + Send + Sync>;
+
+/// A function, for completion.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FunctionInfo {
+    /// In lower case.
+    pub name: &'static str,
+    /// Such as `round(number[, integer])`.
+    pub signature: String,
+}
+
+/// All scalar functions and aggregates. A name with several signatures occurs once for each.
+pub fn functions() -> impl Iterator<Item = FunctionInfo> {
+    let scalars = functions::signatures().map(|(name, signature)| FunctionInfo { name, signature });
+    let aggregate = |&(name, aggregate)| {
+        let more = if aggregate == Aggregate::StringAgg { ", separator" } else { "" };
+        FunctionInfo { name, signature: format!("{name}(value{more})") }
+    };
+    scalars.chain(AGGREGATES.iter().map(aggregate))
+}
 
 /// A compiled expression.
 #[derive(Clone, Debug)]

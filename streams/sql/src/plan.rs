@@ -11,7 +11,7 @@ mod group;
 mod join;
 pub(crate) mod options;
 mod output;
-pub(crate) mod pattern;
+mod pattern;
 mod scope;
 mod secrets;
 mod select;
@@ -28,8 +28,7 @@ use crate::catalog::Catalog;
 use crate::error::{Span, SqlError};
 use crate::expr::Program;
 use options::Options;
-use secrets::Uses;
-use tree::{Column, Key, KeyForm, Keyed, Member, Node, Op, Slot, Store, Tree};
+use tree::{Column, Key, KeyForm, Keyed, Member, Node, Op, Slot, Store, Tree, Uses};
 
 /// The most topics, subqueries and functions in `FROM`. A query of `WITH` counts each time that it is used.
 const RELATIONS_MAX: usize = 64;

@@ -204,8 +204,12 @@ fn only_listed_files_of_the_product_read_the_environment() {
         "broker/src/process.rs",
         "streams/src/windows/zone.rs",
     ];
-    let test_modules =
-        ["broker/cli/src/docs.rs", "broker/cli/src/mirror/tests.rs", "streams/src/simulation.rs"];
+    let test_modules = [
+        "broker/cli/src/docs.rs",
+        "broker/cli/src/mirror/tests.rs",
+        "streams/sql/tests/sql/fuzz.rs",
+        "streams/src/simulation.rs",
+    ];
     check_words(&["env::var"], |path| {
         let is_tool = path.starts_with("tests/") || path.starts_with("benches/");
         is_tool || readers.contains(&path) || test_modules.contains(&path)

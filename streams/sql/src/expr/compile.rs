@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::aggregate::Aggregate;
+use super::aggregate::{AGGREGATES, Aggregate};
 use super::canonical::{canonical, children};
 use super::cast::Type;
 use super::functions::{self, Args, Body, Function, Param, json};
@@ -421,7 +421,7 @@ fn resolve(call: &ast::Call) -> Result<&'static Function, SqlError> {
         let help = "write _time, which is the same whenever the record is processed";
         return error("now() is not allowed in a pipeline".into(), help);
     }
-    let function = functions::find(&call.name, call.args.len())?;
+    let function = functions::find(&call.name, call.args.len(), AGGREGATES.iter().map(|it| it.0))?;
     if call.is_distinct || call.filter.is_some() {
         return error(format!("{name} is not an aggregate"), "remove DISTINCT and FILTER");
     }

@@ -11,8 +11,7 @@ mod time;
 
 use std::cmp::Ordering;
 
-use super::aggregate::AGGREGATES;
-use super::{Aggregate, Outcome, Run, patterns};
+use super::{Outcome, Run, patterns};
 use crate::ast::Name;
 use crate::error::{SqlError, closest};
 use crate::value::{Arena, Decimal, Failure, Unit, Value};
@@ -73,31 +72,21 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("json_extract json_value extractjsonfield", "a.b, or text::jsonb ->> 'b'"),
 ];
 
-/// A function, for completion.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FunctionInfo {
-    /// In lower case.
-    pub name: &'static str,
-    /// Such as `round(number[, integer])`.
-    pub signature: String,
-}
-
-/// All scalar functions and aggregates. A name with several signatures occurs once for each.
-pub fn functions() -> impl Iterator<Item = FunctionInfo> {
-    let scalars = rows().map(|(name, it)| FunctionInfo { name, signature: it.signature(name) });
-    let aggregate = |&(name, aggregate)| {
-        let more = if aggregate == Aggregate::StringAgg { ", separator" } else { "" };
-        FunctionInfo { name, signature: format!("{name}(value{more})") }
-    };
-    scalars.chain(AGGREGATES.iter().map(aggregate))
+/// The name and the signature of each scalar function.
+pub(super) fn signatures() -> impl Iterator<Item = (&'static str, String)> {
+    rows().map(|(name, row)| (name, row.signature(name)))
 }
 
 fn rows() -> impl Iterator<Item = (&'static str, &'static Function)> {
     TABLE.into_iter().flatten().flat_map(|row| row.names.split(' ').map(move |name| (name, row)))
 }
 
-/// The function of this name that takes `count` arguments.
-pub(super) fn find(name: &Name, count: usize) -> Result<&'static Function, SqlError> {
+/// The function of this name that takes `count` arguments. An error may also suggest one of `other_names`.
+pub(super) fn find(
+    name: &Name,
+    count: usize,
+    other_names: impl Iterator<Item = &'static str>,
+) -> Result<&'static Function, SqlError> {
     let Name { text: name, span } = name;
     let named: Vec<_> = rows().filter(|(it, _)| it == name).map(|(_, row)| row).collect();
     if let Some(function) = named.iter().find(|row| row.takes(count)) {
@@ -110,7 +99,7 @@ pub(super) fn find(name: &Name, count: usize) -> Result<&'static Function, SqlEr
         return Err(SqlError::new(*span, message, format!("write {}", signatures.join(" or "))));
     }
     let synonym = SYNONYMS.iter().find(|(names, _)| names.split(' ').any(|it| it == name));
-    let help = match (synonym, closest(name, functions().map(|it| it.name))) {
+    let help = match (synonym, closest(name, rows().map(|(it, _)| it).chain(other_names))) {
         (Some((_, ours)), _) => format!("write {ours}"),
         (None, Some(near)) => format!("did you mean {near}?"),
         (None, None) => "docs/reference/sql-functions.md lists all functions".into(),

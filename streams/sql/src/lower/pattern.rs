@@ -12,7 +12,7 @@ use super::{Branch, Lowering, checked};
 use crate::error::Span;
 use crate::expr::Accumulator;
 use crate::plan::options::FOREVER;
-use crate::plan::pattern::{Choice, Formula, Navigation, Part, Recognizer};
+use crate::plan::tree::special::{Choice, Formula, Navigation, Part, Recognizer};
 use crate::plan::tree::{Slot, Slots, Store};
 use crate::value::{Arena, Failure, Value, with_arena};
 

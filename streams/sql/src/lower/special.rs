@@ -12,7 +12,8 @@ use super::keyed::{NullKeys, unchanged_key};
 use super::reader::Layout;
 use super::{Branch, Lowering, Records, checked};
 use crate::error::Span;
-use crate::plan::special::{Baskets, Excess, FEATURES_MAX, Part, Results, Special};
+use crate::plan::special::FEATURES_MAX;
+use crate::plan::tree::special::{Baskets, Excess, ResultPart, Results, Special};
 use crate::plan::tree::{Keyed, Node, Slot, Slots, Store};
 use crate::value::{Arena, Decimal, Failure, Value};
 
@@ -202,13 +203,15 @@ fn write_result(
     for (part, slot) in &results.columns {
         slots[*slot] = match *part {
             // The operator writes it only if it is false.
-            Part::Field("complete") => Value::Bool(json.get("complete").is_none()),
-            Part::Field(field) => value_of(json.get(field), arena)?,
-            Part::Mean(at) => {
+            ResultPart::Field("complete") => Value::Bool(json.get("complete").is_none()),
+            ResultPart::Field(field) => value_of(json.get(field), arena)?,
+            ResultPart::Mean(at) => {
                 value_of(json.get("mean").and_then(|it| it.get(FEATURES[at])), arena)?
             }
-            Part::WindowStart => window.map_or(Value::Null, |it| Value::from_millis(it.start.0)),
-            Part::WindowEnd => window.map_or(Value::Null, |it| Value::from_millis(it.end.0)),
+            ResultPart::WindowStart => {
+                window.map_or(Value::Null, |it| Value::from_millis(it.start.0))
+            }
+            ResultPart::WindowEnd => window.map_or(Value::Null, |it| Value::from_millis(it.end.0)),
         };
     }
     let mut row = arena.buffer();

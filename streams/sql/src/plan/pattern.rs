@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 
 use super::from::Joined;
 use super::scope::Names;
-use super::special::{Special, retimed};
-use super::tree::{Keyed, Op, Slot};
+use super::special::retimed;
+use super::tree::special::{Choice, Formula, Navigation, Part, Recognizer, Special};
+use super::tree::{Op, Slot};
 use super::{Binder, Relation, Rows};
 use crate::ast::{AfterMatch, Call, Expr, ExprKind, MatchRecognize, Name, Pattern};
 use crate::error::{Span, SqlError, closest};
@@ -18,78 +19,6 @@ use crate::value::Value;
 /// The most variables that are written in a pattern, with each order of a `PERMUTE`.
 const SYMBOLS_MAX: usize = 128;
 const PERMUTED_MAX: usize = 4;
-
-/// A bound `MATCH_RECOGNIZE`.
-#[derive(Clone)]
-pub(crate) struct Recognizer {
-    pub(crate) input: Keyed,
-    pub(crate) pattern: Part,
-    pub(crate) after_match: vltava_streams::AfterMatch,
-    /// By variable. One without a condition takes any row.
-    pub(crate) conditions: BTreeMap<String, Formula>,
-    pub(crate) measures: Vec<(Slot, Formula)>,
-}
-
-/// A part of a pattern.
-#[derive(Clone)]
-pub(crate) enum Part {
-    Variable(String),
-    Sequence(Vec<Part>),
-    Alternatives(Vec<Part>),
-    Repeat {
-        part: Box<Part>,
-        min: u32,
-        max: Option<u32>,
-    },
-    /// A repeated variable after which nothing more is needed. It takes all rows that it can.
-    Trailing {
-        variable: String,
-        min: u32,
-        max: Option<u32>,
-    },
-}
-
-/// An expression over the rows of a match.
-#[derive(Clone)]
-pub(crate) struct Formula {
-    pub(crate) navigations: Vec<Navigation>,
-    pub(crate) program: Program,
-}
-
-/// A value that is computed from some rows of a match.
-#[derive(Clone)]
-pub(crate) struct Navigation {
-    /// The variable that has taken these rows; `None` for all rows.
-    pub(crate) variable: Option<String>,
-    pub(crate) choice: Choice,
-    pub(crate) argument: Program,
-    pub(crate) result: Slot,
-}
-
-#[derive(Clone, Copy)]
-pub(crate) enum Choice {
-    /// The row that has this many before it.
-    First(usize),
-    /// The row that has this many after it.
-    Last(usize),
-    All(Aggregate),
-}
-
-impl Recognizer {
-    /// The slots of a match.
-    pub(super) fn results(&self) -> impl Iterator<Item = Slot> {
-        self.input.key.slots.iter().copied().chain(self.measures.iter().map(|(slot, _)| *slot))
-    }
-}
-
-impl Formula {
-    /// The slots of the input rows that it reads.
-    pub(crate) fn slots(&self) -> impl Iterator<Item = Slot> {
-        let is_input = |slot: &Slot| self.navigations.iter().all(|it| it.result != *slot);
-        let arguments = self.navigations.iter().flat_map(|it| it.argument.slots());
-        self.program.slots().filter(is_input).chain(arguments)
-    }
-}
 
 impl<'a> Binder<'a> {
     pub(super) fn pattern(

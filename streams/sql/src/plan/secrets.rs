@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use vltava_streams::{Buffer, Json, Keys, Sink};
+use vltava_streams::{Buffer, Json, Keys};
 
 use super::Binder;
 use super::from::{Arguments, Joined};
@@ -13,27 +13,6 @@ use crate::catalog::DatabaseTable;
 use crate::error::{Span, SqlError};
 use crate::expr::{Program, Run};
 use crate::value::{Arena, Failure, RowWriter, Value};
-
-/// What a statement uses besides its inputs and its target.
-#[derive(Clone, Default)]
-pub(crate) struct Uses {
-    /// The names of the secrets.
-    pub(crate) secrets: Vec<String>,
-    /// The keys with which the records that fail are encrypted.
-    pub(crate) keys: Option<Keys>,
-    /// The database that follows the results, and its table as it is written in the statement.
-    pub(crate) database: Option<(Arc<dyn Sink>, String)>,
-    /// The further topics that it writes.
-    pub(crate) topics: Vec<String>,
-}
-
-impl Uses {
-    fn add_secret(&mut self, name: &str) {
-        if self.secrets.iter().all(|known| known != name) {
-            self.secrets.push(name.to_owned());
-        }
-    }
-}
 
 impl<'a> Binder<'a> {
     /// `SEAL` or `UNSEAL`: the same records, with another object as their value.

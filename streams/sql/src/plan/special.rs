@@ -1,17 +1,13 @@
 //! The functions in `FROM` that standard SQL does not have: silence, rate limits, clusters and association
 //! rules.
 
-use std::time::Duration;
-
-use vltava_streams::{
-    Clusters, Rate, Rules, TimeWindows, k_means, linked, per_second, rules, tumbling,
-};
+use vltava_streams::{Clusters, Rules, k_means, linked, per_second, rules, tumbling};
 
 use super::from::{Arguments, Joined};
 use super::options::{count, length, show, text, topic};
-use super::pattern::Recognizer;
 use super::scope::Names;
-use super::tree::{Column, Keyed, Node, Slot, Slots, Source, Store};
+use super::tree::special::{Baskets, Excess, ResultPart, Results, Special};
+use super::tree::{Node, Source, Store};
 use super::{Binder, Relation, Rows};
 use crate::ast::Expr;
 use crate::error::{Span, SqlError};
@@ -41,67 +37,6 @@ const RULE_COLUMNS: [(&str, &str); 12] = [
     ("error_points", "error_points"),
     ("complete", "complete"),
 ];
-
-/// An operator of one of these functions, or of `MATCH_RECOGNIZE`.
-#[derive(Clone)]
-pub(crate) enum Special {
-    Pattern(Recognizer),
-    Silence { input: Keyed, time: Duration },
-    RateLimit { input: Node, rate: Rate, excess: Excess },
-    Clusters { input: Node, clusters: Clusters, features: Vec<(String, Slot)>, results: Results },
-    Rules { input: Node, baskets: Baskets, rules: Rules, results: Results },
-}
-
-/// What happens to the rows above a rate.
-#[derive(Clone)]
-pub(crate) enum Excess {
-    To(String),
-    Wait(u32),
-}
-
-/// The input of association rules.
-#[derive(Clone)]
-pub(crate) struct Baskets {
-    pub(crate) windows: TimeWindows,
-    pub(crate) items: Slot,
-    /// The field with an item's name, if the items are objects.
-    pub(crate) field: Option<String>,
-}
-
-/// The columns of what a data mining operator emits.
-#[derive(Clone)]
-pub(crate) struct Results {
-    pub(crate) key: Slot,
-    pub(crate) columns: Vec<(Part, Slot)>,
-}
-
-/// A part of such a result.
-#[derive(Clone, Copy)]
-pub(crate) enum Part {
-    Field(&'static str),
-    /// Of the feature with this index.
-    Mean(usize),
-    WindowStart,
-    WindowEnd,
-}
-
-impl Special {
-    /// The slots that have values after it.
-    pub(super) fn slots(&self, columns: &[Column]) -> Slots {
-        match self {
-            Self::Pattern(pattern) => pattern.results().collect(),
-            Self::Silence { input, .. } => input.node.slots(columns),
-            Self::RateLimit { input, .. } => input.slots(columns),
-            Self::Clusters { results, .. } | Self::Rules { results, .. } => results.slots(),
-        }
-    }
-}
-
-impl Results {
-    pub(crate) fn slots(&self) -> Slots {
-        self.columns.iter().map(|(_, slot)| *slot).chain([self.key]).collect()
-    }
-}
 
 impl<'a> Binder<'a> {
     pub(super) fn silence(&mut self, args: &Arguments<'a>) -> Result<Joined, SqlError> {
@@ -169,7 +104,7 @@ impl<'a> Binder<'a> {
             };
             let slot = Names::new(self, &relations, rows.time).slot(feature, &mut rows.node.ops)?;
             named.push((name.to_owned(), slot));
-            parts.push((name.to_owned(), Part::Mean(at)));
+            parts.push((name.to_owned(), ResultPart::Mean(at)));
         }
         let clusters = self.cluster_options(args)?;
         let by = self.texts(&named.iter().map(|(_, slot)| *slot).collect::<Vec<_>>());
@@ -230,7 +165,8 @@ impl<'a> Binder<'a> {
         of.extend(baskets.field.iter().flat_map(|field| [".", field.as_str()]));
         let origin = format!("({} rules of {of}, tumble {} in {zone})", rows.origin, show(size));
         let store = self.store(&format!("rules {of}"), origin.clone(), &rows);
-        let bounds = [("window_start", Part::WindowStart), ("window_end", Part::WindowEnd)];
+        let bounds =
+            [("window_start", ResultPart::WindowStart), ("window_end", ResultPart::WindowEnd)];
         let bounds = bounds.map(|(name, part)| (name.to_owned(), part));
         let parts = bounds.into_iter().chain(RULE_COLUMNS.map(field)).collect();
         let (results, relation) = self.results(&origin, parts);
@@ -275,7 +211,7 @@ impl<'a> Binder<'a> {
         Ok(topic)
     }
 
-    fn results(&mut self, origin: &str, parts: Vec<(String, Part)>) -> (Results, Relation) {
+    fn results(&mut self, origin: &str, parts: Vec<(String, ResultPart)>) -> (Results, Relation) {
         let key = self.column(&format!("{origin}._key"));
         let (mut columns, mut items) = (Vec::new(), Vec::new());
         for (name, part) in parts {
@@ -298,8 +234,8 @@ pub(super) fn retimed(rows: Rows, mut relations: Vec<Relation>) -> Joined {
     Joined { rows, relations, window: None }
 }
 
-fn field((name, field): (&str, &'static str)) -> (String, Part) {
-    (name.to_owned(), Part::Field(field))
+fn field((name, field): (&str, &'static str)) -> (String, ResultPart) {
+    (name.to_owned(), ResultPart::Field(field))
 }
 
 fn rule_options(args: &Arguments<'_>) -> Result<Rules, SqlError> {

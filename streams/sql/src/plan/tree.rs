@@ -3,16 +3,18 @@
 //! Every column of a statement has its own *slot*, whichever node produces it. Expressions read slots. So no
 //! node lists its columns: the lowering works out from the top which slots are needed, and drops the others.
 
+pub(crate) mod special;
+
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use vltava_streams::{JoinWindow, TimeWindows};
+use vltava_streams::{JoinWindow, Keys, Sink, TimeWindows};
 
 use super::options::Options;
-use super::secrets::Uses;
-use super::special::Special;
 use crate::error::Span;
 use crate::expr::{Aggregate, Program};
+use special::Special;
 
 /// The index of a column in [`Tree::columns`], and of its value while a record is processed.
 pub(crate) type Slot = usize;
@@ -28,6 +30,27 @@ pub(crate) struct Tree {
     pub(crate) uses: Uses,
     /// Whether any stream takes its time from a field. Then all streams run in event time.
     pub(crate) is_timed: bool,
+}
+
+/// What a statement uses besides its inputs and its target.
+#[derive(Clone, Default)]
+pub(crate) struct Uses {
+    /// The names of the secrets.
+    pub(crate) secrets: Vec<String>,
+    /// The keys with which the records that fail are encrypted.
+    pub(crate) keys: Option<Keys>,
+    /// The database that follows the results, and its table as it is written in the statement.
+    pub(crate) database: Option<(Arc<dyn Sink>, String)>,
+    /// The further topics that it writes.
+    pub(crate) topics: Vec<String>,
+}
+
+impl Uses {
+    pub(super) fn add_secret(&mut self, name: &str) {
+        if self.secrets.iter().all(|known| known != name) {
+            self.secrets.push(name.to_owned());
+        }
+    }
 }
 
 #[derive(Clone, Default)]
