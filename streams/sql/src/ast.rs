@@ -52,6 +52,8 @@ pub enum Target {
         secret: Name,
         table: Name,
     },
+    /// `INSERT INTO WORKER name`
+    Worker(Name),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -228,7 +230,7 @@ pub enum ExprKind {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Call {
-    /// In lower case.
+    /// In lower case; or [`Call::WORKER`] and the name of a worker.
     pub name: Name,
     /// Empty for `count(*)`.
     pub args: Vec<Expr>,
@@ -236,6 +238,15 @@ pub struct Call {
     /// `FILTER (WHERE …)`
     pub filter: Option<Expr>,
     pub over: Option<Over>,
+}
+
+impl Call {
+    pub const WORKER: &str = "WORKER.";
+
+    /// The worker, if this is `WORKER.name(…)`.
+    pub fn worker(&self) -> Option<&str> {
+        self.name.text.strip_prefix(Self::WORKER)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]

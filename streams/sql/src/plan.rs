@@ -17,6 +17,7 @@ mod secrets;
 mod select;
 pub(crate) mod special;
 pub(crate) mod tree;
+mod workers;
 
 use std::collections::BTreeSet;
 
@@ -100,6 +101,7 @@ struct Binder<'a> {
     is_timed: bool,
     /// The columns of all `row_number()`, each of which needs a limit.
     ranks: Vec<(Slot, Span)>,
+    calls: workers::Calls,
 }
 
 /// A node, and what is known about its rows.
@@ -161,6 +163,7 @@ impl<'a> Binder<'a> {
             relations: 0,
             is_timed: false,
             ranks: Vec::new(),
+            calls: workers::Calls::default(),
         }
     }
 

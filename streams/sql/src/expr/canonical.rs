@@ -212,7 +212,7 @@ pub(crate) fn column_name(expr: &Expr) -> Option<&str> {
     match &expr.kind {
         ExprKind::Path(path) => Some(&path.last()?.text),
         ExprKind::Field(_, name) => Some(&name.text),
-        ExprKind::Call(call) => Some(&call.name.text),
+        ExprKind::Call(call) => Some(call.worker().unwrap_or(&call.name.text)),
         ExprKind::Cast { value, .. } | ExprKind::Index(value, _) => column_name(value),
         _ => None,
     }

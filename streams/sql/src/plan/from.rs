@@ -10,7 +10,7 @@ use crate::ast::{self, Argument, Expr, ExprKind, Name, RelationKind};
 use crate::error::{Span, SqlError, closest};
 
 /// Each function, with its use.
-const FUNCTIONS: [(&str, &str); 13] = [
+const FUNCTIONS: [(&str, &str); 14] = [
     ("table", "TABLE(topic [, read_first => true] [, keep => INTERVAL '7 days'])"),
     ("changes", "CHANGES(topic)"),
     ("timed", "TIMED(topic, time)"),
@@ -27,6 +27,7 @@ const FUNCTIONS: [(&str, &str); 13] = [
     ),
     ("clusters", "CLUSTERS(topic, feature, …, k => 5)"),
     ("association_rules", "ASSOCIATION_RULES(topic, time, size, items [, item => 'sku'])"),
+    ("worker", "WORKER(name, topic, key)"),
 ];
 /// The most windows that one record may be in.
 const OVERLAP_MAX: u128 = 1000;
@@ -228,6 +229,7 @@ impl<'a> Binder<'a> {
             "rate_limit" => self.rate_limit(&args),
             "clusters" => self.clusters(&args),
             "association_rules" => self.association_rules(&args),
+            "worker" => self.keyed_worker(&args),
             _ => self.windows(&name, &args),
         }
     }

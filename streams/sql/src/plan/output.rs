@@ -125,6 +125,7 @@ impl Binder<'_> {
             Target::Database { secret, table } => {
                 self.database((secret, table), output).map(|()| None)?
             }
+            Target::Worker(worker) => self.push(worker, output).map(|()| None)?,
         };
         let Options { errors, late, .. } = &self.options;
         let others = || std::iter::once(errors).chain(late).chain(&self.uses.topics);

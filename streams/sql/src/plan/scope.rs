@@ -153,7 +153,10 @@ impl Scope for Names<'_, '_> {
                 return Ok(Some(Binding::Constant(OwnedValue::new(value))));
             }
         }
-        Ok(self.grouped(expr)?.map(Binding::Slot))
+        match self.grouped(expr)? {
+            Some(slot) => Ok(Some(Binding::Slot(slot))),
+            None => Ok(self.worker_result(expr)?.map(Binding::Slot)),
+        }
     }
 
     fn column(&mut self, path: &[Name]) -> Result<(Binding, usize), SqlError> {

@@ -7,6 +7,7 @@ use super::group::has_aggregate;
 use super::options::count;
 use super::scope::{Names, conjuncts};
 use super::tree::{Column, Key, KeyForm, Node, Op, Slot, SortKey, Source, Top};
+use super::workers::Before;
 use super::{Binder, Relation, Rows};
 use crate::ast::{BinaryOperator, Expr, ExprKind, OrderBy, Over, Query, Select, SelectItem};
 use crate::error::{Span, SqlError};
@@ -88,6 +89,7 @@ impl<'a> Binder<'a> {
 
     fn select(&mut self, select: &'a Select, order_by: &[OrderBy]) -> Result<Selected, SqlError> {
         let mut from = self.from(select)?;
+        self.calls.allow(true);
         self.filter(&mut from, select.filter.as_ref())?;
         let mut names = from.names(self);
         let is_grouped = !select.group_by.is_empty()
@@ -114,14 +116,18 @@ impl<'a> Binder<'a> {
         if let Some(group) = group {
             check_has_from(&rows)?;
             key = group.key;
+            self.call_workers(&mut rows, Before::Groups);
             rows = self.aggregation(rows, group, window, select.span);
         } else if let Some(first) = relations.first() {
             let written = first.items.iter().find(|(name, _)| name.as_deref() == Some("_key"));
             (record, key) = (first.record, written.map_or(first.key, |(_, slot)| *slot));
         }
         for (condition, text) in having {
+            self.call_workers(&mut rows, Before::Condition(&condition));
             rows.filter(condition, text, &self.columns);
         }
+        self.call_workers(&mut rows, Before::Columns);
+        self.calls.allow(false);
         rows.node.ops.append(&mut projection.ops);
         if let Some(ranking) = projection.ranking {
             self.ranks.push((ranking.place, ranking.span));
@@ -167,6 +173,7 @@ impl<'a> Binder<'a> {
                     continue;
                 }
             }
+            self.call_workers(&mut from.rows, Before::Condition(&program));
             from.rows.filter(program, text, &self.columns);
         }
         Ok(())

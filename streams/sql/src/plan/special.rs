@@ -193,7 +193,7 @@ impl<'a> Binder<'a> {
         self.is_timed |= !self.options.grace.is_zero();
     }
 
-    fn stream_argument(&mut self, input: &'a Expr) -> Result<Joined, SqlError> {
+    pub(super) fn stream_argument(&mut self, input: &'a Expr) -> Result<Joined, SqlError> {
         let joined = self.argument(input)?;
         joined.check_stream(input.span)?;
         Ok(joined)

@@ -12,6 +12,7 @@ use std::time::Duration;
 use vltava_streams::{JoinWindow, Keys, Sink, TimeWindows};
 
 use super::options::Options;
+use crate::ast::Name;
 use crate::error::Span;
 use crate::expr::{Aggregate, Program};
 use special::Special;
@@ -43,6 +44,10 @@ pub(crate) struct Uses {
     pub(crate) database: Option<(Arc<dyn Sink>, String)>,
     /// The further topics that it writes.
     pub(crate) topics: Vec<String>,
+    /// The workers whose answers it needs, each once.
+    pub(crate) calls: Vec<Name>,
+    /// The worker that gets the results, and their inbox.
+    pub(crate) push: Option<(String, Store)>,
 }
 
 impl Uses {
@@ -323,6 +328,7 @@ impl Node {
                     || join.left.node.waits()
                     || join.right.node.waits()
             }
+            Source::Special { special: Special::Function { input, .. }, .. } => input.waits(),
             Source::Special { .. } => true,
         }
     }

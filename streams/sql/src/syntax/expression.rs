@@ -123,6 +123,10 @@ impl<'a> Converter<'a> {
                     their::AccessExpr::Subscript(their::Subscript::Slice { .. }) => {
                         return Err(lacks(value.span, "slice", "read one element, as items[1]"));
                     }
+                    their::AccessExpr::Dot(Their::Function(_)) => {
+                        let help = "put the call in parentheses, as (WORKER.name(a)).field";
+                        return Err(lacks(value.span, "such call", help));
+                    }
                     their::AccessExpr::Dot(_) => {
                         let help = "write a name after the dot, or an index as items[1]";
                         return Err(lacks(value.span, "such field", help));
@@ -349,7 +353,12 @@ impl<'a> Converter<'a> {
     }
 
     fn function(&mut self, function: &their::Function) -> Converted {
-        let name = lowercase_name(&function.name)?;
+        let name = match &names_of(&function.name)[..] {
+            [first, name] if first.text.eq_ignore_ascii_case("worker") => {
+                Name { text: format!("{}{}", Call::WORKER, name.text), span: name.span }
+            }
+            _ => lowercase_name(&function.name)?,
+        };
         let span = name.span;
         let their::Function {
             name: _,

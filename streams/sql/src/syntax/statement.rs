@@ -91,6 +91,8 @@ impl Cursor<'_> {
                 return Err(self.unexpected("a dot and the table, as in DATABASE crm.customers"));
             }
             Target::Database { secret, table: self.dotted_name()? }
+        } else if !is_topic && self.eat("WORKER") {
+            Target::Worker(self.dotted_name()?)
         } else {
             Target::Topic(self.dotted_name()?)
         };

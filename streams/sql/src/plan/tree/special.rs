@@ -1,4 +1,4 @@
-//! The operators of the tree for patterns, silence, rate limits and data mining.
+//! The operators of the tree for patterns, silence, rate limits, data mining and workers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +16,17 @@ pub(crate) enum Special {
     RateLimit { input: Node, rate: Rate, excess: Excess },
     Clusters { input: Node, clusters: Clusters, features: Vec<(String, Slot)>, results: Results },
     Rules { input: Node, baskets: Baskets, rules: Rules, results: Results },
+    Function { input: Node, function: Function },
+    Worker { input: Keyed, worker: String, fields: Vec<(Option<String>, Slot)>, record: Slot },
+}
+
+/// A call of a worker without state.
+#[derive(Clone)]
+pub(crate) struct Function {
+    pub(crate) worker: String,
+    /// The value of the event.
+    pub(crate) argument: Program,
+    pub(crate) result: Slot,
 }
 
 /// What happens to the rows above a rate.
@@ -59,6 +70,12 @@ impl Special {
             Self::Silence { input, .. } => input.node.slots(columns),
             Self::RateLimit { input, .. } => input.slots(columns),
             Self::Clusters { results, .. } | Self::Rules { results, .. } => results.slots(),
+            Self::Function { input, function } => {
+                input.slots(columns).into_iter().chain([function.result]).collect()
+            }
+            Self::Worker { record, .. } => {
+                columns[*record].members.iter().map(|(_, slot)| *slot).chain([*record]).collect()
+            }
         }
     }
 }
