@@ -31,6 +31,7 @@ pub mod placement;
 mod reassign;
 pub mod security;
 pub mod statements;
+pub mod workers;
 
 pub use balance::{Balance, rebalance};
 pub use error::{AssignmentError, ControlError, InvalidName};

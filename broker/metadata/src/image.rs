@@ -26,6 +26,7 @@ use crate::config::settings::Settings;
 use crate::security::acl::{AclBinding, AclRules};
 use crate::security::credentials::{Secret, User};
 use crate::statements::{self, Statements};
+use crate::workers::{self, Workers};
 
 /// The topic of committed offsets and group metadata.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -304,6 +305,7 @@ pub struct MetadataImage {
     pub acls: Arc<AclRules>,
     /// The SQL pipelines.
     pub statements: Arc<Statements>,
+    pub workers: Arc<Workers>,
     /// The offset after the last record that was applied.
     pub applied: Offset,
     /// Replica ids that were skipped after a loss. It is unknown whether they were assigned.
@@ -334,6 +336,7 @@ impl Default for MetadataImage {
             login_secret: Secret::default(),
             acls: Arc::default(),
             statements: Arc::default(),
+            workers: Arc::default(),
             applied: Offset::ZERO,
             unknown_ids: Arc::default(),
             topics: ShardedMap::default(),
@@ -491,6 +494,7 @@ impl MetadataImage {
             MetadataRecord::Statement { name, state } => {
                 statements::apply(&mut self.statements, name, state.map(|state| *state));
             }
+            MetadataRecord::Worker { name, state } => workers::apply(&mut self.workers, name, state),
             // The follower looks for these records before it applies the log.
             MetadataRecord::SkippedRecord { .. } => {}
             MetadataRecord::ProducerIds { next } => {

@@ -20,6 +20,7 @@ mod snapshot;
 pub mod statements;
 pub mod time;
 pub mod version;
+pub mod workers;
 
 pub use image::MetadataImage;
 pub use version::ClusterVersion;

@@ -21,6 +21,7 @@ use crate::config::resource::ResourceKind;
 use crate::security::acl::AclBinding;
 use crate::security::credentials::{ScramCredential, Secret};
 use crate::statements::Statement;
+use crate::workers::Worker;
 
 /// One change of the cluster's metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -128,6 +129,8 @@ pub enum MetadataRecord {
     },
     /// The complete state of a SQL pipeline. Without one, it is gone.
     Statement { name: String, state: Option<Box<Statement>> },
+    /// The complete state of a worker. Without one, it is deleted.
+    Worker { name: String, state: Option<Worker> },
     /// An operator made all nodes skip the record at this offset, because they could not apply it.
     SkippedRecord { offset: i64 },
     /// All producer ids below `next` are allocated.
@@ -304,6 +307,7 @@ mod tests {
             MetadataRecord::User { name: "u".into(), credentials: BTreeMap::new() },
             MetadataRecord::Acls { removed: Vec::new(), added: Vec::new() },
             MetadataRecord::Statement { name: "p".into(), state: None },
+            MetadataRecord::Worker { name: "w".into(), state: Some(Worker::at("https://w")) },
             MetadataRecord::SkippedRecord { offset: 7 },
             MetadataRecord::ProducerIds { next: 1000 },
         ] {

@@ -12,6 +12,7 @@ use super::MetadataImage;
 use super::image::{Contradiction, PartitionImage, TopicImage};
 use super::records::{Counters, MetadataRecord, PartitionState};
 use super::statements::Statement;
+use super::workers::Worker;
 
 /// The maximum number of ACL rules in one record of a snapshot.
 const ACLS_PER_RECORD_MAX: usize = 1_000;
@@ -20,7 +21,7 @@ impl MetadataImage {
     /// The approximate number of records in [`MetadataImage::snapshot`].
     pub fn snapshot_len(&self) -> usize {
         let others = self.brokers.len() + self.resource_configs.len() + self.users.len();
-        self.topic_count() + self.statements.len() + others
+        self.topic_count() + self.statements.len() + self.workers.len() + others
     }
 
     /// The records that turn an empty image into this one.
@@ -75,7 +76,11 @@ impl MetadataImage {
             .chunks(ACLS_PER_RECORD_MAX)
             .map(|added| MetadataRecord::Acls { removed: Vec::new(), added: added.to_vec() })
             .collect::<Vec<_>>();
-        let access = secret.chain(users).chain(acls);
+        let workers = self.workers.iter().map(|(name, state)| MetadataRecord::Worker {
+            name: name.clone(),
+            state: Some(Worker::clone(state)),
+        });
+        let access = secret.chain(users).chain(acls).chain(workers);
         // After the rights and the pauses, so that a node that has only a part starts nothing too early.
         let statements = self.statements.iter().map(|(name, state)| MetadataRecord::Statement {
             name: name.clone(),
@@ -225,6 +230,7 @@ mod tests {
             MetadataRecord::User { name: "gone".into(), credentials: [].into() },
             MetadataRecord::Acls { removed: Vec::new(), added: vec![rule("a"), rule("b")] },
             MetadataRecord::Acls { removed: vec![rule("a")], added: vec![rule("c")] },
+            MetadataRecord::Worker { name: "w".into(), state: Some(Worker::at("https://w")) },
             MetadataRecord::ProducerIds { next: 1000 },
         ] {
             image.apply(image.applied, record).unwrap();

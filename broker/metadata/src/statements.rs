@@ -56,7 +56,7 @@ pub enum Phase {
     Dropping,
 }
 
-/// The topics and secrets that a statement names.
+/// The topics, secrets and workers that a statement names.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Uses {
@@ -70,6 +70,9 @@ pub struct Uses {
     /// It also writes to any topic whose name starts with this.
     pub prefix: Option<String>,
     pub secrets: BTreeSet<String>,
+    /// The workers that it calls. They need not exist.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub workers: BTreeSet<String>,
     /// The timestamps of its results may be arbitrarily old. So outputs are created without a retention time,
     /// which would delete them at once.
     pub has_old_timestamps: bool,

@@ -525,6 +525,15 @@ config_table! {
         key("transactional.id.expiration.ms", "604800000").at_least(1);
     /// Whether an out-of-sync replica may become leader.
     _: bool = key("unclean.leader.election.enable", "false").cluster_wide().no_effect(VOTES);
+    /// The URLs at which this node may call workers, such as `https://*.workers.example:8443`, and the
+    /// private ranges to which their names may resolve, such as `10.1.0.0/16`. Not a key of Kafka's.
+    workers_allow: Vec<String> = key("workers.allow", "");
+    /// A directory with a file for each worker, which has the keys that sign its calls, and optionally a
+    /// bearer token. Every node needs the same files. Not a key of Kafka's.
+    workers_secrets_dir: Option<String> = unset("workers.secrets.dir");
+    /// A PEM file with the certificate authorities of workers; by default, those that browsers trust. Not a
+    /// key of Kafka's.
+    workers_truststore_location: Option<String> = unset("workers.truststore.location");
 }
 
 /// Pairs of keys. The first value must not be greater than the second one (`KafkaConfig.validateValues`).
@@ -547,6 +556,7 @@ impl BrokerConfig {
         })?;
         config.listeners()?;
         config.super_user_names()?;
+        config.worker_allow_list()?;
         Ok(config)
     }
 
@@ -619,71 +629,4 @@ pub fn broker_key(name: &str) -> Option<&'static ConfigKey> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
-    use super::*;
-
-    fn config(sets: &[&str]) -> Result<BrokerConfig, String> {
-        let sets: Vec<String> = sets.iter().map(|&set| set.to_owned()).collect();
-        let settings = Settings::collect(None, [], &sets).map_err(|error| error.to_string())?;
-        BrokerConfig::new(flags(), settings.settings).map_err(|error| error.to_string())
-    }
-
-    pub(in crate::config) fn flags() -> Flags {
-        Flags {
-            node_id: NodeId(7),
-            data_dir: "data".into(),
-            listen: "127.0.0.1:0".parse().unwrap(),
-            advertise: Some(("broker.example".into(), 19092)),
-            advertise_external: None,
-            admin: None,
-            http: None,
-            cluster: ClusterFlags::default(),
-        }
-    }
-
-    #[test]
-    fn the_table_is_sorted_and_documented() {
-        for pair in BROKER_KEYS.windows(2) {
-            assert!(pair[0].name < pair[1].name, "{} before {}", pair[0].name, pair[1].name);
-        }
-        for key in BROKER_KEYS {
-            assert!(key.doc.len() > 20 && key.doc.ends_with('.'), "{}: {:?}", key.name, key.doc);
-            if let Some(default) = key.default {
-                assert_eq!(key.normalize(default).as_deref(), Ok(default), "{}", key.name);
-            }
-            for synonym in key.synonyms {
-                assert!(broker_key(synonym.name).is_some(), "{}", synonym.name);
-            }
-        }
-    }
-
-    #[test]
-    fn defaults_and_settings_become_fields() {
-        let config = config(&["num.partitions=4", "broker.rack=left bank"]).unwrap();
-        assert_eq!(config.num_partitions, 4);
-        assert_eq!(config.broker_rack.as_deref(), Some("left bank"));
-        assert_eq!(config.fetch_max_bytes, 57_671_680);
-        assert_eq!(config.streams_threads, None);
-    }
-
-    #[test]
-    fn flags_appear_under_kafka_key_names() {
-        let config = config(&[]).unwrap();
-        for (name, value) in [
-            ("node.id", "7"),
-            ("broker.id", "7"),
-            ("listeners", "PLAINTEXT://127.0.0.1:0"),
-            ("advertised.listeners", "PLAINTEXT://broker.example:19092"),
-        ] {
-            assert_eq!(config.settings.get(name), Some(value));
-        }
-    }
-
-    #[test]
-    fn contradictions_are_refused() {
-        let error = config(&["group.min.session.timeout.ms=2000000"]).unwrap_err();
-        assert!(error.contains("group.max.session.timeout.ms (1800000)"), "{error}");
-        let error = config(&["node.id=3"]).unwrap_err();
-        assert!(error.contains("node.id") && error.contains("--node-id"), "{error}");
-    }
-}
+pub(super) mod tests;

@@ -172,6 +172,9 @@ pub enum ControlError {
     /// A statement cannot be created, changed or dropped.
     #[error("{0}")]
     Statement(super::statements::Refusal),
+    /// A worker cannot be created, replaced or deleted.
+    #[error("{0}")]
+    Worker(super::workers::Refusal),
     /// The caller has no right to this change.
     #[error("not authorized to make this change")]
     Denied(ErrorCode),
@@ -245,6 +248,7 @@ impl ControlError {
             | Self::MetadataBehind(_)
             | Self::LinkDown(_)
             | Self::Statement(_)
+            | Self::Worker(_)
             | Self::Request(_) => ErrorCode::InvalidRequest,
             Self::Partitions(_) | Self::HasPartitions(_) | Self::Fewer { .. } => {
                 ErrorCode::InvalidPartitions
