@@ -46,6 +46,7 @@ pub mod read;
 pub mod share;
 pub mod statements;
 pub mod transaction;
+mod workers;
 
 /// How long a leadership transfer may take, and how often to check whether it is complete.
 const TRANSFER_MAX: Duration = Duration::from_secs(2);

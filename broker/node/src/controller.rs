@@ -54,6 +54,7 @@ pub mod producer_ids;
 mod reconcile;
 mod statements;
 pub mod unclean;
+mod workers;
 
 /// How long a change waits for the leaders of new partitions. After that, it succeeds without them.
 const LEADER_WAIT: Duration = Duration::from_secs(5);

@@ -22,6 +22,7 @@ use crate::partitions::Partitions;
 use crate::peers::Peers;
 use crate::pipelines::Pipelines;
 use crate::telemetry::metrics::Metrics;
+use crate::workers::Workers;
 
 pub mod access;
 pub mod background;
@@ -39,6 +40,7 @@ pub mod statements;
 pub mod stream_port;
 pub mod tasks;
 pub mod telemetry;
+pub mod workers;
 
 /// The parts of a running node in one value. It has no logic of its own: `vltava` creates it at the start,
 /// and [`access`] controls the use of it.
@@ -58,6 +60,7 @@ pub struct Node {
     pub transactions: Arc<CoordinatorRuntime<TransactionShard>>,
     pub markers: Arc<MarkerWriter>,
     pub pipelines: Arc<Pipelines>,
+    pub workers: Arc<Workers>,
     /// How this node authorizes callers.
     pub policy: Policy,
     pub cluster_id: String,

@@ -7,12 +7,13 @@ use vltava_metadata::config::resource::ResourceKind;
 use vltava_metadata::decide::configs::{ConfigChange, ConfigTarget};
 use vltava_metadata::decide::security::{AclFilter, CredentialChanges};
 use vltava_metadata::decide::{
-    ControlError, CreatedTopic, MorePartitions, NewTopic, Reassignment, TopicRef,
+    ControlError, CreatedTopic, MorePartitions, NewTopic, Reassignment, TopicRef, workers,
 };
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::acl::AclBinding;
 use vltava_metadata::security::credentials::Secret;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
+use vltava_metadata::workers::Worker;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, TopicId, TopicName};
 
@@ -163,8 +164,8 @@ impl Access {
         self.check(Operation::Write, Resource::Topic(TopicKey::Name(topic)))
     }
 
-    /// Checks the right to change users and ACL rules. A dry run, which allows everything else, does not
-    /// allow this: the changes would outlast it.
+    /// Checks the right to change users, ACL rules and workers. A dry run, which allows everything else,
+    /// does not allow this: the changes would outlast it.
     fn check_security(&self) -> Result<(), ErrorCode> {
         if !self.node.policy.is_enforced {
             return Ok(());
@@ -197,6 +198,27 @@ impl Access {
             (Secret(random::<32>().to_vec()), &self.node.policy.super_users);
         let alter = |changes| self.controller().alter_users(changes, secret, super_users);
         change_each(changes, may, alter).await
+    }
+
+    /// Creates a worker, or replaces one if `may_replace`. Returns whether one was replaced. The URL must be
+    /// in this node's allow-list; every other node checks its own when it calls.
+    pub async fn create_worker(
+        &self,
+        name: &str,
+        worker: Worker,
+        may_replace: bool,
+    ) -> Result<bool, ControlError> {
+        self.check_security().map_err(ControlError::Denied)?;
+        let url = workers::check(name, &worker)?;
+        let allowed = self.node.workers.check_url(&url, &self.node.follower.image()).await;
+        allowed.map_err(workers::Refusal::NotAllowed)?;
+        self.controller().create_worker(name, &worker, may_replace).await
+    }
+
+    /// Deletes a worker. The pipelines that use it wait.
+    pub async fn delete_worker(&self, name: &str) -> Result<(), ControlError> {
+        self.check_security().map_err(ControlError::Denied)?;
+        self.controller().delete_worker(name).await
     }
 
     /// Reserves a block of producer ids for this node.

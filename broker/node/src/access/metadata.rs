@@ -8,6 +8,7 @@ use vltava_metadata::security::acl::{CLUSTER_NAME, ResourceType, Verdict, WILDCA
 use vltava_metadata::security::refusals::{self, Report};
 use vltava_metadata::security::{Caller, Operation, Policy, Principal, Resource, TopicKey};
 use vltava_metadata::statements::Statements;
+use vltava_metadata::workers::{Worker, Workers};
 use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset};
@@ -102,6 +103,15 @@ impl<'a> Metadata<'a> {
     /// clients that were working before, and a secret leads outside the cluster.
     pub(crate) fn may_use_secret(&self, secret: &str) -> bool {
         self.policy.is_unlimited(self.caller) || self.image.acls.allows_secret(self.caller, secret)
+    }
+
+    /// Whether the caller's statements may call a worker. As for a secret, a dry run does not allow it.
+    pub(super) fn may_call(&self, worker: &Worker) -> bool {
+        self.policy.is_unlimited(self.caller) || worker.has_user(&self.caller.principal)
+    }
+
+    pub(super) fn workers(&self) -> &Workers {
+        &self.image.workers
     }
 
     pub(super) fn caller(&self) -> &Caller {
