@@ -17,9 +17,11 @@ use vltava_protocol::ids::{
     TopicPartition,
 };
 
+use self::calls::{CallRequest, CallTicket};
 use self::remote::{ReadError, RemoteRead};
 use crate::crash_notes::CrashNotes;
 
+pub mod calls;
 pub mod remote;
 pub(crate) mod truncation;
 
@@ -92,6 +94,28 @@ pub trait LogAccess: Send + Sync {
         log: &TopicPartition,
         question: &str,
     ) -> Box<dyn Ticket<Result<String, ErrorCode>>>;
+
+    /// Starts a call to a worker, if one is free. Only then it calls `request`, once. If that returns `None`,
+    /// nothing is sent, and the call is free again.
+    ///
+    /// While all calls are in use, or the worker is in an outage and no probe is due, the result is `None`,
+    /// and `waker` is called when it is worth asking again. Those that wait get the free calls in turn.
+    fn call(
+        &self,
+        _worker: &str,
+        _waker: &Waker,
+        _request: &mut dyn FnMut() -> Option<CallRequest>,
+    ) -> Option<CallTicket> {
+        None
+    }
+
+    /// Why a worker cannot be called at the moment, if it cannot. For display only.
+    fn outage(&self, _worker: &str) -> Option<String> {
+        Some("this host calls no workers".to_owned())
+    }
+
+    /// Reports that an answer with a status of 2xx has broken the contract. For display only.
+    fn on_invalid_answer(&self, _worker: &str, _reason: &str) {}
 
     /// The leader of a partition, if known. For display only.
     fn leader(&self, _: &TopicPartition) -> Option<NodeId> {
