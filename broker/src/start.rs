@@ -52,6 +52,7 @@ use vltava_node::pipelines::Pipelines;
 use vltava_node::security::tls::{TlsError, TlsFiles};
 use vltava_node::statements::StatementTasks;
 use vltava_node::telemetry::metrics::Metrics;
+use vltava_node::workers::Workers;
 use vltava_node::{Node, tasks};
 use vltava_protocol::ids::NodeId;
 use vltava_storage::disk::Disk;
@@ -95,6 +96,8 @@ pub enum StartError {
     /// Another broker uses the directory.
     #[error(transparent)]
     Lock(#[from] LockError),
+    #[error("cannot use workers.truststore.location: {0}")]
+    WorkerTruststore(String),
     #[error("cannot use the data directory {}: {source}", dir.display())]
     Disk { dir: PathBuf, source: io::Error },
     #[error(transparent)]
@@ -253,14 +256,14 @@ async fn start_node(
     let policy = Policy::of(&config);
     let listeners = listeners::bind(&config, &policy)?;
     let tls = listeners::certificate(&config, &listeners)?;
-    let pages = (
-        flags.admin.map(listeners::listen).transpose()?,
-        flags.http.map(listeners::listen).transpose()?,
-    );
+    let listen = |address: Option<SocketAddr>| address.map(listeners::listen).transpose();
+    let pages = (listen(flags.admin)?, listen(flags.http)?);
     let (peer_listener, own_address) = cluster::bind(&config, &policy)?;
     let (OpenedLogDir { log_dir, flusher }, lock) = open_directory(flags, faults.boot_id)?;
 
     let clock = Arc::new(Clock::ahead_by(faults.clock_ahead_ms));
+    let others = [pages.0.as_ref(), pages.1.as_ref(), peer_listener.as_ref()];
+    let workers = workers(&config, listeners::addresses(&listeners, others), &clock)?;
     let metrics = Arc::new(Metrics::new(handlers::name_of));
     let peers = cluster::peers(&log_dir, &config, &clock)?;
     let partitions = Arc::new(Partitions::new(
@@ -309,6 +312,7 @@ async fn start_node(
         transactions: transactions(&config, &markers),
         markers,
         pipelines: Arc::new(Pipelines::new(&config)),
+        workers,
         policy,
         live_config: Arc::new(LiveConfig::new(config.clone())),
         cluster_id: cluster.id.clone(),
@@ -321,14 +325,12 @@ async fn start_node(
     });
     let collector = Collector::new(&node);
     peer_handlers.serve(&node, &collector);
-    let registering = if can_follow {
+    let mut registering = cluster::Registering::default();
+    if can_follow {
         let info = listeners::broker_info(&node.config, &listeners, &own_address);
-        observe_metadata(&node, &cluster, info).await?
-    } else {
-        cluster::Registering::default()
-    };
+        registering = observe_metadata(&node, &cluster, info).await?;
+    }
     let background = start_background_tasks(&node, &collector);
-    throttle(&node);
     let servers = listeners::serve(listeners, tls.as_ref(), &node).map_err(StartError::Thread)?;
     let (admin, rest) = serve_pages(pages, &node, &collector, tls.as_ref(), sealed)?;
     Ok(RunningNode {
@@ -349,6 +351,7 @@ async fn start_node(
 type BackgroundTasks = (Housekeeper, Scrubber, Cleaner, Alerts, StatementTasks);
 
 fn start_background_tasks(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks {
+    throttle(node);
     (
         Housekeeper::start(node),
         Scrubber::start(node),
@@ -375,6 +378,8 @@ async fn observe_metadata(
     let registering = cluster::Registering::start(controller, parts, cluster, info).await?;
     node.groups.observe(follower);
     node.transactions.observe(follower);
+    let workers = node.workers.clone();
+    follower.subscribe(move |before, image| workers.follow(before, image));
     node.pipelines.observe(follower);
     if !cluster.is_founder {
         registering.await_admission(follower, controller.group_zero().replica_id()).await;
@@ -413,6 +418,17 @@ fn throttle(node: &Node) {
     node.live_config.subscribe(move |config| {
         peers.throttle_chunks(config.leader_replication_throttled_rate.unsigned_abs());
     });
+}
+
+/// What calls workers, for a node that listens at these addresses.
+fn workers(
+    config: &BrokerConfig,
+    listeners: Vec<SocketAddr>,
+    clock: &Arc<Clock>,
+) -> Result<Arc<Workers>, StartError> {
+    Workers::new(config, listeners, clock.clone())
+        .map(Arc::new)
+        .map_err(StartError::WorkerTruststore)
 }
 
 /// The coordinators of consumer groups.

@@ -494,7 +494,9 @@ impl MetadataImage {
             MetadataRecord::Statement { name, state } => {
                 statements::apply(&mut self.statements, name, state.map(|state| *state));
             }
-            MetadataRecord::Worker { name, state } => workers::apply(&mut self.workers, name, state),
+            MetadataRecord::Worker { name, state } => {
+                workers::apply(&mut self.workers, name, state)
+            }
             // The follower looks for these records before it applies the log.
             MetadataRecord::SkippedRecord { .. } => {}
             MetadataRecord::ProducerIds { next } => {

@@ -417,6 +417,11 @@ impl Access {
         &self.node.clock
     }
 
+    /// Known from the start, unlike that of the metadata.
+    pub fn cluster_id(&self) -> &str {
+        &self.node.cluster_id
+    }
+
     pub fn node_id(&self) -> NodeId {
         self.node.node_id
     }

@@ -14,13 +14,12 @@
 
 use std::sync::Arc;
 
-use tokio::task::JoinHandle;
-
 pub use self::catalog::SqlCatalog;
 pub use self::commands::{Created, Effect, Preview, StatementError};
 pub use self::requests::respond;
 use crate::access::Access;
 use crate::peers::request::THIS_NODE;
+use crate::tasks::Task;
 use crate::{Node, tasks};
 
 mod catalog;
@@ -41,16 +40,6 @@ impl StatementTasks {
     pub fn start(node: &Arc<Node>) -> Self {
         let (runner, keeper) = (runner::run(node.clone()), keeper::run(node.clone()));
         Self { _tasks: [Task(tasks::spawn(runner)), Task(tasks::spawn(keeper))] }
-    }
-}
-
-/// Dropping this aborts the task.
-#[derive(Debug)]
-struct Task(JoinHandle<()>);
-
-impl Drop for Task {
-    fn drop(&mut self) {
-        self.0.abort();
     }
 }
 

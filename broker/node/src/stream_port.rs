@@ -22,6 +22,7 @@ use vltava_protocol::ids::{
     NodeId, Offset, PartitionIndex, Timestamp, TopicId, TopicName, TopicPartition,
 };
 use vltava_streams::CrashNotes;
+use vltava_streams::log_access::calls::{CallRequest, CallTicket};
 use vltava_streams::log_access::{
     Committed, LogAccess, PartitionAccess, Position, Ticket, Topic, TopicIdPartition,
 };
@@ -77,6 +78,15 @@ impl NodeLogs {
     /// The same logs, for the pipeline of this state of a statement.
     pub(crate) fn of_statement(self, fence: Fence, statement: Arc<Statement>) -> Self {
         Self { statement: Some(Arc::new(Running { fence, statement })), ..self }
+    }
+
+    /// Checks that the pipeline may call a worker now: its users can change while the pipeline runs.
+    fn check_worker(&self, node: &Arc<Node>, worker: &str) -> Result<(), String> {
+        let Some(running) = &self.statement else { return Ok(()) };
+        let owner = access(node.clone())
+            .acting_as_owner(&node.follower.image(), &running.statement.owner)
+            .ok_or("the pipeline's owner no longer exists")?;
+        owner.metadata().check_worker(worker)
     }
 
     /// Runs `work` on the node's runtime.
@@ -253,6 +263,31 @@ impl LogAccess for NodeLogs {
         let (application, question) = (application.to_owned(), question.to_owned());
         let log = log.clone();
         self.spawn(|node| queries::ask(node, application, log, question))
+    }
+
+    fn call(
+        &self,
+        worker: &str,
+        waker: &Waker,
+        request: &mut dyn FnMut() -> Option<CallRequest>,
+    ) -> Option<CallTicket> {
+        let node = self.node.upgrade()?;
+        if self.check_worker(&node, worker).is_err() {
+            node.workers.park(waker);
+            return None;
+        }
+        node.workers.call(worker, waker, request)
+    }
+
+    fn outage(&self, worker: &str) -> Option<String> {
+        let node = self.node.upgrade()?;
+        self.check_worker(&node, worker).err().or_else(|| node.workers.outage(worker))
+    }
+
+    fn on_invalid_answer(&self, worker: &str, _: &str) {
+        if let Some(node) = self.node.upgrade() {
+            node.workers.count_invalid_answer(worker);
+        }
     }
 
     fn leader(&self, tp: &TopicPartition) -> Option<NodeId> {

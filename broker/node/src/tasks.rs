@@ -38,6 +38,16 @@ where
     async move { Ok(*task.await?.downcast().expect("the work returns this type")) }
 }
 
+/// Dropping this aborts the task.
+#[derive(Debug)]
+pub(crate) struct Task(pub(crate) JoinHandle<()>);
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
 /// Tasks that run concurrently. Dropping the set aborts them.
 #[derive(Debug, Default)]
 pub struct Tasks(JoinSet<()>);

@@ -49,6 +49,12 @@ pub(super) fn bind(config: &BrokerConfig, policy: &Policy) -> Result<Vec<Bound>,
     Ok(listeners)
 }
 
+/// The addresses of the listeners for Kafka clients and of the `others`, with their actual ports.
+pub(super) fn addresses(kafka: &[Bound], others: [Option<&TcpListener>; 3]) -> Vec<SocketAddr> {
+    let sockets = kafka.iter().map(|(socket, _)| socket).chain(others.into_iter().flatten());
+    sockets.filter_map(|socket| socket.local_addr().ok()).collect()
+}
+
 /// This node's entry in the metadata. Clients get the address of its first listener if theirs is not listed
 /// there by name.
 pub(super) fn broker_info(

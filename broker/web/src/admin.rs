@@ -69,12 +69,13 @@ pub fn start(
     let problems: HealthProblems = Arc::new(move || health_problems(&node));
     let guard = from_fn_with_state(Guard { access, login }, guard::authorize);
     let pages = pages(metrics, problems).merge(pipelines).layer(guard).merge(console);
-    serve(listener, pages, tls)
+    serve(listener, pages, node.cluster_id.clone(), tls)
 }
 
 fn serve(
     listener: TcpListener,
     pages: Router,
+    cluster_id: String,
     tls: Option<Arc<TlsFiles>>,
 ) -> io::Result<HttpServer> {
     let config = HttpConfig {
@@ -82,6 +83,7 @@ fn serve(
         header_timeout: HEADER_TIMEOUT,
         write_timeout: WRITE_TIMEOUT,
         linger_timeout: LINGER_TIMEOUT,
+        cluster_id,
         urgent: Some("/health"),
         error_response: refuse,
         tls,

@@ -32,6 +32,7 @@ use vltava_client::stream::Stream;
 use vltava_node::limits::connections::{ConnectionLimit, Limit, Slot, SlotGuard};
 use vltava_node::security::tls::TlsFiles;
 use vltava_node::tasks;
+use vltava_node::workers::CLUSTER_HEADER;
 
 use self::requester::CurrentLogin;
 pub(crate) use self::requester::Requester;
@@ -66,6 +67,8 @@ pub(crate) struct HttpConfig {
     pub(crate) write_timeout: Duration,
     /// How long a closing connection waits for more data from its client.
     pub(crate) linger_timeout: Duration,
+    /// Requests that name this cluster in [`CLUSTER_HEADER`] are its own calls to workers, and are refused.
+    pub(crate) cluster_id: String,
     /// The path that the reserve connection serves.
     pub(crate) urgent: Option<&'static str>,
     /// Formats a refusal the way the pages format their errors.
@@ -205,6 +208,10 @@ impl Shared {
         // A proxy may have checked another one than the pages would use (RFC 9112, section 3.2).
         if request.headers().get_all(header::HOST).iter().count() > 1 {
             return Some(refuse(StatusCode::BAD_REQUEST, "the request has several Host headers"));
+        }
+        let mut callers = request.headers().get_all(CLUSTER_HEADER).iter();
+        if callers.any(|id| *id == self.config.cluster_id) {
+            return Some(refuse(StatusCode::FORBIDDEN, "a cluster cannot be its own worker"));
         }
         let reason = origin_guard::refusal(self.is_local, request.headers())?;
         Some(refuse(StatusCode::FORBIDDEN, reason))

@@ -114,6 +114,7 @@ pub fn start(
         header_timeout: HEADER_TIMEOUT,
         write_timeout: WRITE_TIMEOUT,
         linger_timeout: LINGER_TIMEOUT,
+        cluster_id: access.cluster_id().to_owned(),
         urgent: None,
         error_response: |status, reason| RestError::new(status, reason).into_response(),
         tls,

@@ -23,6 +23,7 @@ const NODE_LAYERS: &[&str] = &[
     "controller",
     "coordinator",
     "pipelines",
+    "workers",
     "access",
     "stream_port",
     "statements",

@@ -186,7 +186,12 @@ mod tests {
     fn name_resolves_only_to_public_and_listed_addresses() {
         for (entries, url, allowed, refused) in [
             ("https://a", "https://a", "8.8.8.8", "127.0.0.1 ::1 10.0.0.1 0.0.0.0 169.254.169.254"),
-            ("https://a,10.1.0.0/16", "https://a", "10.1.2.3 ::ffff:10.1.2.3", "10.2.0.0 127.0.0.1"),
+            (
+                "https://a,10.1.0.0/16",
+                "https://a",
+                "10.1.2.3 ::ffff:10.1.2.3",
+                "10.2.0.0 127.0.0.1",
+            ),
             ("https://a,fd00::/8", "https://a", "fd00:1::1", "fd00:ec2::254 fe80::1"),
             ("https://a,https://10.0.0.1", "https://a", "8.8.8.8", "10.0.0.1"),
             ("http://localhost", "http://localhost", "127.0.0.1 ::1", "8.8.8.8 10.0.0.1 0.0.0.0"),

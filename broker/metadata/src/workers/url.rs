@@ -70,7 +70,7 @@ impl fmt::Display for WorkerUrl {
 
 impl Host {
     /// Whether it names this machine without the help of DNS.
-    pub(super) fn is_loopback(&self) -> bool {
+    pub fn is_loopback(&self) -> bool {
         match self {
             Self::Name(name) => name == "localhost",
             Self::Address(address) => address.is_loopback(),
@@ -159,7 +159,8 @@ fn default_port(is_encrypted: bool) -> u16 {
 }
 
 fn check_target(target: &str) -> Result<(), &'static str> {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@/?%".contains(&byte);
+    let is_plain =
+        |byte: u8| byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@/?%".contains(&byte);
     let is_escape =
         |rest: &str| rest.get(..2).is_some_and(|it| it.bytes().all(|it| it.is_ascii_hexdigit()));
     if !target.bytes().all(is_plain) || !target.split('%').skip(1).all(is_escape) {
@@ -183,7 +184,10 @@ mod tests {
     fn valid_urls_get_a_normal_form() {
         for (text, normal) in [
             ("http://127.0.0.1:8000", "http://127.0.0.1:8000/"),
-            ("https://Score.Example.com:443/v1/a%20b?x=1%2f", "https://score.example.com/v1/a%20b?x=1%2f"),
+            (
+                "https://Score.Example.com:443/v1/a%20b?x=1%2f",
+                "https://score.example.com/v1/a%20b?x=1%2f",
+            ),
             ("http://my_worker:443?x=@", "http://my_worker:443/?x=@"),
             ("http://[0:0::1]", "http://[::1]/"),
             ("http://[::ffff:a9fe:a9fe]:81/", "http://169.254.169.254:81/"),
@@ -199,14 +203,20 @@ mod tests {
     fn ambiguous_urls_are_refused() {
         for (expected, texts) in [
             ("starts with", &["", "a.example", "ftp://a", "HTTP://a", " http://a", "http:/a"][..]),
-            ("no user", &["http://a:b@c", "https://good.example@evil", "http://a\\@b", "http://a#@b"]),
+            (
+                "no user",
+                &["http://a:b@c", "https://good.example@evil", "http://a\\@b", "http://a#@b"],
+            ),
             ("host name", &["http://", "http://a.", "http://a..b", "http://a#b", "http://a\\b"]),
             ("host name", &["http://%31", "http://ä", "http://a\r\nb", "http://::1", "http://*.a"]),
             ("four decimal", &["http://2130706433", "http://127.1", "http://0x7f000001"]),
             ("four decimal", &["http://0177.0.0.1", "http://1.2.3.0X4", "http://0"]),
             ("IPv6", &["http://[fe80::1%25eth0]", "http://[1.2.3.4]", "http://[]"]),
             ("port", &["http://a:", "http://a:0", "http://a:65536", "http://a:+80", "http://a:*"]),
-            ("percent", &["http://a/b c", "http://a/\r\n", "http://a/#b", "http://a/\\", "http://a/%z"]),
+            (
+                "percent",
+                &["http://a/b c", "http://a/\r\n", "http://a/#b", "http://a/\\", "http://a/%z"],
+            ),
             ("segment", &["http://a/b/../c", "http://a/./", "http://a/..;/", "http://a/%2E%2e/"]),
             ("segment", &["http://a/b%2f", "http://a/b%5C", "http://a/%252e"]),
         ] {

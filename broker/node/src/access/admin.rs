@@ -210,8 +210,7 @@ impl Access {
     ) -> Result<bool, ControlError> {
         self.check_security().map_err(ControlError::Denied)?;
         let url = workers::check(name, &worker)?;
-        let allowed = self.node.workers.check_url(&url, &self.node.follower.image()).await;
-        allowed.map_err(workers::Refusal::NotAllowed)?;
+        self.node.workers.check_url(&url).await.map_err(workers::Refusal::NotAllowed)?;
         self.controller().create_worker(name, &worker, may_replace).await
     }
 

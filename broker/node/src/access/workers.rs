@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::workers::Worker;
-use vltava_streams::log_access::{CallError, CallRequest};
+use vltava_streams::log_access::calls::{CallError, CallRequest};
 
 use super::{Access, Metadata};
 use crate::workers::WorkerStats;

@@ -13,7 +13,9 @@ impl Controller {
         worker: &Worker,
         may_replace: bool,
     ) -> Result<bool, ControlError> {
-        self.change(|image| vec![workers::create(image, name, worker, may_replace)]).await?.remove(0)
+        self.change(|image| vec![workers::create(image, name, worker, may_replace)])
+            .await?
+            .remove(0)
     }
 
     pub(crate) async fn delete_worker(&self, name: &str) -> Result<(), ControlError> {

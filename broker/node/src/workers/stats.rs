@@ -8,13 +8,15 @@ use serde::{Deserialize, Serialize};
 /// The number of calls over which the percentiles of the latency are taken.
 const RECENT_CALLS: usize = 256;
 
-/// One node's calls to one worker. The counters start when the node does, or when the worker is created.
+/// One node's calls to one worker. The counters restart with the node, and when the worker is replaced.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct WorkerStats {
     pub name: String,
     /// Calls that were answered with a status of 2xx.
     pub successes: u64,
+    /// Those among them whose answers a pipeline has found to break the contract.
+    pub invalid_answers: u64,
     /// Calls that have failed, possibly because of their events.
     pub failures: u64,
     /// Calls and probes that have found the worker unavailable.
@@ -41,6 +43,12 @@ pub struct Problem {
     pub duration_ms: u64,
     /// That of the last call, in printable ASCII.
     pub reason: String,
+}
+
+impl Problem {
+    pub(super) fn new(duration: Duration, reason: &str) -> Self {
+        Self { duration_ms: duration.as_millis() as u64, reason: reason.to_owned() }
+    }
 }
 
 /// The latencies of the last calls, in microseconds.

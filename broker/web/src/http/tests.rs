@@ -18,6 +18,7 @@ fn config() -> HttpConfig {
         header_timeout: Duration::from_mins(10),
         write_timeout: Duration::from_mins(10),
         linger_timeout: Duration::from_mins(10),
+        cluster_id: "own".to_owned(),
         urgent: Some("/health"),
         error_response: |status, reason| (status, reason).into_response(),
         tls: None,
@@ -93,6 +94,18 @@ async fn connection_is_closed_if_headers_arrive_too_late() {
     let server = start(Router::new(), &config).await;
     let mut response = String::new();
     send(&server, "GET / HT").await.read_to_string(&mut response).await.unwrap();
+    server.shutdown_within(Duration::ZERO).await;
+}
+
+#[tokio::test]
+async fn calls_of_the_own_cluster_are_refused() {
+    let server = start(Router::new(), &config()).await;
+    for (cluster, status) in [("own", " 403 "), ("other", " 404 ")] {
+        let request = format!("POST / HTTP/1.0\r\n{CLUSTER_HEADER}: {cluster}\r\n\r\n");
+        let mut response = String::new();
+        send(&server, &request).await.read_to_string(&mut response).await.unwrap();
+        assert!(response.contains(status), "{response}");
+    }
     server.shutdown_within(Duration::ZERO).await;
 }
 
