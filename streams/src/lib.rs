@@ -78,6 +78,7 @@
 
 mod buffer;
 mod bugs;
+pub mod contract;
 mod crash_notes;
 mod debug;
 mod format;

@@ -38,6 +38,7 @@ const STREAMS_LAYERS: &[&str] = &[
     "windows",
     "record",
     "buffer",
+    "contract",
     "state",
     "repartition",
     "task",
