@@ -176,7 +176,7 @@ mod tests {
             |(kind, line): &(_, &str)| HealthProblem { kind: *kind, line: (*line).into() };
         let health_problems = move || problems.iter().map(problem).collect();
         let pages = pages(Arc::default(), Arc::new(health_problems));
-        serve(listener, pages, None).unwrap()
+        serve(listener, pages, String::new(), None).unwrap()
     }
 
     #[tokio::test]
@@ -196,7 +196,7 @@ mod tests {
     async fn post_without_json_content_type_is_refused() {
         let pages = Router::new().route("/change", post(async || "done"));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let server = serve(listener, pages, None).unwrap();
+        let server = serve(listener, pages, String::new(), None).unwrap();
         for (content_type, is_served) in
             [("application/json", true), ("text/plain", false), ("", false)]
         {
@@ -216,7 +216,7 @@ mod tests {
     async fn start_with_login_page() -> HttpServer {
         let login = Router::new().route("/login", post(async |body: String| body));
         let pages = pages(Arc::default(), Arc::new(Vec::new)).merge(login);
-        serve(TcpListener::bind("127.0.0.1:0").await.unwrap(), pages, None).unwrap()
+        serve(TcpListener::bind("127.0.0.1:0").await.unwrap(), pages, String::new(), None).unwrap()
     }
 
     /// Sends the head of a request, and returns when the server waits for the body.
