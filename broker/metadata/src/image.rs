@@ -495,7 +495,7 @@ impl MetadataImage {
                 statements::apply(&mut self.statements, name, state.map(|state| *state));
             }
             MetadataRecord::Worker { name, state } => {
-                workers::apply(&mut self.workers, name, state)
+                workers::apply(&mut self.workers, name, state);
             }
             // The follower looks for these records before it applies the log.
             MetadataRecord::SkippedRecord { .. } => {}

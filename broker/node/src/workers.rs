@@ -108,7 +108,9 @@ impl Workers {
             }
         }
         drop(callers);
-        retired.iter().for_each(|(_, caller)| caller.wake_all());
+        for (_, caller) in retired {
+            caller.wake_all();
+        }
         wake_all(&self.parked);
     }
 
@@ -197,7 +199,7 @@ impl Workers {
         parked.insert(gate::id_of(waker), waker.clone());
     }
 
-    /// Why a worker is unavailable, if it is.
+    /// Why a worker is unavailable, if it is. Only the call that got it has the body of an answer.
     pub(crate) fn outage(&self, name: &str) -> Option<String> {
         self.get(name)
             .map_or_else(|| Some(format!("worker {name} does not exist")), |it| it.outage())

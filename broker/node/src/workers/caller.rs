@@ -146,13 +146,13 @@ impl Caller {
                 state.stats.successes += 1;
                 Outcome::Available
             }
-            Err(Error::Failure { reason, .. }) => {
+            Err(Error { is_outage: false, reason, .. }) => {
                 let first = failing.map_or(now, |it| it.first);
                 state.failing = Some(Failing { first, last: now, reason: reason.clone() });
                 state.stats.failures += 1;
                 Outcome::Available
             }
-            Err(Error::Outage(reason)) => {
+            Err(Error { is_outage: true, reason, .. }) => {
                 state.stats.unavailable += 1;
                 Outcome::Unavailable(reason)
             }
@@ -161,9 +161,11 @@ impl Caller {
         let has_changed = state.gate.is_in_outage() != was_in_outage;
         self.offer(state);
         let worker = &self.name;
-        match outcome {
+        match result {
             _ if !has_changed => {}
-            Outcome::Unavailable(reason) => tracing::warn!(%worker, reason, "cannot call a worker"),
+            Err(Error { is_outage: true, reason, quote }) => {
+                tracing::warn!(%worker, reason = format!("{reason}{quote}"), "cannot call a worker");
+            }
             _ => tracing::info!(%worker, "a worker is available again"),
         }
     }
@@ -175,7 +177,7 @@ impl Turn {
         let started = Instant::now();
         let result = match &self.caller.client {
             Ok(client) => client.call(&request).await,
-            Err(error) => Err(Error::Outage(format!("invalid URL: {error}"))),
+            Err(error) => Err(Error::outage(&format!("invalid URL: {error}"))),
         };
         let pass = self.pass.take().expect("a turn has one call");
         self.caller.finish(pass, result.as_ref().map(|_| started.elapsed()));

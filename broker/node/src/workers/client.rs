@@ -45,13 +45,12 @@ pub(super) struct Answer {
 
 /// As [`CallError`]. The texts are printable ASCII.
 #[derive(Debug)]
-pub(super) enum Error {
-    Outage(String),
-    Failure {
-        reason: String,
-        /// The start of the body. It may quote records, so only the pipeline gets it.
-        quote: String,
-    },
+pub(super) struct Error {
+    pub(super) is_outage: bool,
+    /// For the statistics, which other users and alerts get, too.
+    pub(super) reason: String,
+    /// The start of the body, after a colon. It may have parts of records.
+    pub(super) quote: String,
 }
 
 impl Client {
@@ -206,19 +205,16 @@ async fn refusal(response: Response<Incoming>, secrets: &Secrets) -> Error {
     if !quote.is_empty() {
         quote.insert_str(0, ": ");
     }
-    let reason = format!("status {}", status.as_u16());
+    let mut reason = format!("status {}", status.as_u16());
     if status.is_redirection() {
-        Error::Outage(format!("{reason}, and redirects are not followed"))
-    } else if is_outage(status) {
-        Error::Outage(reason + &quote)
-    } else {
-        Error::Failure { reason, quote }
+        reason.push_str(", and redirects are not followed");
     }
+    Error { is_outage: is_outage(status), reason, quote }
 }
 
 /// Whether a status is about the worker, its route or its credentials, and not about the events.
 fn is_outage(status: StatusCode) -> bool {
-    matches!(status.as_u16(), 401 | 403 | 404 | 429 | 502..=504)
+    matches!(status.as_u16(), 300..=399 | 401 | 403 | 404 | 429 | 502..=504)
 }
 
 /// A text on one line, in printable ASCII.
@@ -229,12 +225,12 @@ fn printable(text: &str) -> String {
 }
 
 impl Error {
-    fn outage(reason: &str) -> Self {
-        Self::Outage(printable(reason))
+    pub(super) fn outage(reason: &str) -> Self {
+        Self { is_outage: true, ..Self::failure(reason) }
     }
 
     fn failure(reason: &str) -> Self {
-        Self::Failure { reason: printable(reason), quote: String::new() }
+        Self { is_outage: false, reason: printable(reason), quote: String::new() }
     }
 
     fn broken(error: &hyper::Error) -> Self {
@@ -244,10 +240,7 @@ impl Error {
 }
 
 impl From<Error> for CallError {
-    fn from(error: Error) -> Self {
-        match error {
-            Error::Outage(reason) => Self::Outage(reason),
-            Error::Failure { reason, quote } => Self::Failure(reason + &quote),
-        }
+    fn from(Error { is_outage, reason, quote }: Error) -> Self {
+        if is_outage { Self::Outage(reason + &quote) } else { Self::Failure(reason + &quote) }
     }
 }

@@ -167,7 +167,6 @@ mod tests {
 
     struct Idle;
 
-    #[expect(clippy::manual_noop_waker, reason = "each needs an identity")]
     impl Wake for Idle {
         fn wake(self: Arc<Self>) {}
     }

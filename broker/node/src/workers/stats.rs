@@ -31,8 +31,7 @@ pub struct WorkerStats {
     pub latency_p99_us: Option<u64>,
     /// Set while the worker is unavailable. It is known only while something calls it.
     pub outage: Option<Problem>,
-    /// Set if the last call has failed, with the time since the first such call in a row. Its reason has no
-    /// part of the answer's body, which may quote records.
+    /// Set if the last call has failed, with the time since the first such call in a row.
     pub failing: Option<Problem>,
 }
 
@@ -41,7 +40,7 @@ pub struct WorkerStats {
 pub struct Problem {
     /// How long it has lasted.
     pub duration_ms: u64,
-    /// That of the last call, in printable ASCII.
+    /// That of the last call, in printable ASCII. It has no part of an answer's body, which may quote records.
     pub reason: String,
 }
 

@@ -395,10 +395,10 @@ async fn closed_idle_connection_is_replaced_but_a_crash_is_a_failure() {
 
 #[tokio::test]
 async fn outage_and_failures_are_reported_until_a_call_succeeds() {
-    let steps = ["HTTP/1.0 503 X\r\n\r\nlater", "HTTP/1.0 500 X\r\n\r\na record", OK];
+    let steps = ["HTTP/1.0 503 X\r\n\r\na record", "HTTP/1.0 500 X\r\n\r\na record", OK];
     let server = Server::start(steps.map(Step::Close).into()).await;
     let node = TestNode::with(Worker::at(server.url()));
-    for expected in [(Some("status 503: later"), None), (None, Some("status 500")), (None, None)] {
+    for expected in [(Some("status 503"), None), (None, Some("status 500")), (None, None)] {
         node.call().await;
         let WorkerStats { outage, failing, .. } = node.workers.stats().remove(0);
         let (outage, failing) = (outage.map(|it| it.reason), failing.map(|it| it.reason));
