@@ -1,8 +1,9 @@
 //! A minimal HTTP/1.1 client: one request and its response, or a stream whose responses are read while it is
-//! sent.
+//! sent. Also a server that only receives.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
+use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -124,4 +125,36 @@ impl Stream {
         self.reader.read_line(&mut line)?;
         Ok(line.trim_end().to_owned())
     }
+}
+
+/// A request that a server got: its first line and its body.
+pub type Message = (String, Vec<u8>);
+
+/// Starts a server that accepts every request. Returns its URL, and what it gets.
+pub fn server() -> Tested<(String, Receiver<Message>)> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let url = format!("http://{}", listener.local_addr()?);
+    let (sender, receiver) = mpsc::channel();
+    std::thread::spawn(move || {
+        for socket in listener.incoming() {
+            let mut reader = BufReader::new(socket.expect("a connection"));
+            let (mut length, mut first, mut line) = (0, String::new(), String::new());
+            reader.read_line(&mut first).expect("a request");
+            while reader.read_line(&mut line).is_ok_and(|read| read > 2) {
+                let lower = line.to_ascii_lowercase();
+                if let Some(value) = lower.strip_prefix("content-length:") {
+                    length = value.trim().parse().expect("a length");
+                }
+                line.clear();
+            }
+            let mut body = vec![0; length];
+            reader.read_exact(&mut body).expect("a body");
+            let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+            reader.get_mut().write_all(answer).expect("a reader");
+            if sender.send((first, body)).is_err() {
+                return;
+            }
+        }
+    });
+    Ok((url, receiver))
 }

@@ -1,15 +1,14 @@
 //! Findings are sent without a request: to a webhook, the log, the metrics and the history.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpListener;
+use std::io::Write;
 use std::process::Command;
-use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
 use opentelemetry_proto::tonic::metrics::v1::MetricsData;
 use opentelemetry_proto::tonic::trace::v1::TracesData;
 use prost::Message as _;
 use serde_json::Value;
+use vltava_tests::harness::http::server;
 use vltava_tests::harness::{
     Broker, BrokerOptions, RawBatch, RawClient, Tested, eventually, now_ms, process, requests,
 };
@@ -24,38 +23,6 @@ const ALERTS: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../broker/packaging/prometheus-alerts.yml");
 const DASHBOARD: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../broker/packaging/grafana-dashboard.json");
-
-/// A request that a server got: its first line and its body.
-type Message = (String, Vec<u8>);
-
-/// A server that takes everything, and what it got.
-fn server() -> Tested<(String, Receiver<Message>)> {
-    let listener = TcpListener::bind("127.0.0.1:0")?;
-    let url = format!("http://{}", listener.local_addr()?);
-    let (sender, receiver) = mpsc::channel();
-    std::thread::spawn(move || {
-        for socket in listener.incoming() {
-            let mut reader = BufReader::new(socket.expect("a connection"));
-            let (mut length, mut first, mut line) = (0, String::new(), String::new());
-            reader.read_line(&mut first).expect("a request");
-            while reader.read_line(&mut line).is_ok_and(|read| read > 2) {
-                let lower = line.to_ascii_lowercase();
-                if let Some(value) = lower.strip_prefix("content-length:") {
-                    length = value.trim().parse().expect("a length");
-                }
-                line.clear();
-            }
-            let mut body = vec![0; length];
-            reader.read_exact(&mut body).expect("a body");
-            let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
-            reader.get_mut().write_all(answer).expect("a reader");
-            if sender.send((first, body)).is_err() {
-                return;
-            }
-        }
-    });
-    Ok((url, receiver))
-}
 
 pub(super) fn finding() -> Tested {
     let (url, messages) = server()?;

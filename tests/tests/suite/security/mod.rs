@@ -15,6 +15,7 @@ mod start;
 mod statements;
 mod tools;
 mod unauthenticated;
+mod workers;
 
 use kafka_protocol::messages::alter_user_scram_credentials_request::{
     ScramCredentialDeletion, ScramCredentialUpsertion,
@@ -61,6 +62,9 @@ pub(super) fn add(suite: &mut Suite) {
     suite
         .add("statement_needs_rights_to_its_routes_and_secrets", statements::routes_and_secrets)
         .takes(1, 40);
+    suite
+        .add("worker_needs_an_allowed_url_and_is_called_only_for_its_users", workers::users)
+        .takes(2, 40);
     for (name, test) in hostile_http::TESTS.iter().chain(start::TESTS) {
         suite.add(name, test).takes(1, 60);
     }
