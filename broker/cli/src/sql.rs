@@ -90,6 +90,9 @@ struct CommonArgs {
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=ROWS_MAX as u64))]
     max_rows: Option<usize>,
+    /// Let queries and dry runs call the workers whose answers they need. They never push to one.
+    #[arg(long)]
+    call_workers: bool,
     /// Admin listener of any broker. It reads the whole cluster.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
     admin: String,
@@ -125,7 +128,7 @@ impl CommonArgs {
     /// A request without its text.
     fn request(&self) -> Request {
         let max_rows = self.max_rows.or(self.json.then_some(ROWS_MAX));
-        Request { last: self.last, max_rows, ..Request::default() }
+        Request { last: self.last, max_rows, call_workers: self.call_workers, ..Request::default() }
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use vltava_protocol::ids::RESULTS_PREFIX;
 use vltava_streams::{BuildError, Site, Timestamp, Topology};
 
-use crate::ast::{CreatePipeline, Query, Target};
+use crate::ast::{CreatePipeline, Name, Query, Target};
 use crate::catalog::Catalog;
 use crate::error::{Span, SqlError};
 use crate::lower::{StoreShape, constant_rows, lower};
@@ -30,6 +30,8 @@ pub struct Plan {
     pub columns: Vec<String>,
     /// The secrets that it uses, by name.
     pub secrets: Vec<String>,
+    /// The workers whose answers it needs, each once. For a push, see [`Writes::worker`].
+    pub calls: Vec<Name>,
     /// Its stores, and its repartition topics.
     pub stores: Vec<StoreShape>,
     /// Whether the rows of a query have a [`SORT_HEADER`](crate::SORT_HEADER).
@@ -47,8 +49,10 @@ pub struct Plan {
 /// The topics that a statement writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Writes {
-    /// The topic after `INSERT INTO`; `None` for a database.
+    /// The topic after `INSERT INTO`; `None` for a database or a worker.
     pub topic: Option<String>,
+    /// The worker after `INSERT INTO WORKER`.
+    pub worker: Option<String>,
     /// With a column `_topic`: the text with which all its values start.
     pub prefix: Option<String>,
     /// Whether the result is a table: a record replaces the previous one with its key, and a null deletes it.
@@ -66,7 +70,7 @@ impl Plan {
     pub fn of_pipeline(create: &CreatePipeline, catalog: &dyn Catalog) -> Result<Self, SqlError> {
         let topic = match &create.target {
             Target::Topic(topic) => Some(topic.text.clone()),
-            Target::Database { .. } => None,
+            Target::Database { .. } | Target::Worker(_) => None,
         };
         Self::new(bind_pipeline(create, catalog)?, &create.name.text, topic, create.name.span)
     }
@@ -93,6 +97,7 @@ impl Plan {
         let (output, options) = (&tree.output, &tree.options);
         let writes = Writes {
             topic,
+            worker: tree.uses.push.as_ref().map(|(worker, _)| worker.clone()),
             prefix: output.topic.map(|slot| tree.columns[slot].prefix.clone()),
             is_table: output.table.is_some(),
             errors: options.errors.clone(),
@@ -106,6 +111,7 @@ impl Plan {
             writes,
             columns: columns.collect(),
             secrets: tree.uses.secrets.clone(),
+            calls: tree.uses.calls.clone(),
             stores: Vec::new(),
             is_sorted: !output.order.is_empty(),
             limit: None,
@@ -135,6 +141,18 @@ impl Plan {
         lower(&self.tree, name, target.unwrap_or(&self.target(name))).topology
     }
 
+    /// The topology for a run in memory. It pushes nothing: it writes those rows as it would for a database.
+    pub(crate) fn dry_topology(&self) -> Topology {
+        let mut tree = Tree::clone(&self.tree);
+        tree.uses.push = None;
+        lower(&tree, "query", &self.target("query")).topology
+    }
+
+    /// The names of all workers that it calls or pushes to. One may occur twice.
+    pub fn workers(&self) -> impl Iterator<Item = &String> {
+        self.calls.iter().map(|name| &name.text).chain(&self.writes.worker)
+    }
+
     /// The text of `EXPLAIN`: what it reads, writes and keeps, and its operators.
     pub fn explain(&self) -> String {
         if self.constant.is_some() {
@@ -146,11 +164,13 @@ impl Plan {
             let order = if read.is_read_first { ", before the streams" } else { "" };
             lines.push(format!("reads the {kind} {}{order}", read.topic));
         }
-        let Writes { topic, prefix, is_table, errors, late, others } = &self.writes;
+        lines.extend(self.calls.iter().map(|name| format!("calls the worker {}", name.text)));
+        let Writes { topic, worker, prefix, is_table, errors, late, others } = &self.writes;
         let (kind, columns) = (if *is_table { "table" } else { "stream" }, self.columns.join(", "));
         let database =
             self.tree.uses.database.as_ref().map(|(_, table)| format!("to the database {table}"));
-        match topic.clone().or(database).filter(|_| !self.tree.output.is_query) {
+        let worker = worker.as_ref().map(|name| format!("to the worker {name}"));
+        match topic.clone().or(database).or(worker).filter(|_| !self.tree.output.is_query) {
             Some(topic) => lines.push(format!("writes the {kind} {topic}: {columns}")),
             None => lines.push(format!("gives a {kind}: {columns}")),
         }

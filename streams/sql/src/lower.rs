@@ -16,6 +16,7 @@ mod pattern;
 mod reader;
 mod special;
 mod top;
+mod workers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -77,6 +78,8 @@ struct Branch {
     /// Whether the operator before it keeps its change if a row fails. Otherwise a group whose result cannot
     /// be computed for a moment would lose a record.
     is_settled: bool,
+    /// Whether a worker has made the records in the same task, so that no store can follow.
+    is_after_worker: bool,
 }
 
 /// What a step writes a record from.
@@ -158,7 +161,7 @@ impl Lowering<'_> {
     /// A stream whose records are read in this layout.
     fn branch(&self, records: Records, layout: Layout) -> Branch {
         let reader = Reader { layout, ops: Vec::new(), slot_count: self.tree.columns.len() };
-        Branch { records, reader, is_table: false, is_settled: false }
+        Branch { records, reader, is_table: false, is_settled: false, is_after_worker: false }
     }
 
     fn scan(&mut self, topic: &str, reading: Reading, parts: Parts) -> Branch {

@@ -9,6 +9,8 @@
 //!      ─Done─> finish
 //! ```
 //!
+//! Between these, the caller makes the [calls to workers](Run::take_call).
+//!
 //! **Invariant:** a result is complete, or says what it lacks. Memory is bounded by an error, never by
 //! dropping records.
 
@@ -23,12 +25,14 @@ use vltava_streams::testing::{Stepper, TestRecord};
 use crate::catalog::Catalog;
 use crate::compile::{Plan, QUERY_RESULT};
 
+mod calls;
 mod describe;
 mod error;
 mod inputs;
 mod joins;
 mod results;
 
+use calls::Calls;
 pub use describe::{Describer, Description, Field};
 pub use error::RunError;
 use inputs::{Inputs, Next};
@@ -41,15 +45,17 @@ const END_OF_TIME: Timestamp = Timestamp(i64::MAX / 2);
 
 /// The operators whose final results do not depend on how the records of different partitions interleave.
 #[rustfmt::skip]
-const UNORDERED: [&str; 12] = [
-    "aggregate", "branch", "changes", "dead_letters", "filter", "flat_map", "merge", "rejects", "repartition",
-    "stream", "to", "try_map",
+const UNORDERED: [&str; 13] = [
+    "aggregate", "branch", "call", "changes", "dead_letters", "filter", "flat_map", "merge", "rejects",
+    "repartition", "stream", "to", "try_map",
 ];
 
 /// The operators that hold results back until time has passed.
 #[rustfmt::skip]
-const WAITING: [&str; 7] =
-    ["in_order", "left_join_within", "outer_join_within", "pattern", "sessions", "silence", "window"];
+const WAITING: [&str; 8] = [
+    "call_keyed", "in_order", "left_join_within", "outer_join_within", "pattern", "sessions", "silence",
+    "window",
+];
 
 const EXPIRED: &str = "to close the last windows, time has advanced so far that all rows of the tables with \
     keep have expired; leave keep out to see them in the last results";
@@ -115,6 +121,7 @@ pub struct Run {
     is_working: bool,
     results: Results,
     join_keys: JoinKeys,
+    calls: Calls,
     bytes_max: usize,
     /// The largest size of the state so far.
     state_bytes: usize,
@@ -143,7 +150,7 @@ impl Run {
             }
             None
         } else {
-            let program = plan.topology("query", None).build().map_err(RunError::cannot_run)?;
+            let program = plan.dry_topology().build().map_err(RunError::cannot_run)?;
             let partitions: BTreeMap<_, _> =
                 sources.iter().map(|source| (source.topic.clone(), source.partitions)).collect();
             Some(Stepper::new(program, &partitions, 1).map_err(RunError::cannot_run)?)
@@ -156,6 +163,7 @@ impl Run {
         Ok(Self {
             inputs: Inputs::new(&plan.reads, sources.iter().map(|it| it.partitions), is_ordered),
             join_keys: JoinKeys::new(nodes),
+            calls: Calls::default(),
             sources,
             stepper,
             is_working: false,
@@ -277,6 +285,7 @@ impl Run {
     }
 
     fn work(&mut self) -> Result<(), RunError> {
+        self.calls.check_answered()?;
         let Self { stepper: Some(stepper), results, join_keys, .. } = self else { return Ok(()) };
         let stepped = stepper.step(&mut |topic, is_internal, record| {
             if is_internal {
@@ -286,6 +295,7 @@ impl Run {
             }
         });
         self.is_working = stepped.map_err(RunError::cannot_run)?;
+        self.prepare_call();
         self.check_memory()
     }
 

@@ -40,7 +40,7 @@ pub const KEYWORDS: &[&str] = &[
     "INTERVAL", "IS", "JOIN", "LEFT JOIN", "LIKE", "LIMIT", "MATCH_RECOGNIZE", "MEASURES", "NOT", "NULL",
     "ON", "OR", "ORDER BY", "OVER", "PARTITION BY", "PATTERN", "PAUSE", "PIPELINE", "PIPELINES", "REBUILD",
     "REPLACE", "RESUME", "RIGHT JOIN", "SELECT", "SESSION", "SHOW", "TABLE", "THEN", "TOPICS", "TRUE",
-    "TUMBLE", "UNION ALL", "UNNEST", "WHEN", "WHERE", "WITH",
+    "TUMBLE", "UNION ALL", "UNNEST", "WHEN", "WHERE", "WITH", "WORKER",
 ];
 
 /// Parses statements that are separated by semicolons. Spans count from the start of `text`, which may have

@@ -134,7 +134,7 @@ fn uses_of(plan: &Plan, partitions: impl Fn(&str) -> i32, has_old_timestamps: bo
         table: writes.topic.clone().filter(|_| writes.is_table),
         prefix: writes.prefix.clone(),
         secrets: plan.secrets.iter().cloned().collect(),
-        workers: Default::default(),
+        workers: plan.workers().cloned().collect(),
         has_old_timestamps,
     }
 }

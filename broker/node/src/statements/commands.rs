@@ -137,6 +137,11 @@ impl Access {
         }
         let is_kept = |it: &&NewTopic| it.configs.iter().any(|(key, _)| key == "retention.ms");
         let kept: Vec<_> = outputs.iter().filter(is_kept).map(|it| it.name.as_str()).collect();
+        // A worker may come later, and so may the right to it.
+        let unusable =
+            new.uses.workers.iter().filter_map(|it| self.metadata().check_worker(it).err());
+        let waits: Vec<_> =
+            unusable.map(|cause| format!("Its records will wait: {cause}.")).collect();
         let note = (!kept.is_empty()).then(|| {
             format!(
                 "Created with retention.ms=-1, because the results may be old: {}.",
@@ -148,7 +153,7 @@ impl Access {
         let fence = stored.map_err(refusal)?;
         tracing::info!(pipeline = fence.name, owner = %self.caller().principal, "stored a statement");
         Ok(Created::Done {
-            notes: note.into_iter().chain(self.await_start(&fence).await).collect(),
+            notes: note.into_iter().chain(waits).chain(self.await_start(&fence).await).collect(),
         })
     }
 
@@ -408,7 +413,7 @@ fn rebuild_notes(
         let message = "REBUILD needs two statements that write the same table to a topic";
         return Err(StatementError::Invalid(SqlError::new(*span, message, start_over(name))));
     };
-    Ok(vec![
+    let mut notes = vec![
         format!(
             "{name} is computed again beside the old statement, from the records that its inputs still have."
         ),
@@ -416,7 +421,9 @@ fn rebuild_notes(
             "When it has caught up, {table} gets the rows that differ, and loses all rows that the new statement has not made."
         ),
         format!("Records that fail are written to {} again.", writes.errors),
-    ])
+    ];
+    notes.extend(plan.workers().map(|it| format!("The worker {it} gets all these records again.")));
+    Ok(notes)
 }
 
 fn start_over(name: &str) -> String {

@@ -19,6 +19,9 @@ pub(super) fn compare(old: &Plan, new: &Plan) -> Result<Vec<String>, String> {
     if old.writes.is_table != new.writes.is_table {
         return Err("one result is a table, and the other a stream".to_owned());
     }
+    if old.writes.worker != new.writes.worker {
+        return Err("rows that wait for a worker would go elsewhere".to_owned());
+    }
     if old.writes.topic.is_some() != new.writes.topic.is_some() {
         return Err("one writes to a database, and the other to a topic".to_owned());
     }

@@ -55,6 +55,10 @@ impl Lowering<'_> {
                 });
                 records = written.version(self.keep(&store, &key.slots)).boxed();
             }
+            if let Some((worker, store)) = &tree.uses.push {
+                self.push(records, worker, store);
+                continue;
+            }
             if tree.output.topic.is_none() {
                 records.to(target);
                 continue;

@@ -34,6 +34,12 @@ pub(super) enum Layout {
     /// A row and its place in a ranking.
     Ranked(RowFormat, Slot),
     Joined(Pairs),
+    /// A row and a worker's result for it. With `has_dropped`, a condition before the call has dropped rows.
+    Called {
+        row: RowFormat,
+        result: Slot,
+        has_dropped: bool,
+    },
 }
 
 /// The parts of a user's record that are needed.
@@ -84,6 +90,13 @@ impl Reader {
                 };
                 format.read(row, slots)?;
                 slots[*place] = Value::integer(u16::from_be_bytes([high, low]).into());
+            }
+            Layout::Called { row, result, .. } => {
+                let [Some(bytes), Some(json)] = read_pair(record.value)? else {
+                    return Err(damaged());
+                };
+                row.read(bytes, slots)?;
+                slots[*result] = Value::parse_json(json, arena)?;
             }
             Layout::Joined(pairs) => return self.joined(pairs, record, slots, arena, each),
         }
@@ -170,6 +183,7 @@ impl Reader {
     /// Whether it can turn a row into none.
     pub(super) fn can_drop(&self) -> bool {
         self.ops.iter().any(|(op, _)| matches!(op, Op::Filter(_)))
+            || matches!(self.layout, Layout::Called { has_dropped: true, .. })
             || matches!(&self.layout, Layout::Joined(it) if !it.keeps_left && !it.conditions.is_empty())
     }
 }

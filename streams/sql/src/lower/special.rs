@@ -39,6 +39,10 @@ impl Lowering<'_> {
             Special::RateLimit { input, rate, excess } => {
                 return self.rate_limit(input, (*rate, excess), store, needed, span);
             }
+            Special::Function { input, function } => {
+                return self.function((input, function), store, needed.clone(), span);
+            }
+            Special::Worker(worker) => self.keyed_worker(worker, store, needed, span),
             Special::Pattern(pattern) => self.pattern(pattern, store, needed, span),
             Special::Silence { input, time } => self.silence(input, *time, store, needed, span),
             Special::Clusters { input, clusters, features, results } => {
@@ -82,7 +86,7 @@ impl Lowering<'_> {
             Excess::Wait(rows) => (vltava_streams::Excess::Wait(*rows), format.slots()),
         };
         let mut limited = Vec::new();
-        for branch in self.node(input, needed.clone()) {
+        for branch in self.node_for_store(input, needed.clone(), store) {
             self.at(span);
             let store = self.own_store(&store.name, store.shape.clone());
             let records = self.step(branch, unchanged_key(format.clone()));
@@ -115,7 +119,7 @@ impl Lowering<'_> {
             }
             Ok(())
         });
-        let records = self.extracted(input, needed, &extract, span);
+        let records = self.extracted((input, store), needed, &extract, span);
         let found = records.clusters(&store.name, clusters.clone(), FEATURES, |record| {
             let numbers = record.value.unwrap_or_default().as_chunks().0;
             std::array::from_fn(|at| numbers.get(at).map_or(0.0, |it| f64::from_be_bytes(*it)))
@@ -146,7 +150,7 @@ impl Lowering<'_> {
             }
             Ok(())
         });
-        let records = self.extracted(input, Slots::from([items]), &extract, span);
+        let records = self.extracted((input, store), Slots::from([items]), &extract, span);
         let windows = records.window(windows.grace(self.grace())).late_to(self.late());
         let found = windows.association_rules(&store.name, rules, |record, basket| {
             for item in read_list(record.value.unwrap_or_default()) {
@@ -157,8 +161,14 @@ impl Lowering<'_> {
     }
 
     /// One record for each row of a node, or each change of a table that leaves a row.
-    fn extracted(&mut self, input: &Node, needed: Slots, extract: &Extract, span: Span) -> Records {
-        let branches = self.node(input, needed);
+    fn extracted(
+        &mut self,
+        (input, store): (&Node, &Store),
+        needed: Slots,
+        extract: &Extract,
+        span: Span,
+    ) -> Records {
+        let branches = self.node_for_store(input, needed, store);
         self.at(span);
         let records = branches.into_iter().map(|branch| {
             let extract = extract.clone();

@@ -8,12 +8,12 @@
 use super::from::{Arguments, Joined, needs_from};
 use super::scope::Names;
 use super::special::retimed;
-use super::tree::special::{Function, Special};
-use super::tree::{Key, KeyForm, Member, Node, Output, Slot, Source, Store};
+use super::tree::special::{Function, KeyedWorker, Special};
+use super::tree::{Key, KeyForm, Member, Node, Op, Output, Slot, Source, Store};
 use super::{Binder, Relation, Rows};
 use crate::ast::{Call, Expr, ExprKind, Name};
 use crate::error::{Span, SqlError};
-use crate::expr::{Program, compile};
+use crate::expr::Program;
 
 /// The most calls of functions in a statement. Each is an operator with a store.
 const CALLS_MAX: usize = 16;
@@ -33,6 +33,8 @@ pub(super) struct Calls {
 
 struct Pending {
     function: Function,
+    /// What computes the argument.
+    ops: Vec<Op>,
     is_grouped: bool,
     span: Span,
 }
@@ -66,10 +68,12 @@ impl Names<'_, '_> {
         if let Some((_, slot)) = self.binder.calls.known.iter().find(|it| it.0 == identity) {
             return Ok(Some(*slot));
         }
-        let argument = match &call.args[..] {
-            [only] => compile(only, self)?,
-            all => compile(&Expr { kind: ExprKind::Array(all.to_vec()), span }, self)?,
+        let (program, text) = match &call.args[..] {
+            [only] => self.program(only)?,
+            all => self.program(&Expr { kind: ExprKind::Array(all.to_vec()), span })?,
         };
+        let mut ops = Vec::new();
+        let argument = self.binder.assign(program, &text, &mut ops);
         let text = self.describe(expr);
         let (worker, result) = (self.binder.use_worker(worker, span)?, self.binder.column(&text));
         let calls = &mut self.binder.calls;
@@ -80,7 +84,7 @@ impl Names<'_, '_> {
         }
         calls.known.push((identity, result));
         let function = Function { worker, argument, result };
-        calls.pending.push(Pending { function, is_grouped, span });
+        calls.pending.push(Pending { function, ops, is_grouped, span });
         Ok(Some(result))
     }
 }
@@ -94,7 +98,8 @@ impl<'a> Binder<'a> {
             Before::Columns => true,
         };
         let needed: Vec<_> = self.calls.pending.extract_if(.., is_needed).collect();
-        for Pending { function, span, .. } in needed {
+        for Pending { function, ops, span, .. } in needed {
+            rows.node.ops.extend(ops);
             let shape = format!("the calls of {}", self.texts(&[function.result]));
             let store = self.inbox(&function.worker, shape);
             let input = std::mem::replace(&mut rows.node, Node::new(Source::Nothing, span));
@@ -119,7 +124,7 @@ impl<'a> Binder<'a> {
         let (input, _) = self.keyed(rows, Key { slots: vec![key], form: KeyForm::Topic });
         let record = self.column(&origin);
         let key = self.member(record, &Member::Key);
-        let special = Special::Worker { input, worker, fields, record };
+        let special = Special::Worker(KeyedWorker { input, worker, fields, record });
         let rows = Rows { filters, ..self.special(special, store, args.span(), &origin) };
         let relation = Relation {
             alias: None,

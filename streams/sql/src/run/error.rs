@@ -23,6 +23,14 @@ pub enum RunError {
     /// A batch of the log is corrupt.
     #[error("cannot read a batch of the log: {0}")]
     Batch(String),
+    /// A call has failed, or its answer breaks the contract.
+    #[error("cannot get results from the worker {worker}: {reason}")]
+    Worker {
+        /// Its name.
+        worker: String,
+        /// What went wrong.
+        reason: String,
+    },
     /// The topology does not start, or one of its tasks has stopped.
     #[error("cannot run the statement: {0}")]
     CannotRun(String),

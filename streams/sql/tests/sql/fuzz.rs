@@ -55,7 +55,10 @@ fn exercise(cluster: &Cluster, text: &str) -> bool {
                     let panic = answer.rejected.iter().find(|it| it.reason.contains("panic"));
                     assert_eq!(panic, None);
                 }
-                Err(error) => assert!(matches!(error, RunError::Memory { .. }), "{error}"),
+                Err(error) => assert!(
+                    matches!(error, RunError::Memory { .. } | RunError::Worker { .. }),
+                    "{error}"
+                ),
             }
         }
         Ok(())
@@ -187,6 +190,8 @@ fn deep_and_long_statements_run_or_are_refused() {
         let shapes = [
             ("SELECT ", "(", "a", ")", " AS a FROM t"),
             ("SELECT ", "abs(", "a", ")", " AS a FROM t"),
+            ("SELECT ", "WORKER.w(a, ", "a", ")", " AS a FROM t"),
+            ("SELECT * FROM ", "WORKER(w, ", "t", ", a)", ""),
             ("SELECT ", "- ", "a", "", " AS a FROM t"),
             ("SELECT ", "NOT ", "b", "", " AS a FROM t"),
             ("SELECT ", "CAST(", "a", " AS int)", " AS a FROM t"),

@@ -98,11 +98,12 @@ impl Cluster {
             *end += 1;
         }
         loop {
+            answer_call(&mut run)?;
             let wanted = match run.step()? {
                 Step::Busy => continue,
                 Step::Read { source, partition } => Some((source, partition)),
                 Step::Idle if !batches.is_empty() => None,
-                Step::Idle | Step::Done => return run.finish(),
+                Step::Idle | Step::Done => break,
             };
             let is_there =
                 |source: usize| mode != Mode::Changes || plan.reads[source].is_read_first;
@@ -114,7 +115,16 @@ impl Cluster {
                 run.end(source, partition);
             }
         }
+        while run.close()? {
+            answer_call(&mut run)?;
+        }
+        run.finish()
     }
+}
+
+fn answer_call(run: &mut Run) -> Result<(), RunError> {
+    let Some((worker, call)) = run.take_call() else { return Ok(()) };
+    run.answer(&crate::workers::answer(&worker, &call.body))
 }
 
 /// A batch of records that starts at an offset.

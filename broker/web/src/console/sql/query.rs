@@ -7,7 +7,7 @@ use vltava_findings::text::plural;
 use vltava_protocol::ids::Offset;
 use vltava_sql::Plan;
 use vltava_sql::answer::{Line, Summary};
-use vltava_sql::run::{Answer, Limits, Mode, Run, Step};
+use vltava_sql::run::{Answer, Limits, Mode, Run, RunError, Step};
 
 use super::capacity::Permit;
 use super::cursor::{Batches, Cursor};
@@ -91,6 +91,7 @@ impl Query {
         }
         loop {
             let step = session.work(|| self.run.step())??;
+            self.call_worker(session)?;
             if self.is_stream {
                 self.send_changes(session)?;
             }
@@ -102,9 +103,20 @@ impl Query {
             }
         }
         let is_sample = self.inputs.iter().any(|it| matches!(it, Input::Topic(it) if it.is_sample));
-        while session.work(|| self.run.close())?? {}
+        while session.work(|| self.run.close())?? {
+            self.call_worker(session)?;
+        }
         let answer = session.work(|| self.run.finish())??;
         Ok(Finished { answer, is_sample, changes: self.changes, _place: self.place })
+    }
+
+    /// Makes the call that the run waits for, if there is one. If it fails, so does the query.
+    fn call_worker(&mut self, session: &mut Session) -> Result<(), Stop> {
+        let Some((worker, request)) = self.run.take_call() else { return Ok(()) };
+        let answer = session.wait(session.access().call_worker(&worker, request))?;
+        let body =
+            answer.map_err(|error| RunError::Worker { worker, reason: error.to_string() })?;
+        Ok(session.work(|| self.run.answer(&body))??)
     }
 
     fn read(&mut self, session: &mut Session, source: usize, partition: i32) -> Result<(), Stop> {
@@ -143,6 +155,7 @@ impl Query {
             self.pause =
                 (started.elapsed() * POLL_PAUSE_FACTOR).clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX);
             session.work(|| self.run.advance(paused + started.elapsed()))??;
+            self.call_worker(session)?;
         }
         Ok(())
     }

@@ -91,8 +91,28 @@ impl Runner<'_> {
         Ok(self.session.prepare(|| Plan::of_pipeline(create, &self.topics))??)
     }
 
+    /// A call may cost money or change something, so a run in memory makes none unless it is asked to.
+    fn check_calls(&self, plan: &Plan) -> Result<(), SqlError> {
+        let access = self.session.access();
+        for Name { text: name, span } in &plan.calls {
+            let (message, help) = if !self.request.call_workers {
+                let help = "to allow that, run it with `vltava sql --call-workers`";
+                (format!("this would call the worker {name}"), help)
+            } else if !is_protected(access) {
+                ("calls need a login, or an admin listener on 127.0.0.1".to_owned(), "")
+            } else if let Err(cause) = access.metadata().check_worker(name) {
+                (cause, "`vltava worker list` shows the workers")
+            } else {
+                continue;
+            };
+            return Err(SqlError::new(*span, message, help));
+        }
+        Ok(())
+    }
+
     fn select(&mut self, query: &ast::Query, emit_changes: bool) -> Result<(), Stop> {
         let plan = self.bind_query(query, emit_changes)?;
+        self.check_calls(&plan)?;
         let (mode, last) = match self.request.last {
             last if self.request.dry_run => (Mode::Try, last),
             last if emit_changes => (Mode::Changes, last.or(Some(0))),
@@ -105,6 +125,7 @@ impl Runner<'_> {
 
     fn try_pipeline(&mut self, create: &CreatePipeline) -> Result<(), Stop> {
         let (plan, rows_max) = (self.bind_pipeline(create)?, self.rows_max(ROWS_DEFAULT));
+        self.check_calls(&plan)?;
         let query = Query::start(
             self.session,
             &self.topics,

@@ -17,7 +17,7 @@ pub(crate) enum Special {
     Clusters { input: Node, clusters: Clusters, features: Vec<(String, Slot)>, results: Results },
     Rules { input: Node, baskets: Baskets, rules: Rules, results: Results },
     Function { input: Node, function: Function },
-    Worker { input: Keyed, worker: String, fields: Vec<(Option<String>, Slot)>, record: Slot },
+    Worker(KeyedWorker),
 }
 
 /// A call of a worker without state.
@@ -25,8 +25,19 @@ pub(crate) enum Special {
 pub(crate) struct Function {
     pub(crate) worker: String,
     /// The value of the event.
-    pub(crate) argument: Program,
+    pub(crate) argument: Slot,
     pub(crate) result: Slot,
+}
+
+/// A worker with a state and a timer for each key.
+#[derive(Clone)]
+pub(crate) struct KeyedWorker {
+    pub(crate) input: Keyed,
+    pub(crate) worker: String,
+    /// The fields of an event's value; a `*` has no name.
+    pub(crate) fields: Vec<(Option<String>, Slot)>,
+    /// The value of an output.
+    pub(crate) record: Slot,
 }
 
 /// What happens to the rows above a rate.
@@ -73,7 +84,7 @@ impl Special {
             Self::Function { input, function } => {
                 input.slots(columns).into_iter().chain([function.result]).collect()
             }
-            Self::Worker { record, .. } => {
+            Self::Worker(KeyedWorker { record, .. }) => {
                 columns[*record].members.iter().map(|(_, slot)| *slot).chain([*record]).collect()
             }
         }

@@ -1,0 +1,59 @@
+//! The calls of a run to workers. The caller makes them, one at a time, and none is repeated.
+
+use bytes::Bytes;
+use vltava_streams::log_access::CallRequest;
+
+use super::{Run, RunError};
+
+/// The most calls after the end of the input. A worker that always sets another timer would never be done.
+const CLOSING_CALLS_MAX: usize = 1000;
+
+#[derive(Debug, Default)]
+pub(super) struct Calls {
+    /// The worker whose answer is missing.
+    waits_for: Option<String>,
+    /// The request, until the caller takes it.
+    request: Option<CallRequest>,
+    while_closing: usize,
+}
+
+impl Calls {
+    pub(super) fn check_answered(&self) -> Result<(), RunError> {
+        let Some(worker) = self.waits_for.clone() else { return Ok(()) };
+        Err(RunError::Worker { worker, reason: "it was not called".to_owned() })
+    }
+}
+
+impl Run {
+    /// A call, with the name of its worker. If the plan has [calls](crate::Plan::calls), ask for one after
+    /// each `step`, `advance` and `close`, and [answer](Self::answer) it before the next.
+    pub fn take_call(&mut self) -> Option<(String, CallRequest)> {
+        self.calls.waits_for.clone().zip(self.calls.request.take())
+    }
+
+    /// Takes the body of the answer to that call. Fails if it breaks the contract.
+    pub fn answer(&mut self, body: &Bytes) -> Result<(), RunError> {
+        let (Some(worker), Some(stepper)) = (self.calls.waits_for.take(), &mut self.stepper) else {
+            return Ok(());
+        };
+        stepper.answer(body).map_err(|error| RunError::Worker { worker, reason: error.to_string() })
+    }
+
+    pub(super) fn prepare_call(&mut self) {
+        let Some((worker, request)) = self.stepper.as_mut().and_then(|it| it.next_call()) else {
+            return;
+        };
+        if let Some(warnings) = &mut self.warnings {
+            self.calls.while_closing += 1;
+            if self.calls.while_closing > CLOSING_CALLS_MAX {
+                warnings.push(format!(
+                    "the worker {worker} still has events {CLOSING_CALLS_MAX} calls after the end of the \
+                     input, perhaps because it always sets another timer; later results are missing"
+                ));
+                self.is_working = false;
+                return;
+            }
+        }
+        (self.calls.waits_for, self.calls.request) = (Some(worker), Some(request));
+    }
+}
