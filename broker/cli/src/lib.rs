@@ -30,6 +30,7 @@ pub mod sql;
 pub mod topic;
 pub mod txn;
 pub mod user;
+pub mod worker;
 
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -97,6 +98,9 @@ enum Command {
     /// Show, control and query the pipelines that run inside brokers.
     #[command(subcommand)]
     Pipeline(pipeline::PipelineCommand),
+    /// Create, list, describe, delete and try workers: the HTTP handlers that pipelines call.
+    #[command(subcommand)]
+    Worker(worker::WorkerCommand),
     /// Show and change the configuration of topics, brokers and groups.
     #[command(subcommand)]
     Config(config::ConfigCommand),
@@ -285,6 +289,7 @@ pub fn main_with(test: serve::TestSetup) -> ExitCode {
         Command::Group(command) => run(group::run(command)),
         Command::Config(command) => run(config::run(command)),
         Command::Pipeline(command) => run(pipeline::run(command)),
+        Command::Worker(command) => run(worker::run(command)),
         Command::Sql(args) => run(sql::run(args)),
         Command::Txn(command) => run(txn::run(command)),
         Command::Mirror(args) => run(mirror::run(args)),

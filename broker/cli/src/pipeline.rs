@@ -16,6 +16,7 @@ use super::{CommandError, output};
 use crate::admin::{error_of, get, percent_encoded, post, read};
 
 mod event_time;
+mod inboxes;
 mod reset;
 mod why;
 
@@ -66,6 +67,12 @@ pub enum PipelineCommand {
     #[command(after_help = "Example:
   vltava pipeline forget shop revenue")]
     Forget(ForgetArgs),
+    /// Fail an event that waits for a worker, so that the later events of its key continue. It gets no
+    /// results, and goes to the dead letters if the pipeline has any.
+    #[command(
+        after_help = "`vltava pipeline describe` shows the id of an event that keeps failing."
+    )]
+    Skip(inboxes::SkipArgs),
     /// Query a state store for a key, or for a range of keys.
     #[command(after_help = "Examples:
   vltava pipeline query shop revenue sku-17
@@ -83,10 +90,10 @@ pub enum PipelineCommand {
 pub struct ListArgs {
     /// Admin listener of any broker.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
-    admin: String,
+    pub(crate) admin: String,
     /// Print JSON instead of tables.
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 /// Options of commands on one pipeline.
@@ -200,6 +207,7 @@ pub async fn run(command: PipelineCommand) -> Result<(), CommandError> {
             }
             output::line(&format!("store {store} of {name} deleted"))
         }
+        PipelineCommand::Skip(args) => inboxes::skip(args).await,
         PipelineCommand::Why(args) => why::run(args).await,
         PipelineCommand::Query(args) => {
             let answer = get(&args.admin, &args.path(), TIMEOUT).await?;
@@ -215,7 +223,7 @@ struct PipelineList {
     unanswered: Vec<i32>,
 }
 
-fn warn_of_unanswered(nodes: &[i32]) {
+pub(crate) fn warn_of_unanswered(nodes: &[i32]) {
     if !nodes.is_empty() {
         output::warn(&format!(
             "{} did not answer, so this may be incomplete",
@@ -258,7 +266,7 @@ fn headline(status: &PipelineStatus) -> String {
 }
 
 /// A lag, or its lower bound if it is unknown.
-fn shown_lag(lag: i64, is_unknown: bool) -> String {
+pub(crate) fn shown_lag(lag: i64, is_unknown: bool) -> String {
     match (lag, is_unknown) {
         (0, true) => "unknown".to_owned(),
         (_, true) => format!(">={lag}"),
@@ -413,8 +421,9 @@ fn describe(
     print_tasks(status)
 }
 
-/// Prints the table with a row for each input of each task.
+/// Prints the inboxes of the tasks, and the table with a row for each input of each task.
 fn print_tasks(status: &PipelineStatus) -> Result<(), CommandError> {
+    inboxes::describe(status)?;
     let tasks = status.tasks.iter().map(|task| {
         let offsets = [task.position, task.committable_offset].map(|offset| offset.to_string());
         let lags = [task.lag, task.lag_ms].map(|lag| shown_lag(lag, task.is_lag_unknown));

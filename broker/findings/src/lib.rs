@@ -15,3 +15,4 @@ pub mod overview;
 pub mod rules;
 pub mod stats;
 pub mod text;
+pub mod workers;

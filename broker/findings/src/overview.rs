@@ -221,6 +221,7 @@ fn add(whole: &mut PipelineStats, part: &PipelineStats) {
     whole.is_lag_unknown |= part.is_lag_unknown;
     whole.waits.extend(part.waits.iter().cloned());
     PipelineWait::merge(&mut whole.waits);
+    part.workers.iter().for_each(|backlog| backlog.clone().add_to(&mut whole.workers));
     add_distinct(&mut whole.other_leaders, &part.other_leaders);
     whole.records_per_s += part.records_per_s;
     whole.rejects_per_s += part.rejects_per_s;

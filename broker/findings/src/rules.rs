@@ -30,6 +30,7 @@ mod rejects;
 mod rule;
 mod space;
 mod waits;
+mod workers;
 
 /// Findings that are shown, the most urgent ones.
 pub const FINDINGS_MAX: usize = 20;
@@ -139,7 +140,8 @@ impl Commands {
     /// `vltava WHAT`.
     pub fn plain(&self, what: &str) -> String {
         let mut command = format!("vltava {what}");
-        let admin_commands = ["pipeline", "find", "doctor", "group explain", "topic explain"];
+        let admin_commands =
+            ["pipeline", "worker", "find", "doctor", "group explain", "topic explain"];
         let uses_admin = admin_commands.iter().any(|it| what.starts_with(it));
         let options = [
             ("bootstrap", &self.bootstrap, !uses_admin || what.starts_with("group")),
@@ -171,6 +173,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
         found.extend(rejects::pipeline(pipeline, commands));
         found.extend(waits::waiting(pipeline, commands));
         found.extend(waits::unattended(pipeline, nodes, commands));
+        found.extend(workers::pipeline(pipeline, commands));
     }
     found.extend(all_clients(nodes).iter().flat_map(|it| clients::client(it, commands)));
     found.extend(placement::apart_inputs(nodes, commands));

@@ -10,6 +10,7 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use crate::health::HealthProblem;
+use crate::workers::{PipelineWorker, WorkerCalls};
 
 /// The statistics of one node.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -54,6 +55,8 @@ pub struct NodeStats {
     pub transactions: Vec<TransactionStats>,
     /// Inputs of the pipelines here that some tasks, on any node, must read from other nodes.
     pub apart_inputs: Vec<ApartInput>,
+    /// Its calls to workers, by name.
+    pub workers: Vec<WorkerCalls>,
 }
 
 /// The disk of a node.
@@ -268,6 +271,8 @@ pub struct PipelineStats {
     pub is_lag_unknown: bool,
     /// What its tasks have long been waiting for: see [`PipelineWait::merge`].
     pub waits: Vec<PipelineWait>,
+    /// What it has for the workers that it calls, by name.
+    pub workers: Vec<PipelineWorker>,
     /// The other nodes that should run its tasks, because they lead their partitions.
     pub other_leaders: Vec<i32>,
     /// Input records, without those that its tasks pass to each other.
@@ -339,6 +344,8 @@ pub enum WaitKind {
     Partition,
     /// A transaction must end.
     Transaction,
+    /// A worker must answer. The wait has its name instead of a topic.
+    Worker,
     /// State is being restored, which only takes time.
     Restore,
     /// Something else, such as another task.

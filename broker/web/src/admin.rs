@@ -1,5 +1,5 @@
 //! The admin listener, for operators: `/metrics` in Prometheus' text format, `/health`, `/pipelines`
-//! (`admin/pipelines.rs`), and the console with `/groups/<name>` and `/sql`.
+//! (`admin/pipelines.rs`), `/workers` (`admin/workers.rs`), and the console with `/groups/<name>` and `/sql`.
 //!
 //! `/health` responds with 200 `ok` while the node serves clients, and otherwise with 503. Either way, it
 //! lists what is wrong, one problem per line.
@@ -36,6 +36,8 @@ mod guard;
 mod node_metrics;
 mod pipeline_metrics;
 mod pipelines;
+mod worker_metrics;
+mod workers;
 
 /// Connections at a time. Few, because the broker's files need the descriptors.
 const CONNECTIONS_MAX: usize = 16;
@@ -61,9 +63,10 @@ pub fn start(
     node_metrics::register(node);
     group_metrics::register(node);
     pipeline_metrics::register(node);
+    worker_metrics::register(node);
     let (access, login) = (collector.access().clone(), HttpLogin::default());
     let console = console::routes(collector.clone(), login.clone());
-    let pipelines = pipelines::routes(node, collector);
+    let pipelines = pipelines::routes(node, collector).merge(workers::routes(node, collector));
     let metrics = Arc::clone(&node.metrics);
     let node = Arc::clone(node);
     let problems: HealthProblems = Arc::new(move || health_problems(&node));

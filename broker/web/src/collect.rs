@@ -56,6 +56,7 @@ mod time_lags;
 pub(crate) mod topics;
 mod transactions;
 pub(crate) mod visible;
+mod workers;
 
 /// How long other nodes may take to respond, so that one that hangs does not block a page.
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(3);

@@ -46,6 +46,7 @@ const HARMLESS: &[&str] = &[
     "vltava topic explain ",
     "vltava txn describe ",
     "vltava txn list ",
+    "vltava worker describe ",
 ];
 /// `consume --group` commits offsets.
 const LOSING_OPTIONS: [&str; 2] = ["--execute", "vltava consume --group"];

@@ -98,6 +98,14 @@ rules! {
     PipelineNotOnLeader [Warning]:
         "Tasks of a pipeline do not run, because the nodes that lead their partitions do not have the \
          pipeline.",
+    WorkerUnavailable [Warning]:
+        "A pipeline has been unable to call a worker for more than 10 seconds: it is down, refuses calls, \
+         does not exist, or is not allowed. No record fails.",
+    WorkerFailing [Warning]:
+        "A worker has been failing the calls of a pipeline, or one of its events, for more than 10 seconds.",
+    WorkerSlow [Warning, Info]:
+        "A task has got no answer from a worker for more than 10 seconds, or its inbox is full and has \
+         events of that age.",
     PipelineWaits [Warning]:
         "Tasks of a pipeline have been unable to continue for more than 10 seconds: a partition is \
          unavailable, a transaction is open, or another task holds back event time.",

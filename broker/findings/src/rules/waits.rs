@@ -7,10 +7,12 @@ use crate::text::{duration, list, name, printable};
 /// Causes that a finding names.
 const CAUSES_MAX: usize = 3;
 
-/// What the tasks of a pipeline on all nodes have long been waiting for. A restore alone needs no operator.
+/// What the tasks of a pipeline on all nodes have long been waiting for. A restore alone needs no operator,
+/// and workers have their own rules.
 pub(super) fn waiting(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
     let waits = &pipeline.waits;
-    let problems = waits.iter().filter(|wait| wait.kind != WaitKind::Restore);
+    let problems =
+        waits.iter().filter(|it| !matches!(it.kind, WaitKind::Restore | WaitKind::Worker));
     let longest = duration(problems.map(|wait| wait.ms).max()?);
     let cause = |wait: &PipelineWait| printable(&wait.cause);
     let mut causes = waits.iter().take(CAUSES_MAX).map(cause).collect::<Vec<_>>().join("; ");

@@ -7,7 +7,9 @@
 //! | `/pipelines` | a login; it lists those whose group the user may describe, or all with the cluster |
 //! | `/pipelines/{name}` | describe the group of this name; its topics, too, to see their names |
 //! | its stores | read that group and the pipeline's input topics; see also [`shows_records`] |
-//! | changes | alter the configuration of that group; delete it for `reset` and `forget` |
+//! | changes | alter the configuration of that group; delete it for `reset`, `forget`, `finish` and `skip` |
+//! | `/workers`, `/workers/{name}` | a login; a user sees those that it may call, or all with the cluster |
+//! | changes of workers | alter the cluster |
 
 use axum::extract::rejection::RawPathParamsRejection;
 use axum::extract::{MatchedPath, RawPathParams, Request, State};
@@ -70,8 +72,9 @@ pub(super) async fn authorize(
     };
     let is_anonymous = caller.principal == Principal::Anonymous;
     let access = guard.access.acting_as(caller);
-    // The list is filtered.
-    let is_open = route == "/pipelines" && !is_anonymous;
+    // These pages show only what the user may see.
+    let is_filtered = route == "/pipelines" || route.starts_with("/workers");
+    let is_open = is_filtered && operation == Operation::Describe && !is_anonymous;
     if is_open || access.metadata().check(operation, resource).is_ok() {
         request.extensions_mut().insert(access);
         next.run(request).await
@@ -103,13 +106,16 @@ pub(super) fn missing_right(operation: Operation, resource: Resource<'_>) -> Str
 fn needed<'a>(method: &Method, route: &str, name: &'a str) -> (Operation, Resource<'a>) {
     let mut parts = route.trim_start_matches('/').split('/');
     let (section, has_name, rest) = (parts.next(), parts.next().is_some(), parts.next());
+    if section == Some("workers") && *method == Method::POST {
+        return (Operation::Alter, Resource::Cluster);
+    }
     if section != Some("pipelines") || !has_name {
         return (Operation::Describe, Resource::Cluster);
     }
     let group = Resource::Group(name);
     match rest {
         Some("stores") => (Operation::Read, group),
-        Some("reset" | "forget" | "finish") => (Operation::Delete, group),
+        Some("reset" | "forget" | "finish" | "skip") => (Operation::Delete, group),
         _ if *method == Method::POST => (Operation::AlterConfigs, group),
         _ => (Operation::Describe, group),
     }
@@ -132,6 +138,10 @@ mod tests {
             (Method::POST, "/pipelines/{name}/finish", Operation::Delete, group),
             (Method::POST, "/pipelines/{name}/forget/{store}", Operation::Delete, group),
             (Method::GET, "/pipelines/{name}/stores/{store}/{key}", Operation::Read, group),
+            (Method::POST, "/pipelines/{name}/skip/{id}", Operation::Delete, group),
+            (Method::GET, "/workers/{name}", Operation::Describe, cluster),
+            (Method::POST, "/workers/{name}", Operation::Alter, cluster),
+            (Method::POST, "/workers/{name}/delete", Operation::Alter, cluster),
         ] {
             assert_eq!(needed(&method, route, "orders"), (operation, resource), "{route}");
         }

@@ -127,6 +127,7 @@ impl Collector for PipelineMetrics {
                 ConstGauge::new(value(pipeline)).encode(metric)?;
             }
         }
+        super::worker_metrics::encode_backlogs(&mut encoder, &pipelines)?;
         encode_waits(&mut encoder, &pipelines)
     }
 }

@@ -60,6 +60,8 @@ const REMOTE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// `POST /pipelines/<name>/finish` ends a backfill: see [`Pipeline::finish`]. `?until=` is a time in
 /// milliseconds. The status is 202 if tasks are still working; repeat the request then.
 ///
+/// `POST /pipelines/<name>/skip/<id>` fails an event that waits for a worker: see [`Pipeline::skip`].
+///
 /// `GET /pipelines/<name>/stores/<store>/<key>` queries a state store for a key (`?at=` a time, in
 /// milliseconds), or without the key for a range (`?from=`, `?to=`): `{"kept": [{"key", "start", "value"}],
 /// "positions": […]}`.
@@ -73,6 +75,7 @@ pub(super) fn routes(node: &Arc<Node>, collector: &Collector) -> Router {
         .route("/pipelines/{name}/reset", post(reset))
         .route("/pipelines/{name}/finish", post(finish))
         .route("/pipelines/{name}/forget/{store}", post(forget))
+        .route("/pipelines/{name}/skip/{id}", post(skip))
         .route("/pipelines/{name}/stores/{store}", get(range))
         .route("/pipelines/{name}/stores/{store}/{key}", get(key))
         .with_state(Context { node: node.clone(), collector: collector.clone() })
@@ -90,6 +93,7 @@ enum Action {
     Explain(Format),
     Query { store: String, key: Option<String>, query: StoreQuery },
     Forget(String),
+    Skip(String),
     Pause,
     Resume,
     Reset { start: Option<Timestamp> },
@@ -168,6 +172,14 @@ async fn forget(
     anywhere(&cx.node, access, name, Action::Forget(store)).await
 }
 
+async fn skip(
+    State(cx): State<Context>,
+    Extension(access): Extension<Access>,
+    Path((name, id)): Path<(String, String)>,
+) -> Response {
+    anywhere(&cx.node, access, name, Action::Skip(id)).await
+}
+
 async fn pause(
     State(cx): State<Context>,
     Extension(access): Extension<Access>,
@@ -224,6 +236,13 @@ async fn execute(node: &Node, access: Access, pipeline: Pipeline, action: Action
         }
         Action::Forget(store) => {
             blocking(move || match pipeline.forget(&store) {
+                Ok(()) => changed(&pipeline, &access, Ok(())),
+                Err(error) => query_failed(&error),
+            })
+            .await
+        }
+        Action::Skip(id) => {
+            blocking(move || match pipeline.skip(&id) {
                 Ok(()) => changed(&pipeline, &access, Ok(())),
                 Err(error) => query_failed(&error),
             })
@@ -330,7 +349,7 @@ fn changed(pipeline: &Pipeline, access: &Access, done: Result<(), ChangeError>) 
     Json(status).into_response()
 }
 
-fn failed(status: StatusCode, error: &str) -> Response {
+pub(super) fn failed(status: StatusCode, error: &str) -> Response {
     (status, Json(json!({ "error": error }))).into_response()
 }
 

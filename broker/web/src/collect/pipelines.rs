@@ -18,6 +18,7 @@ use vltava_streams::{
 
 use super::samples::{PipelineCounts, Window};
 use super::visible::sources;
+use super::workers;
 
 /// How much to read from the end of each partition of a dead letter topic.
 const DEAD_LETTERS_BYTES: u64 = 64 << 10;
@@ -50,6 +51,7 @@ pub(super) fn stats(
         if let Some(statement) = statement.filter(|_| stats.nodes.is_empty()) {
             stats.reads = statement.uses.reads.keys().cloned().collect();
             stats.writes = statement.uses.writes.iter().cloned().collect();
+            stats.workers = statement.uses.workers.iter().map(|it| workers::of(it)).collect();
         }
         if reason.is_some() {
             (stats.stopped, stats.needs_decision, stats.cannot_start) = (reason, false, true);
@@ -103,6 +105,7 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
         is_lag_unknown: status.is_lag_unknown(),
         cannot_start: false,
         waits: waits(tasks),
+        workers: workers::backlogs(&status, &nodes),
         other_leaders: distinct(
             tasks.iter().filter(|it| it.standby).filter_map(|it| it.node).collect(),
         ),
@@ -172,6 +175,7 @@ fn waits(tasks: &[TaskInfo]) -> Vec<PipelineWait> {
             | WaitReason::Output => WaitKind::Partition,
             WaitReason::OpenTransaction => WaitKind::Transaction,
             WaitReason::Restore => WaitKind::Restore,
+            _ if workers::is_for_worker(wait) => WaitKind::Worker,
             _ => WaitKind::Other,
         },
         topic: wait.topic.clone(),

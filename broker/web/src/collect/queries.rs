@@ -14,7 +14,9 @@ use vltava_streams::{PipelineReport, PipelineStatus};
 
 use super::history::HistoryPart;
 use super::topics::{self, TopicPart, TopicRow};
-use super::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT, Shared, group_report, visible};
+use super::{
+    Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT, Responses, Shared, group_report, visible,
+};
 
 /// The statistics of a node. They are not filtered: the node that started the query removes what its caller
 /// may not see.
@@ -152,6 +154,19 @@ impl ClusterQuery for Pipelines {
 }
 
 impl Collector {
+    /// The statistics of all nodes, without what the caller may not see.
+    pub(crate) async fn visible_stats(&self) -> Responses<NodeStats> {
+        let mut responses = self.query_all(Stats).await;
+        let (metadata, shows_records) =
+            (self.access.metadata(), visible::shows_records(&self.access));
+        let may_read = |topic: &str| metadata.may(Operation::Read, Resource::Topic(topic.into()));
+        for part in &mut responses.parts {
+            visible::hide_records(part, |topic| shows_records && may_read(topic));
+            visible::hide_names(part, &metadata);
+        }
+        responses
+    }
+
     /// The reports on one pipeline or on all, from all nodes, and the nodes that did not answer.
     pub(crate) async fn pipeline_reports(
         &self,

@@ -97,6 +97,7 @@ impl Sampler {
                 .map(|it| (it.name.clone(), PipelineCounts::of(it)))
                 .collect(),
             clients: clients.into_iter().map(|(id, _, it)| (id, it.counts())).collect(),
+            workers: node.workers.stats(),
         });
         state.time_lags.update(node, &mut groups, now);
         state.intervals.update(&groups);
@@ -142,6 +143,7 @@ impl Sampler {
             clients: clients::stats(node, &window, &mut state.formats),
             transactions: transactions::stats(node),
             apart_inputs: super::placement::apart_inputs(node),
+            workers: super::workers::calls(&window),
         });
     }
 }

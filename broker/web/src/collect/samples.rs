@@ -11,6 +11,7 @@ use vltava_coordinator::group::ids::GroupId;
 use vltava_findings::stats::rounded;
 use vltava_node::partition::Partition;
 use vltava_node::telemetry::metrics::clients::ClientCounts;
+use vltava_node::workers::WorkerStats;
 use vltava_protocol::ids::TopicName;
 use vltava_streams::{NodeStatus, PipelineStatus};
 
@@ -37,6 +38,7 @@ pub(super) struct Sample {
     pub(super) groups: HashMap<GroupId, GroupCounts>,
     pub(super) pipelines: HashMap<String, PipelineCounts>,
     pub(super) clients: HashMap<String, ClientCounts>,
+    pub(super) workers: Vec<WorkerStats>,
 }
 
 /// What went through partitions since the node started.

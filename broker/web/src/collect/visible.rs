@@ -7,10 +7,11 @@
 //! | nodes, disks and clients | to describe the cluster |
 //! | whatever may quote a record | to read its topic, and to use the secrets of its pipeline |
 //! | a statement, and why it has stopped | see [`Metadata::visible_statement`] |
+//! | a worker | see [`workers`] |
 
 use vltava_findings::group_report::GroupReport;
 use vltava_findings::rules::{About, Rule};
-use vltava_findings::stats::{DiskStats, GroupStats, NodeStats, PipelineStats};
+use vltava_findings::stats::{DiskStats, GroupStats, NodeStats, PipelineStats, WaitKind};
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{base_name, namespace_of};
@@ -20,6 +21,9 @@ use vltava_streams::{PipelineStatus, StatementInfo};
 
 use super::history::{Event, EventKind};
 use super::topics::TopicRow;
+use super::workers::is_for_worker;
+
+mod workers;
 
 /// Statistics may be public, but records may not.
 pub(crate) const RECORDS_HIDDEN: &str = "Records are hidden, because other machines can reach this listener, \
@@ -43,6 +47,7 @@ pub(crate) fn shows_records(access: &Access) -> bool {
 
 /// Removes what may quote a record, except for the topics for which `may_read` is true.
 pub(crate) fn hide_records(stats: &mut NodeStats, may_read: impl Fn(&str) -> bool) {
+    workers::hide_errors(stats, &may_read);
     for uneven in &mut stats.uneven {
         uneven.key = uneven.key.take().filter(|_| may_read(&uneven.topic));
     }
@@ -74,6 +79,7 @@ pub(crate) fn hide_names(stats: &mut NodeStats, metadata: &Metadata<'_>) {
             hide_stop_reason(&mut pipeline.stopped);
         }
     }
+    workers::hide_in_stats(stats, metadata);
     if sees(Resource::Cluster) {
         return;
     }
@@ -117,7 +123,8 @@ fn hide_in_group(group: &mut GroupStats, sees_topic: &dyn Fn(&str) -> bool) {
 fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> bool) {
     pipeline.reads.retain(|topic| sees_topic(topic));
     pipeline.writes.retain(|topic| sees_topic(topic));
-    for wait in pipeline.waits.iter_mut().filter(|wait| !sees_topic(&wait.topic)) {
+    let waits = pipeline.waits.iter_mut().filter(|wait| wait.kind != WaitKind::Worker);
+    for wait in waits.filter(|wait| !sees_topic(&wait.topic)) {
         (wait.topic, wait.cause) = (TOPIC_HIDDEN.to_owned(), WAIT_HIDDEN.to_owned());
     }
     pipeline.fails_at.take_if(|record| !sees_topic(&record.topic));
@@ -154,7 +161,9 @@ pub(crate) fn hide_in_status(status: &mut PipelineStatus, access: &Access) {
     let metadata = access.metadata();
     let may_read = |topic: &str| metadata.may(Operation::Read, Resource::Topic(topic.into()));
     let may_open = metadata.missing_secret_of(&status.name).is_none();
-    if !(shows_records(access) && may_open && sources(status).all(may_read)) {
+    let sees_records = shows_records(access) && may_open && sources(status).all(may_read);
+    workers::hide_in_status(status, &metadata, sees_records);
+    if !sees_records {
         status.tasks.iter_mut().for_each(|task| hide_stop_reason(&mut task.stopped));
     }
     status.statement = metadata.visible_statement(&status.name).map(|statement| StatementInfo {
@@ -175,7 +184,8 @@ pub(crate) fn hide_in_status(status: &mut PipelineStatus, access: &Access) {
 fn hide_pipeline_topics(status: &mut PipelineStatus, metadata: &Metadata<'_>) {
     let topics = status.nodes.iter_mut().filter_map(|node| node.topic.as_mut());
     let of_tasks = status.tasks.iter_mut().flat_map(|task| {
-        task.waits.iter_mut().map(|wait| &mut wait.topic).chain([&mut task.topic])
+        let waits = task.waits.iter_mut().filter(|wait| !is_for_worker(wait));
+        waits.map(|wait| &mut wait.topic).chain([&mut task.topic])
     });
     let topics = topics.chain(of_tasks);
     for topic in topics.chain(&mut status.outputs).chain(&mut status.named_outputs) {
@@ -225,7 +235,10 @@ pub(super) fn event(event: Event, metadata: &Metadata<'_>) -> Option<Event> {
     if metadata.may(Operation::Describe, Resource::Cluster) {
         return Some(event);
     }
+    let names_worker =
+        [Rule::WorkerUnavailable, Rule::WorkerFailing, Rule::WorkerSlow].contains(&event.rule);
     let is_title_visible = match (event.kind, &event.about) {
+        (_, About::Pipeline(name)) if names_worker => !metadata.hides_statement(name),
         // The title has the values of settings.
         (EventKind::Changed, _) => metadata.may(Operation::DescribeConfigs, subject),
         // Other titles name users or transactional ids.
@@ -255,7 +268,7 @@ mod tests {
     use super::*;
 
     /// Calls `test` for a caller who may describe all groups and transactional ids, and nothing else.
-    fn as_tenant(test: impl FnOnce(&Metadata<'_>)) {
+    pub(super) fn as_tenant(test: impl FnOnce(&Metadata<'_>)) {
         let mut image = MetadataImage::default();
         let rule = |resource| AclBinding {
             resource,

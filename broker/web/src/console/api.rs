@@ -22,6 +22,7 @@ use vltava_findings::overview::group_steps;
 use vltava_findings::rules::{About, Step, restart_step};
 use vltava_findings::stats::{PipelineState, PipelineStats};
 use vltava_findings::text::plural;
+use vltava_findings::workers::WorkerCalls;
 use vltava_metadata::image::{TopicImage, TopicKind};
 use vltava_metadata::security::Operation;
 use vltava_protocol::error_code::ErrorCode;
@@ -274,7 +275,9 @@ async fn pipelines(cx: RequestContext) -> Response {
     let mut unanswered = [&unresponsive[..], &cluster.down].concat();
     unanswered.sort_unstable();
     unanswered.dedup();
-    Json(json!({ "pipelines": pipelines, "unanswered": unanswered })).into_response()
+    let workers = WorkerCalls::of_all(&cluster.nodes);
+    Json(json!({ "pipelines": pipelines, "workers": workers, "unanswered": unanswered }))
+        .into_response()
 }
 
 /// The data flow map: the busiest topics, with their producers and readers.
@@ -305,6 +308,7 @@ async fn flow(cx: RequestContext) -> Response {
         "topics": topics,
         "total": total,
         "pipelines": cluster.pipelines(),
+        "workers": WorkerCalls::of_all(&cluster.nodes),
         "groups": groups,
         "clients": clients,
     }))

@@ -49,6 +49,7 @@ const FILES: &[File] = &[
     file!("sql.js", SCRIPT),
     file!("style.css", STYLE),
     file!("topics.js", SCRIPT),
+    file!("workers.js", SCRIPT),
 ];
 
 /// A file, ready to send.

@@ -15,10 +15,8 @@ use vltava_metadata::security::{Operation, Principal, Resource, TopicKey};
 use vltava_node::access::{Access, Metadata};
 
 use super::error::ApiError;
-use crate::collect::visible::{
-    RECORDS_HIDDEN, hide_names, hide_records, is_protected, shows_records,
-};
-use crate::collect::{Collector, Responses, queries};
+use crate::collect::visible::{RECORDS_HIDDEN, is_protected, shows_records};
+use crate::collect::{Collector, Responses};
 use crate::http::Requester;
 use crate::http::login::{HttpLogin, Unauthorized};
 
@@ -116,12 +114,7 @@ impl RequestContext {
 
     /// The statistics and findings that the user may see, and the ids of the nodes that did not respond.
     pub(super) async fn cluster(&self) -> (Cluster, Vec<i32>) {
-        let Responses { mut parts, unresponsive, down } =
-            self.collector.query_all(queries::Stats).await;
-        for part in &mut parts {
-            hide_records(part, |topic| self.may_read(topic));
-            hide_names(part, &self.access().metadata());
-        }
+        let Responses { parts, unresponsive, down } = self.collector.visible_stats().await;
         let mut cluster = Cluster::new(parts, down, &self.commands());
         for finding in &mut cluster.findings {
             self.remove_forbidden_actions(&mut finding.steps);

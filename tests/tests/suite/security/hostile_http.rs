@@ -18,7 +18,7 @@ use vltava_tests::harness::{
 
 use super::pages::Listener::{self, Admin, Rest};
 use super::pages::basic;
-use super::rights::{DESCRIBE, GROUP, READ, Rules, TOPIC, WRITE};
+use super::rights::{ALTER, CLUSTER, DESCRIBE, GROUP, READ, Rules, TOPIC, WRITE};
 use super::{PASSWORD, new_user, secured_broker, text};
 use crate::suite::PlainTest;
 
@@ -45,6 +45,14 @@ const ROUTES: &[Route] = &[
     (Admin, "POST /pipelines/{name}/pause", "", "?"),
     (Admin, "POST /pipelines/{name}/reset", "start=0", "?"),
     (Admin, "POST /pipelines/{name}/resume", "", "?"),
+    (Admin, "POST /pipelines/{name}/skip/{id}", "", "?"),
+    (Admin, "GET /workers", "", ""),
+    (Admin, "GET /workers/{name}", "", ""),
+    (Admin, "POST /workers/{name}", "", r#"{"url":?}"#),
+    (Admin, "POST /workers/{name}", "", r#"{"url":"http://127.0.0.1:1","users":[?]}"#),
+    (Admin, "POST /workers/{name}", "", r#"{"url":"http://127.0.0.1:1","timeout_ms":?}"#),
+    (Admin, "POST /workers/{name}", "", r#"{?:1}"#),
+    (Admin, "POST /workers/{name}/delete", "force=true", "?"),
     (Admin, "POST /sql", "", r#"{"sql":?}"#),
     (Admin, "POST /sql", "", r#"{"sql":"SHOW TOPICS; SHOW PIPELINES",?:1}"#),
     (Admin, "POST /sql", "", r#"{"sql":"SHOW TOPICS; SHOW PIPELINES; DESCRIBE \"{topic}\""}"#),
@@ -190,6 +198,7 @@ impl Scene {
             ("{partition}", "0"),
             ("{store}", "store"),
             ("{key}", "key"),
+            ("{id}", "id"),
         ];
         names.iter().fold(line.to_owned(), |line, (segment, name)| line.replace(segment, name))
     }
@@ -198,7 +207,7 @@ impl Scene {
 fn every_route() -> Tested {
     let scene = Scene::new()?;
     let Scene { broker, topic, group, .. } = &scene;
-    let user = new_user(broker)?;
+    let (user, cluster) = (new_user(broker)?, "kafka-cluster".to_owned());
     let (mut rules, credentials) = (Rules::of(broker, &user)?, basic(&user, PASSWORD));
     let headers = [("authorization", credentials.as_str()), ("content-type", "application/json")];
     let all: Vec<_> = ROUTES.iter().map(|route| (route.0, scene.requests(route))).collect();
@@ -207,6 +216,7 @@ fn every_route() -> Tested {
         (Some((GROUP, group, DESCRIBE)), &[group.as_str()]),
         (Some((TOPIC, topic, READ)), &[topic, VALUE]),
         (Some((TOPIC, topic, WRITE)), &[topic]),
+        (Some((CLUSTER, &cluster, ALTER)), &[topic, group]),
     ] {
         rules.clear()?;
         if let Some((resource, name, operation)) = right {

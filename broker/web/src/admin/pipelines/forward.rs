@@ -56,7 +56,9 @@ impl PipelineRequest {
             Action::Explain(_) => Operation::Describe,
             Action::Query { .. } => Operation::Read,
             Action::Pause | Action::Resume => Operation::AlterConfigs,
-            Action::Reset { .. } | Action::Finish { .. } | Action::Forget(_) => Operation::Delete,
+            Action::Reset { .. } | Action::Finish { .. } | Action::Forget(_) | Action::Skip(_) => {
+                Operation::Delete
+            }
         };
         let group = Resource::Group(&self.name);
         let is_allowed = access.metadata().check(operation, group).is_ok();

@@ -1,8 +1,9 @@
-// A map of producers, topics, pipelines and groups.
+// A map of producers, topics, pipelines, workers and groups.
 import { api } from "./api.js";
 import { h } from "./dom.js";
 import { bytes, count, duration, plural, rate } from "./format.js";
 import { isUrgent, link, note } from "./parts.js";
+import { addWorkers, workerItems } from "./workers.js";
 
 const WIDTH = 1160;
 const TOP = 34;
@@ -69,6 +70,7 @@ function graph(f) {
     const reads = (t) => (g.measured_ms ? g.records_per_s / g.topics.length : speed[t]);
     for (const t of g.topics) line(`topic:${t}`, `group:${g.name}`, g.members ? reads(t) : 0);
   }
+  addWorkers(f, { boxes, heads, box, line });
   return { boxes, lines, heads };
 }
 
@@ -248,7 +250,7 @@ export async function flow(query) {
           "div",
           { class: asList ? "sheet as-list" : "sheet" },
           !asList && draw(f),
-          h("ul", { class: "flow-list" }, f.topics.map((t) => line(f, t))),
+          h("ul", { class: "flow-list" }, f.topics.map((t) => line(f, t)), workerItems(f)),
         )
       : note("No topics yet."),
     others > 0 && h("p", { class: "soft" }, `The ${plural(others, "least busy topic")} of ${count(f.total)} ${others === 1 ? "is" : "are"} not shown.`),

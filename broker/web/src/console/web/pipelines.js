@@ -3,6 +3,7 @@ import { api } from "./api.js";
 import { h } from "./dom.js";
 import { bytes, duration, rate } from "./format.js";
 import { link, note, steps } from "./parts.js";
+import { workerLines } from "./workers.js";
 
 /** What operators do. */
 const DESCRIPTIONS = {
@@ -16,6 +17,9 @@ const DESCRIPTIONS = {
   rejects: "rejected records",
   dead_letters: "dead letters",
   late: "late records",
+  call: "calls a worker",
+  call_keyed: "calls a worker, with state",
+  push: "pushes to a worker",
 };
 const DEEPEST = 4;
 
@@ -75,7 +79,7 @@ function node(pipeline, most) {
 }
 
 export async function pipelines() {
-  const { pipelines: all, unanswered } = await api("pipelines");
+  const { pipelines: all, workers, unanswered } = await api("pipelines");
   const silent = `${unanswered.length > 1 ? "Nodes" : "Node"} ${unanswered.join(", ")}`;
   return [
     "Pipelines",
@@ -91,6 +95,7 @@ export async function pipelines() {
         h("h2", null, pipeline.name),
         state(pipeline),
         h("ol", { class: "nodes" }, inOrder(pipeline.nodes).map(node(pipeline, most))),
+        workerLines(pipeline, workers),
         steps(todo),
       );
     }),

@@ -1,0 +1,93 @@
+//! The events that wait for workers: what `describe` says about them, and `vltava pipeline skip`.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use vltava_findings::text::{duration, plural};
+use vltava_metadata::shell;
+use vltava_streams::{FailingEvent, InboxStatus, PipelineStatus, TaskInfo};
+
+use super::{CHANGE_TIMEOUT, ListArgs, shown_lag};
+use crate::admin::{percent_encoded, post, read};
+use crate::{CommandError, output};
+
+/// `vltava pipeline skip`.
+#[derive(Debug, Args)]
+pub struct SkipArgs {
+    /// Name of the pipeline.
+    name: String,
+    /// Id of the event, as `vltava pipeline describe` shows it.
+    #[arg(allow_hyphen_values = true)]
+    id: String,
+    #[command(flatten)]
+    list: ListArgs,
+}
+
+pub(super) async fn skip(SkipArgs { name, id, list }: SkipArgs) -> Result<(), CommandError> {
+    let path = format!("/pipelines/{}/skip/{}", percent_encoded(&name), percent_encoded(&id));
+    let status: PipelineStatus =
+        read(&list.admin, &post(&list.admin, &path, CHANGE_TIMEOUT).await?)?;
+    if list.json {
+        return output::json(&status);
+    }
+    output::line(&format!("event {id} of {name} skipped"))
+}
+
+/// Prints what holds back the inboxes, and a table with a row for each step that calls a worker.
+pub(super) fn describe(status: &PipelineStatus) -> Result<(), CommandError> {
+    let mut steps: BTreeMap<(&str, &str), Vec<&InboxStatus>> = BTreeMap::new();
+    for node in &status.nodes {
+        steps.extend(node.worker.as_deref().map(|worker| ((&*node.name, worker), Vec::new())));
+    }
+    for task in &status.tasks {
+        for inbox in &task.inboxes {
+            steps.entry((&inbox.step, &inbox.worker)).or_default().push(inbox);
+            problems(&status.name, task, inbox).iter().try_for_each(|line| output::line(line))?;
+        }
+    }
+    if steps.is_empty() {
+        return Ok(());
+    }
+    let row = |((step, worker), inboxes): ((&str, &str), Vec<&InboxStatus>)| {
+        let events = inboxes.iter().map(|it| it.events as i64).sum();
+        let oldest = inboxes.iter().filter(|it| it.events > 0).map(|it| it.oldest_ms).max();
+        vec![
+            step.to_owned(),
+            worker.to_owned(),
+            shown_lag(events, status.is_lag_unknown()),
+            output::list(oldest.map(time)),
+            inboxes.iter().map(|it| it.calls).sum::<u64>().to_string(),
+            inboxes.iter().filter(|it| it.is_full).count().to_string(),
+        ]
+    };
+    let header = ["NODE", "WORKER", "BACKLOG", "OLDEST", "OPEN CALLS", "FULL INBOXES"];
+    output::table(&header, steps.into_iter().map(row).collect())
+}
+
+fn problems(pipeline: &str, task: &TaskInfo, inbox: &InboxStatus) -> Vec<String> {
+    let (source, worker) = (format!("{}-{}", task.topic, task.partition), &inbox.worker);
+    let mut lines = Vec::new();
+    lines.extend(
+        inbox.outage.iter().map(|it| format!("{source} cannot call worker {worker}: {it}")),
+    );
+    if let Some(FailingEvent { id, origin, failures, ms, error }) = &inbox.failing {
+        let origin = origin.as_ref().map(|origin| format!(" ({origin})")).unwrap_or_default();
+        lines.push(format!(
+            "{source}: worker {worker} has failed event {id}{origin} {} in {}: {error}",
+            plural(*failures, "time"),
+            time(*ms)
+        ));
+        lines.push(format!(
+            "  fix the worker, or continue without this event's results: vltava pipeline skip {} {}",
+            shell::argument(pipeline),
+            shell::word(id)
+        ));
+    } else if let Some(error) = &inbox.error {
+        lines.push(format!("{source}: the last call to worker {worker} has failed: {error}"));
+    }
+    lines
+}
+
+fn time(ms: u64) -> String {
+    duration(i64::try_from(ms).unwrap_or(i64::MAX))
+}

@@ -1,0 +1,143 @@
+//! Pipelines that wait for a worker: it is unavailable, fails, or is slow.
+
+use super::{About, Commands, Finding, LATE_MS, Level, Rule, step};
+use crate::stats::{PipelineState, PipelineStats};
+use crate::text::{duration, name, plural, printable};
+use crate::workers::PipelineWorker;
+
+/// At most one finding for each worker of a pipeline on all nodes.
+pub(super) fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
+    // The events of a paused pipeline grow old, but the worker is not to blame.
+    let workers = pipeline.workers.iter().filter(|_| pipeline.state != PipelineState::Paused);
+    workers.filter_map(|backlog| finding(pipeline, backlog, commands)).collect()
+}
+
+fn finding(
+    pipeline: &PipelineStats,
+    backlog: &PipelineWorker,
+    commands: &Commands,
+) -> Option<Finding> {
+    let (shown, worker) = (name(&pipeline.name), name(&backlog.worker));
+    let waiting = format!(
+        "The backlog is {}, the oldest from {} ago.",
+        plural(backlog.events, "event"),
+        duration(backlog.oldest_ms)
+    );
+    let quoted = |reason: &str| printable(reason.trim_end_matches('.'));
+    let describe = |text| step(text, commands.about("worker describe", &backlog.worker));
+    let is_stalled = backlog.stalled_ms > 0;
+    let is_failing = is_stalled || backlog.failing_ms > LATE_MS && pipeline.stopped.is_none();
+    let is_behind = backlog.is_full && backlog.oldest_ms > LATE_MS && pipeline.stopped.is_none();
+    let (level, rule, title, cause, steps) = match (&backlog.outage, &backlog.error) {
+        (Some(outage), _) if is_stalled => (
+            Level::Warning,
+            Rule::WorkerUnavailable,
+            format!("{shown} cannot call worker {worker}"),
+            format!("The last attempt: {}. {waiting}", quoted(outage)),
+            vec![describe(
+                "No record fails, and the pipeline continues by itself when the worker answers. To see its \
+                 URL, and what each node gets:",
+            )],
+        ),
+        (_, Some(error)) if is_failing => (
+            Level::Warning,
+            Rule::WorkerFailing,
+            format!("Worker {worker} fails the calls of {shown}"),
+            format!("The last failure: {}. {waiting}", quoted(error)),
+            vec![
+                step(
+                    "Fix the worker: the calls are repeated. To see which events fail:",
+                    commands.about("pipeline describe", &pipeline.name),
+                ),
+                describe("To see its URL, and what each node gets:"),
+            ],
+        ),
+        _ if is_stalled || is_behind => (
+            if is_stalled { Level::Warning } else { Level::Info },
+            Rule::WorkerSlow,
+            format!("Worker {worker} is too slow for {shown}"),
+            if is_stalled {
+                format!("A task has got no answer for {}. {waiting}", duration(backlog.stalled_ms))
+            } else {
+                format!("The pipeline reads only as fast as the worker answers. {waiting}")
+            },
+            vec![describe(
+                "Make the worker faster, or run more of it and raise its concurrency. To see its latency \
+                 and its open calls:",
+            )],
+        ),
+        _ => return None,
+    };
+    let about = About::Pipeline(pipeline.name.clone());
+    Some(Finding { level, rule, title, cause, steps, about })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rules::findings;
+    use crate::stats::{NodeStats, PipelineWait, WaitKind};
+
+    fn found(state: PipelineState, backlog: &PipelineWorker) -> Vec<Finding> {
+        let wait = PipelineWait { kind: WaitKind::Worker, ms: 20_000, ..PipelineWait::default() };
+        let pipeline = PipelineStats {
+            name: "shop".to_owned(),
+            state,
+            waits: Vec::from_iter((backlog.stalled_ms > 0).then_some(wait)),
+            workers: vec![backlog.clone()],
+            ..PipelineStats::default()
+        };
+        let node =
+            |node| NodeStats { node, pipelines: vec![pipeline.clone()], ..Default::default() };
+        let commands = Commands { bootstrap: "b:1".to_owned(), admin: "a:1".to_owned() };
+        let mut found = findings(&[node(1), node(2)], &[], &commands);
+        found.retain(|finding| matches!(finding.about, About::Pipeline(_)));
+        found
+    }
+
+    fn backlog() -> PipelineWorker {
+        let worker = "score".to_owned();
+        PipelineWorker { worker, events: 3, oldest_ms: 20_000, ..PipelineWorker::default() }
+    }
+
+    #[test]
+    fn each_lasting_problem_is_one_finding_and_a_short_one_is_none() {
+        let text = || Some("status 500".to_owned());
+        let stalled = || PipelineWorker { stalled_ms: 20_000, ..backlog() };
+        for (backlog, expected) in [
+            (backlog(), None),
+            (PipelineWorker { outage: text(), error: text(), ..backlog() }, None),
+            (PipelineWorker { error: text(), failing_ms: 2_000, ..backlog() }, None),
+            (PipelineWorker { is_full: true, oldest_ms: 500, ..backlog() }, None),
+            (
+                PipelineWorker { outage: text(), error: text(), ..stalled() },
+                Some(Rule::WorkerUnavailable),
+            ),
+            (PipelineWorker { error: text(), ..stalled() }, Some(Rule::WorkerFailing)),
+            (
+                PipelineWorker { error: text(), failing_ms: 20_000, ..backlog() },
+                Some(Rule::WorkerFailing),
+            ),
+            (stalled(), Some(Rule::WorkerSlow)),
+            (PipelineWorker { is_full: true, ..backlog() }, Some(Rule::WorkerSlow)),
+        ] {
+            let rules: Vec<_> =
+                found(PipelineState::Running, &backlog).iter().map(|it| it.rule).collect();
+            assert_eq!(rules, expected.as_slice(), "{backlog:?}");
+            assert_eq!(found(PipelineState::Paused, &backlog), [], "{backlog:?}");
+        }
+    }
+
+    #[test]
+    fn outage_names_the_worker_and_its_last_answer() {
+        let outage = Some("status 503".to_owned());
+        let backlog = PipelineWorker { outage, stalled_ms: 20_000, ..backlog() };
+        let Finding { title, cause, steps, .. } = found(PipelineState::Waiting, &backlog).remove(0);
+        assert_eq!(title, "shop cannot call worker score");
+        assert_eq!(
+            cause,
+            "The last attempt: status 503. The backlog is 6 events, the oldest from 20 s ago."
+        );
+        assert_eq!(steps[0].command, "vltava worker describe --admin a:1 score");
+    }
+}

@@ -1,0 +1,229 @@
+//! The statistics of workers, and the report on one for `vltava worker describe`. As in
+//! [`stats`](crate::stats), fields are only added, and each may be missing.
+
+use serde::{Deserialize, Serialize};
+use vltava_metadata::workers::Worker;
+
+use crate::overview::all_pipelines;
+use crate::stats::{NodeStats, rounded};
+
+/// The calls to a worker, of one node or of all. Counters start when a node does.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WorkerCalls {
+    pub name: String,
+    /// Calls that were answered with a status of 2xx.
+    pub successes: u64,
+    /// Calls that have failed, possibly because of their events. An invalid answer is one.
+    pub failures: u64,
+    /// Calls that have found the worker unavailable.
+    pub unavailable: u64,
+    /// The rate of all three, and of the last two.
+    pub calls_per_s: f64,
+    pub errors_per_s: f64,
+    /// Calls that are open now.
+    pub open: u64,
+    /// The latency of the last successes; none before the first. Of several nodes, the greatest.
+    pub p50_us: Option<u64>,
+    pub p99_us: Option<u64>,
+    /// Set while the worker is unavailable. Of several nodes, the longest.
+    pub outage: Option<WorkerProblem>,
+    /// Set if the last call has failed.
+    pub failing: Option<WorkerProblem>,
+}
+
+/// Why calls do not succeed.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WorkerProblem {
+    /// How long it has lasted.
+    pub ms: i64,
+    /// That of the last call. It quotes no record.
+    pub reason: String,
+}
+
+/// What a pipeline has for one worker, in all its steps and tasks.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PipelineWorker {
+    pub worker: String,
+    /// Records that reach these steps.
+    pub records_per_s: f64,
+    /// Events that wait for their results, and the age of the oldest one.
+    pub events: u64,
+    pub oldest_ms: i64,
+    /// Some task reads nothing until the worker has answered.
+    pub is_full: bool,
+    /// The longest time for which a task has got no result; 0 unless that is long.
+    pub stalled_ms: i64,
+    /// The longest time for which an event has been failing in calls of its own.
+    pub failing_ms: i64,
+    /// Why the worker cannot be called, while events wait for that.
+    pub outage: Option<String>,
+    /// Why that event has failed, or else the last call. It may quote a record.
+    pub error: Option<String>,
+}
+
+/// A worker with its calls and its pipelines: the response of `/workers/<name>`.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WorkerReport {
+    pub name: String,
+    pub url: String,
+    /// The owners whose SQL pipelines may call it.
+    pub users: Vec<String>,
+    /// The most open calls of one node.
+    pub concurrency: u16,
+    pub timeout_ms: u32,
+    /// The calls of all nodes that have answered.
+    pub calls: WorkerCalls,
+    /// Those of each node, by id.
+    pub nodes: Vec<NodeCalls>,
+    /// The pipelines that name it, as far as the caller may see them.
+    pub pipelines: Vec<WorkerUse>,
+    /// The ids of the nodes that did not answer.
+    pub unanswered: Vec<i32>,
+}
+
+/// The calls of one node.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeCalls {
+    pub node: i32,
+    pub calls: WorkerCalls,
+}
+
+/// A pipeline that names a worker.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WorkerUse {
+    pub pipeline: String,
+    pub backlog: PipelineWorker,
+    /// Some task has not reported, so the backlog is a lower bound.
+    pub is_backlog_unknown: bool,
+}
+
+impl WorkerCalls {
+    fn add(&mut self, part: &Self) {
+        self.successes += part.successes;
+        self.failures += part.failures;
+        self.unavailable += part.unavailable;
+        self.calls_per_s = rounded(self.calls_per_s + part.calls_per_s);
+        self.errors_per_s = rounded(self.errors_per_s + part.errors_per_s);
+        self.open += part.open;
+        self.p50_us = self.p50_us.max(part.p50_us);
+        self.p99_us = self.p99_us.max(part.p99_us);
+        self.outage = self.outage.take().max(part.outage.clone());
+        self.failing = self.failing.take().max(part.failing.clone());
+    }
+
+    /// The sums of all nodes, by name.
+    pub fn of_all(nodes: &[NodeStats]) -> Vec<Self> {
+        let mut all: Vec<Self> = Vec::new();
+        for part in nodes.iter().flat_map(|node| &node.workers) {
+            match all.binary_search_by(|it| it.name.cmp(&part.name)) {
+                Ok(at) => all[at].add(part),
+                Err(at) => all.insert(at, part.clone()),
+            }
+        }
+        all
+    }
+}
+
+impl PipelineWorker {
+    /// Adds the part of another step, task or node to a list that is sorted by worker.
+    pub fn add_to(self, all: &mut Vec<Self>) {
+        let whole = match all.binary_search_by(|it| it.worker.cmp(&self.worker)) {
+            Ok(at) => &mut all[at],
+            Err(at) => return all.insert(at, self),
+        };
+        whole.records_per_s = rounded(whole.records_per_s + self.records_per_s);
+        whole.events += self.events;
+        whole.oldest_ms = whole.oldest_ms.max(self.oldest_ms);
+        whole.is_full |= self.is_full;
+        whole.stalled_ms = whole.stalled_ms.max(self.stalled_ms);
+        whole.outage = whole.outage.take().or(self.outage);
+        if whole.error.is_none() || self.failing_ms > whole.failing_ms {
+            (whole.failing_ms, whole.error) = (self.failing_ms, self.error);
+        }
+    }
+}
+
+impl WorkerReport {
+    /// The reports on these workers, from the statistics of the nodes that have answered.
+    pub fn of_all(
+        workers: &mut dyn Iterator<Item = (&String, &Worker)>,
+        nodes: &[NodeStats],
+        unanswered: &[i32],
+    ) -> Vec<Self> {
+        let pipelines = all_pipelines(nodes);
+        let report = |(name, worker): (&String, &Worker)| {
+            let none = WorkerCalls { name: name.clone(), ..WorkerCalls::default() };
+            let of_node = |node: &NodeStats| {
+                let calls = node.workers.iter().find(|it| it.name == *name);
+                NodeCalls { node: node.node, calls: calls.unwrap_or(&none).clone() }
+            };
+            let mut nodes: Vec<_> = nodes.iter().map(of_node).collect();
+            nodes.sort_unstable_by_key(|it| it.node);
+            let mut calls = none;
+            nodes.iter().for_each(|node| calls.add(&node.calls));
+            let pipelines = pipelines.iter().filter_map(|pipeline| {
+                Some(WorkerUse {
+                    backlog: pipeline.workers.iter().find(|it| it.worker == *name)?.clone(),
+                    pipeline: pipeline.name.clone(),
+                    is_backlog_unknown: pipeline.is_lag_unknown,
+                })
+            });
+            Self {
+                name: name.clone(),
+                url: worker.url.clone(),
+                users: worker.users.iter().cloned().collect(),
+                concurrency: worker.concurrency,
+                timeout_ms: worker.timeout_ms,
+                calls,
+                nodes,
+                pipelines: pipelines.collect(),
+                unanswered: unanswered.to_vec(),
+            }
+        };
+        workers.map(report).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stats::PipelineStats;
+
+    fn node(node: i32, p50_us: Option<u64>, failing_ms: i64, error: Option<&str>) -> NodeStats {
+        let name = || "score".to_owned();
+        let calls = WorkerCalls { name: name(), successes: 2, p50_us, ..WorkerCalls::default() };
+        let error = error.map(str::to_owned);
+        let backlog =
+            PipelineWorker { worker: name(), events: 5, failing_ms, error, ..Default::default() };
+        let pipelines = vec![PipelineStats { workers: vec![backlog], ..PipelineStats::default() }];
+        NodeStats { node, workers: vec![calls], pipelines, ..NodeStats::default() }
+    }
+
+    #[test]
+    fn report_sums_all_nodes_and_has_the_error_of_the_oldest_failing_event() {
+        let mut nodes = [
+            node(1, Some(7), 0, Some("a call")),
+            node(2, None, 900, Some("an event")),
+            node(3, Some(9), 0, None),
+        ];
+        let (names, worker) = (["other".to_owned(), "score".to_owned()], Worker::at("http://a"));
+        for _ in 0..nodes.len() {
+            let reports =
+                WorkerReport::of_all(&mut names.iter().map(|it| (it, &worker)), &nodes, &[]);
+            let [other, score] = &reports[..] else { panic!("{reports:?}") };
+            assert_eq!((other.calls.p50_us, other.pipelines.len()), (None, 0));
+            assert_eq!((score.calls.successes, score.calls.p50_us), (6, Some(9)));
+            assert_eq!(WorkerCalls::of_all(&nodes), std::slice::from_ref(&score.calls));
+            assert_eq!(score.nodes.iter().map(|it| it.node).collect::<Vec<_>>(), [1, 2, 3]);
+            let backlog = &score.pipelines[0].backlog;
+            assert_eq!((backlog.events, backlog.error.as_deref()), (15, Some("an event")));
+            nodes.rotate_left(1);
+        }
+    }
+}

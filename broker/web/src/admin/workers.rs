@@ -1,0 +1,202 @@
+//! Admin pages of the cluster's workers. Every node serves them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Extension, Json, Router};
+use serde::Deserialize;
+use serde_json::json;
+use vltava_findings::text;
+use vltava_findings::workers::WorkerReport;
+use vltava_metadata::decide::ControlError;
+use vltava_metadata::decide::workers::Refusal;
+use vltava_metadata::security::{Operation, Resource};
+use vltava_metadata::workers::{CONCURRENCY, TIMEOUT_MS, Worker};
+use vltava_node::Node;
+use vltava_node::access::Access;
+
+use super::guard::missing_right;
+use super::pipelines::failed;
+use crate::collect::Collector;
+use crate::collect::visible::is_protected;
+
+/// The most characters of the reason why a body is invalid, which may repeat parts of it.
+const REASON_CHARS_MAX: usize = 300;
+
+/// `GET /workers/<name>` responds with a [`WorkerReport`], and `GET /workers` with `{"workers": [those],
+/// "unanswered": [node ids]}`. Their statistics may be a second old.
+///
+/// `POST /workers/<name>` creates a worker from a [`NewWorker`], and responds with `{"replaced": bool}`.
+///
+/// `POST /workers/<name>/delete` deletes one, and responds with `{"pipelines": [names]}`: those that wait for
+/// it now. If there may be any, it needs `?force=true`.
+pub(super) fn routes(node: &Arc<Node>, collector: &Collector) -> Router {
+    Router::new()
+        .route("/workers", get(list))
+        .route("/workers/{name}", get(describe))
+        .route("/workers/{name}", post(create))
+        .route("/workers/{name}/delete", post(delete))
+        .with_state(Context { node: node.clone(), collector: collector.clone() })
+}
+
+#[derive(Clone)]
+struct Context {
+    node: Arc<Node>,
+    collector: Collector,
+}
+
+/// The fields of a [`Worker`], of which only the URL is required.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewWorker {
+    url: String,
+    #[serde(default)]
+    users: BTreeSet<String>,
+    concurrency: Option<u16>,
+    timeout_ms: Option<u32>,
+    /// Whether it may replace a worker of this name, with all its fields.
+    #[serde(default)]
+    replace: bool,
+}
+
+#[derive(Deserialize)]
+struct DeleteQuery {
+    #[serde(default)]
+    force: bool,
+}
+
+impl Context {
+    /// The reports on one worker or on all that the caller may see, and the nodes that did not answer.
+    async fn reports(&self, access: &Access, only: Option<&str>) -> (Vec<WorkerReport>, Vec<i32>) {
+        let stats = self.collector.acting_as(access.caller().clone()).visible_stats().await;
+        let (mut unanswered, metadata) = (stats.missing(), access.metadata());
+        unanswered.sort_unstable();
+        let workers = metadata.visible_workers().map(|(name, worker)| (name, &**worker));
+        let mut workers = workers.filter(|(name, _)| only.is_none_or(|only| only == *name));
+        (WorkerReport::of_all(&mut workers, &stats.parts, &unanswered), unanswered)
+    }
+
+    /// The pipelines that name a worker now, and whether all nodes have answered.
+    async fn pipelines_of(&self, worker: &str) -> (BTreeSet<String>, bool) {
+        let (reports, unanswered) = self.collector.pipeline_reports(None).await;
+        let running = reports.into_iter().map(|report| report.status);
+        let running = running
+            .filter(|status| status.nodes.iter().any(|it| it.worker.as_deref() == Some(worker)));
+        let image = self.node.follower.image();
+        let declared = image.statements.iter().filter(|(_, it)| it.uses.workers.contains(worker));
+        let names = running.map(|status| status.name).chain(declared.map(|(name, _)| name.clone()));
+        (names.collect(), unanswered.is_empty())
+    }
+}
+
+async fn list(State(cx): State<Context>, Extension(access): Extension<Access>) -> Response {
+    let (workers, unanswered) = cx.reports(&access, None).await;
+    Json(json!({ "workers": workers, "unanswered": unanswered })).into_response()
+}
+
+async fn describe(
+    State(cx): State<Context>,
+    Extension(access): Extension<Access>,
+    Path(name): Path<String>,
+) -> Response {
+    let (reports, _) = cx.reports(&access, Some(&name)).await;
+    reports.first().map_or_else(|| no_worker(&access, &name), |it| Json(it).into_response())
+}
+
+async fn create(
+    Extension(access): Extension<Access>,
+    Path(name): Path<String>,
+    body: Bytes,
+) -> Response {
+    if !is_protected(&access) {
+        return unprotected();
+    }
+    let new: NewWorker = match serde_json::from_slice(&body) {
+        Ok(new) => new,
+        Err(error) => {
+            let reason: String = error.to_string().chars().take(REASON_CHARS_MAX).collect();
+            return failed(StatusCode::BAD_REQUEST, &format!("invalid body: {reason}"));
+        }
+    };
+    let worker = Worker {
+        url: new.url,
+        users: new.users,
+        concurrency: new.concurrency.unwrap_or(CONCURRENCY),
+        timeout_ms: new.timeout_ms.unwrap_or(TIMEOUT_MS),
+    };
+    match access.create_worker(&name, worker, new.replace).await {
+        Ok(replaced) => Json(json!({ "replaced": replaced })).into_response(),
+        Err(error) => refused(&error),
+    }
+}
+
+async fn delete(
+    State(cx): State<Context>,
+    Extension(access): Extension<Access>,
+    Path(name): Path<String>,
+    query: Result<Query<DeleteQuery>, QueryRejection>,
+) -> Response {
+    if !is_protected(&access) {
+        return unprotected();
+    }
+    let Ok(Query(DeleteQuery { force })) = query else {
+        return failed(StatusCode::BAD_REQUEST, "`force` must be true or false");
+    };
+    let (pipelines, is_complete) = cx.pipelines_of(&name).await;
+    let pipelines = Vec::from_iter(pipelines);
+    // Whoever sees every worker also sees the names of all pipelines.
+    if !access.metadata().may(Operation::Describe, Resource::Cluster) {
+        return failed(
+            StatusCode::FORBIDDEN,
+            &missing_right(Operation::Describe, Resource::Cluster),
+        );
+    }
+    let obstacle = match (pipelines.is_empty(), is_complete) {
+        (false, _) => {
+            Some(format!("is used by {}, which would wait for it", text::list(&pipelines)))
+        }
+        (true, false) => Some("may be used by a pipeline on a node that did not answer".to_owned()),
+        (true, true) => None,
+    };
+    let exists = access.metadata().visible_worker(&name).is_some();
+    if let Some(obstacle) = obstacle.filter(|_| exists && !force) {
+        let error = format!("worker {name} {obstacle}; --force deletes it anyway");
+        return failed(StatusCode::CONFLICT, &error);
+    }
+    match access.delete_worker(&name).await {
+        Ok(()) => Json(json!({ "pipelines": pipelines })).into_response(),
+        Err(error) => refused(&error),
+    }
+}
+
+/// Whoever changes a worker decides where records are sent.
+fn unprotected() -> Response {
+    failed(StatusCode::FORBIDDEN, "changes need a login, or an admin listener on 127.0.0.1")
+}
+
+fn no_worker(access: &Access, name: &str) -> Response {
+    let reason = access.metadata().check_worker(&text::name(name)).err();
+    failed(StatusCode::NOT_FOUND, reason.as_deref().unwrap_or("the worker does not exist"))
+}
+
+fn refused(error: &ControlError) -> Response {
+    match error {
+        ControlError::Denied(_) => {
+            failed(StatusCode::FORBIDDEN, &missing_right(Operation::Alter, Resource::Cluster))
+        }
+        ControlError::Worker(Refusal::Exists(_)) => {
+            failed(StatusCode::CONFLICT, &format!("{error}; --replace replaces it"))
+        }
+        ControlError::Worker(Refusal::Missing(_)) => {
+            failed(StatusCode::NOT_FOUND, &error.to_string())
+        }
+        ControlError::Worker(_) => failed(StatusCode::BAD_REQUEST, &error.to_string()),
+        _ => failed(StatusCode::CONFLICT, &error.to_string()),
+    }
+}

@@ -1,0 +1,159 @@
+//! Removes what a caller may not see of workers.
+//!
+//! | to see | a caller needs |
+//! | --- | --- |
+//! | the name of a pipeline's worker, and its backlog | to see the pipeline's operators |
+//! | its calls, and why it is unavailable, which may name its host | see [`Metadata::visible_worker`] |
+//! | why a call has failed | that, and the right to the pipeline's records, which it may quote |
+
+use vltava_findings::stats::{NodeStats, WaitKind};
+use vltava_node::access::Metadata;
+use vltava_streams::PipelineStatus;
+
+use super::super::workers::is_for_worker;
+use super::{TOPIC_HIDDEN, sees_pipeline_topic};
+
+const ERROR_HIDDEN: &str = "the answer may quote a record, so it is not shown here";
+const WORKER_HIDDEN: &str = "the worker does not exist, or you are not among its users";
+const WAIT_HIDDEN: &str = "it waits for a worker";
+
+/// Replaces the errors of the pipelines whose records the caller may not read by the node's own reason for
+/// the last failure, which quotes nothing.
+pub(super) fn hide_errors(stats: &mut NodeStats, may_read: &dyn Fn(&str) -> bool) {
+    for pipeline in &mut stats.pipelines {
+        if pipeline.reads.iter().all(|topic| may_read(topic)) {
+            continue;
+        }
+        for backlog in &mut pipeline.workers {
+            let calls = stats.workers.iter().find(|it| it.name == backlog.worker);
+            let failing = calls.and_then(|it| it.failing.as_ref());
+            replace(&mut backlog.error, failing.map_or(ERROR_HIDDEN, |it| &it.reason));
+        }
+    }
+}
+
+/// Removes the workers that the caller may not see, and what may quote a decrypted value.
+pub(super) fn hide_in_stats(stats: &mut NodeStats, metadata: &Metadata<'_>) {
+    stats.workers.retain(|calls| metadata.visible_worker(&calls.name).is_some());
+    for pipeline in &mut stats.pipelines {
+        for backlog in &mut pipeline.workers {
+            if metadata.missing_secret_of(&pipeline.name).is_some() {
+                replace(&mut backlog.error, ERROR_HIDDEN);
+            }
+            if metadata.hides_worker(&backlog.worker) {
+                replace(&mut backlog.outage, WORKER_HIDDEN);
+                replace(&mut backlog.error, WORKER_HIDDEN);
+            }
+        }
+        if metadata.hides_statement(&pipeline.name) {
+            for backlog in &mut pipeline.workers {
+                TOPIC_HIDDEN.clone_into(&mut backlog.worker);
+                replace(&mut backlog.outage, WAIT_HIDDEN);
+                replace(&mut backlog.error, ERROR_HIDDEN);
+            }
+            for wait in pipeline.waits.iter_mut().filter(|wait| wait.kind == WaitKind::Worker) {
+                (wait.topic, wait.cause) = (TOPIC_HIDDEN.to_owned(), WAIT_HIDDEN.to_owned());
+            }
+        }
+    }
+}
+
+/// The same for the status of a pipeline.
+pub(super) fn hide_in_status(
+    status: &mut PipelineStatus,
+    metadata: &Metadata<'_>,
+    sees_records: bool,
+) {
+    let hides_names = metadata.hides_statement(&status.name);
+    for task in &mut status.tasks {
+        if hides_names {
+            task.inboxes.clear();
+            if let Some(wait) = task.waits.as_mut().filter(|wait| is_for_worker(wait)) {
+                TOPIC_HIDDEN.clone_into(&mut wait.topic);
+            }
+        }
+        for inbox in &mut task.inboxes {
+            let hides_worker = metadata.hides_worker(&inbox.worker);
+            if hides_worker {
+                replace(&mut inbox.outage, WORKER_HIDDEN);
+            }
+            if hides_worker || !sees_records {
+                let reason = if hides_worker { WORKER_HIDDEN } else { ERROR_HIDDEN };
+                replace(&mut inbox.error, reason);
+                inbox.failing.iter_mut().for_each(|event| reason.clone_into(&mut event.error));
+            }
+            if let Some(event) = &mut inbox.failing {
+                let topic = |origin: &str| origin.split('/').next().unwrap_or_default().to_owned();
+                event.origin.take_if(|origin| !sees_pipeline_topic(&topic(origin), metadata));
+            }
+        }
+    }
+}
+
+fn replace(text: &mut Option<String>, by: &str) {
+    if let Some(text) = text {
+        by.clone_into(text);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use vltava_findings::stats::PipelineStats;
+    use vltava_findings::workers::{PipelineWorker, WorkerCalls, WorkerProblem};
+
+    use super::super::tests::as_tenant;
+    use super::*;
+
+    fn stats() -> NodeStats {
+        let backlog = PipelineWorker {
+            worker: "score".to_owned(),
+            outage: Some("cannot connect to 10.0.0.7".to_owned()),
+            error: Some("status 500: card 4111".to_owned()),
+            ..PipelineWorker::default()
+        };
+        let failing = Some(WorkerProblem { ms: 0, reason: "status 500".to_owned() });
+        let (reads, workers) = (vec!["orders".to_owned()], vec![backlog]);
+        NodeStats {
+            workers: vec![WorkerCalls { name: "score".to_owned(), failing, ..Default::default() }],
+            pipelines: vec![PipelineStats { reads, workers, ..PipelineStats::default() }],
+            ..NodeStats::default()
+        }
+    }
+
+    #[test]
+    fn body_of_an_answer_needs_the_right_to_read_the_inputs() {
+        for (may_read, expected) in [(true, "status 500: card 4111"), (false, "status 500")] {
+            let mut stats = stats();
+            super::super::hide_records(&mut stats, |_| may_read);
+            assert_eq!(stats.pipelines[0].workers[0].error.as_deref(), Some(expected));
+        }
+    }
+
+    #[test]
+    fn visible_pipeline_does_not_reveal_its_worker_or_its_records() {
+        let mut stats = stats();
+        let quantiles = json!({ "count": 0, "p50": 0, "p99": 0, "p999": 0, "max": 0 });
+        let status = json!({
+            "name": "shop", "state": "running", "outputs": [], "named_outputs": [], "nodes": [],
+            "latency_us": quantiles, "turnaround_us": quantiles, "busy_seconds": 0,
+            "tasks": [{
+                "topic": "", "partition": 0, "position": 0, "committable_offset": 0,
+                "lag": 0, "lag_ms": 0, "working_ms": 0, "kept_bytes": 0,
+                "inboxes": [{
+                    "step": "s", "worker": "score", "events": 1, "bytes": 1, "oldest_ms": 0, "calls": 0,
+                    "outage": "cannot connect to 10.0.0.7", "error": "card 4111",
+                    "failing": { "id": "a", "origin": "cards/0/1", "failures": 1, "ms": 0, "error": "4111" },
+                }],
+            }],
+        });
+        let mut status: PipelineStatus = serde_json::from_value(status).unwrap();
+        as_tenant(|metadata| {
+            super::super::hide_names(&mut stats, metadata);
+            hide_in_status(&mut status, metadata, false);
+        });
+        assert_eq!((stats.workers.len(), stats.pipelines[0].workers.len()), (0, 1));
+        let shown = format!("{stats:?} {status:?}");
+        assert!(!["10.0.0.7", "4111", "cards"].iter().any(|it| shown.contains(it)), "{shown}");
+    }
+}
