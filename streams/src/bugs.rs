@@ -100,6 +100,25 @@ pub(crate) enum Bug {
     IdleTaskReleasesEventTime,
     /// A new leader does not restore the newest event time that its task has read.
     ClocksNotRestored,
+    /// An event is sent to its worker before its entry is committed. This and the following ones are found by
+    /// the simulator's `workers`.
+    UncommittedEventSent,
+    /// The next call of a key is made when the answer to the last one is applied, not when it is committed.
+    NextCallBeforeCommit,
+    /// A task keeps its calls when it loses its leadership.
+    LateAnswerApplied,
+    /// A timer that has fired is sent although an earlier event has cancelled it since.
+    CancelledTimerSent,
+    /// A task's watermark passes the events in its inboxes.
+    WatermarkPassesInbox,
+    /// A task reads on although an inbox is full.
+    InboxUnbounded,
+    /// An event fails because its worker is down.
+    OutageFailsEvents,
+    /// A failed call is repeated with the same size.
+    CallNotHalved,
+    /// An event fails although all other calls fail, too.
+    BlamedWithoutSuccess,
 }
 
 #[cfg(test)]

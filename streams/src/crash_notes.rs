@@ -32,6 +32,8 @@ use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, Timestamp, TopicId};
 pub const NOTE_BYTES: usize = 1024;
 /// The number of crashes after which a record fails.
 const CRASHES_MAX: u32 = 2;
+/// What is noted for the answers of workers until one has crashed: below all offsets, and above all hashes.
+const ANY_ANSWER: (i64, i64) = (-2, -1);
 /// The time that one note should cover: long enough to make its cost negligible, and short enough to process
 /// its records one by one after a crash.
 const RANGE_TIME: Duration = Duration::from_micros(100);
@@ -301,11 +303,30 @@ impl TaskNotes {
     /// Call this before a timer runs, with the offset of the next record. Returns whether it may run. The
     /// note expires once the task's committed time is past `due`.
     pub(crate) fn admit_timer(&mut self, offset: Offset, due: Timestamp, timer: &[u8]) -> bool {
-        if self.suspected().next().is_none() && !self.is_single_step() {
-            return self.admit(offset);
+        if self.is_usual() { self.admit(offset) } else { self.admit_alone(due, timer) }
+    }
+
+    /// Like [`Self::admit_timer`], before the result of a worker's event is processed. The task's offsets
+    /// have passed its record, so a note about them could expire before the event is sent again.
+    pub(crate) fn admit_answer(&mut self, due: Timestamp, event: &[u8]) -> bool {
+        if !self.is_usual() {
+            return self.admit_alone(due, event);
         }
+        if self.notes.write.is_some() && self.note.at_work != Some(ANY_ANSWER) {
+            self.until = Offset(i64::MIN);
+            self.write(ANY_ANSWER, Some(due.0));
+        }
+        true
+    }
+
+    fn is_usual(&self) -> bool {
+        self.suspected().next().is_none() && !self.is_single_step()
+    }
+
+    /// Notes a timer or an event by its hash.
+    fn admit_alone(&mut self, due: Timestamp, name: &[u8]) -> bool {
         let mut hasher = DefaultHasher::new();
-        timer.hash(&mut hasher);
+        name.hash(&mut hasher);
         let at = i64::MIN + (hasher.finish() >> 2) as i64;
         self.until = Offset(i64::MIN);
         self.leave();

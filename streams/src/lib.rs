@@ -16,6 +16,7 @@
 //! log_access, crash_notes              the log as tasks see it; records at which processes have crashed
 //! format, typed, windows, record       what closures see
 //! buffer                               what they write
+//! contract                             what workers get and answer
 //! state                                the state of a task: store, timers, changelog, checkpoint
 //! repartition                          topics between tasks, and their watermarks
 //! task                                 processes one partition: batches in, batches out
@@ -63,6 +64,13 @@
 //! - **A changed program stops before it loses state.** The changelog contains the name and the shape of
 //!   every store. State of another version is kept, so nodes can run different versions during an upgrade.
 //!
+//! # Workers
+//!
+//! A step that calls a [`worker`] stores its records and due timers as rows of an *inbox*. Committed ones are
+//! sent with the states of their keys, one call per key at a time. One entry then removes them, sets the
+//! states and timers, and has the outputs. A new leader sends what is left. So calls may repeat, results
+//! count once, and no thread waits. The task's watermark stays before its oldest event.
+//!
 //! # At least once
 //!
 //! A topology without state can run without a changelog: see [`Topology::at_least_once`]. A task then runs on
@@ -109,7 +117,8 @@ pub use format::{
 pub use operators::encryption::{KeyError, Keys};
 pub use operators::{
     Change, Clusters, Event, Excess, GlobalTable, Items, JoinWindow, Rate, Reject, Rules, Store,
-    Table, Tried, Windowed, Work, expiring, k_means, linked, per_second, rules, within,
+    Table, Tried, Windowed, Work, Worker, expiring, k_means, linked, per_second, rules, within,
+    worker,
 };
 pub use pattern::{
     AfterMatch, Candidate, Found, Pattern, PatternError, Seen, Taken, Times, in_any_order, one_of,
@@ -125,6 +134,7 @@ pub use runtime::status::{
 };
 pub use runtime::task_status::Restoring;
 pub use runtime::waits::{Wait, WaitReason};
+pub use runtime::worker_status::{FailingEvent, InboxStatus};
 pub use runtime::{Runtime, RuntimeConfig, TaskBudget};
 pub use state::output::{OutputBatch, producer_of};
 pub use task::StreamTask;

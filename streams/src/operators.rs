@@ -44,6 +44,7 @@ mod top;
 mod top_items;
 mod try_map;
 mod windowed;
+mod worker;
 
 pub use association_rules::{Rules, rules};
 pub use changes::Change;
@@ -58,3 +59,4 @@ pub use stream_join::{JoinWindow, within};
 pub use table::Table;
 pub use windowed::Windowed;
 pub(crate) use windowed::{Held, window_rows, windows_between};
+pub use worker::{Worker, worker};

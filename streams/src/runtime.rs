@@ -60,6 +60,7 @@ pub(crate) mod task_status;
 mod throttle;
 pub(crate) mod waits;
 mod why;
+pub(crate) mod worker_status;
 
 /// The pause before a task retries: see [`Pause::Retry`].
 const RETRY: Duration = Duration::from_millis(100);

@@ -34,8 +34,10 @@ use crate::task::placement::Placement;
 use crate::task::processor::{InputBatch, Meter, Rest, Run, Stage, Stop, TaskContext};
 use crate::task::time::InputTime;
 
+mod answers;
 pub(crate) mod chain;
 pub(crate) mod clocks;
+pub(crate) mod inbox;
 pub(crate) mod outcome;
 pub(crate) mod outputs;
 pub(crate) mod placement;
@@ -523,9 +525,10 @@ impl StreamTask {
         self.outputs.time_limit()
     }
 
-    /// All timers before this time have run.
+    /// All timers before this time have run, and workers have answered the events that they have made.
     pub(crate) fn fired_before(&self) -> Timestamp {
-        let passed = Timestamp(self.outputs.time.0.saturating_add(1));
+        let Outputs { time, inboxes, .. } = &self.outputs;
+        let passed = Timestamp(inboxes.hold().unwrap_or(*time).min(*time).0.saturating_add(1));
         self.next_due().map_or(passed, |due| due.min(passed))
     }
 

@@ -46,6 +46,7 @@ use crate::topology::Program;
 
 mod stepper;
 mod why;
+mod workers;
 
 pub use stepper::{Stepper, UnequalPartitions};
 
@@ -131,6 +132,7 @@ pub struct TestDriver {
     /// The counters of tasks that have ended.
     meters: Vec<Meter>,
     producers: why::Producers,
+    workers: workers::Workers,
 }
 
 #[derive(Debug)]
@@ -159,6 +161,7 @@ impl TestDriver {
             was_full: false,
             meters,
             producers: why::Producers::default(),
+            workers: workers::Workers::default(),
         }
     }
 
@@ -180,6 +183,7 @@ impl TestDriver {
         if inputs.first().is_some_and(|(first, _)| self.timed_writers(first).next().is_some()) {
             task.follow_writers(NEVER, NEVER);
         }
+        task.restore_inboxes(format!("{}-{partition}", inputs[0].0), 0);
         task
     }
 
@@ -270,6 +274,7 @@ impl TestDriver {
                 }
                 for (_, writer) in self.tasks.iter().filter(|((topic, _), _)| topic == first) {
                     let due = writer.next_due().map(|due| Timestamp(due.0.saturating_sub(1)));
+                    let due = due.into_iter().chain(writer.inboxes().hold()).min();
                     newest = newest.max(Some(writer.time()));
                     limit = limit.min(writer.time_max()).min(due.unwrap_or(limit));
                 }
@@ -355,6 +360,7 @@ impl TestDriver {
             let rows = task.state();
             let entry = encode(rows, rows.behind(b"").map(|(key, _)| key), &[], self.now);
             replay(&entry, next.state(), &mut Vec::new()).expect("it was just written");
+            next.restore_inboxes(format!("{topic}-{partition}"), 0);
             task.report(&mut self.meters);
             *task = next;
         }
@@ -448,7 +454,7 @@ impl TestDriver {
     fn turn(&mut self) -> bool {
         let (mut outputs, mut unknown, mut is_any_full) = (Vec::new(), Vec::new(), false);
         self.update_idle();
-        let mut spent = 0;
+        let (mut spent, mut has_called) = (0, false);
         for ((topic, partition), task) in &mut self.tasks {
             if self.step_bytes_max.is_some() && spent > stepper::TURN_WORK_MAX {
                 is_any_full = true;
@@ -471,6 +477,7 @@ impl TestDriver {
                 }
             }
             while task.fire() {}
+            has_called |= task.stopped().is_none() && self.workers.call(task);
             is_any_full |= task.is_full();
             spent += task.outputs_mut().end_turn();
             if self.step_bytes_max.is_some() {
@@ -493,7 +500,8 @@ impl TestDriver {
                 self.producers.number(key.clone(), batch);
             }
         }
-        if outputs.is_empty() && unknown.is_empty() && !is_any_full && !self.follow_writers() {
+        let is_busy = is_any_full || has_called;
+        if outputs.is_empty() && unknown.is_empty() && !is_busy && !self.follow_writers() {
             self.update_idle();
             if self.is_crashing {
                 self.fail_over();

@@ -15,6 +15,7 @@ use crate::state::changelog;
 use crate::state::schema::{self, ExpectedStores, StoreSchemas};
 use crate::state::timers::Timer;
 use crate::task::chain::{Head, Root, Running};
+use crate::task::inbox::InboxLimits;
 use crate::task::outputs::Outputs;
 use crate::task::outputs::failures::{Policy, Rewrite, Seal};
 use crate::task::placement::{self, ByKey};
@@ -76,6 +77,7 @@ pub struct Program {
     pub(crate) sinks: Vec<SinkNode>,
     pub(crate) on_fault: OnFault,
     pub(crate) limits: Limits,
+    pub(crate) inbox: InboxLimits,
     rewrite: Option<Rewrite>,
     seal: Option<Seal>,
     is_at_least_once: bool,
@@ -273,6 +275,7 @@ impl Topology {
             sinks: std::mem::take(&mut plan.sinks),
             on_fault: self.on_fault.clone(),
             limits: self.limits,
+            inbox: InboxLimits::DEFAULT,
             rewrite: plan.rewrite.take(),
             seal: plan.seal.take(),
             is_at_least_once: self.is_at_least_once,
@@ -336,6 +339,11 @@ impl Program {
         self.sources.iter().map(|source| TopicName::new(&source.topic)).collect()
     }
 
+    /// The workers that it calls.
+    pub fn workers(&self) -> BTreeSet<&str> {
+        self.nodes.iter().filter_map(|node| node.worker.as_deref()).collect()
+    }
+
     /// The topics that are read by the same tasks as this one, including itself, in order.
     pub(crate) fn read_with(&self, topic: &TopicName) -> &[TopicName] {
         let group = self.group_of(topic);
@@ -357,8 +365,8 @@ impl Program {
     /// from their state.
     pub(crate) fn keeps_by_key(&self, first: &TopicName) -> bool {
         let is_own = |topic: &TopicName| is_repartition(topic);
-        self.group_of(first).iter().any(is_own)
-            || !self.stores_of(first).values().all(|kind| schema::is_broadcast(kind))
+        let is_by_key = |shape: &String| !schema::is_broadcast(shape) && !schema::is_inbox(shape);
+        self.group_of(first).iter().any(is_own) || self.stores_of(first).values().any(is_by_key)
     }
 
     /// The order of topics for records with equal timestamps, the lowest number first.
@@ -537,6 +545,7 @@ impl Program {
         outputs.failures.rewrite.clone_from(&self.rewrite);
         outputs.failures.seal.clone_from(&self.seal);
         outputs.failures.state_bytes_max = self.limits.task_state_bytes;
+        outputs.inboxes.pipeline.clone_from(&self.name);
         outputs.placement.nodes = self.by_key.clone();
         let mut input = |(at, (topic, position)): (usize, &(TopicName, Offset))| {
             let (time, clocks) = (self.input_time(topic), outputs.clocks.count());

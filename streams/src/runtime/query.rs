@@ -87,14 +87,17 @@ impl Pipeline {
         let (node, source) = self.program().store(name).ok_or_else(no_store)?;
         let has_several = match node.operator {
             "window" | "sessions" | "versioned_table" => true,
-            "aggregate" | "cogroup" | "global_table" | "process" | "table" => false,
+            "aggregate" | "call_keyed" | "cogroup" | "global_table" | "process" | "table" => false,
             _ => return Err(no_store()),
         };
         let prefix = match node.operator {
             "global_table" => global_prefix(name),
             _ => store_prefix(name),
         };
-        let format = node.formats.map_or("raw", |formats| formats.1);
+        let format = match node.operator {
+            "call_keyed" => "json",
+            _ => node.formats.map_or("raw", |formats| formats.1),
+        };
         Ok(StoreReader {
             pipeline: self,
             name: name.to_owned(),
@@ -132,6 +135,26 @@ impl Pipeline {
         was_there.then_some(()).ok_or_else(|| QueryError::Nothing(store.to_owned()))
     }
 
+    /// Fails an event that waits for a worker, instead of sending it again. It goes to the dead letters if
+    /// the pipeline has any, and is dropped otherwise, even with [`OnFault::Stop`](crate::OnFault::Stop).
+    /// That happens at its turn: after the earlier events of its key, and not during an outage. If a call
+    /// with the event is in progress and succeeds, its results count.
+    ///
+    /// Restarts the tasks on the event's node if its own has stopped. Blocks like a query.
+    pub fn skip(&self, id: &str) -> Result<(), QueryError> {
+        let task_of = |source: TopicName| {
+            let log = self.access().topic(&self.program().changelog_of(&source))?;
+            let rest = id.strip_prefix(&format!("{}-", log.id))?;
+            let partition = rest.split_once('-')?.0.parse().ok()?;
+            let exists = (0..log.partitions).contains(&partition);
+            exists.then(|| TopicPartition::new(source, PartitionIndex(partition)))
+        };
+        let unknown = || QueryError::Refused(format!("{id:?} is no event of this pipeline"));
+        let tp = self.program().first_topics().into_iter().find_map(task_of).ok_or_else(unknown)?;
+        let reply = self.ask_anywhere(&tp, &StoreRequest::Skip(id.to_owned()))?;
+        reply.refusal.map_or(Ok(()), |reason| Err(QueryError::Refused(reason)))
+    }
+
     pub(super) fn ask_here(
         &self,
         tp: &TopicPartition,
@@ -142,13 +165,13 @@ impl Pipeline {
             return self.ask_sink(sink, tp, *end);
         }
         let (reply, replied) = sync_channel(1);
-        let is_to_forget = matches!(request, StoreRequest::Forget(_));
+        let may_restart = matches!(request, StoreRequest::Forget(_) | StoreRequest::Skip(_));
         if !self.ask(tp, PendingRequest { request, reply }) {
             return None;
         }
         // A task that loses its leadership drops the request.
         let reply = replied.recv_timeout(end.saturating_duration_since(Instant::now())).ok()?;
-        if is_to_forget && !reply.rows.is_empty() {
+        if may_restart && !reply.rows.is_empty() {
             self.try_again();
         }
         Some(reply)

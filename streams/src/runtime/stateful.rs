@@ -42,6 +42,7 @@ use crate::state::compactor::ChangelogCompactor;
 use crate::state::output::{self, Output, OutputBatch};
 use crate::task::StreamTask;
 
+mod calls;
 mod checkpoints;
 mod event_time;
 mod leadership;
@@ -60,7 +61,7 @@ use leadership::Leadership;
 use progress::Progress;
 use restore::Replay;
 use start::{Start, StartPosition};
-use steps::{Step, Steps};
+use steps::{Reached, Step, Steps};
 
 /// How many bytes of keys are removed per entry when stores are cleared.
 const CLEARED_BYTES: usize = 1 << 20;
@@ -97,6 +98,7 @@ pub(crate) struct StatefulExecutor {
     has_changes: bool,
     steps: Steps,
     delivery: Delivery,
+    calls: calls::Calls,
     /// Replies to queries, each with the step that must be committed before it is sent.
     replies: VecDeque<(u64, SyncSender<StoreReply>, StoreReply)>,
     /// When a leader first and last reported that records are lost.
@@ -169,6 +171,7 @@ impl StatefulExecutor {
             has_changes: false,
             steps: Steps::default(),
             delivery: Delivery::default(),
+            calls: calls::Calls::default(),
             replies: VecDeque::new(),
             reported_loss: None,
             silence: None,
@@ -221,12 +224,21 @@ impl StatefulExecutor {
         if self.is_clearing && !is_held {
             self.is_clearing = !changelog::prepare_some(self.task.state(), CLEARED_BYTES);
             self.has_changes = true;
+            if self.calls.awaits_clearing && !self.is_clearing {
+                self.restore_inboxes();
+            }
             self.write(waker)?;
             return Ok(true);
         }
         if !is_held {
             self.find_topics(waker)?;
         }
+        if self.call_workers(is_held, waker) {
+            // Results do not wait for an input that cannot be read.
+            self.write(waker)?;
+            waker.wake_by_ref();
+        }
+        let is_held = is_held || self.task.inboxes().is_full || self.is_stopped();
         let mut more = !is_held && self.read()?;
         let mut due = None;
         if !is_held && !more {
@@ -301,6 +313,7 @@ impl StatefulExecutor {
         self.is_clearing =
             rows.get(changelog::CLEARING).or_else(|| rows.get(changelog::RETURNING)).is_some();
         self.restore_partitioner();
+        self.restore_inboxes();
         let time = self.restore_time();
         self.fired_before = self.task.fired_before();
         self.update_writers();
@@ -326,9 +339,10 @@ impl StatefulExecutor {
                 Ok(None) => return Ok(()),
                 Ok(Some(step)) => {
                     self.checkpoints.on_committed(step.end, step.entry.len());
-                    self.fired_before = step.fired_before;
+                    self.fired_before = step.reached.fired_before;
+                    self.task.inboxes_mut().0.on_committed();
                     step.outputs.into_iter().for_each(|output| self.delivery.add(output));
-                    self.progress.on_committed(step.end.offset, step.positions, step.fired_before);
+                    self.progress.on_committed(step.end.offset, step.reached);
                 }
                 Err(error) => {
                     tracing::info!(pipeline = self.pipeline.name(), %error, "an entry may be lost");
@@ -437,6 +451,7 @@ impl StatefulExecutor {
 
     /// Appends an entry if something has changed.
     fn write(&mut self, waker: &Waker) -> Result<(), Pause> {
+        self.task.index_events();
         if let Some(step) = self.steps.take_refused() {
             self.append(step)?;
         }
@@ -448,6 +463,7 @@ impl StatefulExecutor {
         self.has_changes = false;
         self.progress.on_entry(self.now);
         let step = self.steps.begin();
+        self.task.inboxes_mut().0.on_entry();
         self.write_watermarks();
         let positions = self.positions();
         let mut batches = Vec::new();
@@ -477,7 +493,9 @@ impl StatefulExecutor {
         let entry =
             changelog::encode(self.task.state(), keys, &outputs, self.pipeline.access().now());
         self.check_rows()?;
-        self.append(Step { entry, end, outputs, positions, fired_before })
+        let (unanswered, events) = (self.task.first_unanswered(), self.task.inboxes().events());
+        let reached = Reached { positions, fired_before, events, unanswered };
+        self.append(Step { entry, end, outputs, reached })
     }
 
     fn append(&mut self, mut step: Step) -> Result<(), Pause> {
@@ -490,7 +508,7 @@ impl StatefulExecutor {
                     step.outputs.drain(..).for_each(|output| self.delivery.add(output));
                 }
                 if planted(Bug::CommittableWhenAppended) {
-                    self.inputs.first().set_committable(step.positions[0]);
+                    self.inputs.first().set_committable(step.reached.positions[0]);
                 }
                 self.compactor.on_entry(step.entry.len());
                 self.steps.on_appended(step, ticket);
@@ -617,11 +635,8 @@ impl Job for StatefulExecutor {
             return Turn::Done;
         }
         let entry_due = self.progress.due().filter(|_| self.leadership.epoch().is_some());
-        Turn::after(
-            advanced,
-            now,
-            self.report().into_iter().chain(entry_due).chain(self.rests_until).min(),
-        )
+        let dues = [self.report(), entry_due, self.rests_until, self.calls_due()];
+        Turn::after(advanced, now, dues.into_iter().flatten().min())
     }
 
     #[cfg(test)]

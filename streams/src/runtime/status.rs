@@ -9,6 +9,7 @@ use crate::log_access::{LogAccess, Role};
 use crate::runtime::shared::Shared;
 use crate::runtime::task_status::{Location, MissingRecords, Restoring, TaskStatus};
 use crate::runtime::waits::{Cause, Wait, WaitReason};
+use crate::runtime::worker_status::InboxStatus;
 use crate::task::placement::scattered;
 use crate::task::processor::{DEAD_LETTERS, Meter, ProcessorId};
 
@@ -78,6 +79,9 @@ pub struct NodeStatus {
     /// The topic that it reads or writes, if there is exactly one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
+    /// The worker that it calls.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker: Option<String>,
     /// Input records.
     pub records: u64,
     /// Bytes of their keys and values.
@@ -130,7 +134,7 @@ pub struct TaskInfo {
     /// The outputs of all records before this offset are committed.
     pub committable_offset: i64,
     /// The number of records whose outputs are not all committed, including those that an open transaction
-    /// holds back. Only a lower bound if it is unknown.
+    /// holds back, and the events that wait for a worker. Only a lower bound if it is unknown.
     pub lag: i64,
     /// No node knows the lag: the input's leader does not respond, or no node runs the task at the moment.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -142,6 +146,9 @@ pub struct TaskInfo {
     /// input.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits: Option<Wait>,
+    /// The inboxes of its steps that call a worker. They are reported with the task's first input.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inboxes: Vec<InboxStatus>,
     /// The age of the oldest of these records, in milliseconds; 0 if there is none.
     pub lag_ms: i64,
     /// How long it has worked on its last read, in milliseconds; 0 if it is done.
@@ -264,6 +271,7 @@ impl PipelineStatus {
             operator: node.operator.to_owned(),
             input: node.input.map(|input| all[input.0].name.clone()),
             topic: node.topic.clone(),
+            worker: node.worker.clone(),
             records: meter.records,
             bytes: meter.bytes,
             rejects: meter.rejects,
@@ -343,6 +351,9 @@ impl TaskInfo {
         let waited_ms = waits.as_ref().filter(|_| lag > 0).map_or(0, |wait| wait.ms as i64);
         let lag_ms =
             oldest.map_or(waited_ms, |oldest| logs.now().0.saturating_sub(oldest.0).max(0));
+        let inboxes = if standby { Vec::new() } else { task.inboxes(logs.now()) };
+        let lag = if standby { lag } else { lag.saturating_add(task.events()) };
+        let lag_ms = inboxes.iter().map(|inbox| inbox.oldest_ms as i64).fold(lag_ms, i64::max);
         Self {
             topic: task.tp.topic.to_string(),
             partition: task.tp.partition.0,
@@ -352,6 +363,7 @@ impl TaskInfo {
             is_lag_unknown,
             remote: matches!(location, Some(Location::Remote(_))),
             waits,
+            inboxes,
             lag_ms,
             working_ms: task.working_time().as_millis() as u64,
             kept_bytes: task.kept_bytes(),

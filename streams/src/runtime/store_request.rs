@@ -22,6 +22,8 @@ pub(crate) enum StoreRequest {
     Written { sink: String, end: Offset },
     /// Records before this time are skipped.
     Start(Timestamp),
+    /// Fail the event with this id instead of sending it. The reply has one row if the task has stopped.
+    Skip(String),
     /// Explain a record of the input with this index.
     Why { input: usize, record: InputRecord },
 }

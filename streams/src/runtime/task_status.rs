@@ -11,6 +11,7 @@ use crate::log_access::{LogAccess, PartitionAccess, Position, TopicIdPartition};
 use crate::runtime::reader::Response;
 use crate::runtime::store_request::PendingRequest;
 use crate::runtime::waits::Waits;
+use crate::runtime::worker_status::InboxStatus;
 use crate::task::processor::Stop;
 
 /// The most requests that wait for a task. It takes none while a closure blocks.
@@ -56,6 +57,9 @@ pub(crate) struct TaskStatus {
     checkpoint: Mutex<CheckpointStatus>,
     /// The event time of the input, while windows wait for it.
     event_time: Mutex<Option<Timestamp>>,
+    /// The inboxes of its task, each with the time at which its oldest event was added.
+    inboxes: Mutex<Vec<(InboxStatus, Option<Timestamp>)>>,
+    events: AtomicI64,
     /// Requests about its stores that the task has not taken yet.
     requests: Mutex<Vec<PendingRequest>>,
     /// The changelog topic of its task, if it has one.
@@ -110,6 +114,8 @@ impl TaskStatus {
             restoring: Mutex::default(),
             checkpoint: Mutex::default(),
             event_time: Mutex::default(),
+            inboxes: Mutex::default(),
+            events: AtomicI64::new(0),
             requests: Mutex::default(),
             log: OnceLock::new(),
             deleted_unread: MissingRecords::default(),
@@ -322,6 +328,28 @@ impl TaskStatus {
 
     pub(crate) fn set_event_time(&self, time: Option<Timestamp>) {
         *self.event_time.lock() = time;
+    }
+
+    /// The inboxes of its task at this time of the wall clock.
+    pub(crate) fn inboxes(&self, now: Timestamp) -> Vec<InboxStatus> {
+        let aged = |(inbox, oldest): &(InboxStatus, Option<Timestamp>)| {
+            let age = oldest.map_or(0, |oldest| now.0.saturating_sub(oldest.0));
+            InboxStatus { oldest_ms: age.try_into().unwrap_or(0), ..inbox.clone() }
+        };
+        self.inboxes.lock().iter().map(aged).collect()
+    }
+
+    pub(crate) fn set_inboxes(&self, inboxes: Vec<(InboxStatus, Option<Timestamp>)>) {
+        *self.inboxes.lock() = inboxes;
+    }
+
+    /// The number of events in them. Unlike the rest, it is published before an offset becomes committable.
+    pub(crate) fn events(&self) -> i64 {
+        self.events.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_events(&self, events: usize) {
+        self.events.store(events as i64, Ordering::Release);
     }
 
     /// Queues a request. If too many wait, it is dropped, and its sender gets no reply.

@@ -25,9 +25,9 @@ const INTERVAL: Duration = Duration::from_millis(250);
 pub struct Wait {
     /// What is wrong with the partition.
     pub reason: WaitReason,
-    /// The topic of the partition that it waits for.
+    /// The topic of the partition that it waits for, or the name of the worker.
     pub topic: String,
-    /// That partition; -1 if the topic does not exist.
+    /// That partition; -1 if the topic does not exist, or for a worker.
     pub partition: i32,
     /// How long it has waited, in milliseconds.
     pub ms: u64,
@@ -63,13 +63,17 @@ pub enum WaitReason {
     Restore,
     /// The task reads it, and rests: see [`Limits::cpu_share`](crate::Limits::cpu_share).
     CpuLimit,
+    /// It is a worker that fails an event, or all of them: see [`TaskInfo::inboxes`](crate::TaskInfo::inboxes).
+    Event,
+    /// It is a worker that is down, busy or slow.
+    Worker,
     /// Another task reads it, and writes to this one. Time does not pass that task.
     Writer,
 }
 
 impl WaitReason {
     /// All reasons.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 16] = [
         Self::NoLeader,
         Self::Unreachable,
         Self::Unreadable,
@@ -83,6 +87,8 @@ impl WaitReason {
         Self::Coordinator,
         Self::Restore,
         Self::CpuLimit,
+        Self::Event,
+        Self::Worker,
         Self::Writer,
     ];
 
@@ -102,6 +108,8 @@ impl WaitReason {
             Self::Coordinator => "coordinator",
             Self::Restore => "restore",
             Self::CpuLimit => "cpu_limit",
+            Self::Event => "event",
+            Self::Worker => "worker",
             Self::Writer => "writer",
         }
     }
@@ -156,6 +164,8 @@ impl fmt::Display for Wait {
             WaitReason::CpuLimit => {
                 write!(f, "the pipeline's share of the processor slows the reading of {tp}")
             }
+            WaitReason::Event => write!(f, "worker {topic} keeps failing at an event"),
+            WaitReason::Worker => write!(f, "worker {topic} does not answer"),
             WaitReason::Writer => write!(f, "the task that reads {tp} holds back event time"),
         }
     }

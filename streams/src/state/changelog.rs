@@ -9,6 +9,7 @@
 //!          key: 0 | w | partition i32 | topic | 0 | i64  the last watermark of a writer to an input
 //!          key: 0 | t                                    the task's time and its clocks
 //!          key: 0 | n                                    the size of the state
+//!          key: 0 | e                                    the sequence of the next event for a worker
 //!          key: 1 | length u8 | store | key              a row of a store
 //!          key: 3 | due i64 | length u8 | store | key    a timer of a store
 //!          key: 4 | length u8 | store | key              a row of a global table
@@ -121,6 +122,14 @@ pub(crate) fn store_prefix(store: &str) -> Vec<u8> {
 pub(crate) fn times_prefix(store: &str) -> Vec<u8> {
     prefix(STORE, &format!("{store}\0"))
 }
+
+/// The prefix of the events that wait for a worker.
+pub(crate) fn inbox_prefix(store: &str) -> Vec<u8> {
+    [&times_prefix(store)[..], b"e"].concat()
+}
+
+/// The sequence of the next such event. A reset keeps it, so that no id is used twice.
+pub(crate) const EVENT_SEQUENCE: &[u8] = &[OWN, b'e'];
 
 /// The prefix of a global table's rows. A reset keeps them, because their records are not read again.
 pub(crate) fn global_prefix(store: &str) -> Vec<u8> {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::bugs::{Bug, planted};
-use crate::state::changelog::{RETURNING, SCHEMAS, clear_stores};
+use crate::state::changelog::{RETURNING, SCHEMAS, clear_stores, inbox_prefix};
 use crate::state::store::StateStore;
 
 /// The shape prefix of the operator that writes a global table to all tasks.
@@ -56,6 +56,17 @@ pub(crate) fn is_broadcast(shape: &str) -> bool {
     shape.starts_with(BROADCAST)
 }
 
+/// Whether a store of this shape has only the events that wait for a worker, and no state by key.
+pub(crate) fn is_inbox(shape: &str) -> bool {
+    matches!(shape.split(' ').next(), Some("call" | "push"))
+}
+
+/// Whether events wait for a worker in a store.
+fn has_events(rows: &StateStore, name: &str, shape: &str) -> bool {
+    (is_inbox(shape) || shape.starts_with("call_keyed "))
+        && rows.at(&inbox_prefix(name)).next().is_some()
+}
+
 /// Compares the stored schemas with those of the program, and updates them. An error says why the task cannot
 /// continue. `has_read`: the task does not start at the beginning of its inputs.
 pub(crate) fn reconcile(
@@ -76,6 +87,14 @@ pub(crate) fn reconcile(
             _ if is_forgotten => {
                 gone.push(name.clone());
                 known.remove(name);
+            }
+            _ if is_inbox(shape) && !has_events(rows, name, shape) => _ = known.remove(name),
+            None if has_events(rows, name, shape) => {
+                return Err(format!(
+                    "records wait for a worker in the store {name:?}, which these tasks no longer have: run the \
+                     former version until it has sent them, or discard them with {}",
+                    forgetting(wanted.pipeline, name)
+                ));
             }
             Some(other) => {
                 return Err(format!(

@@ -29,6 +29,11 @@ impl<'a> Timer<'a> {
         Self { due: Timestamp(due), store }
     }
 
+    /// A timer that has no row.
+    pub(crate) fn named(due: Timestamp, name: &'a [u8]) -> Self {
+        Self { due, store: name }
+    }
+
     /// The timer's payload, if it belongs to the store with this prefix.
     pub(crate) fn of(&self, prefix: &[u8]) -> Option<&'a [u8]> {
         self.store.strip_prefix(prefix)

@@ -20,6 +20,7 @@ use crate::repartition::{InputWatermark, Progress, RepartitionInput, is_repartit
 use crate::state::output::OutputBatch;
 use crate::state::store::StateStore;
 use crate::task::clocks::{ClockId, Clocks, NEVER};
+use crate::task::inbox::Inboxes;
 use crate::task::placement::Placement;
 use crate::task::processor::{DEAD_LETTERS, FaultCause, Meter, ProcessorId, ProcessorNode};
 use crate::task::time::InputTime;
@@ -107,6 +108,8 @@ pub struct Outputs {
     pub(crate) placement: Placement,
     /// What has happened to the newest input records.
     pub(crate) trace: Trace,
+    /// The index of the rows that wait for workers.
+    pub(crate) inboxes: Inboxes,
 }
 
 #[derive(Debug)]
@@ -183,6 +186,7 @@ impl Outputs {
             is_refused: false,
             placement: Placement::default(),
             trace: Trace::default(),
+            inboxes: Inboxes::default(),
         }
     }
 
@@ -243,7 +247,8 @@ impl Outputs {
     pub(crate) fn write_watermarks(&mut self, to_all: bool, progress: &Progress) -> bool {
         // If many timers are due at the same time, some may still have to run.
         let due = self.state.next_due.map_or(i64::MAX, |due| due.0.saturating_sub(1));
-        let time = self.time.min(Timestamp(due)).max(Timestamp::NONE);
+        let time = self.time.min(Timestamp(due));
+        let time = self.inboxes.hold().map_or(time, |hold| hold.min(time)).max(Timestamp::NONE);
         let (progress, mut has_written) = (progress.encode(), false);
         for topic in self.topics.iter_mut().filter(|it| it.is_known && is_repartition(&it.name)) {
             for slot in &mut topic.slots {
@@ -401,9 +406,15 @@ impl Outputs {
         self.bytes + self.state.changed_bytes()
     }
 
-    /// Whether the next record must wait until the batches are returned.
+    /// Whether the next record must wait until the batches are returned, or until a worker answers.
     #[inline]
     pub(crate) fn is_full(&self, bytes_max: usize) -> bool {
+        self.is_step_full(bytes_max) || self.inboxes.is_full
+    }
+
+    /// Whether all work must wait until the batches are returned.
+    #[inline]
+    pub(crate) fn is_step_full(&self, bytes_max: usize) -> bool {
         self.step_bytes() > bytes_max || self.work.saturating_add(work::of_record()) > self.work_max
     }
 
@@ -418,6 +429,16 @@ impl Outputs {
     pub(crate) fn savepoint(&mut self) {
         if !self.stops_on_fault() {
             self.begin_record();
+        }
+    }
+
+    /// Like [`Self::savepoint`], between the events of a worker's item. They must fit into one entry, so they
+    /// share the limit for the size of a record.
+    pub(crate) fn continue_item(&mut self) {
+        if !self.stops_on_fault() {
+            let bytes = self.record_bytes + self.state.touched_bytes();
+            self.begin_record();
+            self.record_bytes = bytes;
         }
     }
 

@@ -18,19 +18,23 @@ use vltava_protocol::record::partitioner::{librdkafka_partition_of_key, partitio
 use crate::task::processor::{Meter, ProcessorNode};
 
 /// Operators with state that does not depend on a record's key.
-const BY_OTHERS: [&str; 8] = [
+const BY_OTHERS: [&str; 10] = [
     "broadcast",
+    "call",
     "clusters",
     "count_items",
     "dedup",
     "global_table",
     "in_order",
+    "push",
     "rate_limit",
     "summarize",
 ];
 /// Operators that change the keys.
-const NEW_KEYS: [&str; 8] = [
+const NEW_KEYS: [&str; 10] = [
     "association_rules",
+    "call",
+    "call_keyed",
     "changes",
     "clusters",
     "flat_map",

@@ -95,6 +95,8 @@ pub struct ProcessorNode {
     pub formats: Option<(&'static str, &'static str)>,
     /// The pattern that it matches.
     pub pattern: Option<String>,
+    /// The worker that it calls.
+    pub worker: Option<String>,
 }
 
 impl ProcessorNode {
@@ -106,7 +108,7 @@ impl ProcessorNode {
     ) -> Self {
         let topic = topic.map(ToOwned::to_owned);
         let (name, input, with, pattern) = (String::new(), None, None, None);
-        Self { name, operator, site, input, with, topic, formats, pattern }
+        Self { name, operator, site, input, with, topic, formats, pattern, worker: None }
     }
 }
 
@@ -456,6 +458,16 @@ pub enum Stop {
     /// What a timer has emitted failed, such as the result of a window. Skipping a record does not help.
     #[error("the output of a timer or window failed: {0}")]
     Timer(String),
+    /// A record or a timer failed at a worker, or its results did. It stays in the inbox of its step.
+    #[error("event {id} failed: {reason}")]
+    Event {
+        /// Its id, for [`Pipeline::skip`](crate::Pipeline::skip).
+        id: String,
+        /// The node in which it failed.
+        node: ProcessorId,
+        /// What went wrong.
+        reason: String,
+    },
     /// A batch of the log is corrupt.
     #[error("cannot read a batch of the log: {0}")]
     Batch(RecordError),

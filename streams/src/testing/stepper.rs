@@ -6,7 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
 
+use super::workers::OpenCall;
 use super::{TestDriver, TestRecord, Topic};
+use crate::contract::InvalidAnswer;
+use crate::log_access::calls::CallRequest;
 use crate::record::split;
 use crate::task::processor::{Meter, Stop};
 use crate::topology::Program;
@@ -24,6 +27,9 @@ pub struct Stepper {
     driver: TestDriver,
     /// The tasks that have yet to finish, by their first topics, the last one first; and up to when.
     finishing: Vec<(TopicName, Timestamp)>,
+    /// The call that waits for its answer, and the one that is being applied.
+    open: Option<OpenCall>,
+    answered: Option<OpenCall>,
 }
 
 /// Topics that the same tasks read do not have the same number of partitions.
@@ -57,7 +63,7 @@ impl Stepper {
             }
             driver.start_tasks(&first);
         }
-        Ok(Self { driver, finishing: Vec::new() })
+        Ok(Self { driver, finishing: Vec::new(), open: None, answered: None })
     }
 
     /// The program that it runs.
@@ -95,13 +101,55 @@ impl Stepper {
 
     /// See [`TestDriver::fail_over`].
     pub fn fail_over(&mut self) {
+        (self.open, self.answered) = (None, None);
         self.driver.fail_over();
     }
 
+    /// The next call, with the name of its worker. `None` if no event waits, or the last call is not
+    /// [answered](Self::answer) and applied yet.
+    pub fn next_call(&mut self) -> Option<(String, CallRequest)> {
+        if self.open.is_some() || self.answered.is_some() {
+            return None;
+        }
+        for (key, task) in &mut self.driver.tasks {
+            let (inboxes, rows) = task.inboxes_mut();
+            // Later steps first, so that events do not pile up there.
+            let mut all: Vec<_> = (0..inboxes.all.len()).collect();
+            all.sort_unstable_by_key(|at| std::cmp::Reverse(inboxes.all[*at].step.node));
+            let Some((call, request)) = all.into_iter().find_map(|at| inboxes.next_call(at, rows))
+            else {
+                continue;
+            };
+            let worker = inboxes.all[call.inbox].step.worker.clone();
+            let place = if request.is_some() { &mut self.open } else { &mut self.answered };
+            *place = Some((key.clone(), call));
+            return request.map(|request| (worker, request));
+        }
+        None
+    }
+
+    /// Takes the body of the answer to that call, which the next steps apply. After an error, its events are
+    /// sent again.
+    pub fn answer(&mut self, body: &Bytes) -> Result<(), InvalidAnswer> {
+        let Some((key, mut call)) = self.open.take() else { return Ok(()) };
+        let Some(task) = self.driver.tasks.get_mut(&key) else { return Ok(()) };
+        let answered = task.inboxes_mut().0.on_answer(&mut call, body);
+        match answered {
+            Ok(()) => self.answered = Some((key, call)),
+            Err(_) => task.inboxes_mut().0.put_back(call),
+        }
+        answered
+    }
+
     /// Gives each task one turn, and passes each record that was written to `written`, with its topic and
-    /// whether the program reads that itself. Returns whether there may be more to do.
+    /// whether the program reads that itself. Returns whether there may be more to do, which includes
+    /// [calls](Self::next_call).
     pub fn step(&mut self, written: &mut dyn FnMut(&str, bool, TestRecord)) -> Result<bool, Stop> {
+        self.answered.take_if(|(key, call)| {
+            self.driver.tasks.get_mut(key).is_none_or(|task| task.apply(call))
+        });
         let mut has_more = self.driver.turn();
+        has_more |= self.driver.tasks.values().any(|task| task.inboxes().events() > 0);
         let TestDriver { program, tasks, topics, .. } = &mut self.driver;
         if let Some(stop) = tasks.values().find_map(|task| task.stopped()) {
             return Err(stop.clone());

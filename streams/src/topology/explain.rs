@@ -35,6 +35,8 @@ struct ExplainedNode {
     value_format: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pattern: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    worker: Option<String>,
     /// `None` if the topology was made from a text.
     #[serde(skip_serializing_if = "Option::is_none")]
     file: Option<&'static str>,
@@ -79,7 +81,7 @@ impl Explanation {
     }
 
     /// `{"version", "topology", "nodes": [{"name", "operator", "topic", "input", "with", "key_format",
-    /// "value_format", "pattern", "file", "line", "column"}]}`, each node after its input.
+    /// "value_format", "pattern", "worker", "file", "line", "column"}]}`, each node after its input.
     pub fn to_json(&self) -> String {
         serde_json::to_string_pretty(self).expect("its keys are texts")
     }
@@ -102,6 +104,7 @@ fn visit(
         key_format: node.formats.map(|(key, _)| key),
         value_format: node.formats.map(|(_, value)| value),
         pattern: node.pattern.clone(),
+        worker: node.worker.clone(),
         file: node.site.file(),
         line,
         column,
@@ -117,8 +120,8 @@ impl fmt::Display for Explanation {
         for node in &self.nodes {
             let indent = "  ".repeat(node.depth + 1);
             write!(f, "{indent}{} ({}", node.name, node.operator)?;
-            if let Some(topic) = &node.topic {
-                write!(f, " {topic}")?;
+            if let Some(target) = node.topic.as_ref().or(node.worker.as_ref()) {
+                write!(f, " {target}")?;
             }
             write!(f, ")")?;
             if let Some(other) = &node.with {

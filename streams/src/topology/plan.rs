@@ -139,6 +139,19 @@ pub enum BuildError {
         /// The node that must not come before it.
         after: String,
     },
+    /// An operator with state gets the results of a worker in the same task, whose time has passed them.
+    #[error(
+        "node {node:?}, defined at {site}, has state and comes after the worker of {after:?}: put \
+         `repartition` or `group_by` between them"
+    )]
+    AfterWorker {
+        /// The node.
+        node: String,
+        /// Where it was made.
+        site: Site,
+        /// The node that calls the worker.
+        after: String,
+    },
     /// An operator runs in event time, but some of its records have none.
     #[error(
         "node {node:?}, defined at {site}, runs in the same task as a timed stream, but gets records that \

@@ -33,7 +33,7 @@ pub type BoxedStream<K, V> = Stream<Root<K, V>>;
 
 /// The end of a stream.
 #[derive(Debug)]
-pub struct End(PlanNode);
+pub struct End(pub(crate) PlanNode);
 
 /// Makes the compiler explain what is missing if `to` is called too early. Nothing implements it.
 #[diagnostic::on_unimplemented(

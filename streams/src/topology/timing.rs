@@ -92,6 +92,7 @@ impl Timing {
         for at in &timed_nodes {
             check_place(nodes, &stateful, *at)?;
         }
+        check_workers(nodes, &stateful)?;
         let timed = reach(nodes, timed_nodes.into_iter(), Across::Pipeline, |_| false);
         let sources = topics.iter().map(|(id, _)| id.0).filter(|at| !is_internal(&nodes[*at]));
         let untimed = reach(nodes, sources, Across::Pipeline, |at| is_timed(&at));
@@ -219,4 +220,20 @@ fn check_place(
     };
     let ProcessorNode { name, site, .. } = &nodes[timed];
     Err(BuildError::TimedTooLate { node: name.clone(), site: *site, after: after.name.clone() })
+}
+
+/// Checks that no operator with state gets the results of a worker in the same task. Only a watermark can
+/// wait for them. Another inbox keeps that waiting, so it may follow.
+fn check_workers(nodes: &[ProcessorNode], stateful: &BTreeSet<usize>) -> Result<(), BuildError> {
+    for (at, step) in nodes.iter().enumerate().filter(|(_, node)| node.worker.is_some()) {
+        let after = reach(nodes, std::iter::once(at), Across::Task, |_| false);
+        let is_wrong =
+            |it: &&usize| **it != at && !["call", "push"].contains(&nodes[**it].operator);
+        if let Some(wrong) = after.intersection(stateful).find(is_wrong) {
+            let ProcessorNode { name, site, .. } = &nodes[*wrong];
+            let (node, after) = (name.clone(), step.name.clone());
+            return Err(BuildError::AfterWorker { node, site: *site, after });
+        }
+    }
+    Ok(())
 }

@@ -49,19 +49,24 @@ impl StatefulExecutor {
         until: Option<Timestamp>,
     ) -> StoreReply {
         let refusal = self.pipeline.why_unfinished(self.is_stopped());
-        let has_reached = |position_of: fn(&TaskStatus) -> Offset| {
-            self.inputs.statuses().all(|status| {
+        // A record whose event waits for a worker is not done.
+        let has_reached = |position_of: fn(&TaskStatus) -> Offset,
+                           unanswered: &[Option<Offset>]| {
+            self.inputs.statuses().enumerate().all(|(at, status)| {
                 let end = ends.iter().find(|(topic, _)| topic == status.tp.topic.as_str());
-                end.is_some_and(|(_, end)| position_of(status) >= *end)
+                let waiting = unanswered.get(at).copied().flatten().unwrap_or(Offset(i64::MAX));
+                end.is_some_and(|(_, end)| position_of(status).min(waiting) >= *end)
             })
         };
-        if refusal.is_some() || !has_reached(TaskStatus::position) {
+        if refusal.is_some() || !has_reached(TaskStatus::position, &self.task.first_unanswered()) {
             return StoreReply { refusal, ..StoreReply::default() };
         }
         // Later steps do not count: under sustained input, there is always one in progress.
         let has_passed = |fired_before: Timestamp| until.is_none_or(|until| fired_before > until);
-        let is_finished = has_reached(TaskStatus::committable_offset)
-            && self.delivered_before().is_some_and(has_passed);
+        let is_finished = self.delivered().is_some_and(|step| {
+            has_reached(TaskStatus::committable_offset, &step.unanswered)
+                && has_passed(step.fired_before)
+        });
         if let Some(until) = until {
             self.has_changes |= self.task.finish(until);
         }

@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use vltava_protocol::ids::{Offset, Timestamp};
+use vltava_protocol::ids::Offset;
 
 use super::StatefulExecutor;
-use crate::log_access::Position;
+use super::steps::Reached;
 use crate::state::output::Output;
 
 /// An entry with neither outputs nor rows of stores follows the one before after this time at the earliest.
@@ -23,9 +23,9 @@ pub(super) struct Progress {
     /// When to write the positions and deliveries that are in no entry yet.
     due: Option<Instant>,
     /// The committed steps whose positions are not committable yet, each with the end of its entry.
-    committed: VecDeque<(Offset, Vec<Position>, Timestamp)>,
-    /// The last committable step: the end of its entry, and the time before which its timers had run.
-    committable: Option<(Offset, Timestamp)>,
+    committed: VecDeque<(Offset, Reached)>,
+    /// The last committable step, with the end of its entry.
+    committable: Option<(Offset, Reached)>,
 }
 
 impl Progress {
@@ -38,13 +38,8 @@ impl Progress {
         (self.last_entry, self.due) = (Some(now), None);
     }
 
-    pub(super) fn on_committed(
-        &mut self,
-        end: Offset,
-        positions: Vec<Position>,
-        fired_before: Timestamp,
-    ) {
-        self.committed.push_back((end, positions, fired_before));
+    pub(super) fn on_committed(&mut self, end: Offset, reached: Reached) {
+        self.committed.push_back((end, reached));
     }
 
     /// Whether the task should wait because too many steps are not committable.
@@ -77,19 +72,20 @@ impl StatefulExecutor {
         let undelivered =
             self.delivery.oldest_entry().filter(|_| !is_stuck).unwrap_or(Offset(i64::MAX));
         let Progress { committed, committable, .. } = &mut self.progress;
-        while let Some((end, positions, fired)) = committed.pop_front_if(|it| it.0 <= undelivered) {
-            *committable = Some((end, fired));
-            for (status, position) in self.inputs.statuses().zip(positions) {
-                status.set_committable(position);
+        while let Some((end, reached)) = committed.pop_front_if(|it| it.0 <= undelivered) {
+            self.inputs.first().set_events(reached.events);
+            for (status, position) in self.inputs.statuses().zip(&reached.positions) {
+                status.set_committable(*position);
             }
+            *committable = Some((end, reached));
         }
     }
 
-    /// The time before which all timers had run in the last committable step. `None` unless there is such a
-    /// step in this leadership, and all outputs up to it are delivered.
-    pub(super) fn delivered_before(&self) -> Option<Timestamp> {
-        let (end, fired_before) = self.progress.committable?;
-        self.delivery.oldest_entry().is_none_or(|oldest| end <= oldest).then_some(fired_before)
+    /// The last committable step. `None` unless there is one in this leadership, and all outputs up to it are
+    /// delivered.
+    pub(super) fn delivered(&self) -> Option<&Reached> {
+        let (end, reached) = self.progress.committable.as_ref()?;
+        self.delivery.oldest_entry().is_none_or(|oldest| *end <= oldest).then_some(reached)
     }
 
     /// Requests an entry, unless a step is about to become committable.

@@ -44,7 +44,10 @@ impl StatefulExecutor {
             let end = self.checkpoints.end().unwrap_or_default();
             causes.push(Cause::new(WaitReason::Checkpoint, &first.led(), end.0));
         }
+        let mut workers = Vec::new();
+        self.report_inboxes(is_active, &mut workers);
         if is_reading {
+            causes.append(&mut workers);
             causes.extend(self.rests_until.map(|_| Cause::new(WaitReason::CpuLimit, &first.tp, 0)));
             causes.extend(self.slowest_writer());
         }

@@ -64,6 +64,7 @@ impl StatefulExecutor {
         let mut former = std::mem::replace(&mut self.task, task);
         OutputTopics::copy_known(&self.pipeline, &former, &mut self.task);
         self.delivery = Delivery::default();
+        self.drop_calls();
         self.replies.clear();
         self.has_changes = false;
         self.drop_rows();

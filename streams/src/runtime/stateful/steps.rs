@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
-use vltava_protocol::ids::Timestamp;
+use vltava_protocol::ids::{Offset, Timestamp};
 
 use crate::log_access::{AppendError, Pending, Position};
 use crate::state::output::Output;
@@ -18,10 +18,18 @@ pub(super) struct Step {
     /// The position in the changelog after the entry.
     pub(super) end: Position,
     pub(super) outputs: Vec<Output>,
+    pub(super) reached: Reached,
+}
+
+/// How far a task has come with a step.
+pub(super) struct Reached {
     /// The position after the step, by input.
     pub(super) positions: Vec<Position>,
     /// All timers before this time have run.
     pub(super) fired_before: Timestamp,
+    /// The number of events that wait for workers, and by input the first offset with such an event.
+    pub(super) events: usize,
+    pub(super) unanswered: Vec<Option<Offset>>,
 }
 
 /// The steps of a task whose changelog entries are not committed yet.

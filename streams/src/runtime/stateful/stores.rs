@@ -77,6 +77,7 @@ impl StatefulExecutor {
         for PendingRequest { request, reply } in self.inputs.first().take_requests() {
             let found = match request {
                 StoreRequest::Forget(store) => self.forget(&store),
+                StoreRequest::Skip(id) => self.skip(&id),
                 StoreRequest::Finish { ends, until } => self.finish(&ends, until),
                 // Only sinks get this request.
                 StoreRequest::Written { .. } => continue,

@@ -49,8 +49,10 @@ impl StatefulExecutor {
             let is_unsure = is_silent != Some(true) || self.is_unsure_of_writers();
             return (false, is_unsure.then(|| now + TICK));
         }
-        let next_watermark =
-            self.watermarks.on_silence(self.task.repartitions(), &self.task.progress(), now);
+        // The entry with the next answer has a watermark.
+        let readers =
+            if self.task.inboxes().hold().is_some() { 0 } else { self.task.repartitions() };
+        let next_watermark = self.watermarks.on_silence(readers, &self.task.progress(), now);
         if next_watermark.is_some_and(|next| next <= now) {
             self.has_changes = true;
             return (true, None);

@@ -145,6 +145,10 @@ impl StatefulExecutor {
     pub(super) fn write_watermarks(&mut self) {
         let (partitions, progress) = (self.task.repartitions(), self.task.progress());
         let time = self.task.fired_before();
+        if self.task.inboxes().hold().is_some() {
+            // It is not idle while a worker has yet to answer.
+            self.watermarks.on_read();
+        }
         let (to_all, progress) = self.watermarks.on_write(partitions, time, progress, self.now);
         if self.task.write_watermarks(to_all, &progress) && !to_all {
             self.watermarks.on_some();

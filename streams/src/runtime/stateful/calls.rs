@@ -1,0 +1,248 @@
+//! Sends the committed events of a task to their workers, and applies the answers. No thread waits for one.
+//!
+//! **Invariant:** a call does not outlive the leadership in which it was made. The next leader sends what the
+//! inboxes still have, so an answer that arrived later would be applied twice.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering;
+use std::task::{Poll, Waker};
+use std::time::Instant;
+
+use bytes::Bytes;
+use vltava_protocol::ids::{PartitionIndex, TopicPartition};
+
+use super::StatefulExecutor;
+use crate::bugs::{Bug, planted};
+use crate::log_access::calls::{CallError, CallTicket};
+use crate::runtime::store_request::StoreReply;
+use crate::runtime::waits::{Cause, WaitReason};
+use crate::runtime::worker_status::{FailingEvent, InboxStatus};
+use crate::task::inbox::call::Call;
+use crate::task::inbox::event::TIMER;
+use crate::task::inbox::{Inbox, InboxLimits};
+use crate::task::processor::Stop;
+
+/// The calls of a task within one leadership.
+#[derive(Default)]
+pub(super) struct Calls {
+    sent: Vec<(Call, CallTicket)>,
+    /// Calls that wait to be applied. No others are made meanwhile, which bounds their memory.
+    answered: VecDeque<Call>,
+    /// The last error by inbox, until a call succeeds.
+    errors: BTreeMap<usize, CallError>,
+    /// The inboxes are not indexed from their final rows yet, because stores are being cleared.
+    pub(super) awaits_clearing: bool,
+}
+
+impl StatefulExecutor {
+    /// Continues with the events in the replayed state.
+    pub(super) fn restore_inboxes(&mut self) {
+        if self.task.inboxes().all.is_empty() {
+            return;
+        }
+        let id_prefix = format!("{}-{}", self.log.topic_id(), self.inputs.first().tp.partition);
+        // If the changelog has lost its end, a later leader must not give the same ids to other events.
+        let epoch = self.leadership.epoch().map_or(0, |epoch| epoch.0.unsigned_abs());
+        let program = self.pipeline.program();
+        // An outage must not make records fail at the limit of the state.
+        let share = program.limits.task_state_bytes.map_or(usize::MAX, |bytes| bytes / 4 + 1);
+        let limits = InboxLimits { bytes: program.inbox.bytes.min(share), ..program.inbox };
+        self.task.inboxes_mut().0.limits = Some(limits);
+        self.task.restore_inboxes(id_prefix, u64::from(epoch) << 32);
+        self.inputs.first().set_events(self.task.inboxes().events());
+        self.calls.awaits_clearing = self.is_clearing;
+    }
+
+    /// Cancels all calls, because the task's state is dropped.
+    pub(super) fn drop_calls(&mut self) {
+        if !planted(Bug::LateAnswerApplied) {
+            self.calls = Calls::default();
+        }
+    }
+
+    /// Collects answers. Unless the task `is_held`, applies them and makes new calls. Returns whether it has
+    /// applied any.
+    pub(super) fn call_workers(&mut self, is_held: bool, waker: &Waker) -> bool {
+        if self.task.inboxes().all.is_empty() {
+            return false;
+        }
+        self.task.inboxes_mut().0.now = self.pipeline.access().now();
+        if self.pipeline.is_paused() || self.pipeline.is_ending() || self.is_stopped() {
+            // A task at rest emits nothing more, so its calls would only keep others from being made.
+            let sent = self.calls.sent.drain(..).map(|(call, _)| call);
+            let inboxes = self.task.inboxes_mut().0;
+            sent.chain(self.calls.answered.drain(..)).for_each(|call| inboxes.put_back(call));
+            return false;
+        }
+        for (call, mut ticket) in std::mem::take(&mut self.calls.sent) {
+            match ticket.poll(waker) {
+                Poll::Ready(result) => self.on_result(call, result),
+                Poll::Pending => self.calls.sent.push((call, ticket)),
+            }
+        }
+        if is_held {
+            return false;
+        }
+        let has_applied = self.apply_answers();
+        if self.calls.answered.is_empty() && !self.is_stopped() {
+            (0..self.task.inboxes().all.len()).for_each(|at| self.make_calls(at, waker));
+        }
+        has_applied
+    }
+
+    fn on_result(&mut self, mut call: Call, result: Result<Bytes, CallError>) {
+        let (inboxes, at) = (self.task.inboxes_mut().0, call.inbox);
+        let step = inboxes.all[at].step.clone();
+        let result = result.and_then(|body| {
+            inboxes.on_answer(&mut call, &body).map_err(|invalid| {
+                let reason = invalid.to_string();
+                self.pipeline.access().on_invalid_answer(&step.worker, &reason);
+                CallError::Failure(reason)
+            })
+        });
+        let successes = &self.pipeline.answered_calls[step.node.0];
+        let Err(error) = result else {
+            successes.fetch_add(1, Ordering::Relaxed);
+            self.calls.errors.remove(&at);
+            return self.calls.answered.push_back(call);
+        };
+        match &error {
+            CallError::Outage(reason) if planted(Bug::OutageFailsEvents) => {
+                self.calls
+                    .answered
+                    .extend(inboxes.isolate(call).map(|it| it.failed(reason.clone())));
+            }
+            CallError::Outage(_) => inboxes.on_outage(call, self.now),
+            CallError::Failure(reason) => {
+                let successes = successes.load(Ordering::Relaxed);
+                self.calls.answered.extend(inboxes.on_failure(call, reason, successes, self.now));
+            }
+        }
+        // The text may quote a record.
+        tracing::debug!(pipeline = self.pipeline.name(), worker = step.worker, "a call has failed");
+        self.calls.errors.insert(at, error);
+    }
+
+    /// Returns whether there were any.
+    fn apply_answers(&mut self) -> bool {
+        if self.calls.answered.is_empty() {
+            return false;
+        }
+        let begun = Instant::now();
+        if !self.pipeline.begin_work(self.inputs.first(), begun) {
+            return true;
+        }
+        let answered = &mut self.calls.answered;
+        self.task.noted(&mut self.notes, |task| {
+            while answered.pop_front_if(|call| task.apply(call)).is_some() {}
+        });
+        self.inputs.first().set_works_since(None);
+        self.pipeline.collect(&mut self.task, begun.elapsed());
+        self.has_changes = true;
+        if let Some(stop) = self.task.stopped() {
+            self.stop(&stop.to_string());
+        }
+        true
+    }
+
+    /// Makes calls for one inbox while it has events for them, and the node has free ones.
+    fn make_calls(&mut self, at: usize, waker: &Waker) {
+        let (inboxes, rows) = self.task.inboxes_mut();
+        let step = inboxes.all[at].step.clone();
+        while inboxes.all[at].lanes.is_ready(self.now) && !inboxes.is_blocked(at) {
+            let mut made = None;
+            let ticket = self.pipeline.access().call(&step.worker, waker, &mut || {
+                let (call, request) = inboxes.next_call(at, rows)?;
+                made = Some(call);
+                // If rows were lost, the request may lack a state. The task starts over at the end of its turn.
+                request.filter(|_| rows.failure().is_none())
+            });
+            match (made, ticket) {
+                (Some(call), Some(ticket)) => self.calls.sent.push((call, ticket)),
+                (Some(call), None) if call.is_local() => self.calls.answered.push_back(call),
+                (Some(call), None) => return inboxes.on_outage(call, self.now),
+                (None, _) => return,
+            }
+            // The next turn applies the call, or polls its ticket.
+            waker.wake_by_ref();
+        }
+    }
+
+    /// When events that wait after a failure can be sent again.
+    pub(super) fn calls_due(&self) -> Option<Instant> {
+        let dues = self.task.inboxes().all.iter().filter_map(|inbox| inbox.lanes.due());
+        // One that has passed belongs to a task that is held, and that is woken when it no longer is.
+        dues.filter(|due| *due > self.now).min()
+    }
+
+    /// Makes an event fail at its turn. The reply has a row if the task must be restarted for that.
+    pub(super) fn skip(&mut self, id: &str) -> StoreReply {
+        let (inboxes, rows) = self.task.inboxes_mut();
+        if !inboxes.sequence_of(id).is_some_and(|sequence| inboxes.skip(rows, sequence)) {
+            let refusal = format!("event {id} does not wait for a worker: it may be done already");
+            return StoreReply { refusal: Some(refusal), ..StoreReply::default() };
+        }
+        tracing::warn!(pipeline = self.pipeline.name(), id, "an event is skipped");
+        self.has_changes = true;
+        let rows = self.is_stopped().then(Default::default).into_iter().collect();
+        StoreReply { rows, ..StoreReply::default() }
+    }
+
+    /// Publishes the state of the inboxes, and lists the workers that the task waits for.
+    pub(super) fn report_inboxes(&self, is_active: bool, causes: &mut Vec<Cause>) {
+        let (first, mut all) = (self.inputs.first(), Vec::new());
+        for (at, inbox) in self.task.inboxes().all.iter().enumerate().filter(|_| is_active) {
+            let status = self.status_of(at, inbox);
+            if let Some((oldest, _)) = inbox.oldest() {
+                // An event that fails while others succeed is the cause itself.
+                let is_to_blame = status.failing.is_some() && status.outage.is_none();
+                let reason = if is_to_blame { WaitReason::Event } else { WaitReason::Worker };
+                let worker = TopicPartition::new(status.worker.as_str(), PartitionIndex(-1));
+                causes.push(Cause::new(reason, &worker, oldest.cast_signed()));
+            }
+            all.push((status, inbox.oldest().map(|(_, arrived)| arrived)));
+        }
+        first.set_inboxes(all);
+    }
+
+    fn status_of(&self, at: usize, inbox: &Inbox) -> InboxStatus {
+        let ((events, bytes), step) = (inbox.size(), &inbox.step);
+        let (outage, error) = match self.calls.errors.get(&at).cloned() {
+            Some(CallError::Outage(reason)) => (Some(reason), None),
+            Some(CallError::Failure(reason)) => (None, Some(reason)),
+            None => (None, None),
+        };
+        let outage = self.pipeline.access().outage(&step.worker).or(outage);
+        InboxStatus {
+            step: self.pipeline.program().nodes()[step.node.0].name.clone(),
+            worker: step.worker.clone(),
+            events: events as u64,
+            bytes: bytes as u64,
+            oldest_ms: 0,
+            calls: self.calls.sent.iter().filter(|(call, _)| call.inbox == at).count() as u64,
+            is_full: inbox.is_full(self.task.inboxes().limits),
+            outage: outage.filter(|_| events > 0),
+            error: error.filter(|_| events > 0),
+            failing: self.failing_in(inbox),
+        }
+    }
+
+    fn failing_in(&self, inbox: &Inbox) -> Option<FailingEvent> {
+        let (inboxes, failing) = (self.task.inboxes(), inbox.lanes.failing());
+        let (sequence, error) = match self.task.stopped() {
+            Some(Stop::Event { id, reason, .. }) => (inboxes.sequence_of(id)?, reason),
+            _ => failing.map(|(sequence, failing)| (sequence, &failing.reason))?,
+        };
+        let event = inbox.event(self.task.known(), sequence)?;
+        let (topic, partition) =
+            (String::from_utf8_lossy(event.topic), self.inputs.first().tp.partition);
+        let failing = failing.filter(|(first, _)| *first == sequence).map(|(_, failing)| failing);
+        Some(FailingEvent {
+            id: inboxes.id(sequence),
+            origin: (!event.is(TIMER)).then(|| format!("{topic}/{partition}/{}", event.offset)),
+            failures: failing.map_or(1, |failing| failing.failures),
+            ms: failing.map_or(0, |failing| (self.now - failing.since).as_millis() as u64),
+            error: error.clone(),
+        })
+    }
+}

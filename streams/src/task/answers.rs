@@ -1,0 +1,163 @@
+//! Applies the answers of workers to a task.
+//!
+//! **Invariant:** an item is applied completely or not at all, and so is in one entry of the changelog: the
+//! removal of its events, their outputs, and the state and the timer of its key.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use vltava_protocol::ids::{Offset, Timestamp, TopicName, TopicPartition};
+
+use super::{StreamTask, panic_reason};
+use crate::contract::{EventResult, Output};
+use crate::record::RawRecord;
+use crate::state::store::{Key, StateStore};
+use crate::state::timers::Timer;
+use crate::task::inbox::call::{Call, Item};
+use crate::task::inbox::event::{Event, SKIPPED};
+use crate::task::inbox::{Inboxes, Usage};
+use crate::task::outputs::failures::take_failure;
+use crate::task::processor::{Fault, FaultCause, Stop, TaskContext};
+
+/// The reason in the dead letter of a skipped event.
+const SKIPPED_REASON: &str = "it was skipped with `vltava pipeline skip`";
+
+impl StreamTask {
+    pub(crate) fn inboxes(&self) -> &Inboxes {
+        &self.outputs.inboxes
+    }
+
+    /// The inboxes, and the rows with their events.
+    pub(crate) fn inboxes_mut(&mut self) -> (&mut Inboxes, &mut StateStore) {
+        self.outputs.state.release_cache();
+        (&mut self.outputs.inboxes, &mut self.outputs.state)
+    }
+
+    /// See [`Inboxes::restore`].
+    pub(crate) fn restore_inboxes(&mut self, id_prefix: String, sequence_min: u64) {
+        let inputs: Vec<_> = self.inputs.iter().map(|input| &input.source).collect();
+        self.outputs.inboxes.restore(&self.outputs.state, &inputs, (id_prefix, sequence_min));
+    }
+
+    /// See [`Inboxes::index`].
+    pub(crate) fn index_events(&mut self) {
+        if self.outputs.inboxes.has_unindexed() {
+            let inputs: Vec<_> = self.inputs.iter().map(|input| &input.source).collect();
+            self.outputs.inboxes.index(&mut self.outputs.state, &inputs);
+        }
+    }
+
+    /// See [`Inboxes::first_offsets`].
+    pub(crate) fn first_unanswered(&self) -> Vec<Option<Offset>> {
+        self.outputs.inboxes.first_offsets(self.inputs.len())
+    }
+
+    /// Applies the items of an answered call, until the task stops or its next entry is large enough. Returns
+    /// whether it has applied all.
+    pub(crate) fn apply(&mut self, call: &mut Call) -> bool {
+        while self.stop.is_none()
+            && !self.outputs.is_step_full(self.step_bytes_max)
+            && let Some(mut item) = call.items.pop_front()
+        {
+            let now = self.outputs.time;
+            self.outputs.begin_record();
+            self.stop = self.apply_events(call.inbox, &mut item, now).err();
+            self.outputs.time = now;
+            if self.stop.is_some() {
+                call.items.push_front(item);
+            } else {
+                self.outputs.inboxes.end_item(call.inbox, &mut self.outputs.state, item);
+            }
+        }
+        self.leave();
+        self.outputs.begin_record();
+        call.items.is_empty()
+    }
+
+    /// Removes the events of an item, and emits their outputs. After a stop, all of that is rolled back.
+    fn apply_events(&mut self, at: usize, item: &mut Item, now: Timestamp) -> Result<(), Stop> {
+        let mut results = std::mem::take(&mut item.answer.results).into_iter();
+        let mut headers = Vec::new();
+        for (sequence, is_sent) in item.events.iter().copied() {
+            let result = if is_sent { results.next() } else { None };
+            let row = self.outputs.inboxes.take_event(at, &mut self.outputs.state, sequence);
+            let Some((row, event)) = row.as_deref().and_then(|it| Some((it, Event::parse(it)?)))
+            else {
+                continue;
+            };
+            let (source, (key, value)) = (&self.source_of(&event), event.own);
+            let (Event { offset, timestamp, .. }, headers) = (event, event.headers(&mut headers));
+            let record = RawRecord { source, offset, timestamp, key, value, headers };
+            if event.is(SKIPPED) && !is_sent {
+                // It is the only event of its item, and fails even if the task stops at faults.
+                self.outputs.begin_record();
+                let node = self.outputs.inboxes.all[at].step.node;
+                self.outputs.fail(&record, node, SKIPPED_REASON);
+                self.outputs.begin_record();
+                continue;
+            }
+            // The event stays removed, even if it fails.
+            self.outputs.continue_item();
+            // A later step must hold the watermark where this one did.
+            self.outputs.time = event.task_time;
+            let passed_at = Timestamp(now.0.saturating_add(1));
+            let may_run = self.notes.first_mut().is_none_or(|it| it.admit_answer(passed_at, row));
+            let result = result.unwrap_or_else(|| Ok(Vec::new()));
+            if let Err(fault) = self.emit(at, record, result, may_run) {
+                let reason = self.outputs.failures.reason_of(fault.cause, &record);
+                self.outputs.fail(&record, fault.node, &reason);
+                if self.outputs.stops_on_fault() {
+                    let id = self.outputs.inboxes.id(sequence);
+                    return Err(Stop::Event { id, node: fault.node, reason });
+                }
+            }
+            self.outputs.continue_item();
+        }
+        Ok(())
+    }
+
+    /// The partition from which an event was read. Only another version of the program may have that input.
+    fn source_of(&self, event: &Event<'_>) -> TopicPartition {
+        let mut sources = self.inputs.iter().map(|input| &input.source);
+        sources.find(|tp| tp.topic.as_bytes() == event.topic).cloned().unwrap_or_else(|| {
+            let topic = TopicName::new(&String::from_utf8_lossy(event.topic));
+            TopicPartition::new(topic, self.inputs[0].source.partition)
+        })
+    }
+
+    /// Passes the result of an event to the operator of its step. It gets there like a timer, so chains need
+    /// no third kind of call.
+    fn emit(
+        &mut self,
+        at: usize,
+        origin: RawRecord<'_>,
+        result: EventResult,
+        may_run: bool,
+    ) -> Result<(), Fault> {
+        let Self { inputs, outputs, .. } = self;
+        let inbox = &outputs.inboxes.all[at];
+        let (node, usage) = (inbox.step.node, inbox.step.usage);
+        let name = Key::from_slice(&inbox.answer_name);
+        let found: Vec<Output> = result.map_err(|why| outputs.failures.of_closure(node, why))?;
+        if usage == Usage::Push {
+            return Ok(());
+        }
+        if !may_run {
+            return Err(Fault { node, cause: FaultCause::Crashed });
+        }
+        outputs.inboxes.outputs = found;
+        take_failure();
+        let timer = Timer::named(outputs.time, &name);
+        let mut cx = TaskContext { origin, outputs };
+        let mut stages = inputs.iter_mut().flat_map(|input| &mut input.stages);
+        let run = || stages.find_map(|stage| Some(stage.on_timer(timer, &mut cx)).filter(is_taken));
+        let done = match catch_unwind(AssertUnwindSafe(run)) {
+            Ok(done) => done.unwrap_or(Ok(false)).map(drop),
+            Err(panic) => Err(outputs.failures.of_closure(node, panic_reason(panic.as_ref()))),
+        };
+        outputs.checked(node, done)
+    }
+}
+
+fn is_taken(done: &Result<bool, Fault>) -> bool {
+    *done != Ok(false)
+}

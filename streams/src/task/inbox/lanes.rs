@@ -1,0 +1,215 @@
+//! Decides which events of an inbox go into the next call, and what follows from a call that fails.
+//!
+//! A *lane* is the committed events of one key, in order. An event without a key has a lane of its own.
+//!
+//! ```text
+//!              ┌───────────── outage, or a failure with others ──────────────┐
+//!              v                                                             │
+//! committed ─> ready ─> in a call ─> answered ─> the answer is committed ─> ready, or gone
+//!              ^            └─> failed alone ─> delayed ─┐
+//!              └─────────────────────────────────────────┘
+//! ```
+//!
+//! **Invariant:** a lane is in one of these states. So a key has one call at a time, and a worker sees only
+//! committed state. All of this is in memory: a new leader starts with all lanes ready.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use crate::bugs::{Bug, planted};
+use crate::contract::CALL_EVENTS_MAX;
+use crate::state::store::Key;
+
+/// An event fails after this many failures alone, each after a successful call, and over this time.
+const FAILURES_MAX: u32 = 5;
+const FAILING_TIME: Duration = Duration::from_mins(1);
+/// The first and the longest delay before an event that has failed alone is sent again.
+const DELAY_MIN: Duration = Duration::from_millis(100);
+const DELAY_MAX: Duration = Duration::from_secs(15);
+/// After this many failures without a success, the whole step pauses after each, up to [`PAUSE_MAX`].
+const STREAK_FREE: u32 = 10;
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// The lanes of an inbox.
+#[derive(Debug)]
+pub(crate) struct Lanes {
+    all: BTreeMap<Key, Lane>,
+    /// First in, first out, so that events which keep failing do not starve others.
+    ready: VecDeque<Key>,
+    delayed: BTreeSet<(Instant, Key)>,
+    /// The events that have failed alone, by sequence. Each is the first of its lane.
+    failing: BTreeMap<u64, Failing>,
+    /// The most events in a call. It adapts to a worker that is too slow for full calls.
+    events_max: usize,
+    /// The number of failures since the last success, and the count of successes at that time.
+    streak: (u32, u64),
+    paused_until: Option<Instant>,
+}
+
+#[derive(Debug)]
+pub(super) struct Lane {
+    /// Sequences.
+    pub(super) events: VecDeque<u64>,
+    /// The most events of any call that it is in. Halving it isolates the event that makes calls fail.
+    pub(super) events_max: usize,
+}
+
+/// The failures of an event in calls of its own.
+#[derive(Debug)]
+pub(crate) struct Failing {
+    pub(crate) failures: u32,
+    pub(crate) since: Instant,
+    pub(crate) reason: String,
+    /// Those of the failures before which another call had succeeded, and the time of the first.
+    blamed: Option<(u32, Instant)>,
+    /// The count of successes at the last failure.
+    successes: u64,
+}
+
+impl Default for Lanes {
+    fn default() -> Self {
+        Self {
+            all: BTreeMap::new(),
+            ready: VecDeque::new(),
+            delayed: BTreeSet::new(),
+            failing: BTreeMap::new(),
+            events_max: CALL_EVENTS_MAX,
+            streak: (0, 0),
+            paused_until: None,
+        }
+    }
+}
+
+impl Lanes {
+    /// Adds a committed event.
+    pub(super) fn add(&mut self, key: Key, sequence: u64) {
+        let lane = self.all.entry(key).or_insert_with_key(|key| {
+            self.ready.push_back(key.clone());
+            Lane { events: VecDeque::new(), events_max: CALL_EVENTS_MAX }
+        });
+        lane.events.push_back(sequence);
+    }
+
+    /// Whether a call can be made now.
+    pub(crate) fn is_ready(&mut self, now: Instant) -> bool {
+        while self.delayed.first().is_some_and(|(due, _)| *due <= now) {
+            self.ready.extend(self.delayed.pop_first().map(|(_, key)| key));
+        }
+        self.paused_until.take_if(|until| *until <= now);
+        self.paused_until.is_none() && !self.ready.is_empty()
+    }
+
+    /// When a pause or a delay ends.
+    pub(crate) fn due(&self) -> Option<Instant> {
+        self.paused_until.or(self.delayed.first().map(|(due, _)| *due))
+    }
+
+    pub(super) fn events_max(&self) -> usize {
+        self.events_max
+    }
+
+    /// The next lane for a call.
+    pub(super) fn first(&self) -> Option<(&Key, &Lane)> {
+        self.all.get_key_value(self.ready.front()?)
+    }
+
+    /// Moves that lane into a call.
+    pub(super) fn take_first(&mut self) -> Option<Key> {
+        self.ready.pop_front()
+    }
+
+    /// Removes the first events of a lane, whose results are applied. Call [`Self::release`] once that is
+    /// committed.
+    pub(super) fn on_applied(&mut self, key: &Key, events: usize) {
+        let Some(lane) = self.all.get_mut(key) else { return };
+        for sequence in lane.events.drain(..events.min(lane.events.len())) {
+            self.failing.remove(&sequence);
+        }
+        lane.events_max = CALL_EVENTS_MAX;
+    }
+
+    /// Makes a lane ready that was in a call.
+    pub(super) fn release(&mut self, key: Key) {
+        if self.all.get(&key).is_some_and(|lane| !lane.events.is_empty()) {
+            self.ready.push_back(key);
+        } else {
+            self.all.remove(&key);
+        }
+    }
+
+    /// Ends the delay of a lane, if it has one.
+    pub(super) fn hurry(&mut self, key: &Key) {
+        let delayed = self.delayed.extract_if(.., |(_, delayed)| delayed == key);
+        self.ready.extend(delayed.map(|(_, key)| key));
+    }
+
+    /// Call this when a call with so many events has been answered.
+    pub(super) fn on_success(&mut self, events: usize) {
+        self.events_max = self.events_max.max(events + events / 8 + 1).min(CALL_EVENTS_MAX);
+        self.paused_until = None;
+    }
+
+    /// Call this after an outage. The node decides when to probe; this only keeps a refusal without any delay
+    /// from becoming a busy loop.
+    pub(super) fn on_outage(&mut self, now: Instant) {
+        self.paused_until = Some(now + DELAY_MIN);
+    }
+
+    /// Call this after any other failure. `successes` counts the answered calls of the step on this node.
+    pub(super) fn on_failure(&mut self, successes: u64, now: Instant) {
+        let before = if self.streak.1 == successes { self.streak.0 } else { 0 };
+        self.streak = (before.saturating_add(1), successes);
+        if let Some(beyond) = before.checked_sub(STREAK_FREE) {
+            self.paused_until = Some(now + doubled(PAUSE_MIN, beyond).min(PAUSE_MAX));
+        }
+    }
+
+    /// Makes the lanes of a failed call with several events ready, for calls of half the size.
+    pub(super) fn halve(&mut self, keys: impl DoubleEndedIterator<Item = Key>, events: usize) {
+        let half = if planted(Bug::CallNotHalved) { events } else { events / 2 };
+        self.events_max = self.events_max.min(half);
+        for key in keys.rev() {
+            self.all.entry(key.clone()).and_modify(|lane| lane.events_max = half);
+            self.ready.push_front(key);
+        }
+    }
+
+    /// Notes that the first event of a lane has failed alone. Returns how often it has, if it now fails for
+    /// good. Otherwise the lane is delayed.
+    pub(super) fn on_failure_alone(
+        &mut self,
+        (key, sequence): (&Key, u64),
+        reason: &str,
+        successes: u64,
+        now: Instant,
+    ) -> Option<u32> {
+        let first =
+            || Failing { failures: 0, since: now, reason: String::new(), blamed: None, successes };
+        let failing = self.failing.entry(sequence).or_insert_with(first);
+        reason.clone_into(&mut failing.reason);
+        failing.failures = failing.failures.saturating_add(1);
+        // If nothing else has succeeded, the worker may be the cause.
+        if failing.successes != successes || planted(Bug::BlamedWithoutSuccess) {
+            failing.successes = successes;
+            let (times, since) = failing.blamed.get_or_insert((0, now));
+            *times += 1;
+            if *times >= FAILURES_MAX && now - *since >= FAILING_TIME {
+                return Some(failing.failures);
+            }
+        }
+        self.all.entry(key.clone()).and_modify(|lane| lane.events_max = 1);
+        let delay = doubled(DELAY_MIN, failing.failures - 1).min(DELAY_MAX);
+        self.delayed.insert((now + delay, key.clone()));
+        None
+    }
+
+    /// The oldest event that has failed alone.
+    pub(crate) fn failing(&self) -> Option<(u64, &Failing)> {
+        self.failing.first_key_value().map(|(sequence, failing)| (*sequence, failing))
+    }
+}
+
+fn doubled(time: Duration, times: u32) -> Duration {
+    time * (1 << times.min(16))
+}
