@@ -265,7 +265,7 @@ impl Lowering<'_> {
 
     /// The operator that reads the records of a branch, and writes each row.
     fn step(&self, branch: Branch, write: Write) -> Records {
-        let Branch { records, reader, is_table, is_settled } = branch;
+        let Branch { records, reader, is_table, is_settled, .. } = branch;
         let reader = Arc::new(reader);
         let records = records.flat_map((raw(), raw()), move |record, out| {
             let record = record.raw();

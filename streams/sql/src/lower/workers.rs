@@ -22,7 +22,7 @@ use super::{Branch, Lowering, Records, Row, checked};
 use crate::error::Span;
 use crate::plan::tree::special::{Function, KeyedWorker};
 use crate::plan::tree::{Node, Slots, Store};
-use crate::value::{Arena, Failure, RowWriter, Value, read_value};
+use crate::value::{Arena, Failure, RowWriter, read_value};
 
 const NULL_KEY: &str = "its key for the worker is NULL: write coalesce(…, 'unknown') there";
 

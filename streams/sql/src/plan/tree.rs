@@ -320,7 +320,8 @@ impl Node {
         match &*self.source {
             Source::Nothing | Source::Scan { .. } => false,
             Source::Union { inputs, .. } => inputs.iter().any(Self::waits),
-            Source::Timed { input, .. } => input.waits(),
+            Source::Timed { input, .. }
+            | Source::Special { special: Special::Function { input, .. }, .. } => input.waits(),
             Source::Aggregation(it) => it.window.is_some() || it.input.node.waits(),
             Source::Dedup { input, .. } | Source::Top(Top { input, .. }) => input.node.waits(),
             Source::Join(join) => {
@@ -328,7 +329,6 @@ impl Node {
                     || join.left.node.waits()
                     || join.right.node.waits()
             }
-            Source::Special { special: Special::Function { input, .. }, .. } => input.waits(),
             Source::Special { .. } => true,
         }
     }

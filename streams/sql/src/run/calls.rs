@@ -1,7 +1,8 @@
 //! The calls of a run to workers. The caller makes them, one at a time, and none is repeated.
 
 use bytes::Bytes;
-use vltava_streams::log_access::CallRequest;
+use vltava_streams::log_access::calls::CallRequest;
+use vltava_streams::testing::Stepper;
 
 use super::{Run, RunError};
 
@@ -40,7 +41,7 @@ impl Run {
     }
 
     pub(super) fn prepare_call(&mut self) {
-        let Some((worker, request)) = self.stepper.as_mut().and_then(|it| it.next_call()) else {
+        let Some((worker, request)) = self.stepper.as_mut().and_then(Stepper::next_call) else {
             return;
         };
         if let Some(warnings) = &mut self.warnings {

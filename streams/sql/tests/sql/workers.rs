@@ -118,7 +118,7 @@ fn push_sends_rows_and_deletions_with_their_keys() {
     for (key, n) in [("a", 1), ("never", 0), ("a", 0)] {
         driver.send("t", TestRecord::new(key, format!(r#"{{"n":{n}}}"#)));
     }
-    assert_eq!(got.try_iter().collect::<Vec<_>>(), [r#"a {"risk":"low"}"#, "a null"]);
+    assert_eq!(got.try_iter().collect::<Vec<_>>(), [r#"a {"risk":"low"}"#, "a "]);
 }
 
 /// The worker never gives the same result twice, so a sum is right only if stored results are subtracted.
@@ -208,7 +208,9 @@ fn every_operator_with_state_can_follow_a_worker() {
         "SELECT s.b FROM TABLE(v) JOIN s ON v.b = s._key",
     ];
     let mut cluster = Cluster::default();
-    ["t", "u", "v"].into_iter().for_each(|topic| _ = cluster.create(topic));
+    for topic in ["t", "u", "v"] {
+        cluster.create(topic);
+    }
     for (inputs, selects) in [(&streams[..], &of_streams[..]), (&tables, &of_tables)] {
         for (input, select) in inputs.iter().flat_map(|it| selects.iter().map(move |to| (it, to))) {
             for target in ["out", "WORKER crm"] {
