@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use vltava_findings::text::{duration, list};
-use vltava_findings::workers::{NodeCalls, WorkerCalls, WorkerReport, WorkerUse};
+use vltava_findings::workers::{NodeCalls, WorkerReport, WorkerUse};
 use vltava_metadata::time;
 use vltava_metadata::workers::CONCURRENCY;
 
@@ -177,7 +177,7 @@ fn print_list(all: &WorkerList) -> Result<(), CommandError> {
         let events = pipelines.iter().map(|it| it.backlog.events).sum();
         vec![
             name.clone(),
-            state(calls).to_owned(),
+            state(report).to_owned(),
             (calls.successes + calls.failures + calls.unavailable).to_string(),
             (calls.failures + calls.unavailable).to_string(),
             millis(calls.p50_us),
@@ -192,7 +192,7 @@ fn print_list(all: &WorkerList) -> Result<(), CommandError> {
 
 fn describe(report: &WorkerReport) -> Result<(), CommandError> {
     warn_of_unanswered(&report.unanswered);
-    output::line(&format!("{} is {}", report.name, state(&report.calls)))?;
+    output::line(&format!("{} is {}", report.name, state(report)))?;
     output::line(&format!("url: {}", report.url))?;
     output::line(&format!("users: {}", output::list(&report.users)))?;
     output::line(&format!("concurrency: {} per node", report.concurrency))?;
@@ -233,10 +233,12 @@ fn describe(report: &WorkerReport) -> Result<(), CommandError> {
 }
 
 /// What the last calls have found. Nothing checks a worker that is not called.
-fn state(calls: &WorkerCalls) -> &'static str {
+fn state(WorkerReport { calls, pipelines, .. }: &WorkerReport) -> &'static str {
     match () {
         () if calls.outage.is_some() => "unavailable",
-        () if calls.failing.is_some() => "failing",
+        () if calls.failing.is_some() || pipelines.iter().any(|it| it.backlog.error.is_some()) => {
+            "failing"
+        }
         () if calls.successes > 0 => "ok",
         () => "unchecked",
     }

@@ -7,12 +7,13 @@ use vltava_metadata::workers::Worker;
 use crate::overview::all_pipelines;
 use crate::stats::{NodeStats, rounded};
 
-/// The calls to a worker, of one node or of all. Counters start when a node does.
+/// The calls to a worker, of one node or of all. Counters restart with a node, and when the worker is
+/// replaced.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct WorkerCalls {
     pub name: String,
-    /// Calls that were answered with a status of 2xx.
+    /// Calls with a valid answer.
     pub successes: u64,
     /// Calls that have failed, possibly because of their events. An invalid answer is one.
     pub failures: u64,
@@ -54,7 +55,7 @@ pub struct PipelineWorker {
     pub oldest_ms: i64,
     /// Some task reads nothing until the worker has answered.
     pub is_full: bool,
-    /// The longest time for which a task has got no result; 0 unless that is long.
+    /// The longest time for which the oldest event of a task has had no result; 0 unless that is long.
     pub stalled_ms: i64,
     /// The longest time for which an event has been failing in calls of its own.
     pub failing_ms: i64,

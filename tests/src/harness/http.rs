@@ -132,6 +132,11 @@ pub type Message = (String, Vec<u8>);
 
 /// Starts a server that accepts every request. Returns its URL, and what it gets.
 pub fn server() -> Tested<(String, Receiver<Message>)> {
+    server_with(|_| (200, String::new()))
+}
+
+/// The same with the status and the body that `answer` gives for the body of a request.
+pub fn server_with(answer: fn(&[u8]) -> (u16, String)) -> Tested<(String, Receiver<Message>)> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let url = format!("http://{}", listener.local_addr()?);
     let (sender, receiver) = mpsc::channel();
@@ -149,8 +154,10 @@ pub fn server() -> Tested<(String, Receiver<Message>)> {
             }
             let mut body = vec![0; length];
             reader.read_exact(&mut body).expect("a body");
-            let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
-            reader.get_mut().write_all(answer).expect("a reader");
+            let (status, text) = answer(&body);
+            let head = format!("HTTP/1.1 {status} OK\r\ncontent-length: {}\r\n", text.len());
+            let answer = format!("{head}connection: close\r\n\r\n{text}");
+            reader.get_mut().write_all(answer.as_bytes()).expect("a reader");
             if sender.send((first, body)).is_err() {
                 return;
             }

@@ -30,7 +30,7 @@ pub(super) async fn skip(SkipArgs { name, id, list }: SkipArgs) -> Result<(), Co
     if list.json {
         return output::json(&status);
     }
-    output::line(&format!("event {id} of {name} skipped"))
+    output::line(&format!("{name} fails event {id} at its turn, instead of sending it again"))
 }
 
 /// Prints what holds back the inboxes, and a table with a row for each step that calls a worker.

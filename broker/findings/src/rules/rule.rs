@@ -104,7 +104,7 @@ rules! {
     WorkerFailing [Warning]:
         "A worker has been failing the calls of a pipeline, or one of its events, for more than 10 seconds.",
     WorkerSlow [Warning, Info]:
-        "A task has got no answer from a worker for more than 10 seconds, or its inbox is full and has \
+        "An event has had no answer from a worker for more than 10 seconds, or an inbox is full and has \
          events of that age.",
     PipelineWaits [Warning]:
         "Tasks of a pipeline have been unable to continue for more than 10 seconds: a partition is \

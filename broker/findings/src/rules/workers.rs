@@ -57,7 +57,10 @@ fn finding(
             Rule::WorkerSlow,
             format!("Worker {worker} is too slow for {shown}"),
             if is_stalled {
-                format!("A task has got no answer for {}. {waiting}", duration(backlog.stalled_ms))
+                format!(
+                    "An event has had no answer for {}. {waiting}",
+                    duration(backlog.stalled_ms)
+                )
             } else {
                 format!("The pipeline reads only as fast as the worker answers. {waiting}")
             },

@@ -4,6 +4,7 @@
 use vltava_metadata::config::resource::{PAUSED, ResourceKind};
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
+use vltava_metadata::security::{Operation, Resource};
 
 use super::Access;
 use crate::peers::messages::ResumePipeline;
@@ -17,6 +18,19 @@ impl Access {
     /// Resumes a paused pipeline, and restarts its stopped tasks on all nodes that are up.
     pub async fn resume_pipeline(&self, name: &str) -> Result<(), ControlError> {
         self.alter_paused(name, ConfigOperation::Delete).await?;
+        self.restart_tasks(name).await;
+        Ok(())
+    }
+
+    /// Restarts the stopped tasks of a pipeline on all nodes that are up, unless it is paused. Needs the
+    /// right to skip its events.
+    pub async fn restart_pipeline(&self, name: &str) -> Result<(), ControlError> {
+        self.check(Operation::Delete, Resource::Group(name)).map_err(ControlError::Denied)?;
+        self.restart_tasks(name).await;
+        Ok(())
+    }
+
+    async fn restart_tasks(&self, name: &str) {
         let node = &*self.node;
         node.pipelines.resume(name);
         let (image, request) =
@@ -27,7 +41,6 @@ impl Access {
                 let _ = node.peers.ask(other, &request).await;
             }
         }
-        Ok(())
     }
 
     async fn alter_paused(

@@ -32,11 +32,6 @@ impl Metadata<'_> {
         self.workers().get(name).filter(is_visible)
     }
 
-    /// Whether the caller may not know where a worker is, or whether it exists.
-    pub fn hides_worker(&self, name: &str) -> bool {
-        self.visible_worker(name).is_none() && !self.may(Operation::Describe, Resource::Cluster)
-    }
-
     /// Checks that a worker exists, and that the caller may call it. The error is the same in both cases,
     /// unless the caller may see all workers.
     pub fn check_worker(&self, name: &str) -> Result<(), String> {

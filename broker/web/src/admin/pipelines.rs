@@ -177,7 +177,17 @@ async fn skip(
     Extension(access): Extension<Access>,
     Path((name, id)): Path<(String, String)>,
 ) -> Response {
-    anywhere(&cx.node, access, name, Action::Skip(id)).await
+    let response = anywhere(&cx.node, access.clone(), name.clone(), Action::Skip(id)).await;
+    if response.status().is_success() {
+        // The task may also have stopped at this event on the nodes that ran it before.
+        let (reports, _) = cx.collector.pipeline_reports(Some(name.clone())).await;
+        if reports.iter().any(|report| report.status.state == "stopped")
+            && let Err(error) = access.restart_pipeline(&name).await
+        {
+            return failed(StatusCode::CONFLICT, &error.to_string());
+        }
+    }
+    response
 }
 
 async fn pause(

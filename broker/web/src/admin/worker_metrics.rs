@@ -62,6 +62,13 @@ impl Collector for WorkerMetrics {
                 ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
             }
         }
+        let (name, help) =
+            ("worker_invalid_answers", "Successful calls whose answers break the contract");
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for worker in &workers {
+            let labels = [("worker", worker.name.as_str())];
+            ConstCounter::new(worker.invalid_answers).encode(family.encode_family(&labels)?)?;
+        }
         for (name, help, value) in WORKER_METRICS {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             for worker in &workers {

@@ -7,9 +7,9 @@ use vltava_streams::{InboxStatus, PipelineStatus, Wait, WaitReason};
 
 use super::samples::Window;
 
-/// The calls to the workers that this node has called, by name.
+/// This node's calls to each worker, by name.
 pub(super) fn calls(window: &Window) -> Vec<WorkerCalls> {
-    let errors = |stats: &WorkerStats| stats.failures + stats.unavailable;
+    let errors = |stats: &WorkerStats| stats.failures + stats.invalid_answers + stats.unavailable;
     let of_one = |now: &WorkerStats| {
         let before = window.before.workers.iter().find(|it| it.name == now.name);
         let per_s = |of: &dyn Fn(&WorkerStats) -> u64| {
@@ -19,10 +19,10 @@ pub(super) fn calls(window: &Window) -> Vec<WorkerCalls> {
             |it: &Problem| WorkerProblem { ms: signed(it.duration_ms), reason: it.reason.clone() };
         WorkerCalls {
             name: now.name.clone(),
-            successes: now.successes,
-            failures: now.failures,
+            successes: now.successes.saturating_sub(now.invalid_answers),
+            failures: now.failures + now.invalid_answers,
             unavailable: now.unavailable,
-            calls_per_s: per_s(&|it| it.successes + errors(it)),
+            calls_per_s: per_s(&|it| it.successes + it.failures + it.unavailable),
             errors_per_s: per_s(&errors),
             open: now.in_flight as u64,
             p50_us: now.latency_p50_us,

@@ -9,6 +9,7 @@ mod mirror;
 mod pipelines;
 pub(super) mod sql;
 mod terminal;
+mod workers;
 
 use std::net::TcpListener;
 use std::time::Duration;
@@ -54,6 +55,7 @@ pub(super) fn add(suite: &mut Suite) {
         ("pipelines", pipelines::TESTS, false),
         ("sql", sql::TESTS, false),
         ("terminal", terminal::TESTS, false),
+        ("workers", workers::TESTS, false),
     ] {
         for (name, test) in tests {
             suite.add(&format!("{area}::{name}"), test).portable(is_portable).takes(2, 30);

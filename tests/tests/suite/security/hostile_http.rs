@@ -216,16 +216,19 @@ fn every_route() -> Tested {
         (Some((GROUP, group, DESCRIBE)), &[group.as_str()]),
         (Some((TOPIC, topic, READ)), &[topic, VALUE]),
         (Some((TOPIC, topic, WRITE)), &[topic]),
-        (Some((CLUSTER, &cluster, ALTER)), &[topic, group]),
+        (Some((CLUSTER, &cluster, ALTER)), &[]),
     ] {
         rules.clear()?;
         if let Some((resource, name, operation)) = right {
             rules.allow_on(resource, name, operation)?;
         }
         let mut unseen = visible.to_vec();
+        // The right to change workers also shows the whole cluster on the other pages.
+        let is_admin = right.is_some_and(|(resource, ..)| resource == CLUSTER);
+        let is_sent = |(line, _): &&(String, String)| !is_admin || line.contains(" /workers");
         for (listener, requests) in &all {
             let address = if *listener == Admin { broker.admin() } else { broker.http()? };
-            for (line, body) in requests {
+            for (line, body) in requests.iter().filter(is_sent) {
                 let response = request(address, line, &headers, body)?;
                 let (status, text) = (response.status, &response.body);
                 let what = format!("{line:.200} {body:.80} with {right:?}: {status} {text:.2000}");

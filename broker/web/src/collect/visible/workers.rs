@@ -7,6 +7,7 @@
 //! | why a call has failed | that, and the right to the pipeline's records, which it may quote |
 
 use vltava_findings::stats::{NodeStats, WaitKind};
+use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::Metadata;
 use vltava_streams::PipelineStatus;
 
@@ -14,7 +15,6 @@ use super::super::workers::is_for_worker;
 use super::{TOPIC_HIDDEN, sees_pipeline_topic};
 
 const ERROR_HIDDEN: &str = "the answer may quote a record, so it is not shown here";
-const WORKER_HIDDEN: &str = "the worker does not exist, or you are not among its users";
 const WAIT_HIDDEN: &str = "it waits for a worker";
 
 /// Replaces the errors of the pipelines whose records the caller may not read by the node's own reason for
@@ -40,9 +40,9 @@ pub(super) fn hide_in_stats(stats: &mut NodeStats, metadata: &Metadata<'_>) {
             if metadata.missing_secret_of(&pipeline.name).is_some() {
                 replace(&mut backlog.error, ERROR_HIDDEN);
             }
-            if metadata.hides_worker(&backlog.worker) {
-                replace(&mut backlog.outage, WORKER_HIDDEN);
-                replace(&mut backlog.error, WORKER_HIDDEN);
+            if let Some(refusal) = refusal(&backlog.worker, metadata) {
+                replace(&mut backlog.outage, &refusal);
+                replace(&mut backlog.error, &refusal);
             }
         }
         if metadata.hides_statement(&pipeline.name) {
@@ -73,12 +73,11 @@ pub(super) fn hide_in_status(
             }
         }
         for inbox in &mut task.inboxes {
-            let hides_worker = metadata.hides_worker(&inbox.worker);
-            if hides_worker {
-                replace(&mut inbox.outage, WORKER_HIDDEN);
+            let refusal = refusal(&inbox.worker, metadata);
+            if let Some(refusal) = &refusal {
+                replace(&mut inbox.outage, refusal);
             }
-            if hides_worker || !sees_records {
-                let reason = if hides_worker { WORKER_HIDDEN } else { ERROR_HIDDEN };
+            if let Some(reason) = refusal.as_deref().or((!sees_records).then_some(ERROR_HIDDEN)) {
                 replace(&mut inbox.error, reason);
                 inbox.failing.iter_mut().for_each(|event| reason.clone_into(&mut event.error));
             }
@@ -88,6 +87,12 @@ pub(super) fn hide_in_status(
             }
         }
     }
+}
+
+/// Why the caller may not see a worker, which need not exist.
+fn refusal(worker: &str, metadata: &Metadata<'_>) -> Option<String> {
+    let sees_all = metadata.may(Operation::Describe, Resource::Cluster);
+    metadata.check_worker(worker).err().filter(|_| !sees_all)
 }
 
 fn replace(text: &mut Option<String>, by: &str) {
