@@ -14,12 +14,15 @@ use vltava_tests::harness::{
 use super::{COMMAND_DEADLINE, run, without_waits, write};
 use crate::suite::{BINARY, PlainTest};
 
+mod workers;
+
 pub(super) const TESTS: &[PlainTest] = &[
     ("readme_commands_print_what_it_shows", readme),
     ("query_prints_exact_and_escaped_rows", rows),
     ("exit_status_shows_errors_and_incomplete_answers", failures),
     ("pipeline_is_created_queried_replaced_and_dropped", pipeline),
     ("dry_run_chains_pipelines_and_changes_nothing", dry_run),
+    ("query_calls_workers_only_if_asked_and_never_pushes", workers::calls),
     ("streams_are_limited_and_end_with_their_client_topic_or_node", streams),
 ];
 

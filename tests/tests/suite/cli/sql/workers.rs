@@ -1,0 +1,59 @@
+//! Workers in queries, dry runs and replacements.
+
+use serde_json::{Value, json};
+use vltava_tests::harness::{Tested, eventually, http};
+
+use super::{broker_with_orders, run, sql, succeed};
+
+const QUERY: &str = "SELECT id, WORKER.twice(id) FROM orders ORDER BY id LIMIT 2";
+const PUSH: &str = "CREATE OR REPLACE PIPELINE notify AS INSERT INTO WORKER crm \
+                    SELECT WORKER.twice(id) FROM orders WHERE country = 'SK'";
+
+fn twice(body: &[u8]) -> (u16, String) {
+    let call: Value = serde_json::from_slice(body).unwrap_or_default();
+    let result = |event: &Value| json!([{ "value": event["value"].as_i64().map(|it| 2 * it) }]);
+    let item = |item: &Value| {
+        let events = item["events"].as_array().into_iter().flatten();
+        json!({ "results": events.map(result).collect::<Vec<_>>() })
+    };
+    let items: Vec<_> = call["items"].as_array().into_iter().flatten().map(item).collect();
+    (200, json!({ "items": items }).to_string())
+}
+
+pub(super) fn calls() -> Tested {
+    let broker = broker_with_orders()?;
+    let ((twice, calls), (crm, pushes)) = (http::server_with(twice)?, http::server()?);
+    let create = |name: &str, url: &str| -> Tested {
+        let output = run(&["worker", "create", name, "--url", url, "--admin", broker.admin()], "")?;
+        assert!(output.status.success(), "{}", output.stderr);
+        Ok(())
+    };
+    let refuses = |arguments: &[&str], text: &str, expected: &str| -> Tested {
+        let output = sql(&broker, arguments, text)?;
+        assert!(!output.status.success() && output.stderr.contains(expected), "{}", output.stderr);
+        Ok(())
+    };
+    refuses(&["--call-workers"], QUERY, "worker twice does not exist")?;
+    create("twice", &twice)?;
+    create("crm", &crm)?;
+    refuses(&[], QUERY, "this would call the worker twice")?;
+    refuses(&["try"], PUSH, "this would call the worker twice")?;
+    assert!(succeed(&broker, &[], &format!("EXPLAIN {PUSH}"))?.contains("calls the worker twice"));
+    assert!(calls.try_recv().is_err());
+
+    let rows = succeed(&broker, &["--call-workers", "--json"], QUERY)?;
+    assert_eq!(rows, "{\"id\":1,\"twice\":2}\n{\"id\":2,\"twice\":4}\n");
+    let tried = succeed(&broker, &["try", "--call-workers", "--json"], PUSH)?;
+    assert!(tried.contains(r#"{"twice":4}"#), "{tried}");
+    assert!(pushes.try_recv().is_err());
+    // That worker answers with an empty body.
+    refuses(&["--call-workers"], &QUERY.replace("twice", "crm"), "the worker crm: invalid answer")?;
+
+    let created = succeed(&broker, &[], &PUSH.replace("crm", "later"))?;
+    assert!(created.contains("Its records will wait: worker later does not exist."), "{created}");
+    refuses(&["--yes"], PUSH, "rows that wait for a worker would go elsewhere")?;
+    create("later", &crm)?;
+    eventually("the row is pushed", || {
+        Ok(pushes.try_iter().any(|(_, body)| body == br#"{"twice":4}"#))
+    })
+}
