@@ -31,9 +31,9 @@ use vltava_streams::log_access::Ticket;
 use vltava_streams::log_access::calls::{CallError, CallRequest, CallTicket};
 
 use self::caller::{Caller, Turn};
-use self::client::{Answer, Client};
+use self::client::{Answer, Client, Error};
 use self::guard::Guard;
-use self::memory::AnswerMemory;
+use self::memory::{AnswerMemory, Held};
 use self::secrets::SecretFile;
 pub use self::stats::{Problem, WorkerStats};
 use crate::clock::Clock;
@@ -157,7 +157,11 @@ impl Workers {
         let (turn, request) = (self.enter(name, waker)?, request()?);
         let (sender, answer) = oneshot::channel();
         let call = async move { drop(sender.send(turn.call(request).await)) };
-        Some(Box::new(Call { answer, _task: Task(tasks::spawn_on(&self.runtime, call)) }))
+        Some(Box::new(Call {
+            answer,
+            held: None,
+            _task: Task(tasks::spawn_on(&self.runtime, call)),
+        }))
     }
 
     /// Waits for a turn unless there is an outage, and calls. The caller has checked the right to the worker.
@@ -199,7 +203,7 @@ impl Workers {
         parked.insert(gate::id_of(waker), waker.clone());
     }
 
-    /// Why a worker is unavailable, if it is. Only the call that got it has the body of an answer.
+    /// Why a worker is unavailable, if it is.
     pub(crate) fn outage(&self, name: &str) -> Option<String> {
         self.get(name)
             .map_or_else(|| Some(format!("worker {name} does not exist")), |it| it.outage())
@@ -247,16 +251,24 @@ impl fmt::Debug for DirectWorker {
     }
 }
 
-/// A call of a pipeline. Its answer counts as the node's memory until the task takes it.
+/// A call of a pipeline.
 struct Call {
-    answer: oneshot::Receiver<Result<Answer, CallError>>,
+    answer: oneshot::Receiver<Result<Answer, Error>>,
+    /// The answer counts until the task has applied it, and drops this.
+    held: Option<Held>,
     _task: Task,
 }
 
 impl Ticket<Result<Bytes, CallError>> for Call {
     fn poll(&mut self, waker: &Waker) -> Poll<Result<Bytes, CallError>> {
         Pin::new(&mut self.answer).poll(&mut Context::from_waker(waker)).map(|ended| match ended {
-            Ok(answer) => Ok(answer?.body),
+            Ok(Ok(Answer { body, held })) => {
+                self.held = held;
+                Ok(body)
+            }
+            // Alerts show why a pipeline waits, and must not quote records.
+            Ok(Err(Error { is_outage: true, reason, .. })) => Err(CallError::Outage(reason)),
+            Ok(Err(failure)) => Err(failure.into()),
             Err(_) => Err(CallError::Outage("the node is shutting down".to_owned())),
         })
     }

@@ -16,7 +16,7 @@ pub struct CallRequest {
 }
 
 /// A call in progress. Its result is the body of an answer with a status of 2xx. Dropping it cancels the
-/// call.
+/// call. Until then, the answer counts toward the node's limit on the memory of answers.
 pub type CallTicket = Box<dyn Ticket<Result<Bytes, CallError>>>;
 
 /// Why a call has no answer. The text is short and printable: the status and the start of the body, or what

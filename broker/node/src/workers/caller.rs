@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use vltava_metadata::workers::Worker;
-use vltava_streams::log_access::calls::{CallError, CallRequest};
+use vltava_streams::log_access::calls::CallRequest;
 
 use super::client::{Answer, Client, Error};
 use super::gate::{Gate, Outcome, Pass};
@@ -173,7 +173,7 @@ impl Caller {
 
 impl Turn {
     /// Dropping the future cancels the call.
-    pub(super) async fn call(mut self, request: CallRequest) -> Result<Answer, CallError> {
+    pub(super) async fn call(mut self, request: CallRequest) -> Result<Answer, Error> {
         let started = Instant::now();
         let result = match &self.caller.client {
             Ok(client) => client.call(&request).await,
@@ -181,7 +181,7 @@ impl Turn {
         };
         let pass = self.pass.take().expect("a turn has one call");
         self.caller.finish(pass, result.as_ref().map(|_| started.elapsed()));
-        Ok(result?)
+        result
     }
 }
 

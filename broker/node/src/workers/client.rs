@@ -40,7 +40,7 @@ pub(super) struct Client {
 /// The body of an answer with a status of 2xx, and its memory.
 pub(super) struct Answer {
     pub(super) body: Bytes,
-    _held: Option<Held>,
+    pub(super) held: Option<Held>,
 }
 
 /// As [`CallError`]. The texts are printable ASCII.
@@ -180,7 +180,7 @@ impl Client {
         if let Some(held) = &mut held {
             held.shrink_to(bytes.capacity());
         }
-        Ok(Answer { body: bytes.into(), _held: held })
+        Ok(Answer { body: bytes.into(), held })
     }
 
     fn timed_out(&self) -> Error {

@@ -40,7 +40,7 @@ pub struct WorkerStats {
 pub struct Problem {
     /// How long it has lasted.
     pub duration_ms: u64,
-    /// That of the last call, in printable ASCII. It has no part of an answer's body, which may quote records.
+    /// That of the last call, in printable ASCII. Without the answer's body, which may quote records.
     pub reason: String,
 }
 

@@ -6,6 +6,7 @@ use std::time::Instant;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::broker::{ClusterFlags, Flags};
 use vltava_metadata::config::settings::Settings;
@@ -244,9 +245,9 @@ async fn answers_are_successes_outages_or_failures() {
         (send(OK), "ok"),
         (Step::Close("HTTP/1.0 202 Accepted\r\n\r\nold"), "old"),
         (with(200, &"x".repeat(ANSWER_BYTES_MAX)), "16777216 bytes"),
-        (with(401, "who?"), "outage: status 401: who?"),
+        (with(401, "who?"), "outage: status 401"),
         (with(429, ""), "outage: status 429"),
-        (Step::Flood("HTTP/1.1 503 X\r\n\r\n"), "outage: status 503: xxx"),
+        (Step::Flood("HTTP/1.1 500 X\r\n\r\n"), "failure: status 500"),
         (send("SSH-2.0-secret\r\n"), "outage: the answer is not HTTP/1"),
         (Step::Flood("HTTP/1.1 200 OK\r\nendless: "), "outage: the answer is not HTTP/1"),
         (with(400, "no"), "failure: status 400: no"),
@@ -398,8 +399,12 @@ async fn outage_and_failures_are_reported_until_a_call_succeeds() {
     let steps = ["HTTP/1.0 503 X\r\n\r\na record", "HTTP/1.0 500 X\r\n\r\na record", OK];
     let server = Server::start(steps.map(Step::Close).into()).await;
     let node = TestNode::with(Worker::at(server.url()));
-    for expected in [(Some("status 503"), None), (None, Some("status 500")), (None, None)] {
-        node.call().await;
+    for (result, expected) in [
+        ("outage: status 503", (Some("status 503"), None)),
+        ("failure: status 500: a record", (None, Some("status 500"))),
+        ("ok", (None, None)),
+    ] {
+        assert_eq!(node.call().await, result);
         let WorkerStats { outage, failing, .. } = node.workers.stats().remove(0);
         let (outage, failing) = (outage.map(|it| it.reason), failing.map(|it| it.reason));
         assert_eq!((outage.as_deref(), failing.as_deref()), expected);
@@ -418,10 +423,14 @@ async fn large_answer_waits_for_memory_and_a_small_one_does_not() {
         held.push(node.workers.memory.share().reserve(ANSWER_BYTES_MAX).await);
     }
     assert_eq!(node.call().await, "ok");
-    let mut call = std::pin::pin!(node.call());
-    assert!(tokio::time::timeout(Duration::from_millis(100), &mut call).await.is_err());
+    let (mut ticket, wait) = (node.start().await, Duration::from_millis(100));
+    assert!(timeout(wait, poll_fn(|cx| ticket.poll(cx.waker()))).await.is_err());
     held.pop();
-    assert_eq!(call.await, "100000 bytes");
+    assert_eq!(shown(poll_fn(|cx| ticket.poll(cx.waker())).await), "100000 bytes");
+    let other = node.workers.memory.share();
+    assert!(timeout(wait, other.reserve(ANSWER_BYTES_MAX)).await.is_err(), "the ticket holds it");
+    drop(ticket);
+    other.reserve(ANSWER_BYTES_MAX).await;
 }
 
 #[tokio::test]
@@ -432,7 +441,8 @@ async fn call_is_signed_and_its_token_is_never_quoted() {
     let setting = format!("workers.secrets.dir={}", secrets.path().display());
     let mut node = TestNode::new(&[&setting], "127.0.0.1:9092");
     node.set(Some(Worker::at(format!("{}/a?b", server.url()))));
-    assert_eq!(node.call().await, "outage: status 401: bad [token]!");
+    let result = shown(node.workers.call_once("w", request()).await);
+    assert_eq!(result, "outage: status 401: bad [token]!");
     let head = server.request().await;
     let timestamp = head.lines().find_map(|line| line.strip_prefix("webhook-timestamp: ")).unwrap();
     assert_eq!(timestamp.len(), 10, "it is in seconds");

@@ -28,6 +28,8 @@ pub(super) struct Calls {
     sent: Vec<(Call, CallTicket)>,
     /// Calls that wait to be applied. No others are made meanwhile, which bounds their memory.
     answered: VecDeque<Call>,
+    /// Their tickets. The node counts the memory of an answer until its ticket is dropped.
+    unapplied: Vec<CallTicket>,
     /// The last error by inbox, until a call succeeds.
     errors: BTreeMap<usize, CallError>,
     /// The inboxes are not indexed from their final rows yet, because stores are being cleared.
@@ -72,19 +74,24 @@ impl StatefulExecutor {
             let sent = self.calls.sent.drain(..).map(|(call, _)| call);
             let inboxes = self.task.inboxes_mut().0;
             sent.chain(self.calls.answered.drain(..)).for_each(|call| inboxes.put_back(call));
+            self.calls.unapplied.clear();
             return false;
         }
         for (call, mut ticket) in std::mem::take(&mut self.calls.sent) {
             match ticket.poll(waker) {
-                Poll::Ready(result) => self.on_result(call, result),
+                Poll::Ready(result) => {
+                    self.on_result(call, result);
+                    self.calls.unapplied.push(ticket);
+                }
                 Poll::Pending => self.calls.sent.push((call, ticket)),
             }
         }
-        if is_held {
-            return false;
+        let has_applied = !is_held && self.apply_answers();
+        if !self.calls.answered.is_empty() {
+            return has_applied;
         }
-        let has_applied = self.apply_answers();
-        if self.calls.answered.is_empty() && !self.is_stopped() {
+        self.calls.unapplied.clear();
+        if !is_held && !self.is_stopped() {
             (0..self.task.inboxes().all.len()).for_each(|at| self.make_calls(at, waker));
         }
         has_applied
