@@ -25,7 +25,10 @@ pub(crate) fn answer(worker: &str, call: &[u8]) -> Bytes {
 
 fn handle(worker: &str, item: &Value) -> Value {
     let events = item["events"].as_array().unwrap();
-    let each = |result: &dyn Fn(&Value) -> Value| json!({ "results": events.iter().map(result).collect::<Vec<_>>() });
+    let each = |result: &dyn Fn(&Value) -> Value| {
+        let results: Vec<_> = events.iter().map(result).collect();
+        json!({ "results": results })
+    };
     match worker {
         "risk" => each(&|event| match event["value"].as_f64() {
             Some(total) => json!([{ "value": if total > 1000.0 { "high" } else { "low" } }]),
