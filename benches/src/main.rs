@@ -20,6 +20,7 @@ mod sql;
 mod table;
 mod transactions;
 mod vltava;
+mod workers;
 
 /// The allocator of the broker's binary, because a part of this program runs a broker.
 #[global_allocator]
@@ -59,6 +60,8 @@ enum Command {
     Table(table::Options),
     /// Measure how large the coordinators' topics are after a million transactions.
     Transactions(transactions::Options),
+    /// Measure what calls to a worker cost: throughput, processor time and latency. Needs Go.
+    Workers(workers::Options),
 }
 
 fn main() -> ExitCode {
@@ -78,6 +81,7 @@ fn main() -> ExitCode {
         Command::Transactions(options) => {
             transactions::run(&options).map_err(|error| error.to_string())
         }
+        Command::Workers(options) => workers::run(&options).map_err(|error| error.to_string()),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

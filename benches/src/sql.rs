@@ -1,6 +1,6 @@
 //! What SQL costs: beside the same pipelines in Rust, beside Flink SQL, and at rest.
 
-mod admin;
+pub(crate) mod admin;
 mod flink;
 mod input;
 
@@ -89,7 +89,7 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     if failures.0.is_empty() { Ok(()) } else { Err(foreign("measuring")(failures.0.join(", "))) }
 }
 
-fn print_head(columns: &[&str]) {
+pub(crate) fn print_head(columns: &[&str]) {
     println!("\n| {} |\n|{}", columns.join(" | "), "---|".repeat(columns.len()));
 }
 

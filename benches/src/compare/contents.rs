@@ -207,26 +207,46 @@ pub(crate) fn read_records(
 /// Reads a topic with one partition up to its end. The keys of its records do not count.
 pub(crate) fn read_values(address: SocketAddr, topic: &str) -> Result<Contents, BenchError> {
     let ends = Client::connect(address)?.end_offsets(topic, 1)?;
-    let (mut reader, mut contents) = (Reader::new(topic, 1), Contents::default());
-    let mut wires = [Wire::connect(address)?];
-    while reader.next < ends {
-        wires[0].send(&reader.request())?;
-        let asked = Instant::now();
-        let answer = loop {
-            wait(&mut wires, TIMEOUT)?;
-            match wires[0].next()? {
-                Some(answer) => break answer,
-                None if asked.elapsed() > TIMEOUT => return Err(BenchError::TooLong("a fetch")),
-                None => {}
-            }
-        };
-        reader.take(answer, |header, batch| {
-            for record in records_of(header, batch) {
-                contents.add_record(&[], record.value.unwrap_or_default());
-            }
-        })?;
+    Values::of(address, topic)?.read_to(ends[0])
+}
+
+/// Follows a topic with one partition. The keys of its records do not count.
+pub(crate) struct Values {
+    reader: Reader,
+    wires: [Wire; 1],
+    contents: Contents,
+}
+
+impl Values {
+    pub(crate) fn of(address: SocketAddr, topic: &str) -> Result<Self, BenchError> {
+        let (reader, wires) = (Reader::new(topic, 1), [Wire::connect(address)?]);
+        Ok(Self { reader, wires, contents: Contents::default() })
     }
-    Ok(contents)
+
+    /// Waits for the records before the offset `end`. Returns all that it has read so far.
+    pub(crate) fn read_to(&mut self, end: i64) -> Result<Contents, BenchError> {
+        let Self { reader, wires, contents } = self;
+        let mut received = Instant::now();
+        while reader.next[0] < end {
+            wires[0].send(&reader.request())?;
+            let answer = loop {
+                wait(wires, TIMEOUT)?;
+                if received.elapsed() > TIMEOUT {
+                    return Err(BenchError::TooLong("a fetch"));
+                }
+                if let Some(answer) = wires[0].next()? {
+                    break answer;
+                }
+            };
+            reader.take(answer, |header, batch| {
+                for record in records_of(header, batch) {
+                    contents.add_record(&[], record.value.unwrap_or_default());
+                }
+                received = Instant::now();
+            })?;
+        }
+        Ok(*contents)
+    }
 }
 
 /// Reads a topic with several consumers at once, until each has this many records, or until no more records

@@ -17,14 +17,14 @@ use crate::vltava::Broker;
 const TIMEOUT: Duration = Duration::from_mins(1);
 const POLL: Duration = Duration::from_millis(20);
 
-pub(super) struct Admin {
+pub(crate) struct Admin {
     address: SocketAddr,
     kafka: SocketAddr,
     agent: Agent,
 }
 
 impl Admin {
-    pub(super) fn of(broker: &Broker) -> Result<Self, BenchError> {
+    pub(crate) fn of(broker: &Broker) -> Result<Self, BenchError> {
         let address =
             broker.admin().ok_or(BenchError::Malformed("a start without admin listener"))?;
         let config = Agent::config_builder().http_status_as_error(false);
@@ -33,13 +33,18 @@ impl Admin {
     }
 
     /// Creates a pipeline that writes the rows of a query to `target`.
-    pub(super) fn create(&self, name: &str, target: &str, query: &str) -> Result<(), BenchError> {
+    pub(crate) fn create(&self, name: &str, target: &str, query: &str) -> Result<(), BenchError> {
         let sql =
             format!("CREATE PIPELINE \"{name}\" WITH ({OPTIONS}) AS INSERT INTO {target} {query}");
         let lines = body(self.agent.post(self.url("sql")).send_json(json!({ "sql": sql })))?;
         let last = lines.lines().rfind(|line| !line.is_empty()).unwrap_or_default();
         let is_done = serde_json::from_str(last).is_ok_and(|last: Value| last.get("end").is_some());
         if is_done { Ok(()) } else { Err(foreign("creating a statement")(lines)) }
+    }
+
+    pub(crate) fn create_worker(&self, name: &str, url: &str) -> Result<(), BenchError> {
+        let request = self.agent.post(self.url(&format!("workers/{name}")));
+        body(request.send_json(json!({ "url": url }))).map(drop)
     }
 
     /// Waits until a pipeline has committed the results of all its input, and has closed the windows that
@@ -76,7 +81,7 @@ impl Admin {
     }
 
     /// Checks that a pipeline runs, has read records, and that none has failed or was late.
-    pub(super) fn check(&self, name: &str) -> Result<(), BenchError> {
+    pub(crate) fn check(&self, name: &str) -> Result<(), BenchError> {
         let status = self.status(name)?;
         let has_read = status.nodes.iter().any(|node| node.records > 0);
         let has_lost = status.nodes.iter().any(|node| node.rejects + node.faults + node.late > 0);

@@ -1,5 +1,5 @@
 //! A minimal HTTP/1.1 client: one request and its response, or a stream whose responses are read while it is
-//! sent. Also a server that only receives.
+//! sent. Also a minimal server.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -12,6 +12,8 @@ use super::Tested;
 
 /// How long a response may take.
 const RESPONSE_DEADLINE: Duration = Duration::from_mins(1);
+/// How long the server waits for a client that is suspended in the middle of a request.
+const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 
 /// A response.
 #[derive(Debug)]
@@ -137,31 +139,49 @@ pub fn server() -> Tested<(String, Receiver<Message>)> {
 
 /// The same with the status and the body that `answer` gives for the body of a request.
 pub fn server_with(answer: fn(&[u8]) -> (u16, String)) -> Tested<(String, Receiver<Message>)> {
+    let (sender, receiver) = mpsc::channel();
+    let url = serve(move |message| {
+        let answer = answer(&message.1);
+        sender.send(message).ok().map(|()| answer)
+    })?;
+    Ok((url, receiver))
+}
+
+/// Starts a server that handles one request at a time, and returns its URL. `answer` returns the status and
+/// the body, or `None` to end the server.
+pub fn serve(
+    mut answer: impl FnMut(Message) -> Option<(u16, String)> + Send + 'static,
+) -> Tested<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let url = format!("http://{}", listener.local_addr()?);
-    let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
-        for socket in listener.incoming() {
-            let mut reader = BufReader::new(socket.expect("a connection"));
-            let (mut length, mut first, mut line) = (0, String::new(), String::new());
-            reader.read_line(&mut first).expect("a request");
-            while reader.read_line(&mut line).is_ok_and(|read| read > 2) {
-                let lower = line.to_ascii_lowercase();
-                if let Some(value) = lower.strip_prefix("content-length:") {
-                    length = value.trim().parse().expect("a length");
-                }
-                line.clear();
-            }
-            let mut body = vec![0; length];
-            reader.read_exact(&mut body).expect("a body");
-            let (status, text) = answer(&body);
-            let head = format!("HTTP/1.1 {status} OK\r\ncontent-length: {}\r\n", text.len());
-            let answer = format!("{head}connection: close\r\n\r\n{text}");
-            reader.get_mut().write_all(answer.as_bytes()).expect("a reader");
-            if sender.send((first, body)).is_err() {
-                return;
-            }
+        for mut socket in listener.incoming().flatten() {
+            // A client may be killed at any time.
+            let Ok(message) = receive(&socket) else { continue };
+            let Some((status, body)) = answer(message) else { return };
+            let head = format!("HTTP/1.1 {status} Status\r\ncontent-length: {}", body.len());
+            let _ =
+                socket.write_all(format!("{head}\r\nconnection: close\r\n\r\n{body}").as_bytes());
         }
     });
-    Ok((url, receiver))
+    Ok(url)
+}
+
+fn receive(socket: &TcpStream) -> Tested<Message> {
+    socket.set_read_timeout(Some(REQUEST_DEADLINE))?;
+    let mut reader = BufReader::new(socket);
+    let (mut length, mut first, mut line) = (0, String::new(), String::new());
+    reader.read_line(&mut first)?;
+    while line != "\r\n" {
+        line.clear();
+        if reader.read_line(&mut line)? == 0 {
+            return Err("the request is incomplete".into());
+        }
+        if let Some(value) = line.to_ascii_lowercase().strip_prefix("content-length:") {
+            length = value.trim().parse()?;
+        }
+    }
+    let mut body = vec![0; length];
+    reader.read_exact(&mut body)?;
+    Ok((first, body))
 }

@@ -21,6 +21,8 @@ pub enum Need {
     Maven(&'static str),
     /// The clients in `tests/clients/go`.
     Go,
+    /// The Go program in `broker/examples/workers`.
+    GoWorker,
     /// The clients in `tests/clients/node`.
     Node,
     /// A program, and its Debian package.
@@ -61,7 +63,7 @@ impl Need {
                 Self::Python.check()
             }
             Self::Maven(_) => programs(&[("javac", "default-jdk-headless"), ("mvn", "maven")]),
-            Self::Go => programs(&[("go", "golang")]),
+            Self::Go | Self::GoWorker => programs(&[("go", "golang")]),
             Self::Node => programs(&[("node", "nodejs"), ("npm", "npm")]),
             Self::Program(program, package) => programs(&[(program, package)]),
             Self::Mounts | Self::Namespaces if !geteuid().is_root() => Err(Missing::Root),
@@ -95,6 +97,7 @@ impl Need {
             Self::Browser => ("browser", Box::new(|| toolchain::browser().map(drop))),
             Self::Maven(name) => (name, Box::new(move || toolchain::maven(name).map(drop))),
             Self::Go => ("go", Box::new(|| toolchain::go().map(drop))),
+            Self::GoWorker => ("go-worker", Box::new(|| toolchain::go_worker().map(drop))),
             Self::Node => ("node", Box::new(|| toolchain::node().map(drop))),
             Self::Program(..) | Self::Mounts | Self::Namespaces | Self::OpenFiles(_) => {
                 return None;

@@ -18,6 +18,11 @@ pub fn tests_crate() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
+/// The directory of the example workers.
+pub fn example_workers() -> PathBuf {
+    tests_crate().join("../broker/examples/workers")
+}
+
 /// A new directory under `target/test-data`, removed when dropped.
 pub fn fresh(prefix: &str) -> Tested<TempDir> {
     let root = target()?.join("test-data");

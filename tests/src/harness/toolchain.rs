@@ -101,19 +101,34 @@ pub fn maven(project: &str) -> Tested<Java> {
 /// kept when the program changes, so it compiles within seconds.
 pub fn go() -> Tested<PathBuf> {
     let project = paths::tests_crate().join("clients/go");
-    let tools = paths::target()?.join("test-tools");
-    let root = tools.join("go");
-    let program = root.join("clients");
     let mut sources = files(&project, "go")?;
     sources.extend([project.join("go.mod"), project.join("go.sum")]);
-    once(&root, &sources, || {
+    go_build(("go", "clients"), &project, ".", &sources)
+}
+
+/// The Go program in `broker/examples/workers`, compiled once.
+pub fn go_worker() -> Tested<PathBuf> {
+    let project = paths::example_workers();
+    go_build(("go-worker", "spent"), &project, "spent.go", &[project.join("spent.go")])
+}
+
+fn go_build(
+    (name, program): (&str, &str),
+    project: &Path,
+    package: &str,
+    sources: &[PathBuf],
+) -> Tested<PathBuf> {
+    let tools = paths::target()?.join("test-tools");
+    let root = tools.join(name);
+    let program = root.join(program);
+    once(&root, sources, || {
         let mut go = Command::new("go");
-        go.current_dir(&project).env("GOFLAGS", "-modcacherw -buildvcs=false -mod=readonly");
+        go.current_dir(project).env("GOFLAGS", "-modcacherw -buildvcs=false -mod=readonly");
         // Never download a newer toolchain: the installed one must work.
         go.env("GOTOOLCHAIN", "local").env("GOMODCACHE", tools.join("go-modules"));
         go.env("GOCACHE", tools.join("go-cache"));
         // Without debug information and symbols, because linking takes half of the time.
-        go.args(["build", "-ldflags=-s -w", "-o"]).arg(&program).arg(".");
+        go.args(["build", "-ldflags=-s -w", "-o"]).arg(&program).arg(package);
         process::succeed(&mut go, b"", INSTALL_DEADLINE)?;
         Ok(())
     })?;

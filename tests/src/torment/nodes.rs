@@ -16,7 +16,7 @@ use crate::harness::{BrokerOptions, Cluster, Failed, PeerProxy, Tested, paths};
 const OUTAGE: Duration = watchdog::STALL.saturating_add(Duration::from_secs(15));
 
 /// Mostly shorter times than the defaults, so that a lost member or a compaction takes less than a stall.
-const SETTINGS: [(&str, &str); 11] = [
+const SETTINGS: [(&str, &str); 12] = [
     // All nodes and clients share one machine, which may be busy.
     ("cluster.node.timeout.ms", "3000"),
     ("group.consumer.heartbeat.interval.ms", "1000"),
@@ -29,6 +29,7 @@ const SETTINGS: [(&str, &str); 11] = [
     ("offsets.topic.num.partitions", "5"),
     ("transaction.abort.timed.out.transaction.cleanup.interval.ms", "2000"),
     ("transaction.state.log.num.partitions", "5"),
+    ("workers.allow", "http://127.0.0.1:*"),
 ];
 
 pub(super) struct Nodes {

@@ -254,9 +254,9 @@ fn identifier(text: &str) -> &str {
     text.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default()
 }
 
-/// The guide to pipelines shows parts of an example, which is compiled and tested.
+/// The guides show parts of examples, which are tested.
 #[test]
-fn pipeline_guide_quotes_the_tested_example() {
+fn guides_quote_the_tested_examples() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ has a parent");
     let read = |path| std::fs::read_to_string(root.join(path)).expect("the tree can be read");
     for (guide, example, count) in [
@@ -271,4 +271,9 @@ fn pipeline_guide_quotes_the_tested_example() {
             assert!(example.contains(part), "not in the example:\n{part}");
         }
     }
+    let guide = read("docs/develop/workers.md");
+    assert!(guide.contains(&read("broker/examples/workers/spent.py")));
+    let signed = read("broker/examples/workers/signed.py");
+    let check = signed.split("\n\n").find(|part| part.starts_with("def is_signed"));
+    assert!(guide.contains(check.expect("the example has this function")));
 }

@@ -1,5 +1,6 @@
 //! The clients of a round. To add one, implement [`Workload`] in a file here, and add a row to [`KINDS`].
 
+mod called;
 mod compacted;
 mod events;
 mod groups;
@@ -73,6 +74,7 @@ const KINDS: &[Kind] = &[
     Kind::new(&["ordered"], share::start_ordered),
     Kind::new(&["compacted"], compacted::start),
     Kind::new(&["sql"], sql::start),
+    Kind::new(&["called"], called::start),
     Kind::new(&["recreated"], recreated::start),
     Kind::new(&["mirror-in"], mirror::start_inbound),
     Kind::new(&["mirror-out"], mirror::start_outbound),

@@ -30,7 +30,7 @@ fn sums(number: u32) -> String {
 }
 
 /// A count for each partition of the input.
-type Counts = BTreeMap<i32, u64>;
+pub(super) type Counts = BTreeMap<i32, u64>;
 
 struct Statements {
     topic: Topic,
@@ -47,7 +47,7 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     site.run(&format!("acl allow User:{name} alter-configs,delete --group {name}*"))?;
     let topic = site.create_topic(name, &[], Change::AddPartitions)?;
     for text in [COPY, &sums(0)] {
-        any_node(site)?.run(text)?;
+        any_node(site, name)?.run(text)?;
     }
     let config = user.config(|bootstrap| reader_config(bootstrap, "sql-reader"));
     let read = |name| Reader::start(&config, name, Arc::new(PARTITIONS.into()));
@@ -59,13 +59,14 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
 }
 
 /// The first node that knows the user. Others may not have joined yet, or were removed.
-fn any_node(site: &Site) -> Tested<Sql> {
-    let mut nodes = site.addresses.iter().map(|it| Sql::at(&it.admin).logged_in("sql", PASSWORD));
+pub(super) fn any_node(site: &Site, user: &str) -> Tested<Sql> {
+    let mut nodes = site.addresses.iter().map(|it| Sql::at(&it.admin).logged_in(user, PASSWORD));
     let answers = |sql: &Sql| sql.request("GET /pipelines", "").is_ok_and(|it| it.status == 200);
     nodes.find(answers).ok_or_else(|| "no node answers".into())
 }
 
-fn write(
+/// Writes ascending numbers to each partition, and counts them.
+pub(super) fn write(
     config: &ClientConfig,
     topic: &Topic,
     written: &Mutex<Counts>,
@@ -98,7 +99,7 @@ impl Workload for Statements {
 
     fn audit(&self, site: &Site) -> Tested {
         let (sql, text) =
-            (any_node(site)?, sums(self.rebuilds.fetch_add(1, Ordering::Relaxed) + 1));
+            (any_node(site, "sql")?, sums(self.rebuilds.fetch_add(1, Ordering::Relaxed) + 1));
         sql.run(&text)?;
         eventually("the rebuild is complete", || sql.runs("sql_sum", &text))?;
         self.progress().map(drop)
@@ -120,7 +121,7 @@ impl Workload for Statements {
 }
 
 /// The values of a topic, each with the partition of the input that it is about. A key is in one partition.
-fn values(records: &Records) -> impl Iterator<Item = Tested<(i32, Value)>> {
+pub(super) fn values(records: &Records) -> impl Iterator<Item = Tested<(i32, Value)>> {
     records.iter().flatten().map(|record| {
         let value = record.value.as_deref().ok_or("a row was deleted")?;
         let value: Value = serde_json::from_slice(value)?;
@@ -129,7 +130,7 @@ fn values(records: &Records) -> impl Iterator<Item = Tested<(i32, Value)>> {
 }
 
 /// Checks that the numbers of each partition are there once, and in order. Returns how many there are.
-fn check_copies(records: &Records) -> Tested<Counts> {
+pub(super) fn check_copies(records: &Records) -> Tested<Counts> {
     let mut counts = Counts::new();
     for value in values(records) {
         let (part, value) = value?;

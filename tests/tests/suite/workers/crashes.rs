@@ -1,0 +1,165 @@
+//! The four examples on three nodes. Both sides are killed while calls are open.
+
+use std::collections::BTreeMap;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use vltava_tests::harness::reader::read_topic;
+use vltava_tests::harness::sql::Sql;
+use vltava_tests::harness::{
+    Cluster, RawBatch, RawClient, Tested, eventually, http, now_ms, paths, requests,
+};
+
+use super::{Example, LANGUAGES, create_worker};
+use crate::suite::BINARY;
+
+const NODES: usize = 3;
+const PARTITIONS: i32 = 3;
+/// The orders of a batch, and the customers of a partition.
+const ORDERS: i32 = 50;
+const CUSTOMERS: i32 = 8;
+/// The worker knows the first key. The nodes also sign with another one before it, as in a rotation.
+const KEYS: [&str; 2] = [
+    "whsec_YSBrZXkgdGhhdCBvbmx5IHRoaXMgdGVzdCB1c2Vz",
+    "whsec_YW5kIHRoZSBrZXkgdGhhdCBpdCBoYXMgcmVwbGFjZWQh",
+];
+
+/// The values of each key, in order.
+type ByKey = BTreeMap<String, Vec<Value>>;
+
+pub(super) fn both_sides() -> Tested {
+    let secrets = paths::fresh("secrets")?;
+    let key_file = secrets.path().join("own-key");
+    std::fs::write(&key_file, KEYS[0])?;
+    std::fs::write(secrets.path().join("python"), format!("{}\n{}\n", KEYS[1], KEYS[0]))?;
+    let mut examples = Example::start_all(Some(&key_file))?;
+    assert_eq!(post_forged(&examples[1])?, 401);
+    let mut cluster = Cluster::start_with(BINARY, NODES, |options, _| {
+        let options = options.set("workers.secrets.dir", &secrets.path().to_string_lossy());
+        options
+            .set("workers.allow", "http://127.0.0.1:*")
+            .set("num.partitions", &PARTITIONS.to_string())
+    })?;
+    let bootstrap = cluster.bootstrap();
+    let input =
+        requests::create_topic(&mut RawClient::connect(&bootstrap)?, "orders", PARTITIONS, &[])?;
+    cluster.await_in_sync(&input, NODES)?;
+    cluster.await_coordinators()?;
+    let sql = Sql::at(cluster.node(1).admin());
+    for example in &examples {
+        let name = example.language;
+        create_worker(&sql, name, &format!("http://{}", example.address()))?;
+        sql.run(&format!(
+            "CREATE PIPELINE {name} AS INSERT INTO {name}_totals \
+             SELECT * FROM WORKER({name}, \"{input}\", customer)"
+        ))?;
+    }
+    order(&bootstrap, &input)?;
+    await_results(&bootstrap, &input)?;
+
+    for are_workers_killed in [false, true] {
+        // A suspended worker accepts calls, and answers them late or never.
+        examples.iter().try_for_each(|example| example.signal(Signal::STOP))?;
+        order(&bootstrap, &input)?;
+        let node = await_open_calls(&mut cluster)?;
+        cluster.node(node).kill9()?;
+        for example in &mut examples {
+            if are_workers_killed { example.crash() } else { example.signal(Signal::CONT) }?;
+        }
+        order(&bootstrap, &input)?;
+        examples.iter_mut().try_for_each(Example::await_listening)?;
+        await_results(&bootstrap, &input)?;
+        cluster.node(node).restart()?;
+        cluster.await_in_sync(&input, NODES)?;
+    }
+    // These results show the state of every key, and come after any result that was repeated.
+    order(&bootstrap, &input)?;
+    await_results(&bootstrap, &input)
+}
+
+/// The status of a call with a current timestamp and a wrong signature.
+fn post_forged(example: &Example) -> Tested<u16> {
+    let now = (now_ms() / 1000).to_string();
+    let headers =
+        [("webhook-id", "1"), ("webhook-timestamp", &now), ("webhook-signature", "v1,AAAA")];
+    Ok(http::request(&example.address(), "POST /", &headers, r#"{"items":[]}"#)?.status)
+}
+
+/// Writes a batch to each partition, with one invalid order. A customer is in one partition, so the order of
+/// its records is known. A batch may be written twice, so results are compared with the topic.
+fn order(bootstrap: &str, topic: &str) -> Tested {
+    (0..PARTITIONS).try_for_each(|partition| {
+        let mut batch = RawBatch::of(ORDERS, now_ms());
+        for (number, record) in (0..).zip(&mut batch.records) {
+            let customer = format!("zákazník-{partition}-{}", number % CUSTOMERS);
+            let total =
+                if number == ORDERS / 2 { json!("many") } else { json!(number + partition) };
+            record.value = Some(json!({ "customer": customer, "total": total }).to_string().into());
+        }
+        eventually("the orders are written", || {
+            let request = requests::produce_request(topic, partition, -1, batch.encode());
+            let leader = requests::leader(bootstrap, topic, partition);
+            let response = leader.and_then(|mut leader| leader.call(9, &request));
+            Ok(response.is_ok_and(|it| it.responses[0].partition_responses[0].error_code == 0))
+        })
+    })
+}
+
+/// Waits until each worker has an open call. Returns a node that has made one.
+fn await_open_calls(cluster: &mut Cluster) -> Tested<usize> {
+    let (sql, mut node) = (Sql::at(cluster.node(1).admin()), 0);
+    for name in LANGUAGES {
+        node = cluster.await_that(|_| {
+            let report = sql.report(name)?;
+            let mut tasks = report["tasks"].as_array().ok_or("no tasks")?.iter();
+            let calling = tasks.find(|task| task["inboxes"][0]["calls"].as_u64() > Some(0));
+            Ok(calling.and_then(|task| task["node"].as_u64()))
+        })?;
+    }
+    Ok(node as usize)
+}
+
+/// Waits until each pipeline has written what a plain loop computes, and a dead letter for each invalid order.
+fn await_results(bootstrap: &str, input: &str) -> Tested {
+    let (mut sums, mut invalid) = (ByKey::new(), ByKey::new());
+    for (customer, orders) in by_customer(bootstrap, input)? {
+        let mut spent = 0;
+        for order in orders {
+            let Some(total) = order["total"].as_i64() else {
+                invalid.entry(customer.clone()).or_default().push(order);
+                continue;
+            };
+            spent += total;
+            let sum = json!({ "customer": customer, "spent": spent });
+            sums.entry(customer.clone()).or_default().push(sum);
+        }
+    }
+    for name in LANGUAGES {
+        await_topic(bootstrap, &format!("{name}_totals"), &sums)?;
+        await_topic(bootstrap, &format!("{name}.errors"), &invalid)?;
+    }
+    Ok(())
+}
+
+fn await_topic(bootstrap: &str, topic: &str, expected: &ByKey) -> Tested {
+    eventually(&format!("{topic} is complete"), || {
+        let found = by_customer(bootstrap, topic)?;
+        for (key, values) in &found {
+            let all = expected.get(key).map_or(&[][..], Vec::as_slice);
+            assert!(all.starts_with(values), "{topic} has {values:?} instead of {all:?}");
+        }
+        Ok(found == *expected)
+    })
+}
+
+fn by_customer(bootstrap: &str, topic: &str) -> Tested<ByKey> {
+    let mut found = ByKey::new();
+    for record in read_topic(bootstrap, topic, PARTITIONS)?.into_iter().flatten() {
+        let text = record.value.unwrap_or_default();
+        let value: Value = serde_json::from_slice(&text)
+            .map_err(|_| format!("{topic} has {}", text.escape_ascii()))?;
+        let customer = value["customer"].as_str().ok_or_else(|| format!("{topic} has {value}"))?;
+        found.entry(customer.to_owned()).or_default().push(value);
+    }
+    Ok(found)
+}
