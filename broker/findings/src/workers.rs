@@ -167,7 +167,9 @@ impl WorkerReport {
             let mut nodes: Vec<_> = nodes.iter().map(of_node).collect();
             nodes.sort_unstable_by_key(|it| it.node);
             let mut calls = none;
-            nodes.iter().for_each(|node| calls.add(&node.calls));
+            for node in &nodes {
+                calls.add(&node.calls);
+            }
             let pipelines = pipelines.iter().filter_map(|pipeline| {
                 Some(WorkerUse {
                     backlog: pipeline.workers.iter().find(|it| it.worker == *name)?.clone(),

@@ -68,11 +68,11 @@ pub fn start(
     let console = console::routes(collector.clone(), login.clone());
     let pipelines = pipelines::routes(node, collector).merge(workers::routes(node, collector));
     let metrics = Arc::clone(&node.metrics);
-    let node = Arc::clone(node);
+    let (cluster_id, node) = (node.cluster_id.clone(), Arc::clone(node));
     let problems: HealthProblems = Arc::new(move || health_problems(&node));
     let guard = from_fn_with_state(Guard { access, login }, guard::authorize);
     let pages = pages(metrics, problems).merge(pipelines).layer(guard).merge(console);
-    serve(listener, pages, node.cluster_id.clone(), tls)
+    serve(listener, pages, cluster_id, tls)
 }
 
 fn serve(
