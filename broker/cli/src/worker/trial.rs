@@ -19,7 +19,7 @@ use vltava_streams::contract::{
     CALL_EVENTS_MAX, CallEvent, CallItem, CallWriter, Encoding, Encodings, InvalidAnswer,
     push_request, read_answer,
 };
-use vltava_streams::log_access::CallRequest;
+use vltava_streams::log_access::calls::CallRequest;
 
 use super::{newest, timeout_ms};
 use crate::output::{self, Data};
