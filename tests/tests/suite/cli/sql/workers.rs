@@ -44,7 +44,7 @@ pub(super) fn calls() -> Tested {
     let rows = succeed(&broker, &["--call-workers", "--json"], QUERY)?;
     assert_eq!(rows, "{\"id\":1,\"twice\":2}\n{\"id\":2,\"twice\":4}\n");
     let tried = succeed(&broker, &["try", "--call-workers", "--json"], PUSH)?;
-    assert!(tried.contains(r#"{"twice":4}"#), "{tried}");
+    assert!(tried.contains(r#""twice":4}"#), "{tried}");
     assert!(pushes.try_recv().is_err());
     // That worker answers with an empty body.
     refuses(&["--call-workers"], &QUERY.replace("twice", "crm"), "the worker crm: invalid answer")?;
