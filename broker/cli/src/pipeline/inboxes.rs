@@ -1,4 +1,4 @@
-//! The events that wait for workers: what `describe` says about them, and `vltava pipeline skip`.
+//! The events that wait for workers: what `describe` and `reset` say about them, and `vltava pipeline skip`.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,8 @@ use vltava_findings::text::{duration, plural};
 use vltava_metadata::shell;
 use vltava_streams::{FailingEvent, InboxStatus, PipelineStatus, TaskInfo};
 
-use super::{CHANGE_TIMEOUT, ListArgs, shown_lag};
-use crate::admin::{percent_encoded, post, read};
+use super::{CHANGE_TIMEOUT, ListArgs, TIMEOUT, shown_lag};
+use crate::admin::{get, percent_encoded, post, read};
 use crate::{CommandError, output};
 
 /// `vltava pipeline skip`.
@@ -31,6 +31,26 @@ pub(super) async fn skip(SkipArgs { name, id, list }: SkipArgs) -> Result<(), Co
         return output::json(&status);
     }
     output::line(&format!("{name} fails event {id} at its turn, instead of sending it again"))
+}
+
+/// Fails if events of a paused pipeline wait for a worker. Its committed offsets are past their records, so a
+/// reset would lose them even with `--to-current`.
+pub(super) async fn check_empty(admin: &str, before: &PipelineStatus) -> Result<(), CommandError> {
+    if before.nodes.iter().all(|node| node.worker.is_none()) {
+        return Ok(());
+    }
+    let path = format!("/pipelines/{}", percent_encoded(&before.name));
+    let status: PipelineStatus = read(admin, &get(admin, &path, TIMEOUT).await?)?;
+    let events: u64 = status.tasks.iter().flat_map(|task| &task.inboxes).map(|it| it.events).sum();
+    let waiting = match events {
+        0 if !status.is_lag_unknown() => return Ok(()),
+        0 => "an unknown number of events".to_owned(),
+        _ => plural(events, "event"),
+    };
+    Err(CommandError::Failed(format!(
+        "the reset would discard {waiting} in the backlog of a worker, whose records are before the \
+         committed offsets: let the worker answer first, or add --force. Nothing was changed"
+    )))
 }
 
 /// Prints what holds back the inboxes, and a table with a row for each step that calls a worker.

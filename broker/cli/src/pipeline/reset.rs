@@ -32,9 +32,9 @@ pub struct ResetArgs {
     /// are chosen record by record must be given.
     #[arg(long, value_name = "TOPIC,...", num_args = 0.., require_equals = true, value_delimiter = ',')]
     drop_outputs: Option<Vec<String>>,
-    /// With --drop-outputs, also delete results that will not be computed again, because their input is
-    /// skipped or no longer exists.
-    #[arg(long, requires = "drop_outputs")]
+    /// Accept that results may not be computed again: those of events that wait for a worker, and with
+    /// --drop-outputs those whose input is skipped or no longer exists.
+    #[arg(long)]
     force: bool,
     /// Admin listener of any broker.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
@@ -100,7 +100,13 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
         None => Vec::new(),
     };
     change_state(&admin, &name, "pause").await?;
-    let planned = plan_all(&mut connected, &name, &sources, &target).await.and_then(|moved| {
+    let planned = async {
+        if !force && !target.is_earliest() {
+            super::inboxes::check_empty(&admin, &status).await?;
+        }
+        plan_all(&mut connected, &name, &sources, &target).await
+    };
+    let planned = planned.await.and_then(|moved| {
         let is_stream = |topic: &&str| sources[*topic] == ReadFrom::Target;
         let skipped = moved.iter().filter_map(Reset::skipped_topic).find(is_stream);
         match skipped {

@@ -108,6 +108,8 @@ fn life() -> Tested {
     ] {
         assert!(metrics.contains(line), "no {line} in {metrics}");
     }
+    let reset = format!("pipeline reset shop --to-current --bootstrap {}", shop.0.bootstrap());
+    shop.refuses(&reset, "would discard 2 events")?;
 
     shop.prints(&format!("worker create spent --url {url} --replace"), "worker spent replaced")?;
     shop.await_totals(2)?;
