@@ -1,10 +1,11 @@
 //! The four examples on three nodes. Both sides are killed while calls are open.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use vltava_tests::harness::reader::read_topic;
+use vltava_tests::harness::reader::{Reader, Records, read_topic, reader_config};
 use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{
     Cluster, RawBatch, RawClient, Tested, eventually, http, now_ms, paths, requests,
@@ -27,6 +28,27 @@ const KEYS: [&str; 2] = [
 /// The values of each key, in order.
 type ByKey = BTreeMap<String, Vec<Value>>;
 
+/// Follows what the pipeline of one example writes.
+struct Outputs {
+    name: &'static str,
+    totals: Reader,
+    errors: Reader,
+}
+
+impl Outputs {
+    fn of(cluster: &Cluster, name: &'static str) -> Tested<Self> {
+        let config = reader_config(&cluster.bootstrap(), "reader");
+        let read = |topic: &str, partitions: i32| {
+            cluster.await_that(|it| {
+                Ok((it.partitions(topic)?.len() == partitions as usize).then_some(()))
+            })?;
+            Reader::start(&config, topic, Arc::new(partitions.into()))
+        };
+        let (totals, errors) = (format!("{name}_totals"), format!("{name}.errors"));
+        Ok(Self { name, totals: read(&totals, PARTITIONS)?, errors: read(&errors, 1)? })
+    }
+}
+
 pub(super) fn both_sides() -> Tested {
     let secrets = paths::fresh("secrets")?;
     let key_file = secrets.path().join("own-key");
@@ -45,7 +67,7 @@ pub(super) fn both_sides() -> Tested {
         requests::create_topic(&mut RawClient::connect(&bootstrap)?, "orders", PARTITIONS, &[])?;
     cluster.await_in_sync(&input, NODES)?;
     cluster.await_coordinators()?;
-    let sql = Sql::at(cluster.node(1).admin());
+    let (sql, mut outputs) = (Sql::at(cluster.node(1).admin()), Vec::new());
     for example in &examples {
         let name = example.language;
         create_worker(&sql, name, &format!("http://{}", example.address()))?;
@@ -53,9 +75,10 @@ pub(super) fn both_sides() -> Tested {
             "CREATE PIPELINE {name} AS INSERT INTO {name}_totals \
              SELECT * FROM WORKER({name}, \"{input}\", customer)"
         ))?;
+        outputs.push(Outputs::of(&cluster, name)?);
     }
     order(&bootstrap, &input)?;
-    await_results(&bootstrap, &input)?;
+    await_results(&bootstrap, &input, &outputs)?;
 
     for are_workers_killed in [false, true] {
         // A suspended worker accepts calls, and answers them late or never.
@@ -68,13 +91,13 @@ pub(super) fn both_sides() -> Tested {
         }
         order(&bootstrap, &input)?;
         examples.iter_mut().try_for_each(Example::await_listening)?;
-        await_results(&bootstrap, &input)?;
+        await_results(&bootstrap, &input, &outputs)?;
         cluster.node(node).restart()?;
         cluster.await_in_sync(&input, NODES)?;
     }
     // These results show the state of every key, and come after any result that was repeated.
     order(&bootstrap, &input)?;
-    await_results(&bootstrap, &input)
+    await_results(&bootstrap, &input, &outputs)
 }
 
 /// The status of a call with a current timestamp and a wrong signature.
@@ -120,9 +143,9 @@ fn await_open_calls(cluster: &mut Cluster) -> Tested<usize> {
 }
 
 /// Waits until each pipeline has written what a plain loop computes, and a dead letter for each invalid order.
-fn await_results(bootstrap: &str, input: &str) -> Tested {
+fn await_results(bootstrap: &str, input: &str, outputs: &[Outputs]) -> Tested {
     let (mut sums, mut invalid) = (ByKey::new(), ByKey::new());
-    for (customer, orders) in by_customer(bootstrap, input)? {
+    for (customer, orders) in by_customer(&read_topic(bootstrap, input, PARTITIONS)?)? {
         let mut spent = 0;
         for order in orders {
             let Some(total) = order["total"].as_i64() else {
@@ -134,16 +157,16 @@ fn await_results(bootstrap: &str, input: &str) -> Tested {
             sums.entry(customer.clone()).or_default().push(sum);
         }
     }
-    for name in LANGUAGES {
-        await_topic(bootstrap, &format!("{name}_totals"), &sums)?;
-        await_topic(bootstrap, &format!("{name}.errors"), &invalid)?;
+    for Outputs { name, totals, errors } in outputs {
+        await_topic(totals, &format!("{name}_totals"), &sums)?;
+        await_topic(errors, &format!("{name}.errors"), &invalid)?;
     }
     Ok(())
 }
 
-fn await_topic(bootstrap: &str, topic: &str, expected: &ByKey) -> Tested {
+fn await_topic(reader: &Reader, topic: &str, expected: &ByKey) -> Tested {
     eventually(&format!("{topic} is complete"), || {
-        let found = by_customer(bootstrap, topic)?;
+        let found = by_customer(&*reader.records()?)?;
         for (key, values) in &found {
             let all = expected.get(key).map_or(&[][..], Vec::as_slice);
             assert!(all.starts_with(values), "{topic} has {values:?} instead of {all:?}");
@@ -152,13 +175,11 @@ fn await_topic(bootstrap: &str, topic: &str, expected: &ByKey) -> Tested {
     })
 }
 
-fn by_customer(bootstrap: &str, topic: &str) -> Tested<ByKey> {
+fn by_customer(records: &Records) -> Tested<ByKey> {
     let mut found = ByKey::new();
-    for record in read_topic(bootstrap, topic, PARTITIONS)?.into_iter().flatten() {
-        let text = record.value.unwrap_or_default();
-        let value: Value = serde_json::from_slice(&text)
-            .map_err(|_| format!("{topic} has {}", text.escape_ascii()))?;
-        let customer = value["customer"].as_str().ok_or_else(|| format!("{topic} has {value}"))?;
+    for record in records.iter().flatten() {
+        let value: Value = serde_json::from_slice(record.value.as_deref().unwrap_or_default())?;
+        let customer = value["customer"].as_str().ok_or_else(|| format!("no customer: {value}"))?;
         found.entry(customer.to_owned()).or_default().push(value);
     }
     Ok(found)
