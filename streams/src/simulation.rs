@@ -53,9 +53,11 @@ mod moves;
 mod programs;
 mod reads;
 mod replica;
+mod service;
 mod timed;
 mod traffic;
 mod waits;
+mod workers;
 
 /// Every test run tries the seeds below this.
 const SEEDS: u64 = 60;
@@ -112,13 +114,19 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
+        Self::with(seed, None)
+    }
+
+    /// By default, the seed also chooses the program.
+    fn with(seed: u64, program: Option<Program>) -> Self {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let program = draw_program(&mut random);
+        let program = program.unwrap_or_else(|| draw_program(&mut random));
         let partitions = random.random_range(1..=2);
         let nodes = [1, 3, 3, moves::NODES, moves::NODES][random.random_range(0..5)];
         let built = program.build();
         let mut topics: Vec<_> = built.topics().into_iter().collect();
         topics.extend(["out", "trace", "news"].map(TopicName::new));
+        topics.extend((program == Program::Workers).then(|| TopicName::new("errors")));
         let firsts = built.first_topics();
         let log_of = |first: &TopicName| changelog::name_of(built.name(), first);
         topics.extend(firsts.iter().map(log_of));
@@ -150,6 +158,7 @@ impl World {
         let processes = (0..nodes).map(|_| None).collect();
         let batch_max = match program {
             Program::Joined => 1,
+            Program::Workers => [1, 4][random.random_range(0..2)],
             _ => [1, 10, 300][random.random_range(0..3)],
         };
         let pace_ms = [5, 50][random.random_range(0..2)];
@@ -252,7 +261,9 @@ impl World {
             if self.random.random_ratio(1, 20) {
                 state.partitions[inputs[self.random.random_range(0..inputs.len())]].compact();
             }
-        } else if happens[11] && !matches!(self.program, Program::Nested | Program::Timed) {
+        } else if happens[11]
+            && !matches!(self.program, Program::Nested | Program::Timed | Program::Workers)
+        {
             let sources = self.program.sources();
             let source = TopicName::new(sources[self.random.random_range(0..sources.len())]);
             let inputs = &state.topics[&source].1;
@@ -283,7 +294,8 @@ impl World {
     fn suspend(&mut self) {
         // Records that arrive late in one topic or partition would be late compared with another one, and so
         // would records that wait even longer.
-        let is_compared = self.program.sources().len() > 1 || self.program == Program::Nested;
+        let is_compared = self.program.sources().len() > 1
+            || matches!(self.program, Program::Nested | Program::Workers);
         if is_compared || !self.unsent.is_empty() {
             return;
         }
@@ -350,6 +362,9 @@ impl World {
 
     /// Compares the state of the tasks with their logs. No task has a reason to stop.
     fn check_tasks(&self) {
+        if self.program == Program::Workers {
+            self.check_inboxes();
+        }
         for process in self.processes.iter().flatten() {
             process.runtime.visit_jobs(|job| {
                 let Some(task) = job.task() else { return };
@@ -375,6 +390,9 @@ impl World {
             self.cluster.0.lock().now += self.random.random_range(1..=passed);
             self.draw_faults();
             self.draw_changes(step);
+            if self.program == Program::Workers {
+                self.draw_worker_faults();
+            }
             let often = if self.unsent.is_empty() { 1 + self.batch_max as u32 / 20 } else { 1 };
             if self.random.random_ratio(1, 3 * often) {
                 self.produce();
@@ -445,6 +463,7 @@ impl World {
         let end = {
             let mut state = self.cluster.0.lock();
             state.has_mid_turn_faults = false;
+            (state.service.down, state.service.broken, state.service.is_slow) = (0, 0, false);
             state.now + RECOVERY_MS_MAX
         };
         let mut checked = None;
@@ -454,6 +473,9 @@ impl World {
                 self.cluster.0.lock().now += 50;
                 self.cluster.0.lock().exchange();
                 is_idle = self.turns(1000)?;
+            }
+            if self.program == Program::Workers {
+                self.skip_poison();
             }
             // The results are the same until something is committed, and most of this time is silence.
             let version = self.cluster.0.lock().version();
@@ -487,6 +509,9 @@ impl World {
         if self.program.is_changed() {
             return self.check_changed();
         }
+        if self.program == Program::Workers {
+            return self.check_calls();
+        }
         if self.program != Program::Tables {
             return self.program.check(&self.found());
         }
@@ -494,21 +519,25 @@ impl World {
         state.checker.compare_tables(&state.partitions)
     }
 
-    fn found(&self) -> Found {
+    /// The committed records of a topic, in the order of each partition.
+    fn committed(&self, topic: &str) -> Vec<Plain> {
         let state = self.cluster.0.lock();
-        let of = |topic: &str| -> Vec<Plain> {
-            let partitions = state.topics[&TopicName::new(topic)].1.iter();
-            let truth = partitions.map(|at| state.partitions[*at].truth());
-            let found = truth.flat_map(|truth| records(truth.batches_from(Offset::ZERO)));
-            found.map(|(_, record)| record).collect()
-        };
+        let partitions = state.topics[&TopicName::new(topic)].1.iter();
+        let truth = partitions.map(|at| state.partitions[*at].truth());
+        let found = truth.flat_map(|truth| records(truth.batches_from(Offset::ZERO)));
+        found.map(|(_, record)| record).collect()
+    }
+
+    fn found(&self) -> Found {
+        let of = |topic: &str| self.committed(topic);
         let traces = of("trace");
         // Records that were lost may have been read before.
         let read: BTreeSet<_> = traces.iter().map(Plain::number).collect();
         let inputs = self.program.sources().iter().map(|topic| {
+            let (kept, state) = (of(topic), self.cluster.0.lock());
             let partitions = state.topics[&TopicName::new(topic)].1.iter();
             let lost = partitions.flat_map(|at| state.partitions[*at].lost());
-            of(topic).into_iter().chain(lost.filter(|it| read.contains(it.number()))).collect()
+            kept.into_iter().chain(lost.filter(|it| read.contains(it.number()))).collect()
         });
         Found {
             partitions: self.partitions,

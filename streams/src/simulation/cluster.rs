@@ -21,6 +21,8 @@ use super::changes::Changes;
 use super::checker::Checker;
 use super::reads::Read;
 use super::replica::{Answer, Partition, Run};
+use super::service::Service;
+use crate::log_access::calls::{CallRequest, CallTicket};
 use crate::log_access::remote::RemoteRead;
 use crate::log_access::{
     AppendError, Committed, LogAccess, PartitionAccess, Pending, Position, Role, Ticket, Topic,
@@ -57,6 +59,7 @@ pub(super) struct State {
     /// Replicas were added or removed, and the pipelines do not know it yet.
     pub(super) is_reassigned: bool,
     pub(super) checker: Checker,
+    pub(super) service: Service,
 }
 
 #[derive(Clone, Default)]
@@ -103,6 +106,7 @@ impl Cluster {
             reads: Vec::new(),
             is_reassigned: false,
             checker: Checker::default(),
+            service: Service::new(seed),
         };
         for topic in topics {
             state.create(topic, partitions);
@@ -231,6 +235,22 @@ impl LogAccess for NodeLogs {
         _: &str,
     ) -> Box<dyn Ticket<Result<String, ErrorCode>>> {
         known(Err(ErrorCode::NotLeaderOrFollower))
+    }
+
+    fn call(
+        &self,
+        worker: &str,
+        waker: &Waker,
+        request: &mut dyn FnMut() -> Option<CallRequest>,
+    ) -> Option<CallTicket> {
+        let State { service, now, checker, .. } = &mut *self.cluster.0.lock();
+        let ticket = service.call((self.node, worker), *now, waker, request);
+        service.violation.take().into_iter().for_each(|wrong| checker.fail(wrong));
+        ticket
+    }
+
+    fn outage(&self, _: &str) -> Option<String> {
+        None
     }
 
     fn find_offset(

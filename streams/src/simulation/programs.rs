@@ -8,9 +8,9 @@ use vltava_protocol::ids::Timestamp;
 
 use super::changes::GROWING;
 use super::checker::Plain;
-use super::timed;
+use super::{timed, workers};
 use crate::task::chain::Root;
-use crate::{Event, Stream, Topology, Utf8, int64, raw, tumbling, utf8, within};
+use crate::{Event, OnFault, Stream, Topology, Utf8, int64, raw, tumbling, utf8, within};
 
 const WINDOW_MS: i64 = 5000;
 /// Some of the windows are in a larger one that ends at the same time.
@@ -20,7 +20,7 @@ const SEEN_MS: i64 = 600_000;
 const SEEN_AGAIN_MS: i64 = 3000;
 /// Longer than any leader counts an input as silent while it cannot commit a record: otherwise that record
 /// would be late.
-const GRACE: Duration = Duration::from_secs(10);
+pub(super) const GRACE: Duration = Duration::from_secs(10);
 
 thread_local! {
     /// A different number for each call.
@@ -55,6 +55,8 @@ pub(super) enum Program {
     Switched,
     /// Like `Counts`, with offsets that are reset while no node runs.
     Reset,
+    /// Calls workers, with a window behind them. It has its own seeds: see [`workers`].
+    Workers,
 }
 
 /// The final results.
@@ -226,6 +228,7 @@ impl Program {
                     });
                 sums.map_values(utf8(), |it, out| out.text(&it.value.to_string())).to("out");
             }
+            Self::Workers => workers::call(records()),
             Self::Timed => timed::count(records()),
             Self::Joined => {
                 let near = within(Duration::from_millis(NEAR_MS as u64)).grace(GRACE);
@@ -250,8 +253,14 @@ impl Program {
                 }
             }
         }
-        let t = if self == Self::Switched && !is_new { t.at_least_once() } else { t };
-        t.build().expect("it is right")
+        let t = match self {
+            Self::Switched if !is_new => t.at_least_once(),
+            Self::Workers => t.on_fault(OnFault::DeadLetter("errors".to_owned())),
+            _ => t,
+        };
+        let mut program = t.build().expect("it is right");
+        program.inbox = workers::INBOX;
+        program
     }
 
     /// Returns what is wrong or missing, if anything.
@@ -270,6 +279,7 @@ impl Program {
         };
         match self {
             Self::Tables => unreachable!("the checker has their rows"),
+            Self::Workers => unreachable!("the workers know a part of the results"),
             Self::Switched | Self::Reset => unreachable!("they may read records twice"),
             Self::Stateless => {
                 let made: BTreeMap<_, _> = outputs.iter().map(|(_, value)| parts(value)).collect();

@@ -9,6 +9,7 @@ use super::cluster::{IN_TOUCH_MS, State};
 impl State {
     /// Delivers some messages between the nodes.
     pub(super) fn exchange(&mut self) {
+        self.service.answer(self.now);
         for at in 0..self.partitions.len() {
             if self.random.random_ratio(3, 4) {
                 self.replicate(at);

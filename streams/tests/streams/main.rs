@@ -15,6 +15,7 @@ mod runtime;
 mod state;
 mod tables;
 mod windows;
+mod workers;
 
 const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)

@@ -23,6 +23,7 @@ mod mining;
 mod patterns;
 mod tables;
 mod topics;
+mod workers;
 
 use memory_log::MemoryLog;
 

@@ -21,6 +21,7 @@ use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::record::Records;
+use vltava_streams::log_access::calls::{CallError, CallRequest, CallTicket};
 use vltava_streams::log_access::{
     AppendError, Committed, LogAccess, PartitionAccess, Pending, Position, Role, Ticket, Topic,
     TopicIdPartition, View, Watch,
@@ -31,6 +32,8 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// The id of a topic, and its partitions.
 type MemoryTopic = (TopicId, Vec<Arc<Partition>>);
+
+type Worker = fn(CallRequest) -> Result<Bytes, CallError>;
 
 #[derive(Default)]
 pub(crate) struct MemoryLog {
@@ -51,6 +54,8 @@ pub(crate) struct MemoryLog {
     moved: Mutex<BTreeSet<TopicId>>,
     /// That of the faults, if there are any.
     seed: Mutex<Option<u64>>,
+    /// Answers the calls to all workers. Without it, they are down.
+    pub(crate) worker: Mutex<Option<Worker>>,
 }
 
 struct Partition {
@@ -415,6 +420,16 @@ impl MemoryLog {
 }
 
 impl LogAccess for MemoryLog {
+    fn call(
+        &self,
+        _: &str,
+        _: &Waker,
+        request: &mut dyn FnMut() -> Option<CallRequest>,
+    ) -> Option<CallTicket> {
+        let down: Worker = |_| Err(CallError::Outage("it is down".to_owned()));
+        Some(known(self.worker.lock().unwrap_or(down)(request()?)))
+    }
+
     fn now(&self) -> Timestamp {
         Timestamp(1_000_000)
     }
