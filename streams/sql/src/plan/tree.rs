@@ -12,6 +12,7 @@ use std::time::Duration;
 use vltava_streams::{JoinWindow, Keys, Sink, TimeWindows};
 
 use super::options::Options;
+use crate::ast::Name;
 use crate::error::Span;
 use crate::expr::{Aggregate, Program};
 use special::Special;
@@ -43,6 +44,10 @@ pub(crate) struct Uses {
     pub(crate) database: Option<(Arc<dyn Sink>, String)>,
     /// The further topics that it writes.
     pub(crate) topics: Vec<String>,
+    /// The workers whose answers it needs, each once.
+    pub(crate) calls: Vec<Name>,
+    /// The worker that gets the results, and their inbox.
+    pub(crate) push: Option<(String, Store)>,
 }
 
 impl Uses {
@@ -315,7 +320,8 @@ impl Node {
         match &*self.source {
             Source::Nothing | Source::Scan { .. } => false,
             Source::Union { inputs, .. } => inputs.iter().any(Self::waits),
-            Source::Timed { input, .. } => input.waits(),
+            Source::Timed { input, .. }
+            | Source::Special { special: Special::Function { input, .. }, .. } => input.waits(),
             Source::Aggregation(it) => it.window.is_some() || it.input.node.waits(),
             Source::Dedup { input, .. } | Source::Top(Top { input, .. }) => input.node.waits(),
             Source::Join(join) => {
