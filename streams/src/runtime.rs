@@ -53,7 +53,7 @@ mod sink_status;
 mod stamp;
 pub(crate) mod stateful;
 pub(crate) mod status;
-mod store_request;
+pub(crate) mod store_request;
 mod table_repair;
 mod task_manager;
 pub(crate) mod task_status;

@@ -40,7 +40,9 @@ fn values(driver: &mut TestDriver, topic: &str) -> Vec<String> {
 
 /// Sends words of one key while there is no worker, so that they are in one call.
 fn backlog(mut driver: TestDriver, words: &[&str]) -> TestDriver {
-    words.iter().for_each(|word| driver.send("in", TestRecord::new("k", word)));
+    for word in words {
+        driver.send("in", TestRecord::new("k", word));
+    }
     assert_eq!(driver.read("out"), []);
     driver
 }

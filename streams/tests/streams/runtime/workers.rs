@@ -37,7 +37,9 @@ fn start_worker(log: &MemoryLog) {
 
 /// Sends records of one key, and waits until they are in the inbox.
 fn backlog(log: &Arc<MemoryLog>, pipeline: &Pipeline, values: &[&str]) {
-    values.iter().for_each(|value| log.set("in", "k", Some(value)));
+    for value in values {
+        log.set("in", "k", Some(value));
+    }
     until("the backlog", || {
         let task = &pipeline.status().tasks[0];
         let events = task.inboxes.first().map(|inbox| inbox.events as usize);
