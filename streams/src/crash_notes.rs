@@ -566,6 +566,18 @@ mod tests {
     }
 
     #[test]
+    fn answer_that_crashes_fails_although_the_offsets_have_passed_it() {
+        let mut file = File::default();
+        for may_run in [true, true, true, false] {
+            let mut task = notes(&file.process(), 0);
+            task.must_wait(Offset(900), Offset(900), Timestamp(50), || true);
+            assert!(task.admit_answer(Timestamp(50), b"another event"));
+            assert_eq!(task.admit_answer(Timestamp(50), b"event"), may_run);
+            file = file.crash();
+        }
+    }
+
+    #[test]
     fn crashes_on_different_nodes_add_up() {
         let (first, second) = (File::default(), File::default());
         work(&mut notes(&first.process(), 0), 0..100);

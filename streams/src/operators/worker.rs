@@ -46,8 +46,8 @@ impl<C: Chain> Stream<C> {
     /// app.stream("words", (utf8(), utf8())).call("shout", worker("upper"), (utf8(), utf8())).to("shouts");
     ///
     /// let mut driver = TestDriver::new(app.build()?).worker("upper", |item| {
-    ///     let words = item["events"].as_array().unwrap().iter().map(|event| event["value"].as_str().unwrap());
-    ///     json!({ "results": words.map(|word| json!([{ "value": word.to_uppercase() }])).collect::<Vec<_>>() })
+    ///     let word = item["events"][0]["value"].as_str().unwrap();
+    ///     json!({ "results": [[{ "value": word.to_uppercase() }]] })
     /// });
     /// driver.send("words", TestRecord::new("k", "ahoj"));
     /// assert_eq!(driver.read("shouts")[0].value_text(), Some("AHOJ"));

@@ -63,7 +63,7 @@ pub enum WaitReason {
     Restore,
     /// The task reads it, and rests: see [`Limits::cpu_share`](crate::Limits::cpu_share).
     CpuLimit,
-    /// It is a worker that fails an event, or all of them: see [`TaskInfo::inboxes`](crate::TaskInfo::inboxes).
+    /// It is a worker that fails an event, or all of them: see [`InboxStatus`](crate::InboxStatus).
     Event,
     /// It is a worker that is down, busy or slow.
     Worker,

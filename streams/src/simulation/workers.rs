@@ -32,7 +32,7 @@ use crate::{Stream, Utf8, tumbling, utf8, worker};
 pub(super) const INBOX: InboxLimits = InboxLimits { events: 60, bytes: 1 << 20 };
 const WINDOW_MS: i64 = 5000;
 /// Every test run tries the seeds below this.
-const SEEDS: u64 = 8;
+const SEEDS: u64 = 12;
 
 /// Builds the program after its source.
 pub(super) fn call(records: Stream<Root<Utf8, Utf8>>) {
@@ -226,7 +226,11 @@ fn calm() -> World {
     let mut worlds = (0..1000).map(|seed| World::with(seed, Some(Program::Workers)));
     let mut world = worlds.find(|it| (it.processes.len(), it.partitions) == (1, 1)).unwrap();
     (world.batch_max, world.disks) = (1, Disks::none());
-    world.cluster.0.lock().has_mid_turn_faults = false;
+    {
+        let state = &mut *world.cluster.0.lock();
+        state.has_mid_turn_faults = false;
+        (0..state.partitions.len()).for_each(|at| state.elect(at, 0));
+    }
     world.start_all();
     pass(&mut world, 3, 0);
     world
@@ -272,11 +276,12 @@ fn broken_for_an_hour() -> Result<(), String> {
     let mut world = calm();
     world.cluster.0.lock().service.broken = u64::MAX;
     pass(&mut world, 3600, 30);
-    let (calls, error) = (world.cluster.0.lock().service.calls, inbox(&task(&world)).error.clone());
+    let calls = world.cluster.0.lock().service.calls;
+    let error = inbox(&task(&world)).error.clone();
     world.cluster.0.lock().service.broken = 0;
     pass(&mut world, 60, 0);
     world.check_calls()?;
-    ensure(calls < 3600 && error.is_some(), "it does not pause, or does not say why")
+    ensure(calls < 3600 && error.is_some(), "it retries too often, or does not say why")
 }
 
 #[test]

@@ -91,8 +91,8 @@ pub(crate) fn reconcile(
             _ if is_inbox(shape) && !has_events(rows, name, shape) => _ = known.remove(name),
             None if has_events(rows, name, shape) => {
                 return Err(format!(
-                    "records wait for a worker in the store {name:?}, which these tasks no longer have: run the \
-                     former version until it has sent them, or discard them with {}",
+                    "records wait for a worker in the store {name:?}, which these tasks no longer have: run \
+                     the former version until it has sent them, or discard them with {}",
                     forgetting(wanted.pipeline, name)
                 ));
             }

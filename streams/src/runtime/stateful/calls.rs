@@ -161,7 +161,7 @@ impl StatefulExecutor {
             let ticket = self.pipeline.access().call(&step.worker, waker, &mut || {
                 let (call, request) = inboxes.next_call(at, rows)?;
                 made = Some(call);
-                // If rows were lost, the request may lack a state. The task starts over at the end of its turn.
+                // If rows were lost, the request may lack a state. The task then starts over.
                 request.filter(|_| rows.failure().is_none())
             });
             match (made, ticket) {
