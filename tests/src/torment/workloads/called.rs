@@ -48,6 +48,7 @@ type Handler = fn(&mut Seen, &Value) -> Tested<Value>;
 pub(super) fn start(site: &Site, name: &str) -> Started {
     let user = site.add_user(name)?;
     site.run(&format!("acl allow User:{name} create --topic {name}*"))?;
+    site.run(&format!("acl allow User:{name} alter-configs --group {name}*"))?;
     let topic = site.create_topic(name, &[], Change::AddPartitions)?;
     let seen = Arc::<Mutex<Seen>>::default();
     for (worker, handler) in [("called_chain", Seen::chain as Handler), ("called_push", Seen::push)]
