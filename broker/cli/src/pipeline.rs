@@ -395,6 +395,7 @@ fn describe(
         ))?;
     }
     event_time::describe(status)?;
+    inboxes::describe(status)?;
     output::line(&measured("latency", &status.latency_us))?;
     output::line(&measured("turnaround", &status.turnaround_us))?;
     let nodes = status.nodes.iter().map(|node| {
@@ -421,9 +422,8 @@ fn describe(
     print_tasks(status)
 }
 
-/// Prints the inboxes of the tasks, and the table with a row for each input of each task.
+/// Prints the table with a row for each input of each task.
 fn print_tasks(status: &PipelineStatus) -> Result<(), CommandError> {
-    inboxes::describe(status)?;
     let tasks = status.tasks.iter().map(|task| {
         let offsets = [task.position, task.committable_offset].map(|offset| offset.to_string());
         let lags = [task.lag, task.lag_ms].map(|lag| shown_lag(lag, task.is_lag_unknown));

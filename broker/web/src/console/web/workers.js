@@ -9,10 +9,11 @@ const callsOf = (all, name) => all.find((calls) => calls.name === name) ?? {};
 /** A few words about a worker, from its calls and from what pipelines have waiting for it. */
 function summary(calls, backlogs, isUnknown) {
   const events = backlogs.reduce((sum, it) => sum + it.events, 0);
-  const waiting = events || !isUnknown ? `${few(events)} waiting` : "backlog unknown";
-  if (calls.outage || backlogs.some((it) => it.outage)) return `unavailable, ${waiting}`;
+  const waiting = events || !isUnknown ? `${few(events)} waiting` : "? waiting";
+  if (calls.outage || backlogs.some((it) => it.outage)) return `no answer, ${waiting}`;
   const failed = calls.errors_per_s > 0 ? `${percent(calls)} fail` : backlogs.some((it) => it.error) && "failing";
-  return [calls.p50_us != null && latency(calls.p50_us), failed, waiting].filter(Boolean).join(", ");
+  // A box has no room for both.
+  return [failed || (calls.p50_us != null && latency(calls.p50_us)), waiting].filter(Boolean).join(", ");
 }
 
 const isTroubled = (backlog) => !!backlog.outage || backlog.stalled_ms > 0 || backlog.failing_ms > 0;
