@@ -13,7 +13,7 @@ use crate::task::chain::Chain;
 use crate::task::inbox::event::{ASKED, KeyValue, TIMER, UNSENT};
 use crate::task::inbox::{Usage, WorkerStep};
 use crate::task::outputs::Outputs;
-use crate::task::processor::{Fault, FaultCause, Processor, ProcessorId, TaskContext};
+use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::topology::plan::PlanNode;
 use crate::topology::stream::{End, Stream};
 
@@ -123,7 +123,7 @@ impl<C: Chain> Stream<C> {
     /// The step of the operator that is added next.
     fn step(&self, store: &str, worker: Worker, usage: Usage, returned: Encodings) -> WorkerStep {
         WorkerStep {
-            node: ProcessorId(self.node.plan.lock().nodes.len()),
+            node: self.node.plan.lock().nodes.len(),
             store: store.to_owned(),
             worker: worker.0,
             usage,

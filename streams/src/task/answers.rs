@@ -16,7 +16,7 @@ use crate::task::inbox::call::{Call, Item};
 use crate::task::inbox::event::{Event, SKIPPED};
 use crate::task::inbox::{Inboxes, Usage};
 use crate::task::outputs::failures::take_failure;
-use crate::task::processor::{Fault, FaultCause, Stop, TaskContext};
+use crate::task::processor::{Fault, FaultCause, ProcessorId, Stop, TaskContext};
 
 /// The reason in the dead letter of a skipped event.
 const SKIPPED_REASON: &str = "it was skipped with `vltava pipeline skip`";
@@ -90,7 +90,7 @@ impl StreamTask {
             if event.is(SKIPPED) && !is_sent {
                 // It is the only event of its item, and fails even if the task stops at faults.
                 self.outputs.begin_record();
-                let node = self.outputs.inboxes.all[at].step.node;
+                let node = ProcessorId(self.outputs.inboxes.all[at].step.node);
                 self.outputs.fail(&record, node, SKIPPED_REASON);
                 self.outputs.begin_record();
                 continue;
@@ -135,7 +135,7 @@ impl StreamTask {
     ) -> Result<(), Fault> {
         let Self { inputs, outputs, .. } = self;
         let inbox = &outputs.inboxes.all[at];
-        let (node, usage) = (inbox.step.node, inbox.step.usage);
+        let (node, usage) = (ProcessorId(inbox.step.node), inbox.step.usage);
         let name = Key::from_slice(&inbox.answer_name);
         let found: Vec<Output> = result.map_err(|why| outputs.failures.of_closure(node, why))?;
         if usage == Usage::Push {

@@ -23,7 +23,6 @@ use crate::contract::{Encodings, Output};
 use crate::record::RawRecord;
 use crate::state::changelog::{self, EVENT_SEQUENCE, inbox_prefix, store_prefix, times_prefix};
 use crate::state::store::{Key, StateStore};
-use crate::task::processor::ProcessorId;
 
 pub(crate) mod call;
 pub(crate) mod event;
@@ -54,7 +53,8 @@ pub(crate) enum Usage {
 /// An operator that calls a worker.
 #[derive(Clone, Debug)]
 pub(crate) struct WorkerStep {
-    pub(crate) node: ProcessorId,
+    /// The index of its node.
+    pub(crate) node: usize,
     pub(crate) store: String,
     pub(crate) worker: String,
     pub(crate) usage: Usage,

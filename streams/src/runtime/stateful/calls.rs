@@ -107,7 +107,7 @@ impl StatefulExecutor {
                 CallError::Failure(reason)
             })
         });
-        let successes = &self.pipeline.answered_calls[step.node.0];
+        let successes = &self.pipeline.answered_calls[step.node];
         let Err(error) = result else {
             successes.fetch_add(1, Ordering::Relaxed);
             self.calls.errors.remove(&at);
@@ -221,7 +221,7 @@ impl StatefulExecutor {
         };
         let outage = self.pipeline.access().outage(&step.worker).or(outage);
         InboxStatus {
-            step: self.pipeline.program().nodes()[step.node.0].name.clone(),
+            step: self.pipeline.program().nodes()[step.node].name.clone(),
             worker: step.worker.clone(),
             events: events as u64,
             bytes: bytes as u64,
