@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use vltava_findings::text::{duration, list};
-use vltava_findings::workers::{NodeCalls, WorkerReport, WorkerUse};
+use vltava_findings::worker_report::{NodeCalls, WorkerReport, WorkerUse};
 use vltava_metadata::time;
 use vltava_metadata::workers::CONCURRENCY;
 

@@ -15,4 +15,5 @@ pub mod overview;
 pub mod rules;
 pub mod stats;
 pub mod text;
+pub mod worker_report;
 pub mod workers;

@@ -13,7 +13,7 @@ use axum::{Extension, Json, Router};
 use serde::Deserialize;
 use serde_json::json;
 use vltava_findings::text;
-use vltava_findings::workers::WorkerReport;
+use vltava_findings::worker_report::WorkerReport;
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::decide::workers::Refusal;
 use vltava_metadata::security::{Operation, Resource};

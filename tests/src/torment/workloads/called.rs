@@ -1,7 +1,7 @@
 //! Two SQL pipelines with workers that sometimes fail, with the rights of an ordinary user.
 //!
 //! The first worker keeps a token for each key, and draws a new one for every event that it sees. Each result
-//! has the token before it and its own. So a result that counts twice, or without its state, breaks the chain.
+//! has the token before it and its own. A result that counts twice, or without its state, breaks the chain.
 //! The results are pushed to the second worker, which may get one again, but none too early.
 
 use std::collections::BTreeMap;

@@ -142,7 +142,7 @@ fn await_open_calls(cluster: &mut Cluster) -> Tested<usize> {
     Ok(node as usize)
 }
 
-/// Waits until each pipeline has written what a plain loop computes, and a dead letter for each invalid order.
+/// Waits until each pipeline has written what a plain loop computes, including the dead letters.
 fn await_results(bootstrap: &str, input: &str, outputs: &[Outputs]) -> Tested {
     let (mut sums, mut invalid) = (ByKey::new(), ByKey::new());
     for (customer, orders) in by_customer(&read_topic(bootstrap, input, PARTITIONS)?)? {
