@@ -116,6 +116,7 @@ pub use pattern::{
 };
 pub use record::{RawRecord, Record};
 pub use runtime::backfill::FinishError;
+pub use runtime::jumps::{FieldStatus, Jump, Share};
 pub use runtime::pipeline::{Host, Pipeline, PipelineWatch, RunError};
 pub use runtime::query::{Answered, Kept, QueryError, ROWS_MAX, StoreReader};
 pub use runtime::report::PipelineReport;
@@ -128,6 +129,7 @@ pub use runtime::{Runtime, RuntimeConfig, TaskBudget};
 pub use state::output::{OutputBatch, producer_of};
 pub use task::StreamTask;
 pub use task::chain::Chain;
+pub use task::fields::{InputField, JsonType, TypeCounts};
 pub use task::outcome::{Effect, EffectKind, InputRecord, Outcome, OutputRecord, RecordId};
 pub use task::outputs::failures::fail_record;
 pub use task::outputs::work::count_work;

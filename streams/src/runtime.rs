@@ -38,6 +38,7 @@ mod committer;
 mod delivery;
 mod executor;
 mod inputs;
+pub(crate) mod jumps;
 #[cfg(test)]
 mod manual;
 mod output_topics;

@@ -36,6 +36,7 @@ use crate::task::time::InputTime;
 
 pub(crate) mod chain;
 pub(crate) mod clocks;
+pub(crate) mod fields;
 pub(crate) mod outcome;
 pub(crate) mod outputs;
 pub(crate) mod placement;

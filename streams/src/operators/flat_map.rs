@@ -5,6 +5,7 @@ use crate::buffer::Emitter;
 use crate::format::Format;
 use crate::record::Record;
 use crate::task::chain::Chain;
+use crate::task::fields::{InputField, TypeCounts};
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::topology::stream::Stream;
 
@@ -19,6 +20,27 @@ impl<C: Chain> Stream<C> {
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut Emitter) + Function,
     {
         self.then("flat_map", FlatMap { formats, write, emitter: Emitter::default() })
+    }
+
+    /// Like [`Stream::flat_map`], for a closure that reads these fields. It gets counters for each, in their
+    /// order, and counts the types that it finds. They stay counted if the record fails. The status of the
+    /// pipeline shows them, and reports a [`Jump`](crate::Jump).
+    #[track_caller]
+    pub fn flat_map_counting<K, V, F>(
+        self,
+        formats: (K, V),
+        fields: Vec<InputField>,
+        write: F,
+    ) -> Stream<Then<C, Counting<K, V, F>>>
+    where
+        K: Format,
+        V: Format,
+        F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut [TypeCounts], &mut Emitter) + Function,
+    {
+        let flat_map = FlatMap { formats, write, emitter: Emitter::default() };
+        let stream = self.then("flat_map", Counting { flat_map, field_count: fields.len() });
+        stream.node.plan.lock().nodes[stream.node.id.0].fields = fields;
+        stream
     }
 }
 
@@ -50,5 +72,39 @@ where
         self.emitter.clear();
         (self.write)(record, &mut self.emitter);
         next.process_all(self.formats, &mut self.emitter, record.raw(), cx)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Counting<K, V, F> {
+    flat_map: FlatMap<K, V, F>,
+    field_count: usize,
+}
+
+impl<K: Format, V: Format, K2: Format, V2: Format, F> Operator<K, V> for Counting<K2, V2, F>
+where
+    F: for<'a> FnMut(Record<'a, K, V>, &mut [TypeCounts], &mut Emitter) + Function,
+{
+    type Key = K2;
+    type Value = V2;
+
+    fn formats(&self, _: (K, V)) -> (K2, V2) {
+        self.flat_map.formats
+    }
+
+    #[inline]
+    fn process<N: Processor<K2, V2>>(
+        &mut self,
+        record: Record<'_, K, V>,
+        next: &mut Next<'_, N>,
+        cx: &mut TaskContext<'_>,
+    ) -> Result<(), Fault> {
+        let FlatMap { formats, write, emitter } = &mut self.flat_map;
+        if next.meter.fields.len() < self.field_count {
+            next.meter.fields = vec![TypeCounts::default(); self.field_count];
+        }
+        emitter.clear();
+        write(record, &mut next.meter.fields, emitter);
+        next.process_all(*formats, emitter, record.raw(), cx)
     }
 }

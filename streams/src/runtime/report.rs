@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::runtime::jumps::Jump;
 use crate::runtime::status::{Missing, NodeStatus, PipelineStatus, Quantiles, TaskInfo};
 
 /// What a pipeline has done so far, on all nodes that have answered.
@@ -106,6 +107,13 @@ fn add_node(whole: &mut NodeStatus, part: &NodeStatus) {
     whole.late += part.late;
     whole.faults += part.faults;
     whole.dropped += part.dropped;
+    whole.dropped_jump = whole.dropped_jump.into_iter().chain(part.dropped_jump).reduce(Jump::plus);
+    for field in &part.fields {
+        match whole.fields.iter_mut().find(|it| it.field == field.field) {
+            Some(known) => known.add(field),
+            None => whole.fields.push(field.clone()),
+        }
+    }
     whole.scattered += part.scattered;
     whole.out_of_order += part.out_of_order;
 }
@@ -155,6 +163,10 @@ mod tests {
 
     use super::*;
 
+    fn field(nulls: u64, jump: &serde_json::Value) -> serde_json::Value {
+        json!({ "topic": "in", "name": "id", "types": { "null": nulls }, "jumps": { "null": jump } })
+    }
+
     /// A node's status of a pipeline with three tasks, of which it runs one.
     fn status(name: &str, state: &str, active: i32) -> PipelineStatus {
         let quantiles = json!({ "count": 2, "p50": active, "p99": 0, "p999": 0, "max": 0 });
@@ -165,12 +177,15 @@ mod tests {
                 "kept_bytes": 0, "standby": partition != active,
             })
         };
+        let share = json!({ "part": 1, "whole": 2 });
+        let jump = json!({ "before": share, "since": share, "ago_ms": active });
         let status = json!({
             "name": name, "state": state, "outputs": [], "named_outputs": ["out"], "busy_seconds": 1,
             "latency_us": quantiles, "turnaround_us": quantiles, "tasks": [task(0), task(1), task(2)],
             "nodes": [{
                 "name": "stream-0", "operator": "stream", "records": 5, "bytes": 0, "rejects": 0,
-                "faults": 0, "micros": active,
+                "faults": 0, "micros": active, "dropped_jump": jump,
+                "fields": [field(5, &jump)],
             }],
         });
         serde_json::from_value(status).unwrap()
@@ -194,6 +209,9 @@ mod tests {
             assert_eq!(tasks, [(10, false), (11, false), (0, true)]);
             let node = &shop.status.nodes[0];
             assert_eq!((node.records, node.micros.to_string().as_str()), (10, "0.5"));
+            let jump = node.dropped_jump.unwrap();
+            assert_eq!((jump.since.whole, jump.ago_ms), (4, 1));
+            assert_eq!(json!(node.fields), json!([field(10, &json!(jump))]));
             assert_eq!((shop.status.latency_us.count, shop.status.latency_us.p50), (4, 1));
             parts.reverse();
         }

@@ -11,6 +11,7 @@ use parking_lot::{Condvar, Mutex, RwLock};
 use vltava_protocol::ids::{Timestamp, TopicName, TopicPartition};
 
 use crate::log_access::LogAccess;
+use crate::runtime::jumps::Jumps;
 use crate::runtime::sink_status::SinkTasks;
 use crate::runtime::task_status::TaskStatus;
 use crate::runtime::throttle::CpuShare;
@@ -61,6 +62,7 @@ struct Activity {
 pub(crate) struct State {
     /// Indexed by node.
     pub(crate) meters: Vec<Meter>,
+    pub(crate) jumps: Vec<Jumps>,
     pub(crate) latency: Histogram<u64>,
     pub(crate) turnaround: Histogram<u64>,
     pub(crate) busy: Duration,
@@ -87,6 +89,7 @@ impl Shared {
         let (is_group_taken, has_scattered) = (false, false);
         let state = State {
             meters,
+            jumps: program.nodes().iter().map(Jumps::new).collect(),
             latency,
             turnaround,
             busy,
@@ -265,7 +268,9 @@ impl Shared {
     /// Adds what a task has counted.
     pub(crate) fn collect(&self, task: &mut StreamTask, busy: Duration) {
         let mut state = self.state.lock();
-        task.report(&mut state.meters);
+        let (State { meters, jumps, .. }, now) = (&mut *state, Instant::now());
+        task.report(meters);
+        jumps.iter_mut().zip(meters).for_each(|(jumps, meter)| jumps.observe(meter, now));
         state.busy += busy;
         state.has_scattered = state.has_scattered
             || warn_of_scattered(self.name(), self.program.nodes(), &state.meters);

@@ -6,6 +6,7 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use crate::log_access::{LogAccess, Role};
+use crate::runtime::jumps::{FieldStatus, Jump};
 use crate::runtime::shared::Shared;
 use crate::runtime::task_status::{Location, MissingRecords, Restoring, TaskStatus};
 use crate::runtime::waits::{Cause, Wait, WaitReason};
@@ -92,6 +93,12 @@ pub struct NodeStatus {
     /// Records for which a join has emitted nothing, because they found no match.
     #[serde(default)]
     pub dropped: u64,
+    /// For a join with a table: the share of the dropped records has jumped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dropped_jump: Option<Jump>,
+    /// The fields of inputs that it reads, if it counts their types, as the operators of SQL do.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fields: Vec<FieldStatus>,
     /// If the node stores or looks up something by key: records that are not in the partition of their key.
     /// Equal keys can be in several partitions because their producers have different partitioners.
     #[serde(default, skip_serializing_if = "is_none")]
@@ -270,6 +277,8 @@ impl PipelineStatus {
             late: meter.late,
             faults: meter.faults,
             dropped: meter.dropped,
+            dropped_jump: state.jumps[at].dropped(now),
+            fields: state.jumps[at].fields(node, meter, now),
             scattered: scattered[at],
             out_of_order: meter.out_of_order,
             micros: micros(at, meter),

@@ -19,6 +19,7 @@ use crate::format::{Format, Malformed};
 use crate::record::{RawRecord, Record};
 use crate::repartition::{read_watermark, store_watermark};
 use crate::state::timers::Timer;
+use crate::task::fields::{InputField, TypeCounts};
 use crate::task::outputs::Outputs;
 use crate::task::time::InputTime;
 
@@ -95,6 +96,8 @@ pub struct ProcessorNode {
     pub formats: Option<(&'static str, &'static str)>,
     /// The pattern that it matches.
     pub pattern: Option<String>,
+    /// The fields whose types it counts.
+    pub fields: Vec<InputField>,
 }
 
 impl ProcessorNode {
@@ -106,7 +109,7 @@ impl ProcessorNode {
     ) -> Self {
         let topic = topic.map(ToOwned::to_owned);
         let (name, input, with, pattern) = (String::new(), None, None, None);
-        Self { name, operator, site, input, with, topic, formats, pattern }
+        Self { name, operator, site, input, with, topic, formats, pattern, fields: Vec::new() }
     }
 }
 
@@ -161,7 +164,7 @@ pub enum FaultCause {
 }
 
 /// The counters of a node.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Meter {
     /// Input records.
     pub records: u64,
@@ -186,6 +189,8 @@ pub struct Meter {
     pub not_kafkas: u64,
     /// The same for librdkafka's default partitioner.
     pub not_librdkafkas: u64,
+    /// The types of each of [`ProcessorNode::fields`]. Empty before the first record.
+    pub fields: Vec<TypeCounts>,
 }
 
 /// One in this many records is measured. A power of two.
@@ -232,6 +237,7 @@ impl Meter {
             spent_ns,
             not_kafkas,
             not_librdkafkas,
+            mut fields,
         } = std::mem::take(self);
         sum.records += records;
         sum.bytes += bytes;
@@ -244,6 +250,9 @@ impl Meter {
         sum.spent_ns += spent_ns;
         sum.not_kafkas += not_kafkas;
         sum.not_librdkafkas += not_librdkafkas;
+        sum.fields.resize(sum.fields.len().max(fields.len()), TypeCounts::default());
+        fields.iter_mut().zip(&mut sum.fields).for_each(|(counts, sum)| counts.drain_to(sum));
+        self.fields = fields;
     }
 }
 
