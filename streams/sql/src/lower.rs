@@ -22,7 +22,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use vltava_streams::{
-    BoxedStream, Emitter, OnFault, Raw, RawRecord, Reject, Timestamp, Topology, fail_record, raw,
+    BoxedStream, Emitter, OnFault, Raw, RawRecord, Reject, Timestamp, Topology, TypeCounts,
+    fail_record, raw,
 };
 
 use crate::error::Span;
@@ -145,7 +146,7 @@ impl Lowering<'_> {
             }
             Source::Scan { topic, reading, record } => {
                 self.at(node.span);
-                self.scan(topic, *reading, Parts::new(*record, &self.tree.columns, &needed))
+                self.scan(topic, *reading, Parts::new(topic, *record, &self.tree.columns, &needed))
             }
             Source::Aggregation(aggregation) => self.aggregation(aggregation, &needed, node.span),
             Source::Dedup { input, store } => self.dedup(input, store, &needed, node.span),
@@ -201,22 +202,18 @@ impl Lowering<'_> {
         let branches = self.node(input, needed.clone());
         self.is_before_timed = outer;
         let mut timed = Vec::new();
-        for mut branch in branches {
-            if branch.reader.ops.iter().any(|(op, _)| !matches!(op, Op::Let(..))) {
-                // These steps cannot run again after the clock: they would see other rows or another time.
-                let format = self.format(&needed);
-                let records = self.step(branch, keyed::unchanged_key(format.clone()));
-                branch = self.branch(records, Layout::Row(format));
-            } else if matches!(branch.reader.layout, Layout::Json { skips_nulls: true, .. }) {
-                branch.records = branch.records.filter(|record| record.value.is_some()).boxed();
-            }
+        for branch in branches {
+            // The JSON is parsed once. The clock and the step after it read this row.
+            let format = self.format(&needed);
+            let records = self.step(branch, keyed::unchanged_key(format.clone()));
+            let mut branch = self.branch(records, Layout::Row(format));
             let store = self.own_store(&store.name, store.shape.clone());
             self.keep(&store, &[]);
             let reader = branch.reader.clone();
             let read = move |record: &RawRecord<'_>| {
                 let mut found = Timestamp::NONE;
                 with_arena(|arena| {
-                    reader.rows(record, arena, &mut |slots| {
+                    reader.rows(record, &mut [], arena, &mut |slots| {
                         found = Timestamp(millis_of(slots[time])?);
                         Ok(())
                     })
@@ -263,18 +260,20 @@ impl Lowering<'_> {
     /// The operator that reads the records of a branch, and writes each row.
     fn step(&self, branch: Branch, write: Write) -> Records {
         let Branch { records, reader, is_table, is_settled } = branch;
-        let reader = Arc::new(reader);
-        let records = records.flat_map((raw(), raw()), move |record, out| {
-            let record = record.raw();
-            match with_arena(|arena| run(&reader, is_table, &write, &record, arena, out)) {
-                Ok(()) => {}
-                Err(failure) if is_settled => {
-                    out.emit(record.key, None);
-                    out.set_header(FAILED_HEADER, Some(failure.to_string().as_bytes()));
+        let (fields, reader) = (reader.fields(), Arc::new(reader));
+        let records =
+            records.flat_map_counting((raw(), raw()), fields, move |record, types, out| {
+                let record = record.raw();
+                match with_arena(|arena| run(&reader, is_table, &write, &record, types, arena, out))
+                {
+                    Ok(()) => {}
+                    Err(failure) if is_settled => {
+                        out.emit(record.key, None);
+                        out.set_header(FAILED_HEADER, Some(failure.to_string().as_bytes()));
+                    }
+                    Err(failure) => fail_record(failure),
                 }
-                Err(failure) => fail_record(failure),
-            }
-        });
+            });
         if is_settled { self.reject_failed(records.boxed()) } else { records.boxed() }
     }
 
@@ -333,6 +332,7 @@ fn run<'a>(
     is_table: bool,
     write: &Write,
     record: &RawRecord<'a>,
+    types: &mut [TypeCounts],
     arena: &'a Arena,
     out: &mut Emitter,
 ) -> Result<(), Failure> {
@@ -341,7 +341,7 @@ fn run<'a>(
     }
     let mut has_row = false;
     if !is_table || record.value.is_some() {
-        reader.rows(record, arena, &mut |slots| {
+        reader.rows(record, types, arena, &mut |slots| {
             has_row = true;
             // A row may repeat the key or the columns of its record, which takes no work to compute.
             if out.added_bytes() > EMITTED_BYTES_MAX {

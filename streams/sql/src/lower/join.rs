@@ -78,7 +78,7 @@ impl Lowering<'_> {
             return None;
         };
         let is_plain = prune(self.tree, &right.node.ops, &mut needed).is_empty();
-        let parts = Parts::new(*record, &self.tree.columns, &needed);
+        let parts = Parts::new(topic, *record, &self.tree.columns, &needed);
         let is_in_place = right.repartition.is_none() && right.rows.is_none();
         (is_plain && is_in_place && parts.are_in_table()).then_some((topic, parts))
     }

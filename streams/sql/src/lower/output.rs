@@ -98,7 +98,7 @@ impl Writer {
         let record = RawRecord { source, offset, timestamp, key: None, value: None, headers };
         let mut rows = Vec::new();
         with_arena(|arena| {
-            reader.rows(&record, arena, &mut |slots| {
+            reader.rows(&record, &mut [], arena, &mut |slots| {
                 rows.push(
                     self.row.write(gather(&self.fields, slots, arena), arena)?.as_bytes().to_vec(),
                 );

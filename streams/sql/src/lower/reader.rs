@@ -1,6 +1,6 @@
 //! Reads a record into slots, and runs the steps without state that follow.
 
-use vltava_streams::{RawRecord, Timestamp};
+use vltava_streams::{InputField, JsonType, RawRecord, Timestamp, TypeCounts};
 
 use super::aggregate::Groups;
 use super::bytes::{RowFormat, damaged, gather, read_list, read_pair, topic_key, value_of};
@@ -39,6 +39,7 @@ pub(super) enum Layout {
 /// The parts of a user's record that are needed.
 #[derive(Clone)]
 pub(super) struct Parts {
+    topic: String,
     /// The slot of the whole object and its fields, if any of them is needed.
     object: Option<(Slot, Fields)>,
     others: Vec<(Member, Slot)>,
@@ -65,9 +66,24 @@ pub(super) enum Matched {
 type Each<'e> = dyn FnMut(&[Value<'_>]) -> Result<(), Failure> + 'e;
 
 impl Reader {
+    /// The fields that it reads of a user's records.
+    pub(super) fn fields(&self) -> Vec<InputField> {
+        let (Layout::Json { parts, .. }
+        | Layout::Joined(Pairs { right: Matched::Json(parts), .. })) = &self.layout
+        else {
+            return Vec::new();
+        };
+        let names = parts.object.iter().flat_map(|(_, fields)| fields.iter());
+        names
+            .map(|(name, _)| InputField { topic: parts.topic.clone(), name: name.to_owned() })
+            .collect()
+    }
+
+    /// `types` counts the values of [`Self::fields`], unless it is empty.
     pub(super) fn rows<'a>(
         &'a self,
         record: &RawRecord<'a>,
+        types: &mut [TypeCounts],
         arena: &'a Arena,
         each: &mut Each<'_>,
     ) -> Result<(), Failure> {
@@ -75,7 +91,7 @@ impl Reader {
         match &self.layout {
             Layout::Nothing => {}
             Layout::Json { skips_nulls: true, .. } if record.value.is_none() => return Ok(()),
-            Layout::Json { parts, .. } => parts.read(record, slots, arena)?,
+            Layout::Json { parts, .. } => parts.read(record, types, slots, arena)?,
             Layout::Row(format) => format.read(record.value.unwrap_or_default(), slots)?,
             Layout::Groups(groups) => groups.read(record, slots, arena)?,
             Layout::Ranked(format, place) => {
@@ -85,7 +101,7 @@ impl Reader {
                 format.read(row, slots)?;
                 slots[*place] = Value::integer(u16::from_be_bytes([high, low]).into());
             }
-            Layout::Joined(pairs) => return self.joined(pairs, record, slots, arena, each),
+            Layout::Joined(pairs) => return self.joined(pairs, record, types, slots, arena, each),
         }
         self.run(0, record.timestamp, slots, arena, each)
     }
@@ -94,6 +110,7 @@ impl Reader {
         &'a self,
         pairs: &'a Pairs,
         record: &RawRecord<'a>,
+        types: &mut [TypeCounts],
         slots: &mut [Value<'a>],
         arena: &'a Arena,
         each: &mut Each<'_>,
@@ -109,7 +126,7 @@ impl Reader {
             arena.charge(ROW_WORK)?;
             match &pairs.right {
                 Matched::Json(parts) => {
-                    parts.read(&RawRecord { value: Some(row), ..*record }, slots, arena)?;
+                    parts.read(&RawRecord { value: Some(row), ..*record }, types, slots, arena)?;
                 }
                 Matched::Row(format) | Matched::List(format) => format.read(row, slots)?,
             }
@@ -207,14 +224,14 @@ pub(super) fn needed_fields(object: &Column, needed: &Slots) -> Option<Fields> {
 }
 
 impl Parts {
-    pub(super) fn new(record: Slot, columns: &[Column], needed: &Slots) -> Self {
+    pub(super) fn new(topic: &str, record: Slot, columns: &[Column], needed: &Slots) -> Self {
         let fields = needed_fields(&columns[record], needed);
         let fields = fields.or_else(|| needed.contains(&record).then(Fields::default));
         let is_other = |(member, slot): &&(Member, Slot)| {
             needed.contains(slot) && !matches!(member, Member::Field(_))
         };
         let others = columns[record].members.iter().filter(is_other).cloned().collect();
-        Self { object: fields.map(|fields| (record, fields)), others }
+        Self { topic: topic.to_owned(), object: fields.map(|fields| (record, fields)), others }
     }
 
     /// Whether key and value are all that is needed.
@@ -225,11 +242,15 @@ impl Parts {
     fn read<'a>(
         &self,
         record: &RawRecord<'a>,
+        types: &mut [TypeCounts],
         slots: &mut [Value<'a>],
         arena: &'a Arena,
     ) -> Result<(), Failure> {
         if let (Some((slot, fields)), Some(value)) = (&self.object, record.value) {
             slots[*slot] = fields.read(value, slots, arena)?;
+            for ((_, slot), counts) in fields.iter().zip(types) {
+                counts.count(json_type(slots[slot]));
+            }
         }
         for (member, slot) in &self.others {
             slots[*slot] = match (member, record.value) {
@@ -243,6 +264,19 @@ impl Parts {
             };
         }
         Ok(())
+    }
+}
+
+/// The type of a value that was read from JSON.
+#[inline]
+fn json_type(value: Value<'_>) -> JsonType {
+    match value {
+        Value::Null => JsonType::Null,
+        Value::Bool(_) => JsonType::Boolean,
+        Value::Number(_) => JsonType::Number,
+        Value::Json(_) if value.is_array() => JsonType::Array,
+        Value::Json(_) => JsonType::Object,
+        _ => JsonType::Text,
     }
 }
 

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod examples;
+mod fields;
 mod fuzz;
 mod operators;
 mod options;
