@@ -16,6 +16,7 @@ use super::{CommandError, output};
 use crate::admin::{error_of, get, percent_encoded, post, read};
 
 mod event_time;
+mod fields;
 mod reset;
 mod why;
 
@@ -386,6 +387,7 @@ fn describe(
             plural(node.scattered, "record")
         ))?;
     }
+    fields::print_jumps(status)?;
     event_time::describe(status)?;
     output::line(&measured("latency", &status.latency_us))?;
     output::line(&measured("turnaround", &status.turnaround_us))?;
@@ -410,6 +412,7 @@ fn describe(
         "US/RECORD",
     ];
     output::table(&header, nodes.collect())?;
+    fields::print_types(status)?;
     print_tasks(status)
 }
 

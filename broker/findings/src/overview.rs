@@ -237,6 +237,17 @@ fn add(whole: &mut PipelineStats, part: &PipelineStats) {
     if whole.reasons.is_empty() {
         whole.reasons.clone_from(&part.reasons);
     }
+    for jump in &part.jumps {
+        let sum = |a: (u64, u64), b: (u64, u64)| (a.0 + b.0, a.1 + b.1);
+        match whole.jumps.iter_mut().find(|it| it.node == jump.node && it.field == jump.field) {
+            Some(known) => {
+                known.before = sum(known.before, jump.before);
+                known.since = sum(known.since, jump.since);
+                known.ago_ms = known.ago_ms.max(jump.ago_ms);
+            }
+            None => whole.jumps.push(jump.clone()),
+        }
+    }
     // During an upgrade, nodes have different topologies.
     for node in &part.nodes {
         let is_same = |it: &&mut PipelineNode| it.name == node.name && it.operator == node.operator;

@@ -23,6 +23,7 @@ use crate::text::{duration, list, name, plural, printable};
 mod clients;
 mod disks;
 mod groups;
+mod jumps;
 mod nodes;
 mod placement;
 mod queues;
@@ -169,6 +170,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
     }
     for pipeline in &all_pipelines(nodes) {
         found.extend(rejects::pipeline(pipeline, commands));
+        found.extend(jumps::pipeline(pipeline, commands));
         found.extend(waits::waiting(pipeline, commands));
         found.extend(waits::unattended(pipeline, nodes, commands));
     }

@@ -295,11 +295,37 @@ pub struct PipelineStats {
     pub scattered: Vec<String>,
     /// Records that arrived too late to be sorted for a pattern or by `in_order`, since the start.
     pub out_of_order: u64,
+    /// The shares of its records that have jumped.
+    pub jumps: Vec<PipelineJump>,
     /// Its topology, in the order in which the operators were added.
     pub nodes: Vec<PipelineNode>,
     /// Its inputs, including internal topics other than its own.
     pub reads: Vec<String>,
     pub writes: Vec<String>,
+}
+
+/// A share of the records of an operator that has risen sharply, and has not returned.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PipelineJump {
+    /// The name of the operator.
+    pub node: String,
+    /// The records that count. `None` for those that a join drops.
+    pub field: Option<FieldType>,
+    /// Those records and all records, before the jump and since.
+    pub before: (u64, u64),
+    pub since: (u64, u64),
+    pub ago_ms: i64,
+}
+
+/// A field of a topic's records, with one of its types.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FieldType {
+    pub topic: String,
+    pub name: String,
+    /// A JSON type, such as `text`. `null` includes a missing field.
+    pub kind: String,
 }
 
 /// What tasks of a pipeline wait for.

@@ -111,6 +111,12 @@ rules! {
          sorted.",
     PipelineNotCopartitioned [Warning]:
         "Records with equal keys reach an operator of a pipeline from different partitions.",
+    PipelineFieldChanged [Warning]:
+        "A field that a SQL pipeline reads is NULL or missing far more often than before, or has another \
+         type. The finding stays until that ends or the pipeline restarts, for at most a day.",
+    PipelineJoinDrops [Warning]:
+        "A join with a table finds no row for far more of its records than before, and drops them. The \
+         finding stays until that ends or the pipeline restarts, for at most a day.",
     PipelineRejects [Info]:
         "A pipeline rejects records, or fails to process them.",
     PipelineRecordsLate [Info]:

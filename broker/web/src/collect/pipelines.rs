@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 
 use vltava_findings::stats::{
-    PipelineNode, PipelineState, PipelineStats, PipelineWait, RecordPosition, WaitKind, rounded,
+    FieldType, PipelineJump, PipelineNode, PipelineState, PipelineStats, PipelineWait,
+    RecordPosition, WaitKind, rounded,
 };
 use vltava_metadata::image::TopicKind;
 use vltava_node::Node;
@@ -12,8 +13,8 @@ use vltava_node::partition::inflater::Inflater;
 use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, PartitionIndex, TopicName};
 use vltava_protocol::record::batch::split_batches;
 use vltava_streams::{
-    Missing, NodeStatus, ORIGIN_HEADER, Pipeline, PipelineStatus, REASON_HEADER, TaskInfo, Wait,
-    WaitReason,
+    Jump, Missing, NodeStatus, ORIGIN_HEADER, Pipeline, PipelineStatus, REASON_HEADER, TaskInfo,
+    Wait, WaitReason,
 };
 
 use super::samples::{PipelineCounts, Window};
@@ -26,6 +27,9 @@ const DEAD_LETTER_PARTITIONS_MAX: usize = 8;
 const REASONS_MAX: usize = 10;
 /// Anybody who may write to the topic chooses its headers, so even a reason has a limit.
 const REASON_BYTES_MAX: usize = 4 << 10;
+
+/// The most jumps in the statistics of a pipeline.
+const JUMPS_MAX: usize = 20;
 
 /// How long missing records are reported.
 const MISSING_SHOWN_MS: u64 = 24 * 3_600_000;
@@ -127,6 +131,7 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
         group_taken: status.group_taken,
         scattered: scattered.map(|node| node.name.clone()).collect(),
         out_of_order,
+        jumps: jumps(&status.nodes),
         nodes,
         name: status.name,
         state: match status.state.as_str() {
@@ -157,6 +162,29 @@ fn reads_and_writes(status: &PipelineStatus) -> (Vec<String>, Vec<String>) {
     let is_output = |topic: &&String| !TopicKind::of(topic).is_internal() && !reads.contains(topic);
     let writes = distinct(named.chain(&status.outputs).filter(is_output).cloned().collect());
     (reads, writes)
+}
+
+/// The shares that have jumped, of all operators.
+fn jumps(nodes: &[NodeStatus]) -> Vec<PipelineJump> {
+    let mut all = Vec::new();
+    for node in nodes {
+        let of = |field, Jump { before, since, ago_ms }| PipelineJump {
+            node: node.name.clone(),
+            field,
+            before: (before.part, before.whole),
+            since: (since.part, since.whole),
+            ago_ms: i64::try_from(ago_ms).unwrap_or(i64::MAX),
+        };
+        all.extend(node.dropped_jump.map(|jump| of(None, jump)));
+        for status in &node.fields {
+            for (kind, jump) in &status.jumps {
+                let (topic, name) = (status.field.topic.clone(), status.field.name.clone());
+                all.push(of(Some(FieldType { topic, name, kind: kind.name().to_owned() }), *jump));
+            }
+        }
+    }
+    all.truncate(JUMPS_MAX);
+    all
 }
 
 /// What tasks have long been waiting for.

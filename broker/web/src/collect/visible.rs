@@ -88,6 +88,7 @@ pub(crate) fn hide_names(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     stats.pipelines.iter_mut().for_each(|pipeline| hide_in_pipeline(pipeline, &sees_topic));
     for pipeline in stats.pipelines.iter_mut().filter(|it| metadata.hides_statement(&it.name)) {
         pipeline.nodes.clear();
+        pipeline.jumps.clear();
         pipeline.scattered.fill(TOPIC_HIDDEN.to_owned());
     }
     stats.uneven.retain(|uneven| sees_topic(&uneven.topic));
@@ -121,6 +122,7 @@ fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> b
         (wait.topic, wait.cause) = (TOPIC_HIDDEN.to_owned(), WAIT_HIDDEN.to_owned());
     }
     pipeline.fails_at.take_if(|record| !sees_topic(&record.topic));
+    pipeline.jumps.retain(|jump| jump.field.as_ref().is_none_or(|field| sees_topic(&field.topic)));
     pipeline.dead_letter_topic.take_if(|topic| !sees_topic(topic));
     for node in &mut pipeline.nodes {
         node.topic.take_if(|topic| !sees_topic(topic));
@@ -173,6 +175,9 @@ pub(crate) fn hide_in_status(status: &mut PipelineStatus, access: &Access) {
 
 /// Replaces the names of the topics that the caller may not see in the status of a pipeline.
 fn hide_pipeline_topics(status: &mut PipelineStatus, metadata: &Metadata<'_>) {
+    for node in &mut status.nodes {
+        node.fields.retain(|it| sees_pipeline_topic(&it.field.topic, metadata));
+    }
     let topics = status.nodes.iter_mut().filter_map(|node| node.topic.as_mut());
     let of_tasks = status.tasks.iter_mut().flat_map(|task| {
         task.waits.iter_mut().map(|wait| &mut wait.topic).chain([&mut task.topic])
@@ -230,8 +235,9 @@ pub(super) fn event(event: Event, metadata: &Metadata<'_>) -> Option<Event> {
         (EventKind::Changed, _) => metadata.may(Operation::DescribeConfigs, subject),
         // Other titles name users or transactional ids.
         (_, About::Topic(_)) => event.rule == Rule::PartitionsUneven,
-        // This title names partitions.
-        _ => event.rule != Rule::QueueFull,
+        // These titles name partitions, fields or operators.
+        _ => ![Rule::QueueFull, Rule::PipelineFieldChanged, Rule::PipelineJoinDrops]
+            .contains(&event.rule),
     };
     is_title_visible.then(|| Event { cause: String::new(), command: None, ..event })
 }
@@ -243,8 +249,8 @@ mod tests {
 
     use vltava_findings::rules::{Commands, findings};
     use vltava_findings::stats::{
-        PipelineNode, QueueStats, RebalanceCause, RecordLoss, RecordPosition, TransactionStats,
-        UnevenTopic,
+        FieldType, PipelineJump, PipelineNode, QueueStats, RebalanceCause, RecordLoss,
+        RecordPosition, TransactionStats, UnevenTopic,
     };
     use vltava_metadata::MetadataImage;
     use vltava_metadata::records::MetadataRecord;
@@ -285,7 +291,9 @@ mod tests {
             rebalance_cause: Some(RebalanceCause { fails_at, ..RebalanceCause::default() }),
             ..GroupStats::default()
         };
+        let field = Some(FieldType { topic: topic(), name: topic(), kind: "null".to_owned() });
         let pipeline = PipelineStats {
+            jumps: vec![PipelineJump { field, ..PipelineJump::default() }],
             stopped: Some("card 4111 is invalid".to_owned()),
             fails_at: Some(RecordPosition { topic: topic(), ..RecordPosition::default() }),
             reasons: vec![("card 4111 has expired".to_owned(), 1)],
@@ -334,6 +342,7 @@ mod tests {
             "nodes": [{
                 "name": "source-0", "operator": "source", "topic": "secret",
                 "records": 0, "bytes": 0, "rejects": 0, "faults": 0, "micros": 0,
+                "fields": [{ "topic": "secret", "name": "secret", "types": {} }],
             }],
             "tasks": [{
                 "topic": "secret", "partition": 0, "position": 0, "committable_offset": 0,

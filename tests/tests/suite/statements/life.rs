@@ -189,3 +189,37 @@ pub(super) fn missing_input() -> Tested {
     let orders = records(broker.bootstrap(), "orders")?.len();
     eventually("it continues", || Ok(records(broker.bootstrap(), "copies")?.len() == orders))
 }
+
+pub(super) fn jumps() -> Tested {
+    let (broker, sql) = start()?;
+    create_topic(broker.bootstrap(), "customers")?;
+    let produce = |topic: &str, lines: String| -> Tested {
+        let mut command = vltava();
+        command.args(["produce", topic, "--key-separator", "|"]);
+        command.env("VLTAVA_BOOTSTRAP", broker.bootstrap());
+        let output = process::run(&mut command, lines.as_bytes(), Duration::from_mins(1))?;
+        assert!(output.status.success(), "{}", output.stderr);
+        Ok(())
+    };
+    produce("customers", "c1|{\"city\":\"Brno\"}\n".to_owned())?;
+    sql.run(
+        "CREATE PIPELINE shop AS INSERT INTO sales SELECT o.total, c.city \
+        FROM orders o JOIN TABLE(customers) c ON o.customer = c._key",
+    )?;
+    // Two windows of each kind of record, so that it does not matter where they end.
+    produce("orders", "k|{\"customer\":\"c1\",\"total\":1}\n".repeat(200))?;
+    eventually("the orders are joined", || Ok(records(broker.bootstrap(), "sales")?.len() == 200))?;
+    let is_clear = |report: &str| !report.contains("has changed") && !report.contains("drops more");
+    assert!(is_clear(&output(&broker, "doctor")?));
+
+    produce("orders", "k|{\"customer\":\"c2\",\"amount\":1}\n".repeat(200))?;
+    eventually("doctor reports the field and the join", || {
+        let report = output(&broker, "doctor")?;
+        Ok(report.contains("total of orders is missing or NULL") && report.contains("drops more"))
+    })?;
+    let report = output(&broker, "pipeline describe shop")?;
+    assert!(report.contains("orders.total has the type null in "), "{report}");
+
+    produce("orders", "k|{\"customer\":\"c1\",\"total\":1}\n".repeat(2000))?;
+    eventually("both findings end", || Ok(is_clear(&output(&broker, "doctor")?)))
+}

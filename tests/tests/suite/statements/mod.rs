@@ -17,6 +17,7 @@ pub(super) fn add(suite: &mut Suite) {
         .add("statement_without_its_input_is_stopped_until_that_returns", life::missing_input)
         .takes(3, 40);
     suite.add("record_whose_route_cannot_exist_fails_alone", life::colliding_route).takes(2, 40);
+    suite.add("renamed_field_and_dropping_join_are_findings", life::jumps).system().takes(4, 40);
     for (name, test) in [
         ("replacement_keeps_state_and_drop_removes_it", life::replace_and_drop as fn() -> Tested),
         ("rebuild_writes_only_differences", life::rebuild),
