@@ -105,9 +105,9 @@ impl TestRecord {
         std::str::from_utf8(self.value.as_deref()?).ok()
     }
 
-    /// The value of a header, if it is there and text.
+    /// The value of a header, if it is there and text. Of several with this name, it is the last.
     pub fn header_text(&self, name: &str) -> Option<&str> {
-        let (_, value) = self.headers.iter().find(|(key, _)| key == name)?;
+        let (_, value) = self.headers.iter().rfind(|(key, _)| key == name)?;
         std::str::from_utf8(value.as_deref()?).ok()
     }
 }

@@ -203,7 +203,9 @@ async fn execute(
                     printer::note(change);
                 }
                 if !is_confirmed && !prompt::confirm("Replace it?")? {
-                    return Err(CommandError::failed("not replaced: confirm it with --yes"));
+                    let was_asked = std::io::stdin().is_terminal();
+                    let help = if was_asked { "" } else { ": confirm it with --yes" };
+                    return Err(CommandError::Failed(format!("not replaced{help}")));
                 }
                 request.confirmed = Some(confirmed);
             }

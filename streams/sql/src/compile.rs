@@ -10,6 +10,7 @@ use crate::ast::{CreatePipeline, Query, Target};
 use crate::catalog::Catalog;
 use crate::error::{Span, SqlError};
 use crate::lower::{StoreShape, constant_rows, lower};
+use crate::plan::fields::NamedFields;
 use crate::plan::options::Options;
 use crate::plan::tree::{Source, Tree};
 use crate::plan::{Bound, Input, bind_pipeline, bind_query};
@@ -127,6 +128,10 @@ impl Plan {
     /// The topic to which a topology with this name writes its results. A database follows an internal one.
     pub(crate) fn target(&self, name: &str) -> String {
         self.writes.topic.clone().unwrap_or_else(|| format!("{RESULTS_PREFIX}{name}.rows"))
+    }
+
+    pub(crate) fn named_fields(&self) -> &NamedFields {
+        &self.tree.fields
     }
 
     /// A new topology with this name. With `target`, it writes its results there instead of to

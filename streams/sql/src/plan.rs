@@ -6,6 +6,7 @@
 //! Stores and repartition topics are named by what they contain, never by their place in the statement. So
 //! another statement with the same groups finds their state.
 
+pub(crate) mod fields;
 mod from;
 mod group;
 mod join;
@@ -27,6 +28,7 @@ use crate::ast::{CreatePipeline, Name, Query};
 use crate::catalog::Catalog;
 use crate::error::{Span, SqlError};
 use crate::expr::Program;
+use fields::NamedFields;
 use options::Options;
 use tree::{Column, Key, KeyForm, Keyed, Member, Node, Op, Slot, Store, Tree, Uses};
 
@@ -93,6 +95,7 @@ struct Binder<'a> {
     with: Vec<&'a (Name, Query)>,
     columns: Vec<Column>,
     reads: Vec<Input>,
+    fields: NamedFields,
     uses: Uses,
     /// The names of the stores and repartition topics so far.
     names: BTreeSet<String>,
@@ -156,6 +159,7 @@ impl<'a> Binder<'a> {
             with: Vec::new(),
             columns: Vec::new(),
             reads: Vec::new(),
+            fields: NamedFields::new(),
             uses: Uses::default(),
             names: BTreeSet::new(),
             relations: 0,
@@ -185,6 +189,7 @@ impl<'a> Binder<'a> {
         };
         let slot = self.column(&format!("{}.{name}", self.columns[of].text));
         self.columns[of].members.push((member.clone(), slot));
+        self.columns[slot].member_of = Some(of);
         let parts = self.columns[of].parts.clone();
         self.columns[slot].parts = parts.iter().map(|part| self.member(*part, member)).collect();
         slot

@@ -25,12 +25,14 @@ use crate::compile::{Plan, QUERY_RESULT};
 
 mod describe;
 mod error;
+mod fields;
 mod inputs;
 mod joins;
 mod results;
 
 pub use describe::{Describer, Description, Field};
 pub use error::RunError;
+pub use fields::FieldCheck;
 use inputs::{Inputs, Next};
 use joins::JoinKeys;
 use results::Results;
@@ -115,6 +117,7 @@ pub struct Run {
     is_working: bool,
     results: Results,
     join_keys: JoinKeys,
+    fields: FieldCheck,
     bytes_max: usize,
     /// The largest size of the state so far.
     state_bytes: usize,
@@ -156,6 +159,7 @@ impl Run {
         Ok(Self {
             inputs: Inputs::new(&plan.reads, sources.iter().map(|it| it.partitions), is_ordered),
             join_keys: JoinKeys::new(nodes),
+            fields: FieldCheck::new(plan),
             sources,
             stepper,
             is_working: false,
@@ -183,6 +187,7 @@ impl Run {
                 }
                 (Next::Batch { source, partition, batch }, Some(stepper)) => {
                     let topic = TopicName::new(&self.sources[source].topic);
+                    self.fields.push(topic.as_str(), Offset::ZERO, &batch)?;
                     stepper.feed(&topic, PartitionIndex(partition), batch);
                 }
                 _ => return Ok(Step::Idle),
@@ -248,7 +253,7 @@ impl Run {
 
     /// Lets the next steps close all windows. Returns the warnings of the answer.
     fn end_time(&mut self) -> Vec<String> {
-        let mut warnings = self.join_keys.warnings();
+        let mut warnings = [self.fields.warnings(), self.join_keys.warnings()].concat();
         if let Some(stepper) = &mut self.stepper {
             let has = |names: &[&str]| {
                 stepper.program().nodes().iter().any(|it| names.contains(&it.operator))

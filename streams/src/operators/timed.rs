@@ -18,6 +18,7 @@ use crate::topology::stream::Stream;
 use crate::windows::millis;
 
 const LATE: &str = "too late: its time is further behind its partition than the allowed disorder";
+const FINISHED: &str = "too late: `vltava pipeline finish` has declared its time to be complete";
 
 impl<C: Chain> Stream<C> {
     /// Gives each record the timestamp that `time` reads from it, and makes all later operators run in that
@@ -189,10 +190,11 @@ where
                 cx.outputs.observe(self.clock, time);
                 return next.process(record.with_timestamp(time), cx);
             }
-            Ok(_) => {
+            Ok(time) => {
                 next.meter.late += 1;
                 cx.outputs.trace.note(EffectKind::Late);
-                self.rejects.write((self.late, "late"), LATE, next, cx);
+                let reason = if cx.outputs.clocks.is_finished(time) { FINISHED } else { LATE };
+                self.rejects.write((self.late, "late"), reason, next, cx);
             }
             Err(reject) => self.rejects.reject(&reject, next, cx),
         }

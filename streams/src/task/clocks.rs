@@ -95,6 +95,11 @@ impl Clocks {
         Timestamp(clock.newest.0.saturating_sub(clock.disorder_ms)).max(self.finished)
     }
 
+    /// Whether all records of this time were declared to have been read.
+    pub(crate) fn is_finished(&self, time: Timestamp) -> bool {
+        time < self.finished
+    }
+
     /// Notes a time that was read from the record with this number.
     #[inline]
     pub(crate) fn observe(&mut self, id: ClockId, time: Timestamp, record: u64) {

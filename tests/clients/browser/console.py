@@ -109,6 +109,22 @@ def write_sql(browser, screen):
         shows(f"pipeline {screen} replaced")
 
 
+def follow_a_chain(browser):
+    """The map has a line from the output of a pipeline to its reader, whose page shows its statement."""
+    with watched_tab(browser, URL, "light") as tab:
+        create = "CREATE PIPELINE second AS INSERT INTO second SELECT name FROM light"
+        open_page(tab, "sql")
+        tab.fill("#sql-text", create)
+        tab.click("text=Create pipeline")
+        until(tab, "document.querySelector('main').textContent.includes('pipeline second created')")
+        open_page(tab, "flow")
+        tab.wait_for_selector('path[data-a="topic:light"][data-b="pipeline:second"]', state="attached")
+        look(tab, "long flow")
+        open_page(tab, "pipelines")
+        tab.wait_for_selector(f"pre:text-is('{create}')")
+        look(tab, "pipelines with statements")
+
+
 with browser_at(CHROMIUM) as browser:
     for screen in SCREENS:
         look_at_all_pages(browser, screen)
@@ -116,3 +132,4 @@ with browser_at(CHROMIUM) as browser:
     pause_and_resume(browser)
     for screen in ["light", "phone"]:
         write_sql(browser, screen)
+    follow_a_chain(browser)

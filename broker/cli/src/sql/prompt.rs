@@ -13,8 +13,23 @@ use super::printer::note;
 use crate::{CommandError, output};
 
 const HISTORY_MAX: usize = 1_000;
-/// What other SQL prompts accept instead of Ctrl-D.
-const EXITS: [&str; 3] = ["exit", "quit", "\\q"];
+const HELP: &str = r"A statement ends with a semicolon:
+  SELECT * FROM topic LIMIT 10;        with EMIT CHANGES at its end, it follows new records
+  CREATE PIPELINE name AS INSERT INTO topic SELECT …;
+  EXPLAIN SELECT …;
+  SHOW PIPELINES;                      also PAUSE, RESUME or DROP PIPELINE name;
+  SHOW TOPICS;                         or \dt
+  DESCRIBE topic;                      or \d topic
+Tab completes names. Ctrl-C discards the input, or ends a query. Ctrl-D, \q, quit and exit end the prompt.";
+
+/// A line that needs no semicolon, as in `psql`.
+#[derive(Debug, PartialEq, Eq)]
+enum Shortcut {
+    Exit,
+    Help,
+    Unknown,
+    Statement(String),
+}
 
 pub(super) struct Prompt {
     /// `None` while a thread reads with it.
@@ -36,7 +51,7 @@ impl Prompt {
             output::warn(&format!("cannot read {}: {error}", path.display()));
         }
         note(
-            "End a statement with a semicolon. Tab completes names, Ctrl-D exits. Start with SHOW TOPICS;",
+            "End a statement with a semicolon. Tab completes names, Ctrl-D exits. Start with SHOW TOPICS; or help",
         );
         Ok(Self { editor: Some(editor), history })
     }
@@ -69,10 +84,16 @@ fn read_statements(editor: &mut Editor<Names, FileHistory>) -> rustyline::Result
         }
         match editor.readline(if sql.is_empty() { "sql> " } else { "...> " }) {
             Ok(line) if sql.is_empty() && line.trim().is_empty() => {}
-            Ok(line) if sql.is_empty() && EXITS.contains(&line.trim().trim_end_matches(';')) => {
-                return Ok(None);
-            }
             Ok(line) => {
+                if let Some(shortcut) = shortcut(&line).filter(|_| sql.is_empty()) {
+                    match shortcut {
+                        Shortcut::Exit => return Ok(None),
+                        Shortcut::Statement(statement) => return Ok(Some(statement)),
+                        Shortcut::Help => HELP.lines().for_each(note),
+                        Shortcut::Unknown => note(r"There is no such command. \? lists them."),
+                    }
+                    continue;
+                }
                 sql += &line;
                 if vltava_sql::is_complete(&sql) {
                     return Ok(Some(sql));
@@ -86,6 +107,22 @@ fn read_statements(editor: &mut Editor<Names, FileHistory>) -> rustyline::Result
     }
 }
 
+/// What the first line of a statement means, if it is not SQL.
+fn shortcut(line: &str) -> Option<Shortcut> {
+    let line = line.trim().trim_end_matches(';');
+    let (command, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
+    Some(match (command.to_lowercase().as_str(), rest.trim()) {
+        (r"\q" | r"\quit" | "quit" | "exit", _) => Shortcut::Exit,
+        (r"\?" | r"\h" | "help" | "?", _) => Shortcut::Help,
+        (r"\d" | r"\d+" | r"\dt" | r"\dt+", "") => Shortcut::Statement("SHOW TOPICS;".to_owned()),
+        (r"\d" | r"\d+", topic) => {
+            Shortcut::Statement(format!("DESCRIBE \"{}\";", topic.trim_matches('"')))
+        }
+        _ if command.starts_with('\\') => Shortcut::Unknown,
+        _ => return None,
+    })
+}
+
 /// Asks a question. Without a terminal, the answer is no.
 pub(super) fn confirm(question: &str) -> Result<bool, CommandError> {
     if !std::io::stdin().is_terminal() {
@@ -96,4 +133,28 @@ pub(super) fn confirm(question: &str) -> Result<bool, CommandError> {
     let read = std::io::stdin().read_line(&mut answer);
     read.map_err(|error| CommandError::Io { what: "standard input".to_owned(), error })?;
     Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_of_psql_need_no_semicolon() {
+        let statement = |text: &str| Some(Shortcut::Statement(text.to_owned()));
+        for (line, expected) in [
+            (r" \dt ", statement("SHOW TOPICS;")),
+            (r"\d orders-eu;", statement("DESCRIBE \"orders-eu\";")),
+            ("\\d \"Orders\"", statement("DESCRIBE \"Orders\";")),
+            (r"\?", Some(Shortcut::Help)),
+            ("HELP select", Some(Shortcut::Help)),
+            (r"\q", Some(Shortcut::Exit)),
+            ("Quit;", Some(Shortcut::Exit)),
+            ("exit", Some(Shortcut::Exit)),
+            (r"\timing on", Some(Shortcut::Unknown)),
+            ("SELECT help", None),
+        ] {
+            assert_eq!(shortcut(line), expected, "{line}");
+        }
+    }
 }

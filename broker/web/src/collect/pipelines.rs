@@ -237,7 +237,8 @@ fn count_reasons(partition: &Partition, sources: &[TaskInfo], counts: &mut HashM
             let Some(records) = inflater.records(&header, &batch) else { continue };
             for record in records.flatten() {
                 let header_value = |name: &str| {
-                    let found = record.headers.iter().find(|header| header.key == name.as_bytes());
+                    // A record that was rejected before also has the earlier headers.
+                    let found = record.headers.iter().filter(|it| it.key == name.as_bytes()).last();
                     found.and_then(|header| std::str::from_utf8(header.value?).ok())
                 };
                 let origin =

@@ -256,7 +256,7 @@ async fn topic(cx: RequestContext, Path(name): Path<String>) -> Result<Response,
 
 async fn pipelines(cx: RequestContext) -> Response {
     let (cluster, unresponsive) = cx.cluster().await;
-    let commands = cx.commands();
+    let (commands, metadata) = (cx.commands(), cx.access().metadata());
     let with_command = |pipeline: PipelineStats| {
         let name = pipeline.name.clone();
         let step = |text, what| Step::new(text, commands.about(what, &pipeline.name));
@@ -268,7 +268,8 @@ async fn pipelines(cx: RequestContext) -> Response {
                 .with_action(Action::PausePipeline { pipeline: name }),
         }];
         cx.remove_forbidden_actions(&mut steps);
-        json!({ "pipeline": pipeline, "steps": steps })
+        let statement = metadata.visible_statement(&pipeline.name).map(|it| &it.text);
+        json!({ "pipeline": pipeline, "statement": statement, "steps": steps })
     };
     let pipelines: Value = cluster.pipelines().into_iter().map(with_command).collect();
     let mut unanswered = [&unresponsive[..], &cluster.down].concat();

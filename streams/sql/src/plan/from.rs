@@ -2,6 +2,7 @@
 
 use vltava_streams::{hopping, tumbling};
 
+use super::fields::ValueOf;
 use super::options::{boolean, dotted, length, show, text};
 use super::scope::Names;
 use super::tree::{Key, KeyForm, Member, Node, Op, Reading, Source, Window, WindowKind};
@@ -161,6 +162,8 @@ impl<'a> Binder<'a> {
         let is_table = matches!(reading, Reading::Table { .. });
         self.reads.push(Input { topic: topic.to_owned(), is_table, is_read_first: false, span });
         let record = self.column(topic);
+        self.columns[record].value_of =
+            Some(ValueOf { topic: topic.to_owned(), added: Vec::new() });
         let node = Node::new(Source::Scan { topic: topic.to_owned(), reading, record }, span);
         let key = self.member(record, &Member::Key);
         let own = Key { slots: vec![key], form: KeyForm::Topic };

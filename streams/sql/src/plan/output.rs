@@ -68,8 +68,8 @@ impl Binder<'_> {
             }
         }
         self.check_lookups()?;
-        let Self { columns, options, is_timed, reads, uses, .. } = self;
-        let tree = Tree { root: rows.node, output, columns, options, uses, is_timed };
+        let Self { columns, options, is_timed, reads, uses, fields, .. } = self;
+        let tree = Tree { root: rows.node, output, columns, options, uses, fields, is_timed };
         Ok(Bound { tree, reads: each_once(reads) })
     }
 

@@ -346,6 +346,7 @@ impl Scope for Match<'_, '_> {
     fn column(&mut self, path: &[Name]) -> Result<(Binding, usize), SqlError> {
         let Some(variable) = self.variable_of(path) else { return self.names.column(path) };
         let (slot, taken) = self.names.resolve(&path[1..])?;
+        self.names.binder.note_field(&path[1..], (slot, taken));
         if self.own == Some(&variable.text) {
             return Ok((Binding::Slot(slot), taken + 1));
         }
@@ -367,6 +368,7 @@ impl Scope for Argument<'_, '_, '_> {
             return Err(SqlError::new(variable.span, message, "call it once for each"));
         }
         let (slot, taken) = self.outer.names.resolve(&path[1..])?;
+        self.outer.names.binder.note_field(&path[1..], (slot, taken));
         Ok((Binding::Slot(slot), taken + 1))
     }
 }

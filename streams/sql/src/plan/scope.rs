@@ -153,11 +153,13 @@ impl Scope for Names<'_, '_> {
                 return Ok(Some(Binding::Constant(OwnedValue::new(value))));
             }
         }
+        self.note_comparison(expr);
         Ok(self.grouped(expr)?.map(Binding::Slot))
     }
 
     fn column(&mut self, path: &[Name]) -> Result<(Binding, usize), SqlError> {
         let (slot, taken) = self.resolve(path)?;
+        self.binder.note_field(path, (slot, taken));
         let is_bound = self.window.is_some_and(|it| slot == it.start || slot == it.end);
         let name = &path[taken - 1];
         if self.group.is_some() && !is_bound {

@@ -10,7 +10,7 @@ use super::tree::{Column, Key, KeyForm, Node, Op, Slot, SortKey, Source, Top};
 use super::{Binder, Relation, Rows};
 use crate::ast::{BinaryOperator, Expr, ExprKind, OrderBy, Over, Query, Select, SelectItem};
 use crate::error::{Span, SqlError};
-use crate::expr::{Program, column_name};
+use crate::expr::{Program, children, column_name};
 
 /// The most rows that `row_number()` or `LIMIT` keeps for one key.
 const PLACES_MAX: usize = 1000;
@@ -100,7 +100,7 @@ impl<'a> Binder<'a> {
             names.group_by(&by, &from.rows, select.span)?;
         }
         let having = select.having.iter().flat_map(conjuncts).map(|it| names.program(it));
-        let having = having.collect::<Result<Vec<_>, _>>()?;
+        let having = having.collect::<Result<Vec<_>, _>>().map_err(|it| in_having(select, it))?;
         let mut projection = Projection::default();
         for item in &select.items {
             projection.add(&mut names, item)?;
@@ -449,6 +449,23 @@ fn expressions(select: &Select) -> impl Iterator<Item = (&Expr, Option<&str>)> {
         SelectItem::Expr { expr, alias } => Some((expr, alias.as_ref().map(|it| it.text.as_str()))),
         SelectItem::All { .. } => None,
     })
+}
+
+/// Corrects an error in `HAVING` that is about the alias of a column.
+fn in_having(select: &Select, error: SqlError) -> SqlError {
+    let mut left: Vec<_> = select.having.iter().collect();
+    while let Some(expr) = left.pop() {
+        left.extend(children(expr));
+        if let ExprKind::Path(path) = &expr.kind
+            && let [name] = &path[..]
+            && name.span == error.span
+            && expressions(select).any(|(_, alias)| alias == Some(&name.text))
+        {
+            let message = format!("HAVING cannot use the alias {}", name.text);
+            return SqlError::new(name.span, message, "repeat the expression before its AS");
+        }
+    }
+    error
 }
 
 /// The column that a key of `GROUP BY` names by its number or its alias; otherwise the key itself.

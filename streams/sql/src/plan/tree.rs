@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use vltava_streams::{JoinWindow, Keys, Sink, TimeWindows};
 
+use super::fields::{NamedFields, ValueOf};
 use super::options::Options;
 use crate::error::Span;
 use crate::expr::{Aggregate, Program};
@@ -28,6 +29,7 @@ pub(crate) struct Tree {
     pub(crate) columns: Vec<Column>,
     pub(crate) options: Options,
     pub(crate) uses: Uses,
+    pub(crate) fields: NamedFields,
     /// Whether any stream takes its time from a field. Then all streams run in event time.
     pub(crate) is_timed: bool,
 }
@@ -59,6 +61,10 @@ pub(crate) struct Column {
     pub(crate) text: String,
     /// Of a record or an object: the parts that have their own slots. They are read in one pass.
     pub(crate) members: Vec<(Member, Slot)>,
+    /// Of one of these parts: the record or the object.
+    pub(crate) member_of: Option<Slot>,
+    /// Of an object that is the value of a record, sealed or not.
+    pub(crate) value_of: Option<ValueOf>,
     /// Of a column of a union: its slot in each branch.
     pub(crate) parts: Vec<Slot>,
     /// Of a `row_number()`: the greatest number that is kept.

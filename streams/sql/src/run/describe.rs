@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use vltava_protocol::ids::Offset;
 use vltava_protocol::record::batch::split_batches;
 
 use super::error::RunError;
@@ -58,21 +59,12 @@ pub struct Describer {
 }
 
 impl Describer {
-    /// Examines whole batches, as they are in the log.
-    pub fn push(&mut self, batches: &Bytes) -> Result<(), RunError> {
-        let mut buffer = Vec::new();
-        for batch in split_batches(batches) {
-            let (header, batch) = batch.map_err(RunError::batch)?;
-            if header.attributes.is_control() {
-                continue;
-            }
-            for record in header.records(&batch, &mut buffer).map_err(RunError::batch)? {
-                let record = record.map_err(RunError::batch)?;
-                self.description.keyless += u64::from(record.key.is_none());
-                self.add(record.value);
-            }
-        }
-        Ok(())
+    /// Examines whole batches, as they are in the log, without the records before `from`.
+    pub fn push(&mut self, from: Offset, batches: &Bytes) -> Result<(), RunError> {
+        each_record(from, batches, &mut |key, value| {
+            self.description.keyless += u64::from(key.is_none());
+            self.add(value);
+        })
     }
 
     /// The description of all records so far.
@@ -160,4 +152,29 @@ impl Describer {
         self.nesting[at].1 += u64::from(kind == "object");
         self.within(Some(at), value, depth - 1, arena)
     }
+}
+
+/// Gets the key and the value of a record.
+type Each<'a> = dyn FnMut(Option<&[u8]>, Option<&[u8]>) + 'a;
+
+/// Passes on each record of whole batches, from an offset on.
+pub(super) fn each_record(
+    from: Offset,
+    batches: &Bytes,
+    each: &mut Each<'_>,
+) -> Result<(), RunError> {
+    let mut buffer = Vec::new();
+    for batch in split_batches(batches) {
+        let (header, batch) = batch.map_err(RunError::batch)?;
+        if header.attributes.is_control() {
+            continue;
+        }
+        for record in header.records(&batch, &mut buffer).map_err(RunError::batch)? {
+            let record = record.map_err(RunError::batch)?;
+            if header.offset_of(record.offset_delta) >= from {
+                each(record.key, record.value);
+            }
+        }
+    }
+    Ok(())
 }

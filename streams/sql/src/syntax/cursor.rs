@@ -6,7 +6,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 use super::dialect::Vltava;
 use super::expression::{Converter, extend};
 use super::hints;
-use super::tokens::{is_bare_alias, is_reserved, offset_of, span_of, starts_with};
+use super::tokens::{is_bare_alias, is_one_of, is_reserved, offset_of, span_of, starts_with};
 use crate::ast::{Expr, Name, OrderBy};
 use crate::error::{Span, SqlError};
 
@@ -108,10 +108,23 @@ impl<'a> Cursor<'a> {
     /// Parses one or more items with commas between them.
     pub(super) fn list<T>(&mut self, item: fn(&mut Self) -> Parsed<T>) -> Parsed<Vec<T>> {
         let mut items = vec![item(self)?];
-        while self.eat(",") {
+        while self.sees(",") {
+            let span = self.span();
+            self.eat(",");
+            if self.sees_end_of_list() {
+                return Err(SqlError::new(span, "a list cannot end with a comma", "remove it"));
+            }
             items.push(item(self)?);
         }
         Ok(items)
+    }
+
+    /// Whether a list ends here. In `SELECT a, from FROM t`, the word is meant as a name instead.
+    fn sees_end_of_list(&self) -> bool {
+        let is_clause = is_one_of(self.peek(0), "from where having")
+            && matches!(self.peek(1), Token::Word(_) | Token::LParen)
+            && !is_one_of(self.peek(1), "from as");
+        is_clause || [")", ";", "GROUP BY", "ORDER BY"].iter().any(|words| self.sees(words))
     }
 
     /// Parses a list after these words, if they come next.

@@ -54,6 +54,16 @@ const HINTS: &[(&str, &str, &str)] = &[
     ),
     ("show streams|show tables|list", "such list", "write SHOW TOPICS or SHOW PIPELINES"),
     ("show queries|show jobs", "such list", "write SHOW PIPELINES"),
+    (
+        "describe pipeline|show create|show pipeline",
+        "statement that shows one pipeline",
+        "run `vltava pipeline describe NAME` for its text and its progress, or write SHOW PIPELINES",
+    ),
+    (
+        "describe topic|describe table|describe stream",
+        "such DESCRIBE",
+        "write DESCRIBE and the topic alone",
+    ),
     ("print", "PRINT", "write SELECT * FROM topic EMIT CHANGES"),
     (
         "set|use",

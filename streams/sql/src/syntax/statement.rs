@@ -29,6 +29,10 @@ impl Cursor<'_> {
     }
 
     fn statement(&mut self) -> Parsed<Statement> {
+        // Without a further word, the second one is the name of a topic.
+        if matches!(self.peek(2), Token::Word(_)) {
+            self.refuse(&["DESCRIBE"])?;
+        }
         if self.eat("DROP PIPELINE") {
             let if_exists = self.eat("IF EXISTS");
             Ok(Statement::DropPipeline { name: self.dotted_name()?, if_exists })

@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use vltava_protocol::ids::Timestamp;
+use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_protocol::record::compression::Codec;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Describer, Mode, RunError};
@@ -163,7 +163,9 @@ fn mutated_statements_and_records_get_results_or_errors() {
             for (topic, record) in &mut cluster.records {
                 if seed % 2 == 0 && text.contains(&**topic) && random.random() {
                     mutate_record(random, record);
-                    describer.push(&batch(0, Codec::None, std::slice::from_ref(record))).unwrap();
+                    describer
+                        .push(Offset::ZERO, &batch(0, Codec::None, std::slice::from_ref(record)))
+                        .unwrap();
                 }
             }
             describer.finish();

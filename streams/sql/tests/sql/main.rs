@@ -9,3 +9,4 @@ mod options;
 mod plans;
 mod run;
 mod support;
+mod warnings;

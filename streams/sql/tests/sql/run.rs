@@ -154,7 +154,8 @@ fn description_counts_the_types_of_nested_fields() {
         TestRecord::default(),
     ];
     let mut describer = Describer::default();
-    describer.push(&batch(0, Codec::None, &records)).unwrap();
+    describer.push(Offset::ZERO, &batch(0, Codec::None, &records)).unwrap();
+    describer.push(Offset(5), &batch(0, Codec::None, &records)).unwrap();
     let it = describer.finish();
     assert_eq!(
         (it.records, it.tombstones, it.not_objects, it.keyless, it.is_cut_off),

@@ -144,6 +144,14 @@ fn rows() -> Tested {
     assert!(followed.stderr.contains("\n(2 rows from "), "{}", followed.stderr);
     let described = succeed(&broker, &["--json", "-c", "DESCRIBE orders"], "")?;
     assert!(described.contains(r#"{"field":"total","types":"number","nulls":0,"#), "{described}");
+    let described = sql(&broker, &["--last", "1"], "DESCRIBE orders")?;
+    assert_eq!(described.stderr, "(3 rows from the newest 1 record)\n");
+    let misspelled = "CREATE OR REPLACE PIPELINE p AS INSERT INTO p SELECT totl FROM orders";
+    // The third one replaces the pipeline.
+    for mode in ["try", "--yes", "--yes"] {
+        let Output { stderr, .. } = sql(&broker, &[mode], misspelled)?;
+        assert_eq!(stderr.matches("the closest name is total").count(), 1, "{stderr}");
+    }
 
     produce(&broker, "hostile", "{\"\\u001b[2J\":\r\"\\u001b[2J\u{9b}\u{202e}\"}\n\u{1b}[2J\n")?;
     for statement in ["SELECT * FROM hostile", "DESCRIBE hostile", "SELECT \u{202e}\u{1b}[2J"] {
@@ -342,7 +350,8 @@ pub(super) fn prompt() -> Tested {
     let typed = [
         ("", "sql> ", "SELECT id FROM ord\t\r"),
         ("", "...> ", "WHERE countr\t = 'SK';\r"),
-        ("(1 row from 3", "sql> ", "\u{4}"),
+        ("(1 row from 3", "sql> ", "\\d orders\r"),
+        ("(3 rows from 3", "sql> ", "\u{4}"),
     ]
     .into_iter()
     .try_for_each(|(output, prompt, keys)| {

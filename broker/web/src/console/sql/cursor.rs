@@ -28,6 +28,8 @@ pub(super) struct Cursor {
     name: String,
     id: TopicId,
     ranges: Vec<Range>,
+    /// How long a partition may be unavailable.
+    patience: Duration,
     /// Whether it has skipped older records.
     pub(super) is_sample: bool,
 }
@@ -50,11 +52,30 @@ pub(super) struct Batches {
 impl Cursor {
     /// A cursor up to the current last stable offsets: over all records, or over the newest `last` offsets.
     pub(super) fn open(session: &Session, name: &str, last: Option<u64>) -> Result<Self, Stop> {
+        Self::new(session, name, last, UNAVAILABLE_MAX)
+    }
+
+    /// Like [`Self::open`], for a cursor that fails instead of waiting for an unavailable partition.
+    pub(super) fn open_at_once(session: &Session, name: &str, last: u64) -> Result<Self, Stop> {
+        Self::new(session, name, Some(last), Duration::ZERO)
+    }
+
+    fn new(
+        session: &Session,
+        name: &str,
+        last: Option<u64>,
+        patience: Duration,
+    ) -> Result<Self, Stop> {
         let access = session.access();
         let image = access.topic(Operation::Read, name).and_then(|topic| topic.image());
         let image = image.map_err(|_| deleted(name))?;
-        let mut cursor =
-            Self { name: name.to_owned(), id: image.id, ranges: Vec::new(), is_sample: false };
+        let mut cursor = Self {
+            name: name.to_owned(),
+            id: image.id,
+            ranges: Vec::new(),
+            patience,
+            is_sample: false,
+        };
         for index in (0..image.partitions.len() as i32).map(PartitionIndex) {
             let end = cursor
                 .retry(session, index, &async |topic| topic.find_offset(index, None).await)?;
@@ -151,7 +172,7 @@ impl Cursor {
                 Err(_) if session.access().metadata().topic(Operation::Read, self.id).is_err() => {
                     return Err(deleted(&self.name));
                 }
-                Err(code) if started.elapsed() >= UNAVAILABLE_MAX => {
+                Err(code) if started.elapsed() >= self.patience => {
                     let message = format!("cannot read {}-{index} ({code})", self.name);
                     return Err(Stop::failed(message, "see `vltava doctor`"));
                 }

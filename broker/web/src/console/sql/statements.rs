@@ -4,10 +4,11 @@ use serde::Serialize;
 use serde_json::value::to_raw_value;
 use vltava_findings::text::{self, plural};
 use vltava_node::statements::{Created, StatementError};
+use vltava_protocol::ids::Offset;
 use vltava_sql::answer::{Confirmation, Line, ROWS_DEFAULT, ROWS_MAX, Request, Summary};
 use vltava_sql::ast::{self, CreatePipeline, Name, Statement};
-use vltava_sql::run::{Describer, Mode, Row};
-use vltava_sql::{Catalog, Plan, SqlError};
+use vltava_sql::run::{Describer, FieldCheck, Mode, Row};
+use vltava_sql::{Catalog, Input, Plan, SqlError};
 use vltava_streams::PipelineReport;
 
 use super::cursor::Cursor;
@@ -16,7 +17,7 @@ use super::query::Query;
 use super::session::{Session, Stop};
 use crate::collect::visible::is_protected;
 
-/// The newest records that `DESCRIBE` reads, unless the request says how many.
+/// The newest records that `CREATE PIPELINE` checks, and that `DESCRIBE` reads by default.
 const DESCRIBED_RECORDS: u64 = 1_000;
 
 struct Runner<'a> {
@@ -147,14 +148,14 @@ impl Runner<'_> {
         let (_place, mut describer) = (self.session.admit(false)?, Describer::default());
         let mut is_sample = false;
         if let Some(records) = self.topics.records(&topic.text)? {
-            self.session.work(|| describer.push(&records))??;
+            self.session.work(|| describer.push(Offset::ZERO, &records))??;
         } else {
             self.session.begin_reading(&topic.text, topic.span)?;
             let last = self.request.last.unwrap_or(DESCRIBED_RECORDS);
             let mut cursor = Cursor::open(self.session, &topic.text, Some(last))?;
             for partition in 0..cursor.partitions() {
                 while let Some(batches) = cursor.next(self.session, partition)? {
-                    self.session.work(|| describer.push(&batches.bytes))??;
+                    self.session.work(|| describer.push(batches.from, &batches.bytes))??;
                 }
             }
             is_sample = cursor.is_sample;
@@ -254,7 +255,16 @@ impl Runner<'_> {
     fn create(&mut self, index: usize, create: &CreatePipeline) -> Result<Option<Line>, Stop> {
         let confirmed = self.request.confirmed.as_ref().filter(|it| it.statement == index);
         let token = confirmed.map(|confirmed| confirmed.token.as_str());
-        match self.session.complete(self.session.access().create_statement(create, token))?? {
+        let created =
+            self.session.complete(self.session.access().create_statement(create, token))??;
+        // A replacement has had its warnings with its preview. The check is only advice, and may fail.
+        if token.is_none() {
+            for warning in self.check_fields(create).unwrap_or_default() {
+                self.session.send(&Line::Warning(warning))?;
+            }
+            self.session.flush()?;
+        }
+        match created {
             Created::Preview(preview) => {
                 let confirmed = Confirmation { statement: index, token: preview.token };
                 Ok(Some(Line::Confirm { changes: preview.notes, confirmed }))
@@ -270,6 +280,29 @@ impl Runner<'_> {
                 Ok(None)
             }
         }
+    }
+
+    /// The warnings about the fields of a pipeline, by the newest records. Fails if these cannot be read at
+    /// once.
+    fn check_fields(&mut self, create: &CreatePipeline) -> Result<Vec<String>, Stop> {
+        let plan = self.bind_pipeline(create)?;
+        let mut check = self.session.prepare(|| FieldCheck::new(&plan))?;
+        for Input { topic, span, .. } in &plan.reads {
+            if !check.needs(topic) {
+                continue;
+            }
+            let _place = self.session.admit(false)?;
+            self.session.begin_reading(topic, *span)?;
+            let mut cursor = Cursor::open_at_once(self.session, topic, DESCRIBED_RECORDS)?;
+            for partition in 0..cursor.partitions() {
+                while check.needs(topic)
+                    && let Some(batches) = cursor.next(self.session, partition)?
+                {
+                    self.session.work(|| check.push(topic, batches.from, &batches.bytes))??;
+                }
+            }
+        }
+        self.session.prepare(|| check.warnings())
     }
 
     fn drop_pipeline(&mut self, name: &Name, if_exists: bool) -> Result<(), Stop> {

@@ -5,6 +5,9 @@ import { bytes, count, duration, plural, rate } from "./format.js";
 import { isUrgent, link, note } from "./parts.js";
 
 const WIDTH = 1160;
+/** The least distance of two columns. A map that is then wider than `WIDTH` is drawn smaller, and scrolls. */
+const COLUMN = 226;
+const LONG_SCALE = 0.85;
 const TOP = 34;
 const BOX = { width: 186, height: 40, row: 50 };
 /** The height that a line takes in a column that it passes through. */
@@ -17,21 +20,40 @@ const LATE_MS = 10e3;
 let highlighted = null;
 let known = { key: "", order: new Map() };
 
+/** The column of each topic and pipeline: after all that it gets records from, except where that is a cycle. */
+function layers(f) {
+  const columns = new Map();
+  const inputs = new Map(f.topics.map((t) => [`topic:${t.name}`, []]));
+  for (const p of f.pipelines) {
+    inputs.set(`pipeline:${p.name}`, p.reads.map((t) => `topic:${t}`));
+    for (const t of p.writes) inputs.get(`topic:${t}`)?.push(`pipeline:${p.name}`);
+  }
+  const column = (id) => {
+    if (inputs.has(id) && !columns.has(id)) {
+      columns.set(id, 0);
+      columns.set(id, 1 + Math.max(id.startsWith("topic:") ? 0 : 1, ...inputs.get(id).map(column)));
+    }
+    return columns.get(id) ?? 0;
+  };
+  for (const id of inputs.keys()) column(id);
+  return columns;
+}
+
 /** Boxes in columns, and lines between neighbors: a line that goes further gets a place on its way. */
 function graph(f) {
   const boxes = new Map();
   const lines = [];
-  const made = new Set(f.pipelines.flatMap((pipeline) => pipeline.writes));
-  const inner = f.pipelines.length > 0 ? ["Pipelines", "Pipeline outputs"] : [];
+  const columns = layers(f);
+  const inner = Array.from({ length: Math.max(...columns.values()) - 1 }, (_, at) => (at % 2 ? "Topics" : "Pipelines"));
   const heads = ["Producers", "Topics", ...inner, "Groups"];
   const box = (kind, name, column, sub, isLate) =>
     boxes.set(`${kind}:${name}`, { id: `${kind}:${name}`, name, column, sub, isLate, href: link(kind, name), near: [] });
   const late = (ms) => (ms < 3000 ? "up to date" : `${duration(ms)} behind`);
   for (const c of f.clients) box("client", c.client_id, 0, c.bytes_in_per_s < 1 ? "idle" : `${bytes(c.bytes_in_per_s)}/s`);
-  for (const t of f.topics) box("topic", t.name, made.has(t.name) ? 3 : 1, rate(t.records_per_s));
+  for (const t of f.topics) box("topic", t.name, columns.get(`topic:${t.name}`), rate(t.records_per_s));
   for (const p of f.pipelines) {
     const lag = p.stopped ? "stopped" : p.waits.length ? "waiting" : p.is_lag_unknown ? "lag unknown" : late(p.lag_ms);
-    box("pipeline", p.name, 2, `${rate(p.records_per_s)}, ${lag}`, p.stopped || p.waits.length > 0);
+    box("pipeline", p.name, columns.get(`pipeline:${p.name}`), `${rate(p.records_per_s)}, ${lag}`, p.stopped || p.waits.length > 0);
   }
   for (const g of f.groups) {
     const sub = g.members ? late(g.lag_ms) : "no members";
@@ -47,7 +69,7 @@ function graph(f) {
   const line = (from, to, flow) => {
     let a = boxes.get(from);
     const b = boxes.get(to);
-    if (!a || !b || a.column >= b.column) return;
+    if (!a || !b) return;
     for (let column = a.column + 1; column < b.column; column++) {
       const id = `${from}>${column}${flow > 0 ? "" : "still"}`;
       if (!boxes.has(id)) boxes.set(id, { id, column, near: [], isPassage: true });
@@ -98,7 +120,7 @@ function arrange({ boxes, lines, heads }) {
     return sum;
   };
   // The layout stays the same while the boxes do, so that a refresh moves nothing.
-  const key = [...boxes.keys()].sort().join();
+  const key = [...boxes.values()].map((it) => it.id + it.column).sort().join();
   if (known.key === key) {
     for (const column of columns) column.sort((a, b) => known.order.get(a.id) - known.order.get(b.id));
     columns.forEach(spread);
@@ -157,7 +179,9 @@ function draw(f) {
   const all = graph(f);
   const { boxes, lines, heads } = all;
   const height = arrange(all);
-  const x = (column) => column * ((WIDTH - BOX.width - 2) / (heads.length - 1)) + 1;
+  const width = Math.max(WIDTH, COLUMN * (heads.length - 1) + BOX.width + 2);
+  const size = width > WIDTH ? { class: "flow long", width: width * LONG_SCALE } : { class: "flow" };
+  const x = (column) => column * ((width - BOX.width - 2) / (heads.length - 1)) + 1;
   const paint = (svg) => {
     const on = highlighted && boxes.has(highlighted) ? connected(boxes.get(highlighted), lines) : null;
     const is = (id) => on?.has(id);
@@ -174,7 +198,7 @@ function draw(f) {
   };
   const path = ({ a, b, flow }) => {
     const [from, to] = [x(a.column) + BOX.width, x(b.column)];
-    const bend = (to - from) / 2;
+    const bend = to > from ? (to - from) / 2 : BOX.width / 2;
     const through = b.isPassage ? `h${BOX.width}` : "";
     return h("path", {
       class: flow > 0 ? "stream" : "stream still",
@@ -198,7 +222,7 @@ function draw(f) {
   };
   const svg = h(
     "svg",
-    { class: "flow", viewBox: `0 0 ${WIDTH} ${TOP + height}`, role: "group", "aria-label": "Data flow" },
+    { ...size, viewBox: `0 0 ${width} ${TOP + height}`, role: "group", "aria-label": "Data flow" },
     heads.map((head, at) => h("text", { class: "head", x: x(at), y: 16 }, head)),
     lines.map(path),
     [...boxes.values()].filter((it) => !it.isPassage).map(box),

@@ -83,13 +83,14 @@ export async function pipelines() {
     h("p", { class: "lead" }, "They run inside the brokers, next to the partitions that they read."),
     unanswered.length > 0 && note(`${silent} did not answer, so pipelines may be missing or incomplete.`),
     !all.length && note("No pipelines. Create one in SQL, or in a program that embeds the broker."),
-    all.map(({ pipeline, steps: todo }) => {
+    all.map(({ pipeline, statement, steps: todo }) => {
       const most = Math.max(...pipeline.nodes.map((it) => it.records_per_s), 0.1);
       return h(
         "section",
         { class: "sheet pipe" },
         h("h2", null, pipeline.name),
         state(pipeline),
+        statement && h("pre", { tabindex: 0 }, statement),
         h("ol", { class: "nodes" }, inOrder(pipeline.nodes).map(node(pipeline, most))),
         steps(todo),
       );

@@ -1,0 +1,112 @@
+//! Notes which fields of which topics a statement names, so that they can be checked against records.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Binder;
+use super::scope::Names;
+use super::tree::{Member, Slot};
+use crate::ast::{BinaryOperator, Expr, ExprKind, Name};
+use crate::value::time::Written;
+
+/// Of a longer path, only this many names are checked.
+const PATH_MAX: usize = 5;
+/// Further fields are not checked.
+const FIELDS_MAX: usize = 500;
+
+/// The fields that a statement names, by their topics and their path. After `UNION ALL`, one of several
+/// topics may have the field.
+pub(crate) type NamedFields = BTreeMap<(BTreeSet<String>, Vec<String>), FieldUse>;
+
+/// How a statement uses a field.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FieldUse {
+    /// Whether its name is in double quotes, which may be meant as a text.
+    pub(crate) is_quoted: bool,
+    /// The texts like times with which it is compared, each with whether the operator is `>=` or `<`.
+    pub(crate) times: BTreeSet<(String, bool)>,
+}
+
+/// The topic whose values an object has.
+#[derive(Clone)]
+pub(crate) struct ValueOf {
+    pub(crate) topic: String,
+    /// The fields that the object has in addition.
+    pub(crate) added: Vec<String>,
+}
+
+impl Binder<'_> {
+    /// Notes a path whose first `taken` names are the column in `slot`. `None` if that is no field of a
+    /// topic.
+    pub(super) fn note_field(
+        &mut self,
+        path: &[Name],
+        (slot, taken): (Slot, usize),
+    ) -> Option<&mut FieldUse> {
+        if self.fields.len() == FIELDS_MAX {
+            return None;
+        }
+        let (mut topics, mut names) = (BTreeSet::new(), BTreeSet::new());
+        let (mut left, mut seen) = (vec![slot], BTreeSet::new());
+        while let Some(slot) = left.pop() {
+            let parts = &self.columns[slot].parts;
+            if parts.is_empty() {
+                let (topic, name) = self.field_in(slot)?;
+                topics.insert(topic.to_owned());
+                names.insert(name);
+            }
+            left.extend(parts.iter().filter(|part| seen.insert(**part)));
+        }
+        let first = names.pop_first().filter(|_| names.is_empty())?;
+        let rest = path[taken..].iter().map(|name| name.text.as_str());
+        let names = [first].into_iter().chain(rest).take(PATH_MAX).map(str::to_owned).collect();
+        let field = self.fields.entry((topics, names)).or_default();
+        field.is_quoted |=
+            matches!(path, [Name { text, span }] if span.length as usize > text.chars().count());
+        Some(field)
+    }
+
+    /// The topic and the name of the field in a slot.
+    fn field_in(&self, slot: Slot) -> Option<(&str, &str)> {
+        let object = &self.columns[self.columns[slot].member_of?];
+        let ValueOf { topic, added } = object.value_of.as_ref()?;
+        match object.members.iter().find(|(_, own)| *own == slot)? {
+            (Member::Field(name), _) if !added.contains(name) => Some((topic, name)),
+            _ => None,
+        }
+    }
+}
+
+impl Names<'_, '_> {
+    /// Notes where an expression compares a field with a text that is like a time.
+    pub(super) fn note_comparison(&mut self, expr: &Expr) {
+        use BinaryOperator::{Equal, Greater, GreaterOrEqual, Less, LessOrEqual, NotEqual};
+        match &expr.kind {
+            ExprKind::Binary(
+                left,
+                operator @ (Equal | NotEqual | Less | LessOrEqual | Greater | GreaterOrEqual),
+                right,
+            ) => {
+                self.note_time(left, right, matches!(operator, GreaterOrEqual | Less));
+                self.note_time(right, left, matches!(operator, LessOrEqual | Greater));
+            }
+            ExprKind::Between { value, low, high } => {
+                self.note_time(value, low, true);
+                self.note_time(value, high, false);
+            }
+            ExprKind::In { value, list } => {
+                list.iter().for_each(|item| self.note_time(value, item, false));
+            }
+            _ => {}
+        }
+    }
+
+    fn note_time(&mut self, field: &Expr, other: &Expr, is_start: bool) {
+        if let (ExprKind::Path(path), ExprKind::Text(text)) = (&field.kind, &other.kind)
+            && Written::parse(text).is_some()
+            && let Ok(column) = self.resolve(path)
+            && let Some(field) = self.binder.note_field(path, column)
+        {
+            field.times.insert((text.clone(), is_start));
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! Finds fields that a statement names and no record has, and times that it compares as texts.
+//!
+//! Once every field has been seen, records are no longer examined.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use vltava_protocol::ids::Offset;
+
+use super::describe::each_record;
+use super::error::RunError;
+use crate::compile::Plan;
+use crate::error::closest;
+use crate::plan::fields::{FieldUse, NamedFields};
+use crate::value::time::Written;
+use crate::value::{Arena, Failure, Value, with_arena};
+
+/// The most names of each topic that are kept as suggestions.
+const OTHERS_MAX: usize = 1000;
+/// The longest name or value that is kept.
+const TEXT_BYTES_MAX: usize = 100;
+const WARNINGS_MAX: usize = 10;
+
+/// Compares the fields that a statement names with records. It does not know those of an `UNNEST`'s elements.
+#[derive(Debug)]
+pub struct FieldCheck {
+    named: NamedFields,
+    topics: BTreeMap<String, Topic>,
+}
+
+#[derive(Debug, Default)]
+struct Topic {
+    /// The number of objects that were examined.
+    records: u64,
+    /// The number of names in all [`Seen::others`].
+    others: usize,
+    root: Seen,
+}
+
+/// What is known of an object or a field.
+#[derive(Debug, Default)]
+struct Seen {
+    exists: bool,
+    /// Whether it is compared with a time, and has only been null so far.
+    needs_example: bool,
+    /// Its first value, if that was needed and is a text.
+    example: Option<String>,
+    /// Its fields that the statement names.
+    named: BTreeMap<String, Seen>,
+    others: BTreeSet<String>,
+}
+
+impl FieldCheck {
+    /// A check that has seen no record.
+    pub fn new(plan: &Plan) -> Self {
+        let (named, mut all) = (plan.named_fields().clone(), BTreeMap::<String, Topic>::new());
+        for ((topics, path), field) in &named {
+            for topic in topics {
+                let root = &mut all.entry(topic.clone()).or_default().root;
+                let seen =
+                    path.iter().fold(root, |it, name| it.named.entry(name.clone()).or_default());
+                seen.needs_example |= !field.times.is_empty();
+            }
+        }
+        Self { named, topics: all }
+    }
+
+    /// Whether more records of a topic can change the warnings.
+    pub fn needs(&self, topic: &str) -> bool {
+        self.topics.get(topic).is_some_and(|it| !it.root.is_complete())
+    }
+
+    /// Examines whole batches of a topic, as they are in the log, without the records before `from`.
+    pub fn push(&mut self, topic: &str, from: Offset, batches: &Bytes) -> Result<(), RunError> {
+        let topic = self.topics.get_mut(topic).filter(|it| !it.root.is_complete());
+        let Some(Topic { records, others, root }) = topic else { return Ok(()) };
+        each_record(from, batches, &mut |_, value| {
+            let Some(Ok(text)) = value.map(str::from_utf8) else { return };
+            let object = Value::Json(text.trim_ascii());
+            if object.is_object() && with_arena(|arena| root.add(object, others, arena).is_ok()) {
+                *records += 1;
+            }
+        })
+    }
+
+    /// One sentence for each likely mistake, up to a limit.
+    pub fn warnings(&self) -> Vec<String> {
+        let all = self.named.iter().filter_map(|((topics, path), field)| {
+            self.missing(topics, path, field).or_else(|| self.compared(topics, path, field))
+        });
+        all.take(WARNINGS_MAX).collect()
+    }
+
+    /// What the topics have at a path of named fields.
+    fn seen(&self, topics: &BTreeSet<String>, path: &[String]) -> Vec<&Seen> {
+        let of = |topic| path.iter().fold(&self.topics[topic].root, |it, name| &it.named[name]);
+        topics.iter().map(of).collect()
+    }
+
+    fn missing(
+        &self,
+        topics: &BTreeSet<String>,
+        path: &[String],
+        field: &FieldUse,
+    ) -> Option<String> {
+        let has_records = topics.iter().all(|topic| self.topics[topic].records > 0);
+        let is_missing = |at: &usize| self.seen(topics, &path[..=*at]).iter().all(|it| !it.exists);
+        let at = (0..path.len()).find(is_missing).filter(|_| has_records)?;
+        let (name, objects) = (&path[at], self.seen(topics, &path[..at]));
+        let existing = objects.iter().flat_map(|object| {
+            let named = object.named.iter().filter(|(_, it)| it.exists).map(|(name, _)| name);
+            named.chain(&object.others).map(String::as_str)
+        });
+        let help = match closest(name, existing) {
+            Some(near) => format!("the closest name is {near}"),
+            None if field.is_quoted => format!("write '{}' for a text", name.replace('\'', "''")),
+            None => "DESCRIBE lists the fields".to_owned(),
+        };
+        let topics = topics.iter().map(String::as_str).collect::<Vec<_>>().join(" or ");
+        let path = path.join(".");
+        Some(format!("no record read from {topics} has the field {path}, so it is NULL; {help}"))
+    }
+
+    fn compared(
+        &self,
+        topics: &BTreeSet<String>,
+        path: &[String],
+        field: &FieldUse,
+    ) -> Option<String> {
+        let example = self.seen(topics, path).into_iter().find_map(|it| it.example.as_ref())?;
+        let offset = Written::parse(example)?.offset;
+        let format = |text: &str| text.replace(|it: char| it.is_ascii_digit(), "0");
+        // The start of a time is before all times that start with it, so `>=` and `<` are right for it.
+        let is_alike = |(text, is_start): &&(String, bool)| {
+            (format(text) == format(example)
+                || *is_start && format(example).starts_with(&format(text)))
+                && Written::parse(text).is_some_and(|it| it.offset.is_none() || it.offset == offset)
+        };
+        let (text, _) = field.times.iter().find(|it| !is_alike(it))?;
+        let (path, kind) =
+            (path.join("."), if offset.is_some() { "timestamptz" } else { "timestamp" });
+        Some(format!(
+            "{path} is a text such as '{example}', so it is compared with '{text}' as a text, not as a \
+             time; write {path}::date or {path}::{kind}"
+        ))
+    }
+}
+
+impl Seen {
+    fn is_complete(&self) -> bool {
+        self.named.values().all(|it| it.exists && !it.needs_example && it.is_complete())
+    }
+
+    /// Examines the fields of an object.
+    fn add<'a>(
+        &mut self,
+        object: Value<'a>,
+        others: &mut usize,
+        arena: &'a Arena,
+    ) -> Result<(), Failure> {
+        for member in object.members('{', arena)? {
+            let member = member?;
+            let name = member.name(arena)?;
+            let Some(field) = self.named.get_mut(name) else {
+                if *others < OTHERS_MAX
+                    && name.len() <= TEXT_BYTES_MAX
+                    && !self.others.contains(name)
+                {
+                    self.others.insert(name.to_owned());
+                    *others += 1;
+                }
+                continue;
+            };
+            field.exists = true;
+            if field.needs_example && member.json != "null" {
+                field.needs_example = false;
+                if let Ok(Value::Text(text)) = member.value(arena) {
+                    field.example = (text.len() <= TEXT_BYTES_MAX).then(|| text.to_owned());
+                }
+            }
+            if !field.named.is_empty() && member.json.starts_with('{') {
+                field.add(Value::Json(member.json), others, arena)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,107 @@
+//! Warnings about the fields that a statement names.
+
+use vltava_protocol::ids::Offset;
+use vltava_protocol::record::compression::Codec;
+use vltava_sql::parse;
+use vltava_sql::run::{FieldCheck, Mode};
+use vltava_streams::testing::TestRecord;
+
+use crate::support::{Cluster, LIMITS, batch};
+
+/// Only the last of 300 records of `t` has `rare`.
+fn cluster() -> Cluster {
+    let mut cluster = Cluster::default();
+    let usual = r#"{"airport":"JFK","fahrenheit":80,"none":null,"to":{"city":"Brno"},"items":[{"n":1}],
+        "hour":"2013-06-07T10:00:00Z","day":"2013-06-07","card":"1"}"#;
+    for value in [usual; 299].into_iter().chain([r#" {"r\u0061re":1,"to":{"zip":1}} "#]) {
+        cluster.send("t", TestRecord::new("k", value));
+    }
+    cluster.send("u", TestRecord::new("JFK", r#"{"name":"Kennedy"}"#));
+    cluster.send("binary", TestRecord::keyless("{"));
+    cluster.create("empty");
+    cluster
+}
+
+fn warnings(cluster: &Cluster, text: &str) -> Vec<String> {
+    let plan = parse(text).and_then(|statements| cluster.plan(&statements[0]));
+    let plan = plan.unwrap_or_else(|error| panic!("{}", error.render(text))).unwrap();
+    let mode = if text.starts_with("CREATE") { Mode::Try } else { Mode::Answer };
+    cluster.run(&plan, mode, LIMITS).unwrap().warnings
+}
+
+#[test]
+fn likely_mistake_with_a_field_gets_one_warning() {
+    let (cluster, near) = (cluster(), "farenheit, so it is NULL; the closest name is fahrenheit");
+    for (text, part) in [
+        ("SELECT avg(farenheit), max(farenheit) FROM t", near),
+        ("SELECT fahrenheit, \"farenheit\" FROM t", near),
+        ("SELECT count(*) FROM (SELECT * FROM t) GROUP BY farenheit", near),
+        ("SELECT airport FROM t ORDER BY farenheit LIMIT 1", near),
+        ("SELECT farenheit FROM SEAL(t, 's', card)", near),
+        ("CREATE PIPELINE p AS INSERT INTO v SELECT * FROM t WHERE farenheit > 90", near),
+        (
+            "SELECT * FROM t MATCH_RECOGNIZE (MEASURES a.farenheit AS f PATTERN (a) DEFINE a AS true)",
+            near,
+        ),
+        (
+            "SELECT * FROM t WHERE airport = \"JFK\"",
+            "field JFK, so it is NULL; write 'JFK' for a text",
+        ),
+        ("SELECT sum(fahrenheit) AS s FROM t WHERE s > 1", "field s, so it is NULL; DESCRIBE"),
+        ("SELECT t.to.cty FROM t", "field to.cty, so it is NULL; the closest name is city"),
+        (
+            "SELECT u.airport FROM t JOIN TABLE(u) u ON t.airport = u._key",
+            "from u has the field airport",
+        ),
+        (
+            "SELECT nme FROM (SELECT * FROM t UNION ALL SELECT * FROM u)",
+            "from t or u has the field nme",
+        ),
+        (
+            "SELECT * FROM t WHERE hour BETWEEN '2013-06-07 00:00' AND '2013-06-07 23:59'",
+            "hour::date",
+        ),
+        ("SELECT * FROM t WHERE hour <= '2013-06-07'", "with '2013-06-07' as a text"),
+        ("SELECT * FROM t WHERE '2013-06-07' < hour", "hour::timestamptz"),
+        ("SELECT * FROM t WHERE hour > '2013-06-07T11:00:00+02:00'", "as a text"),
+        ("SELECT * FROM t WHERE day IN ('2013-6-7')", "as a text"),
+    ] {
+        let found = warnings(&cluster, text);
+        assert!(matches!(&found[..], [only] if only.contains(part)), "{text}: {found:?}");
+    }
+}
+
+#[test]
+fn correct_statement_gets_no_warning() {
+    let cluster = cluster();
+    for text in [
+        "SELECT rare, none, t.to.zip, _key, _offset, _headers['a'] FROM t",
+        "SELECT airport AS a, count(*) AS n FROM t GROUP BY a ORDER BY n LIMIT 1",
+        "SELECT f FROM (SELECT fahrenheit AS f FROM t) WHERE f > 1",
+        "SELECT name, airport FROM (SELECT * FROM t UNION ALL SELECT * FROM u)",
+        "SELECT card_token FROM SEAL(t, 's', card)",
+        "SELECT item.n FROM t, UNNEST(t.items) item",
+        "SELECT window_start, count(*) FROM TUMBLE(t, hour, INTERVAL '1 day') GROUP BY window_start",
+        "SELECT a FROM empty",
+        "SELECT a FROM binary",
+        "SELECT * FROM t WHERE hour >= '2013-06-07' AND hour < '2013-06-08' AND day = '2013-06-07'",
+        "SELECT * FROM t WHERE hour = '2013-06-07T10:00:00Z' AND hour::date = '2013-06-07'",
+        "SELECT * FROM t WHERE airport = '2013-06-07' OR _time > '2013-06-07T10:00Z'",
+    ] {
+        assert_eq!(warnings(&cluster, text), [""; 0], "{text}");
+    }
+}
+
+#[test]
+fn check_needs_no_more_records_once_it_has_seen_all_fields() {
+    let (cluster, statements) = (cluster(), parse("SELECT rare FROM t").unwrap());
+    let mut check = FieldCheck::new(&cluster.plan(&statements[0]).unwrap().unwrap());
+    let records = [r#"{"rare":1}"#, "{}"].map(TestRecord::keyless);
+    for (from, is_missing) in [(1, true), (0, false)] {
+        check.push("t", Offset(from), &batch(0, Codec::Lz4, &records)).unwrap();
+        assert_eq!(
+            (check.needs("t"), check.warnings().len()),
+            (is_missing, usize::from(is_missing))
+        );
+    }
+}
