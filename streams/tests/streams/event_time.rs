@@ -139,6 +139,25 @@ fn expect_closed(
 }
 
 #[test]
+fn reason_of_a_late_record_names_finish_if_that_is_the_cause() {
+    let t = Topology::new("t");
+    t.stream("in", (utf8(), json()))
+        .timed("at", Duration::ZERO, |it| it.value.time("at"))
+        .rejects_to("late")
+        .to("out");
+    let mut driver = TestDriver::new(t.build().unwrap());
+    let send = |driver: &mut TestDriver, at: i64| {
+        driver.send("in", TestRecord::new("k", format!(r#"{{"at":{at}}}"#)));
+        driver.read("late").pop().map(|it| it.header_text(REASON_HEADER).unwrap().to_owned())
+    };
+    assert_eq!(send(&mut driver, 20), None);
+    assert!(send(&mut driver, 10).unwrap().contains("disorder"));
+    driver.finish(Timestamp(100));
+    assert!(send(&mut driver, 30).unwrap().contains("vltava pipeline finish"));
+    assert_eq!(send(&mut driver, 100), None);
+}
+
+#[test]
 fn invalid_time_is_rejected_with_its_reason() {
     let t = Topology::new("t");
     t.stream("in", (utf8(), json()))
