@@ -10,9 +10,8 @@ use crate::ast::{CreatePipeline, Query, Target};
 use crate::catalog::Catalog;
 use crate::error::{Span, SqlError};
 use crate::lower::{StoreShape, constant_rows, lower};
-use crate::plan::fields::NamedFields;
 use crate::plan::options::Options;
-use crate::plan::tree::{Source, Tree};
+use crate::plan::tree::{NamedFields, Source, Tree};
 use crate::plan::{Bound, Input, bind_pipeline, bind_query};
 
 /// The topic to which the topology of a query writes its rows. It exists only in memory.

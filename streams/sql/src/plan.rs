@@ -6,7 +6,7 @@
 //! Stores and repartition topics are named by what they contain, never by their place in the statement. So
 //! another statement with the same groups finds their state.
 
-pub(crate) mod fields;
+mod fields;
 mod from;
 mod group;
 mod join;
@@ -28,9 +28,8 @@ use crate::ast::{CreatePipeline, Name, Query};
 use crate::catalog::Catalog;
 use crate::error::{Span, SqlError};
 use crate::expr::Program;
-use fields::NamedFields;
 use options::Options;
-use tree::{Column, Key, KeyForm, Keyed, Member, Node, Op, Slot, Store, Tree, Uses};
+use tree::{Column, Key, KeyForm, Keyed, Member, NamedFields, Node, Op, Slot, Store, Tree, Uses};
 
 /// The most topics, subqueries and functions in `FROM`. A query of `WITH` counts each time that it is used.
 const RELATIONS_MAX: usize = 64;

@@ -51,7 +51,7 @@ impl Prompt {
             output::warn(&format!("cannot read {}: {error}", path.display()));
         }
         note(
-            "End a statement with a semicolon. Tab completes names, Ctrl-D exits. Start with SHOW TOPICS; or help",
+            "End a statement with a semicolon. Tab completes names, Ctrl-D exits. Start with help.",
         );
         Ok(Self { editor: Some(editor), history })
     }

@@ -1,10 +1,10 @@
 //! Notes which fields of which topics a statement names, so that they can be checked against records.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::Binder;
 use super::scope::Names;
-use super::tree::{Member, Slot};
+use super::tree::{FieldUse, Member, Slot, ValueOf};
 use crate::ast::{BinaryOperator, Expr, ExprKind, Name};
 use crate::value::time::Written;
 
@@ -12,27 +12,6 @@ use crate::value::time::Written;
 const PATH_MAX: usize = 5;
 /// Further fields are not checked.
 const FIELDS_MAX: usize = 500;
-
-/// The fields that a statement names, by their topics and their path. After `UNION ALL`, one of several
-/// topics may have the field.
-pub(crate) type NamedFields = BTreeMap<(BTreeSet<String>, Vec<String>), FieldUse>;
-
-/// How a statement uses a field.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct FieldUse {
-    /// Whether its name is in double quotes, which may be meant as a text.
-    pub(crate) is_quoted: bool,
-    /// The texts like times with which it is compared, each with whether the operator is `>=` or `<`.
-    pub(crate) times: BTreeSet<(String, bool)>,
-}
-
-/// The topic whose values an object has.
-#[derive(Clone)]
-pub(crate) struct ValueOf {
-    pub(crate) topic: String,
-    /// The fields that the object has in addition.
-    pub(crate) added: Vec<String>,
-}
 
 impl Binder<'_> {
     /// Notes a path whose first `taken` names are the column in `slot`. `None` if that is no field of a

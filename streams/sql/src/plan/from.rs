@@ -2,10 +2,9 @@
 
 use vltava_streams::{hopping, tumbling};
 
-use super::fields::ValueOf;
 use super::options::{boolean, dotted, length, show, text};
 use super::scope::Names;
-use super::tree::{Key, KeyForm, Member, Node, Op, Reading, Source, Window, WindowKind};
+use super::tree::{Key, KeyForm, Member, Node, Op, Reading, Source, ValueOf, Window, WindowKind};
 use super::{Binder, Input, Placed, Relation, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{self, Argument, Expr, ExprKind, Name, RelationKind};
 use crate::error::{Span, SqlError, closest};

@@ -5,13 +5,12 @@
 
 pub(crate) mod special;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use vltava_streams::{JoinWindow, Keys, Sink, TimeWindows};
 
-use super::fields::{NamedFields, ValueOf};
 use super::options::Options;
 use crate::error::Span;
 use crate::expr::{Aggregate, Program};
@@ -71,6 +70,27 @@ pub(crate) struct Column {
     pub(crate) places: Option<usize>,
     /// Of a `_topic`: the text with which all its values start.
     pub(crate) prefix: String,
+}
+
+/// The fields that a statement names, by their topics and their path. After `UNION ALL`, one of several
+/// topics may have the field.
+pub(crate) type NamedFields = BTreeMap<(BTreeSet<String>, Vec<String>), FieldUse>;
+
+/// How a statement uses a field.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FieldUse {
+    /// Whether its name is in double quotes, which may be meant as a text.
+    pub(crate) is_quoted: bool,
+    /// The texts like times with which it is compared, each with whether the operator is `>=` or `<`.
+    pub(crate) times: BTreeSet<(String, bool)>,
+}
+
+/// The topic whose values an object has.
+#[derive(Clone)]
+pub(crate) struct ValueOf {
+    pub(crate) topic: String,
+    /// The fields that the object has in addition.
+    pub(crate) added: Vec<String>,
 }
 
 /// A part of a record.

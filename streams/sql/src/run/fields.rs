@@ -11,7 +11,7 @@ use super::describe::each_record;
 use super::error::RunError;
 use crate::compile::Plan;
 use crate::error::closest;
-use crate::plan::fields::{FieldUse, NamedFields};
+use crate::plan::tree::{FieldUse, NamedFields};
 use crate::value::time::Written;
 use crate::value::{Arena, Failure, Value, with_arena};
 
@@ -137,11 +137,13 @@ impl FieldCheck {
                 && Written::parse(text).is_some_and(|it| it.offset.is_none() || it.offset == offset)
         };
         let (text, _) = field.times.iter().find(|it| !is_alike(it))?;
-        let (path, kind) =
-            (path.join("."), if offset.is_some() { "timestamptz" } else { "timestamp" });
+        let (path, kind) = (
+            path.join("."),
+            if offset.is_some() { "timestamptz and a time with an offset" } else { "timestamp" },
+        );
         Some(format!(
             "{path} is a text such as '{example}', so it is compared with '{text}' as a text, not as a \
-             time; write {path}::date or {path}::{kind}"
+             time; write {path}::date, or {path}::{kind}"
         ))
     }
 }
