@@ -73,7 +73,9 @@ impl Names<'_, '_> {
                 self.note_time(value, high, false);
             }
             ExprKind::In { value, list } => {
-                list.iter().for_each(|item| self.note_time(value, item, false));
+                for item in list {
+                    self.note_time(value, item, false);
+                }
             }
             _ => {}
         }

@@ -39,10 +39,11 @@ impl<'a> Binder<'a> {
         let function = if seals { "SEAL" } else { "UNSEAL" };
         let element =
             self.column(&format!("{function}({}, {})", self.texts(&[object]), names.join(", ")));
-        self.columns[element].value_of = self.columns[object].value_of.clone();
-        if let Some(value) = self.columns[element].value_of.as_mut().filter(|_| seals) {
+        let mut value_of = self.columns[object].value_of.clone();
+        if let Some(value) = value_of.as_mut().filter(|_| seals) {
             value.added.extend(names.iter().map(|name| format!("{name}_token")));
         }
+        self.columns[element].value_of = value_of;
         let run: Run = if seals {
             Arc::new(move |args, arena| seal(&keys, &names, args[0], arena))
         } else {
