@@ -611,6 +611,7 @@ impl StreamTask {
         }
         self.outputs.report_outlets(meters);
         self.outputs.failures.report(meters);
+        self.outputs.placement.report(meters);
     }
 }
 

@@ -9,7 +9,7 @@ use vltava_streams::{BuildError, Site, Timestamp, Topology};
 use crate::ast::{CreatePipeline, Query, Target};
 use crate::catalog::Catalog;
 use crate::error::{Span, SqlError};
-use crate::lower::{StoreShape, constant_rows, lower};
+use crate::lower::{StoreShape, Total, constant_rows, lower};
 use crate::plan::options::Options;
 use crate::plan::tree::{Source, Tree};
 use crate::plan::{Bound, Input, bind_pipeline, bind_query};
@@ -28,6 +28,10 @@ pub struct Plan {
     pub writes: Writes,
     /// The names of the fields of a result, in order. `*` stands for all fields of a record.
     pub columns: Vec<String>,
+    /// What these fields, the timestamp and the headers are computed from, without aliases.
+    pub expressions: Vec<String>,
+    /// Where the results come from. Of a table, this has the conditions on its rows.
+    pub origin: String,
     /// The secrets that it uses, by name.
     pub secrets: Vec<String>,
     /// Its stores, and its repartition topics.
@@ -38,8 +42,7 @@ pub struct Plan {
     pub limit: Option<u64>,
     /// For a query without `FROM`: its only row, as JSON, or none. Such a plan has no topology.
     pub constant: Option<Vec<Vec<u8>>>,
-    /// For a query that aggregates all records: its row as JSON, if the topology has written none.
-    pub if_empty: Option<Vec<u8>>,
+    pub(crate) totals: Vec<Total>,
     name: String,
     tree: Arc<Tree>,
 }
@@ -101,16 +104,19 @@ impl Plan {
         };
         let columns =
             output.fields.iter().map(|(name, _)| name.as_deref().unwrap_or("*").to_owned());
+        let slots = output.fields.iter().map(|it| it.1).chain(output.time).chain(output.headers);
         let mut plan = Self {
             reads,
             writes,
             columns: columns.collect(),
+            expressions: slots.map(|slot| tree.columns[slot].text.clone()).collect(),
+            origin: output.origin.clone(),
             secrets: tree.uses.secrets.clone(),
             stores: Vec::new(),
             is_sorted: !output.order.is_empty(),
             limit: None,
             constant: None,
-            if_empty: None,
+            totals: Vec::new(),
             name: name.to_owned(),
             tree: Arc::new(tree),
         };
@@ -121,7 +127,7 @@ impl Plan {
         }
         let lowered = lower(&plan.tree, name, &plan.target(name));
         lowered.topology.build().map_err(|error| cannot_build(&error, span))?;
-        Ok(Self { stores: lowered.stores, if_empty: lowered.if_empty, ..plan })
+        Ok(Self { stores: lowered.stores, totals: lowered.totals, ..plan })
     }
 
     /// The topic to which a topology with this name writes its results. A database follows an internal one.

@@ -54,8 +54,8 @@ pub struct StoreShape {
     /// The aggregates in it, such as `sum(orders.total)`. One that is added starts empty, and the others
     /// continue.
     pub aggregates: Vec<String>,
-    /// The conditions that its records have passed. If they change, the state continues, but rests on the
-    /// old ones.
+    /// The conditions on streams that its records have passed. If they change, the state continues, but rests
+    /// on the old ones. Those on the rows of tables are part of the shape.
     pub filters: Vec<String>,
 }
 
@@ -63,8 +63,17 @@ pub struct StoreShape {
 pub(crate) struct Lowered {
     pub(crate) topology: Topology,
     pub(crate) stores: Vec<StoreShape>,
-    /// The row of a query that aggregates all records, if there are none.
-    pub(crate) if_empty: Option<Vec<u8>>,
+    pub(crate) totals: Vec<Total>,
+}
+
+/// Aggregates of a query without `GROUP BY`. In SQL they have a row even over no records, but their operator
+/// then emits none.
+#[derive(Clone, Debug)]
+pub(crate) struct Total {
+    pub(crate) store: String,
+    pub(crate) span: Span,
+    /// If they are the result: its rows over no records, as JSON.
+    pub(crate) if_empty: Option<Vec<Vec<u8>>>,
 }
 
 type Records = BoxedStream<Raw, Raw>;
@@ -95,6 +104,7 @@ struct Lowering<'t> {
     tree: &'t Tree,
     app: &'t Topology,
     stores: Vec<StoreShape>,
+    totals: Vec<Total>,
     /// The columns in all rows, by their hash.
     texts: BTreeMap<u32, String>,
     /// Whether the records of the current node get their time from a later one.
@@ -106,17 +116,17 @@ pub(crate) fn lower(tree: &Tree, name: &str, target: &str) -> Lowered {
     let app = Topology::new(name).on_fault(OnFault::DeadLetter(options.errors.clone()));
     let app = app.start_at(options.start).limits(options.limits);
     let app = tree.uses.keys.iter().fold(app, Topology::seal_dead_letters);
-    let (stores, texts) = (Vec::new(), BTreeMap::new());
-    let mut lowering = Lowering { tree, app: &app, stores, texts, is_before_timed: false };
+    let (stores, totals, texts) = Default::default();
+    let mut lowering = Lowering { tree, app: &app, stores, totals, texts, is_before_timed: false };
     lowering.at(tree.root.span);
-    let if_empty = lowering.output(target);
+    lowering.output(target);
     if let Some((sink, _)) = &tree.uses.database {
         app.sink("database", target, sink.clone());
     }
-    let Lowering { stores, texts, .. } = lowering;
+    let Lowering { stores, totals, texts, .. } = lowering;
     let topology =
         app.rewrite_dead_letters(move |record, key, value| bytes::show(record, &texts, key, value));
-    Lowered { topology, stores, if_empty }
+    Lowered { topology, stores, totals }
 }
 
 impl Lowering<'_> {
@@ -145,7 +155,7 @@ impl Lowering<'_> {
             }
             Source::Scan { topic, reading, record } => {
                 self.at(node.span);
-                self.scan(topic, *reading, Parts::new(*record, &self.tree.columns, &needed))
+                self.scan(topic, *reading, *record, &needed)
             }
             Source::Aggregation(aggregation) => self.aggregation(aggregation, &needed, node.span),
             Source::Dedup { input, store } => self.dedup(input, store, &needed, node.span),
@@ -161,10 +171,18 @@ impl Lowering<'_> {
         Branch { records, reader, is_table: false, is_settled: false }
     }
 
-    fn scan(&mut self, topic: &str, reading: Reading, parts: Parts) -> Branch {
+    fn scan(&mut self, topic: &str, reading: Reading, record: Slot, needed: &Slots) -> Branch {
+        let (columns, is_table) = (&self.tree.columns, matches!(reading, Reading::Table { .. }));
+        let parts = Parts::new(record, columns, needed);
         let mut records = self.app.stream(topic, (raw(), raw()));
-        if let Reading::Table { keep } = reading {
+        if is_table {
             records = records.from_beginning();
+        }
+        let is_trusted = columns[record].members.iter().any(|(_, it)| columns[*it].is_trusted);
+        if is_trusted || is_table && !self.tree.output.is_query {
+            records = records.check_keys().boxed();
+        }
+        if let Reading::Table { keep } = reading {
             if let Some(keep) = keep {
                 let store = self.own_store(&format!("ages-of-{topic}"), format!("TABLE({topic})"));
                 self.keep(&store, &[]);
@@ -176,7 +194,6 @@ impl Lowering<'_> {
             records = self.clock(records, &store.name, Arc::new(|record| Ok(record.timestamp)));
         }
         let layout = Layout::Json { parts, skips_nulls: reading == Reading::Records };
-        let is_table = matches!(reading, Reading::Table { .. });
         Branch { is_table, ..self.branch(records, layout) }
     }
 
@@ -276,6 +293,17 @@ impl Lowering<'_> {
             }
         });
         if is_settled { self.reject_failed(records.boxed()) } else { records.boxed() }
+    }
+
+    /// Like [`Self::step`], before the store of a table's rows. A key has moved if partitions were added. A
+    /// query reads the partitions in the order of their timestamps, so there its newest row can count.
+    fn step_to_store(&self, branch: Branch, write: Write, store: &str) -> Records {
+        let may_move = matches!(branch.reader.layout, Layout::Json { .. });
+        let rows = self.step(branch, write);
+        if may_move && self.tree.output.is_query {
+            return rows.repartition(&format!("{store}.by-key"));
+        }
+        rows
     }
 
     /// Rejects the records with a [`FAILED_HEADER`], which rolls nothing back.

@@ -110,8 +110,9 @@ struct Rows {
     placed: Option<Placed>,
     /// The slot with the timestamp of the records.
     time: Slot,
-    /// Where the rows come from, without their conditions.
+    /// Where the rows come from, with the conditions on the rows of tables.
     origin: String,
+    /// The conditions on streams.
     filters: Vec<String>,
     /// Whether they have passed an operator with state. Then their time cannot be replaced.
     has_state: bool,
@@ -251,11 +252,7 @@ impl<'a> Binder<'a> {
     /// Brings rows with equal values in `slots` into one partition. They are in one already if some of these
     /// values have decided where they are.
     fn grouped(&mut self, rows: Rows, slots: Vec<Slot>) -> (Keyed, Placed) {
-        let is_enough = |placed: &Placed| {
-            // A query has no option to say that the producers have put equal keys elsewhere.
-            let is_trusted = self.now.is_none() || placed.partitions.is_none();
-            is_trusted && placed.key.slots.iter().all(|slot| slots.contains(slot))
-        };
+        let is_enough = |placed: &Placed| placed.key.slots.iter().all(|slot| slots.contains(slot));
         let (placed, is_table) = (rows.placed.clone().filter(is_enough), rows.table.is_some());
         self.place(rows, Key { slots, form: KeyForm::Typed }, placed, is_table)
     }
@@ -277,6 +274,9 @@ impl<'a> Binder<'a> {
         let repartition = placed.is_none().then(|| self.name(&by, &shape));
         let by_producer = placed.as_ref().filter(|placed| placed.key.form == KeyForm::Topic);
         let placed_by = by_producer.map(|placed| placed.key.slots[0]);
+        if let Some(placed) = by_producer.filter(|placed| placed.partitions.is_some()) {
+            self.columns[placed.key.slots[0]].is_trusted = true;
+        }
         let placed = placed.unwrap_or_else(|| Placed { key: key.clone(), partitions: None });
         (Keyed { node: rows.node, key, repartition, placed_by, rows: current }, placed)
     }

@@ -22,6 +22,8 @@ use vltava_streams::testing::{Stepper, TestRecord};
 
 use crate::catalog::Catalog;
 use crate::compile::{Plan, QUERY_RESULT};
+use crate::error::Span;
+use crate::lower::Total;
 
 mod describe;
 mod error;
@@ -41,9 +43,9 @@ const END_OF_TIME: Timestamp = Timestamp(i64::MAX / 2);
 
 /// The operators whose final results do not depend on how the records of different partitions interleave.
 #[rustfmt::skip]
-const UNORDERED: [&str; 12] = [
-    "aggregate", "branch", "changes", "dead_letters", "filter", "flat_map", "merge", "rejects", "repartition",
-    "stream", "to", "try_map",
+const UNORDERED: [&str; 13] = [
+    "aggregate", "branch", "changes", "check_keys", "dead_letters", "filter", "flat_map", "merge", "rejects",
+    "repartition", "stream", "to", "try_map",
 ];
 
 /// The operators that hold results back until time has passed.
@@ -115,6 +117,7 @@ pub struct Run {
     is_working: bool,
     results: Results,
     join_keys: JoinKeys,
+    totals: Vec<Total>,
     bytes_max: usize,
     /// The largest size of the state so far.
     state_bytes: usize,
@@ -156,6 +159,7 @@ impl Run {
         Ok(Self {
             inputs: Inputs::new(&plan.reads, sources.iter().map(|it| it.partitions), is_ordered),
             join_keys: JoinKeys::new(nodes),
+            totals: if mode == Mode::Changes { Vec::new() } else { plan.totals.clone() },
             sources,
             stepper,
             is_working: false,
@@ -268,12 +272,29 @@ impl Run {
     /// [Closes](Self::close) all windows, keeps the last row of each key of a table, sorts, and limits.
     pub fn finish(mut self) -> Result<Answer, RunError> {
         while self.close()? {}
+        self.add_empty_totals();
         Ok(Answer {
             records_read: self.inputs.records,
             state_bytes: self.state_bytes as u64,
             warnings: self.warnings.unwrap_or_default(),
             ..self.results.finish()
         })
+    }
+
+    /// Adds the row of aggregates over no records, or warns that it is missing.
+    fn add_empty_totals(&mut self) {
+        let Some(stepper) = &self.stepper else { return };
+        for total in self.totals.iter().filter(|total| !stepper.has_rows(&total.store)) {
+            let Some(rows) = &total.if_empty else {
+                let Span { line, column, .. } = total.span;
+                self.warnings.get_or_insert_default().push(format!(
+                    "the SELECT at line {line}, column {column} has aggregated no records, and has given no \
+                     row instead of one with counts of 0; the answer lacks what would follow from that row"
+                ));
+                continue;
+            };
+            rows.iter().for_each(|row| self.results.add(QUERY_RESULT, TestRecord::keyless(row)));
+        }
     }
 
     fn work(&mut self) -> Result<(), RunError> {

@@ -1,9 +1,10 @@
-//! Calls a closure for each record.
+//! Operators that only observe records.
 
 use super::{Function, Next, Operator, Then};
 use crate::format::Format;
 use crate::record::Record;
 use crate::task::chain::Chain;
+use crate::task::placement::CHECK_KEYS;
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::topology::stream::Stream;
 
@@ -16,6 +17,15 @@ impl<C: Chain> Stream<C> {
         F: for<'a> FnMut(Record<'a, C::Key, C::Value>) + Function,
     {
         self.then("peek", Peek(look))
+    }
+
+    /// Emits each record unchanged, and reports it if equal keys can be in different partitions: see
+    /// [`NodeStatus::scattered`](crate::NodeStatus::scattered). Operators with state by key do that
+    /// themselves, but not after one that writes new keys. Put this before it if the new keys rely on the
+    /// partitions of the old ones. All such checks whose records meet are compared with each other.
+    #[track_caller]
+    pub fn check_keys(self) -> Stream<impl Chain<Key = C::Key, Value = C::Value> + use<C>> {
+        self.then(CHECK_KEYS, Pass)
     }
 }
 
@@ -41,6 +51,28 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         (self.0)(record);
+        next.process(record, cx)
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Pass;
+
+impl<K: Format, V: Format> Operator<K, V> for Pass {
+    type Key = K;
+    type Value = V;
+
+    fn formats(&self, input: (K, V)) -> (K, V) {
+        input
+    }
+
+    #[inline]
+    fn process<N: Processor<K, V>>(
+        &mut self,
+        record: Record<'_, K, V>,
+        next: &mut Next<'_, N>,
+        cx: &mut TaskContext<'_>,
+    ) -> Result<(), Fault> {
         next.process(record, cx)
     }
 }

@@ -128,6 +128,7 @@ fn add_task(whole: &mut TaskInfo, mut other: TaskInfo) {
     if whole.sink.is_none() {
         whole.error = whole.error.take().or(other.error);
     }
+    whole.recreated_ago_ms = whole.recreated_ago_ms.into_iter().chain(other.recreated_ago_ms).min();
     add_missing(&mut whole.deleted_unread, other.deleted_unread);
     add_missing(&mut whole.lost_after_reading, other.lost_after_reading);
 }

@@ -289,6 +289,10 @@ impl StatefulExecutor {
             is_back |= positions[at].is_back;
             let position = positions[at].position;
             has_read |= position.offset > status.access().view().log_start_offset;
+            let (tp, id) = (&status.tp, status.access().topic_id());
+            if !is_repartition(&tp.topic) && changelog::is_recreated(self.task.state(), tp, id) {
+                status.on_recreated(self.pipeline.name());
+            }
             self.task.go_to(at, position);
             status.set_committable(position);
             status.set_position(position.offset);
@@ -444,6 +448,7 @@ impl StatefulExecutor {
             return Ok(());
         }
         self.confirm_partitions(waker)?;
+        self.note_scattered();
         self.find_topics(waker)?;
         self.has_changes = false;
         self.progress.on_entry(self.now);

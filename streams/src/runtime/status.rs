@@ -93,7 +93,7 @@ pub struct NodeStatus {
     #[serde(default)]
     pub dropped: u64,
     /// If the node stores or looks up something by key: records that are not in the partition of their key.
-    /// Equal keys can be in several partitions because their producers have different partitioners.
+    /// Equal keys can be in several partitions because partitioners differ, or partitions were added.
     #[serde(default, skip_serializing_if = "is_none")]
     pub scattered: u64,
     /// For `pattern` and `in_order`: records that were processed after a newer one of their key, because they
@@ -185,6 +185,10 @@ pub struct TaskInfo {
     /// Records that the task had read when their log lost its end. Their outputs are kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_after_reading: Option<Missing>,
+    /// How long ago the task has found that this topic was deleted and created again, in milliseconds. It
+    /// keeps its state from the old one, and cannot know how many records of that it had not read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recreated_ago_ms: Option<u64>,
 }
 
 /// Records that are missing in a task's source, since the task was started on this node.
@@ -365,6 +369,7 @@ impl TaskInfo {
             needs_decision: task.needs_decision(),
             failed_offset: task.failed_offset().map(|offset| offset.0),
             stopped,
+            recreated_ago_ms: task.recreated_ago().map(|ago| ago.as_millis() as u64),
             deleted_unread: Missing::of(&task.deleted_unread),
             lost_after_reading: Missing::of(&task.lost_after_reading),
         }

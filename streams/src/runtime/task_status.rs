@@ -62,6 +62,8 @@ pub(crate) struct TaskStatus {
     log: OnceLock<(TopicName, TopicId)>,
     pub(crate) deleted_unread: MissingRecords,
     pub(crate) lost_after_reading: MissingRecords,
+    /// When its task has found that it had read an earlier topic with this name.
+    recreated: OnceLock<Instant>,
 }
 
 /// Where a task reads an input.
@@ -114,6 +116,7 @@ impl TaskStatus {
             log: OnceLock::new(),
             deleted_unread: MissingRecords::default(),
             lost_after_reading: MissingRecords::default(),
+            recreated: OnceLock::new(),
         }))
     }
 
@@ -272,6 +275,21 @@ impl TaskStatus {
             "the log has lost records that were read: the task continues at the new end"
         );
         self.lost_after_reading.add(from, to);
+    }
+
+    /// Records that the task continues with its state from an earlier topic with this name.
+    pub(crate) fn on_recreated(&self, pipeline: &str) {
+        if self.recreated.set(Instant::now()).is_ok() {
+            tracing::warn!(
+                pipeline, source = %self.tp,
+                "the topic was created again: the task keeps its state, and unread records are lost"
+            );
+        }
+    }
+
+    /// How long ago that was.
+    pub(crate) fn recreated_ago(&self) -> Option<Duration> {
+        self.recreated.get().map(Instant::elapsed)
     }
 
     /// Sets whether another node runs the task.

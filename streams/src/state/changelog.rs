@@ -98,6 +98,11 @@ pub(crate) fn position(rows: &StateStore, tp: &TopicPartition, topic: TopicId) -
     Some(Position { offset: Offset(i64::from_be_bytes(*offset)), leader_epoch })
 }
 
+/// Whether a task has a position in a partition, but in an earlier topic with its name.
+pub(crate) fn is_recreated(rows: &StateStore, tp: &TopicPartition, topic: TopicId) -> bool {
+    rows.get(&MetadataRow::Position.key(tp)).is_some() && position(rows, tp, topic).is_none()
+}
+
 pub(crate) fn set_position(
     rows: &mut StateStore,
     tp: &TopicPartition,
@@ -137,6 +142,9 @@ pub(crate) const TABLES_READ: &[u8] = &[OWN, b'g'];
 
 /// The partitioner that has placed the keys of the task's inputs.
 pub(crate) const PARTITIONER: &[u8] = &[OWN, b'h'];
+
+/// Exists once equal keys of the task's inputs may have been in different partitions.
+pub(crate) const SCATTERED: &[u8] = &[OWN, b'x'];
 
 /// The schemas of the stores: see [`crate::state::schema`].
 pub(crate) const SCHEMAS: &[u8] = &[OWN, b'k'];

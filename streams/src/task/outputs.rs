@@ -468,7 +468,13 @@ impl Outputs {
             let builder = self.builder(id, at, timestamp, content);
             builder.append_record(builder.record_count(), timestamp, record);
             if builder.bytes() > most {
-                return Err(FaultCause::TooLarge);
+                // The batch has other records only if an earlier output of this record is one of them.
+                let is_alone = builder.record_count() == 1 || content > most;
+                return Err(if is_alone {
+                    FaultCause::TooLarge
+                } else {
+                    FaultCause::TooLargeTogether
+                });
             }
             self.trace.note_written(self.newest(id, at));
         }

@@ -4,7 +4,10 @@
 //! Go, .NET, kcat) use another hash than Java's. Each works alone. But if a topic has keys from both, or two
 //! joined topics were written by different ones, equal keys are in different partitions. So operators that
 //! store or look up something by key count the keys that are not where each partitioner would put them. If
-//! one of the two counts is zero, all is well.
+//! one of the two counts is zero, all is well. Keys from before partitions were added count for both.
+//!
+//! The counts start again with the process, but the state stays wrong. So a task that has had both kinds of
+//! keys notes that in its changelog.
 //!
 //! After `group_by`, the pipeline has placed some of the keys itself. Then a record in another partition
 //! would never meet them, so it fails.
@@ -41,6 +44,8 @@ const NEW_KEYS: [&str; 8] = [
 ];
 /// Operators without state that look up the key in a table.
 const LOOK_UP: [&str; 2] = ["join", "left_join"];
+/// The operator that does nothing but depend on the keys.
+pub(crate) const CHECK_KEYS: &str = "check_keys";
 
 /// How an operator depends on the keys of its records.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -65,6 +70,12 @@ pub(crate) struct Placement {
     pub(crate) partitioner: Option<Partitioner>,
     /// It has read keys that this partitioner would not have put here. The topic may have grown.
     pub(crate) has_stray_keys: bool,
+    /// One of its nodes that depends on keys, the first of a chain.
+    pub(crate) first: Option<usize>,
+    /// Whether any key was not where Kafka's partitioner would put it, and the same for librdkafka's.
+    pub(crate) has_missed: [bool; 2],
+    /// An earlier run has found both, and no report of this one has said so yet.
+    pub(crate) was_scattered: bool,
 }
 
 /// How a producer chooses the partition of a key. The numbers are stored.
@@ -115,14 +126,28 @@ impl Placement {
     /// Checks that a key is in the partition where others expect it. Returns false if it would never be
     /// found.
     #[inline]
-    pub(crate) fn check(&self, by_key: ByKey, key: Option<&[u8]>, meter: &mut Meter) -> bool {
+    pub(crate) fn check(&mut self, by_key: ByKey, key: Option<&[u8]>, meter: &mut Meter) -> bool {
         let Some(key) = key.filter(|_| by_key != ByKey::No && self.partitions > 1) else {
             return true;
         };
-        let is_kafkas = self.is_kafkas(key);
+        let (is_kafkas, is_librdkafkas) = (self.is_kafkas(key), self.is_librdkafkas(key));
         meter.not_kafkas += u64::from(!is_kafkas);
-        meter.not_librdkafkas += u64::from(!self.is_librdkafkas(key));
-        by_key != ByKey::Placed || is_kafkas
+        meter.not_librdkafkas += u64::from(!is_librdkafkas);
+        if by_key == ByKey::Placed {
+            return is_kafkas;
+        }
+        self.has_missed[0] |= !is_kafkas;
+        self.has_missed[1] |= !is_librdkafkas;
+        true
+    }
+
+    /// Adds what an earlier run has found to `meters`, indexed by node.
+    pub(crate) fn report(&mut self, meters: &mut [Meter]) {
+        if let Some(first) = self.first.filter(|_| std::mem::take(&mut self.was_scattered)) {
+            let meter = &mut meters[first];
+            meter.not_kafkas = meter.not_kafkas.max(1);
+            meter.not_librdkafkas = meter.not_librdkafkas.max(1);
+        }
     }
 }
 
@@ -138,6 +163,9 @@ enum PlacedBy {
 /// How each node depends on keys, given the nodes with stores.
 pub(crate) fn by_key(nodes: &[ProcessorNode], stateful: &BTreeSet<usize>) -> Arc<[ByKey]> {
     let of = |(at, node): (usize, &ProcessorNode)| {
+        if node.operator == CHECK_KEYS {
+            return ByKey::Yes;
+        }
         let is_by_key = stateful.contains(&at) && !BY_OTHERS.contains(&node.operator);
         if !is_by_key && !LOOK_UP.contains(&node.operator) {
             return ByKey::No;
@@ -167,6 +195,24 @@ fn met_by(nodes: &[ProcessorNode], at: usize) -> impl Iterator<Item = usize> {
     std::iter::once(at).chain(table).chain(lookers.map(|(looker, _)| looker))
 }
 
+/// The [`CHECK_KEYS`] whose records can meet those of this one without a repartition. Includes the node.
+fn checks_with(nodes: &[ProcessorNode], at: usize) -> Vec<usize> {
+    let inputs = |at: usize| nodes[at].input.into_iter().chain(nodes[at].with).map(|id| id.0);
+    // A node comes after its inputs.
+    let mut met = BTreeSet::from([at]);
+    for later in at + 1..nodes.len() {
+        if inputs(later).any(|input| met.contains(&input)) {
+            met.insert(later);
+        }
+    }
+    for earlier in (0..nodes.len()).rev() {
+        if met.contains(&earlier) {
+            met.extend(inputs(earlier));
+        }
+    }
+    met.into_iter().filter(|at| nodes[*at].operator == CHECK_KEYS).collect()
+}
+
 /// Adds what determined the partitions of a node's input records.
 fn add_sources(nodes: &[ProcessorNode], at: usize, sources: &mut BTreeSet<PlacedBy>) {
     let node = &nodes[at];
@@ -189,7 +235,9 @@ fn add_sources(nodes: &[ProcessorNode], at: usize, sources: &mut BTreeSet<Placed
 /// For each node, the minimum number of keys that are in another partition than equal ones.
 pub(crate) fn scattered(nodes: &[ProcessorNode], meters: &[Meter]) -> Vec<u64> {
     let of = |at: usize| {
-        let met = met_by(nodes, at).filter_map(|met| meters.get(met));
+        let is_check = nodes[at].operator == CHECK_KEYS;
+        let met = if is_check { checks_with(nodes, at) } else { met_by(nodes, at).collect() };
+        let met = met.into_iter().filter_map(|met| meters.get(met));
         let (kafkas, librdkafkas) = met.fold((0, 0), |(kafkas, librdkafkas), meter| {
             (kafkas + meter.not_kafkas, librdkafkas + meter.not_librdkafkas)
         });
@@ -206,7 +254,7 @@ pub(crate) fn warn_of_scattered(pipeline: &str, nodes: &[ProcessorNode], meters:
         tracing::warn!(
             pipeline,
             node,
-            "equal keys are in several partitions: the producers have different partitioners"
+            "equal keys are in several partitions: partitioners differ, or partitions were added"
         );
     }
     at.is_some()
@@ -239,6 +287,23 @@ mod tests {
                 assert_eq!(Partitioner::decode(Some(&[known as u8])), known);
             }
         }
+    }
+
+    #[test]
+    fn checks_of_keys_are_compared_if_their_records_meet() {
+        let t = Topology::new("t");
+        let checked = |topic: &str| t.stream(topic, (utf8(), utf8())).check_keys();
+        checked("a").merge(checked("b")).to("out");
+        checked("c").to("out");
+        let plan = t.plan().lock();
+        let checks = (0..plan.nodes.len()).filter(|at| plan.nodes[*at].operator == CHECK_KEYS);
+        let checks: Vec<_> = checks.collect();
+        let mut meters = vec![Meter::default(); plan.nodes.len()];
+        meters[checks[0]].not_kafkas = 3;
+        meters[checks[1]].not_librdkafkas = 2;
+        meters[checks[2]].not_kafkas = 5;
+        let scattered = scattered(&plan.nodes, &meters);
+        assert_eq!(checks.iter().map(|at| scattered[*at]).collect::<Vec<_>>(), [2, 2, 0]);
     }
 
     #[test]

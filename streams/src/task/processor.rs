@@ -135,6 +135,11 @@ pub enum FaultCause {
     TopicCount,
     #[error("it is too large for its output topic")]
     TooLarge,
+    #[error(
+        "its outputs for one partition do not fit into one batch together: raise max.message.bytes of their \
+         topic"
+    )]
+    TooLargeTogether,
     #[error("its outputs exceed 32 MiB, with the state that it changes")]
     TooMuch,
     #[error("it matches more than {0} records of the other stream")]

@@ -8,6 +8,7 @@ use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
 
 use super::{TestDriver, TestRecord, Topic};
 use crate::record::split;
+use crate::state::changelog::store_prefix;
 use crate::task::processor::{Meter, Stop};
 use crate::topology::Program;
 
@@ -129,6 +130,14 @@ impl Stepper {
     /// The bytes of all tasks' state.
     pub fn state_bytes(&self) -> usize {
         self.driver.tasks.values().map(|task| task.known().bytes()).sum()
+    }
+
+    /// Whether any task has a row in a store.
+    pub fn has_rows(&self, store: &str) -> bool {
+        let prefix = store_prefix(store);
+        let mut firsts =
+            self.driver.tasks.values().map(|it| it.known().starting_at(&prefix).next());
+        firsts.any(|first| first.is_some_and(|(key, _)| key.starts_with(&prefix)))
     }
 
     /// The bytes of the batches that tasks have yet to process.

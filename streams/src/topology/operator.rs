@@ -181,6 +181,10 @@ impl<C: Chain, O: Operator<C::Key, C::Value>> Chain for Then<C, O> {
         operator.init(outputs);
         let (node, by_key) = (self.node, outputs.placement.nodes.get(self.node.0));
         let by_key = by_key.copied().unwrap_or_default();
+        if by_key == ByKey::Yes {
+            // A chain is closed from its end.
+            outputs.placement.first = Some(node.0);
+        }
         let step = Step { node, by_key, operator, meter: Meter::default(), next };
         self.chain.close(step, outputs)
     }

@@ -23,7 +23,7 @@ use super::bytes::{
 };
 use super::keyed::{Encode, NullKeys};
 use super::reader::Layout;
-use super::{Branch, Lowering, Records, checked};
+use super::{Branch, Lowering, Records, Total, checked};
 use crate::error::Span;
 use crate::expr::{Accumulator, Aggregate};
 use crate::plan::hash;
@@ -78,7 +78,7 @@ impl Lowering<'_> {
         let keep = tree.options.keep.filter(|_| window.is_none() && !is_over_table);
         let mut used: Vec<_> =
             plan.aggregates.iter().filter(|it| needed.contains(&it.result)).collect();
-        used.sort_by_key(|call| &tree.columns[call.result].text);
+        used.sort_by_key(|call| &tree.columns[call.input].text);
         let (has_marks, windows) = match window.as_ref().map(|window| &window.kind) {
             None => (keep.is_none() && !is_over_table, None),
             Some(WindowKind::Tumble(windows)) => (true, Some(windows)),
@@ -88,7 +88,7 @@ impl Lowering<'_> {
         for call in &used {
             let has_set = call.is_distinct && !has_marks;
             let mut text =
-                tree.columns[call.result].text.clone() + if has_set { " in a set" } else { "" };
+                tree.columns[call.input].text.clone() + if has_set { " in a set" } else { "" };
             while calls.iter().any(|other| other.id == hash(&text).to_be_bytes()) {
                 text.push('\'');
             }
@@ -117,6 +117,9 @@ impl Lowering<'_> {
         let records = self.accumulate(records, plan, (&aggregates, keep)).version(version);
         let groups = Groups { aggregates, keys: input.key.slots.clone(), window: window.clone() };
         let is_table = window.is_none();
+        if tree.output.is_query && is_table && input.key.slots.is_empty() {
+            self.totals.push(Total { store: store.name.clone(), span, if_empty: None });
+        }
         Branch { is_table, is_settled: is_table, ..self.branch(records, Layout::Groups(groups)) }
     }
 

@@ -4,6 +4,7 @@
 //! row     0xF8 | count u16 | for each column: hash of its text u32 | the values
 //! pair    0xF9 | part | part
 //! state   0xFA | see `aggregate`
+//! result  0xFB | part with the typed key | part with the JSON of a row
 //! list    part | part | …
 //! part    length u32, or 0xFFFFFFFF if it is missing | bytes
 //! ```
@@ -24,6 +25,7 @@ use crate::value::{self, Arena, Failure, RowWriter, Value, read_value, with_aren
 const ROW: u8 = 0xf8;
 const PAIR: u8 = 0xf9;
 pub(super) const STATE: u8 = 0xfa;
+const RESULT: u8 = 0xfb;
 /// The [typed key](value::key) of NULL.
 pub(super) const NULL_GROUP: &[u8] = &[0xff, 0];
 const MISSING: u32 = u32::MAX;
@@ -167,6 +169,18 @@ pub(super) fn read_pair(pair: Option<&[u8]>) -> Result<[Option<&[u8]>; 2], Failu
     Ok([read_part(&mut parts)?, read_part(&mut parts)?])
 }
 
+pub(super) fn write_result(key: &[u8], row: Option<&[u8]>, out: &mut Buffer) {
+    out.bytes(&[RESULT]);
+    write_part(Some(key), out);
+    write_part(row, out);
+}
+
+/// The typed key of a result, and its row unless that is deleted.
+pub(super) fn read_result(result: Option<&[u8]>) -> Result<(&[u8], Option<&[u8]>), Failure> {
+    let mut parts = result.and_then(|it| it.strip_prefix(&[RESULT])).ok_or_else(damaged)?;
+    Ok((read_part(&mut parts)?.ok_or_else(damaged)?, read_part(&mut parts)?))
+}
+
 /// The values in some slots.
 pub(super) fn gather<'a>(
     wanted: &[Slot],
@@ -237,6 +251,10 @@ pub(super) fn show(
     key: &mut Buffer,
     value: &mut Buffer,
 ) {
+    let is_internal = record.source.topic.as_str().starts_with("__");
+    if is_internal && let Ok((_, Some(row))) = read_result(record.value) {
+        return value.bytes(row);
+    }
     let Some(bytes @ [ROW | PAIR | STATE, ..]) = record.value else { return };
     let mut columns = BTreeMap::new();
     let mut next = vec![bytes];
@@ -246,7 +264,7 @@ pub(super) fn show(
         let known = columns_of(part).into_iter().flatten();
         columns.extend(known.filter_map(|(id, value)| Some((texts.get(&id)?.as_str(), value))));
     }
-    if columns.is_empty() && !record.source.topic.as_str().starts_with("__") && bytes[0] != STATE {
+    if columns.is_empty() && !is_internal && bytes[0] != STATE {
         return;
     }
     with_arena(|arena| {

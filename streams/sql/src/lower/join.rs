@@ -33,7 +33,7 @@ impl Lowering<'_> {
         };
         let (conditions, keeps_left) = (join.conditions.clone(), join.keeps_left);
         let layout = Layout::Joined(Pairs { left, right, right_slots, conditions, keeps_left });
-        let is_table = matches!(join.method, JoinMethod::Foreign(_) | JoinMethod::ByKey);
+        let is_table = join.method.gives_table();
         Branch { is_table, is_settled: is_table, ..self.branch(records, layout) }
     }
 
@@ -187,7 +187,7 @@ impl Lowering<'_> {
     ) -> (Records, RowFormat, Matched) {
         let reference = Key { slots: reference.to_vec(), form: join.right.key.form };
         let left = self.format(&needed[0]);
-        let one = self.referring(&join.left, reference, &left);
+        let one = self.referring(&join.left, reference, &left, &join.store.name);
         let (other, right) = self.rows(&join.right, &needed[1], NullKeys::Drop);
         self.at(span);
         let keeps_left = join.keeps_left;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use vltava_streams::{Emitter, fail_record, raw};
 
 use super::bytes::{RowFormat, key_of, pair, read_pair, write_pair};
-use super::reader::Layout;
 use super::{Branch, Lowering, Records, Row, StoreShape, Write, checked};
 use crate::plan::tree::{Key, Keyed, Slot, Slots, Store};
 use crate::value::{Arena, Failure, Value};
@@ -98,12 +97,7 @@ impl Lowering<'_> {
             let (key, encode) = (key.clone(), encode.clone());
             let mut records = match &input.rows {
                 Some(store) => {
-                    let is_topic = matches!(branch.reader.layout, Layout::Json { .. });
-                    let mut rows = self.step(branch, with_reference(key, encode));
-                    if is_topic && self.tree.output.is_query {
-                        // A key has moved if partitions were added, and only its newest row counts.
-                        rows = rows.repartition(&format!("{}.by-key", store.name));
-                    }
+                    let rows = self.step_to_store(branch, with_reference(key, encode), &store.name);
                     let is_sent = input.repartition.is_some();
                     let changes = rows.changes(&store.name, (raw(), raw()), move |change, out| {
                         let rows = [change.before.flatten(), change.after.flatten()];
@@ -174,11 +168,12 @@ impl Lowering<'_> {
         input: &Keyed,
         reference: Key,
         format: &RowFormat,
+        store: &str,
     ) -> Records {
         let needed = format.slots().iter().chain(&reference.slots).copied().collect();
         let branch = self.node(&input.node, needed).pop().expect("a table has one branch");
         let key = KeyWriter { key: reference, nulls: NullKeys::Keep, placed_by: None };
-        self.step(branch, with_reference(key, plain(format.clone())))
+        self.step_to_store(branch, with_reference(key, plain(format.clone())), store)
     }
 }
 

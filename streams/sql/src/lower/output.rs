@@ -5,15 +5,17 @@ use std::time::Duration;
 
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 use vltava_protocol::record::record::Headers;
-use vltava_streams::{Emitter, RawRecord, Timestamp, raw};
+use vltava_streams::{Emitter, Event, RawRecord, Timestamp, raw};
 
-use super::bytes::{NULL_GROUP, binary, gather, read_pair, topic_key, write_pair};
+use super::bytes::{
+    NULL_GROUP, binary, gather, read_pair, read_result, topic_key, write_pair, write_result,
+};
 use super::keyed::NULL_KEY;
 use super::reader::{Layout, Reader};
 use super::top::write_order;
-use super::{Lowering, Row, millis_of, prune};
+use super::{Branch, Lowering, Records, Row, Write, checked, millis_of, prune};
 use crate::plan::options::show;
-use crate::plan::tree::{KeyForm, Output, Slot, Slots, Tree};
+use crate::plan::tree::{Key, KeyForm, Member, Output, Slot, Slots, Tree};
 use crate::value::{self, Arena, Failure, RowWriter, Value, read_key, with_arena};
 
 /// The header of each row of a query with `ORDER BY`. The rows are in order if these bytes ascend.
@@ -27,34 +29,25 @@ struct Writer {
     fields: Vec<Slot>,
     /// How far `_time` may be after the timestamp of its record.
     ahead: Duration,
+    /// Whether different rows of a table can have one key in its topic. Then the values that it writes also
+    /// have the typed key.
+    can_collide: bool,
 }
 
 impl Lowering<'_> {
-    /// Lowers the whole statement. Returns [`Lowered::if_empty`](super::Lowered::if_empty).
-    pub(super) fn output(&mut self, target: &str) -> Option<Vec<u8>> {
-        let (tree, mut if_empty) = (self.tree, None);
+    /// Lowers the whole statement.
+    pub(super) fn output(&mut self, target: &str) {
+        let tree = self.tree;
         let writer = Arc::new(Writer::new(tree));
         for branch in self.node(&tree.root, writer.needed()) {
-            let can_drop = branch.reader.can_drop();
             if let Layout::Groups(groups) = &branch.reader.layout
-                && tree.output.is_query
                 && groups.keys.is_empty()
                 && groups.window.is_none()
-                && !can_drop
+                && let Some(total) = self.totals.last_mut()
             {
-                if_empty =
-                    writer.without_record(&branch.reader).ok().and_then(|mut rows| rows.pop());
+                total.if_empty = writer.without_record(&branch.reader).ok();
             }
-            let writer = writer.clone();
-            let mut records = self.step(branch, Arc::new(move |row, out| writer.write(row, out)));
-            if let Some(key) = tree.output.table.as_ref().filter(|_| can_drop) {
-                // A row that no longer passes a condition is deleted, and one that never did is not.
-                let store = self.own_store("written", "keys of the result".to_owned());
-                let written = records.changes(&store.name, (raw(), raw()), |change, out| {
-                    out.emit(change.key, change.after.flatten());
-                });
-                records = written.version(self.keep(&store, &key.slots)).boxed();
-            }
+            let records = self.results(branch, writer.clone());
             if tree.output.topic.is_none() {
                 records.to(target);
                 continue;
@@ -66,8 +59,63 @@ impl Lowering<'_> {
                 RawRecord { key, ..record.raw() }
             });
         }
-        if_empty
     }
+
+    /// The records of the result.
+    fn results(&mut self, branch: Branch, writer: Arc<Writer>) -> Records {
+        let (can_collide, can_drop) = (writer.can_collide, branch.reader.can_drop());
+        let write: Write = Arc::new(move |row, out| writer.write(row, out));
+        let Some(key) = self.tree.output.table.as_ref().filter(|_| can_collide || can_drop) else {
+            return self.step(branch, write);
+        };
+        if can_collide {
+            let records = self.step(branch, write);
+            return self.first_of_each_key(records, key);
+        }
+        // A row that no longer passes a condition is deleted, and one that never did is not.
+        let store = self.own_store("written", "keys of the result".to_owned());
+        let records = self.step_to_store(branch, write, &store.name);
+        let written = records.changes(&store.name, (raw(), raw()), |change, out| {
+            out.emit(change.key, change.after.flatten());
+        });
+        written.version(self.keep(&store, &key.slots)).boxed()
+    }
+
+    /// Brings together the rows that have one key in the topic, such as those of 1 and "1". The first keeps
+    /// that key until it is deleted, and the others fail. A row that is not in the topic is not deleted.
+    fn first_of_each_key(&mut self, records: Records, key: &Key) -> Records {
+        let store = self.own_store("written-keys", "typed keys of the result".to_owned());
+        let records = records.repartition(&format!("{}.by-key", store.name));
+        let first = records.process(&store.name, (raw(), raw()), raw(), |event, owner, work| {
+            let Event::Record(record) = event else { return };
+            checked(|_| {
+                let (own, row) = read_result(record.value)?;
+                match (owner.flatten(), row) {
+                    (None, None) => return Ok(()),
+                    (Some(owner), None) if owner != own => return Ok(()),
+                    (Some(owner), Some(_)) if owner != own => return Err(collision(own, owner)?),
+                    (None, Some(_)) => work.state().bytes(own),
+                    (Some(_), None) => work.state().null(),
+                    (Some(_), Some(_)) => {}
+                }
+                work.emit(record.key, row);
+                Ok(())
+            });
+        });
+        first.version(self.keep(&store, &key.slots)).boxed()
+    }
+}
+
+/// Why a row fails, from its typed key and that of the row in the topic.
+fn collision(own: &[u8], other: &[u8]) -> Result<Failure, Failure> {
+    let mut values = [Value::Null; 2];
+    read_key(own, &mut values[..1])?;
+    read_key(other, &mut values[1..])?;
+    let [own, other] = values.map(|it| it.type_name());
+    Ok(Failure::new(format!(
+        "its key is {own}, and one that is {other} has the same key in the topic: cast the value in GROUP \
+         BY or PARTITION BY, as in id::text"
+    )))
 }
 
 /// The rows of a query without `FROM`, as JSON.
@@ -82,7 +130,13 @@ impl Writer {
         let output = tree.output.clone();
         let row = RowWriter::new(output.fields.iter().map(|(name, _)| name.as_deref()));
         let fields = output.fields.iter().map(|(_, slot)| *slot).collect();
-        Self { output, row, fields, ahead: tree.options.ahead }
+        let is_record_key = |slot: Slot| {
+            tree.columns.iter().any(|column| column.members.contains(&(Member::Key, slot)))
+        };
+        let can_collide = output.table.as_ref().filter(|_| !output.is_query).is_some_and(|key| {
+            key.form == KeyForm::Typed && matches!(key.slots[..], [slot] if !is_record_key(slot))
+        });
+        Self { output, row, fields, ahead: tree.options.ahead, can_collide }
     }
 
     fn needed(&self) -> Slots {
@@ -117,7 +171,7 @@ impl Writer {
         let Some(slots) = slots else {
             // A row whose key cannot be written has never been there.
             if let Ok(key) = self.table_key(record, arena) {
-                out.emit(key, None);
+                self.emit(key, None, record, out);
             }
             return Ok(());
         };
@@ -134,7 +188,7 @@ impl Writer {
                 write_pair(topic.map(str::as_bytes), key, pair);
                 own.bytes(value);
             }),
-            None => out.emit(key, Some(value)),
+            None => self.emit(key, Some(value), record, out),
         }
         if let Some(time) = time {
             out.set_timestamp(time);
@@ -151,6 +205,22 @@ impl Writer {
             out.set_header(SORT_HEADER, Some(&rank));
         }
         Ok(())
+    }
+
+    fn emit(
+        &self,
+        key: Option<&[u8]>,
+        row: Option<&[u8]>,
+        from: &RawRecord<'_>,
+        out: &mut Emitter,
+    ) {
+        if !self.can_collide {
+            return out.emit(key, row);
+        }
+        out.emit_with(|own, value| {
+            own.bytes(key.unwrap_or_default());
+            write_result(from.key.unwrap_or_default(), row, value);
+        });
     }
 
     /// The key of a table's row in its topic. A query keeps the typed one, which tells 1 from '1'.

@@ -159,8 +159,12 @@ impl<'a> Binder<'a> {
             return Err(SqlError::new(span, message, help));
         }
         let is_table = matches!(reading, Reading::Table { .. });
+        // A replacement must notice if an expression takes a field from another use of the same topic.
+        let record = match self.reads.iter().filter(|read| read.topic == topic).count() {
+            0 => self.column(topic),
+            before => self.column(&format!("{topic}#{}", before + 1)),
+        };
         self.reads.push(Input { topic: topic.to_owned(), is_table, is_read_first: false, span });
-        let record = self.column(topic);
         let node = Node::new(Source::Scan { topic: topic.to_owned(), reading, record }, span);
         let key = self.member(record, &Member::Key);
         let own = Key { slots: vec![key], form: KeyForm::Topic };

@@ -2,7 +2,7 @@
 
 use super::scope::Names;
 use super::tree::{AggregateCall, Aggregation, Node, Op, Slot, Source, Window};
-use super::{Binder, Rows};
+use super::{Binder, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{Call, Expr, ExprKind, Name};
 use crate::error::{Span, SqlError};
 use crate::expr::{Aggregate, Binding, children};
@@ -146,6 +146,11 @@ impl Binder<'_> {
         by.extend(window.iter().flat_map(|window| [", ", window.text.as_str()]));
         let origin = format!("({} grouped {by})", rows.origin);
         let store = self.store(&format!("group {by}"), origin.clone(), &rows);
+        for (_, call) in &group.aggregates {
+            // Those of two subqueries must differ, although `count(*)` names no column.
+            let text = &mut self.columns[call.result].text;
+            *text = shorten(&format!("{text} of {origin}"), TEXT_BYTES_MAX);
+        }
         let filters = rows.filters.clone();
         let (input, placed) = self.grouped(rows, slots);
         let key = input.key.clone();

@@ -165,13 +165,11 @@ impl<'a> Binder<'a> {
             joining.align(&keys);
         }
         let mut joined = self.finish_join(joining, method, (keys, conditions), "");
-        let mut key = own;
         if is_full {
             // Either side can be NULL, so no column has the key.
-            key.slots = key.slots.iter().map(|_| self.column("_key")).collect();
-            joined.rows.placed = None;
+            let slots = own.slots.iter().map(|_| self.column("_key")).collect();
+            (joined.rows.table, joined.rows.placed) = (Some(Key { slots, ..own }), None);
         }
-        joined.rows.table = Some(key);
         Ok(joined)
     }
 
@@ -228,7 +226,8 @@ impl<'a> Binder<'a> {
             store
         };
         let (conditions, texts): (Vec<_>, Vec<_>) = conditions.into_iter().unzip();
-        let filters = [left.rows.filters.clone(), right.rows.filters.clone(), texts].concat();
+        let filters = [left.rows.filters.clone(), right.rows.filters.clone()].concat();
+        let table = method.gives_table().then(|| left_key.clone());
         let (left_input, right_input, placed) = if matches!(method, JoinMethod::Foreign(_)) {
             // The operator has its own repartition topics.
             let input = |rows: Rows, key| Keyed {
@@ -252,7 +251,8 @@ impl<'a> Binder<'a> {
         let (left_window, left, right) = (left.window, left_input, right_input);
         let join = Join { method, left, right, keeps_left, keeps_right, conditions, store };
         let rows = self.after(Node::new(Source::Join(join), span), &origin, filters);
-        let rows = Rows { placed: Some(placed).filter(|_| is_placed), ..rows };
+        let mut rows = Rows { table, placed: Some(placed).filter(|_| is_placed), ..rows };
+        texts.into_iter().for_each(|text| rows.note_condition(text));
         Joined { rows, relations, window: left_window }
     }
 }

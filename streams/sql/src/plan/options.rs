@@ -53,7 +53,8 @@ impl Options {
     /// The options of a query. If it ends, no record is late: its windows close after the last one.
     pub(crate) fn of_query(errors: &str, emit_changes: bool) -> Self {
         let grace = if emit_changes { Duration::ZERO } else { FOREVER };
-        Self { grace, ahead: FOREVER, ..Self::new(errors.to_owned()) }
+        // A query has no option to say that the producers have put equal keys into several partitions.
+        Self { grace, ahead: FOREVER, repartition: true, ..Self::new(errors.to_owned()) }
     }
 
     pub(crate) fn of_pipeline(name: &str, list: &[(Name, Expr)]) -> Result<Self, SqlError> {

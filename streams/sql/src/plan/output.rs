@@ -27,6 +27,7 @@ impl Binder<'_> {
         let mut output = Output {
             fields: Vec::new(),
             table: rows.table,
+            origin: rows.origin,
             key: relation.key,
             time: None,
             headers: None,

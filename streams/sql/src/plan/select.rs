@@ -7,7 +7,7 @@ use super::group::has_aggregate;
 use super::options::count;
 use super::scope::{Names, conjuncts};
 use super::tree::{Column, Key, KeyForm, Node, Op, Slot, SortKey, Source, Top};
-use super::{Binder, Relation, Rows};
+use super::{Binder, Relation, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{BinaryOperator, Expr, ExprKind, OrderBy, Over, Query, Select, SelectItem};
 use crate::error::{Span, SqlError};
 use crate::expr::{Program, column_name};
@@ -182,6 +182,7 @@ impl<'a> Binder<'a> {
         };
         let by = order.iter().map(direction).collect::<Vec<_>>().join(", ");
         let origin = format!("({} first by {by} per [{}])", rows.origin, self.texts(&partition));
+        self.columns[place].text = shorten(&format!("place in {origin}"), TEXT_BYTES_MAX);
         let first = self.texts(&[order[0].slot]);
         let store = self.store(&format!("top {first}"), origin.clone(), &rows);
         let table = Key { slots: [&partition[..], &[place]].concat(), form: KeyForm::Typed };
@@ -283,7 +284,17 @@ impl<'a> Binder<'a> {
 impl Rows {
     pub(super) fn filter(&mut self, condition: Program, text: String, columns: &[Column]) {
         self.node.filter(condition, &text, columns);
-        self.filters.push(text);
+        self.note_condition(text);
+    }
+
+    /// A stream has passed its old conditions, and its state can continue. But the rows of a table that do
+    /// not change would never be tested again, so what is stored of them depends on the condition.
+    pub(super) fn note_condition(&mut self, text: String) {
+        if self.table.is_some() {
+            self.origin = shorten(&format!("{} WHERE {text}", self.origin), TEXT_BYTES_MAX);
+        } else {
+            self.filters.push(text);
+        }
     }
 }
 

@@ -65,6 +65,8 @@ pub(crate) struct Column {
     pub(crate) places: Option<usize>,
     /// Of a `_topic`: the text with which all its values start.
     pub(crate) prefix: String,
+    /// Of a `_key`: whether an operator expects its producers to put equal ones into one partition.
+    pub(crate) is_trusted: bool,
 }
 
 /// A part of a record.
@@ -263,6 +265,12 @@ pub(crate) enum JoinMethod {
     Foreign(Vec<Slot>),
 }
 
+impl JoinMethod {
+    pub(crate) fn gives_table(&self) -> bool {
+        matches!(self, Self::ByKey | Self::Foreign(_))
+    }
+}
+
 /// How a row becomes a record of the result.
 #[derive(Clone)]
 pub(crate) struct Output {
@@ -270,6 +278,8 @@ pub(crate) struct Output {
     pub(crate) fields: Vec<(Option<String>, Slot)>,
     /// The key of a table's records.
     pub(crate) table: Option<Key>,
+    /// Where the rows come from. Of a table, with the conditions on its rows.
+    pub(crate) origin: String,
     /// The key of a stream's records.
     pub(crate) key: Slot,
     pub(crate) time: Option<Slot>,
@@ -341,7 +351,11 @@ impl Node {
             && !self.ops.iter().any(is_before)
             && read.is_subset(&join.left.node.slots(columns))
         {
-            join.store.filters.push(text.to_owned());
+            if join.method.gives_table() {
+                join.store.shape = format!("{} WHERE {text}", join.store.shape);
+            } else {
+                join.store.filters.push(text.to_owned());
+            }
             return join.left.node.filter(condition, text, columns);
         }
         let at = self.ops.iter().rposition(is_before).map_or(0, |last| last + 1);

@@ -106,8 +106,6 @@ pub(super) struct Results {
     table_topic: Option<String>,
     /// The topics of rejected records.
     rejects: Vec<String>,
-    /// See [`Plan::if_empty`].
-    if_empty: Option<Vec<u8>>,
     limit: u64,
     rows_max: usize,
     table: BTreeMap<Option<Vec<u8>>, Entry>,
@@ -135,7 +133,6 @@ impl Results {
             choice,
             table_topic: is_table.then(|| plan.target("query")),
             rejects: writes.late.iter().chain([&writes.errors]).cloned().collect(),
-            if_empty: plan.if_empty.clone().filter(|_| mode != Mode::Changes),
             limit,
             rows_max: rows_max.min(usize::try_from(limit).unwrap_or(usize::MAX)),
             table: BTreeMap::new(),
@@ -230,9 +227,6 @@ impl Results {
     pub(super) fn finish(mut self) -> Answer {
         for entry in std::mem::take(&mut self.table).into_values() {
             self.append(entry);
-        }
-        if let Some(row) = self.if_empty.take().filter(|_| self.count == 0) {
-            self.append(entry_of(QUERY_RESULT, TestRecord::keyless(row)));
         }
         let mut rows_omitted = 0;
         if self.mode != Mode::Changes {

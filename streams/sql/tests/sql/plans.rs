@@ -99,6 +99,101 @@ fn shapes_of_stores_change_only_if_their_state_would_be_wrong() {
     }
 }
 
+/// Each statement is replaced by the one with the second text in place of `?`.
+#[test]
+fn what_is_stored_of_a_table_depends_on_its_conditions_and_expressions() {
+    let groups = |topic| format!("(SELECT k, count(*) AS n FROM {topic} GROUP BY k)");
+    let both = format!("FROM {} l JOIN {} r ON l.k = r.k", groups("a"), groups("b"));
+    let (joined, numbers) = ("TABLE(a) a JOIN TABLE(b) b ON a.k = b._key", ["0", "1"]);
+    for (query, [old, new], continues) in [
+        ("SELECT sum(x) ? FROM TABLE(a) GROUP BY k", ["", ", count(*)"], false),
+        ("SELECT sum(x + ?) FROM TABLE(a) GROUP BY k", numbers, false),
+        ("SELECT count(*) FILTER (WHERE x > ?) FROM TABLE(a) GROUP BY k", numbers, false),
+        ("SELECT count(*) FROM TABLE(a) WHERE x > ? GROUP BY k", numbers, false),
+        ("SELECT y FROM TABLE(a) WHERE x > ? ORDER BY y LIMIT 3", numbers, false),
+        ("SELECT count(*) FROM (SELECT k FROM a GROUP BY k HAVING sum(x) > ?)", numbers, false),
+        (&format!("SELECT b.y FROM {joined} WHERE a.x > ?"), numbers, false),
+        (&format!("SELECT b.y FROM {joined} AND b.y > ?"), numbers, false),
+        (&format!("SELECT count(*) FROM {joined} AND a.x > b.y + ?"), numbers, false),
+        (
+            "SELECT b.y FROM a JOIN (SELECT * FROM TABLE(b) WHERE y > ?) b ON a.k = b._key",
+            numbers,
+            false,
+        ),
+        (
+            "SELECT sum(?) FROM TABLE(a) l JOIN TABLE(a) r ON l.k = r._key",
+            ["l.x - r.x", "r.x - l.x"],
+            false,
+        ),
+        (&format!("SELECT sum(?) {both}"), ["l.n - r.n", "r.n - l.n"], false),
+        ("SELECT sum(x) + ? FROM TABLE(a) GROUP BY k", numbers, true),
+        ("SELECT sum(x) FROM TABLE(a) GROUP BY k HAVING sum(x) > ?", numbers, true),
+        ("SELECT sum(n) FROM (SELECT count(*) AS n FROM a WHERE x > ? GROUP BY k)", numbers, true),
+        ("SELECT b.y FROM a JOIN TABLE(b) b ON a.k = b._key WHERE b.y > ?", numbers, true),
+    ] {
+        let [old, new] = [old, new].map(|text| plan("", &query.replace('?', text)));
+        let shapes = |plan: &Plan| -> Vec<_> {
+            plan.stores.iter().map(|store| (store.name.clone(), store.shape.clone())).collect()
+        };
+        assert_eq!(shapes(&old) == shapes(&new), continues, "{query}");
+        // The preview of a replacement finds each change of a table in one of these.
+        let is_noticed =
+            (old.stores, old.expressions, old.origin) != (new.stores, new.expressions, new.origin);
+        assert!(is_noticed || !new.writes.is_table, "{query}");
+    }
+}
+
+#[test]
+fn keys_are_checked_where_a_pipeline_relies_on_their_partitions() {
+    let near = "a._key = b._key AND b._time BETWEEN a._time AND a._time + INTERVAL '1 s'";
+    for (options, query, expected) in [
+        ("", "SELECT count(*) FROM a GROUP BY _key, x", 1),
+        ("", "SELECT count(*) FROM TUMBLE(a, at, '1 s') WHERE x GROUP BY _key, window_end", 1),
+        ("", &format!("SELECT a.x FROM a JOIN b ON {near}"), 2),
+        ("", "SELECT count(*) FROM a GROUP BY x", 0),
+        ("WITH (repartition = true)", "SELECT count(*) FROM a GROUP BY _key", 0),
+        ("WITH (repartition = true)", "SELECT count(*) FROM TABLE(a)", 1),
+    ] {
+        let program = plan(options, query).topology("p", None).build().unwrap();
+        let checks = program.nodes().iter().filter(|node| node.operator == "check_keys");
+        assert_eq!(checks.count(), expected, "{query}");
+    }
+}
+
+/// The row that is first has the key until it is deleted, and each change of the other is rejected.
+#[test]
+fn rows_with_one_key_in_the_topic_never_replace_each_other() {
+    let ranked = "SELECT g, row_number() OVER (PARTITION BY g ORDER BY n) AS r FROM TABLE(a)";
+    let groups = "(SELECT g FROM TABLE(a) GROUP BY g)";
+    for query in [
+        format!("SELECT g FROM ({ranked}) WHERE r = 1"),
+        format!("SELECT l.g FROM {groups} l LEFT JOIN TABLE(b) b ON l.g = b._key"),
+    ] {
+        let mut random = ChaCha8Rng::seed_from_u64(0);
+        let mut driver = TestDriver::new(program(&query)).partitions("a", 3).crashing();
+        let (mut exists, mut owners, mut result) = ([false; 6], [None; 3], BTreeMap::new());
+        for _ in 0..100 {
+            let at = random.random_range(0..6);
+            let row = |at: usize| match at % 2 {
+                0 => format!(r#"{{"g":{}}}"#, at / 2),
+                _ => format!(r#"{{"g":"{}"}}"#, at / 2),
+            };
+            exists[at] = !exists[at];
+            let value = exists[at].then(|| row(at).into());
+            driver.send("a", TestRecord { value, ..TestRecord::new(at.to_string(), "") });
+            let owner = &mut owners[at / 2];
+            owner.take_if(|owner| *owner == at);
+            let is_rejected = exists[at] && *owner.get_or_insert(at) != at;
+            let rejected = driver.read("p.errors");
+            let rejected: Vec<_> = rejected.iter().filter_map(TestRecord::value_text).collect();
+            assert_eq!(rejected, Vec::from_iter(is_rejected.then(|| row(at))), "{query}");
+            table(&mut driver, &mut result);
+            let expected = owners.iter().flatten().map(|at| ((at / 2).to_string(), row(*at)));
+            assert_eq!(result, expected.collect(), "{query}");
+        }
+    }
+}
+
 #[test]
 fn aggregates_continue_when_others_are_added_or_removed() {
     let mut driver =

@@ -207,3 +207,13 @@ fn rows_that_repeat_a_large_key_fail_their_record() {
     let answer = answer(&cluster, text, Mode::Answer, 1);
     assert!(answer.rejected[0].reason.contains("too much work"), "{:?}", answer.rejected[0].reason);
 }
+
+#[test]
+fn subquery_that_aggregates_no_records_gets_a_warning() {
+    let warnings = |least| {
+        let text = format!("SELECT count(*) FROM (SELECT count(*) FROM t WHERE n >= {least})");
+        answer(&numbers(2), &text, Mode::Answer, 9).warnings
+    };
+    assert_eq!(warnings(1), [""; 0]);
+    assert!(warnings(2)[0].contains("column 23 has aggregated no records"), "{:?}", warnings(2));
+}

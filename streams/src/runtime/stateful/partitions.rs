@@ -9,7 +9,7 @@ use std::task::{Poll, Waker};
 
 use super::StatefulExecutor;
 use crate::runtime::Pause;
-use crate::state::changelog::PARTITIONER;
+use crate::state::changelog::{PARTITIONER, SCATTERED};
 use crate::task::placement::Partitioner;
 
 impl StatefulExecutor {
@@ -35,7 +35,17 @@ impl StatefulExecutor {
     pub(super) fn restore_partitioner(&mut self) {
         let partitioner = Partitioner::decode(self.task.state().get(PARTITIONER));
         self.task.placement().partitioner = self.is_keyed.then_some(partitioner);
+        self.task.placement().was_scattered = self.task.state().get(SCATTERED).is_some();
         self.catching_up = None;
+    }
+
+    /// Notes in the current step that keys are scattered, so that the warning outlasts the process.
+    pub(super) fn note_scattered(&mut self) {
+        if self.task.placement().has_missed == [true; 2]
+            && self.task.state().get(SCATTERED).is_none()
+        {
+            self.task.state().put(SCATTERED, Some(&[1]));
+        }
     }
 
     /// Pauses the task until it is certain that no key of the current step has moved. Otherwise the step is

@@ -308,3 +308,34 @@ fn topic_that_outgrows_its_repartition_topic_stops_the_tasks_until_a_reset() {
     send();
     until("the other counts", || log.values("out").len() == 40);
 }
+
+#[test]
+fn input_that_is_created_again_is_reported() {
+    let (log, threads) = (MemoryLog::new(&[("in", 1), ("out", 1)]), runtime());
+    let pipeline = start(numbering(), &log, &threads);
+    let is_reported = || pipeline.status().tasks.iter().any(|it| it.recreated_ago_ms.is_some());
+    log.set("in", "k", Some("a"));
+    until("the first number", || log.values("out") == ["1 a"]);
+    assert!(!is_reported());
+    log.delete("in");
+    log.grow("in", 1);
+    pipeline.watch().refresh();
+    until("the report", is_reported);
+}
+
+#[test]
+fn keys_from_before_a_topic_has_grown_are_reported_also_after_a_restart() {
+    let (log, threads) = (MemoryLog::new(&[("in", 3), ("out", 1)]), runtime());
+    for key in (0..20).map(|number: i32| number.to_string()) {
+        log.append_all("in", 0, &[(Some(&key), Some("v"))]);
+    }
+    for _ in 0..2 {
+        let (t, text) = (Topology::new("t"), (utf8(), utf8()));
+        let checked = t.stream("in", text).check_keys();
+        let rekeyed = checked.select_key(utf8(), |it, key| write!(key, "{}!", it.key));
+        rekeyed.count("counts").map_values(utf8(), |_, out| out.text("")).to("out");
+        let pipeline = start(t, &log, &threads);
+        until("all counts", || log.values("out").len() == 20);
+        until("the report", || pipeline.status().nodes.iter().any(|node| node.scattered > 0));
+    }
+}
