@@ -359,6 +359,15 @@ fn describe(
         problems_of(task).iter().try_for_each(|line| output::line(line))?;
     }
     for task in &status.tasks {
+        if let Some(ago_ms) = task.recreated_ago_ms {
+            output::line(&format!(
+                "{}-{}: the topic was created again, as found {} ago. Unread records of the old one are \
+                 lost, and state from it stays until a reset",
+                task.topic,
+                task.partition,
+                duration(i64::try_from(ago_ms).unwrap_or(i64::MAX))
+            ))?;
+        }
         let missing = [
             (task.deleted_unread, "deleted before being read"),
             (task.lost_after_reading, "lost from the log after being read"),
@@ -381,7 +390,9 @@ fn describe(
     for node in status.nodes.iter().filter(|node| node.scattered > 0) {
         output::line(&format!(
             "{}: equal keys are in different partitions, for at least {}. Use the same partitioner \
-             in all producers (partitioner=murmur2_random in librdkafka), or add `repartition` to the stream",
+             in all producers (partitioner=murmur2_random in librdkafka), or add `repartition` to the stream \
+             (in SQL, the option repartition = true). If partitions were added to a table, load it into a \
+             new topic",
             node.name,
             plural(node.scattered, "record")
         ))?;

@@ -227,6 +227,7 @@ fn add(whole: &mut PipelineStats, part: &PipelineStats) {
     whole.busy_share += part.busy_share;
     whole.state_bytes = whole.state_bytes.max(part.state_bytes);
     whole.deleted_unread += part.deleted_unread;
+    whole.recreated += part.recreated;
     whole.lost_after_reading += part.lost_after_reading;
     add_distinct(&mut whole.reads, &part.reads);
     add_distinct(&mut whole.writes, &part.writes);

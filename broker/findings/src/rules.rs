@@ -362,12 +362,14 @@ fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
             title: format!("{shown} reads topics that are not co-partitioned"),
             cause: format!(
                 "Records with equal keys reach {} from different partitions, so its results are incomplete. \
-                 The producers use different partitioners, as Java and librdkafka do by default.",
+                 The producers use different partitioners, as Java and librdkafka do by default, or \
+                 partitions were added after keys were written.",
                 list(&pipeline.scattered)
             ),
             steps: vec![step(
                 "Set partitioner=murmur2_random in clients based on librdkafka (Python, Go, .NET, kcat), or \
-                 add `repartition` to the stream. To see where:",
+                 add `repartition` to the stream (in SQL, the option repartition = true). Load a table into \
+                 a new topic. To see where:",
                 commands.about("pipeline describe", &pipeline.name),
             )],
             about: about.clone(),
@@ -394,10 +396,19 @@ fn missing(pipeline: &PipelineStats, commands: &Commands) -> impl Iterator<Item 
              made from them remain.",
         )
     });
+    let recreated = (pipeline.recreated > 0).then(|| {
+        (
+            format!("{shown} reads a topic that was deleted and created again"),
+            "What it had not read of the old topic is lost. What it had read stays in its state until a \
+             reset, also the rows of a table that the new topic does not have.",
+        )
+    });
     let about = About::Pipeline(pipeline.name.clone());
     let command = commands.about("pipeline describe", &pipeline.name);
-    unread.into_iter().chain(lost).map(move |(title, cause)| Finding {
-        level: Level::Info,
+    let all = [(Level::Info, unread), (Level::Info, lost), (Level::Warning, recreated)];
+    let all = all.into_iter().filter_map(|(level, found)| Some((level, found?)));
+    all.map(move |(level, (title, cause))| Finding {
+        level,
         rule: Rule::RecordsMissed,
         title,
         cause: cause.to_owned(),

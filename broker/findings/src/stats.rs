@@ -291,6 +291,8 @@ pub struct PipelineStats {
     /// within the last day.
     pub deleted_unread: u64,
     pub lost_after_reading: u64,
+    /// The input partitions whose topic was deleted and created again, if found within the last day.
+    pub recreated: u64,
     /// Operators that need equal keys in one partition, and find them in several.
     pub scattered: Vec<String>,
     /// Records that arrived too late to be sorted for a pattern or by `in_order`, since the start.

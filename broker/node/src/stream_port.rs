@@ -240,6 +240,7 @@ impl LogAccess for NodeLogs {
                 .topic(Operation::Describe, tp.topic.as_str())?
                 .find_offset(tp.partition, time)
                 .await
+                .map(|found| found.offset)
         })
     }
 

@@ -180,7 +180,8 @@ impl Lowering<'_> {
         }
         let is_trusted = columns[record].members.iter().any(|(_, it)| columns[*it].is_trusted);
         if is_trusted || is_table && !self.tree.output.is_query {
-            records = records.check_keys().boxed();
+            let name = format!("keys-of-{}", columns[record].text);
+            records = records.check_keys().named(&name).boxed();
         }
         if let Reading::Table { keep } = reading {
             if let Some(keep) = keep {

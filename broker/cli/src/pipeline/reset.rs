@@ -103,7 +103,8 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
     let planned = plan_all(&mut connected, &name, &sources, &target).await.and_then(|moved| {
         let is_stream = |topic: &&str| sources[*topic] == ReadFrom::Target;
         let skipped = moved.iter().filter_map(Reset::skipped_topic).find(is_stream);
-        match skipped {
+        let recreated = status.tasks.iter().find(|task| task.recreated_ago_ms.is_some());
+        match skipped.or(recreated.map(|task| task.topic.as_str())) {
             Some(topic) if !outputs.is_empty() && !force => Err(CommandError::Failed(format!(
                 "--drop-outputs would also delete the results of earlier records of {topic}, which are not \
                  processed again: leave it out, or add --force. Nothing was changed"

@@ -50,7 +50,8 @@ macro_rules! rules {
 rules! {
     RecordsMissed [Critical, Warning, Info]:
         "Records were deleted before a group or a pipeline read them, or were lost after a \
-         pipeline had read them. The finding stays for a day; a pipeline's ends when its node restarts.",
+         pipeline had read them, or a pipeline's input was created again. The finding stays for a day; a \
+         pipeline's ends when its node restarts.",
     QueuedRecordsDeleted [Critical]:
         "Records were deleted while they waited in a share group.",
     SetAsideRecordsDropped [Warning]:

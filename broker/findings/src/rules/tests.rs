@@ -279,6 +279,8 @@ fn pipeline_problems_are_reported_with_their_cause() {
             "I fulfilment has read 1 record that the log lost later"
         ]
     );
+    let found = of(&PipelineStats { recreated: 2, ..running.clone() });
+    assert_eq!(titles(&found), ["W fulfilment reads a topic that was deleted and created again"]);
     assert_eq!(titles(&of(&taken)), ["C fulfilment cannot commit its offsets"]);
     let found = of(&PipelineStats { out_of_order: 3, ..running.clone() });
     assert_eq!(titles(&found), ["I fulfilment has processed at least 3 records out of order"]);

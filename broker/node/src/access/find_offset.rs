@@ -10,8 +10,7 @@ use super::Topic;
 use crate::peer_request;
 use crate::tasks::spawn_blocking;
 
-/// Finds the first committed record at or after a time, in a partition that the receiver leads. The response
-/// is its offset, or the last stable offset if there is no such record or no time.
+/// Finds the first committed record at or after a time, in a partition that the receiver leads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FindOffset {
     pub topic: TopicId,
@@ -19,7 +18,16 @@ pub struct FindOffset {
     pub time: Option<Timestamp>,
 }
 
-peer_request!(FindOffset -> Offset, Duration::from_secs(5));
+/// The response to a [`FindOffset`].
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct FoundOffset {
+    /// That of the record, or the last stable offset if there is no such record or no time.
+    pub offset: Offset,
+    /// It is after the last stable offset while a transaction is open.
+    pub high_watermark: Offset,
+}
+
+peer_request!(FindOffset -> FoundOffset, Duration::from_secs(5));
 
 impl Topic<'_> {
     /// Sends a [`FindOffset`] to the leader of a partition.
@@ -27,7 +35,7 @@ impl Topic<'_> {
         &self,
         partition: PartitionIndex,
         time: Option<Timestamp>,
-    ) -> Result<Offset, ErrorCode> {
+    ) -> Result<FoundOffset, ErrorCode> {
         let (node, topic) = (self.node, self.image()?.id);
         let local = node.partitions.get_by_id(topic, partition);
         if local.is_some_and(|local| local.leadership().is_leader) {
@@ -45,7 +53,7 @@ impl Topic<'_> {
         &self,
         partition: PartitionIndex,
         time: Option<Timestamp>,
-    ) -> Result<Offset, ErrorCode> {
+    ) -> Result<FoundOffset, ErrorCode> {
         let partition = self.partition(partition)?;
         let leadership = partition.leadership();
         leadership.check(LeaderEpoch::NONE)?;
@@ -53,10 +61,11 @@ impl Topic<'_> {
             return Err(ErrorCode::OffsetNotAvailable);
         }
         let view = partition.view();
-        let end = view.last_stable_offset;
-        let Some(time) = time else { return Ok(end) };
+        let (end, high_watermark) = (view.last_stable_offset, view.high_watermark);
+        let Some(time) = time else { return Ok(FoundOffset { offset: end, high_watermark }) };
         let found = spawn_blocking(move || view.offset_for_timestamp(time)).await;
         let found = found.ok().and_then(Result::ok).ok_or(ErrorCode::KafkaStorageError)?;
-        Ok(found.map_or(end, |(offset, ..)| offset.min(end)))
+        let offset = found.map_or(end, |(offset, ..)| offset.min(end));
+        Ok(FoundOffset { offset, high_watermark })
     }
 }

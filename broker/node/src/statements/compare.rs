@@ -29,8 +29,13 @@ pub(super) fn compare(old: &Plan, new: &Plan) -> Result<Vec<String>, String> {
     }
     if new.writes.is_table && old.writes.topic != new.writes.topic {
         notes.push("The new table gets a row only when that row changes.".to_owned());
-    } else if new.writes.is_table && old.columns != new.columns {
-        notes.push("A row keeps its old columns until it changes.".to_owned());
+    } else if new.writes.is_table {
+        if (&old.columns, &old.expressions) != (&new.columns, &new.expressions) {
+            notes.push("A row keeps its old columns until it changes.".to_owned());
+        }
+        if old.origin != new.origin {
+            notes.push("A row is tested with the new conditions only when it changes.".to_owned());
+        }
     }
     Ok(notes)
 }

@@ -64,7 +64,7 @@ impl TableUpdate<'_> {
     async fn end(&self, topic: &TopicImage, index: PartitionIndex) -> Result<Offset, String> {
         let failed = |code| format!("cannot find the end of {}-{index}: {code}", topic.name);
         let topic = self.access.topic(Operation::Read, topic.id).map_err(failed)?;
-        topic.find_offset(index, None).await.map_err(failed)
+        topic.find_offset(index, None).await.map(|found| found.offset).map_err(failed)
     }
 
     async fn read(

@@ -93,6 +93,7 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
         let missing = tasks.iter().filter_map(of).filter(|it| it.ago_ms < MISSING_SHOWN_MS);
         missing.map(|missing| missing.records).sum()
     };
+    let recreated = tasks.iter().filter_map(|task| task.recreated_ago_ms);
     let scattered = status.nodes.iter().filter(|node| node.scattered > 0);
     let out_of_order = status.nodes.iter().map(|node| node.out_of_order).sum();
     let inputs =
@@ -124,6 +125,7 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
         state_bytes: 0,
         deleted_unread: missing(|task| task.deleted_unread),
         lost_after_reading: missing(|task| task.lost_after_reading),
+        recreated: recreated.filter(|ago_ms| *ago_ms < MISSING_SHOWN_MS).count() as u64,
         group_taken: status.group_taken,
         scattered: scattered.map(|node| node.name.clone()).collect(),
         out_of_order,

@@ -339,3 +339,18 @@ fn keys_from_before_a_topic_has_grown_are_reported_also_after_a_restart() {
         until("the report", || pipeline.status().nodes.iter().any(|node| node.scattered > 0));
     }
 }
+
+#[test]
+fn record_whose_small_outputs_exceed_a_batch_fails_with_that_reason() {
+    let (log, threads) = (MemoryLog::new(&[("in", 1), ("out", 1)]), runtime());
+    let (t, text) = (Topology::new("t"), (utf8(), utf8()));
+    let many = t.stream("in", text).flat_map(text, |_, out| {
+        (0..2000).for_each(|_| out.emit(Some(b"k"), Some(&[b'v'; 1000])));
+    });
+    many.to("out");
+    let pipeline = start(t, &log, &threads);
+    log.set("in", "k", Some("a"));
+    let reason = || pipeline.status().tasks.remove(0).stopped;
+    until("the stop", || reason().is_some());
+    assert!(reason().unwrap().contains("into one batch together"), "{:?}", reason());
+}

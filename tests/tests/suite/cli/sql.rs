@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
 use std::path::Path;
 
+use rdkafka::ClientConfig;
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use serde_json::{Value, json};
 use vltava_tests::harness::http::Stream;
 use vltava_tests::harness::process::{self, Output};
@@ -18,6 +20,7 @@ pub(super) const TESTS: &[PlainTest] = &[
     ("readme_commands_print_what_it_shows", readme),
     ("query_prints_exact_and_escaped_rows", rows),
     ("exit_status_shows_errors_and_incomplete_answers", failures),
+    ("query_behind_an_open_transaction_warns", open_transaction),
     ("pipeline_is_created_queried_replaced_and_dropped", pipeline),
     ("dry_run_chains_pipelines_and_changes_nothing", dry_run),
     ("streams_are_limited_and_end_with_their_client_topic_or_node", streams),
@@ -158,6 +161,36 @@ fn rows() -> Tested {
         }
     }
     Ok(())
+}
+
+fn open_transaction() -> Tested {
+    let broker = Broker::start(BrokerOptions::new(BINARY))?;
+    let request = requests::create_topic_request("orders", 1, &[]);
+    RawClient::connect(broker.bootstrap())?.call(7, &request)?;
+    let producer: BaseProducer = ClientConfig::new()
+        .set("bootstrap.servers", broker.bootstrap())
+        .set("transactional.id", "slow")
+        .set("transaction.timeout.ms", "600000")
+        .create()?;
+    producer.init_transactions(COMMAND_DEADLINE)?;
+    producer.begin_transaction()?;
+    producer
+        .send(BaseRecord::<str, str>::to("orders").payload("{}"))
+        .map_err(|(error, _)| error)?;
+    producer.flush(COMMAND_DEADLINE)?;
+    produce(&broker, "orders", ORDERS)?;
+    let count = || sql(&broker, &["--json"], "SELECT count(*) AS n FROM orders");
+    let Output { stdout, stderr, .. } = count()?;
+    assert_eq!(stdout, "{\"n\":0}\n");
+    assert!(
+        stderr.contains("open transaction holds back the newest records of orders-0"),
+        "{stderr}"
+    );
+    producer.commit_transaction(COMMAND_DEADLINE)?;
+    eventually("all records count", || {
+        let Output { stdout, stderr, .. } = count()?;
+        Ok(stdout == "{\"n\":4}\n" && !stderr.contains("transaction"))
+    })
 }
 
 fn failures() -> Tested {

@@ -96,6 +96,8 @@ pub(super) fn replace_and_drop() -> Tested {
     assert!(sql.run(SUMS)?.contains("with all of its state"));
     assert!(sql.send(SUMS, &stale)?.get("confirm").is_some(), "the preview is out of date");
     sql.refuse(&REBUILT.replace(" REBUILD", ""), "REBUILD")?;
+    let rounded = sql.send(&SUMS.replace("sum(total)", "round(sum(total))"), &Value::Null)?;
+    assert!(rounded.to_string().contains("keeps its old columns"), "{rounded}");
     let with_max = SUMS.replace(" FROM", ", max(total) AS most FROM");
     assert!(sql.run(&with_max)?.contains("start now: max(orders.total)"));
     order(bootstrap, "ada", 7)?;

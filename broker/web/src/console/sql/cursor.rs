@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use vltava_client::StartOffset;
+use vltava_findings::text::list;
 use vltava_metadata::security::Operation;
 use vltava_node::access::Topic;
+use vltava_node::access::find_offset::FoundOffset;
 use vltava_node::access::read::RecordsRead;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
@@ -30,6 +32,8 @@ pub(super) struct Cursor {
     ranges: Vec<Range>,
     /// Whether it has skipped older records.
     pub(super) is_sample: bool,
+    /// The partitions whose ranges end at an open transaction.
+    held: Vec<String>,
 }
 
 /// What is left to read of a partition.
@@ -53,11 +57,16 @@ impl Cursor {
         let access = session.access();
         let image = access.topic(Operation::Read, name).and_then(|topic| topic.image());
         let image = image.map_err(|_| deleted(name))?;
+        let (ranges, held) = (Vec::new(), Vec::new());
         let mut cursor =
-            Self { name: name.to_owned(), id: image.id, ranges: Vec::new(), is_sample: false };
+            Self { name: name.to_owned(), id: image.id, ranges, is_sample: false, held };
         for index in (0..image.partitions.len() as i32).map(PartitionIndex) {
-            let end = cursor
-                .retry(session, index, &async |topic| topic.find_offset(index, None).await)?;
+            let FoundOffset { offset: end, high_watermark } =
+                cursor
+                    .retry(session, index, &async |topic| topic.find_offset(index, None).await)?;
+            if end < high_watermark {
+                cursor.held.push(format!("{name}-{index}"));
+            }
             let next = access.log_start_offset(&image, index).min(end);
             cursor.ranges.push(Range { next, end, has_read: false });
         }
@@ -65,6 +74,17 @@ impl Cursor {
             cursor.is_sample = keep_newest(&mut cursor.ranges, last);
         }
         Ok(cursor)
+    }
+
+    /// Why it does not reach the ends of all partitions, if it does not.
+    pub(super) fn warning(&self) -> Option<String> {
+        (!self.held.is_empty()).then(|| {
+            format!(
+                "an open transaction holds back the newest records of {}, also those of other producers, so \
+                 the answer lacks them; see `vltava txn list`",
+                list(&self.held)
+            )
+        })
     }
 
     pub(super) fn partitions(&self) -> i32 {

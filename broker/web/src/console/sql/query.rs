@@ -103,7 +103,12 @@ impl Query {
         }
         let is_sample = self.inputs.iter().any(|it| matches!(it, Input::Topic(it) if it.is_sample));
         while session.work(|| self.run.close())?? {}
-        let answer = session.work(|| self.run.finish())??;
+        let mut answer = session.work(|| self.run.finish())??;
+        for input in self.inputs.iter().filter(|_| !self.is_stream) {
+            if let Input::Topic(cursor) = input {
+                answer.warnings.extend(cursor.warning());
+            }
+        }
         Ok(Finished { answer, is_sample, changes: self.changes, _place: self.place })
     }
 

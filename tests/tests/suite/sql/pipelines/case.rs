@@ -185,8 +185,8 @@ impl Case {
         let count = self.partitions[topic];
         let any = self.random.random_range(0..count);
         let partition = key.as_ref().map_or(any, |key| partition_of_key(key.as_bytes(), count).0);
-        let before = self.records.iter().rfind(|it| (it.topic, it.partition) == (topic, partition));
-        let offset = before.map_or(0, |before| before.offset + 1);
+        // With gaps, as after compaction. So the batch fits into any partition.
+        let offset = self.records.len() as i64;
         let fields = BatchFields { base_offset: Offset(offset), ..BatchFields::default() };
         let (mut builder, text) =
             (BatchBuilder::new(Codec::None, None), value.as_ref().map(Value::to_string));
@@ -325,10 +325,17 @@ impl Case {
             match run.step()? {
                 Step::Read { source, partition } => {
                     let topic = run.sources()[source].topic.clone();
-                    for record in self
-                        .records
-                        .iter()
-                        .filter(|it| it.topic == topic && it.partition == partition)
+                    // A query does not rely on the partitions of keys.
+                    let count = i64::from(self.partitions[&topic]);
+                    let place = |it: &Record| {
+                        if TABLES.contains(&it.topic) {
+                            (it.offset % count) as i32
+                        } else {
+                            it.partition
+                        }
+                    };
+                    for record in
+                        self.records.iter().filter(|it| it.topic == topic && place(it) == partition)
                     {
                         run.push(source, partition, Offset::ZERO, &record.batch)?;
                     }
