@@ -293,7 +293,9 @@ impl Run {
                 ));
                 continue;
             };
-            rows.iter().for_each(|row| self.results.add(QUERY_RESULT, TestRecord::keyless(row)));
+            for row in rows {
+                self.results.add(QUERY_RESULT, TestRecord::keyless(row));
+            }
         }
     }
 

@@ -111,7 +111,7 @@ fn collision(own: &[u8], other: &[u8]) -> Result<Failure, Failure> {
     let mut values = [Value::Null; 2];
     read_key(own, &mut values[..1])?;
     read_key(other, &mut values[1..])?;
-    let [own, other] = values.map(|it| it.type_name());
+    let [own, other] = values.map(Value::type_name);
     Ok(Failure::new(format!(
         "its key is {own}, and one that is {other} has the same key in the topic: cast the value in GROUP \
          BY or PARTITION BY, as in id::text"

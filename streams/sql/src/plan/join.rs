@@ -252,7 +252,9 @@ impl<'a> Binder<'a> {
         let join = Join { method, left, right, keeps_left, keeps_right, conditions, store };
         let rows = self.after(Node::new(Source::Join(join), span), &origin, filters);
         let mut rows = Rows { table, placed: Some(placed).filter(|_| is_placed), ..rows };
-        texts.into_iter().for_each(|text| rows.note_condition(text));
+        for text in texts {
+            rows.note_condition(text);
+        }
         Joined { rows, relations, window: left_window }
     }
 }

@@ -332,8 +332,11 @@ fn keys_from_before_a_topic_has_grown_are_reported_also_after_a_restart() {
     for _ in 0..2 {
         let (t, text) = (Topology::new("t"), (utf8(), utf8()));
         let checked = t.stream("in", text).check_keys();
-        let rekeyed = checked.select_key(utf8(), |it, key| write!(key, "{}!", it.key));
-        rekeyed.count("counts").map_values(utf8(), |_, out| out.text("")).to("out");
+        let rekeyed = checked.map(text, |it, key, value| {
+            write!(key, "{}!", it.key);
+            value.text(it.value);
+        });
+        rekeyed.count("counts").map_values(utf8(), |_, out| out.text("counted")).to("out");
         let pipeline = start(t, &log, &threads);
         until("all counts", || log.values("out").len() == 20);
         until("the report", || pipeline.status().nodes.iter().any(|node| node.scattered > 0));
