@@ -6,6 +6,7 @@
 //! has caught up with the cluster's metadata. All other steps need no request.
 
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use super::StatefulExecutor;
 use crate::runtime::Pause;
@@ -31,11 +32,14 @@ impl StatefulExecutor {
         Ok(())
     }
 
-    /// Expects the keys of the partitioner in the replayed state.
+    /// Expects the keys of the partitioner in the replayed state, and reports those that were scattered.
     pub(super) fn restore_partitioner(&mut self) {
         let partitioner = Partitioner::decode(self.task.state().get(PARTITIONER));
         self.task.placement().partitioner = self.is_keyed.then_some(partitioner);
-        self.task.placement().was_scattered = self.task.state().get(SCATTERED).is_some();
+        if self.task.state().get(SCATTERED).is_some() {
+            self.task.placement().was_scattered = true;
+            self.pipeline.collect(&mut self.task, Duration::ZERO);
+        }
         self.catching_up = None;
     }
 
