@@ -13,7 +13,7 @@ use vltava_streams::{Json, RawRecord, Sink, SinkConnection, SinkError, SinkSourc
 
 use crate::table::{Column, InvalidAddress, Mapping, Row, Table, TypeNames, to_run};
 use crate::tls::Authorities;
-use crate::value::Kind;
+use crate::value::{Kind, key_in};
 
 /// How long the server may take for an answer. Statements wait for locks for five seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -184,8 +184,15 @@ impl Schema {
 
     /// A record's key. The server would take a text for the number with which it begins, or for zero.
     fn key(&self, column: &str, key: &str) -> Result<Value, SinkError> {
-        if !self.types.get(&column.to_lowercase()).is_some_and(|(name, _)| name.ends_with("int")) {
-            return Ok(key.into());
+        let known = self.types.get(&column.to_lowercase());
+        let (name, kind) = known.map_or(("", &Kind::Any), |(name, kind)| (name, kind));
+        let key = key_in(key, kind)?;
+        if !name.ends_with("int") {
+            return Ok(key.as_ref().into());
+        }
+        // That is the type of `BOOLEAN`.
+        if let ("tinyint", Ok(is_true)) = (name, key.parse::<bool>()) {
+            return Ok(Value::Int(is_true.into()));
         }
         let number = key.parse().map(Value::Int).or_else(|_| key.parse().map(Value::UInt));
         let reason = || format!("its key {key:?} is not a number, as {column} is");

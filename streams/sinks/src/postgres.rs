@@ -26,7 +26,7 @@ use vltava_streams::{RawRecord, Sink, SinkConnection, SinkError, SinkSource};
 
 use crate::table::{InvalidAddress, Mapping, Row, Table, TypeNames, to_run};
 use crate::tls::Authorities;
-use crate::value::Kind;
+use crate::value::{Kind, key_in};
 
 const CONNECT_WAIT: Duration = Duration::from_secs(5);
 /// The connection to a silent server is closed after so long: longer than a statement may take.
@@ -269,6 +269,7 @@ impl Connection {
             "DELETE FROM {table} WHERE {key} IN (SELECT it::{} FROM unnest($1) AS it)",
             self.type_of(&self.mapping.key)
         );
+        let keys = keys.iter().map(|key| self.key(key)).collect::<Result<Vec<_>, _>>()?;
         let keys: &[Typed<'_>] = &[(&keys, Type::TEXT_ARRAY)];
         let deleted = self.server.wait(self.server.client.execute_typed(&delete, keys));
         deleted.map(drop).map_err(error)
@@ -295,10 +296,10 @@ impl Connection {
             list(&|at, _| format!("c{at}")),
             list(&|_, name| format!("{0} = EXCLUDED.{0}", quoted(name))),
         );
-        let keys = rows.iter().map(|row| Some(row.key.to_owned())).collect();
+        let keys = rows.iter().map(|row| self.key(row.key).map(Some)).collect::<Result<_, _>>()?;
         let mut values: Vec<Vec<Option<String>>> = vec![keys];
         for (at, column) in columns.iter().enumerate() {
-            let kind = self.types.get(&column.name).map_or(&Kind::Any, |(_, kind)| kind);
+            let kind = self.kind_of(&column.name);
             let text = |row: &Row<'_>| Ok(row.text(at, column, kind)?.map(Cow::into_owned));
             values.push(rows.iter().map(text).collect::<Result<_, SinkError>>()?);
         }
@@ -314,6 +315,14 @@ impl Connection {
             }
             _ => self::error(error),
         })
+    }
+
+    fn key(&self, key: &str) -> Result<String, SinkError> {
+        key_in(key, self.kind_of(&self.mapping.key)).map(Cow::into_owned)
+    }
+
+    fn kind_of(&self, column: &str) -> &Kind {
+        self.types.get(column).map_or(&Kind::Any, |(_, kind)| kind)
     }
 
     fn type_of(&self, column: &str) -> &str {

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use vltava_streams::Json;
+use vltava_streams::{Json, SinkError};
 
 use crate::table::text_of;
 
@@ -55,51 +55,64 @@ pub(crate) fn text_in<'a>(
     kind: &Kind,
     unit: Option<Unit>,
 ) -> Result<Cow<'a, str>, String> {
-    let text = text_of(cell, *kind == Kind::Json);
+    if let Kind::List(items) = kind
+        && cell.text().starts_with('[')
+    {
+        return list(cell, items, unit).map(Cow::Owned);
+    }
     let is_number = cell.text().starts_with(|first: char| first == '-' || first.is_ascii_digit());
-    let refused = |why: &str| Err(format!("{} {why}", cell.text()));
+    let text = scalar_in(text_of(cell, *kind == Kind::Json), is_number, kind, unit);
+    text.map_err(|why| format!("{} {why}", cell.text()))
+}
+
+/// Like [`text_in`], for a record's key. If the server rounded it, two keys would share a row.
+pub(crate) fn key_in<'a>(key: &'a str, kind: &Kind) -> Result<Cow<'a, str>, SinkError> {
+    scalar_in(key.into(), false, kind, None)
+        .map_err(|why| SinkError::Record { offset: None, reason: format!("its key {key:?} {why}") })
+}
+
+/// The error is the rest of a sentence about the value.
+fn scalar_in<'a>(
+    text: Cow<'a, str>,
+    is_number: bool,
+    kind: &Kind,
+    unit: Option<Unit>,
+) -> Result<Cow<'a, str>, &'static str> {
     match kind {
         Kind::Integer => match whole(&text) {
             Some(Ok(whole)) => Ok(whole.into()),
-            Some(Err(())) => refused("is not an integer"),
+            Some(Err(())) => Err("is not an integer"),
             None => Ok(text),
         },
         Kind::Decimal(scale)
             if decimal(&text)
                 .is_some_and(|(_, digits, power)| !digits.is_empty() && power < -scale) =>
         {
-            refused("has more decimal places than the column")
+            Err("has more decimal places than the column")
         }
         Kind::Date | Kind::Timestamp => {
             let micros = match unit {
                 Some(unit) if is_number => micros_of(&text, unit),
                 None if is_number => {
-                    return refused(
-                        "is a number, and may be seconds or milliseconds: say so with \
-                                    in_seconds or in_millis",
-                    );
+                    return Err("is a number, and may be seconds or milliseconds: say so with \
+                                    in_seconds or in_millis");
                 }
                 _ => parse(&text),
             };
             let Some(shown) = micros.and_then(show) else {
-                return refused("is not a time such as 2024-04-05T10:00:00Z");
+                return Err("is not a time such as 2024-04-05T10:00:00Z");
             };
             match (kind, shown.split_once(' ')) {
                 (Kind::Date, Some((day, "00:00:00.000000"))) => Ok(day.to_owned().into()),
-                (Kind::Date, _) => refused("has a time of day, and the column only a date"),
+                (Kind::Date, _) => Err("has a time of day, and the column only a date"),
                 _ => Ok(shown.into()),
             }
         }
-        Kind::TimeOfDay if time_of_day(&text).is_none() => {
-            refused("is not a time such as 10:00:00")
-        }
+        Kind::TimeOfDay if time_of_day(&text).is_none() => Err("is not a time such as 10:00:00"),
         Kind::OneOf(texts)
             if number(&text, 0..=i64::MAX).is_some() && !texts.contains(&text.to_string()) =>
         {
-            refused("is not one of the column's values")
-        }
-        Kind::List(items) if cell.text().starts_with('[') => {
-            list(cell, items, unit).map(Cow::Owned)
+            Err("is not one of the column's values")
         }
         _ => Ok(text),
     }
@@ -310,5 +323,19 @@ mod tests {
         let texts = Kind::List(Box::new(Kind::Any));
         check(&texts, None, r#"["a\"\\",null,"null",[1]]"#, Some(r#"{"a\"\\",NULL,"null",{"1"}}"#));
         check(&Kind::List(Box::new(Kind::Integer)), None, "[1.0,2.5]", None);
+    }
+
+    #[test]
+    fn key_is_converted_like_a_value() {
+        for (kind, key, expected) in [
+            (Kind::Timestamp, "2024-04-05T10:00:00+02:00", Some("2024-04-05 08:00:00.000000")),
+            (Kind::Date, "2024-04-05T10:00:00Z", None),
+            (Kind::Decimal(1), "1.2", Some("1.2")),
+            (Kind::Decimal(1), "1.25", None),
+            (Kind::Integer, "3.7", None),
+            (Kind::Any, "3.70", Some("3.70")),
+        ] {
+            assert_eq!(key_in(key, &kind).as_deref().ok(), expected, "{key} for {kind:?}");
+        }
     }
 }
