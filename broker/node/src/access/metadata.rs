@@ -7,7 +7,7 @@ use vltava_metadata::image::{BrokerInfo, TopicImage};
 use vltava_metadata::security::acl::{CLUSTER_NAME, ResourceType, Verdict, WILDCARD, command};
 use vltava_metadata::security::refusals::{self, Report};
 use vltava_metadata::security::{Caller, Operation, Policy, Principal, Resource, TopicKey};
-use vltava_metadata::statements::Statements;
+use vltava_metadata::statements::{Statements, base_name, namespace_of};
 use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset};
@@ -118,11 +118,22 @@ impl<'a> Metadata<'a> {
             return acls.allows_any(self.caller, operation, ResourceType::Topic);
         }
         let Some((kind, name)) = self.name_of(resource) else { return false };
+        if (operation, kind) == (Operation::Read, ResourceType::Topic) && self.needs_secret(name) {
+            return false;
+        }
         match acls.decide(self.caller, operation, kind, name) {
             Verdict::Allowed(_) => true,
             Verdict::Denied(_) | Verdict::Unmatched => false,
             Verdict::NoRule => self.policy.allows_without_acl && kind != ResourceType::Cluster,
         }
+    }
+
+    /// Whether this is an internal topic of a statement with a secret that the caller may not use. It can
+    /// have values that the statement has decrypted.
+    fn needs_secret(&self, topic: &str) -> bool {
+        // A statement keeps the topics of its rebuild.
+        let mut names = namespace_of(topic).into_iter().flat_map(|it| [it, base_name(it)]);
+        names.any(|name| self.missing_secret_of(name).is_some())
     }
 
     /// The type and the name of a resource. `None` if no topic has the id.

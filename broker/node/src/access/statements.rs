@@ -5,6 +5,7 @@
 //! | the owner, always | to exist; to read the group, the inputs and the secrets; to write the outputs |
 //! | who sees its text | to be the owner, or to describe the cluster, or all of its topics |
 //! | who sees its state | the rights to its inputs, as for any pipeline, and those to its secrets |
+//! | who reads its internal topics | the rights to those, and to its secrets |
 //!
 //! A rebuild counts as a part of its pipeline, and needs the rights to that group.
 

@@ -4,12 +4,14 @@ use serde_json::json;
 use vltava_tests::harness::reader::read_topic;
 use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{
-    Broker, BrokerOptions, RawBatch, RawClient, Tested, eventually, now_ms, requests,
+    Broker, BrokerOptions, Failed, RawBatch, RawClient, Tested, eventually, now_ms, requests,
 };
 
 use super::rights::{ALTER_CONFIGS, CREATE, DELETE, DESCRIBE, GROUP, READ, Rules, TOPIC, WRITE};
-use super::{PASSWORD, delete_user, new_user};
+use super::{PASSWORD, connect_as, delete_user, new_user};
 use crate::suite::BINARY;
+
+const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 
 /// A statement that copies a topic, with the rights that it needs, in the order in which they are asked for.
 struct Copier {
@@ -143,5 +145,15 @@ pub(super) fn routes_and_secrets() -> Tested {
     rules.allow_on(TOPIC, "secret:crm", READ)?;
     sql.run(&sink)?;
     assert!(!sql.report("sink")?.to_string().contains("hunter2"));
+
+    let other = new_user(&broker)?;
+    let mut of_other = Rules::of(&broker, &other)?;
+    of_other.allow(TOPIC, READ)?;
+    let mut client = connect_as(&broker, &other)?;
+    let mut fetch =
+        || Ok::<_, Failed>(requests::fetch(&mut client, "__results.sink.rows", 0)?.error_code);
+    assert_eq!(fetch()?, TOPIC_AUTHORIZATION_FAILED);
+    of_other.allow_on(TOPIC, "secret:crm", READ)?;
+    eventually("the secret gives access to the internal topic", || Ok(fetch()? == 0))?;
     Ok(())
 }
