@@ -268,10 +268,12 @@ impl Run {
     /// [Closes](Self::close) all windows, keeps the last row of each key of a table, sorts, and limits.
     pub fn finish(mut self) -> Result<Answer, RunError> {
         while self.close()? {}
+        let mut warnings = self.warnings.unwrap_or_default();
+        warnings.extend(self.stepper.iter_mut().flat_map(dropped));
         Ok(Answer {
             records_read: self.inputs.records,
             state_bytes: self.state_bytes as u64,
-            warnings: self.warnings.unwrap_or_default(),
+            warnings,
             ..self.results.finish()
         })
     }
@@ -301,4 +303,19 @@ impl Run {
         }
         Ok(())
     }
+}
+
+/// A warning for each operator that has had no room for something. That is not among the rejected records.
+fn dropped(stepper: &mut Stepper) -> Vec<String> {
+    let meters = stepper.meters();
+    let nodes = stepper.program().nodes().iter().zip(meters);
+    let warnings = nodes.filter(|(_, meter)| meter.dropped > 0).filter_map(|(node, meter)| {
+        let what = match node.operator {
+            "pattern" => "partial matches dropped, because a partition had too many",
+            "rate_limit" => "rows dropped, because too many were waiting",
+            _ => return None,
+        };
+        Some(format!("{}: the answer is incomplete; {what}: {}", node.site, meter.dropped))
+    });
+    warnings.collect()
 }

@@ -24,7 +24,7 @@ use crate::topology::stream::Stream;
 
 mod search;
 
-use search::{Half, Outcome, Search, Writers, Written};
+use search::{Half, Outcome, Search, TOO_MANY, Writers, Written};
 
 /// The most bytes kept per record.
 const KEPT_BYTES_MAX: usize = 64 << 10;
@@ -282,6 +282,7 @@ where
             }
             if let Some(reason) = reason {
                 next.meter.rejects += 1;
+                next.meter.dropped += u64::from(reason == TOO_MANY);
                 if let Some(output) = self.timed_out {
                     cx.outputs.write_untraced_letter(
                         output,

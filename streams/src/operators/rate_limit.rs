@@ -147,6 +147,7 @@ impl<K: Format, V: Format> Operator<K, V> for RateLimit<K, V> {
         }
         if over > 0 {
             next.meter.rejects += 1;
+            next.meter.dropped += u64::from(self.over.is_none());
             cx.outputs.trace.note_rejected("over the rate");
             if let Some(output) = self.over {
                 cx.outputs.write_dead_letter(

@@ -89,7 +89,8 @@ pub struct NodeStatus {
     pub late: u64,
     /// Records that failed: malformed, or the user's code panicked.
     pub faults: u64,
-    /// Records for which a join has emitted nothing, because they found no match.
+    /// Records for which a join has emitted nothing, because they found no match. Also those of the rejects
+    /// for which there was no room: partial matches of a pattern, and records above a rate limit.
     #[serde(default)]
     pub dropped: u64,
     /// If the node stores or looks up something by key: records that are not in the partition of their key.

@@ -173,7 +173,8 @@ pub struct Meter {
     pub late: u64,
     /// Records that failed: malformed, beyond a limit, or failed by the user's code.
     pub faults: u64,
-    /// Records for which a join has emitted nothing, because they found no match.
+    /// Records for which a join has emitted nothing, because they found no match. Also those of the rejects
+    /// for which there was no room: partial matches of a pattern, and records above a rate limit.
     pub dropped: u64,
     /// Records that `pattern` or `in_order` has processed after a newer one of their key; at least so many.
     pub out_of_order: u64,

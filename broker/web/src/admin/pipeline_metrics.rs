@@ -31,9 +31,11 @@ const NODE_METRICS: &[NodeMetric] = &[
     }),
     ("pipeline_node_rejects", "Records that an operator rejected", |node| node.rejects),
     ("pipeline_node_faults", "Records that failed in an operator", |node| node.faults),
-    ("pipeline_node_dropped", "Records that a join dropped because they found no match", |node| {
-        node.dropped
-    }),
+    (
+        "pipeline_node_dropped",
+        "Records without a match in a join, or without room in a pattern or a rate limit",
+        |node| node.dropped,
+    ),
 ];
 
 /// Name, help and value of a metric of a pipeline.

@@ -131,6 +131,28 @@ fn dry_run_keeps_rows_that_would_expire_later() {
 }
 
 #[test]
+fn answer_warns_of_what_an_operator_has_dropped() {
+    let cluster = numbers(260);
+    let overlapping = |rows: i32| {
+        format!(
+            "(SELECT n FROM t WHERE n < {rows}) MATCH_RECOGNIZE \
+             (MEASURES count(*) AS n AFTER MATCH SKIP TO NEXT ROW PATTERN (a+ b) DEFINE b AS n < 0)"
+        )
+    };
+    let crowded =
+        "RATE_LIMIT((SELECT e FROM t, UNNEST(ARRAY[1, 2, 3]) AS e WHERE n = 0), 1, wait => 1)";
+    for (from, expected) in [
+        (overlapping(10), None),
+        (overlapping(260), Some("partial matches dropped")),
+        (crowded.to_owned(), Some("too many were waiting: 1")),
+    ] {
+        let warnings = answer(&cluster, &format!("SELECT * FROM {from}"), Mode::Answer, 9).warnings;
+        assert_eq!(warnings.len(), expected.iter().len(), "{from}: {warnings:?}");
+        assert!(warnings.iter().zip(expected).all(|(it, part)| it.contains(part)), "{warnings:?}");
+    }
+}
+
+#[test]
 fn join_of_numbers_with_text_gets_a_warning() {
     let mut cluster = Cluster::default();
     cluster.send("a", TestRecord::keyless(r#"{"id":1}"#));

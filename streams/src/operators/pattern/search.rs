@@ -20,7 +20,7 @@ use crate::task::processor::FaultCause;
 use crate::windows::Window;
 
 const TIMED_OUT: &str = "the match was not complete in time";
-const TOO_MANY: &str = "too many partial matches for this key";
+pub(super) const TOO_MANY: &str = "too many partial matches for this key";
 
 /// Writes the part of a match that was there when its time ended.
 pub(super) type Half<K, V> = dyn for<'a> Fn(Found<'a, K, V>, &mut Buffer) + Send + Sync;
