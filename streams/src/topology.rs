@@ -77,7 +77,7 @@ pub struct Program {
     pub(crate) on_fault: OnFault,
     pub(crate) limits: Limits,
     rewrite: Option<Rewrite>,
-    seal: Option<Seal>,
+    pub(crate) seal: Option<Seal>,
     is_at_least_once: bool,
     forgotten: BTreeSet<String>,
     has_state: bool,

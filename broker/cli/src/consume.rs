@@ -196,7 +196,10 @@ impl Printer {
         let rest = records.split_off(wanted);
         self.left -= wanted as u64;
         if let Some(keys) = &self.keys {
-            for value in records.iter_mut().filter_map(|record| record.value.as_mut()) {
+            let values = records.iter_mut().flat_map(|record| {
+                record.headers.iter_mut().map(|(_, value)| value).chain([&mut record.value])
+            });
+            for value in values.flatten() {
                 if let Ok(text) = std::str::from_utf8(value) {
                     *value = keys.reveal(text).into_owned().into_bytes();
                 }

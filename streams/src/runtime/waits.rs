@@ -53,6 +53,8 @@ pub enum WaitReason {
     MissingOutput,
     /// The task has outputs for it, but its topic was created again with fewer partitions.
     RemovedOutput,
+    /// The task writes it to a sink that fails: see [`TaskInfo::error`](crate::TaskInfo::error).
+    Sink,
     /// The task reads it, and has found keys that may have moved. It must know whether the topic has grown.
     Metadata,
     /// It is the task's changelog. The state exceeds the memory budget, and its checkpoint does not advance.
@@ -69,7 +71,7 @@ pub enum WaitReason {
 
 impl WaitReason {
     /// All reasons.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::NoLeader,
         Self::Unreachable,
         Self::Unreadable,
@@ -78,6 +80,7 @@ impl WaitReason {
         Self::Output,
         Self::MissingOutput,
         Self::RemovedOutput,
+        Self::Sink,
         Self::Metadata,
         Self::Checkpoint,
         Self::Coordinator,
@@ -97,6 +100,7 @@ impl WaitReason {
             Self::Output => "output",
             Self::MissingOutput => "missing_output",
             Self::RemovedOutput => "removed_output",
+            Self::Sink => "sink",
             Self::Metadata => "metadata",
             Self::Checkpoint => "checkpoint",
             Self::Coordinator => "coordinator",
@@ -143,6 +147,7 @@ impl fmt::Display for Wait {
                     "the output {tp} no longer exists: {topic} needs at least {count} partitions"
                 )
             }
+            WaitReason::Sink => write!(f, "{tp} cannot be written to its sink"),
             WaitReason::Metadata => {
                 write!(f, "the metadata leader does not confirm the partitions of {topic}")
             }

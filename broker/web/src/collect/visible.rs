@@ -155,7 +155,12 @@ pub(crate) fn hide_in_status(status: &mut PipelineStatus, access: &Access) {
     let may_read = |topic: &str| metadata.may(Operation::Read, Resource::Topic(topic.into()));
     let may_open = metadata.missing_secret_of(&status.name).is_none();
     if !(shows_records(access) && may_open && sources(status).all(may_read)) {
-        status.tasks.iter_mut().for_each(|task| hide_stop_reason(&mut task.stopped));
+        for task in &mut status.tasks {
+            hide_stop_reason(&mut task.stopped);
+            if task.sink.is_some() {
+                hide_stop_reason(&mut task.error);
+            }
+        }
     }
     status.statement = metadata.visible_statement(&status.name).map(|statement| StatementInfo {
         text: statement.text.clone(),

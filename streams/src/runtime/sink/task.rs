@@ -19,7 +19,7 @@ use crate::record::RawRecord;
 use crate::runtime::blocking::{Signal, wait};
 use crate::runtime::shared::Shared;
 use crate::runtime::sink_status::SinkStatus;
-use crate::runtime::waits::Cause;
+use crate::runtime::waits::{Cause, WaitReason};
 use crate::task::outputs::Outputs;
 use crate::task::panic_message;
 use crate::task::processor::{DEAD_LETTERS, OnFault, ProcessorId};
@@ -38,6 +38,10 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 const RETRY_STOPPED: Duration = Duration::from_secs(30);
 /// How long it waits until a dead letter is committed.
 const DEAD_LETTER_WAIT: Duration = Duration::from_secs(30);
+/// The most bytes of a reason that are encrypted, so that the result fits the header of a dead letter.
+const SEALED_REASON_BYTES_MAX: usize = 1000;
+/// What is shown for a record that is retried, if dead letters are encrypted.
+const SEALED_REFUSAL: &str = "it refuses a record, for a reason that may quote sealed values";
 
 /// Writes one partition to a sink, on its own thread.
 pub(super) struct SinkTask {
@@ -54,7 +58,7 @@ pub(super) struct SinkTask {
     given: Vec<Offset>,
     /// When the position was last read.
     polled_at: Option<Instant>,
-    /// Errors since the last success.
+    /// Errors since the last success or stop.
     errors: u32,
     /// The first and the last conflict of a series.
     conflicts: Option<(Instant, Instant)>,
@@ -114,7 +118,9 @@ impl SinkTask {
         self.status.task.set_standby(!is_leader);
         let is_resting = !is_leader || self.pipeline.is_paused();
         let transaction = Cause::transaction(&self.status.task.tp, &view, self.narrowing.position);
-        self.status.task.waits.set(transaction.filter(|_| !is_resting), Instant::now());
+        let failure =
+            (self.errors > 0).then(|| Cause::new(WaitReason::Sink, &self.status.task.tp, 0));
+        self.status.task.waits.set(failure.or(transaction).filter(|_| !is_resting), Instant::now());
         if is_resting {
             (self.connection, self.polled_at) = (None, None);
             if !is_leader {
@@ -277,15 +283,22 @@ impl SinkTask {
             }
             _ => error,
         };
-        self.errors += 1;
         let (pipeline, source) = (self.pipeline.name(), &self.status.task.tp);
         let is_stop = matches!(error, SinkError::Stop(_));
+        self.errors = if is_stop { 0 } else { self.errors + 1 };
         let pause = if is_stop {
             RETRY_STOPPED
         } else {
             RETRY_MIN.saturating_mul(1 << self.errors.min(16)).min(RETRY_MAX)
         };
-        let error = error.to_string();
+        let error = match error {
+            SinkError::Record { .. } | SinkError::Conflict(_)
+                if self.pipeline.program().seal.is_some() =>
+            {
+                SEALED_REFUSAL.to_owned()
+            }
+            error => error.to_string(),
+        };
         let is_new = self.status.fail(&error, is_stop, Instant::now() + pause);
         let sink = &self.status.sink;
         match (is_stop, is_new) {
@@ -316,6 +329,10 @@ impl SinkTask {
     /// Handles a record that the sink will never accept, as the topology's `on_fault` says.
     fn handle_rejected(&mut self, offset: Offset, error: &SinkError) -> Result<(), SinkError> {
         let reason = error.to_string();
+        // Databases quote the values that they refuse.
+        let start = &reason.as_bytes()[..reason.floor_char_boundary(SEALED_REASON_BYTES_MAX)];
+        let sealed = self.pipeline.program().seal.as_ref().and_then(|seal| seal(start));
+        let reason = sealed.unwrap_or(reason);
         match &self.pipeline.program().on_fault {
             OnFault::Stop => {
                 let source = &self.status.task.tp;
@@ -357,6 +374,7 @@ impl SinkTask {
         let record = record.ok_or_else(|| lost("the record was deleted from the log"))?;
 
         let mut outputs = Outputs::new(self.pipeline.program().nodes().into());
+        outputs.failures.seal.clone_from(&self.pipeline.program().seal);
         let output = outputs.open(topic);
         outputs.describe(&name, found);
         outputs.begin_record();

@@ -217,6 +217,7 @@ impl Runner<'_> {
             let stopped = status.tasks.iter().find_map(|task| task.stopped.clone());
             let waits = status.tasks.iter().find_map(|task| task.waits.as_ref());
             let waits = waits.filter(|_| status.state == "waiting").map(ToString::to_string);
+            let error = status.tasks.iter().find_map(|task| task.error.clone());
             let lag: i64 = status.tasks.iter().map(|task| task.lag).sum();
             // A stopped task may have read records whose results it cannot write.
             let is_lag_known = !status.is_lag_unknown() && (lag > 0 || stopped.is_none());
@@ -225,7 +226,7 @@ impl Runner<'_> {
                 state: &status.state,
                 lag: is_lag_known.then_some(lag),
                 owner: status.statement.as_ref().map(|statement| statement.owner.as_str()),
-                reason: status.reason.clone().or(stopped).or(waits),
+                reason: status.reason.clone().or(stopped).or(error).or(waits),
             })
         });
         self.send_rows(rows.collect(), Summary::default())
