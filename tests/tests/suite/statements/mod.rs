@@ -2,6 +2,7 @@
 //! tables are compared with a plain loop over the input.
 
 mod cluster;
+mod database;
 mod life;
 
 use std::collections::BTreeMap;
@@ -9,6 +10,8 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use vltava_tests::harness::reader::read_topic;
 use vltava_tests::harness::{RawBatch, RawClient, Suite, Tested, eventually, now_ms, requests};
+
+use super::databases::server::Kind;
 
 pub(super) fn add(suite: &mut Suite) {
     suite.add("invalid_statement_leaves_nothing", life::refusals).takes(1, 40);
@@ -24,6 +27,13 @@ pub(super) fn add(suite: &mut Suite) {
         ("drop_and_rebuild_complete_after_sigkill", cluster::interrupted),
     ] {
         suite.add(name, test).system().takes(15, 60);
+    }
+    let postgres = [Kind::Postgres.need()];
+    for (name, test) in [
+        ("postgresql_table_equals_a_loop_through_sigkill", database::history as fn() -> Tested),
+        ("refused_row_stays_sealed_and_outage_is_shown", database::refusals),
+    ] {
+        suite.add(name, test).needs(&postgres).takes(5, 60);
     }
 }
 
