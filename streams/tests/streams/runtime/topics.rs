@@ -308,3 +308,52 @@ fn topic_that_outgrows_its_repartition_topic_stops_the_tasks_until_a_reset() {
     send();
     until("the other counts", || log.values("out").len() == 40);
 }
+
+#[test]
+fn input_that_is_created_again_is_reported() {
+    let (log, threads) = (MemoryLog::new(&[("in", 1), ("out", 1)]), runtime());
+    let pipeline = start(numbering(), &log, &threads);
+    let is_reported = || pipeline.status().tasks.iter().any(|it| it.recreated_ago_ms.is_some());
+    log.set("in", "k", Some("a"));
+    until("the first number", || log.values("out") == ["1 a"]);
+    assert!(!is_reported());
+    log.delete("in");
+    log.grow("in", 1);
+    pipeline.watch().refresh();
+    until("the report", is_reported);
+}
+
+#[test]
+fn keys_from_before_a_topic_has_grown_are_reported_also_after_a_restart() {
+    let (log, threads) = (MemoryLog::new(&[("in", 3), ("out", 1)]), runtime());
+    for key in (0..20).map(|number: i32| number.to_string()) {
+        log.append_all("in", 0, &[(Some(&key), Some("v"))]);
+    }
+    for _ in 0..2 {
+        let (t, text) = (Topology::new("t"), (utf8(), utf8()));
+        let checked = t.stream("in", text).check_keys();
+        let rekeyed = checked.map(text, |it, key, value| {
+            write!(key, "{}!", it.key);
+            value.text(it.value);
+        });
+        rekeyed.count("counts").map_values(utf8(), |_, out| out.text("counted")).to("out");
+        let pipeline = start(t, &log, &threads);
+        until("all counts", || log.values("out").len() == 20);
+        until("the report", || pipeline.status().nodes.iter().any(|node| node.scattered > 0));
+    }
+}
+
+#[test]
+fn record_whose_small_outputs_exceed_a_batch_fails_with_that_reason() {
+    let (log, threads) = (MemoryLog::new(&[("in", 1), ("out", 1)]), runtime());
+    let (t, text) = (Topology::new("t"), (utf8(), utf8()));
+    let many = t.stream("in", text).flat_map(text, |_, out| {
+        (0..2000).for_each(|_| out.emit(Some(b"k"), Some(&[b'v'; 1000])));
+    });
+    many.to("out");
+    let pipeline = start(t, &log, &threads);
+    log.set("in", "k", Some("a"));
+    let reason = || pipeline.status().tasks.remove(0).stopped;
+    until("the stop", || reason().is_some());
+    assert!(reason().unwrap().contains("into one batch together"), "{:?}", reason());
+}
