@@ -138,6 +138,11 @@ pub enum FaultCause {
     TopicCount,
     #[error("it is too large for its output topic")]
     TooLarge,
+    #[error(
+        "its outputs for one partition do not fit into one batch together: raise max.message.bytes of their \
+         topic"
+    )]
+    TooLargeTogether,
     #[error("its outputs exceed 32 MiB, with the state that it changes")]
     TooMuch,
     #[error("it matches more than {0} records of the other stream")]
@@ -176,7 +181,8 @@ pub struct Meter {
     pub late: u64,
     /// Records that failed: malformed, beyond a limit, or failed by the user's code.
     pub faults: u64,
-    /// Records for which a join has emitted nothing, because they found no match.
+    /// Records for which a join has emitted nothing, because they found no match. Also those of the rejects
+    /// for which there was no room: partial matches of a pattern, and records above a rate limit.
     pub dropped: u64,
     /// Records that `pattern` or `in_order` has processed after a newer one of their key; at least so many.
     pub out_of_order: u64,

@@ -27,6 +27,7 @@ impl Binder<'_> {
         let mut output = Output {
             fields: Vec::new(),
             table: rows.table,
+            origin: rows.origin,
             key: relation.key,
             time: None,
             headers: None,
@@ -68,8 +69,8 @@ impl Binder<'_> {
             }
         }
         self.check_lookups()?;
-        let Self { columns, options, is_timed, reads, uses, .. } = self;
-        let tree = Tree { root: rows.node, output, columns, options, uses, is_timed };
+        let Self { columns, options, is_timed, reads, uses, fields, .. } = self;
+        let tree = Tree { root: rows.node, output, columns, options, uses, fields, is_timed };
         Ok(Bound { tree, reads: each_once(reads) })
     }
 

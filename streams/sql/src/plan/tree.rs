@@ -5,7 +5,7 @@
 
 pub(crate) mod special;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +28,7 @@ pub(crate) struct Tree {
     pub(crate) columns: Vec<Column>,
     pub(crate) options: Options,
     pub(crate) uses: Uses,
+    pub(crate) fields: NamedFields,
     /// Whether any stream takes its time from a field. Then all streams run in event time.
     pub(crate) is_timed: bool,
 }
@@ -59,12 +60,39 @@ pub(crate) struct Column {
     pub(crate) text: String,
     /// Of a record or an object: the parts that have their own slots. They are read in one pass.
     pub(crate) members: Vec<(Member, Slot)>,
+    /// Of one of these parts: the record or the object.
+    pub(crate) member_of: Option<Slot>,
+    /// Of an object that is the value of a record, sealed or not.
+    pub(crate) value_of: Option<ValueOf>,
     /// Of a column of a union: its slot in each branch.
     pub(crate) parts: Vec<Slot>,
     /// Of a `row_number()`: the greatest number that is kept.
     pub(crate) places: Option<usize>,
     /// Of a `_topic`: the text with which all its values start.
     pub(crate) prefix: String,
+    /// Of a `_key`: whether an operator expects its producers to put equal ones into one partition.
+    pub(crate) is_trusted: bool,
+}
+
+/// The fields that a statement names, by their topics and their path. After `UNION ALL`, one of several
+/// topics may have the field.
+pub(crate) type NamedFields = BTreeMap<(BTreeSet<String>, Vec<String>), FieldUse>;
+
+/// How a statement uses a field.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FieldUse {
+    /// Whether its name is in double quotes, which may be meant as a text.
+    pub(crate) is_quoted: bool,
+    /// The texts like times with which it is compared, each with whether the operator is `>=` or `<`.
+    pub(crate) times: BTreeSet<(String, bool)>,
+}
+
+/// The topic whose values an object has.
+#[derive(Clone)]
+pub(crate) struct ValueOf {
+    pub(crate) topic: String,
+    /// The fields that the object has in addition.
+    pub(crate) added: Vec<String>,
 }
 
 /// A part of a record.
@@ -263,6 +291,12 @@ pub(crate) enum JoinMethod {
     Foreign(Vec<Slot>),
 }
 
+impl JoinMethod {
+    pub(crate) fn gives_table(&self) -> bool {
+        matches!(self, Self::ByKey | Self::Foreign(_))
+    }
+}
+
 /// How a row becomes a record of the result.
 #[derive(Clone)]
 pub(crate) struct Output {
@@ -270,6 +304,8 @@ pub(crate) struct Output {
     pub(crate) fields: Vec<(Option<String>, Slot)>,
     /// The key of a table's records.
     pub(crate) table: Option<Key>,
+    /// Where the rows come from. Of a table, with the conditions on its rows.
+    pub(crate) origin: String,
     /// The key of a stream's records.
     pub(crate) key: Slot,
     pub(crate) time: Option<Slot>,
@@ -341,7 +377,11 @@ impl Node {
             && !self.ops.iter().any(is_before)
             && read.is_subset(&join.left.node.slots(columns))
         {
-            join.store.filters.push(text.to_owned());
+            if join.method.gives_table() {
+                join.store.shape = format!("{} WHERE {text}", join.store.shape);
+            } else {
+                join.store.filters.push(text.to_owned());
+            }
             return join.left.node.filter(condition, text, columns);
         }
         let at = self.ops.iter().rposition(is_before).map_or(0, |last| last + 1);

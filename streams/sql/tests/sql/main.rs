@@ -10,3 +10,4 @@ mod options;
 mod plans;
 mod run;
 mod support;
+mod warnings;

@@ -131,6 +131,28 @@ fn dry_run_keeps_rows_that_would_expire_later() {
 }
 
 #[test]
+fn answer_warns_of_what_an_operator_has_dropped() {
+    let cluster = numbers(260);
+    let overlapping = |rows: i32| {
+        format!(
+            "(SELECT n FROM t WHERE n < {rows}) MATCH_RECOGNIZE \
+             (MEASURES count(*) AS n AFTER MATCH SKIP TO NEXT ROW PATTERN (a+ b) DEFINE b AS n < 0)"
+        )
+    };
+    let crowded =
+        "RATE_LIMIT((SELECT e FROM t, UNNEST(ARRAY[1, 2, 3]) AS e WHERE n = 0), 1, wait => 1)";
+    for (from, expected) in [
+        (overlapping(10), None),
+        (overlapping(260), Some("partial matches dropped")),
+        (crowded.to_owned(), Some("too many were waiting: 1")),
+    ] {
+        let warnings = answer(&cluster, &format!("SELECT * FROM {from}"), Mode::Answer, 9).warnings;
+        assert_eq!(warnings.len(), expected.iter().len(), "{from}: {warnings:?}");
+        assert!(warnings.iter().zip(expected).all(|(it, part)| it.contains(part)), "{warnings:?}");
+    }
+}
+
+#[test]
 fn join_of_numbers_with_text_gets_a_warning() {
     let mut cluster = Cluster::default();
     cluster.send("a", TestRecord::keyless(r#"{"id":1}"#));
@@ -154,7 +176,8 @@ fn description_counts_the_types_of_nested_fields() {
         TestRecord::default(),
     ];
     let mut describer = Describer::default();
-    describer.push(&batch(0, Codec::None, &records)).unwrap();
+    describer.push(Offset::ZERO, &batch(0, Codec::None, &records)).unwrap();
+    describer.push(Offset(5), &batch(0, Codec::None, &records)).unwrap();
     let it = describer.finish();
     assert_eq!(
         (it.records, it.tombstones, it.not_objects, it.keyless, it.is_cut_off),
@@ -206,4 +229,14 @@ fn rows_that_repeat_a_large_key_fail_their_record() {
         INTERVAL '1 hour') GROUP BY window_start";
     let answer = answer(&cluster, text, Mode::Answer, 1);
     assert!(answer.rejected[0].reason.contains("too much work"), "{:?}", answer.rejected[0].reason);
+}
+
+#[test]
+fn subquery_that_aggregates_no_records_gets_a_warning() {
+    let warnings = |least| {
+        let text = format!("SELECT count(*) FROM (SELECT count(*) FROM t WHERE n >= {least})");
+        answer(&numbers(2), &text, Mode::Answer, 9).warnings
+    };
+    assert_eq!(warnings(1), [""; 0]);
+    assert!(warnings(2)[0].contains("column 23 has aggregated no records"), "{:?}", warnings(2));
 }

@@ -6,10 +6,11 @@
 //! has caught up with the cluster's metadata. All other steps need no request.
 
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use super::StatefulExecutor;
 use crate::runtime::Pause;
-use crate::state::changelog::PARTITIONER;
+use crate::state::changelog::{PARTITIONER, SCATTERED};
 use crate::task::placement::Partitioner;
 
 impl StatefulExecutor {
@@ -31,11 +32,24 @@ impl StatefulExecutor {
         Ok(())
     }
 
-    /// Expects the keys of the partitioner in the replayed state.
+    /// Expects the keys of the partitioner in the replayed state, and reports those that were scattered.
     pub(super) fn restore_partitioner(&mut self) {
         let partitioner = Partitioner::decode(self.task.state().get(PARTITIONER));
         self.task.placement().partitioner = self.is_keyed.then_some(partitioner);
+        if self.task.state().get(SCATTERED).is_some() {
+            self.task.placement().was_scattered = true;
+            self.pipeline.collect(&mut self.task, Duration::ZERO);
+        }
         self.catching_up = None;
+    }
+
+    /// Notes in the current step that keys are scattered, so that the warning outlasts the process.
+    pub(super) fn note_scattered(&mut self) {
+        if self.task.placement().has_missed == [true; 2]
+            && self.task.state().get(SCATTERED).is_none()
+        {
+            self.task.state().put(SCATTERED, Some(&[1]));
+        }
     }
 
     /// Pauses the task until it is certain that no key of the current step has moved. Otherwise the step is
