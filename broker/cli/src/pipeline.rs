@@ -359,31 +359,7 @@ fn describe(
         }
         problems_of(task).iter().try_for_each(|line| output::line(line))?;
     }
-    for task in &status.tasks {
-        if let Some(ago_ms) = task.recreated_ago_ms {
-            output::line(&format!(
-                "{}-{}: the topic was created again, as found {} ago. Unread records of the old one are \
-                 lost, and state from it stays until a reset",
-                task.topic,
-                task.partition,
-                duration(i64::try_from(ago_ms).unwrap_or(i64::MAX))
-            ))?;
-        }
-        let missing = [
-            (task.deleted_unread, "deleted before being read"),
-            (task.lost_after_reading, "lost from the log after being read"),
-        ];
-        for (missing, how) in missing {
-            let Some(Missing { records, ago_ms }) = missing else { continue };
-            let ago = duration(i64::try_from(ago_ms).unwrap_or(i64::MAX));
-            output::line(&format!(
-                "{}-{}: up to {} {how}, most recently {ago} ago",
-                task.topic,
-                task.partition,
-                plural(records, "record")
-            ))?;
-        }
-    }
+    status.tasks.iter().try_for_each(print_losses)?;
     status.nodes.iter().try_for_each(print_out_of_order)?;
     for node in status.nodes.iter().filter(|node| node.late > 0) {
         output::line(&format!("{}: {} came too late", node.name, plural(node.late, "record")))?;
@@ -425,6 +401,34 @@ fn describe(
     output::table(&header, nodes.collect())?;
     fields::print_types(status)?;
     print_tasks(status)
+}
+
+/// Prints the lines about the records that are missing in a task's input.
+fn print_losses(task: &TaskInfo) -> Result<(), CommandError> {
+    if let Some(ago_ms) = task.recreated_ago_ms {
+        output::line(&format!(
+            "{}-{}: the topic was created again, as found {} ago. Unread records of the old one are \
+                 lost, and state from it stays until a reset",
+            task.topic,
+            task.partition,
+            duration(i64::try_from(ago_ms).unwrap_or(i64::MAX))
+        ))?;
+    }
+    let missing = [
+        (task.deleted_unread, "deleted before being read"),
+        (task.lost_after_reading, "lost from the log after being read"),
+    ];
+    for (missing, how) in missing {
+        let Some(Missing { records, ago_ms }) = missing else { continue };
+        let ago = duration(i64::try_from(ago_ms).unwrap_or(i64::MAX));
+        output::line(&format!(
+            "{}-{}: up to {} {how}, most recently {ago} ago",
+            task.topic,
+            task.partition,
+            plural(records, "record")
+        ))?;
+    }
+    Ok(())
 }
 
 /// Prints the table with a row for each input of each task.
