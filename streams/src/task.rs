@@ -37,6 +37,7 @@ use crate::task::time::InputTime;
 mod answers;
 pub(crate) mod chain;
 pub(crate) mod clocks;
+pub(crate) mod fields;
 pub(crate) mod inbox;
 pub(crate) mod outcome;
 pub(crate) mod outputs;
@@ -614,6 +615,7 @@ impl StreamTask {
         }
         self.outputs.report_outlets(meters);
         self.outputs.failures.report(meters);
+        self.outputs.placement.report(meters);
     }
 }
 

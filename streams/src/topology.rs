@@ -79,7 +79,7 @@ pub struct Program {
     pub(crate) limits: Limits,
     pub(crate) inbox: InboxLimits,
     rewrite: Option<Rewrite>,
-    seal: Option<Seal>,
+    pub(crate) seal: Option<Seal>,
     is_at_least_once: bool,
     forgotten: BTreeSet<String>,
     has_state: bool,

@@ -228,6 +228,7 @@ fn add(whole: &mut PipelineStats, part: &PipelineStats) {
     whole.busy_share += part.busy_share;
     whole.state_bytes = whole.state_bytes.max(part.state_bytes);
     whole.deleted_unread += part.deleted_unread;
+    whole.recreated += part.recreated;
     whole.lost_after_reading += part.lost_after_reading;
     add_distinct(&mut whole.reads, &part.reads);
     add_distinct(&mut whole.writes, &part.writes);
@@ -237,6 +238,17 @@ fn add(whole: &mut PipelineStats, part: &PipelineStats) {
     whole.p99_us = whole.p99_us.max(part.p99_us);
     if whole.reasons.is_empty() {
         whole.reasons.clone_from(&part.reasons);
+    }
+    for jump in &part.jumps {
+        let sum = |a: (u64, u64), b: (u64, u64)| (a.0 + b.0, a.1 + b.1);
+        match whole.jumps.iter_mut().find(|it| it.node == jump.node && it.field == jump.field) {
+            Some(known) => {
+                known.before = sum(known.before, jump.before);
+                known.since = sum(known.since, jump.since);
+                known.ago_ms = known.ago_ms.max(jump.ago_ms);
+            }
+            None => whole.jumps.push(jump.clone()),
+        }
     }
     // During an upgrade, nodes have different topologies.
     for node in &part.nodes {

@@ -23,7 +23,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use vltava_streams::{
-    BoxedStream, Emitter, OnFault, Raw, RawRecord, Reject, Timestamp, Topology, fail_record, raw,
+    BoxedStream, Emitter, OnFault, Raw, RawRecord, Reject, Timestamp, Topology, TypeCounts,
+    fail_record, raw,
 };
 
 use crate::error::Span;
@@ -55,8 +56,8 @@ pub struct StoreShape {
     /// The aggregates in it, such as `sum(orders.total)`. One that is added starts empty, and the others
     /// continue.
     pub aggregates: Vec<String>,
-    /// The conditions that its records have passed. If they change, the state continues, but rests on the
-    /// old ones.
+    /// The conditions on streams that its records have passed. If they change, the state continues, but rests
+    /// on the old ones. Those on the rows of tables are part of the shape.
     pub filters: Vec<String>,
 }
 
@@ -64,8 +65,17 @@ pub struct StoreShape {
 pub(crate) struct Lowered {
     pub(crate) topology: Topology,
     pub(crate) stores: Vec<StoreShape>,
-    /// The row of a query that aggregates all records, if there are none.
-    pub(crate) if_empty: Option<Vec<u8>>,
+    pub(crate) totals: Vec<Total>,
+}
+
+/// Aggregates of a query without `GROUP BY`. In SQL they have a row even over no records, but their operator
+/// then emits none.
+#[derive(Clone, Debug)]
+pub(crate) struct Total {
+    pub(crate) store: String,
+    pub(crate) span: Span,
+    /// If they are the result: its rows over no records, as JSON.
+    pub(crate) if_empty: Option<Vec<Vec<u8>>>,
 }
 
 type Records = BoxedStream<Raw, Raw>;
@@ -98,6 +108,7 @@ struct Lowering<'t> {
     tree: &'t Tree,
     app: &'t Topology,
     stores: Vec<StoreShape>,
+    totals: Vec<Total>,
     /// The columns in all rows, by their hash.
     texts: BTreeMap<u32, String>,
     /// Whether the records of the current node get their time from a later one.
@@ -109,17 +120,17 @@ pub(crate) fn lower(tree: &Tree, name: &str, target: &str) -> Lowered {
     let app = Topology::new(name).on_fault(OnFault::DeadLetter(options.errors.clone()));
     let app = app.start_at(options.start).limits(options.limits);
     let app = tree.uses.keys.iter().fold(app, Topology::seal_dead_letters);
-    let (stores, texts) = (Vec::new(), BTreeMap::new());
-    let mut lowering = Lowering { tree, app: &app, stores, texts, is_before_timed: false };
+    let (stores, totals, texts) = Default::default();
+    let mut lowering = Lowering { tree, app: &app, stores, totals, texts, is_before_timed: false };
     lowering.at(tree.root.span);
-    let if_empty = lowering.output(target);
+    lowering.output(target);
     if let Some((sink, _)) = &tree.uses.database {
         app.sink("database", target, sink.clone());
     }
-    let Lowering { stores, texts, .. } = lowering;
+    let Lowering { stores, totals, texts, .. } = lowering;
     let topology =
         app.rewrite_dead_letters(move |record, key, value| bytes::show(record, &texts, key, value));
-    Lowered { topology, stores, if_empty }
+    Lowered { topology, stores, totals }
 }
 
 impl Lowering<'_> {
@@ -148,7 +159,7 @@ impl Lowering<'_> {
             }
             Source::Scan { topic, reading, record } => {
                 self.at(node.span);
-                self.scan(topic, *reading, Parts::new(*record, &self.tree.columns, &needed))
+                self.scan(topic, *reading, *record, &needed)
             }
             Source::Aggregation(aggregation) => self.aggregation(aggregation, &needed, node.span),
             Source::Dedup { input, store } => self.dedup(input, store, &needed, node.span),
@@ -164,10 +175,19 @@ impl Lowering<'_> {
         Branch { records, reader, is_table: false, is_settled: false, is_after_worker: false }
     }
 
-    fn scan(&mut self, topic: &str, reading: Reading, parts: Parts) -> Branch {
+    fn scan(&mut self, topic: &str, reading: Reading, record: Slot, needed: &Slots) -> Branch {
+        let (columns, is_table) = (&self.tree.columns, matches!(reading, Reading::Table { .. }));
+        let parts = Parts::new(Some(topic), record, columns, needed);
         let mut records = self.app.stream(topic, (raw(), raw()));
-        if let Reading::Table { keep } = reading {
+        if is_table {
             records = records.from_beginning();
+        }
+        let is_trusted = columns[record].members.iter().any(|(_, it)| columns[*it].is_trusted);
+        if is_trusted || is_table && !self.tree.output.is_query {
+            let name = format!("keys-of-{}", columns[record].text);
+            records = records.check_keys().named(&name).boxed();
+        }
+        if let Reading::Table { keep } = reading {
             if let Some(keep) = keep {
                 let store = self.own_store(&format!("ages-of-{topic}"), format!("TABLE({topic})"));
                 self.keep(&store, &[]);
@@ -179,7 +199,6 @@ impl Lowering<'_> {
             records = self.clock(records, &store.name, Arc::new(|record| Ok(record.timestamp)));
         }
         let layout = Layout::Json { parts, skips_nulls: reading == Reading::Records };
-        let is_table = matches!(reading, Reading::Table { .. });
         Branch { is_table, ..self.branch(records, layout) }
     }
 
@@ -204,22 +223,18 @@ impl Lowering<'_> {
         let branches = self.node(input, needed.clone());
         self.is_before_timed = outer;
         let mut timed = Vec::new();
-        for mut branch in branches {
-            if branch.reader.ops.iter().any(|(op, _)| !matches!(op, Op::Let(..))) {
-                // These steps cannot run again after the clock: they would see other rows or another time.
-                let format = self.format(&needed);
-                let records = self.step(branch, keyed::unchanged_key(format.clone()));
-                branch = self.branch(records, Layout::Row(format));
-            } else if matches!(branch.reader.layout, Layout::Json { skips_nulls: true, .. }) {
-                branch.records = branch.records.filter(|record| record.value.is_some()).boxed();
-            }
+        for branch in branches {
+            // The JSON is parsed once. The clock and the step after it read this row.
+            let format = self.format(&needed);
+            let records = self.step(branch, keyed::unchanged_key(format.clone()));
+            let mut branch = self.branch(records, Layout::Row(format));
             let store = self.own_store(&store.name, store.shape.clone());
             self.keep(&store, &[]);
             let reader = branch.reader.clone();
             let read = move |record: &RawRecord<'_>| {
                 let mut found = Timestamp::NONE;
                 with_arena(|arena| {
-                    reader.rows(record, arena, &mut |slots| {
+                    reader.rows(record, &mut [], arena, &mut |slots| {
                         found = Timestamp(millis_of(slots[time])?);
                         Ok(())
                     })
@@ -266,19 +281,32 @@ impl Lowering<'_> {
     /// The operator that reads the records of a branch, and writes each row.
     fn step(&self, branch: Branch, write: Write) -> Records {
         let Branch { records, reader, is_table, is_settled, .. } = branch;
-        let reader = Arc::new(reader);
-        let records = records.flat_map((raw(), raw()), move |record, out| {
-            let record = record.raw();
-            match with_arena(|arena| run(&reader, is_table, &write, &record, arena, out)) {
-                Ok(()) => {}
-                Err(failure) if is_settled => {
-                    out.emit(record.key, None);
-                    out.set_header(FAILED_HEADER, Some(failure.to_string().as_bytes()));
+        let (fields, reader) = (reader.fields(), Arc::new(reader));
+        let records =
+            records.flat_map_counting((raw(), raw()), fields, move |record, types, out| {
+                let record = record.raw();
+                match with_arena(|arena| run(&reader, is_table, &write, &record, types, arena, out))
+                {
+                    Ok(()) => {}
+                    Err(failure) if is_settled => {
+                        out.emit(record.key, None);
+                        out.set_header(FAILED_HEADER, Some(failure.to_string().as_bytes()));
+                    }
+                    Err(failure) => fail_record(failure),
                 }
-                Err(failure) => fail_record(failure),
-            }
-        });
+            });
         if is_settled { self.reject_failed(records.boxed()) } else { records.boxed() }
+    }
+
+    /// Like [`Self::step`], before the store of a table's rows. A key has moved if partitions were added. A
+    /// query reads the partitions in the order of their timestamps, so there its newest row can count.
+    fn step_to_store(&self, branch: Branch, write: Write, store: &str) -> Records {
+        let may_move = matches!(branch.reader.layout, Layout::Json { .. });
+        let rows = self.step(branch, write);
+        if may_move && self.tree.output.is_query {
+            return rows.repartition(&format!("{store}.by-key"));
+        }
+        rows
     }
 
     /// Rejects the records with a [`FAILED_HEADER`], which rolls nothing back.
@@ -336,6 +364,7 @@ fn run<'a>(
     is_table: bool,
     write: &Write,
     record: &RawRecord<'a>,
+    types: &mut [TypeCounts],
     arena: &'a Arena,
     out: &mut Emitter,
 ) -> Result<(), Failure> {
@@ -344,7 +373,7 @@ fn run<'a>(
     }
     let mut has_row = false;
     if !is_table || record.value.is_some() {
-        reader.rows(record, arena, &mut |slots| {
+        reader.rows(record, types, arena, &mut |slots| {
             has_row = true;
             // A row may repeat the key or the columns of its record, which takes no work to compute.
             if out.added_bytes() > EMITTED_BYTES_MAX {

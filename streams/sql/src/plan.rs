@@ -6,6 +6,7 @@
 //! Stores and repartition topics are named by what they contain, never by their place in the statement. So
 //! another statement with the same groups finds their state.
 
+mod fields;
 mod from;
 mod group;
 mod join;
@@ -29,7 +30,7 @@ use crate::catalog::Catalog;
 use crate::error::{Span, SqlError};
 use crate::expr::Program;
 use options::Options;
-use tree::{Column, Key, KeyForm, Keyed, Member, Node, Op, Slot, Store, Tree, Uses};
+use tree::{Column, Key, KeyForm, Keyed, Member, NamedFields, Node, Op, Slot, Store, Tree, Uses};
 
 /// The most topics, subqueries and functions in `FROM`. A query of `WITH` counts each time that it is used.
 const RELATIONS_MAX: usize = 64;
@@ -94,6 +95,7 @@ struct Binder<'a> {
     with: Vec<&'a (Name, Query)>,
     columns: Vec<Column>,
     reads: Vec<Input>,
+    fields: NamedFields,
     uses: Uses,
     /// The names of the stores and repartition topics so far.
     names: BTreeSet<String>,
@@ -112,8 +114,9 @@ struct Rows {
     placed: Option<Placed>,
     /// The slot with the timestamp of the records.
     time: Slot,
-    /// Where the rows come from, without their conditions.
+    /// Where the rows come from, with the conditions on the rows of tables.
     origin: String,
+    /// The conditions on streams.
     filters: Vec<String>,
     /// Whether they have passed an operator with state. Then their time cannot be replaced.
     has_state: bool,
@@ -158,6 +161,7 @@ impl<'a> Binder<'a> {
             with: Vec::new(),
             columns: Vec::new(),
             reads: Vec::new(),
+            fields: NamedFields::new(),
             uses: Uses::default(),
             names: BTreeSet::new(),
             relations: 0,
@@ -188,6 +192,7 @@ impl<'a> Binder<'a> {
         };
         let slot = self.column(&format!("{}.{name}", self.columns[of].text));
         self.columns[of].members.push((member.clone(), slot));
+        self.columns[slot].member_of = Some(of);
         let parts = self.columns[of].parts.clone();
         self.columns[slot].parts = parts.iter().map(|part| self.member(*part, member)).collect();
         slot
@@ -254,11 +259,7 @@ impl<'a> Binder<'a> {
     /// Brings rows with equal values in `slots` into one partition. They are in one already if some of these
     /// values have decided where they are.
     fn grouped(&mut self, rows: Rows, slots: Vec<Slot>) -> (Keyed, Placed) {
-        let is_enough = |placed: &Placed| {
-            // A query has no option to say that the producers have put equal keys elsewhere.
-            let is_trusted = self.now.is_none() || placed.partitions.is_none();
-            is_trusted && placed.key.slots.iter().all(|slot| slots.contains(slot))
-        };
+        let is_enough = |placed: &Placed| placed.key.slots.iter().all(|slot| slots.contains(slot));
         let (placed, is_table) = (rows.placed.clone().filter(is_enough), rows.table.is_some());
         self.place(rows, Key { slots, form: KeyForm::Typed }, placed, is_table)
     }
@@ -280,6 +281,9 @@ impl<'a> Binder<'a> {
         let repartition = placed.is_none().then(|| self.name(&by, &shape));
         let by_producer = placed.as_ref().filter(|placed| placed.key.form == KeyForm::Topic);
         let placed_by = by_producer.map(|placed| placed.key.slots[0]);
+        if let Some(placed) = by_producer.filter(|placed| placed.partitions.is_some()) {
+            self.columns[placed.key.slots[0]].is_trusted = true;
+        }
         let placed = placed.unwrap_or_else(|| Placed { key: key.clone(), partitions: None });
         (Keyed { node: rows.node, key, repartition, placed_by, rows: current }, placed)
     }

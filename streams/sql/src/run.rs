@@ -24,10 +24,13 @@ use vltava_streams::testing::{Stepper, TestRecord};
 
 use crate::catalog::Catalog;
 use crate::compile::{Plan, QUERY_RESULT};
+use crate::error::Span;
+use crate::lower::Total;
 
 mod calls;
 mod describe;
 mod error;
+mod fields;
 mod inputs;
 mod joins;
 mod results;
@@ -35,6 +38,7 @@ mod results;
 use calls::Calls;
 pub use describe::{Describer, Description, Field};
 pub use error::RunError;
+pub use fields::FieldCheck;
 use inputs::{Inputs, Next};
 use joins::JoinKeys;
 use results::Results;
@@ -45,9 +49,9 @@ const END_OF_TIME: Timestamp = Timestamp(i64::MAX / 2);
 
 /// The operators whose final results do not depend on how the records of different partitions interleave.
 #[rustfmt::skip]
-const UNORDERED: [&str; 13] = [
-    "aggregate", "branch", "call", "changes", "dead_letters", "filter", "flat_map", "merge", "rejects",
-    "repartition", "stream", "to", "try_map",
+const UNORDERED: [&str; 14] = [
+    "aggregate", "branch", "call", "changes", "check_keys", "dead_letters", "filter", "flat_map", "merge",
+    "rejects", "repartition", "stream", "to", "try_map",
 ];
 
 /// The operators that hold results back until time has passed.
@@ -122,6 +126,8 @@ pub struct Run {
     results: Results,
     join_keys: JoinKeys,
     calls: Calls,
+    fields: FieldCheck,
+    totals: Vec<Total>,
     bytes_max: usize,
     /// The largest size of the state so far.
     state_bytes: usize,
@@ -164,6 +170,8 @@ impl Run {
             inputs: Inputs::new(&plan.reads, sources.iter().map(|it| it.partitions), is_ordered),
             join_keys: JoinKeys::new(nodes),
             calls: Calls::default(),
+            fields: FieldCheck::new(plan),
+            totals: if mode == Mode::Changes { Vec::new() } else { plan.totals.clone() },
             sources,
             stepper,
             is_working: false,
@@ -191,6 +199,7 @@ impl Run {
                 }
                 (Next::Batch { source, partition, batch }, Some(stepper)) => {
                     let topic = TopicName::new(&self.sources[source].topic);
+                    self.fields.push(topic.as_str(), Offset::ZERO, &batch)?;
                     stepper.feed(&topic, PartitionIndex(partition), batch);
                 }
                 _ => return Ok(Step::Idle),
@@ -256,7 +265,7 @@ impl Run {
 
     /// Lets the next steps close all windows. Returns the warnings of the answer.
     fn end_time(&mut self) -> Vec<String> {
-        let mut warnings = self.join_keys.warnings();
+        let mut warnings = [self.fields.warnings(), self.join_keys.warnings()].concat();
         if let Some(stepper) = &mut self.stepper {
             let has = |names: &[&str]| {
                 stepper.program().nodes().iter().any(|it| names.contains(&it.operator))
@@ -276,12 +285,33 @@ impl Run {
     /// [Closes](Self::close) all windows, keeps the last row of each key of a table, sorts, and limits.
     pub fn finish(mut self) -> Result<Answer, RunError> {
         while self.close()? {}
+        self.add_empty_totals();
+        let mut warnings = self.warnings.unwrap_or_default();
+        warnings.extend(self.stepper.iter_mut().flat_map(dropped));
         Ok(Answer {
             records_read: self.inputs.records,
             state_bytes: self.state_bytes as u64,
-            warnings: self.warnings.unwrap_or_default(),
+            warnings,
             ..self.results.finish()
         })
+    }
+
+    /// Adds the row of aggregates over no records, or warns that it is missing.
+    fn add_empty_totals(&mut self) {
+        let Some(stepper) = &self.stepper else { return };
+        for total in self.totals.iter().filter(|total| !stepper.has_rows(&total.store)) {
+            let Some(rows) = &total.if_empty else {
+                let Span { line, column, .. } = total.span;
+                self.warnings.get_or_insert_default().push(format!(
+                    "the SELECT at line {line}, column {column} has aggregated no records, and has given no \
+                     row instead of one with counts of 0; the answer lacks what would follow from that row"
+                ));
+                continue;
+            };
+            for row in rows {
+                self.results.add(QUERY_RESULT, TestRecord::keyless(row));
+            }
+        }
     }
 
     fn work(&mut self) -> Result<(), RunError> {
@@ -311,4 +341,19 @@ impl Run {
         }
         Ok(())
     }
+}
+
+/// A warning for each operator that has had no room for something. That is not among the rejected records.
+fn dropped(stepper: &mut Stepper) -> Vec<String> {
+    let meters = stepper.meters();
+    let nodes = stepper.program().nodes().iter().zip(meters);
+    let warnings = nodes.filter(|(_, meter)| meter.dropped > 0).filter_map(|(node, meter)| {
+        let what = match node.operator {
+            "pattern" => "partial matches dropped, because a partition had too many",
+            "rate_limit" => "rows dropped, because too many were waiting",
+            _ => return None,
+        };
+        Some(format!("{}: the answer is incomplete; {what}: {}", node.site, meter.dropped))
+    });
+    warnings.collect()
 }

@@ -19,6 +19,7 @@ use crate::format::{Format, Malformed};
 use crate::record::{RawRecord, Record};
 use crate::repartition::{read_watermark, store_watermark};
 use crate::state::timers::Timer;
+use crate::task::fields::{InputField, TypeCounts};
 use crate::task::outputs::Outputs;
 use crate::task::time::InputTime;
 
@@ -97,6 +98,8 @@ pub struct ProcessorNode {
     pub pattern: Option<String>,
     /// The worker that it calls.
     pub worker: Option<String>,
+    /// The fields whose types it counts.
+    pub fields: Vec<InputField>,
 }
 
 impl ProcessorNode {
@@ -108,7 +111,18 @@ impl ProcessorNode {
     ) -> Self {
         let topic = topic.map(ToOwned::to_owned);
         let (name, input, with, pattern) = (String::new(), None, None, None);
-        Self { name, operator, site, input, with, topic, formats, pattern, worker: None }
+        Self {
+            name,
+            operator,
+            site,
+            input,
+            with,
+            topic,
+            formats,
+            pattern,
+            worker: None,
+            fields: Vec::new(),
+        }
     }
 }
 
@@ -137,6 +151,11 @@ pub enum FaultCause {
     TopicCount,
     #[error("it is too large for its output topic")]
     TooLarge,
+    #[error(
+        "its outputs for one partition do not fit into one batch together: raise max.message.bytes of their \
+         topic"
+    )]
+    TooLargeTogether,
     #[error("its outputs exceed 32 MiB, with the state that it changes")]
     TooMuch,
     #[error("it matches more than {0} records of the other stream")]
@@ -163,7 +182,7 @@ pub enum FaultCause {
 }
 
 /// The counters of a node.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Meter {
     /// Input records.
     pub records: u64,
@@ -175,7 +194,8 @@ pub struct Meter {
     pub late: u64,
     /// Records that failed: malformed, beyond a limit, or failed by the user's code.
     pub faults: u64,
-    /// Records for which a join has emitted nothing, because they found no match.
+    /// Records for which a join has emitted nothing, because they found no match. Also those of the rejects
+    /// for which there was no room: partial matches of a pattern, and records above a rate limit.
     pub dropped: u64,
     /// Records that `pattern` or `in_order` has processed after a newer one of their key; at least so many.
     pub out_of_order: u64,
@@ -188,6 +208,8 @@ pub struct Meter {
     pub not_kafkas: u64,
     /// The same for librdkafka's default partitioner.
     pub not_librdkafkas: u64,
+    /// The types of each of [`ProcessorNode::fields`]. Empty before the first record.
+    pub fields: Vec<TypeCounts>,
 }
 
 /// One in this many records is measured. A power of two.
@@ -234,6 +256,7 @@ impl Meter {
             spent_ns,
             not_kafkas,
             not_librdkafkas,
+            mut fields,
         } = std::mem::take(self);
         sum.records += records;
         sum.bytes += bytes;
@@ -246,6 +269,9 @@ impl Meter {
         sum.spent_ns += spent_ns;
         sum.not_kafkas += not_kafkas;
         sum.not_librdkafkas += not_librdkafkas;
+        sum.fields.resize(sum.fields.len().max(fields.len()), TypeCounts::default());
+        fields.iter_mut().zip(&mut sum.fields).for_each(|(counts, sum)| counts.drain_to(sum));
+        self.fields = fields;
     }
 }
 

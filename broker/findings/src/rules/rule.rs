@@ -50,7 +50,8 @@ macro_rules! rules {
 rules! {
     RecordsMissed [Critical, Warning, Info]:
         "Records were deleted before a group or a pipeline read them, or were lost after a \
-         pipeline had read them. The finding stays for a day; a pipeline's ends when its node restarts.",
+         pipeline had read them, or a pipeline's input was created again. The finding stays for a day; a \
+         pipeline's ends when its node restarts.",
     QueuedRecordsDeleted [Critical]:
         "Records were deleted while they waited in a share group.",
     SetAsideRecordsDropped [Warning]:
@@ -119,6 +120,12 @@ rules! {
          sorted.",
     PipelineNotCopartitioned [Warning]:
         "Records with equal keys reach an operator of a pipeline from different partitions.",
+    PipelineFieldChanged [Warning]:
+        "A field that a SQL pipeline reads is NULL or missing far more often than before, or has another \
+         type. The finding stays until that ends or the pipeline restarts, for at most a day.",
+    PipelineJoinDrops [Warning]:
+        "A join with a table finds no row for far more of its records than before, and drops them. The \
+         finding stays until that ends or the pipeline restarts, for at most a day.",
     PipelineRejects [Info]:
         "A pipeline rejects records, or fails to process them.",
     PipelineRecordsLate [Info]:

@@ -94,6 +94,7 @@ pub(crate) fn hide_names(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     stats.pipelines.iter_mut().for_each(|pipeline| hide_in_pipeline(pipeline, &sees_topic));
     for pipeline in stats.pipelines.iter_mut().filter(|it| metadata.hides_statement(&it.name)) {
         pipeline.nodes.clear();
+        pipeline.jumps.clear();
         pipeline.scattered.fill(TOPIC_HIDDEN.to_owned());
     }
     stats.uneven.retain(|uneven| sees_topic(&uneven.topic));
@@ -128,6 +129,7 @@ fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> b
         (wait.topic, wait.cause) = (TOPIC_HIDDEN.to_owned(), WAIT_HIDDEN.to_owned());
     }
     pipeline.fails_at.take_if(|record| !sees_topic(&record.topic));
+    pipeline.jumps.retain(|jump| jump.field.as_ref().is_none_or(|field| sees_topic(&field.topic)));
     pipeline.dead_letter_topic.take_if(|topic| !sees_topic(topic));
     for node in &mut pipeline.nodes {
         node.topic.take_if(|topic| !sees_topic(topic));
@@ -164,7 +166,12 @@ pub(crate) fn hide_in_status(status: &mut PipelineStatus, access: &Access) {
     let sees_records = shows_records(access) && may_open && sources(status).all(may_read);
     workers::hide_in_status(status, &metadata, sees_records);
     if !sees_records {
-        status.tasks.iter_mut().for_each(|task| hide_stop_reason(&mut task.stopped));
+        for task in &mut status.tasks {
+            hide_stop_reason(&mut task.stopped);
+            if task.sink.is_some() {
+                hide_stop_reason(&mut task.error);
+            }
+        }
     }
     status.statement = metadata.visible_statement(&status.name).map(|statement| StatementInfo {
         text: statement.text.clone(),
@@ -182,6 +189,9 @@ pub(crate) fn hide_in_status(status: &mut PipelineStatus, access: &Access) {
 
 /// Replaces the names of the topics that the caller may not see in the status of a pipeline.
 fn hide_pipeline_topics(status: &mut PipelineStatus, metadata: &Metadata<'_>) {
+    for node in &mut status.nodes {
+        node.fields.retain(|it| sees_pipeline_topic(&it.field.topic, metadata));
+    }
     let topics = status.nodes.iter_mut().filter_map(|node| node.topic.as_mut());
     let of_tasks = status.tasks.iter_mut().flat_map(|task| {
         let waits = task.waits.iter_mut().filter(|wait| !is_for_worker(wait));
@@ -243,8 +253,9 @@ pub(super) fn event(event: Event, metadata: &Metadata<'_>) -> Option<Event> {
         (EventKind::Changed, _) => metadata.may(Operation::DescribeConfigs, subject),
         // Other titles name users or transactional ids.
         (_, About::Topic(_)) => event.rule == Rule::PartitionsUneven,
-        // This title names partitions.
-        _ => event.rule != Rule::QueueFull,
+        // These titles name partitions, fields or operators.
+        _ => ![Rule::QueueFull, Rule::PipelineFieldChanged, Rule::PipelineJoinDrops]
+            .contains(&event.rule),
     };
     is_title_visible.then(|| Event { cause: String::new(), command: None, ..event })
 }
@@ -256,8 +267,8 @@ mod tests {
 
     use vltava_findings::rules::{Commands, findings};
     use vltava_findings::stats::{
-        PipelineNode, QueueStats, RebalanceCause, RecordLoss, RecordPosition, TransactionStats,
-        UnevenTopic,
+        FieldType, PipelineJump, PipelineNode, QueueStats, RebalanceCause, RecordLoss,
+        RecordPosition, TransactionStats, UnevenTopic,
     };
     use vltava_metadata::MetadataImage;
     use vltava_metadata::records::MetadataRecord;
@@ -298,7 +309,9 @@ mod tests {
             rebalance_cause: Some(RebalanceCause { fails_at, ..RebalanceCause::default() }),
             ..GroupStats::default()
         };
+        let field = Some(FieldType { topic: topic(), name: topic(), kind: "null".to_owned() });
         let pipeline = PipelineStats {
+            jumps: vec![PipelineJump { field, ..PipelineJump::default() }],
             stopped: Some("card 4111 is invalid".to_owned()),
             fails_at: Some(RecordPosition { topic: topic(), ..RecordPosition::default() }),
             reasons: vec![("card 4111 has expired".to_owned(), 1)],
@@ -347,6 +360,7 @@ mod tests {
             "nodes": [{
                 "name": "source-0", "operator": "source", "topic": "secret",
                 "records": 0, "bytes": 0, "rejects": 0, "faults": 0, "micros": 0,
+                "fields": [{ "topic": "secret", "name": "secret", "types": {} }],
             }],
             "tasks": [{
                 "topic": "secret", "partition": 0, "position": 0, "committable_offset": 0,

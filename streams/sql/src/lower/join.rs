@@ -33,7 +33,7 @@ impl Lowering<'_> {
         };
         let (conditions, keeps_left) = (join.conditions.clone(), join.keeps_left);
         let layout = Layout::Joined(Pairs { left, right, right_slots, conditions, keeps_left });
-        let is_table = matches!(join.method, JoinMethod::Foreign(_) | JoinMethod::ByKey);
+        let is_table = join.method.gives_table();
         Branch { is_table, is_settled: is_table, ..self.branch(records, layout) }
     }
 
@@ -78,7 +78,7 @@ impl Lowering<'_> {
             return None;
         };
         let is_plain = prune(self.tree, &right.node.ops, &mut needed).is_empty();
-        let parts = Parts::new(*record, &self.tree.columns, &needed);
+        let parts = Parts::new(Some(topic), *record, &self.tree.columns, &needed);
         let is_in_place = right.repartition.is_none() && right.rows.is_none();
         (is_plain && is_in_place && parts.are_in_table()).then_some((topic, parts))
     }
@@ -187,7 +187,7 @@ impl Lowering<'_> {
     ) -> (Records, RowFormat, Matched) {
         let reference = Key { slots: reference.to_vec(), form: join.right.key.form };
         let left = self.format(&needed[0]);
-        let one = self.referring(&join.left, reference, &left);
+        let one = self.referring(&join.left, reference, &left, &join.store.name);
         let (other, right) = self.rows(&join.right, &needed[1], NullKeys::Drop);
         self.at(span);
         let keeps_left = join.keeps_left;

@@ -4,7 +4,7 @@ use vltava_streams::{hopping, tumbling};
 
 use super::options::{boolean, dotted, length, show, text};
 use super::scope::Names;
-use super::tree::{Key, KeyForm, Member, Node, Op, Reading, Source, Window, WindowKind};
+use super::tree::{Key, KeyForm, Member, Node, Op, Reading, Source, ValueOf, Window, WindowKind};
 use super::{Binder, Input, Placed, Relation, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{self, Argument, Expr, ExprKind, Name, RelationKind};
 use crate::error::{Span, SqlError, closest};
@@ -160,8 +160,14 @@ impl<'a> Binder<'a> {
             return Err(SqlError::new(span, message, help));
         }
         let is_table = matches!(reading, Reading::Table { .. });
+        // A replacement must notice if an expression takes a field from another use of the same topic.
+        let record = match self.reads.iter().filter(|read| read.topic == topic).count() {
+            0 => self.column(topic),
+            before => self.column(&format!("{topic}#{}", before + 1)),
+        };
         self.reads.push(Input { topic: topic.to_owned(), is_table, is_read_first: false, span });
-        let record = self.column(topic);
+        self.columns[record].value_of =
+            Some(ValueOf { topic: topic.to_owned(), added: Vec::new() });
         let node = Node::new(Source::Scan { topic: topic.to_owned(), reading, record }, span);
         let key = self.member(record, &Member::Key);
         let own = Key { slots: vec![key], form: KeyForm::Topic };

@@ -153,6 +153,7 @@ impl Scope for Names<'_, '_> {
                 return Ok(Some(Binding::Constant(OwnedValue::new(value))));
             }
         }
+        self.note_comparison(expr);
         match self.grouped(expr)? {
             Some(slot) => Ok(Some(Binding::Slot(slot))),
             None => Ok(self.worker_result(expr)?.map(Binding::Slot)),
@@ -161,6 +162,7 @@ impl Scope for Names<'_, '_> {
 
     fn column(&mut self, path: &[Name]) -> Result<(Binding, usize), SqlError> {
         let (slot, taken) = self.resolve(path)?;
+        self.binder.note_field(path, (slot, taken));
         let is_bound = self.window.is_some_and(|it| slot == it.start || slot == it.end);
         let name = &path[taken - 1];
         if self.group.is_some() && !is_bound {

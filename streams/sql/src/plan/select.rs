@@ -8,10 +8,10 @@ use super::options::count;
 use super::scope::{Names, conjuncts};
 use super::tree::{Column, Key, KeyForm, Node, Op, Slot, SortKey, Source, Top};
 use super::workers::Before;
-use super::{Binder, Relation, Rows};
+use super::{Binder, Relation, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{BinaryOperator, Expr, ExprKind, OrderBy, Over, Query, Select, SelectItem};
 use crate::error::{Span, SqlError};
-use crate::expr::{Program, column_name};
+use crate::expr::{Program, children, column_name};
 
 /// The most rows that `row_number()` or `LIMIT` keeps for one key.
 const PLACES_MAX: usize = 1000;
@@ -102,7 +102,7 @@ impl<'a> Binder<'a> {
             names.group_by(&by, &from.rows, select.span)?;
         }
         let having = select.having.iter().flat_map(conjuncts).map(|it| names.program(it));
-        let having = having.collect::<Result<Vec<_>, _>>()?;
+        let having = having.collect::<Result<Vec<_>, _>>().map_err(|it| in_having(select, it))?;
         let mut projection = Projection::default();
         for item in &select.items {
             projection.add(&mut names, item)?;
@@ -189,6 +189,7 @@ impl<'a> Binder<'a> {
         };
         let by = order.iter().map(direction).collect::<Vec<_>>().join(", ");
         let origin = format!("({} first by {by} per [{}])", rows.origin, self.texts(&partition));
+        self.columns[place].text = shorten(&format!("place in {origin}"), TEXT_BYTES_MAX);
         let first = self.texts(&[order[0].slot]);
         let store = self.store(&format!("top {first}"), origin.clone(), &rows);
         let table = Key { slots: [&partition[..], &[place]].concat(), form: KeyForm::Typed };
@@ -290,7 +291,17 @@ impl<'a> Binder<'a> {
 impl Rows {
     pub(super) fn filter(&mut self, condition: Program, text: String, columns: &[Column]) {
         self.node.filter(condition, &text, columns);
-        self.filters.push(text);
+        self.note_condition(text);
+    }
+
+    /// A stream has passed its old conditions, and its state can continue. But the rows of a table that do
+    /// not change would never be tested again, so what is stored of them depends on the condition.
+    pub(super) fn note_condition(&mut self, text: String) {
+        if self.table.is_some() {
+            self.origin = shorten(&format!("{} WHERE {text}", self.origin), TEXT_BYTES_MAX);
+        } else {
+            self.filters.push(text);
+        }
     }
 }
 
@@ -456,6 +467,23 @@ fn expressions(select: &Select) -> impl Iterator<Item = (&Expr, Option<&str>)> {
         SelectItem::Expr { expr, alias } => Some((expr, alias.as_ref().map(|it| it.text.as_str()))),
         SelectItem::All { .. } => None,
     })
+}
+
+/// Corrects an error in `HAVING` that is about the alias of a column.
+fn in_having(select: &Select, error: SqlError) -> SqlError {
+    let mut left: Vec<_> = select.having.iter().collect();
+    while let Some(expr) = left.pop() {
+        left.extend(children(expr));
+        if let ExprKind::Path(path) = &expr.kind
+            && let [name] = &path[..]
+            && name.span == error.span
+            && expressions(select).any(|(_, alias)| alias == Some(&name.text))
+        {
+            let message = format!("HAVING cannot use the alias {}", name.text);
+            return SqlError::new(name.span, message, "repeat the expression before its AS");
+        }
+    }
+    error
 }
 
 /// The column that a key of `GROUP BY` names by its number or its alias; otherwise the key itself.

@@ -3,10 +3,12 @@
 #![allow(clippy::unwrap_used)]
 
 mod examples;
+mod fields;
 mod fuzz;
 mod operators;
 mod options;
 mod plans;
 mod run;
 mod support;
+mod warnings;
 mod workers;

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
 use std::path::Path;
 
+use rdkafka::ClientConfig;
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use serde_json::{Value, json};
 use vltava_tests::harness::http::Stream;
 use vltava_tests::harness::process::{self, Output};
@@ -20,6 +22,7 @@ pub(super) const TESTS: &[PlainTest] = &[
     ("readme_commands_print_what_it_shows", readme),
     ("query_prints_exact_and_escaped_rows", rows),
     ("exit_status_shows_errors_and_incomplete_answers", failures),
+    ("query_behind_an_open_transaction_warns", open_transaction),
     ("pipeline_is_created_queried_replaced_and_dropped", pipeline),
     ("dry_run_chains_pipelines_and_changes_nothing", dry_run),
     ("query_calls_workers_only_if_asked_and_never_pushes", workers::calls),
@@ -147,6 +150,14 @@ fn rows() -> Tested {
     assert!(followed.stderr.contains("\n(2 rows from "), "{}", followed.stderr);
     let described = succeed(&broker, &["--json", "-c", "DESCRIBE orders"], "")?;
     assert!(described.contains(r#"{"field":"total","types":"number","nulls":0,"#), "{described}");
+    let described = sql(&broker, &["--last", "1"], "DESCRIBE orders")?;
+    assert_eq!(described.stderr, "(3 rows from the newest 1 record)\n");
+    let misspelled = "CREATE OR REPLACE PIPELINE p AS INSERT INTO p SELECT totl FROM orders";
+    // The third one replaces the pipeline.
+    for mode in ["try", "--yes", "--yes"] {
+        let Output { stderr, .. } = sql(&broker, &[mode], misspelled)?;
+        assert_eq!(stderr.matches("the closest name is total").count(), 1, "{stderr}");
+    }
 
     produce(&broker, "hostile", "{\"\\u001b[2J\":\r\"\\u001b[2J\u{9b}\u{202e}\"}\n\u{1b}[2J\n")?;
     for statement in ["SELECT * FROM hostile", "DESCRIBE hostile", "SELECT \u{202e}\u{1b}[2J"] {
@@ -161,6 +172,36 @@ fn rows() -> Tested {
         }
     }
     Ok(())
+}
+
+fn open_transaction() -> Tested {
+    let broker = Broker::start(BrokerOptions::new(BINARY))?;
+    let request = requests::create_topic_request("orders", 1, &[]);
+    RawClient::connect(broker.bootstrap())?.call(7, &request)?;
+    let producer: BaseProducer = ClientConfig::new()
+        .set("bootstrap.servers", broker.bootstrap())
+        .set("transactional.id", "slow")
+        .set("transaction.timeout.ms", "600000")
+        .create()?;
+    producer.init_transactions(COMMAND_DEADLINE)?;
+    producer.begin_transaction()?;
+    producer
+        .send(BaseRecord::<str, str>::to("orders").payload("{}"))
+        .map_err(|(error, _)| error)?;
+    producer.flush(COMMAND_DEADLINE)?;
+    produce(&broker, "orders", ORDERS)?;
+    let count = || sql(&broker, &["--json"], "SELECT count(*) AS n FROM orders");
+    let Output { stdout, stderr, .. } = count()?;
+    assert_eq!(stdout, "{\"n\":0}\n");
+    assert!(
+        stderr.contains("open transaction holds back the newest records of orders-0"),
+        "{stderr}"
+    );
+    producer.commit_transaction(COMMAND_DEADLINE)?;
+    eventually("all records count", || {
+        let Output { stdout, stderr, .. } = count()?;
+        Ok(stdout == "{\"n\":4}\n" && !stderr.contains("transaction"))
+    })
 }
 
 fn failures() -> Tested {
@@ -345,7 +386,8 @@ pub(super) fn prompt() -> Tested {
     let typed = [
         ("", "sql> ", "SELECT id FROM ord\t\r"),
         ("", "...> ", "WHERE countr\t = 'SK';\r"),
-        ("(1 row from 3", "sql> ", "\u{4}"),
+        ("(1 row from 3", "sql> ", "\\d orders\r"),
+        ("(3 rows from 3", "sql> ", "\u{4}"),
     ]
     .into_iter()
     .try_for_each(|(output, prompt, keys)| {

@@ -2,6 +2,7 @@
 //! tables are compared with a plain loop over the input.
 
 mod cluster;
+mod database;
 mod life;
 
 use std::collections::BTreeMap;
@@ -10,6 +11,8 @@ use serde_json::{Value, json};
 use vltava_tests::harness::reader::read_topic;
 use vltava_tests::harness::{RawBatch, RawClient, Suite, Tested, eventually, now_ms, requests};
 
+use super::databases::server::Kind;
+
 pub(super) fn add(suite: &mut Suite) {
     suite.add("invalid_statement_leaves_nothing", life::refusals).takes(1, 40);
     suite.add("name_of_a_program_or_a_group_is_refused", life::taken_names).takes(1, 40);
@@ -17,6 +20,7 @@ pub(super) fn add(suite: &mut Suite) {
         .add("statement_without_its_input_is_stopped_until_that_returns", life::missing_input)
         .takes(3, 40);
     suite.add("record_whose_route_cannot_exist_fails_alone", life::colliding_route).takes(2, 40);
+    suite.add("renamed_field_and_dropping_join_are_findings", life::jumps).system().takes(4, 40);
     for (name, test) in [
         ("replacement_keeps_state_and_drop_removes_it", life::replace_and_drop as fn() -> Tested),
         ("rebuild_writes_only_differences", life::rebuild),
@@ -24,6 +28,13 @@ pub(super) fn add(suite: &mut Suite) {
         ("drop_and_rebuild_complete_after_sigkill", cluster::interrupted),
     ] {
         suite.add(name, test).system().takes(15, 60);
+    }
+    let postgres = [Kind::Postgres.need()];
+    for (name, test) in [
+        ("postgresql_table_equals_a_loop_through_sigkill", database::history as fn() -> Tested),
+        ("refused_row_stays_sealed_and_outage_is_shown", database::refusals),
+    ] {
+        suite.add(name, test).needs(&postgres).takes(5, 60);
     }
 }
 

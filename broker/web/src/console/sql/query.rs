@@ -106,7 +106,12 @@ impl Query {
         while session.work(|| self.run.close())?? {
             self.call_worker(session)?;
         }
-        let answer = session.work(|| self.run.finish())??;
+        let mut answer = session.work(|| self.run.finish())??;
+        for input in self.inputs.iter().filter(|_| !self.is_stream) {
+            if let Input::Topic(cursor) = input {
+                answer.warnings.extend(cursor.warning());
+            }
+        }
         Ok(Finished { answer, is_sample, changes: self.changes, _place: self.place })
     }
 
