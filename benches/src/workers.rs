@@ -94,7 +94,10 @@ fn measure(
     admin.create("spending", "results", query)?;
     let found = results.read_to(records.into())?;
     let rate = f64::from(records) / begun.elapsed().as_secs_f64();
-    let spent = [broker.processor_time()? - before[0], worker.processor_time()? - before[1]];
+    let spent = [
+        broker.processor_time()?.saturating_sub(before[0]),
+        worker.processor_time()?.saturating_sub(before[1]),
+    ];
     let [of_broker, of_worker] = spent.map(|it| it.as_secs_f64() * 1e6 / f64::from(records));
     found.must_equal(orders.expected)?;
 

@@ -51,7 +51,7 @@ const ROUTES: &[Route] = &[
     (Admin, "POST /workers/{name}", "", r#"{"url":?}"#),
     (Admin, "POST /workers/{name}", "", r#"{"url":"http://127.0.0.1:1","users":[?]}"#),
     (Admin, "POST /workers/{name}", "", r#"{"url":"http://127.0.0.1:1","timeout_ms":?}"#),
-    (Admin, "POST /workers/{name}", "", r#"{?:1}"#),
+    (Admin, "POST /workers/{name}", "", r"{?:1}"),
     (Admin, "POST /workers/{name}/delete", "force=true", "?"),
     (Admin, "POST /sql", "", r#"{"sql":?}"#),
     (Admin, "POST /sql", "", r#"{"sql":"SHOW TOPICS; SHOW PIPELINES",?:1}"#),
