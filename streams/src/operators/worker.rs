@@ -12,7 +12,7 @@ use crate::state::timers::Timer;
 use crate::task::chain::Chain;
 use crate::task::inbox::event::{ASKED, KeyValue, TIMER, UNSENT};
 use crate::task::inbox::{Usage, WorkerStep};
-use crate::task::outputs::Outputs;
+use crate::task::outputs::{Outputs, RECORD_BYTES_MAX};
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::topology::plan::PlanNode;
 use crate::topology::stream::{End, Stream};
@@ -188,12 +188,15 @@ impl<K: Format, V: Format> Hooks<K, V> for Whole {
         outputs: &[Output],
         emitter: &mut Emitter,
     ) -> Result<(), FaultCause> {
-        emit_outputs(record.key, outputs, emitter);
-        Ok(())
+        emit_outputs(record.key, outputs, emitter)
     }
 }
 
-fn emit_outputs(event_key: Option<&[u8]>, outputs: &[Output], emitter: &mut Emitter) {
+fn emit_outputs(
+    event_key: Option<&[u8]>,
+    outputs: &[Output],
+    emitter: &mut Emitter,
+) -> Result<(), FaultCause> {
     for Output { key, value, headers } in outputs {
         let key = match key {
             Update::Keep => event_key,
@@ -207,7 +210,12 @@ fn emit_outputs(event_key: Option<&[u8]>, outputs: &[Output], emitter: &mut Emit
                 emitter.set_header(name, value.as_deref());
             }
         }
+        // The size of the answer does not bound this: each output may have a copy of the event's key.
+        if emitter.added_bytes() > RECORD_BYTES_MAX {
+            return Err(FaultCause::TooMuch);
+        }
     }
+    Ok(())
 }
 
 /// The closures of [`Stream::call_with`].

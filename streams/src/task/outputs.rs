@@ -39,7 +39,7 @@ const TOPICS_MAX: usize = 10_000;
 const BATCH_BYTES: usize = 256 << 10;
 /// The most bytes of outputs and changed rows that one record may produce. They are written to the changelog
 /// in one entry, which takes twice as many.
-const RECORD_BYTES_MAX: usize = 32 << 20;
+pub(crate) const RECORD_BYTES_MAX: usize = 32 << 20;
 /// The most bytes of a record besides its key, value and headers.
 const RECORD_HEADER_BYTES: usize = 64;
 /// The most bytes of the reason in a dead letter. A reason may quote a record of any size.

@@ -182,3 +182,23 @@ fn step_can_be_removed_only_when_no_event_waits() {
     driver.advance(ms(1));
     assert_eq!((values(&mut driver, "out").len(), driver.upgrade(without())), (1, Ok(())));
 }
+
+/// Gives each event as many outputs as its value says.
+#[allow(clippy::needless_pass_by_value)] // As the driver calls it.
+fn repeat(item: Value) -> Value {
+    each(&item, |event| {
+        let count: usize = event["value"].as_str().unwrap().parse().unwrap();
+        Value::Array(vec![json!({ "value": event["value"] }); count])
+    })
+}
+
+#[test]
+fn outputs_that_inherit_a_large_key_are_bounded_before_the_next_operator() {
+    let t = Topology::new("t").on_fault(OnFault::DeadLetter("errors".to_owned()));
+    let called = t.stream("in", (utf8(), utf8())).call("step", worker("w"), (utf8(), utf8()));
+    called.peek(|output| assert!(output.value != "400")).to("out");
+    let mut driver = TestDriver::new(t.build().unwrap()).worker("w", repeat);
+    driver.send("in", TestRecord::new("k".repeat(100_000), "400"));
+    let errors = driver.read("errors");
+    assert!(errors[0].header_text(REASON_HEADER).unwrap().contains("exceed 32 MiB"));
+}
