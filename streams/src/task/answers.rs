@@ -97,6 +97,7 @@ impl StreamTask {
             }
             // The event stays removed, even if it fails.
             self.outputs.continue_item();
+            let item_bytes = self.outputs.record_bytes;
             // A later step must hold the watermark where this one did.
             self.outputs.time = event.task_time;
             let passed_at = Timestamp(now.0.saturating_add(1));
@@ -105,6 +106,8 @@ impl StreamTask {
             if let Err(fault) = self.emit(at, record, result, may_run) {
                 let reason = self.outputs.failures.reason_of(fault.cause, &record);
                 self.outputs.fail(&record, fault.node, &reason);
+                // What was rolled back must not count against the later events of the item.
+                self.outputs.record_bytes = item_bytes;
                 if self.outputs.stops_on_fault() {
                     let id = self.outputs.inboxes.id(sequence);
                     return Err(Stop::Event { id, node: fault.node, reason });

@@ -99,7 +99,7 @@ pub struct Outputs {
     /// Records read, without watermarks and without tables that are only looked up.
     pub(crate) records: u64,
     /// Bytes written for the current record.
-    record_bytes: usize,
+    pub(super) record_bytes: usize,
     pub(crate) failures: Failures,
     /// Whether long searches run on their own threads. Not in virtual time.
     pub(crate) has_search_threads: bool,

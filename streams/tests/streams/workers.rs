@@ -202,3 +202,12 @@ fn outputs_that_inherit_a_large_key_are_bounded_before_the_next_operator() {
     let errors = driver.read("errors");
     assert!(errors[0].header_text(REASON_HEADER).unwrap().contains("exceed 32 MiB"));
 }
+
+#[test]
+fn event_with_too_many_outputs_does_not_fail_the_later_ones_of_its_item() {
+    let mut driver = backlog(shouting(OnFault::Skip), &["1"]);
+    driver.send("in", TestRecord::new("k", "400").header("h", "x".repeat(100_000)));
+    let mut driver = backlog(driver, &["2"]).worker("w", repeat);
+    driver.advance(ms(1));
+    assert_eq!(values(&mut driver, "out"), ["1", "2", "2"]);
+}
