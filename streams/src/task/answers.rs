@@ -140,7 +140,11 @@ impl StreamTask {
         let inbox = &outputs.inboxes.all[at];
         let (node, usage) = (ProcessorId(inbox.step.node), inbox.step.usage);
         let name = Key::from_slice(&inbox.answer_name);
-        let found: Vec<Output> = result.map_err(|why| outputs.failures.of_closure(node, why))?;
+        let found: Vec<Output> = result.map_err(|why| {
+            // A worker may quote the values that it refuses.
+            let sealed = outputs.failures.seal.as_ref().and_then(|seal| seal(why.as_bytes()));
+            outputs.failures.of_closure(node, sealed.unwrap_or(why))
+        })?;
         if usage == Usage::Push {
             return Ok(());
         }

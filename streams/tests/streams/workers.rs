@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use vltava_streams::log_access::calls::CallError;
 use vltava_streams::testing::{TestDriver, TestRecord};
 use vltava_streams::{
-    BuildError, ORIGIN_HEADER, OnFault, REASON_HEADER, Stop, Timestamp, Topology, int64, nullable,
-    utf8, worker,
+    BuildError, Keys, ORIGIN_HEADER, OnFault, REASON_HEADER, Stop, Timestamp, Topology, int64,
+    nullable, utf8, worker,
 };
 
 use crate::ms;
@@ -210,4 +210,17 @@ fn event_with_too_many_outputs_does_not_fail_the_later_ones_of_its_item() {
     let mut driver = backlog(driver, &["2"]).worker("w", repeat);
     driver.advance(ms(1));
     assert_eq!(values(&mut driver, "out"), ["1", "2", "2"]);
+}
+
+#[test]
+fn reason_of_a_worker_is_sealed_with_its_dead_letter() {
+    let keys = Keys::parse(&format!("a={}=", "A".repeat(43))).unwrap();
+    let t = Topology::new("t").on_fault(OnFault::DeadLetter("errors".to_owned()));
+    let t = t.seal_dead_letters(&keys);
+    t.stream("in", (utf8(), utf8())).call("shout", worker("w"), (utf8(), utf8())).to("out");
+    let mut driver = TestDriver::new(t.build().unwrap()).worker("w", upper);
+    driver.send("in", TestRecord::new("k", "bad"));
+    let errors = driver.read("errors");
+    let reason = errors[0].header_text(REASON_HEADER).unwrap();
+    assert_eq!(keys.open(reason).as_deref(), Some("not that"));
 }
