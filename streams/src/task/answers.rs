@@ -97,6 +97,7 @@ impl StreamTask {
             }
             // The event stays removed, even if it fails.
             self.outputs.continue_item();
+            let item_bytes = self.outputs.record_bytes;
             // A later step must hold the watermark where this one did.
             self.outputs.time = event.task_time;
             let passed_at = Timestamp(now.0.saturating_add(1));
@@ -105,6 +106,8 @@ impl StreamTask {
             if let Err(fault) = self.emit(at, record, result, may_run) {
                 let reason = self.outputs.failures.reason_of(fault.cause, &record);
                 self.outputs.fail(&record, fault.node, &reason);
+                // What was rolled back must not count against the later events of the item.
+                self.outputs.record_bytes = item_bytes;
                 if self.outputs.stops_on_fault() {
                     let id = self.outputs.inboxes.id(sequence);
                     return Err(Stop::Event { id, node: fault.node, reason });
@@ -137,7 +140,11 @@ impl StreamTask {
         let inbox = &outputs.inboxes.all[at];
         let (node, usage) = (ProcessorId(inbox.step.node), inbox.step.usage);
         let name = Key::from_slice(&inbox.answer_name);
-        let found: Vec<Output> = result.map_err(|why| outputs.failures.of_closure(node, why))?;
+        let found: Vec<Output> = result.map_err(|why| {
+            // A worker may quote the values that it refuses.
+            let sealed = outputs.failures.seal.as_ref().and_then(|seal| seal(why.as_bytes()));
+            outputs.failures.of_closure(node, sealed.unwrap_or(why))
+        })?;
         if usage == Usage::Push {
             return Ok(());
         }

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use vltava_streams::log_access::calls::CallError;
 use vltava_streams::testing::{TestDriver, TestRecord};
 use vltava_streams::{
-    BuildError, ORIGIN_HEADER, OnFault, REASON_HEADER, Stop, Timestamp, Topology, int64, nullable,
-    utf8, worker,
+    BuildError, Keys, ORIGIN_HEADER, OnFault, REASON_HEADER, Stop, Timestamp, Topology, int64,
+    nullable, utf8, worker,
 };
 
 use crate::ms;
@@ -181,4 +181,46 @@ fn step_can_be_removed_only_when_no_event_waits() {
     let mut driver = driver.worker("w", upper);
     driver.advance(ms(1));
     assert_eq!((values(&mut driver, "out").len(), driver.upgrade(without())), (1, Ok(())));
+}
+
+/// Gives each event as many outputs as its value says.
+#[allow(clippy::needless_pass_by_value)] // As the driver calls it.
+fn repeat(item: Value) -> Value {
+    each(&item, |event| {
+        let count: usize = event["value"].as_str().unwrap().parse().unwrap();
+        Value::Array(vec![json!({ "value": event["value"] }); count])
+    })
+}
+
+#[test]
+fn outputs_that_inherit_a_large_key_are_bounded_before_the_next_operator() {
+    let t = Topology::new("t").on_fault(OnFault::DeadLetter("errors".to_owned()));
+    let called = t.stream("in", (utf8(), utf8())).call("step", worker("w"), (utf8(), utf8()));
+    called.peek(|output| assert!(output.value != "400")).to("out");
+    let mut driver = TestDriver::new(t.build().unwrap()).worker("w", repeat);
+    driver.send("in", TestRecord::new("k".repeat(100_000), "400"));
+    let errors = driver.read("errors");
+    assert!(errors[0].header_text(REASON_HEADER).unwrap().contains("exceed 32 MiB"));
+}
+
+#[test]
+fn event_with_too_many_outputs_does_not_fail_the_later_ones_of_its_item() {
+    let mut driver = backlog(shouting(OnFault::Skip), &["1"]);
+    driver.send("in", TestRecord::new("k", "400").header("h", "x".repeat(100_000)));
+    let mut driver = backlog(driver, &["2"]).worker("w", repeat);
+    driver.advance(ms(1));
+    assert_eq!(values(&mut driver, "out"), ["1", "2", "2"]);
+}
+
+#[test]
+fn reason_of_a_worker_is_sealed_with_its_dead_letter() {
+    let keys = Keys::parse(&format!("a={}=", "A".repeat(43))).unwrap();
+    let t = Topology::new("t").on_fault(OnFault::DeadLetter("errors".to_owned()));
+    let t = t.seal_dead_letters(&keys);
+    t.stream("in", (utf8(), utf8())).call("shout", worker("w"), (utf8(), utf8())).to("out");
+    let mut driver = TestDriver::new(t.build().unwrap()).worker("w", upper);
+    driver.send("in", TestRecord::new("k", "bad"));
+    let errors = driver.read("errors");
+    let reason = errors[0].header_text(REASON_HEADER).unwrap();
+    assert_eq!(keys.open(reason).as_deref(), Some("not that"));
 }
