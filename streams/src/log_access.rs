@@ -220,7 +220,8 @@ pub trait PartitionAccess: Send + Sync {
         Box::new(ReadError::NoLeader)
     }
 
-    /// The start of the records from leaders after `epoch`, if any of them are committed here.
+    /// The start of the records from leaders after `epoch`, if any of them are committed here. It is never
+    /// before the log start: readers would move back and forth between the two.
     fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> Option<Offset>;
 
     /// When the record at `offset` came, or one shortly before it. For display only.

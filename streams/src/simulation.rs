@@ -71,6 +71,7 @@ const REGRESSION_SEEDS: &[u64] = &[
     731_015_337,
     731_015_626,
     731_018_462,
+    912_010_544,
 ];
 /// A run of more seeds than this prints its progress after each such number.
 const REPORTED_SEEDS: usize = 100;

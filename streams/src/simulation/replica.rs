@@ -154,12 +154,13 @@ impl Replica {
         entries.iter().filter_map(|entry| entry.batch.as_ref())
     }
 
-    /// The start of the committed records from leaders after `epoch`.
+    /// The start of the committed records from leaders after `epoch`. Like a real log, it knows nothing
+    /// before its start.
     pub(super) fn begin_behind(&self, epoch: LeaderEpoch) -> Option<Offset> {
         let committed = &self.log[..self.committed];
         let later = committed.partition_point(|entry| entry.epoch <= epoch.0);
         let first = later + committed[later..].iter().position(|entry| entry.batch.is_some())?;
-        Some(self.end_of(first))
+        Some(self.end_of(first).max(self.start))
     }
 
     fn last(&self) -> (i32, usize) {
