@@ -69,10 +69,10 @@ pub enum PipelineCommand {
   vltava pipeline forget shop revenue")]
     Forget(ForgetArgs),
     /// Fail an event that waits for a worker, so that the later events of its key continue. It gets no
-    /// results, and goes to the dead letters if the pipeline has any.
-    #[command(
-        after_help = "`vltava pipeline describe` shows the id of an event that keeps failing."
-    )]
+    /// results, and goes to the dead letters if the pipeline has any. `describe` shows the id of an event
+    /// that keeps failing.
+    #[command(after_help = "Example:
+  vltava pipeline skip shop 8kRZ0wq3TSWb1yJxV5cNfA-0-00000001000001a7")]
     Skip(inboxes::SkipArgs),
     /// Query a state store for a key, or for a range of keys.
     #[command(after_help = "Examples:
