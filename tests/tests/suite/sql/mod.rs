@@ -1,11 +1,11 @@
-//! SQL against a real PostgreSQL. `VLTAVA_SQL_CASES` sets the number of cases, for long runs.
+//! SQL against a real PostgreSQL. `VLTAVA_TEST_SCALE` multiplies the number of cases, for long runs.
 
 #![allow(clippy::unwrap_used)]
 
 mod expressions;
 mod pipelines;
 
-use vltava_tests::harness::{Suite, Tested};
+use vltava_tests::harness::{Suite, Tested, rounds};
 
 use super::databases::server::{Kind, Server};
 
@@ -26,7 +26,7 @@ pub(super) fn add(suite: &mut Suite) {
 }
 
 fn expressions_equal_postgresql() -> Tested {
-    let cases = std::env::var("VLTAVA_SQL_CASES").map_or(10_000, |cases| cases.parse().unwrap());
+    let cases = rounds(10_000) as usize;
     let server = Server::start(Kind::Postgres)?;
     expressions::compare(cases, 1, &|sql| server.try_run("", sql).unwrap());
     Ok(())

@@ -1,18 +1,18 @@
 //! Random statements over random records give the rows that PostgreSQL gives: as pipelines on several
-//! partitions whose tasks fail over, and as finished queries. `VLTAVA_SQL_CASES` sets the number of cases.
+//! partitions whose tasks fail over, and as finished queries. `VLTAVA_TEST_SCALE` multiplies the cases.
 
 mod case;
 mod nexmark;
 mod statements;
 
 use postgres::{Client, NoTls};
-use vltava_tests::harness::Tested;
+use vltava_tests::harness::{Tested, rounds};
 
 use crate::suite::databases::server::{Kind, Server};
 use case::{Case, SCHEMA};
 
 pub(super) fn equal_postgresql() -> Tested {
-    let cases = std::env::var("VLTAVA_SQL_CASES").map_or(300, |cases| cases.parse().unwrap());
+    let cases = u64::from(rounds(300));
     let server = Server::start(Kind::Postgres)?;
     let mut client = Client::connect(&server.address("postgres"), NoTls).unwrap();
     client.batch_execute(SCHEMA).unwrap();
