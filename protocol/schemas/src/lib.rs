@@ -1,1 +1,43 @@
-//! Schemas.
+//! Avro, Protobuf and JSON Schema: parsing, compatibility, and the records that they describe.
+//!
+//! [`Schema`] is the same for all three formats. [`wire`] finds the id of a record's schema. The
+//! *payload* is what follows that id; in Protobuf it begins with the message indexes.
+//!
+//! # Values as JSON
+//!
+//! JSON is the one form of a value that all formats share. [`Schema::to_json`] writes it, and
+//! [`Schema::encode`] reads it:
+//!
+//! | value | JSON |
+//! | --- | --- |
+//! | a branch of a union | the value itself, without a tag |
+//! | enum | the symbol |
+//! | bytes | base64, with padding |
+//! | decimal | a number with all digits: `12.50` |
+//! | date, time | `"2026-03-01"`, `"12:30:00.25"` |
+//! | timestamp | `"2026-03-01T12:30:00.25Z"`; a local one has no `Z` |
+//! | floats that are not finite | `"NaN"`, `"Infinity"`, `"-Infinity"` |
+//!
+//! # Limits
+//!
+//! Schemas and payloads come from clients. All work is linear in their size or counted against a
+//! budget, and recursion fits into a stack of 2 MiB: see [`limits`].
+
+mod avro;
+mod column;
+mod error;
+#[cfg(test)]
+mod fuzz;
+mod json;
+pub mod limits;
+mod print;
+mod protobuf;
+mod schema;
+mod tree;
+mod verdict;
+pub mod wire;
+
+pub use column::{Column, Type, Value};
+pub use error::{DataError, SchemaError};
+pub use schema::{Import, MessageId, Schema, SchemaType};
+pub use verdict::{Difference, Verdict};

@@ -1,0 +1,1 @@
+//! Mutated schemas and payloads of all formats.

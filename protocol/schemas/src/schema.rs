@@ -1,0 +1,287 @@
+//! One interface to the three formats.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::avro::AvroSchema;
+use crate::json::JsonSchema;
+use crate::limits::{MAX_IMPORTED_BYTES, MAX_SCHEMA_BYTES};
+use crate::protobuf::ProtobufSchema;
+use crate::{Column, DataError, Difference, SchemaError, Value, Verdict, avro, json, protobuf};
+
+/// The format of a schema. Serde uses the names of [`SchemaType::name`].
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+#[serde(rename_all = "UPPERCASE")]
+pub enum SchemaType {
+    /// Apache Avro, which Confluent's API assumes if no type is named.
+    #[default]
+    Avro,
+    /// JSON Schema.
+    Json,
+    /// Protocol Buffers.
+    Protobuf,
+}
+
+impl SchemaType {
+    /// All formats.
+    pub const ALL: [Self; 3] = [Self::Avro, Self::Json, Self::Protobuf];
+
+    /// The name in Confluent's API: `AVRO`, `JSON` or `PROTOBUF`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Avro => "AVRO",
+            Self::Json => "JSON",
+            Self::Protobuf => "PROTOBUF",
+        }
+    }
+
+    /// The format with this [`name`](Self::name), in upper or lower case.
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|format| format.name().eq_ignore_ascii_case(name))
+    }
+}
+
+/// The name in a sentence: `Avro`, `JSON Schema` or `Protobuf`.
+impl fmt::Display for SchemaType {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Avro => "Avro",
+            Self::Json => "JSON Schema",
+            Self::Protobuf => "Protobuf",
+        })
+    }
+}
+
+/// The text of a schema that another one refers to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Import<'a> {
+    /// The name of the reference: an Avro type, the path of a `.proto` file, or a URL of `$ref`.
+    pub name: &'a str,
+    /// In the format of the schema that refers to it.
+    pub text: &'a str,
+}
+
+/// One of the messages of a Protobuf schema, nested ones included. The other formats have only
+/// [`MessageId::FIRST`]. An id means something only to the schema that gave it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct MessageId(pub(crate) usize);
+
+impl MessageId {
+    /// The first message of the file, which serializers write unless they are given another one.
+    pub const FIRST: Self = Self(0);
+}
+
+/// A parsed schema with all that it imports. It never changes: share it in an `Arc`.
+///
+/// Functions that append to `out` leave it as it was if they fail.
+#[derive(Debug)]
+pub struct Schema(Format);
+
+#[derive(Debug)]
+enum Format {
+    Avro(Box<AvroSchema>),
+    Json(Box<JsonSchema>),
+    Protobuf(Box<ProtobufSchema>),
+}
+
+/// Evaluates `$call` with the schema of whichever format `$this` has.
+macro_rules! dispatch {
+    ($this:expr, $schema:ident => $call:expr) => {
+        match &$this.0 {
+            Format::Avro($schema) => $call,
+            Format::Json($schema) => $call,
+            Format::Protobuf($schema) => $call,
+        }
+    };
+}
+
+impl Schema {
+    /// Parses `text`. `imports` has all schemas that it refers to, directly or not, each after
+    /// those that it needs itself. A Protobuf text may also be a `FileDescriptorProto` in base64.
+    pub fn parse(
+        schema_type: SchemaType,
+        text: &str,
+        imports: &[Import<'_>],
+    ) -> Result<Self, SchemaError> {
+        let imported: usize = imports.iter().map(|import| import.text.len()).sum();
+        if text.len() > MAX_SCHEMA_BYTES || text.len() + imported > MAX_IMPORTED_BYTES {
+            return Err(SchemaError::TooLarge);
+        }
+        Ok(Self(match schema_type {
+            SchemaType::Avro => Format::Avro(AvroSchema::parse(text, imports)?.into()),
+            SchemaType::Json => Format::Json(JsonSchema::parse(text, imports)?.into()),
+            SchemaType::Protobuf => Format::Protobuf(ProtobufSchema::parse(text, imports)?.into()),
+        }))
+    }
+
+    /// The text of a schema for records with these columns. `name` is the name of the record or
+    /// message, an identifier. Fails if the format cannot express a name or a type.
+    pub fn define(
+        schema_type: SchemaType,
+        name: &str,
+        columns: &[Column],
+    ) -> Result<String, SchemaError> {
+        match schema_type {
+            SchemaType::Avro => avro::define(name, columns),
+            SchemaType::Json => json::define(name, columns),
+            SchemaType::Protobuf => protobuf::define(name, columns),
+        }
+    }
+
+    /// The format.
+    pub fn schema_type(&self) -> SchemaType {
+        match self.0 {
+            Format::Avro(_) => SchemaType::Avro,
+            Format::Json(_) => SchemaType::Json,
+            Format::Protobuf(_) => SchemaType::Protobuf,
+        }
+    }
+
+    /// The canonical text, as Confluent's registry stores it. The same text gets the same id.
+    pub fn text(&self) -> &str {
+        dispatch!(self, schema => schema.text())
+    }
+
+    /// The text that `normalize=true` stores, in which the order of properties does not count.
+    pub fn normalized(&self) -> String {
+        dispatch!(self, schema => schema.normalized())
+    }
+
+    /// What `format=serialized` returns: the `FileDescriptorProto` in base64. Only for Protobuf.
+    pub fn serialized(&self) -> Option<String> {
+        match &self.0 {
+            Format::Protobuf(schema) => Some(schema.serialized()),
+            Format::Avro(_) | Format::Json(_) => None,
+        }
+    }
+
+    /// Whether this schema can read all that `writer` describes. For the level `BACKWARD`, `self`
+    /// is the new schema; for `FORWARD`, the old one.
+    ///
+    /// Fails with [`SchemaError::TooComplex`] or [`SchemaError::TooDeep`] if that stays unknown.
+    pub fn can_read(&self, writer: &Self) -> Result<Verdict, SchemaError> {
+        match (&self.0, &writer.0) {
+            (Format::Avro(reader), Format::Avro(writer)) => reader.can_read(writer),
+            (Format::Json(reader), Format::Json(writer)) => reader.can_read(writer),
+            (Format::Protobuf(reader), Format::Protobuf(writer)) => reader.can_read(writer),
+            _ => {
+                let (reader, writer) = (self.schema_type(), writer.schema_type());
+                let problem = Difference {
+                    kind: "SCHEMA_TYPE_CHANGED",
+                    path: String::new(),
+                    sentence: format!("the reader is {reader}, and the writer is {writer}"),
+                    remedy: "keep the format, or use another subject".to_owned(),
+                };
+                Ok(Verdict { problems: vec![problem], warnings: Vec::new() })
+            }
+        }
+    }
+
+    /// The message that `payload` holds. It reads only the message indexes.
+    pub fn message_of(&self, payload: &[u8]) -> Result<MessageId, DataError> {
+        match &self.0 {
+            Format::Protobuf(schema) => schema.message_of(payload),
+            Format::Avro(_) | Format::Json(_) => Ok(MessageId::FIRST),
+        }
+    }
+
+    /// The message with this full [`name`](Self::name).
+    pub fn find_message(&self, name: &str) -> Option<MessageId> {
+        match &self.0 {
+            Format::Protobuf(schema) => schema.find_message(name),
+            Format::Avro(_) | Format::Json(_) => {
+                (self.name(MessageId::FIRST) == Some(name)).then_some(MessageId::FIRST)
+            }
+        }
+    }
+
+    /// The name that subject name strategies use: the full name of the Avro type or the Protobuf
+    /// message, or the `title` of a JSON Schema.
+    pub fn name(&self, message: MessageId) -> Option<&str> {
+        match &self.0 {
+            Format::Avro(schema) => schema.name(),
+            Format::Json(schema) => schema.name(),
+            Format::Protobuf(schema) => schema.name(message),
+        }
+    }
+
+    /// The top-level fields. `None` if the schema describes no record, but for example a string.
+    pub fn columns(&self, message: MessageId) -> Option<Vec<Column>> {
+        match &self.0 {
+            Format::Avro(schema) => schema.columns(),
+            Format::Json(schema) => schema.columns(),
+            Format::Protobuf(schema) => schema.columns(message),
+        }
+    }
+
+    /// Checks that `payload` is one value of this schema, to its last byte. Does not allocate.
+    pub fn check(&self, payload: &[u8]) -> Result<(), DataError> {
+        dispatch!(self, schema => schema.check(payload))
+    }
+
+    /// Appends the value of `payload` as [JSON](crate#values-as-json), on one line.
+    pub fn to_json(&self, payload: &[u8], out: &mut Vec<u8>) -> Result<(), DataError> {
+        append(out, |out| dispatch!(self, schema => schema.to_json(payload, out)))
+    }
+
+    /// Calls `visit` with the index and the value of each wanted field of `payload`, at most once
+    /// each and in any order. A field that it is not called for is null.
+    ///
+    /// Indexes are those of the [`columns`](Self::columns) of the payload's
+    /// [message](Self::message_of). `wanted` has the same indexes; what lies beyond its end is not
+    /// wanted. `scratch` is a buffer to reuse. After an error, discard the values.
+    pub fn read_fields(
+        &self,
+        payload: &[u8],
+        wanted: &[bool],
+        scratch: &mut Vec<u8>,
+        visit: &mut dyn FnMut(usize, Value<'_>),
+    ) -> Result<(), DataError> {
+        dispatch!(self, schema => schema.read_fields(payload, wanted, scratch, visit))
+    }
+
+    /// Appends the payload for a value in [JSON](crate#values-as-json), message indexes included.
+    ///
+    /// Avro's unions may also be tagged, as in `{"string":"x"}`, and its times may be numbers in
+    /// the unit of the schema. A field that the schema does not allow is an error.
+    pub fn encode(
+        &self,
+        message: MessageId,
+        json: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<(), DataError> {
+        append(out, |out| match &self.0 {
+            Format::Avro(schema) => schema.encode(json, avro::Dialect::Plain, out),
+            Format::Json(schema) => schema.encode(json, out),
+            Format::Protobuf(schema) => schema.encode(message, json, out),
+        })
+    }
+
+    /// Like [`encode`](Self::encode), for the JSON that Confluent's REST Proxy takes. It differs
+    /// only in Avro, where a string for bytes or a decimal has one character for each byte.
+    pub fn encode_standard(
+        &self,
+        message: MessageId,
+        json: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<(), DataError> {
+        match &self.0 {
+            Format::Avro(schema) => {
+                append(out, |out| schema.encode(json, avro::Dialect::Standard, out))
+            }
+            Format::Json(_) | Format::Protobuf(_) => self.encode(message, json, out),
+        }
+    }
+}
+
+/// Runs `write`, and removes what it has appended if it fails.
+fn append(
+    out: &mut Vec<u8>,
+    write: impl FnOnce(&mut Vec<u8>) -> Result<(), DataError>,
+) -> Result<(), DataError> {
+    let start = out.len();
+    write(out).inspect_err(|_| out.truncate(start))
+}

@@ -1,0 +1,271 @@
+//! JSON as a tree that keeps the order of keys and the digits of numbers, which
+//! `serde_json::Value` does not. Canonical texts depend on the first, decimals on the second.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use crate::limits::MAX_DEPTH;
+use crate::print;
+
+/// A level of a schema takes up to four levels of JSON: record, fields, field, union.
+const MAX_JSON_DEPTH: usize = 4 * MAX_DEPTH;
+
+/// A JSON value that borrows from its text.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Json<'a> {
+    Null,
+    Bool(bool),
+    /// As it is written.
+    Number(&'a str),
+    String(Cow<'a, str>),
+    Array(Vec<Json<'a>>),
+    /// In the order of the text, with duplicates.
+    Object(Vec<(Cow<'a, str>, Json<'a>)>),
+}
+
+/// Where and why a text is not JSON.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SyntaxError {
+    line: usize,
+    column: usize,
+    reason: &'static str,
+}
+
+const TOO_DEEP: &str = "nested too deeply";
+
+impl fmt::Display for SyntaxError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "invalid JSON at line {}, column {}: {}", self.line, self.column, self.reason)
+    }
+}
+
+impl From<SyntaxError> for crate::SchemaError {
+    fn from(error: SyntaxError) -> Self {
+        if error.reason == TOO_DEEP { Self::TooDeep } else { Self::Invalid(error.to_string()) }
+    }
+}
+
+impl From<SyntaxError> for crate::DataError {
+    fn from(error: SyntaxError) -> Self {
+        Self::new(error.to_string())
+    }
+}
+
+impl<'a> Json<'a> {
+    /// Parses one value, as RFC 8259 defines it.
+    pub(crate) fn parse(text: &'a [u8]) -> Result<Self, SyntaxError> {
+        match str::from_utf8(text) {
+            Ok(text) => Parser { text, at: 0, comments: false }.document(),
+            Err(error) => Err(syntax_error(&text[..error.valid_up_to()], "not UTF-8")),
+        }
+    }
+
+    /// Also allows `/* */` and `//` comments, as Avro's Java library does in schemas.
+    pub(crate) fn parse_with_comments(text: &'a str) -> Result<Self, SyntaxError> {
+        Parser { text, at: 0, comments: true }.document()
+    }
+
+    /// The last value of `key`, if this is an object. Takes time linear in its size.
+    pub(crate) fn get(&self, key: &str) -> Option<&Self> {
+        let Self::Object(entries) = self else { return None };
+        entries.iter().rev().find(|(name, _)| name == key).map(|(_, value)| value)
+    }
+
+    pub(crate) fn as_str(&self) -> Option<&str> {
+        if let Self::String(text) = self { Some(text) } else { None }
+    }
+
+    /// For messages: `a string`, `an object`.
+    pub(crate) fn kind(&self) -> &'static str {
+        match self {
+            Self::Null => "null",
+            Self::Bool(_) => "a boolean",
+            Self::Number(_) => "a number",
+            Self::String(_) => "a string",
+            Self::Array(_) => "an array",
+            Self::Object(_) => "an object",
+        }
+    }
+
+    /// Appends the value without white space.
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Null => out.extend_from_slice(b"null"),
+            Self::Bool(value) => print::boolean(*value, out),
+            Self::Number(digits) => out.extend_from_slice(digits.as_bytes()),
+            Self::String(text) => print::string(text, out),
+            Self::Array(items) => {
+                out.push(b'[');
+                for item in items {
+                    item.write(out);
+                    out.push(b',');
+                }
+                print::close(b']', out);
+            }
+            Self::Object(entries) => {
+                out.push(b'{');
+                for (key, value) in entries {
+                    print::string(key, out);
+                    out.push(b':');
+                    value.write(out);
+                    out.push(b',');
+                }
+                print::close(b'}', out);
+            }
+        }
+    }
+}
+
+fn syntax_error(before: &[u8], reason: &'static str) -> SyntaxError {
+    let mut lines = before.rsplit(|&byte| byte == b'\n');
+    let column = lines.next().map_or(0, <[u8]>::len) + 1;
+    SyntaxError { line: lines.count() + 1, column, reason }
+}
+
+struct Parser<'a> {
+    text: &'a str,
+    at: usize,
+    comments: bool,
+}
+
+type Parsed<T> = Result<T, &'static str>;
+
+impl<'a> Parser<'a> {
+    fn document(mut self) -> Result<Json<'a>, SyntaxError> {
+        let value = self.value(0).and_then(|value| match self.peek() {
+            None => Ok(value),
+            Some(_) => Err("expected the end"),
+        });
+        value.map_err(|reason| syntax_error(&self.text.as_bytes()[..self.at], reason))
+    }
+
+    fn rest(&self) -> &'a [u8] {
+        &self.text.as_bytes()[self.at..]
+    }
+
+    /// The next byte that is neither white space nor in a comment.
+    fn peek(&mut self) -> Option<u8> {
+        loop {
+            self.at += match self.rest() {
+                [b' ' | b'\t' | b'\n' | b'\r', ..] => 1,
+                [b'/', b'/', rest @ ..] if self.comments => {
+                    2 + rest.iter().take_while(|&&byte| byte != b'\n').count()
+                }
+                [b'/', b'*', rest @ ..] if self.comments => {
+                    match rest.windows(2).position(|pair| pair == b"*/") {
+                        Some(len) => len + 4,
+                        None => return Some(b'/'),
+                    }
+                }
+                rest => return rest.first().copied(),
+            };
+        }
+    }
+
+    fn take(&mut self, byte: u8) -> bool {
+        let found = self.peek() == Some(byte);
+        self.at += usize::from(found);
+        found
+    }
+
+    fn value(&mut self, depth: usize) -> Parsed<Json<'a>> {
+        match self.peek() {
+            Some(b'[' | b'{') if depth == MAX_JSON_DEPTH => Err(TOO_DEEP),
+            Some(b'[') => self.array(depth + 1),
+            Some(b'{') => self.object(depth + 1),
+            Some(b'"') => self.string().map(Json::String),
+            Some(b'-' | b'0'..=b'9') => self.number(),
+            Some(b't') => self.word("true", Json::Bool(true)),
+            Some(b'f') => self.word("false", Json::Bool(false)),
+            _ => self.word("null", Json::Null),
+        }
+    }
+
+    fn word(&mut self, word: &str, value: Json<'a>) -> Parsed<Json<'a>> {
+        if !self.rest().starts_with(word.as_bytes()) {
+            return Err("expected a value");
+        }
+        self.at += word.len();
+        Ok(value)
+    }
+
+    fn array(&mut self, depth: usize) -> Parsed<Json<'a>> {
+        self.at += 1;
+        let mut items = Vec::new();
+        while !self.take(b']') {
+            if !items.is_empty() && !self.take(b',') {
+                return Err("expected , or ]");
+            }
+            items.push(self.value(depth)?);
+        }
+        Ok(Json::Array(items))
+    }
+
+    fn object(&mut self, depth: usize) -> Parsed<Json<'a>> {
+        self.at += 1;
+        let mut entries = Vec::new();
+        while !self.take(b'}') {
+            if !entries.is_empty() && !self.take(b',') {
+                return Err("expected , or }");
+            }
+            if self.peek() != Some(b'"') {
+                return Err("expected a key in double quotes");
+            }
+            let key = self.string()?;
+            if !self.take(b':') {
+                return Err("expected :");
+            }
+            entries.push((key, self.value(depth)?));
+        }
+        Ok(Json::Object(entries))
+    }
+
+    fn string(&mut self) -> Parsed<Cow<'a, str>> {
+        let (rest, mut len, mut escaped) = (self.rest(), 1, false);
+        loop {
+            match rest.get(len) {
+                Some(b'"') => break,
+                Some(b'\\') => (len, escaped) = (len + 2, true),
+                Some(0..0x20) => return Err("a string has a control character"),
+                Some(_) => len += 1,
+                None => return Err("a string does not end"),
+            }
+        }
+        let quoted = &self.text[self.at..=self.at + len];
+        let text = if escaped {
+            Cow::Owned(serde_json::from_str(quoted).map_err(|_| "a string has an invalid escape")?)
+        } else {
+            Cow::Borrowed(&quoted[1..len])
+        };
+        self.at += quoted.len();
+        Ok(text)
+    }
+
+    fn number(&mut self) -> Parsed<Json<'a>> {
+        let start = self.at;
+        self.take_any(b"-");
+        if !self.take_any(b"0") {
+            self.digits()?;
+        }
+        if self.take_any(b".") {
+            self.digits()?;
+        }
+        if self.take_any(b"eE") {
+            self.take_any(b"+-");
+            self.digits()?;
+        }
+        Ok(Json::Number(&self.text[start..self.at]))
+    }
+
+    fn take_any(&mut self, bytes: &[u8]) -> bool {
+        let found = self.rest().first().is_some_and(|byte| bytes.contains(byte));
+        self.at += usize::from(found);
+        found
+    }
+
+    fn digits(&mut self) -> Parsed<()> {
+        let count = self.rest().iter().take_while(|byte| byte.is_ascii_digit()).count();
+        self.at += count;
+        if count == 0 { Err("expected a digit") } else { Ok(()) }
+    }
+}

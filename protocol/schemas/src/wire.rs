@@ -1,0 +1,126 @@
+//! How a record names its schema, as Confluent's serializers write it.
+//!
+//! Either the key or value begins with a *prefix*: the byte 0 and the schema's id, four bytes in
+//! big-endian order. Or a *header* has the byte 1 and the schema's GUID, and there is no prefix.
+
+use std::fmt;
+
+use md5::{Digest, Md5};
+pub use uuid::Uuid as Guid;
+
+/// The header that names the schema of a record's key.
+pub const KEY_HEADER: &str = "__key_schema_id";
+
+/// The header that names the schema of a record's value.
+pub const VALUE_HEADER: &str = "__value_schema_id";
+
+/// The length of a prefix with an id.
+pub const PREFIX_LEN: usize = 5;
+
+const MAGIC_ID: u8 = 0;
+const MAGIC_GUID: u8 = 1;
+
+/// What a record calls its schema. It prints as the number or the GUID.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum SchemaKey {
+    /// The id that one registry has given.
+    Id(u32),
+    /// The hash of the schema, which is the same in every registry: see [`guid`].
+    Guid(Guid),
+}
+
+impl fmt::Display for SchemaKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Id(id) => id.fmt(f),
+            Self::Guid(guid) => guid.fmt(f),
+        }
+    }
+}
+
+/// Why a key or value names no schema. The sentence lacks its subject, such as "the value".
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum WireError {
+    /// The first byte is not that of a prefix.
+    #[error("begins with {0:#04x}, not with a schema id")]
+    Magic(u8),
+    /// There are only this many bytes.
+    #[error("has {0} bytes, too few for a schema id")]
+    Short(usize),
+    /// The header is there, but holds something else.
+    #[error("has a schema header that holds neither an id nor a GUID")]
+    Header,
+}
+
+/// The prefix for the schema with this id.
+pub fn prefix(id: u32) -> [u8; PREFIX_LEN] {
+    let mut prefix = [MAGIC_ID; PREFIX_LEN];
+    prefix[1..].copy_from_slice(&id.to_be_bytes());
+    prefix
+}
+
+/// The id in the prefix of a key or value, and the payload behind it.
+#[inline]
+pub fn split_prefix(data: &[u8]) -> Result<(u32, &[u8]), WireError> {
+    match data {
+        [MAGIC_ID, a, b, c, d, payload @ ..] => Ok((u32::from_be_bytes([*a, *b, *c, *d]), payload)),
+        [] | [MAGIC_ID, ..] => Err(WireError::Short(data.len())),
+        [first, ..] => Err(WireError::Magic(*first)),
+    }
+}
+
+/// The schema and the payload of a key or value. `header` is the value of the record's last
+/// [`KEY_HEADER`] or [`VALUE_HEADER`]; if there is one, `data` has no prefix.
+///
+/// In Protobuf the header also has the message indexes. Only then are they and `data` joined in
+/// `scratch`, so that every payload has the same form.
+#[inline]
+pub fn split<'a>(
+    data: &'a [u8],
+    header: Option<&[u8]>,
+    scratch: &'a mut Vec<u8>,
+) -> Result<(SchemaKey, &'a [u8]), WireError> {
+    let Some(header) = header else {
+        return split_prefix(data).map(|(id, payload)| (SchemaKey::Id(id), payload));
+    };
+    let (key, indexes) = split_header(header)?;
+    if indexes.is_empty() {
+        return Ok((key, data));
+    }
+    scratch.clear();
+    scratch.extend_from_slice(indexes);
+    scratch.extend_from_slice(data);
+    Ok((key, scratch))
+}
+
+/// The schema that the value of a header names, and the message indexes behind it, if any.
+#[inline]
+pub fn split_header(header: &[u8]) -> Result<(SchemaKey, &[u8]), WireError> {
+    if let [MAGIC_GUID, rest @ ..] = header {
+        let (guid, indexes) = rest.split_first_chunk().ok_or(WireError::Header)?;
+        return Ok((SchemaKey::Guid(Guid::from_bytes(*guid)), indexes));
+    }
+    let (id, indexes) = split_prefix(header).map_err(|_| WireError::Header)?;
+    Ok((SchemaKey::Id(id), indexes))
+}
+
+/// The GUID that Confluent's registry gives a schema: an MD5 hash of its canonical text, its
+/// references as (name, subject, version), and its `metadata` and `ruleSet` as the API has them.
+pub fn guid(
+    text: &str,
+    references: &[(&str, &str, i32)],
+    metadata: Option<&serde_json::Value>,
+    rule_set: Option<&serde_json::Value>,
+) -> Guid {
+    let mut hash = Md5::new();
+    hash.update(text);
+    for (name, subject, version) in references {
+        hash.update(name);
+        hash.update(subject);
+        hash.update(version.to_be_bytes());
+    }
+    for value in [metadata, rule_set].into_iter().flatten() {
+        hash.update(value.to_string());
+    }
+    Guid::from_bytes(hash.finalize().into())
+}
