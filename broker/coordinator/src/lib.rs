@@ -14,6 +14,7 @@
 pub mod group;
 pub mod patterns;
 pub mod per_replica;
+pub mod registry;
 pub mod replay;
 pub mod shard;
 pub mod snapshot;
