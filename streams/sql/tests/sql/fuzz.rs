@@ -1,5 +1,5 @@
 //! No text and no record makes the parser, the binder or the evaluator panic, overflow the stack or work
-//! without end. The inputs are mutations of the examples. `VLTAVA_SQL_CASES` raises their number.
+//! without end. The inputs are mutations of the examples. `VLTAVA_TEST_SCALE` multiplies their number.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -39,7 +39,7 @@ fn on_small_stack(test: fn()) {
 }
 
 fn cases(default: u64) -> u64 {
-    std::env::var("VLTAVA_SQL_CASES").map_or(default, |cases| cases.parse().unwrap())
+    default * std::env::var("VLTAVA_TEST_SCALE").map_or(1, |scale| scale.parse().unwrap())
 }
 
 /// Parses, binds and runs a text. Returns whether it has run.
