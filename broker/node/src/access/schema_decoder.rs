@@ -1,0 +1,253 @@
+//! Turns the keys and values of one topic into JSON, for people and for HTTP clients.
+//!
+//! Any bytes can look like the id of a schema: a big-endian number begins with 0, too. So data is decoded
+//! only if its schema is in a subject of the topic, and describes it to its last byte.
+//!
+//! The decoder does no I/O. Its caller fetches what is [missing](Decoder::missing).
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use vltava_schemas::wire::{self, KEY_HEADER, VALUE_HEADER};
+use vltava_schemas::{DataError, Schema};
+use vltava_streams::ORIGIN_HEADER;
+
+use super::schemas::{Listed, RegistryError, SchemaKey, Schemas};
+
+/// The most schemas that a decoder keeps.
+const SCHEMAS_MAX: usize = 1_000;
+/// After so many ids without a schema, it asks for no more. A topic of numbers may have millions.
+const FAILURES_MAX: usize = 64;
+/// The header in which a dead letter of a share group names its topic (KIP-1191).
+const SHARE_ORIGIN_HEADER: &str = "__dlq.errors.topic";
+
+/// The part of a record that a schema describes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Side {
+    Key,
+    Value,
+}
+
+impl Side {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Key => "key",
+            Self::Value => "value",
+        }
+    }
+
+    /// The subject that serializers use by default, such as `orders-value`.
+    pub fn subject(self, topic: &str) -> String {
+        format!("{topic}-{}", self.name())
+    }
+}
+
+/// A key or a value that seems to name a schema.
+#[derive(Clone, Copy, Debug)]
+pub struct Encoded<'a> {
+    side: Side,
+    key: SchemaKey,
+    data: &'a [u8],
+    header: Option<&'a [u8]>,
+    /// The topic that a dead letter comes from.
+    origin: Option<&'a str>,
+}
+
+impl<'a> Encoded<'a> {
+    /// `None` unless `data` or one of the record's `headers` has the id of a schema.
+    pub fn of(
+        side: Side,
+        data: &'a [u8],
+        headers: impl IntoIterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+    ) -> Option<Self> {
+        let own = if side == Side::Key { KEY_HEADER } else { VALUE_HEADER };
+        let (mut header, mut origin) = (None, None);
+        for (name, value) in headers {
+            if name == own.as_bytes() {
+                header = value;
+            } else if name == ORIGIN_HEADER.as_bytes() || name == SHARE_ORIGIN_HEADER.as_bytes() {
+                origin = value.and_then(|it| std::str::from_utf8(it).ok()?.split('/').next());
+            }
+        }
+        let key = match header {
+            Some(header) => wire::split_header(header).ok()?.0,
+            None => SchemaKey::Id(wire::split_prefix(data).ok()?.0),
+        };
+        Some(Self { side, key, data, header, origin })
+    }
+
+    /// Whether it is as likely a number of 64 bits.
+    pub fn may_be_number(&self) -> bool {
+        self.header.is_none() && self.data.len() == size_of::<u64>()
+    }
+}
+
+/// Why data is not decoded. The sentence lacks its subject, such as "the value".
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum NotDecoded {
+    #[error("names the schema {0}, which the registry does not have or does not show to you")]
+    Unknown(SchemaKey),
+    #[error("names the schema {0}, which cannot be used: {1}")]
+    Unusable(SchemaKey, RegistryError),
+    #[error("names the schema {0}, which was not looked up, because too many others do not exist")]
+    NotFetched(SchemaKey),
+    #[error("names the schema {0}, which is in no subject of this topic")]
+    Foreign(SchemaKey),
+    #[error("does not match its schema {0}: {1}")]
+    Invalid(SchemaKey, DataError),
+}
+
+/// A schema, and the versions that have it.
+pub type Fetched = (Arc<Schema>, Vec<Listed>);
+
+/// Decodes the records of one topic.
+#[derive(Debug)]
+pub struct Decoder {
+    topic: String,
+    /// Further subjects that count as the topic's.
+    subjects: Vec<String>,
+    schemas: HashMap<SchemaKey, Result<Fetched, RegistryError>>,
+    failures: usize,
+    scratch: Vec<u8>,
+}
+
+impl Decoder {
+    /// `subjects` count as those of the topic, whatever their names are.
+    pub fn new(topic: &str, subjects: Vec<String>) -> Self {
+        let (topic, schemas) = (topic.to_owned(), HashMap::new());
+        Self { topic, subjects, schemas, failures: 0, scratch: Vec::new() }
+    }
+
+    /// The schema to [insert](Self::insert) before `encoded` is decoded, and the subject to find it by.
+    pub fn missing(&self, encoded: &Encoded<'_>) -> Option<(SchemaKey, String)> {
+        let is_missing = self.failures < FAILURES_MAX && !self.schemas.contains_key(&encoded.key);
+        let topic = encoded.origin.unwrap_or(&self.topic);
+        is_missing.then(|| (encoded.key, encoded.side.subject(topic)))
+    }
+
+    /// Notes the answer of the registry.
+    pub fn insert(&mut self, key: SchemaKey, fetched: Result<Fetched, RegistryError>) {
+        if self.schemas.len() >= SCHEMAS_MAX {
+            self.forget();
+        }
+        self.failures += usize::from(fetched.is_err());
+        self.schemas.insert(key, fetched);
+    }
+
+    /// Forgets all answers: a schema may have been registered since.
+    pub fn forget(&mut self) {
+        self.schemas.clear();
+        self.failures = 0;
+    }
+
+    /// Fetches from this node's registry what is missing to decode `encoded`. Fails only if a retry may
+    /// succeed.
+    pub async fn fetch(
+        &mut self,
+        registry: &Schemas,
+        encoded: &Encoded<'_>,
+    ) -> Result<(), RegistryError> {
+        let Some((key, subject)) = self.missing(encoded) else { return Ok(()) };
+        let resolved = registry.resolve_in(key, &subject).await;
+        match resolved.and_then(|it| Ok((it.schema.clone()?, it.stored.usages.clone()))) {
+            Err(error) if error.is_retriable() => return Err(error),
+            fetched => self.insert(key, fetched),
+        }
+        Ok(())
+    }
+
+    /// Appends the JSON of a key or value, and returns the version that has its schema. After an error,
+    /// `out` is unchanged.
+    pub fn decode(
+        &mut self,
+        encoded: &Encoded<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<&Listed, NotDecoded> {
+        let Encoded { side, key, data, header, origin } = *encoded;
+        let (schema, usages) = match self.schemas.get(&key) {
+            Some(Ok(fetched)) => fetched,
+            Some(Err(error)) if error.is_not_found() => return Err(NotDecoded::Unknown(key)),
+            Some(Err(error)) => return Err(NotDecoded::Unusable(key, error.clone())),
+            None => return Err(NotDecoded::NotFetched(key)),
+        };
+        let (_, payload) =
+            wire::split(data, header, &mut self.scratch).expect("it was split before");
+        let name = schema.message_of(payload).ok().and_then(|message| schema.name(message));
+        let is_own = |usage: &&Listed| {
+            let mut topics = std::iter::once(&*self.topic).chain(origin);
+            self.subjects.contains(&usage.subject)
+                || topics.any(|topic| is_subject_of(&usage.subject, topic, side, name))
+        };
+        let usage = usages.iter().rev().find(is_own).ok_or(NotDecoded::Foreign(key))?;
+        schema.to_json(payload, out).map_err(|error| NotDecoded::Invalid(key, error))?;
+        Ok(usage)
+    }
+}
+
+/// Whether one of the three subject name strategies gives `subject`, in any context. `name` is that of the
+/// record's type.
+fn is_subject_of(subject: &str, topic: &str, side: Side, name: Option<&str>) -> bool {
+    let subject = without_context(subject);
+    let suffix = subject.strip_prefix(topic).and_then(|rest| rest.strip_prefix('-'));
+    name == Some(subject) || suffix.is_some_and(|it| it == side.name() || name == Some(it))
+}
+
+/// `orders-value` for `:.eu:orders-value`.
+pub fn without_context(subject: &str) -> &str {
+    subject.strip_prefix(":.").and_then(|rest| rest.split_once(':')).map_or(subject, |it| it.1)
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_schemas::SchemaType;
+
+    use super::*;
+
+    /// Decodes a value of the topic `t`. The schema 1 is in `subject`.
+    fn decode(subject: &str, data: &[u8], headers: &[(&str, &[u8])]) -> Option<String> {
+        let text = r#"{"type":"record","name":"a.R","fields":[{"name":"n","type":"int"}]}"#;
+        let schema = Arc::new(Schema::parse(SchemaType::Avro, text, &[]).unwrap());
+        let usage = Listed {
+            subject: subject.to_owned(),
+            version: 1,
+            id: 1,
+            schema_type: SchemaType::Avro,
+            is_deleted: false,
+            timestamp: None,
+        };
+        let mut decoder = Decoder::new("t", vec!["named".to_owned()]);
+        decoder.insert(SchemaKey::Id(1), Ok((schema, vec![usage])));
+        let headers = headers.iter().map(|(name, value)| (name.as_bytes(), Some(*value)));
+        let (encoded, mut json) = (Encoded::of(Side::Value, data, headers)?, Vec::new());
+        decoder.decode(&encoded, &mut json).ok()?;
+        Some(String::from_utf8(json).unwrap())
+    }
+
+    #[test]
+    fn only_whole_values_with_a_schema_of_the_topic_are_decoded() {
+        let (value, json) = (b"\0\0\0\0\x01\x0e", Some(r#"{"n":7}"#.to_owned()));
+        for subject in ["t-value", ":.eu:t-value", "a.R", "t-a.R", "named"] {
+            assert_eq!(decode(subject, value, &[]), json, "{subject}");
+        }
+        for subject in ["t-key", "t", "u-value", "t-u-value", "a.S", "u-a.R"] {
+            assert_eq!(decode(subject, value, &[]), None, "{subject}");
+        }
+        assert_eq!(decode("u-value", value, &[(ORIGIN_HEADER, b"u/0/5")]), json);
+        assert_eq!(decode("t-value", b"\x0e", &[(VALUE_HEADER, b"\0\0\0\0\x01")]), json);
+        assert_eq!(decode("t-value", b"\x0e", &[(KEY_HEADER, b"\0\0\0\0\x01")]), None);
+        assert_eq!(decode("t-value", &0x010e_0000_u64.to_be_bytes(), &[]), None, "bytes are left");
+    }
+
+    #[test]
+    fn topic_of_numbers_causes_few_lookups() {
+        let (mut decoder, mut lookups) = (Decoder::new("t", Vec::new()), 0);
+        for id in 0..10_000 {
+            let data = wire::prefix(id);
+            if let Some((key, _)) = decoder.missing(&Encoded::of(Side::Key, &data, []).unwrap()) {
+                decoder.insert(key, Err(RegistryError::IdNotFound(key.to_string())));
+                lookups += 1;
+            }
+        }
+        assert_eq!(lookups, FAILURES_MAX);
+    }
+}
