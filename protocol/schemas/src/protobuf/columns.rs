@@ -1,0 +1,203 @@
+//! A message as the columns of a row, and a message for given columns.
+
+use std::collections::{BTreeSet, HashSet};
+
+use super::model::{Field, Kind, Model, Shape};
+use super::scalar::Scalar;
+use super::syntax::{
+    self, Assignment, FieldKind, File, Label, Syntax, Value, camel_case, capitalize, is_identifier,
+};
+use super::well_known::{Logical, WellKnown};
+use super::{Parsed, ProtobufSchema, print};
+use crate::error::excerpt;
+use crate::limits::MAX_DEPTH;
+use crate::{Column, SchemaError, Type};
+
+/// The bytes of nested columns that are spelled out. A message can use another one many times, at every level.
+const MAX_NESTED_BYTES: usize = 1 << 20;
+
+/// Protobuf keeps the field numbers from 19,000 on for itself.
+const MAX_DEFINED_FIELDS: usize = 18_999;
+
+/// `None` for a message that is not an object in JSON.
+pub(super) fn columns(model: &Model, message: usize) -> Option<Vec<Column>> {
+    let mut expander = Expander { model, path: Vec::new(), bytes_left: MAX_NESTED_BYTES };
+    model.messages[message].well_known.is_none().then(|| expander.columns(message))
+}
+
+struct Expander<'a> {
+    model: &'a Model,
+    path: Vec<usize>,
+    bytes_left: usize,
+}
+
+impl Expander<'_> {
+    fn columns(&mut self, message: usize) -> Vec<Column> {
+        self.path.push(message);
+        let columns = self.model.messages[message].fields.iter().map(|field| Column {
+            name: field.name.clone(),
+            ty: self.field(field),
+            nullable: field.shape == Shape::Optional && field.required.is_none(),
+        });
+        let columns = columns.collect();
+        self.path.pop();
+        columns
+    }
+
+    fn field(&mut self, field: &Field) -> Type {
+        match field.shape {
+            Shape::Implicit | Shape::Optional => self.single(field),
+            Shape::List { .. } => Type::Array(self.single(field).into()),
+            Shape::Map(entry) => Type::Map(self.single(self.model.entry(entry).1).into()),
+        }
+    }
+
+    fn single(&mut self, field: &Field) -> Type {
+        let index = match field.kind {
+            Kind::Scalar(scalar) => return scalar_type(scalar),
+            Kind::Enum(_) => return Type::Text,
+            Kind::Message(index) => index,
+        };
+        let message = &self.model.messages[index];
+        match message.well_known {
+            Some(WellKnown::Scalar(Logical::Timestamp)) => Type::Timestamp,
+            Some(WellKnown::Scalar(Logical::Duration)) => Type::Text,
+            Some(WellKnown::Scalar(Logical::Date)) => Type::Date,
+            Some(WellKnown::Scalar(Logical::Time)) => Type::Time,
+            Some(WellKnown::Scalar(Logical::Decimal)) => {
+                field.decimal.map_or(Type::Any, |(precision, scale)| Type::Decimal { precision, scale })
+            }
+            Some(WellKnown::Wrapper) => match (message.fields[0].shape, message.fields[0].kind) {
+                (Shape::Implicit, Kind::Scalar(scalar)) => scalar_type(scalar),
+                (Shape::List { .. }, _) => Type::Array(Type::Any.into()),
+                (Shape::Map(_), _) => Type::Map(Type::Any.into()),
+                _ => Type::Any,
+            },
+            Some(WellKnown::Value) => Type::Any,
+            None if self.bytes_left == 0 || self.path.len() >= MAX_DEPTH / 2 => Type::Any,
+            None if self.path.contains(&index) => Type::Any,
+            None => {
+                let sizes = message.fields.iter().map(|field| size_of::<Column>() + field.name.len());
+                self.bytes_left = self.bytes_left.saturating_sub(sizes.sum());
+                Type::Record(self.columns(index))
+            }
+        }
+    }
+}
+
+fn scalar_type(scalar: Scalar) -> Type {
+    match scalar {
+        Scalar::Double => Type::Double,
+        Scalar::Float => Type::Float,
+        Scalar::Int32 | Scalar::Sint32 | Scalar::Sfixed32 => Type::Int,
+        Scalar::Int64 | Scalar::Sint64 | Scalar::Sfixed64 | Scalar::Uint32 | Scalar::Fixed32 => {
+            Type::Long
+        }
+        Scalar::Uint64 | Scalar::Fixed64 => Type::Decimal { precision: 20, scale: 0 },
+        Scalar::Bool => Type::Boolean,
+        Scalar::String => Type::Text,
+        Scalar::Bytes => Type::Bytes,
+    }
+}
+
+/// A proto3 file with one message, whose fields are numbered in the order of the columns.
+///
+/// Protobuf has no null for a list or a map, nor inside of them: the first becomes empty, the second is refused.
+pub(crate) fn define(name: &str, columns: &[Column]) -> Parsed<String> {
+    let mut imports = BTreeSet::new();
+    let mut file = File { syntax: Some(Syntax::Proto3), ..File::default() };
+    file.scope.messages.push(message(name, columns, &mut imports, 1)?);
+    file.imports = imports.into_iter().map(str::to_owned).collect();
+    Ok(ProtobufSchema::parse(&print::file(&file)?, &[])?.text)
+}
+
+type Imports = BTreeSet<&'static str>;
+
+fn message(
+    name: &str,
+    columns: &[Column],
+    imports: &mut Imports,
+    depth: usize,
+) -> Parsed<syntax::Message> {
+    if depth > MAX_DEPTH {
+        return Err(SchemaError::TooDeep);
+    }
+    if columns.len() > MAX_DEFINED_FIELDS {
+        return Err(SchemaError::TooLarge);
+    }
+    let mut names = [name].into_iter().chain(columns.iter().map(|column| column.name.as_str()));
+    if let Some(name) = names.find(|name| !is_identifier(name)) {
+        return Err(SchemaError::invalid(format!(
+            "\"{}\" cannot be a name in Protobuf; use letters, digits and underscores",
+            excerpt(name)
+        )));
+    }
+    let mut result = syntax::Message { name: name.to_owned(), ..syntax::Message::default() };
+    let mut json_names = HashSet::new();
+    for (number, column) in (1..).zip(columns) {
+        let type_name = capitalize(&camel_case(&column.name));
+        if !json_names.insert(type_name.clone()) {
+            return Err(SchemaError::invalid(format!(
+                "Protobuf cannot distinguish \"{}\" from an earlier name; rename one of them",
+                excerpt(&column.name)
+            )));
+        }
+        let ty = match &column.ty {
+            Type::Array(item) | Type::Map(item) => item,
+            other => other,
+        };
+        let item = if let Type::Record(columns) = ty {
+            let name = format!("{}Record", type_name.trim_start_matches(char::is_numeric));
+            result.scope.messages.push(message(&name, columns, imports, depth + 1)?);
+            name
+        } else {
+            let (name, file) = predefined(ty);
+            imports.extend(file);
+            name.to_owned()
+        };
+        let mut options = Vec::new();
+        if let Type::Decimal { precision, scale } = ty {
+            imports.insert("confluent/meta.proto");
+            options.push(decimal_option(*precision, *scale));
+        }
+        let is_optional = column.nullable && Scalar::named(&item).is_some();
+        let (label, kind) = match column.ty {
+            Type::Map(_) => (None, FieldKind::Map { key: "string".to_owned(), value: item }),
+            Type::Array(_) => (Some(Label::Repeated), FieldKind::Named(item)),
+            _ => (is_optional.then_some(Label::Optional), FieldKind::Named(item)),
+        };
+        result.fields.push(syntax::Field { label, kind, name: column.name.clone(), number, options });
+    }
+    Ok(result)
+}
+
+/// The type for a single value, and the file that has it.
+fn predefined(ty: &Type) -> (&'static str, Option<&'static str>) {
+    match ty {
+        Type::Boolean => ("bool", None),
+        Type::Int => ("int32", None),
+        Type::Long => ("int64", None),
+        Type::Float => ("float", None),
+        Type::Double => ("double", None),
+        Type::Text => ("string", None),
+        Type::Bytes => ("bytes", None),
+        Type::Decimal { .. } => ("confluent.type.Decimal", Some("confluent/type/decimal.proto")),
+        Type::Date => ("google.type.Date", Some("google/type/date.proto")),
+        Type::Time => ("google.type.TimeOfDay", Some("google/type/timeofday.proto")),
+        Type::Timestamp => ("google.protobuf.Timestamp", Some("google/protobuf/timestamp.proto")),
+        Type::Array(_) | Type::Map(_) | Type::Record(_) | Type::Any => {
+            ("google.protobuf.Value", Some("google/protobuf/struct.proto"))
+        }
+    }
+}
+
+/// As Kafka Connect's converter writes and reads it.
+fn decimal_option(precision: u32, scale: u32) -> Assignment {
+    let parameter = |key: &str, value: u32| {
+        let entries = [("value", value.to_string()), ("key", key.to_owned())];
+        Value::Map(entries.map(|(name, text)| (name.to_owned(), Value::Text(text))).into())
+    };
+    let parameters = Value::List(vec![parameter("precision", precision), parameter("scale", scale)]);
+    let value = Value::Map(vec![("params".to_owned(), parameters)]);
+    Assignment { custom: true, ..Assignment::standard("confluent.field_meta", value) }
+}
