@@ -10,14 +10,14 @@
 
 const assert = require('node:assert');
 const { randomUUID } = require('node:crypto');
-const { readFileSync } = require('node:fs');
 const kafkajs = require('kafkajs');
 const snappy = require('kafkajs-snappy');
 const lz4 = require('lz4-napi');
 const { ZstdCodec } = require('zstd-codec');
+const client = require('./client.js');
 const member = require('./member.js');
 
-const { CompressionTypes, CompressionCodecs, ConfigResourceTypes, Kafka, logLevel } = kafkajs;
+const { CompressionTypes, CompressionCodecs, ConfigResourceTypes } = kafkajs;
 const PARTITIONS = 3;
 const RECORDS = 300;
 const PER_PARTITION = RECORDS / PARTITIONS;
@@ -37,18 +37,6 @@ CompressionCodecs[CompressionTypes.ZSTD] = () => ({
 
 function zstd() {
   return new Promise((resolve) => ZstdCodec.run((codec) => resolve(new codec.Simple())));
-}
-
-function client(bootstrap) {
-  return new Kafka({ brokers: [bootstrap], logLevel: logLevel.ERROR, ...login() });
-}
-
-/** How the client logs in: CLIENT_LOGIN="MECHANISM USER PASSWORD AUTHORITY", or not at all. */
-function login() {
-  if (!process.env.CLIENT_LOGIN) return {};
-  const [mechanism, username, password, authority] = process.env.CLIENT_LOGIN.split(' ');
-  const ca = [readFileSync(authority, 'utf8')];
-  return { ssl: { ca }, sasl: { mechanism: mechanism.toLowerCase(), username, password } };
 }
 
 const key = (i) => `key-${i}`;
