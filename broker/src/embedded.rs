@@ -254,7 +254,7 @@ impl Config {
         Self { admin: Some(address.to_string()), ..self }
     }
 
-    /// Accepts and serves records over HTTP on this address; port 0 takes a free one.
+    /// Serves records and the schema registry over HTTP on this address; port 0 takes a free one.
     #[must_use]
     pub fn http(self, address: impl fmt::Display) -> Self {
         Self { http: Some(address.to_string()), ..self }
@@ -356,6 +356,7 @@ impl Config {
             advertise_external: None,
             admin: admin.filter(|admin| *admin != OFF).map(address).transpose()?,
             http,
+            registry: None,
             cluster: ClusterFlags { listen_peers, ..self.cluster.clone() },
         };
         let mut settings = Settings::collect(None, [], &self.sets)?.settings;

@@ -206,8 +206,7 @@ pub struct RunningNode {
     node: Arc<Node>,
     /// With their listeners, as configured.
     servers: Vec<(Arc<Listener>, Server)>,
-    admin: Option<HttpServer>,
-    rest: Option<HttpServer>,
+    pages: Pages,
     background: BackgroundTasks,
     following: Following,
     registering: cluster::Registering,
@@ -257,12 +256,12 @@ async fn start_node(
     let listeners = listeners::bind(&config, &policy)?;
     let tls = listeners::certificate(&config, &listeners)?;
     let listen = |address: Option<SocketAddr>| address.map(listeners::listen).transpose();
-    let pages = (listen(flags.admin)?, listen(flags.http)?);
+    let pages = [listen(flags.admin)?, listen(flags.http)?, listen(flags.registry)?];
     let (peer_listener, own_address) = cluster::bind(&config, &policy)?;
     let (OpenedLogDir { log_dir, flusher }, lock) = open_directory(flags, faults.boot_id)?;
 
     let clock = Arc::new(Clock::ahead_by(faults.clock_ahead_ms));
-    let others = [pages.0.as_ref(), pages.1.as_ref(), peer_listener.as_ref()];
+    let others = [&pages[0], &pages[1], &pages[2], &peer_listener].map(Option::as_ref);
     let workers = workers(&config, listeners::addresses(&listeners, others), &clock)?;
     let metrics = Arc::new(Metrics::new(handlers::name_of));
     let peers = cluster::peers(&log_dir, &config, &clock)?;
@@ -332,12 +331,11 @@ async fn start_node(
     }
     let background = start_background_tasks(&node, &collector);
     let servers = listeners::serve(listeners, tls.as_ref(), &node).map_err(StartError::Thread)?;
-    let (admin, rest) = serve_pages(pages, &node, &collector, tls.as_ref(), sealed)?;
+    let pages = Pages::serve(pages, &node, &collector, tls.as_ref(), sealed)?;
     Ok(RunningNode {
         node,
         servers,
-        admin,
-        rest,
+        pages,
         background,
         following,
         registering,
@@ -386,30 +384,6 @@ async fn observe_metadata(
     }
     partitions.await_all_leaders(SETTLE_WAIT).await;
     Ok(registering)
-}
-
-/// The HTTP listeners for operators and for records, if configured.
-type Pages = (Option<HttpServer>, Option<HttpServer>);
-
-fn serve_pages(
-    (admin, http): (Option<TcpListener>, Option<TcpListener>),
-    node: &Arc<Node>,
-    collector: &Collector,
-    tls: Option<&Arc<TlsFiles>>,
-    sealed: SealedTopics,
-) -> Result<Pages, StartError> {
-    let tls = tls.filter(|_| node.config.http_ssl_enable);
-    let operators = |listener| admin::start(listener, node, collector, tls.cloned());
-    let admin = admin.map(operators).transpose().map_err(StartError::Thread)?;
-    let rest = http.map(|listener| {
-        rest::start(
-            listener,
-            Access::new(node.clone(), listeners::anonymous_caller()),
-            tls.cloned(),
-            sealed,
-        )
-    });
-    Ok((admin, rest.transpose().map_err(StartError::Thread)?))
 }
 
 /// Applies the configured rate limit for copying logs to new replicas, also after changes.
@@ -514,12 +488,17 @@ impl RunningNode {
 
     /// The address of the admin listener, if there is one.
     pub fn admin_addr(&self) -> Option<SocketAddr> {
-        self.admin.as_ref().map(HttpServer::addr)
+        self.pages.admin.as_ref().map(HttpServer::addr)
     }
 
     /// The address of the listener for records over HTTP, if there is one.
     pub fn http_addr(&self) -> Option<SocketAddr> {
-        self.rest.as_ref().map(HttpServer::addr)
+        self.pages.rest.as_ref().map(HttpServer::addr)
+    }
+
+    /// The address of the listener for the schema registry alone, if there is one.
+    pub fn registry_addr(&self) -> Option<SocketAddr> {
+        self.pages.registry.as_ref().map(HttpServer::addr)
     }
 
     pub fn node(&self) -> &Arc<Node> {
@@ -576,7 +555,7 @@ impl RunningNode {
 
     /// Like [`RunningNode::shutdown`], but waits at most `grace` for pending requests.
     pub async fn shutdown_within(self, grace: Duration) {
-        let Self { node, servers, admin, rest, background, following, .. } = self;
+        let Self { node, servers, pages, background, following, .. } = self;
         let (threads, registering, peer_listener) =
             (self.threads, self.registering, self.peer_listener);
         let _lock = self.lock;
@@ -590,12 +569,12 @@ impl RunningNode {
             None
         });
         node.partitions.transfer_leadership(|_| true).await;
-        if let Some(rest) = rest {
-            rest.shutdown_within(grace).await;
+        for server in [pages.rest, pages.registry].into_iter().flatten() {
+            server.shutdown_within(grace).await;
         }
         let ending = servers.into_iter().map(|(_, server)| server.shutdown_within(grace));
         ending.collect::<JoinSet<_>>().join_all().await;
-        if let Some(admin) = admin {
+        if let Some(admin) = pages.admin {
             // Do not wait: a metrics scraper may keep its connection open.
             admin.shutdown_within(Duration::ZERO).await;
         }

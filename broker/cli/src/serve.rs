@@ -84,11 +84,16 @@ pub struct ServeArgs {
     #[arg(value_parser = admin, env = "VLTAVA_ADMIN")]
     #[arg(help_heading = "Listeners")]
     admin: Admin,
-    /// REST API for records.
+    /// REST API for records and the schema registry.
     #[arg(long, value_name = "HOST:PORT|off", default_value = "off")]
     #[arg(value_parser = admin, env = "VLTAVA_HTTP")]
     #[arg(help_heading = "Listeners")]
     http: Admin,
+    /// The schema registry alone, such as on port 8081.
+    #[arg(long, value_name = "HOST:PORT|off", default_value = "off")]
+    #[arg(value_parser = admin, env = "VLTAVA_REGISTRY")]
+    #[arg(help_heading = "Listeners")]
+    registry: Admin,
     /// Encrypt the values that arrive over HTTP for these topics.
     #[arg(long, value_name = "TOPIC,...", value_delimiter = ',', requires = "http_keys")]
     #[arg(env = "VLTAVA_HTTP_SEALED")]
@@ -206,13 +211,14 @@ async fn serve(
     }
     let admin = running.admin_addr().map_or_else(|| "off".to_owned(), |addr| addr.to_string());
     let http = running.http_addr().map_or_else(String::new, |addr| format!(" http={addr}"));
+    let registry = running.registry_addr().map_or_else(String::new, |it| format!(" registry={it}"));
     let others =
         running.kafka_listeners().skip(1).fold(String::new(), |mut others, (name, addr)| {
             let _ = write!(others, " {name}={addr}");
             others
         });
     output::line(&format!(
-        "vltava ready: kafka={}{others} admin={admin}{http} data={data_dir} node={node_id} ({}ms)",
+        "vltava ready: kafka={}{others} admin={admin}{http}{registry} data={data_dir} node={node_id} ({}ms)",
         running.kafka_addr(),
         begun.elapsed().as_millis(),
     ))?;
@@ -275,6 +281,7 @@ fn flags(args: &ServeArgs) -> Flags {
         advertise_external: args.advertise_external.clone(),
         admin: args.admin.0,
         http: args.http.0,
+        registry: args.registry.0,
         cluster: ClusterFlags {
             peers: args.peers.iter().cloned().collect(),
             join: args.join.clone(),
@@ -307,7 +314,7 @@ fn configuration(args: &ServeArgs, setup: Option<&Setup>) -> Result<Configured, 
     });
     let Collected { mut settings, ignored } =
         Settings::collect(file, environment, &args.sets).map_err(|error| refuse(&error))?;
-    let pages = [args.admin.0, args.http.0];
+    let pages = [args.admin.0, args.http.0, args.registry.0];
     let defaults = setup.map(|setup| setup.defaults(args.listen, &pages)).unwrap_or_default();
     let overridden =
         settings.set_defaults(&defaults, "--secure").map_err(|error| refuse(&error))?;

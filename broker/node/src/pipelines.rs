@@ -245,6 +245,7 @@ mod tests {
             advertise_external: None,
             admin: None,
             http: None,
+            registry: None,
             cluster: ClusterFlags::default(),
         };
         let settings = Settings::collect(None, [], &sets).unwrap().settings;

@@ -452,6 +452,7 @@ mod tests {
                 advertise_external: None,
                 admin: None,
                 http: None,
+                registry: None,
                 cluster: ClusterFlags {
                     peers: own.map(|own| (NodeId(1), own.to_owned())).into_iter().collect(),
                     join: None,

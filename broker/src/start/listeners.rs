@@ -50,7 +50,7 @@ pub(super) fn bind(config: &BrokerConfig, policy: &Policy) -> Result<Vec<Bound>,
 }
 
 /// The addresses of the listeners for Kafka clients and of the `others`, with their actual ports.
-pub(super) fn addresses(kafka: &[Bound], others: [Option<&TcpListener>; 3]) -> Vec<SocketAddr> {
+pub(super) fn addresses(kafka: &[Bound], others: [Option<&TcpListener>; 4]) -> Vec<SocketAddr> {
     let sockets = kafka.iter().map(|(socket, _)| socket).chain(others.into_iter().flatten());
     sockets.filter_map(|socket| socket.local_addr().ok()).collect()
 }
@@ -84,17 +84,16 @@ fn check_anonymous(
     let kafka = listeners.iter().filter(|(_, it)| !it.needs_login);
     let kafka = kafka.map(|(_, it)| (it.name.as_str(), it.listen));
     let flags = &config.flags;
-    let admin = flags.admin.map(|address| ("--admin", address));
-    let http = flags.http.map(|http| ("--http", http));
-    let mut open = kafka.chain(admin).chain(http).filter(|(_, it)| !it.ip().is_loopback());
+    let pages = [("--admin", flags.admin), ("--http", flags.http), ("--registry", flags.registry)];
+    let mut pages = pages.into_iter().filter_map(|(name, address)| Some((name, address?)));
+    let mut open = kafka.chain(pages.clone()).filter(|(_, it)| !it.ip().is_loopback());
     if let Some((name, _)) = open.next()
         && policy.super_users.contains(Principal::Anonymous.name())
     {
         return Err(StartError::AnonymousSuperUser(name.to_owned()));
     }
     let is_readable = |address: SocketAddr| !address.ip().is_loopback() && !config.http_ssl_enable;
-    if policy.is_enforced && admin.into_iter().chain(http).any(|(_, address)| is_readable(address))
-    {
+    if policy.is_enforced && pages.any(|(_, address)| is_readable(address)) {
         tracing::warn!("HTTP passwords are sent unencrypted: set http.ssl.enable");
     }
     Ok(())

@@ -22,6 +22,7 @@ async fn start(dir: &std::path::Path) -> (RunningNode, Arc<Controller>) {
         advertise_external: None,
         admin: None,
         http: None,
+        registry: None,
         cluster: ClusterFlags::default(),
     };
     let config = BrokerConfig::new(flags, Settings::default()).unwrap();

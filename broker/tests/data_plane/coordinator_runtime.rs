@@ -34,6 +34,7 @@ impl Toys {
             advertise_external: None,
             admin: None,
             http: None,
+            registry: None,
             cluster: ClusterFlags::default(),
         };
         let config = BrokerConfig::new(flags, Settings::default()).unwrap();

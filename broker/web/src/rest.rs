@@ -1,5 +1,6 @@
 //! Records over HTTP, on a listener of its own: Confluent's REST v2 (`v2`) and v3 (`v3`), reading by
-//! offset (`consume`), and a description of it all (`GET /openapi.json`).
+//! offset (`consume`), the API of Confluent's Schema Registry (`registry`), and a description of it all
+//! (`GET /openapi.json`). A second listener can serve the registry alone.
 //!
 //! ```text
 //! http (limits, foreign pages) ─> authorization, topic, content type, memory ─> body ─> records
@@ -29,6 +30,7 @@ use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::{Operation, Principal, Resource};
 use vltava_node::access::Access;
 use vltava_node::security::tls::TlsFiles;
+use vltava_node::tasks::spawn_blocking;
 use vltava_streams::Keys;
 
 use self::body::{BODY_BYTES_MAX, BodyMemory, announced};
@@ -40,11 +42,13 @@ use crate::http::{
 
 mod body;
 mod consume;
+mod encoding;
 mod error;
 mod idempotency;
 mod json;
 mod objects;
 mod produce;
+mod registry;
 mod strict;
 mod v2;
 mod v3;
@@ -67,8 +71,10 @@ struct Api {
     cluster_id: Arc<str>,
     memory: BodyMemory,
     responses: ResponseMemory,
-    /// One permit per core, held while batches are decompressed for a response.
-    decoders: Arc<Semaphore>,
+    /// One permit per core, for [`Api::compute`].
+    cores: Arc<Semaphore>,
+    /// Held while all schemas of the registry are read for a response.
+    listing: Arc<Semaphore>,
     /// Topics whose values are encrypted.
     sealed: Arc<SealedTopics>,
     /// Counts requests: their records without a key go to the partitions in turn.
@@ -99,16 +105,29 @@ impl FromRequestParts<Self> for Api {
 /// plain text.
 pub type SealedTopics = BTreeMap<String, Keys>;
 
+/// What a listener serves.
+#[derive(Debug)]
+pub enum Served {
+    /// Records, and the schema registry.
+    All(SealedTopics),
+    /// Only the schema registry.
+    Registry,
+}
+
 /// Serves on `listener`, which the caller has bound.
 pub fn start(
     listener: TcpListener,
     access: Access,
     tls: Option<Arc<TlsFiles>>,
-    sealed: SealedTopics,
+    served: Served,
 ) -> io::Result<HttpServer> {
     let descriptors = getrlimit(Limit::Nofile).current.unwrap_or(u64::MAX);
-    // Half of what files and Kafka clients leave (`start/listeners.rs`).
-    let most = usize::try_from(descriptors / 16).unwrap_or(usize::MAX);
+    // A half or a quarter of what files and Kafka clients leave (`start/listeners.rs`).
+    let (share, routes, sealed) = match served {
+        Served::All(sealed) => (16, Vec::from(routes()), sealed),
+        Served::Registry => (32, Vec::new(), SealedTopics::new()),
+    };
+    let most = usize::try_from(descriptors / share).unwrap_or(usize::MAX);
     let config = HttpConfig {
         connections_max: most.clamp(1, CONNECTIONS_MAX),
         header_timeout: HEADER_TIMEOUT,
@@ -125,14 +144,15 @@ pub fn start(
         cluster_id: access.metadata().cluster_id().into(),
         memory: BodyMemory::default(),
         responses: config.responses.clone(),
-        decoders: Arc::new(Semaphore::new(available_parallelism().map_or(1, usize::from))),
+        cores: Arc::new(Semaphore::new(available_parallelism().map_or(1, usize::from))),
+        listing: Arc::new(Semaphore::new(1)),
         sealed: Arc::new(sealed),
         round_robin: Arc::default(),
         shutdown: config.shutdown.clone(),
         login: HttpLogin::default(),
         access,
     };
-    HttpServer::start(listener, router(api), config)
+    HttpServer::start(listener, router(routes, api), config)
 }
 
 impl Api {
@@ -146,6 +166,17 @@ impl Api {
     /// Reserves memory for a response.
     async fn reserve(&self, bytes: usize) -> Result<Reservation, RestError> {
         self.responses.reserve(bytes).await.ok_or_else(RestError::busy)
+    }
+
+    /// Runs work that may take long on the blocking pool, once a core is free.
+    async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        let permit = self.cores.clone().acquire_owned().await;
+        let done = spawn_blocking(move || {
+            // The work holds the permit, because it may outlast its request.
+            let _permit = permit;
+            work()
+        });
+        done.await.expect("converting JSON does not panic")
     }
 
     /// Refuses a request that would write, before its body is read, if there is no memory for it.
@@ -174,13 +205,12 @@ fn routes() -> [(&'static str, MethodRouter<Api>); 7] {
     ]
 }
 
-fn router(api: Api) -> Router {
+/// The registry gets all paths that are not in `routes`.
+fn router(routes: Vec<(&'static str, MethodRouter<Api>)>, api: Api) -> Router {
     let pages =
-        routes().into_iter().fold(Router::new(), |pages, (path, page)| pages.route(path, page));
-    let not_found = || async { RestError::new(StatusCode::NOT_FOUND, "HTTP 404 Not Found") };
-    let not_allowed =
-        || async { RestError::new(StatusCode::METHOD_NOT_ALLOWED, "HTTP 405 Method Not Allowed") };
-    pages.fallback(not_found).method_not_allowed_fallback(not_allowed).with_state(api)
+        routes.into_iter().fold(Router::new(), |pages, (path, page)| pages.route(path, page));
+    let not_allowed = || async { RestError::method_not_allowed() };
+    pages.fallback(registry::serve).method_not_allowed_fallback(not_allowed).with_state(api)
 }
 
 #[cfg(test)]

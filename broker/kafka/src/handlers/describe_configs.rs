@@ -367,6 +367,7 @@ mod tests {
             advertise_external: None,
             admin: None,
             http: None,
+            registry: None,
             cluster: ClusterFlags::default(),
         };
         let settings = Settings::collect(None, [], &sets).unwrap().settings;

@@ -45,8 +45,10 @@ pub struct Flags {
     pub advertise_external: Option<HostPort>,
     /// The address of the admin HTTP listener; `None` disables it.
     pub admin: Option<SocketAddr>,
-    /// The address of the listener for records over HTTP; `None` disables it.
+    /// The address of the listener for records and schemas over HTTP; `None` disables it.
     pub http: Option<SocketAddr>,
+    /// The address of a listener for the schema registry alone; `None` disables it.
+    pub registry: Option<SocketAddr>,
     /// How the node finds the others of its cluster.
     pub cluster: ClusterFlags,
 }

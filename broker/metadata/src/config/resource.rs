@@ -266,6 +266,7 @@ mod tests {
             advertise_external: None,
             admin: None,
             http: None,
+            registry: None,
             cluster: ClusterFlags::default(),
         };
         BrokerConfig::new(flags, Settings::default()).unwrap()

@@ -21,6 +21,7 @@ pub(super) fn config(sets: &[&str]) -> BrokerConfig {
         advertise_external: None,
         admin: None,
         http: None,
+        registry: None,
         cluster: ClusterFlags::default(),
     };
     BrokerConfig::new(flags, settings).unwrap()

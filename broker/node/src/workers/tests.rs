@@ -150,6 +150,7 @@ impl TestNode {
             advertise_external: None,
             admin: None,
             http: None,
+            registry: None,
             cluster: ClusterFlags::default(),
         };
         let (listeners, sets) = (vec![flags.listen], settings.iter().map(ToString::to_string));

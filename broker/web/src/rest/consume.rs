@@ -18,7 +18,6 @@ use axum::response::{IntoResponse, Response};
 use vltava_client::StartOffset;
 use vltava_metadata::security::Operation;
 use vltava_node::access::read::RecordsRead;
-use vltava_node::tasks::spawn_blocking;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex};
 
@@ -65,14 +64,8 @@ pub(super) async fn records(
     }
     let bytes = if found.batches.is_empty() { 0 } else { PAGE_BYTES };
     let reservation = api.reserve(bytes).await?;
-    let permit = api.decoders.clone().acquire_owned().await;
-    let written = spawn_blocking(move || {
-        // The work holds the permit, because it may outlast this request.
-        let _permit = permit;
-        page::write(&found, query.limit)
-    });
-    let written =
-        written.await.expect("writing JSON does not panic").map_err(|error| match error {
+    let written = api.compute(move || page::write(&found, query.limit)).await;
+    let written = written.map_err(|error| match error {
             PageError::TooLarge(_) => RestError::unprocessable(error.to_string()),
             PageError::Payload(error) => {
                 tracing::warn!(topic = %topic.name, %index, %error, "cannot read records");

@@ -9,12 +9,15 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 use vltava_node::access::append::NotCommitted;
+use vltava_node::access::schemas::RegistryError;
 use vltava_protocol::error_code::ErrorCode;
 
 /// How long a refused producer should wait before it retries.
 const RETRY_AFTER_SECONDS: &str = "1";
 /// The most bytes of a message. The errors of a parser quote its input.
 const MESSAGE_BYTES_MAX: usize = 400;
+/// The same for the registry, which lists what is incompatible.
+const REGISTRY_MESSAGE_BYTES_MAX: usize = 16 << 10;
 /// A retry would fail, too (`KAFKA_ERROR_ERROR_CODE`).
 const KAFKA_ERROR: u32 = 50_002;
 /// A retry may succeed (`KAFKA_RETRIABLE_ERROR_ERROR_CODE`).
@@ -30,12 +33,16 @@ pub(super) struct RestError {
 
 impl RestError {
     pub(super) fn new(status: StatusCode, message: impl Into<Cow<'static, str>>) -> Self {
-        let mut message = message.into();
-        if message.len() > MESSAGE_BYTES_MAX {
-            let start = &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)];
-            message = format!("{start}…").into();
-        }
+        let message = shortened(message.into(), MESSAGE_BYTES_MAX);
         Self { status, code: status.as_u16().into(), message }
+    }
+
+    pub(super) fn path_not_found() -> Self {
+        Self::new(StatusCode::NOT_FOUND, "HTTP 404 Not Found")
+    }
+
+    pub(super) fn method_not_allowed() -> Self {
+        Self::new(StatusCode::METHOD_NOT_ALLOWED, "HTTP 405 Method Not Allowed")
     }
 
     pub(super) fn topic_not_found() -> Self {
@@ -59,6 +66,11 @@ impl RestError {
         Self::new(StatusCode::BAD_REQUEST, format!("Error processing JSON: {reason}"))
     }
 
+    /// An error of serde: the text is not JSON, or its fields are invalid.
+    pub(super) fn of_body(error: serde_json::Error) -> Self {
+        if error.is_data() { Self::unprocessable(error.to_string()) } else { Self::malformed(error) }
+    }
+
     /// A valid request that cannot be fulfilled.
     pub(super) fn unprocessable(reason: impl Into<Cow<'static, str>>) -> Self {
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, reason)
@@ -68,6 +80,22 @@ impl RestError {
     pub(super) fn conversion(reason: impl Display) -> Self {
         let message = format!("Conversion of JSON to Object failed: {reason}");
         Self { code: 42_203, ..Self::unprocessable(message) }
+    }
+
+    /// Records cannot be written with the schema that the request names.
+    pub(super) fn invalid_schema(reason: impl Display) -> Self {
+        Self { code: 42_205, ..Self::unprocessable(reason.to_string()) }
+    }
+
+    /// The registry has refused what a request for records needs. Its own codes mean something else there.
+    pub(super) fn of_schema(error: RegistryError) -> Self {
+        match error {
+            RegistryError::Forbidden(_) => error.into(),
+            _ if error.is_retriable() => {
+                Self::of_kafka(ErrorCode::CoordinatorNotAvailable, &error.to_string())
+            }
+            _ => Self::invalid_schema(error),
+        }
     }
 
     pub(super) fn too_large(bytes_max: usize) -> Self {
@@ -156,6 +184,22 @@ impl RestError {
     pub(super) fn to_json(&self) -> serde_json::Value {
         json!({ "error_code": self.code, "message": self.message })
     }
+}
+
+impl From<RegistryError> for RestError {
+    fn from(error: RegistryError) -> Self {
+        let code = error.code();
+        let status = StatusCode::from_u16((code / 100) as u16).expect("a code begins with a status");
+        let message = shortened(error.to_string().into(), REGISTRY_MESSAGE_BYTES_MAX);
+        Self { status, code, message }
+    }
+}
+
+fn shortened(message: Cow<'static, str>, bytes_max: usize) -> Cow<'static, str> {
+    if message.len() <= bytes_max {
+        return message;
+    }
+    format!("{}…", &message[..message.floor_char_boundary(bytes_max)]).into()
 }
 
 impl IntoResponse for RestError {

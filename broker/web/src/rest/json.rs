@@ -4,10 +4,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use vltava_schemas::SchemaType;
 
 use super::error::RestError;
 
-/// The representation of bytes in JSON (`EmbeddedFormat`). Formats with schemas are not supported.
+/// The representation of bytes in JSON (`EmbeddedFormat`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub(super) enum Format {
@@ -17,20 +18,39 @@ pub(super) enum Format {
     Json,
     /// A string, stored as its characters.
     String,
+    /// A value of a schema, stored in the schema's encoding after its id. So are the next two.
+    Avro,
+    JsonSchema,
+    Protobuf,
 }
 
 impl Format {
-    /// Converts `data` to bytes; null means none.
-    pub(super) fn read(self, data: Option<&RawValue>) -> Result<Option<Vec<u8>>, RestError> {
-        let Some(data) = data.map(RawValue::get).filter(|data| *data != "null") else {
-            return Ok(None);
-        };
+    /// The type of the schema that this format needs.
+    pub(super) fn schema_type(self) -> Option<SchemaType> {
+        SchemaType::ALL.into_iter().find(|it| Self::from(*it) == self)
+    }
+
+    /// Converts the JSON text `data` to bytes, without a schema.
+    pub(super) fn read(self, data: &str) -> Result<Vec<u8>, RestError> {
         let text = || serde_json::from_str::<String>(data).map_err(RestError::conversion);
-        Ok(Some(match self {
-            Self::Json => compact(data),
-            Self::String => text()?.into_bytes(),
-            Self::Binary => STANDARD.decode(text()?).map_err(RestError::conversion)?,
-        }))
+        match self {
+            Self::Json => Ok(compact(data)),
+            Self::String => Ok(text()?.into_bytes()),
+            Self::Binary => STANDARD.decode(text()?).map_err(RestError::conversion),
+            Self::Avro | Self::JsonSchema | Self::Protobuf => {
+                Err(RestError::conversion("the format needs a schema"))
+            }
+        }
+    }
+}
+
+impl From<SchemaType> for Format {
+    fn from(schema_type: SchemaType) -> Self {
+        match schema_type {
+            SchemaType::Avro => Self::Avro,
+            SchemaType::Json => Self::JsonSchema,
+            SchemaType::Protobuf => Self::Protobuf,
+        }
     }
 }
 
@@ -105,10 +125,6 @@ fn string_length(json: &str) -> usize {
 mod tests {
     use super::*;
 
-    fn raw(json: &str) -> Box<RawValue> {
-        RawValue::from_string(json.to_owned()).unwrap()
-    }
-
     #[test]
     fn each_format_converts_its_data_to_bytes() {
         for (format, data, expected) in [
@@ -120,15 +136,13 @@ mod tests {
             (Format::String, r#""a \"b\"""#, r#"a "b""#),
             (Format::Binary, r#""dmx0YXZh""#, "vltava"),
         ] {
-            let read = format.read(Some(&raw(data))).unwrap().unwrap();
+            let read = format.read(data).unwrap();
             assert_eq!(String::from_utf8(read).unwrap(), expected, "{data}");
         }
-        assert_eq!(Format::Json.read(Some(&raw("null"))), Ok(None));
-        assert_eq!(Format::Binary.read(None), Ok(None));
         for (format, data) in
             [(Format::Binary, r#""a b""#), (Format::Binary, "7"), (Format::String, "{}")]
         {
-            assert_eq!(format.read(Some(&raw(data))).unwrap_err().code, 42_203, "{data}");
+            assert_eq!(format.read(data).unwrap_err().code, 42_203, "{data}");
         }
     }
 
@@ -148,7 +162,7 @@ mod tests {
     #[test]
     fn deep_nesting_does_not_overflow_the_stack() {
         let deep = "[".repeat(100_000) + &"]".repeat(100_000);
-        assert_eq!(Format::Json.read(Some(&raw(&deep))).unwrap().unwrap(), deep.as_bytes());
+        assert_eq!(Format::Json.read(&deep).unwrap(), deep.as_bytes());
         assert!(serde_json::to_string(&Shown::of(deep.as_bytes())).unwrap().contains(&deep));
     }
 }

@@ -1,10 +1,11 @@
-//! Stricter forms of JSON objects and arrays than serde's.
+//! Stricter forms of JSON objects and arrays than serde's, and a more lenient one of numbers.
 
 use std::fmt;
 use std::marker::PhantomData;
 
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
 
 /// A struct that is written as an object. Serde would also accept an array of its fields.
 #[derive(Debug)]
@@ -14,6 +15,10 @@ pub(super) struct Object<T>(pub(super) T);
 /// memory than its text.
 #[derive(Debug)]
 pub(super) struct AtMost<T, const MAX: usize>(pub(super) Vec<T>);
+
+/// The id or the version of a schema, which clients also send as a string.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Number(pub(super) i32);
 
 struct Visit<T>(PhantomData<T>);
 
@@ -57,5 +62,13 @@ impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for Visit<AtMost<T
             all.push(element);
         }
         Ok(AtMost(all))
+    }
+}
+
+impl<'de> Deserialize<'de> for Number {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = <&RawValue>::deserialize(deserializer)?.get();
+        let number = text.trim_matches('"').parse().map(Self);
+        number.map_err(|_| D::Error::custom(format!("{text:.40} is not an id or a version")))
     }
 }

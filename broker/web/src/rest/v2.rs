@@ -10,8 +10,10 @@
 //! 200 means that at least one record was written; each of the others has its error in `offsets`. If none
 //! was, the status is that of the error.
 //!
-//! The type of the body says what keys and values are: `application/vnd.kafka.json.v2+json` or plain
-//! `application/json` for JSON, `application/vnd.kafka.binary.v2+json` for base64.
+//! The type of the body, `application/vnd.kafka.FORMAT.v2+json`, says what keys and values are: `json`,
+//! `binary` (base64), `avro`, `protobuf` or `jsonschema`. The last three use `value_schema` or
+//! `value_schema_id`, else the topic's latest schema; keys likewise. So does `application/json`, but it is
+//! stored as JSON if there is no schema.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +21,7 @@ use axum::body::Body;
 use axum::extract::Path;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -28,11 +31,12 @@ use vltava_metadata::security::{Operation, Resource, TopicKey};
 use vltava_protocol::ids::PartitionIndex;
 
 use super::body::Incoming;
+use super::encoding::{Choice, Encoding, Part, Source, Unencoded, encode, slice};
 use super::error::RestError;
 use super::idempotency::IdempotencyKey;
 use super::json::Format;
 use super::produce::{Draft, Outcome, produce};
-use super::strict::{AtMost, Object};
+use super::strict::{AtMost, Number, Object};
 use super::{Api, content_type};
 use crate::http::Reservation;
 
@@ -49,6 +53,10 @@ const OFFSET_BYTES: usize = 256;
 struct ProduceRequest<'a> {
     #[serde(borrow)]
     records: AtMost<Object<ProduceRecord<'a>>, RECORDS_MAX>,
+    key_schema: Option<String>,
+    key_schema_id: Option<Number>,
+    value_schema: Option<String>,
+    value_schema_id: Option<Number>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -139,8 +147,12 @@ async fn produce_all(
 ) -> Result<Response, RestError> {
     let content_type = content_type(headers);
     let format = match content_type {
-        "application/json" | "application/vnd.kafka.json.v2+json" => Format::Json,
-        "application/vnd.kafka.binary.v2+json" | "application/vnd.kafka.v2+json" => Format::Binary,
+        "application/json" => None,
+        "application/vnd.kafka.json.v2+json" => Some(Format::Json),
+        "application/vnd.kafka.binary.v2+json" | V2_TYPE => Some(Format::Binary),
+        "application/vnd.kafka.avro.v2+json" => Some(Format::Avro),
+        "application/vnd.kafka.jsonschema.v2+json" => Some(Format::JsonSchema),
+        "application/vnd.kafka.protobuf.v2+json" => Some(Format::Protobuf),
         _ => return Err(RestError::unsupported_type()),
     };
     let topic = api.topic(Operation::Write, topic)?;
@@ -151,12 +163,15 @@ async fn produce_all(
     api.admit(headers)?;
     let mut incoming = Incoming::new(body, &api.memory);
     let body = incoming.whole().await?;
-    let drafts = drafts(&body, format, partition)?;
+    let (choices, records) = parse(&body, format, partition)?;
     let identity = key.map(|key| key.with_body(content_type, &body));
     drop(body);
+    let encodings = Encoding::choose(api, &topic.name, &choices, &records).await?;
+    let ids = encodings.each_ref().map(Encoding::schema_id);
+    let drafts = encode(api, encodings, records).await;
     let reservation = api.reserve(drafts.len() * OFFSET_BYTES).await?;
     let outcomes = produce(api, &topic, drafts, identity).await;
-    Ok(produced(headers, reservation, &outcomes))
+    Ok(produced(headers, reservation, &outcomes, ids))
 }
 
 /// The response to a request that writes records.
@@ -165,9 +180,9 @@ struct Produced<'a> {
     /// The error, if nothing was written.
     #[serde(flatten)]
     refused: Option<Refused<'a>>,
-    key_schema_id: (),
+    key_schema_id: Option<u32>,
     offsets: Vec<Written<'a>>,
-    value_schema_id: (),
+    value_schema_id: Option<u32>,
 }
 
 #[derive(Serialize)]
@@ -191,15 +206,15 @@ struct Written<'a> {
 }
 
 /// The response for these outcomes. The status is an error only if nothing was written.
-fn produced(headers: &HeaderMap, reservation: Reservation, outcomes: &[Outcome]) -> Response {
+fn produced(headers: &HeaderMap, reservation: Reservation, outcomes: &[Outcome], [key_schema_id, value_schema_id]: [Option<u32>; 2]) -> Response {
     let errors = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
     let refused = errors.fold(None, |first, next| Some(RestError::or_temporary(first, next)));
     let refused = refused.filter(|_| outcomes.iter().all(Result::is_err));
     let body = to_json(&Produced {
         refused: refused.as_ref().map(Refused::from),
-        key_schema_id: (),
+        key_schema_id,
         offsets: outcomes.iter().map(written).collect(),
-        value_schema_id: (),
+        value_schema_id,
     });
     let mut response = respond(headers, reservation, body);
     if let Some(refused) = refused {
@@ -222,29 +237,33 @@ fn written(outcome: &Outcome) -> Written<'_> {
     }
 }
 
-/// Parses the records of a body. An invalid one does not affect the others.
-fn drafts(
-    body: &[u8],
-    format: Format,
+/// Parses a body: how to encode keys and values, and the records.
+fn parse(
+    body: &Bytes,
+    format: Option<Format>,
     partition: Option<i32>,
-) -> Result<Vec<Result<Draft, RestError>>, RestError> {
-    let Object(ProduceRequest { records: AtMost(records) }) = serde_json::from_slice(body)
-        .map_err(|error| match error.classify() {
-            serde_json::error::Category::Data => RestError::unprocessable(error.to_string()),
-            _ => RestError::malformed(error),
-        })?;
+) -> Result<([Choice; 2], Vec<Unencoded>), RestError> {
+    let Object::<ProduceRequest<'_>>(request) =
+        serde_json::from_slice(body).map_err(RestError::of_body)?;
+    let AtMost(records) = request.records;
     if records.is_empty() {
         return Err(RestError::unprocessable(format!("records must be 1 to {RECORDS_MAX}")));
     }
-    let draft = |Object(record): Object<ProduceRecord<'_>>| {
-        Ok(Draft {
-            partition: record.partition.or(partition),
-            key: format.read(record.key)?,
-            value: format.read(record.value)?,
-            ..Draft::default()
-        })
+    let choice = |part, id: Option<Number>, text: Option<String>| Choice {
+        // Clients send both once they know the id.
+        source: id.map(Source::Id).or(text.map(Source::Text)),
+        is_standard: format.is_some(),
+        ..Choice::new(part, format, Format::Json)
     };
-    Ok(records.into_iter().map(draft).collect())
+    let choices = [
+        choice(Part::Key, request.key_schema_id, request.key_schema),
+        choice(Part::Value, request.value_schema_id, request.value_schema),
+    ];
+    let unencoded = |Object(record): Object<ProduceRecord<'_>>| Unencoded {
+        draft: Draft { partition: record.partition.or(partition), ..Draft::default() },
+        data: [slice(body, record.key), slice(body, record.value)],
+    };
+    Ok((choices, records.into_iter().map(unencoded).collect()))
 }
 
 fn to_json(value: &impl Serialize) -> Vec<u8> {
@@ -289,7 +308,7 @@ mod tests {
             (vec![failed(ErrorCode::OutOfOrderSequenceNumber)], 422, None),
         ] {
             let reservation = ResponseMemory::default().reserve(0).await.unwrap();
-            let response = produced(&HeaderMap::new(), reservation, &outcomes);
+            let response = produced(&HeaderMap::new(), reservation, &outcomes, [None; 2]);
             let header_value = response.headers().get(header::RETRY_AFTER);
             assert_eq!(response.status(), status, "{outcomes:?}");
             assert_eq!(
@@ -301,15 +320,14 @@ mod tests {
     }
 
     #[test]
-    fn invalid_record_fails_alone_and_invalid_body_fails_whole() {
-        let body = br#"{"records":[{"key":"a","value":{"n": 1.0}},{"value":null,"partition":3}]}"#;
-        let read = drafts(body, Format::Json, None).unwrap();
-        let (key, value) = (Some(br#""a""#.to_vec()), Some(br#"{"n":1.0}"#.to_vec()));
-        assert_eq!(read[0], Ok(Draft { key, value, ..Draft::default() }));
-        assert_eq!(read[1], Ok(Draft { partition: Some(3), ..Draft::default() }));
-        let read = drafts(body, Format::Binary, None).unwrap();
-        assert_eq!(read[0].as_ref().unwrap_err().code, 42_203, "no base64");
-        assert!(read[1].is_ok());
+    fn valid_body_has_records_and_schemas_and_invalid_body_fails_whole() {
+        let body = r#"{"key_schema":"x","value_schema":"y","value_schema_id":"7",
+            "records":[{"key":"a","value":{"n": 1.0}},{"value":null,"partition":3}]}"#;
+        let ([key, value], records) = parse(&body.into(), None, None).unwrap();
+        assert_eq!(key.source, Some(Source::Text("x".into())));
+        assert_eq!(value.source, Some(Source::Id(Number(7))));
+        assert_eq!(records[0].data, [Some(r#""a""#.into()), Some(r#"{"n": 1.0}"#.into())]);
+        assert_eq!((&records[1].data, records[1].draft.partition), (&[None, None], Some(3)));
         for (body, code) in [
             ("", 400),
             ("{", 400),
@@ -319,13 +337,14 @@ mod tests {
             // Refused before the malformed end is reached.
             (&format!(r#"{{"records":[{}"#, "{},".repeat(RECORDS_MAX + 2)), 422),
             ("{}", 422),
+            (r#"{"records":[{}],"value_schema_id":"seven"}"#, 422),
             (r#"{"records":[]}"#, 422),
             (r#"{"records":[{"vaule":1}]}"#, 422),
             (r#"{"records":[{"partition":"1"}]}"#, 422),
             (r#"{"records":[{}]} x"#, 400),
         ] {
             assert_eq!(
-                drafts(body.as_bytes(), Format::Json, None).unwrap_err().code,
+                parse(&body.to_owned().into(), None, None).unwrap_err().code,
                 code,
                 "{body}"
             );

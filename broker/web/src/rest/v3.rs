@@ -12,6 +12,9 @@
 //! while the client is still sending. Objects that arrive during a write are written together in the next
 //! one. A client that does not read its response is not read from either.
 //!
+//! The types `AVRO`, `JSONSCHEMA` and `PROTOBUF` use `schema`, `schema_id` or `schema_version`, else the
+//! latest schema of the subject. So does data without a type, but it is `BINARY` if there is no schema.
+//!
 //! A stream of unknown length always starts with status 200. If the length is known, the response starts
 //! once a record was written, or once all have failed: then its status is that of the error.
 
@@ -37,12 +40,13 @@ use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
 
 use super::body::{BODY_BYTES_MAX, BODY_TIME_MAX, Incoming};
+use super::encoding::{Choice, Encoding, Part, Source, Strategy, Unencoded, encode, slice};
 use super::error::RestError;
 use super::idempotency::IdempotencyKey;
 use super::json::Format;
 use super::objects::{Objects, StreamItem};
 use super::produce::{Draft, Outcome, produce};
-use super::strict::{AtMost, Object};
+use super::strict::{AtMost, Number, Object};
 use super::{Api, content_type};
 
 /// The most objects that are written together.
@@ -52,7 +56,7 @@ const HEADERS_MAX: usize = 10_000;
 /// A stream ends after this time without data.
 const IDLE_MAX: Duration = Duration::from_mins(10);
 /// More than the response needs for each object.
-const LINE_BYTES: usize = 640;
+const LINE_BYTES: usize = 1280;
 /// A request of known length ends after so many bytes of errors, if nothing was written.
 const REFUSED_BYTES_MAX: usize = 1 << 20;
 
@@ -226,23 +230,22 @@ impl Stream {
 
     /// Writes objects, and returns a line for each.
     async fn write(&mut self, objects: Vec<StreamItem>) -> Vec<u8> {
-        let (mut drafts, mut shapes, mut identities) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut parsed, mut identities) = (Vec::new(), Vec::new());
         for object in objects {
-            let draft = match &object {
-                StreamItem::Object(object) => draft(object),
+            parsed.push(match &object {
+                StreamItem::Object(object) => parse(object),
                 StreamItem::TooLarge => Err(RestError::too_large(BODY_BYTES_MAX)),
-            };
+            });
             let body = if let StreamItem::Object(object) = &object { &object[..] } else { &[] };
             let key = self.key.map(|key| key.of_object(self.number));
             identities.push(key.map(|key| key.with_body("application/json", body)));
             self.number += 1;
-            let (draft, shape) = draft.map_or_else(
-                |error| (Err(error), Shape::default()),
-                |(draft, shape)| (Ok(draft), shape),
-            );
-            drafts.push(draft);
-            shapes.push(shape);
         }
+        // No schema is registered for a client that has lost its right.
+        let (drafts, shapes): (Vec<_>, Vec<_>) = match self.api.topic(Operation::Write, &self.topic) {
+            Ok(_) => drafts(&self.api, &self.topic, parsed).await.into_iter().unzip(),
+            Err(error) => vec![(Err(error), Shape::default()); parsed.len()].into_iter().unzip(),
+        };
         let outcomes = match self.api.topic(Operation::Write, &self.topic) {
             Err(error) => vec![Err(error); drafts.len()],
             Ok(topic) if self.key.is_none() => produce(&self.api, &topic, drafts, None).await,
@@ -279,13 +282,8 @@ impl Stream {
             "offset": stored.offset.0,
         });
         let timestamp = shape.timestamp.map(|timestamp| json!(time::show(timestamp)));
-        let sized = |(format, size): (Format, usize)| json!({ "type": format, "size": size });
-        let more = [
-            ("timestamp", timestamp),
-            ("key", shape.key.map(sized)),
-            ("value", shape.value.map(sized)),
-        ];
-        for (name, value) in more {
+        let [key, value] = shape.data.clone();
+        for (name, value) in [("timestamp", timestamp), ("key", key), ("value", value)] {
             if let Some(value) = value {
                 fields[name] = value;
             }
@@ -301,14 +299,14 @@ fn line(value: &Value) -> Vec<u8> {
 }
 
 /// The fields of an object that are repeated in the response.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Shape {
     timestamp: Option<Timestamp>,
-    key: Option<(Format, usize)>,
-    value: Option<(Format, usize)>,
+    /// The formats, schemas and sizes of the key and the value.
+    data: [Option<Value>; 2],
 }
 
-/// One object. Fields for schemas are refused, because there is no schema registry.
+/// One object.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ProduceRequest<'a> {
@@ -333,42 +331,106 @@ struct ProduceHeader {
     value: Option<Box<RawValue>>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ProduceData<'a> {
     #[serde(rename = "type", default)]
     format: Option<Format>,
+    subject: Option<String>,
+    subject_name_strategy: Option<Strategy>,
+    schema_id: Option<Number>,
+    schema_version: Option<Number>,
+    schema: Option<String>,
     #[serde(borrow, default)]
     data: Option<&'a RawValue>,
 }
 
 impl ProduceData<'_> {
-    fn read(&self) -> Result<(Format, Option<Vec<u8>>), RestError> {
-        let format = self.format.unwrap_or(Format::Binary);
-        Ok((format, format.read(self.data)?))
+    fn choice(self, part: Part) -> Result<Choice, RestError> {
+        let source = match (self.schema_id, self.schema_version, self.schema) {
+            (None, None, None) => None,
+            (Some(id), None, None) => Some(Source::Id(id)),
+            (None, Some(version), None) => Some(Source::Version(version)),
+            (None, None, Some(text)) => Some(Source::Text(text)),
+            _ => {
+                let reason = "only one of schema_id, schema_version and schema can be set";
+                return Err(RestError::malformed(reason));
+            }
+        };
+        Ok(Choice {
+            subject: self.subject,
+            strategy: self.subject_name_strategy.unwrap_or_default(),
+            source,
+            ..Choice::new(part, self.format, Format::Binary)
+        })
     }
 }
 
-fn draft(object: &[u8]) -> Result<(Draft, Shape), RestError> {
+/// How to encode the key and the value of an object, and its record.
+type Parsed = ([Choice; 2], Unencoded);
+
+fn parse(object: &Bytes) -> Result<Parsed, RestError> {
     let request: ProduceRequest<'_> =
         serde_json::from_slice(object).map_err(RestError::malformed)?;
     let timestamp = request.timestamp.as_deref().map(time::datetime).transpose();
     let timestamp =
         timestamp.map_err(|reason| RestError::conversion(format!("timestamp: {reason}")))?;
     let header = |Object(header): Object<ProduceHeader>| {
-        Ok((header.name, Format::Binary.read(header.value.as_deref())?))
+        Ok((header.name, header.value.map(|it| Format::Binary.read(it.get())).transpose()?))
     };
     let headers: Result<Vec<_>, RestError> =
         request.headers.into_iter().flat_map(|AtMost(all)| all).map(header).collect();
-    let data = |data: Option<Object<ProduceData<'_>>>| data.map(|data| data.0.read()).transpose();
-    let (key, value) = (data(request.key)?, data(request.value)?);
-    let sized = |data: &Option<(Format, Option<Vec<u8>>)>| {
-        data.as_ref().map(|(format, bytes)| (*format, bytes.as_ref().map_or(0, Vec::len)))
-    };
-    let shape = Shape { timestamp, key: sized(&key), value: sized(&value) };
-    let bytes = |data: Option<(Format, Option<Vec<u8>>)>| data.and_then(|(_, bytes)| bytes);
-    let (partition, headers) = (request.partition_id, headers?);
-    Ok((Draft { partition, key: bytes(key), value: bytes(value), headers, timestamp }, shape))
+    let [key, value] = [request.key, request.value].map(|it| it.map(|it| it.0).unwrap_or_default());
+    let data = [slice(object, key.data), slice(object, value.data)];
+    let partition = request.partition_id;
+    let draft = Draft { partition, headers: headers?, timestamp, ..Draft::default() };
+    Ok(([key.choice(Part::Key)?, value.choice(Part::Value)?], Unencoded { draft, data }))
+}
+
+/// Encodes the records of objects. Neighbors with the same choices share one request to the registry.
+async fn drafts(
+    api: &Api,
+    topic: &str,
+    parsed: Vec<Result<Parsed, RestError>>,
+) -> Vec<(Result<Draft, RestError>, Shape)> {
+    let (mut parsed, mut drafts) = (parsed.into_iter().peekable(), Vec::new());
+    let refused = |error| (Err(error), Shape::default());
+    while let Some(first) = parsed.next() {
+        let (choices, mut records) = match first {
+            Ok((choices, record)) => (choices, vec![record]),
+            Err(error) => {
+                drafts.push(refused(error));
+                continue;
+            }
+        };
+        let has = |record: &Unencoded| record.data.each_ref().map(Option::is_some);
+        let parts = has(&records[0]);
+        while let Some(Ok((_, record))) = parsed
+            .next_if(|next| matches!(next, Ok(next) if next.0 == choices && has(&next.1) == parts))
+        {
+            records.push(record);
+        }
+        match Encoding::choose(api, topic, &choices, &records).await {
+            Ok(encodings) => {
+                let encoded = encode(api, encodings.clone(), records).await;
+                drafts.extend(encoded.into_iter().map(|draft| {
+                    let shape = draft.as_ref().map(|draft| Shape::of(draft, &encodings));
+                    let shape = shape.unwrap_or_default();
+                    (draft, shape)
+                }));
+            }
+            Err(error) => drafts.extend(vec![refused(error); records.len()]),
+        }
+    }
+    drafts
+}
+
+impl Shape {
+    fn of(draft: &Draft, [key, value]: &[Encoding; 2]) -> Self {
+        let data = [(key, &draft.key), (value, &draft.value)];
+        let data = data.map(|(encoding, bytes)| Some(encoding.describe(bytes.as_ref()?.len())));
+        Self { timestamp: draft.timestamp, data }
+    }
 }
 
 #[cfg(test)]
@@ -377,28 +439,27 @@ mod tests {
 
     #[test]
     fn valid_objects_become_records_and_invalid_ones_are_refused() {
-        let object = br#"{"partition_id":1,"timestamp":"2026-01-02T03:04:05Z",
+        let object = r#"{"partition_id":1,"timestamp":"2026-01-02T03:04:05Z",
             "headers":[{"name":"h","value":"aGk="},{"name":"none"}],
-            "key":{"type":"STRING","data":"k"},"value":{"data":"dmx0YXZh"}}"#;
-        let (record, shape) = draft(object).unwrap();
+            "key":{"type":"STRING","data":"k"},"value":{"schema_version":"2","data":null}}"#;
+        let ([key, value], Unencoded { draft, data }) = parse(&object.into()).unwrap();
         let headers = vec![("h".to_owned(), Some(b"hi".to_vec())), ("none".to_owned(), None)];
-        assert_eq!((record.partition, record.headers), (Some(1), headers));
-        assert_eq!((record.key, record.value), (Some(b"k".to_vec()), Some(b"vltava".to_vec())));
-        assert_eq!(record.timestamp, Some(Timestamp(1_767_323_045_000)));
-        assert_eq!(shape.key, Some((Format::String, 1)));
-        assert_eq!(shape.value, Some((Format::Binary, 6)));
-        assert_eq!(draft(b"{}").unwrap(), (Draft::default(), Shape::default()));
+        assert_eq!((draft.partition, draft.headers), (Some(1), headers));
+        assert_eq!(draft.timestamp, Some(Timestamp(1_767_323_045_000)));
+        assert_eq!(data, [Some(r#""k""#.into()), None]);
+        assert_eq!(key.format, Some(Format::String));
+        assert_eq!(value.source, Some(Source::Version(Number(2))));
+        assert_eq!(parse(&"{}".into()).unwrap().1.draft, Draft::default());
         for (object, code) in [
             (r#"{"value":{"type":"JSON","data":1},}"#, 400),
-            (r#"{"value":{"type":"AVRO","data":1}}"#, 400),
-            (r#"{"value":{"schema_id":1,"data":1}}"#, 400),
+            (r#"{"value":{"type":"XML","data":1}}"#, 400),
+            (r#"{"value":{"schema_id":1,"schema_version":1,"data":1}}"#, 400),
             (r#"{"value":["JSON",1]}"#, 400),
             (r#"{"headers":[["h","aGk="]]}"#, 400),
-            (r#"{"value":{"data":"?"}}"#, 42_203),
             (r#"{"headers":[{"name":"h","value":"?"}]}"#, 42_203),
             (r#"{"timestamp":"yesterday"}"#, 42_203),
         ] {
-            assert_eq!(draft(object.as_bytes()).unwrap_err().code, code, "{object}");
+            assert_eq!(parse(&object.into()).unwrap_err().code, code, "{object}");
         }
     }
 }

@@ -62,6 +62,7 @@ fn first_user() -> Tested {
         advertise_external: None,
         admin: None,
         http: None,
+        registry: None,
         cluster: ClusterFlags::default(),
     };
     let config = BrokerConfig::new(flags, Settings::collect(None, [], &sets)?.settings)?;

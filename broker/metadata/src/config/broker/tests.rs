@@ -17,6 +17,7 @@ pub(in crate::config) fn flags() -> Flags {
         advertise_external: None,
         admin: None,
         http: None,
+        registry: None,
         cluster: ClusterFlags::default(),
     }
 }

@@ -16,6 +16,7 @@ fn config() -> BrokerConfig {
         advertise_external: None,
         admin: None,
         http: None,
+        registry: None,
         cluster: ClusterFlags::default(),
     };
     BrokerConfig::new(flags, Settings::default()).unwrap()

@@ -1,0 +1,48 @@
+//! The HTTP listeners.
+
+use std::sync::Arc;
+
+use tokio::net::TcpListener;
+use vltava_node::Node;
+use vltava_node::access::Access;
+use vltava_node::security::tls::TlsFiles;
+use vltava_web::collect::Collector;
+use vltava_web::http::HttpServer;
+use vltava_web::rest::{SealedTopics, Served};
+use vltava_web::{admin, rest};
+
+use super::{StartError, listeners};
+
+/// Those that are configured.
+#[derive(Debug)]
+pub(super) struct Pages {
+    /// For operators.
+    pub(super) admin: Option<HttpServer>,
+    /// For records and schemas.
+    pub(super) rest: Option<HttpServer>,
+    /// For schemas alone.
+    pub(super) registry: Option<HttpServer>,
+}
+
+impl Pages {
+    pub(super) fn serve(
+        [admin, http, registry]: [Option<TcpListener>; 3],
+        node: &Arc<Node>,
+        collector: &Collector,
+        tls: Option<&Arc<TlsFiles>>,
+        sealed: SealedTopics,
+    ) -> Result<Self, StartError> {
+        let tls = tls.filter(|_| node.config.http_ssl_enable);
+        let admin = admin.map(|listener| admin::start(listener, node, collector, tls.cloned()));
+        let serve = |listener: Option<TcpListener>, served| {
+            let access = Access::new(node.clone(), listeners::anonymous_caller());
+            let server = listener.map(|it| rest::start(it, access, tls.cloned(), served));
+            server.transpose().map_err(StartError::Thread)
+        };
+        Ok(Self {
+            admin: admin.transpose().map_err(StartError::Thread)?,
+            rest: serve(http, Served::All(sealed))?,
+            registry: serve(registry, Served::Registry)?,
+        })
+    }
+}

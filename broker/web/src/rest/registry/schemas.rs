@@ -1,0 +1,84 @@
+//! `/schemas`: schemas by their ids and GUIDs.
+
+use serde_json::json;
+use vltava_node::access::schemas::{Deleted, Listed, RegistryError, SchemaKey, Stored};
+use vltava_schemas::SchemaType;
+
+use super::Answer;
+use super::call::{Call, context_of};
+use super::shown::{Shown, json, page};
+
+/// The versions of all subjects with a prefix.
+pub(super) async fn all(call: &Call) -> Answer {
+    let (prefix, (offset, limit)) = (call.prefix(""), call.range()?);
+    // One at a time, because the size of the response is not known before it is built.
+    let permit = call.api.listing.clone().acquire_owned().await.expect("it is never closed");
+    call.permit.get_or_init(|| permit);
+    let (is_latest_only, is_lenient) = (call.flag("latestOnly"), call.is_lenient);
+    let all = call.schemas.all(&prefix, call.deleted(), is_latest_only, offset, limit).await?;
+    let write = move || {
+        json(&all.iter().map(|version| Shown::stored(version, is_lenient)).collect::<Vec<_>>())
+    };
+    call.api.compute(write).await
+}
+
+/// The formats.
+pub(super) async fn types(_: &Call) -> Answer {
+    json(&json!(SchemaType::ALL))
+}
+
+/// The schema with the id or the GUID of the path.
+async fn find(call: &Call) -> Result<Stored, RegistryError> {
+    let (text, key) = if let Some(guid) = call.segment("guid") {
+        (guid, guid.parse().map(SchemaKey::Guid).ok())
+    } else {
+        let id = call.segment("id").unwrap_or_default();
+        (id, id.parse().map(SchemaKey::Id).ok())
+    };
+    let key = key.ok_or_else(|| RegistryError::IdNotFound(text.to_owned()))?;
+    call.schemas.schema(key, &call.subject()).await
+}
+
+/// One schema, also if it is soft deleted.
+pub(super) async fn schema(call: &Call) -> Answer {
+    let stored = find(call).await?;
+    let mut shown = Shown::new(call, &stored.version).await?;
+    // A client that knows GUIDs is not an old one.
+    shown.place = shown.place.filter(|_| call.is_lenient || call.segment("guid").is_some());
+    json(&shown)
+}
+
+/// The text of one schema.
+pub(super) async fn text(call: &Call) -> Answer {
+    Ok(Shown::new(call, &find(call).await?.version).await?.schema.into_owned().into_bytes())
+}
+
+async fn usages(call: &Call, deleted: Deleted) -> Result<Vec<Listed>, RegistryError> {
+    let mut usages = find(call).await?.usages;
+    usages.retain(|usage| deleted.admits(usage.is_deleted));
+    Ok(usages)
+}
+
+/// The subjects that have a schema.
+pub(super) async fn subjects(call: &Call) -> Answer {
+    let mut usages = usages(call, call.deleted()).await?;
+    usages.dedup_by(|one, other| one.subject == other.subject);
+    page(call, usages.into_iter().map(|usage| usage.subject.into()).collect())
+}
+
+/// The versions that have a schema.
+pub(super) async fn versions(call: &Call) -> Answer {
+    let usages = usages(call, call.deleted()).await?;
+    let place = |usage: &Listed| json!({ "subject": usage.subject, "version": usage.version });
+    page(call, usages.iter().map(place).collect())
+}
+
+/// The id of a schema in each context.
+pub(super) async fn ids(call: &Call) -> Answer {
+    let usages = usages(call, Deleted::Include).await?;
+    let context = |subject| context_of(subject).map_or(".", |prefix| prefix.trim_matches(':'));
+    let mut ids: Vec<_> = usages.iter().map(|usage| (context(&usage.subject), usage.id)).collect();
+    ids.sort_unstable();
+    ids.dedup();
+    page(call, ids.into_iter().map(|(context, id)| json!({ "context": context, "id": id })).collect())
+}

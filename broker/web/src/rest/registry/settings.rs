@@ -1,0 +1,139 @@
+//! `/config`, `/mode` and `/contexts`, and what the registry says about itself.
+
+use serde_json::{Value, json};
+use vltava_node::access::schemas::{Config, Mode, RegistryError};
+
+use super::Answer;
+use super::call::{Call, prefix_of_context};
+use super::shown::{json, page};
+use crate::rest::error::RestError;
+
+/// The fields of a configuration besides its level, with their types. Clients fail on any other type.
+const FIELDS: [(&str, fn(&Value) -> bool); 12] = [
+    ("alias", Value::is_string),
+    ("aliasForDeks", Value::is_string),
+    ("compatibilityGroup", Value::is_string),
+    ("compatibilityPolicy", Value::is_string),
+    ("defaultMetadata", Value::is_object),
+    ("defaultRuleSet", Value::is_object),
+    ("normalize", Value::is_boolean),
+    ("overrideMetadata", Value::is_object),
+    ("overrideRuleSet", Value::is_object),
+    ("validateFields", Value::is_boolean),
+    ("validateNewSchemas", Value::is_boolean),
+    ("validateRules", Value::is_boolean),
+];
+
+/// Clients use it as a health check.
+pub(super) async fn root(_: &Call) -> Answer {
+    json(&json!({}))
+}
+
+/// There are no associations. Confluent's serializers ask before they use the subject `TOPIC-value`.
+pub(super) async fn associations(_: &Call) -> Answer {
+    json(&json!([]))
+}
+
+pub(super) async fn cluster(call: &Call) -> Answer {
+    let id = &*call.api.cluster_id;
+    let clusters = json!({ "kafka-cluster": id, "schema-registry-cluster": "schema-registry" });
+    json(&json!({ "scope": { "path": [], "clusters": clusters }, "id": "" }))
+}
+
+pub(super) async fn version(_: &Call) -> Answer {
+    json(&json!({ "version": env!("CARGO_PKG_VERSION"), "commitId": "vltava" }))
+}
+
+pub(super) async fn config(call: &Call) -> Answer {
+    json(&call.schemas.config(call.scope().as_deref(), call.flag("defaultToGlobal")).await?)
+}
+
+/// Sets the fields of the body, and repeats them.
+pub(super) async fn set_config(call: &Call) -> Answer {
+    let (config, repeated) = parse_config(&call.object()?)?;
+    call.schemas.set_config(call.scope().as_deref(), config).await?;
+    json(&repeated)
+}
+
+/// The configuration of a request, and the fields that it consists of.
+fn parse_config(body: &Value) -> Result<(Config, Value), RestError> {
+    let mut known = json!({});
+    for (name, has_type) in FIELDS.into_iter().filter(|(name, _)| !body[name].is_null()) {
+        if !has_type(&body[name]) {
+            return Err(RestError::malformed(format!("{name} has the wrong type")));
+        }
+        known[name] = body[name].clone();
+    }
+    let mut config: Config = serde_json::from_value(known.clone()).map_err(RestError::malformed)?;
+    // The second name is that of `GET`. Confluent's registry ignores it, and reports a success.
+    let levels = ["compatibility", "compatibilityLevel"].map(|name| &body[name]);
+    if let Some(level) = levels.into_iter().find(|level| !level.is_null()) {
+        config.compatibility_level = Some(level.as_str().unwrap_or_default().parse()?);
+        known["compatibility"] = json!(config.compatibility_level);
+    }
+    Ok((config, known))
+}
+
+/// Returns what was deleted.
+pub(super) async fn delete_config(call: &Call) -> Answer {
+    json(&call.schemas.delete_config(call.scope().as_deref()).await?)
+}
+
+fn with_mode(mode: Mode) -> Answer {
+    json(&json!({ "mode": mode }))
+}
+
+pub(super) async fn mode(call: &Call) -> Answer {
+    with_mode(call.schemas.mode(call.scope().as_deref(), call.flag("defaultToGlobal")).await?)
+}
+
+pub(super) async fn set_mode(call: &Call) -> Answer {
+    let mode = call.object()?["mode"].as_str().ok_or(RegistryError::InvalidMode)?.parse()?;
+    call.schemas.set_mode(call.scope().as_deref(), mode, call.flag("force")).await?;
+    with_mode(mode)
+}
+
+/// Returns what was deleted.
+pub(super) async fn delete_mode(call: &Call) -> Answer {
+    if call.flag("recursive") {
+        let reason = "recursive=true is not supported: delete the mode of each subject";
+        return Err(RegistryError::NotPermitted(reason.to_owned()).into());
+    }
+    with_mode(call.schemas.delete_mode(call.scope().as_deref()).await?)
+}
+
+pub(super) async fn contexts(call: &Call) -> Answer {
+    let mut contexts = call.schemas.contexts().await?;
+    contexts.retain(|name| name.starts_with(call.parameter("contextPrefix").unwrap_or_default()));
+    page(call, contexts.into_iter().map(Into::into).collect())
+}
+
+pub(super) async fn delete_context(call: &Call) -> Answer {
+    let context = prefix_of_context(call.segment("context").unwrap_or_default());
+    call.schemas.delete_context(&context).await?;
+    Ok(Vec::new())
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_node::access::schemas::Level;
+
+    use super::*;
+
+    #[test]
+    fn configuration_keeps_known_fields_and_refuses_invalid_ones() {
+        let body = json!({ "compatibility": "full", "normalize": true, "alias": "a", "other": 1 });
+        let (config, repeated) = parse_config(&body).unwrap();
+        assert_eq!(repeated, json!({ "compatibility": "FULL", "normalize": true, "alias": "a" }));
+        assert_eq!((config.compatibility_level, config.normalize), (Some(Level::Full), Some(true)));
+        assert_eq!(json!(config.other), json!({ "alias": "a" }));
+        assert_eq!(parse_config(&json!({ "compatibility": null })).unwrap().0, Config::default());
+        for (body, code) in [
+            (json!({ "compatibility": "ALL" }), 42_203),
+            (json!({ "compatibilityLevel": 1 }), 42_203),
+            (json!({ "validateFields": "yes" }), 400),
+        ] {
+            assert_eq!(parse_config(&body).unwrap_err().code, code, "{body}");
+        }
+    }
+}

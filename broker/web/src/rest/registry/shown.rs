@@ -1,0 +1,97 @@
+//! Schemas and lists in responses.
+
+use std::borrow::Cow;
+
+use serde::Serialize;
+use serde_json::Value;
+use uuid::Uuid;
+use vltava_node::access::schemas::{Reference, RegistryError, SubjectVersion};
+use vltava_schemas::SchemaType;
+
+use super::Answer;
+use super::call::{Call, context_of};
+use crate::rest::error::RestError;
+
+/// A version of a subject. Only a [lenient](Call::is_lenient) client gets all fields.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Shown<'a> {
+    #[serde(flatten)]
+    pub(super) place: Option<Place<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    guid: Option<Uuid>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    schema_type: Option<SchemaType>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    references: Vec<Reference>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metadata: Option<&'a Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rule_set: Option<&'a Value>,
+    pub(super) schema: Cow<'a, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ts: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted: Option<bool>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Place<'a> {
+    subject: &'a str,
+    version: i32,
+    id: u32,
+}
+
+impl<'a> Shown<'a> {
+    /// The version as it is stored.
+    pub(super) fn stored(of: &'a SubjectVersion, is_lenient: bool) -> Self {
+        let (definition, schema_type) = (&*of.definition, of.definition.schema_type);
+        Self {
+            place: Some(Place { subject: &of.subject, version: of.version, id: of.id }),
+            guid: is_lenient.then_some(of.guid),
+            schema_type: (is_lenient || schema_type != SchemaType::Avro).then_some(schema_type),
+            references: definition.references.clone(),
+            metadata: definition.metadata.as_ref(),
+            rule_set: definition.rule_set.as_ref(),
+            schema: Cow::Borrowed(&definition.schema),
+            ts: of.timestamp.filter(|_| is_lenient),
+            deleted: is_lenient.then_some(of.is_deleted),
+        }
+    }
+
+    /// The version as the parameters `format` and `referenceFormat` ask for.
+    pub(super) async fn new(call: &Call, of: &'a SubjectVersion) -> Result<Self, RestError> {
+        let mut shown = Self::stored(of, call.is_lenient);
+        match (call.parameter("format"), of.definition.schema_type) {
+            (Some("serialized"), SchemaType::Protobuf) => {
+                let schema = call.schemas.parse(of).await?;
+                let serialized = call.api.compute(move || schema.serialized()).await;
+                shown.schema = serialized.expect("it is Protobuf").into();
+            }
+            (Some("resolved"), SchemaType::Avro) if !shown.references.is_empty() => {
+                let reason = "format=resolved is not supported: fetch the references".to_owned();
+                return Err(RegistryError::NotPermitted(reason).into());
+            }
+            _ => {}
+        }
+        let is_qualified = call.parameter("referenceFormat") == Some("qualified");
+        if let Some(context) = context_of(&of.subject).filter(|_| is_qualified) {
+            for reference in shown.references.iter_mut().filter(|it| !it.subject.starts_with(":.")) {
+                reference.subject.insert_str(0, context);
+            }
+        }
+        Ok(shown)
+    }
+}
+
+/// A response with this value.
+#[allow(clippy::unnecessary_wraps, reason = "it is the end of every handler")]
+pub(super) fn json(value: &impl Serialize) -> Answer {
+    Ok(serde_json::to_vec(value).expect("all keys are strings"))
+}
+
+/// A response with the part of a list that `offset` and `limit` select.
+pub(super) fn page(call: &Call, items: Vec<Value>) -> Answer {
+    let (offset, limit) = call.range()?;
+    json(&Value::Array(items.into_iter().skip(offset).take(limit).collect()))
+}

@@ -1,0 +1,103 @@
+//! `/subjects` and `/compatibility`: the versions of subjects.
+
+use serde_json::json;
+use vltava_node::access::schemas::{
+    Compatibility, Deleted, Listed, RegistryError, SubjectVersion, Version,
+};
+
+use super::Answer;
+use super::call::Call;
+use super::shown::{Shown, json, page};
+
+/// The names of the subjects; by default, of all contexts.
+pub(super) async fn all(call: &Call) -> Answer {
+    let subjects = call.schemas.subjects(&call.prefix(":*:"), call.deleted()).await?;
+    page(call, subjects.into_iter().map(|latest| latest.subject.into()).collect())
+}
+
+/// The numbers of a subject's versions.
+pub(super) async fn versions(call: &Call) -> Answer {
+    let is_signed = call.flag("deletedAsNegative");
+    let deleted = if is_signed { Deleted::Include } else { call.deleted() };
+    let versions = call.schemas.versions(&call.subject(), deleted).await?;
+    let number = |it: &Listed| if is_signed && it.is_deleted { -it.version } else { it.version };
+    page(call, versions.iter().map(|it| number(it).into()).collect())
+}
+
+async fn find(call: &Call) -> Result<SubjectVersion, RegistryError> {
+    let version = call.version()?.unwrap_or(Version::Latest);
+    call.schemas.version(&call.subject(), version, call.deleted()).await
+}
+
+/// One version.
+pub(super) async fn version(call: &Call) -> Answer {
+    json(&Shown::new(call, &find(call).await?).await?)
+}
+
+/// The text of one version.
+pub(super) async fn text(call: &Call) -> Answer {
+    Ok(Shown::new(call, &find(call).await?).await?.schema.into_owned().into_bytes())
+}
+
+/// The latest version whose metadata has the properties `key=…&value=…`.
+pub(super) async fn version_with(call: &Call) -> Answer {
+    let [keys, values] = ["key", "value"].map(|name| call.parameters(name).map(String::from));
+    let properties = keys.zip(values).collect();
+    let found = call.schemas.version_with(&call.subject(), properties, call.deleted()).await?;
+    json(&Shown::new(call, &found).await?)
+}
+
+/// The ids of the schemas that refer to a version.
+pub(super) async fn referenced_by(call: &Call) -> Answer {
+    let version = call.version()?.unwrap_or(Version::Latest);
+    let referring = call.schemas.referenced_by(&call.subject(), version).await?;
+    let mut ids: Vec<_> = referring.iter().map(|it| it.id).collect();
+    ids.sort_unstable();
+    ids.dedup();
+    page(call, ids.into_iter().map(Into::into).collect())
+}
+
+/// The version that has the schema of the body.
+pub(super) async fn lookup(call: &Call) -> Answer {
+    let found = call.schemas.lookup(&call.subject(), call.schema()?, call.deleted()).await?;
+    json(&Shown::new(call, &found).await?)
+}
+
+/// Registers the schema of the body, unless the subject has it.
+pub(super) async fn register(call: &Call) -> Answer {
+    let registered = call.schemas.register(&call.subject(), call.schema()?).await?;
+    if !call.is_lenient {
+        return json(&json!({ "id": registered.id }));
+    }
+    json(&Shown::new(call, &registered).await?)
+}
+
+/// Deletes a version and returns its number, or all versions and returns a list.
+pub(super) async fn delete(call: &Call) -> Answer {
+    let version = call.version()?;
+    let deleted = call.schemas.delete(&call.subject(), version, call.flag("permanent")).await?;
+    json(&if version.is_some() { json!(deleted.first()) } else { json!(deleted) })
+}
+
+/// Whether the schema of the body is compatible with one version, or could be registered.
+///
+/// Clients take any message for a problem. So a change that is accepted, but alters the meaning of values,
+/// is in a field of its own, and old clients get it only with `verbose`.
+pub(super) async fn check(call: &Call) -> Answer {
+    let is_verbose = call.flag("verbose");
+    let checked = call.schemas.check(&call.subject(), call.schema()?, call.version()?).await;
+    let Compatibility { problems, warnings } = match checked {
+        Err(invalid @ RegistryError::InvalidSchema(_)) if is_verbose => {
+            Compatibility { problems: vec![invalid.to_string()], warnings: Vec::new() }
+        }
+        checked => checked?,
+    };
+    let mut answer = json!({ "is_compatible": problems.is_empty() });
+    if is_verbose {
+        answer["messages"] = problems.into();
+    }
+    if !warnings.is_empty() && (is_verbose || call.is_lenient) {
+        answer["warnings"] = warnings.into();
+    }
+    json(&answer)
+}
