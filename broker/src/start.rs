@@ -17,7 +17,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -32,7 +31,6 @@ use vltava_metadata::decide::ControlError;
 use vltava_metadata::image::{BrokerInfo, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use vltava_metadata::live_config::LiveConfig;
 use vltava_metadata::security::Policy;
-use vltava_node::access::Access;
 use vltava_node::background::cleaner::Cleaner;
 use vltava_node::background::leader_balance;
 use vltava_node::background::scrubber::Scrubber;
@@ -49,7 +47,7 @@ use vltava_node::peers::Peers;
 use vltava_node::peers::listener::PeerListener;
 use vltava_node::peers::tls::NodeTlsError;
 use vltava_node::pipelines::Pipelines;
-use vltava_node::security::tls::{TlsError, TlsFiles};
+use vltava_node::security::tls::TlsError;
 use vltava_node::statements::StatementTasks;
 use vltava_node::telemetry::metrics::Metrics;
 use vltava_node::workers::Workers;
@@ -62,17 +60,18 @@ use vltava_web::alerts::Alerts;
 use vltava_web::collect::Collector;
 use vltava_web::http::HttpServer;
 pub use vltava_web::rest::SealedTopics;
-use vltava_web::{admin, rest};
 
 pub use self::cluster::advertised_hosts;
 use self::founding::{Cluster, Exclusion};
 use self::obstacles::Obstacle;
+use self::pages::Pages;
 
 mod cluster;
 mod first_user;
 mod founding;
 mod listeners;
 mod obstacles;
+mod pages;
 
 /// How long the threads of the pipelines may take to stop.
 const STREAM_THREADS_MAX: Duration = Duration::from_secs(10);

@@ -147,7 +147,16 @@ impl Decoder {
         registry: &Schemas,
         encoded: &Encoded<'_>,
     ) -> Result<(), RegistryError> {
-        let Some((key, subject)) = self.missing(encoded) else { return Ok(()) };
+        let Some(missing) = self.missing(encoded) else { return Ok(()) };
+        self.fetch_missing(registry, missing).await
+    }
+
+    /// Like [`fetch`](Self::fetch), for what [`missing`](Self::missing) has returned.
+    pub async fn fetch_missing(
+        &mut self,
+        registry: &Schemas,
+        (key, subject): (SchemaKey, String),
+    ) -> Result<(), RegistryError> {
         let resolved = registry.resolve_in(key, &subject).await;
         match resolved.and_then(|it| Ok((it.schema.clone()?, it.stored.usages.clone()))) {
             Err(error) if error.is_retriable() => return Err(error),

@@ -7,8 +7,8 @@
 //!  "next_offset": 18, "log_start_offset": 0, "high_watermark": 18}
 //! ```
 //!
-//! Keys and values have the format of v3. At the end of the log, the response waits for the next record,
-//! for up to `wait_ms`. Every node serves every partition.
+//! Keys and values have the format of v3. Those with a schema are decoded, unless `raw=true`. At the end of
+//! the log, the response waits for the next record, for up to `wait_ms`. Every node serves every partition.
 
 use std::time::Duration;
 
@@ -18,10 +18,11 @@ use axum::response::{IntoResponse, Response};
 use vltava_client::StartOffset;
 use vltava_metadata::security::Operation;
 use vltava_node::access::read::RecordsRead;
+use vltava_node::access::schema_decoder::Decoder;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex};
 
-use self::page::{PAGE_BYTES, PageError};
+use self::page::{PAGE_BYTES, Page, PageError};
 use super::Api;
 use super::error::RestError;
 
@@ -37,6 +38,7 @@ struct Query {
     from: StartOffset,
     limit: usize,
     wait: Duration,
+    is_raw: bool,
 }
 
 /// Responds with the committed records of a partition, from the requested offset on.
@@ -64,14 +66,25 @@ pub(super) async fn records(
     }
     let bytes = if found.batches.is_empty() { 0 } else { PAGE_BYTES };
     let reservation = api.reserve(bytes).await?;
-    let written = api.compute(move || page::write(&found, query.limit)).await;
-    let written = written.map_err(|error| match error {
+    let schemas = api.access.schemas();
+    let decoder =
+        (!query.is_raw && schemas.exists()).then(|| Decoder::new(&topic.name, Vec::new()));
+    let mut page = Page::new(found, query.limit, decoder);
+    let written = loop {
+        let missing;
+        (missing, page) = api.compute(move || (page.write(), page)).await;
+        let missing = missing.map_err(|error| match error {
             PageError::TooLarge(_) => RestError::unprocessable(error.to_string()),
             PageError::Payload(error) => {
                 tracing::warn!(topic = %topic.name, %index, %error, "cannot read records");
                 read_error(ErrorCode::KafkaStorageError)
             }
         })?;
+        let Some((missing, decoder)) = missing.zip(page.decoder.as_mut()) else {
+            break page.finish();
+        };
+        decoder.fetch_missing(&schemas, missing).await.map_err(RestError::of_schema)?;
+    };
     // The last record may exceed the size of a page.
     let reservation = reservation.grow(written.len()).await.ok_or_else(RestError::busy)?;
     Ok(([(header::CONTENT_TYPE, "application/json")], reservation.body(written)).into_response())
@@ -79,8 +92,12 @@ pub(super) async fn records(
 
 impl Query {
     fn read(text: &str) -> Result<Self, RestError> {
-        let mut query =
-            Self { from: StartOffset::Earliest, limit: LIMIT_DEFAULT, wait: Duration::ZERO };
+        let mut query = Self {
+            from: StartOffset::Earliest,
+            limit: LIMIT_DEFAULT,
+            wait: Duration::ZERO,
+            is_raw: false,
+        };
         for part in text.split('&').filter(|part| !part.is_empty()) {
             let invalid =
                 || RestError::new(StatusCode::BAD_REQUEST, format!("invalid parameter {part:?}"));
@@ -98,6 +115,7 @@ impl Query {
                     query.limit = limit.clamp(1, LIMIT_MAX);
                 }
                 ("wait_ms", _) => query.wait = Duration::from_millis(number()?.min(WAIT_MS_MAX)),
+                ("raw", _) => query.is_raw = value.parse().map_err(|_| invalid())?,
                 _ => return Err(invalid()),
             }
         }
@@ -139,12 +157,12 @@ mod tests {
     fn queries_are_bounded() {
         let read = |text| Query::read(text).map_err(|error| error.code);
         let from = StartOffset::Earliest;
-        let query = Query { from, limit: LIMIT_DEFAULT, wait: Duration::ZERO };
+        let query = Query { from, limit: LIMIT_DEFAULT, wait: Duration::ZERO, is_raw: false };
         assert_eq!(read(""), Ok(query));
         let from = StartOffset::At(Offset(7));
         let most = Duration::from_millis(WAIT_MS_MAX);
-        let query = Query { from, limit: LIMIT_MAX, wait: most };
-        assert_eq!(read("offset=7&limit=99999999&wait_ms=99999999"), Ok(query));
+        let query = Query { from, limit: LIMIT_MAX, wait: most, is_raw: true };
+        assert_eq!(read("offset=7&limit=99999999&wait_ms=99999999&raw=true"), Ok(query));
         for invalid in ["offset", "offset=-1", "limit=x", "ofset=1", "offset=9223372036854775808"] {
             assert_eq!(read(invalid), Err(400), "{invalid}");
         }

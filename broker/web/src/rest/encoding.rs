@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use vltava_node::access::schema_decoder::Side;
 use vltava_node::access::schemas::{
     Definition, Deleted, NewSchema, RegistryError, SchemaKey, Schemas, SubjectVersion,
 };
@@ -28,17 +29,10 @@ use super::strict::Number;
 const GROWTH_MAX: usize = 8;
 const GROWTH_BYTES_MAX: usize = 1 << 20;
 
-/// The key or the value of a record.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Part {
-    Key,
-    Value,
-}
-
 /// What a request says about the encoding of its keys, or of its values.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Choice {
-    pub(super) part: Part,
+    pub(super) side: Side,
     pub(super) format: Option<Format>,
     /// The format if the request says nothing, and the topic has no schema.
     pub(super) default: Format,
@@ -90,32 +84,23 @@ pub(super) fn slice(body: &Bytes, data: Option<&RawValue>) -> Option<Bytes> {
     data.map(|data| body.slice_ref(data.get().as_bytes()))
 }
 
-impl Part {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Key => "key",
-            Self::Value => "value",
-        }
-    }
-}
-
 impl Choice {
     /// A choice that names no schema.
-    pub(super) fn new(part: Part, format: Option<Format>, default: Format) -> Self {
+    pub(super) fn new(side: Side, format: Option<Format>, default: Format) -> Self {
         let strategy = Strategy::default();
-        Self { part, format, default, subject: None, strategy, source: None, is_standard: true }
+        Self { side, format, default, subject: None, strategy, source: None, is_standard: true }
     }
 
     fn names_schema(&self) -> bool {
         self.subject.is_some() || self.strategy != Strategy::Topic || self.source.is_some()
     }
 
-    /// `is_used` is whether any record has this part.
+    /// `is_used` is whether any record has this side.
     async fn encoding(&self, api: &Api, topic: &str, is_used: bool) -> Result<Encoding, RestError> {
         let is_plain = self.format.is_some_and(|format| format.schema_type().is_none());
         let is_required = self.names_schema() || (self.format.is_some() && !is_plain);
-        let is_sealed = self.part == Part::Value && api.sealed.contains_key(topic);
-        let (schemas, part) = (api.access.schemas(), self.part.name());
+        let is_sealed = self.side == Side::Value && api.sealed.contains_key(topic);
+        let (schemas, side) = (api.access.schemas(), self.side.name());
         if is_required && is_plain {
             return Err(RestError::invalid_schema("this format cannot have a schema"));
         }
@@ -131,10 +116,10 @@ impl Choice {
         let found = self.find(&schemas, &subject).await.map_err(RestError::of_schema)?;
         let Some((version, schema)) = found else {
             let message = format!(
-                "Request includes {part}s but does not include {part} schema, and the subject \
+                "Request includes {side}s but does not include {side} schema, and the subject \
                  '{subject}' has none"
             );
-            let code = if self.part == Part::Key { 42_201 } else { 42_202 };
+            let code = if self.side == Side::Key { 42_201 } else { 42_202 };
             let missing = RestError { code, ..RestError::unprocessable(message) };
             return if is_required { Err(missing) } else { Ok(plain) };
         };
@@ -153,7 +138,7 @@ impl Choice {
     async fn subject(&self, api: &Api, topic: &str) -> Result<String, RestError> {
         let schema = match (&self.subject, self.strategy, &self.source) {
             (Some(subject), ..) => return Ok(subject.clone()),
-            (None, Strategy::Topic, _) => return Ok(format!("{topic}-{}", self.part.name())),
+            (None, Strategy::Topic, _) => return Ok(self.side.subject(topic)),
             (None, _, Some(Source::Text(text))) => {
                 let Definition { schema_type, schema, .. } = self.definition(text);
                 let parsed = api.compute(move || Schema::parse(schema_type, &schema, &[])).await;
@@ -198,7 +183,11 @@ type Found = (SubjectVersion, Arc<Schema>);
 
 /// The schema with an id, as a version of `subject` if that has it. Whether a topic accepts the schemas of
 /// other subjects depends on its validation.
-async fn by_id(schemas: &Schemas, Number(id): Number, subject: &str) -> Result<Found, RegistryError> {
+async fn by_id(
+    schemas: &Schemas,
+    Number(id): Number,
+    subject: &str,
+) -> Result<Found, RegistryError> {
     let id = u32::try_from(id).map_err(|_| RegistryError::IdNotFound(id.to_string()))?;
     let stored = schemas.schema(SchemaKey::Id(id), subject).await?;
     let schema = schemas.parse(&stored.version).await?;
@@ -213,7 +202,7 @@ impl Encoding {
         [key, value]: &[Choice; 2],
         records: &[Unencoded],
     ) -> Result<[Self; 2], RestError> {
-        let is_used = |part: usize| records.iter().any(|record| record.data[part].is_some());
+        let is_used = |side: usize| records.iter().any(|record| record.data[side].is_some());
         let key = key.encoding(api, topic, is_used(0)).await?;
         Ok([key, value.encoding(api, topic, is_used(1)).await?])
     }
@@ -276,8 +265,8 @@ fn encode_all(encodings: &[Encoding; 2], records: Vec<Unencoded>) -> Vec<Result<
             let message = format!("the encoded records exceed {bytes_max} bytes: send fewer");
             return Err(RestError::new(StatusCode::PAYLOAD_TOO_LARGE, message));
         }
-        let [key, value] = [0, 1].map(|part| {
-            let encoded = data[part].as_ref().map(|json| encodings[part].bytes(json));
+        let [key, value] = [0, 1].map(|side| {
+            let encoded = data[side].as_ref().map(|json| encodings[side].bytes(json));
             encoded.transpose().inspect(|encoded| bytes += encoded.as_ref().map_or(0, Vec::len))
         });
         Ok(Draft { key: key?, value: value?, ..draft })

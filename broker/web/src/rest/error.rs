@@ -68,7 +68,11 @@ impl RestError {
 
     /// An error of serde: the text is not JSON, or its fields are invalid.
     pub(super) fn of_body(error: serde_json::Error) -> Self {
-        if error.is_data() { Self::unprocessable(error.to_string()) } else { Self::malformed(error) }
+        if error.is_data() {
+            Self::unprocessable(error.to_string())
+        } else {
+            Self::malformed(error)
+        }
     }
 
     /// A valid request that cannot be fulfilled.
@@ -189,7 +193,8 @@ impl RestError {
 impl From<RegistryError> for RestError {
     fn from(error: RegistryError) -> Self {
         let code = error.code();
-        let status = StatusCode::from_u16((code / 100) as u16).expect("a code begins with a status");
+        let status =
+            StatusCode::from_u16((code / 100) as u16).expect("a code begins with a status");
         let message = shortened(error.to_string().into(), REGISTRY_MESSAGE_BYTES_MAX);
         Self { status, code, message }
     }

@@ -4,6 +4,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use vltava_node::access::schema_decoder::{Decoder, Encoded};
+use vltava_node::access::schemas::Listed;
 use vltava_schemas::SchemaType;
 
 use super::error::RestError;
@@ -54,12 +56,30 @@ impl From<SchemaType> for Format {
     }
 }
 
-/// Bytes in a response: as JSON if they are valid, otherwise as text if they are UTF-8, otherwise in base64.
+/// Bytes in a response: decoded if they have a schema, as JSON if they are valid, otherwise as text if they
+/// are UTF-8, otherwise in base64.
 #[derive(Debug, Serialize)]
 pub(super) struct Shown<'a> {
     #[serde(rename = "type")]
     format: Format,
+    #[serde(flatten)]
+    schema: Option<Described>,
     data: Data<'a>,
+}
+
+/// The schema of bytes.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+enum Described {
+    Version {
+        subject: String,
+        schema_version: i32,
+        schema_id: u32,
+    },
+    /// Why bytes that seem to have one are not decoded.
+    Error {
+        schema_error: String,
+    },
 }
 
 #[derive(Debug, Serialize)]
@@ -75,10 +95,35 @@ impl<'a> Shown<'a> {
         let text = std::str::from_utf8(bytes).ok();
         // A null would mean no value.
         let json = text.and_then(|text| serde_json::from_str::<&RawValue>(text).ok());
-        match (json.filter(|json| json.get() != "null"), text) {
-            (Some(json), _) => Self { format: Format::Json, data: Data::Json(json) },
-            (None, Some(text)) => Self { format: Format::String, data: Data::Text(text) },
-            (None, None) => Self { format: Format::Binary, data: Data::Base64(base64(bytes)) },
+        let (format, data) = match (json.filter(|json| json.get() != "null"), text) {
+            (Some(json), _) => (Format::Json, Data::Json(json)),
+            (None, Some(text)) => (Format::String, Data::Text(text)),
+            (None, None) => (Format::Binary, Data::Base64(base64(bytes))),
+        };
+        Self { format, schema: None, data }
+    }
+
+    /// Shows `bytes`, which name a schema. `json` is an empty buffer.
+    pub(super) fn decoded(
+        bytes: &'a [u8],
+        encoded: &Encoded<'_>,
+        decoder: &mut Decoder,
+        json: &'a mut Vec<u8>,
+    ) -> Self {
+        let decoded = decoder.decode(encoded, json).map_err(|error| error.to_string());
+        let decoded = decoded.and_then(|listed| {
+            Ok((listed, serde_json::from_slice(json).map_err(|error| error.to_string())?))
+        });
+        match decoded {
+            Ok((Listed { subject, version, id, schema_type, .. }, json)) => {
+                let (subject, schema_version, schema_id) = (subject.clone(), *version, *id);
+                let schema = Some(Described::Version { subject, schema_version, schema_id });
+                Self { format: (*schema_type).into(), schema, data: Data::Json(json) }
+            }
+            Err(_) if encoded.may_be_number() => Self::of(bytes),
+            Err(schema_error) => {
+                Self { schema: Some(Described::Error { schema_error }), ..Self::of(bytes) }
+            }
         }
     }
 }

@@ -99,7 +99,8 @@ pub(super) async fn serve(State(api): State<Api>, request: Request) -> Response 
     let mut response = respond(&api, request, accepted.is_some()).await.into_response();
     let (status, headers) = (response.status(), response.headers_mut());
     if status == StatusCode::UNAUTHORIZED {
-        headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"vltava\""));
+        headers
+            .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"vltava\""));
     }
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(accepted.unwrap_or(TYPES[0])));
     response

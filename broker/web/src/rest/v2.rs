@@ -28,10 +28,11 @@ use serde_json::{Value, json};
 use vltava_metadata::config::topic::TOPIC_KEYS;
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
+use vltava_node::access::schema_decoder::Side;
 use vltava_protocol::ids::PartitionIndex;
 
 use super::body::Incoming;
-use super::encoding::{Choice, Encoding, Part, Source, Unencoded, encode, slice};
+use super::encoding::{Choice, Encoding, Source, Unencoded, encode, slice};
 use super::error::RestError;
 use super::idempotency::IdempotencyKey;
 use super::json::Format;
@@ -206,7 +207,12 @@ struct Written<'a> {
 }
 
 /// The response for these outcomes. The status is an error only if nothing was written.
-fn produced(headers: &HeaderMap, reservation: Reservation, outcomes: &[Outcome], [key_schema_id, value_schema_id]: [Option<u32>; 2]) -> Response {
+fn produced(
+    headers: &HeaderMap,
+    reservation: Reservation,
+    outcomes: &[Outcome],
+    [key_schema_id, value_schema_id]: [Option<u32>; 2],
+) -> Response {
     let errors = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
     let refused = errors.fold(None, |first, next| Some(RestError::or_temporary(first, next)));
     let refused = refused.filter(|_| outcomes.iter().all(Result::is_err));
@@ -249,15 +255,15 @@ fn parse(
     if records.is_empty() {
         return Err(RestError::unprocessable(format!("records must be 1 to {RECORDS_MAX}")));
     }
-    let choice = |part, id: Option<Number>, text: Option<String>| Choice {
+    let choice = |side, id: Option<Number>, text: Option<String>| Choice {
         // Clients send both once they know the id.
         source: id.map(Source::Id).or(text.map(Source::Text)),
         is_standard: format.is_some(),
-        ..Choice::new(part, format, Format::Json)
+        ..Choice::new(side, format, Format::Json)
     };
     let choices = [
-        choice(Part::Key, request.key_schema_id, request.key_schema),
-        choice(Part::Value, request.value_schema_id, request.value_schema),
+        choice(Side::Key, request.key_schema_id, request.key_schema),
+        choice(Side::Value, request.value_schema_id, request.value_schema),
     ];
     let unencoded = |Object(record): Object<ProduceRecord<'_>>| Unencoded {
         draft: Draft { partition: record.partition.or(partition), ..Draft::default() },

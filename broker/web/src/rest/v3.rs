@@ -37,10 +37,11 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use vltava_metadata::security::Operation;
 use vltava_metadata::time;
+use vltava_node::access::schema_decoder::Side;
 use vltava_protocol::ids::Timestamp;
 
 use super::body::{BODY_BYTES_MAX, BODY_TIME_MAX, Incoming};
-use super::encoding::{Choice, Encoding, Part, Source, Strategy, Unencoded, encode, slice};
+use super::encoding::{Choice, Encoding, Source, Strategy, Unencoded, encode, slice};
 use super::error::RestError;
 use super::idempotency::IdempotencyKey;
 use super::json::Format;
@@ -242,7 +243,8 @@ impl Stream {
             self.number += 1;
         }
         // No schema is registered for a client that has lost its right.
-        let (drafts, shapes): (Vec<_>, Vec<_>) = match self.api.topic(Operation::Write, &self.topic) {
+        let (drafts, shapes): (Vec<_>, Vec<_>) = match self.api.topic(Operation::Write, &self.topic)
+        {
             Ok(_) => drafts(&self.api, &self.topic, parsed).await.into_iter().unzip(),
             Err(error) => vec![(Err(error), Shape::default()); parsed.len()].into_iter().unzip(),
         };
@@ -346,7 +348,7 @@ struct ProduceData<'a> {
 }
 
 impl ProduceData<'_> {
-    fn choice(self, part: Part) -> Result<Choice, RestError> {
+    fn choice(self, side: Side) -> Result<Choice, RestError> {
         let source = match (self.schema_id, self.schema_version, self.schema) {
             (None, None, None) => None,
             (Some(id), None, None) => Some(Source::Id(id)),
@@ -361,7 +363,7 @@ impl ProduceData<'_> {
             subject: self.subject,
             strategy: self.subject_name_strategy.unwrap_or_default(),
             source,
-            ..Choice::new(part, self.format, Format::Binary)
+            ..Choice::new(side, self.format, Format::Binary)
         })
     }
 }
@@ -384,7 +386,7 @@ fn parse(object: &Bytes) -> Result<Parsed, RestError> {
     let data = [slice(object, key.data), slice(object, value.data)];
     let partition = request.partition_id;
     let draft = Draft { partition, headers: headers?, timestamp, ..Draft::default() };
-    Ok(([key.choice(Part::Key)?, value.choice(Part::Value)?], Unencoded { draft, data }))
+    Ok(([key.choice(Side::Key)?, value.choice(Side::Value)?], Unencoded { draft, data }))
 }
 
 /// Encodes the records of objects. Neighbors with the same choices share one request to the registry.
@@ -404,9 +406,9 @@ async fn drafts(
             }
         };
         let has = |record: &Unencoded| record.data.each_ref().map(Option::is_some);
-        let parts = has(&records[0]);
+        let sides = has(&records[0]);
         while let Some(Ok((_, record))) = parsed
-            .next_if(|next| matches!(next, Ok(next) if next.0 == choices && has(&next.1) == parts))
+            .next_if(|next| matches!(next, Ok(next) if next.0 == choices && has(&next.1) == sides))
         {
             records.push(record);
         }

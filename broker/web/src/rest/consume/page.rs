@@ -9,6 +9,8 @@ use std::io::{self, Write};
 use serde::{Serialize, Serializer};
 use vltava_metadata::time;
 use vltava_node::access::read::{LOG_BYTES_MAX, RecordsRead};
+use vltava_node::access::schema_decoder::{Decoder, Encoded, Side};
+use vltava_node::access::schemas::SchemaKey;
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::Record;
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
@@ -20,6 +22,23 @@ use crate::rest::json::{Shown, base64};
 pub(super) const PAGE_BYTES: usize = 3 * LOG_BYTES_MAX;
 /// A record that would make a page longer than this is not sent.
 const PAGE_BYTES_MAX: usize = 32 << 20;
+/// A page ends before a record that needs more schemas than this: each one decompresses a batch again.
+const LOOKUPS_MAX: usize = 16;
+
+/// A response that is being written.
+pub(super) struct Page {
+    found: RecordsRead,
+    limit: usize,
+    pub(super) decoder: Option<Decoder>,
+    text: Text,
+    /// The records before it are written.
+    next: Offset,
+    count: usize,
+    lookups: usize,
+}
+
+/// A schema, and the subject to find it by.
+type Missing = (SchemaKey, String);
 
 /// Why there is no page.
 #[derive(Debug, thiserror::Error)]
@@ -52,65 +71,102 @@ struct HeaderJson<'a> {
     value: Option<String>,
 }
 
-/// The response with the first records of a read, at most `limit`.
-pub(super) fn write(found: &RecordsRead, limit: usize) -> Result<Vec<u8>, PageError> {
-    let mut text = Text(br#"{"records":["#.to_vec());
-    let next = write_records(&mut text, found, limit)?;
-    let RecordsRead { log_start_offset: start, high_watermark: end, .. } = found;
-    let rest =
-        format!(r#"],"next_offset":{next},"log_start_offset":{start},"high_watermark":{end}}}"#);
-    text.0.extend_from_slice(rest.as_bytes());
-    Ok(text.0)
-}
+impl Page {
+    /// A page for the first records of a read, at most `limit`. Without a decoder, schemas are ignored.
+    pub(super) fn new(found: RecordsRead, limit: usize, decoder: Option<Decoder>) -> Self {
+        let (text, next) = (Text(br#"{"records":["#.to_vec()), Offset(found.from));
+        Self { found, limit, decoder, text, next, count: 0, lookups: 0 }
+    }
 
-/// Returns the offset at which the next page begins.
-fn write_records(text: &mut Text, found: &RecordsRead, limit: usize) -> Result<Offset, PageError> {
-    let (mut next, mut count, mut inflated) = (Offset(found.from), 0, Vec::new());
-    let batches = found.batches.iter().flat_map(|it| split_batches(it).map_while(Result::ok));
-    for (header, batch) in batches {
-        if !header.attributes.is_control() {
-            for record in header.records(&batch, &mut inflated).map_err(PayloadError::from)? {
-                let record = record.map_err(PayloadError::from)?;
-                let (offset, length) = (header.offset_of(record.offset_delta), text.0.len());
-                if offset < next {
-                    continue;
+    /// Writes records until the page is complete. If it returns a schema instead, call it again once the
+    /// decoder has that.
+    pub(super) fn write(&mut self) -> Result<Option<Missing>, PageError> {
+        let mut inflated = Vec::new();
+        let batches = self.found.batches.clone();
+        for (header, batch) in batches.iter().flat_map(|it| split_batches(it).map_while(Result::ok))
+        {
+            if !header.attributes.is_control() && header.end_offset() > self.next {
+                for record in header.records(&batch, &mut inflated).map_err(PayloadError::from)? {
+                    let record = record.map_err(PayloadError::from)?;
+                    let (offset, length) =
+                        (header.offset_of(record.offset_delta), self.text.0.len());
+                    if offset < self.next {
+                        continue;
+                    }
+                    self.next = offset;
+                    if self.count == self.limit || length >= PAGE_BYTES {
+                        return Ok(None);
+                    }
+                    if let Some(missing) = self.missing(&record) {
+                        self.lookups += 1;
+                        return Ok(Some(missing).filter(|_| self.lookups <= LOOKUPS_MAX));
+                    }
+                    if self.write_record(&header, &record).is_err() {
+                        self.text.0.truncate(length);
+                        return if self.count == 0 {
+                            Err(PageError::TooLarge(offset))
+                        } else {
+                            Ok(None)
+                        };
+                    }
+                    self.count += 1;
                 }
-                if count == limit || length >= PAGE_BYTES {
-                    return Ok(offset);
-                }
-                if write_record(text, &header, &record, count == 0).is_err() {
-                    text.0.truncate(length);
-                    return if count == 0 { Err(PageError::TooLarge(offset)) } else { Ok(offset) };
-                }
-                count += 1;
             }
+            // Compaction may have removed the last records of a batch, so the end offset of the batch counts.
+            self.next = self.next.max(header.end_offset());
         }
-        // Compaction may have removed the last records of a batch, so the end offset of the batch counts.
-        next = next.max(header.end_offset());
+        Ok(None)
     }
-    Ok(next)
+
+    /// The response.
+    pub(super) fn finish(self) -> Vec<u8> {
+        let Self { found, text: Text(mut text), next, .. } = self;
+        let RecordsRead { log_start_offset: start, high_watermark: end, .. } = found;
+        let rest = format!(
+            r#"],"next_offset":{next},"log_start_offset":{start},"high_watermark":{end}}}"#
+        );
+        text.extend_from_slice(rest.as_bytes());
+        text
+    }
+
+    fn missing(&self, record: &Record<'_>) -> Option<Missing> {
+        let decoder = self.decoder.as_ref()?;
+        let mut sides = [(Side::Key, record.key), (Side::Value, record.value)].into_iter();
+        sides.find_map(|(side, data)| decoder.missing(&encoded(record, side, data?)?))
+    }
+
+    fn write_record(&mut self, header: &BatchHeader, record: &Record<'_>) -> io::Result<()> {
+        // Before anything is copied for base64.
+        let bytes =
+            [record.key, record.value].into_iter().flatten().map(<[u8]>::len).sum::<usize>();
+        self.text.check(bytes + record.headers.bytes())?;
+        if self.count > 0 {
+            self.text.write_all(b",")?;
+        }
+        let (mut key, mut value) = (Vec::new(), Vec::new());
+        let sides = [(Side::Key, record.key, &mut key), (Side::Value, record.value, &mut value)];
+        let [key, value] = sides.map(|(side, data, json)| {
+            let data = data?;
+            let decoding =
+                self.decoder.as_mut().and_then(|it| Some((it, encoded(record, side, data)?)));
+            Some(match decoding {
+                Some((decoder, encoded)) => Shown::decoded(data, &encoded, decoder, json),
+                None => Shown::of(data),
+            })
+        });
+        let json = RecordJson {
+            offset: header.offset_of(record.offset_delta).0,
+            timestamp: time::show(header.timestamp_of(record.timestamp_delta)),
+            key,
+            value,
+            headers: record.headers,
+        };
+        Ok(serde_json::to_writer(&mut self.text, &json)?)
+    }
 }
 
-fn write_record(
-    text: &mut Text,
-    header: &BatchHeader,
-    record: &Record<'_>,
-    is_first: bool,
-) -> io::Result<()> {
-    // Before anything is copied for base64.
-    let bytes = [record.key, record.value].into_iter().flatten().map(<[u8]>::len).sum::<usize>();
-    text.check(bytes + record.headers.bytes())?;
-    if !is_first {
-        text.write_all(b",")?;
-    }
-    let json = RecordJson {
-        offset: header.offset_of(record.offset_delta).0,
-        timestamp: time::show(header.timestamp_of(record.timestamp_delta)),
-        key: record.key.map(Shown::of),
-        value: record.value.map(Shown::of),
-        headers: record.headers,
-    };
-    Ok(serde_json::to_writer(text, &json)?)
+fn encoded<'a>(record: &Record<'a>, side: Side, data: &'a [u8]) -> Option<Encoded<'a>> {
+    Encoded::of(side, data, record.headers.iter().map(|header| (header.key, header.value)))
 }
 
 fn serialize_headers<S: Serializer>(headers: &Headers<'_>, to: S) -> Result<S::Ok, S::Error> {
@@ -142,6 +198,7 @@ impl Write for Text {
 #[cfg(test)]
 mod tests {
     use serde_json::Value;
+    use vltava_node::access::schemas::RegistryError;
     use vltava_protocol::ids::Timestamp;
     use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header};
 
@@ -165,6 +222,16 @@ mod tests {
         RecordsRead { from, log_start_offset: 0, high_watermark, is_out_of_range: false, batches }
     }
 
+    /// The page, if the registry has no schema.
+    fn write(found: &RecordsRead, limit: usize) -> Result<Vec<u8>, PageError> {
+        let mut page = Page::new(found.clone(), limit, Some(Decoder::new("t", Vec::new())));
+        while let Some((key, _)) = page.write()? {
+            let unknown = RegistryError::IdNotFound(key.to_string());
+            page.decoder.as_mut().unwrap().insert(key, Err(unknown));
+        }
+        Ok(page.finish())
+    }
+
     /// The number of records in a page, and its next offset.
     fn extent(found: &RecordsRead, limit: usize) -> (usize, i64) {
         let page: Value = serde_json::from_slice(&write(found, limit).unwrap()).unwrap();
@@ -180,6 +247,15 @@ mod tests {
             r#"{{"records":[{record}],"next_offset":2,"log_start_offset":0,"high_watermark":3}}"#
         );
         assert_eq!(String::from_utf8(write(&found, 1).unwrap()).unwrap(), page);
+    }
+
+    #[test]
+    fn page_continues_after_each_lookup_and_ends_after_many() {
+        let values: Vec<_> = (0..40).map(|id| vltava_schemas::wire::prefix(id / 2)).collect();
+        let values: Vec<_> = values.iter().map(|value| &value[..]).collect();
+        let found = read(0, &[&values[..7], &values[7..]]);
+        assert_eq!(extent(&found, 100), (2 * LOOKUPS_MAX, 2 * LOOKUPS_MAX as i64));
+        assert_eq!(extent(&RecordsRead { from: 32, ..found }, 100), (8, 40));
     }
 
     #[test]

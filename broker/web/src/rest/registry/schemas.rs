@@ -80,5 +80,8 @@ pub(super) async fn ids(call: &Call) -> Answer {
     let mut ids: Vec<_> = usages.iter().map(|usage| (context(&usage.subject), usage.id)).collect();
     ids.sort_unstable();
     ids.dedup();
-    page(call, ids.into_iter().map(|(context, id)| json!({ "context": context, "id": id })).collect())
+    page(
+        call,
+        ids.into_iter().map(|(context, id)| json!({ "context": context, "id": id })).collect(),
+    )
 }

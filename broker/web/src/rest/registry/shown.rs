@@ -76,7 +76,8 @@ impl<'a> Shown<'a> {
         }
         let is_qualified = call.parameter("referenceFormat") == Some("qualified");
         if let Some(context) = context_of(&of.subject).filter(|_| is_qualified) {
-            for reference in shown.references.iter_mut().filter(|it| !it.subject.starts_with(":.")) {
+            for reference in shown.references.iter_mut().filter(|it| !it.subject.starts_with(":."))
+            {
                 reference.subject.insert_str(0, context);
             }
         }
