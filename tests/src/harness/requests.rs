@@ -99,7 +99,7 @@ pub fn create_topic(
 }
 
 /// Waits until every partition has a leader, on any node.
-fn await_elected(client: &mut RawClient, name: &str) -> Tested {
+pub fn await_elected(client: &mut RawClient, name: &str) -> Tested {
     eventually(&format!("{name} has leaders"), || {
         let response = client.call(12, &metadata_request(&[name]))?;
         let topic = response.topics.first().ok_or("no topic in the metadata")?;

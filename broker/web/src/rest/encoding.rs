@@ -41,6 +41,8 @@ pub(super) struct Choice {
     pub(super) strategy: Strategy,
     /// By default, the latest version of the subject.
     pub(super) source: Option<Source>,
+    /// The full name of a Protobuf message; by default, the first one.
+    pub(super) message: Option<String>,
     /// Whether Avro's bytes have one character each, as in Avro's own JSON, or are base64.
     pub(super) is_standard: bool,
 }
@@ -69,7 +71,12 @@ pub(super) enum Strategy {
 #[derive(Clone, Debug)]
 pub(super) enum Encoding {
     Plain(Format),
-    Schema { version: Arc<SubjectVersion>, schema: Arc<Schema>, is_standard: bool },
+    Schema {
+        version: Arc<SubjectVersion>,
+        schema: Arc<Schema>,
+        message: MessageId,
+        is_standard: bool,
+    },
 }
 
 /// A record whose key and value are still JSON.
@@ -88,11 +95,19 @@ impl Choice {
     /// A choice that names no schema.
     pub(super) fn new(side: Side, format: Option<Format>, default: Format) -> Self {
         let strategy = Strategy::default();
-        Self { side, format, default, subject: None, strategy, source: None, is_standard: true }
+        let (subject, source, message) = (None, None, None);
+        Self { side, format, default, subject, strategy, source, message, is_standard: true }
     }
 
     fn names_schema(&self) -> bool {
-        self.subject.is_some() || self.strategy != Strategy::Topic || self.source.is_some()
+        let has_name = self.subject.is_some() || self.message.is_some();
+        has_name || self.strategy != Strategy::Topic || self.source.is_some()
+    }
+
+    fn message(&self, schema: &Schema) -> Result<MessageId, RestError> {
+        let Some(name) = &self.message else { return Ok(MessageId::FIRST) };
+        let unknown = || RestError::invalid_schema(format!("the schema has no message {name}"));
+        schema.find_message(name).ok_or_else(unknown)
     }
 
     /// `is_used` is whether any record has this side.
@@ -128,7 +143,8 @@ impl Choice {
             let reason = format!("the schema with the id {} is {actual}, not {wanted}", version.id);
             return Err(RestError::invalid_schema(reason));
         }
-        Ok(Encoding::Schema { version: version.into(), schema, is_standard: self.is_standard })
+        let (message, is_standard) = (self.message(&schema)?, self.is_standard);
+        Ok(Encoding::Schema { version: version.into(), schema, message, is_standard })
     }
 
     fn definition(&self, text: &str) -> Definition {
@@ -152,7 +168,7 @@ impl Choice {
                 return Err(RestError::invalid_schema(reason));
             }
         };
-        let name = schema.name(MessageId::FIRST);
+        let name = schema.name(self.message(&schema)?);
         let name = name.ok_or_else(|| RestError::invalid_schema("the schema has no name"))?;
         Ok(if self.strategy == Strategy::Record { name.into() } else { format!("{topic}-{name}") })
     }
@@ -231,10 +247,10 @@ impl Encoding {
     fn bytes(&self, json: &[u8]) -> Result<Vec<u8>, RestError> {
         match self {
             Self::Plain(format) => format.read(str::from_utf8(json).map_err(RestError::malformed)?),
-            Self::Schema { version, schema, is_standard } => {
+            Self::Schema { version, schema, message, is_standard } => {
                 let encode = if *is_standard { Schema::encode_standard } else { Schema::encode };
                 let mut bytes = wire::prefix(version.id).to_vec();
-                encode(schema, MessageId::FIRST, json, &mut bytes).map_err(|error| {
+                encode(schema, *message, json, &mut bytes).map_err(|error| {
                     let SubjectVersion { subject, version, .. } = &**version;
                     RestError::conversion(format!("{error} (version {version} of {subject})"))
                 })?;
@@ -291,7 +307,12 @@ mod tests {
             definition: Arc::default(),
         };
         let schema = Arc::new(Schema::parse(SchemaType::Avro, text, &[]).unwrap());
-        Encoding::Schema { version: version.into(), schema, is_standard: true }
+        Encoding::Schema {
+            version: version.into(),
+            schema,
+            message: MessageId::FIRST,
+            is_standard: true,
+        }
     }
 
     fn record(key: &'static str, value: &'static str) -> Unencoded {

@@ -111,6 +111,7 @@ impl<'a> Shown<'a> {
         json: &'a mut Vec<u8>,
     ) -> Self {
         let decoded = decoder.decode(encoded, json).map_err(|error| error.to_string());
+        let json: &[u8] = json;
         let decoded = decoded.and_then(|listed| {
             Ok((listed, serde_json::from_slice(json).map_err(|error| error.to_string())?))
         });

@@ -56,8 +56,10 @@ struct ProduceRequest<'a> {
     records: AtMost<Object<ProduceRecord<'a>>, RECORDS_MAX>,
     key_schema: Option<String>,
     key_schema_id: Option<Number>,
+    key_schema_message: Option<String>,
     value_schema: Option<String>,
     value_schema_id: Option<Number>,
+    value_schema_message: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -255,15 +257,21 @@ fn parse(
     if records.is_empty() {
         return Err(RestError::unprocessable(format!("records must be 1 to {RECORDS_MAX}")));
     }
-    let choice = |side, id: Option<Number>, text: Option<String>| Choice {
+    let choice = |side, id: Option<Number>, text: Option<String>, message| Choice {
         // Clients send both once they know the id.
         source: id.map(Source::Id).or(text.map(Source::Text)),
+        message,
         is_standard: format.is_some(),
         ..Choice::new(side, format, Format::Json)
     };
     let choices = [
-        choice(Side::Key, request.key_schema_id, request.key_schema),
-        choice(Side::Value, request.value_schema_id, request.value_schema),
+        choice(Side::Key, request.key_schema_id, request.key_schema, request.key_schema_message),
+        choice(
+            Side::Value,
+            request.value_schema_id,
+            request.value_schema,
+            request.value_schema_message,
+        ),
     ];
     let unencoded = |Object(record): Object<ProduceRecord<'_>>| Unencoded {
         draft: Draft { partition: record.partition.or(partition), ..Draft::default() },

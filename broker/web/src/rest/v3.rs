@@ -343,6 +343,7 @@ struct ProduceData<'a> {
     schema_id: Option<Number>,
     schema_version: Option<Number>,
     schema: Option<String>,
+    schema_message: Option<String>,
     #[serde(borrow, default)]
     data: Option<&'a RawValue>,
 }
@@ -363,6 +364,7 @@ impl ProduceData<'_> {
             subject: self.subject,
             strategy: self.subject_name_strategy.unwrap_or_default(),
             source,
+            message: self.schema_message,
             ..Choice::new(side, self.format, Format::Binary)
         })
     }

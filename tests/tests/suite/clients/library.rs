@@ -152,13 +152,13 @@ impl Library {
     }
 }
 
-fn python(program: &str) -> Tested<Command> {
+pub(super) fn python(program: &str) -> Tested<Command> {
     let mut command = Command::new(toolchain::python()?);
     command.arg("-B").arg(paths::tests_crate().join("clients/python").join(program));
     Ok(command)
 }
 
-fn go(library: &str) -> Tested<Command> {
+pub(super) fn go(library: &str) -> Tested<Command> {
     let mut command = Command::new(toolchain::go()?);
     command.arg(library);
     Ok(command)

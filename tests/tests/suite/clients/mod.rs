@@ -16,6 +16,7 @@ mod library;
 mod member;
 mod migration;
 pub(super) mod rust_client;
+mod schemas;
 
 use std::sync::Arc;
 
@@ -61,6 +62,10 @@ pub(super) fn add(suite: &mut Suite) {
         .add_with(&broker, "mirror_maker_copies_both_ways", migration::mirror_maker)
         .needs(&[Need::JAVA, Need::Maven("connect")])
         .takes(40, 100);
+    suite
+        .add("serializers_read_each_other_on_three_secured_nodes", schemas::exchange)
+        .needs(&[Need::Python, Need::Node, Need::Go, Need::JAVA, Need::Program("curl", "curl")])
+        .takes(15, 120);
 }
 
 fn add_library(suite: &mut Suite, broker: &Arc<Shared<Broker>>, library: Library) {

@@ -1,6 +1,8 @@
 //! Writes and reads records over HTTP, with curl and raw sockets, and compares them with what Kafka clients
 //! see.
 
+mod schemas;
+
 use std::io::Write;
 use std::time::Duration;
 
@@ -55,6 +57,8 @@ pub(super) fn add(suite: &mut Suite) {
     for (name, test) in WITH_OWN_BROKERS {
         suite.add(name, test).takes(3, 50);
     }
+    suite.add("registry_answers_like_confluents", schemas::registry);
+    suite.add("records_are_encoded_and_decoded_with_schemas", schemas::records);
     suite.add_with(&broker, "curl_writes_and_reads", curl).needs(&[Need::Program("curl", "curl")]);
 }
 

@@ -83,10 +83,74 @@ const ROUTES: &[Route] = &[
     (Rest, "POST /topics/{topic}", "", RECORDS),
     (Rest, "POST /topics/{topic}/partitions/{partition}", "", RECORDS),
     (Rest, "POST /v3/clusters/{cluster}/topics/{topic}/records", "", r#"{"value":{"data":?}}"#),
+    (
+        Rest,
+        "POST /v3/clusters/{cluster}/topics/{topic}/records",
+        "",
+        r#"{"key":{"schema":?,"data":1}}"#,
+    ),
+    (
+        Rest,
+        "POST /v3/clusters/{cluster}/topics/{topic}/records",
+        "",
+        r#"{"key":{"subject":?,"data":1}}"#,
+    ),
+];
+
+const SCHEMA: &str = r#"{"schema":?}"#;
+const REFERENCE: &str = r#"{"schema":"\"int\"","references":[{"name":?,"subject":?,"version":1}]}"#;
+const CONFIG: &str = r#"{"compatibility":?}"#;
+const MODE: &str = r#"{"mode":?}"#;
+/// The routes of the schema registry. Deletions come last, so that the others find a subject.
+const REGISTRY_ROUTES: &[Route] = &[
+    (Rest, "GET /", "", ""),
+    (Rest, "GET /associations/resources/{namespace}/{topic}", "", ""),
+    (Rest, "POST /compatibility/subjects/{subject}/versions", "verbose=true", SCHEMA),
+    (Rest, "POST /compatibility/subjects/{subject}/versions/{version}", "", SCHEMA),
+    (Rest, "GET /config", "", ""),
+    (Rest, "PUT /config", "", CONFIG),
+    (Rest, "GET /config/{subject}", "defaultToGlobal=true", ""),
+    (Rest, "PUT /config/{subject}", "", CONFIG),
+    (Rest, "GET /contexts", "contextPrefix=&offset=0", ""),
+    (Rest, "GET /mode", "", ""),
+    (Rest, "PUT /mode", "", MODE),
+    (Rest, "GET /mode/{subject}", "", ""),
+    (Rest, "PUT /mode/{subject}", "", MODE),
+    (Rest, "GET /schemas", "subjectPrefix=&limit=1", ""),
+    (Rest, "GET /schemas/guids/{guid}", "", ""),
+    (Rest, "GET /schemas/guids/{guid}/ids", "", ""),
+    (Rest, "GET /schemas/ids/{id}", "subject=&format=", ""),
+    (Rest, "GET /schemas/ids/{id}/schema", "", ""),
+    (Rest, "GET /schemas/ids/{id}/subjects", "", ""),
+    (Rest, "GET /schemas/ids/{id}/versions", "", ""),
+    (Rest, "GET /schemas/types", "", ""),
+    (Rest, "GET /subjects", "subjectPrefix=&limit=1", ""),
+    (Rest, "POST /subjects/{subject}", "", SCHEMA),
+    (Rest, "GET /subjects/{subject}/metadata", "key=a&value=b", ""),
+    (Rest, "GET /subjects/{subject}/versions", "", ""),
+    (Rest, "POST /subjects/{subject}/versions", "", SCHEMA),
+    (Rest, "POST /subjects/{subject}/versions", "", r#"{"schemaType":"JSON","schema":?}"#),
+    (Rest, "POST /subjects/{subject}/versions", "", r#"{"schemaType":"PROTOBUF","schema":?}"#),
+    (Rest, "POST /subjects/{subject}/versions", "", REFERENCE),
+    (Rest, "POST /subjects/{subject}/versions", "", r#"{"schemaType":?,"metadata":{"a":?}}"#),
+    (Rest, "GET /subjects/{subject}/versions/{version}", "", ""),
+    (Rest, "GET /subjects/{subject}/versions/{version}/referencedby", "", ""),
+    (Rest, "GET /subjects/{subject}/versions/{version}/schema", "", ""),
+    (Rest, "GET /v1/metadata/id", "", ""),
+    (Rest, "GET /v1/metadata/version", "", ""),
+    (Rest, "DELETE /config", "", ""),
+    (Rest, "DELETE /config/{subject}", "", ""),
+    (Rest, "DELETE /contexts/{context}", "", ""),
+    (Rest, "DELETE /mode", "", ""),
+    (Rest, "DELETE /mode/{subject}", "", ""),
+    (Rest, "DELETE /subjects/{subject}", "", ""),
+    (Rest, "DELETE /subjects/{subject}/versions/{version}", "", ""),
 ];
 
 /// The value of the record that needs the right to read.
 const VALUE: &str = "value-0";
+/// The title of the topic's schema, which needs the right to read or write.
+const TITLE: &str = "title-0";
 /// A response may be this much larger than its request.
 const RESPONSE_BYTES_MAX: usize = 32 << 10;
 const CONTROLS: &str = "\u{1b}[2J\r\n\0\u{202e}<script>'\"$(reboot)";
@@ -104,7 +168,8 @@ fn every_route_is_listed() -> Tested {
         let methods = methods.filter(|method| item.get(method).is_some());
         served.extend(methods.map(|method| format!("{} {path}", method.to_uppercase())));
     }
-    let routes = ROUTES.chunk_by(|one, next| (one.0, one.1) == (next.0, next.1));
+    let routes = [ROUTES, REGISTRY_ROUTES].concat();
+    let routes = routes.chunk_by(|one, next| (one.0, one.1) == (next.0, next.1));
     let mut listed: Vec<_> = routes.map(|rows| rows[0].1.replace("/console/api", "")).collect();
     served.sort_unstable();
     listed.sort_unstable();
@@ -131,7 +196,7 @@ fn add_routes(path: &Path, routes: &mut Vec<String>) -> Tested {
     Ok(())
 }
 
-/// A topic with a record, and a group that has committed an offset for it.
+/// A topic with a record and a schema, and a group that has committed an offset for it.
 struct Scene {
     broker: Broker,
     cluster: String,
@@ -159,6 +224,10 @@ impl Scene {
         eventually("the statistics have the group", || {
             Ok(request(broker.admin(), "GET /console/api/groups", &[], "")?.body.contains(&topic))
         })?;
+        let schema =
+            json!({ "schemaType": "JSON", "schema": json!({ "title": TITLE }).to_string() });
+        let line = format!("POST /subjects/{topic}-value/versions");
+        assert_eq!(request(broker.http()?, &line, &[], schema.to_string())?.body, r#"{"id":1}"#);
         let clusters = request(broker.http()?, "GET /v3/clusters", &[], "")?.json()?;
         let cluster = clusters["data"][0]["cluster_id"].as_str().ok_or("no cluster id")?.to_owned();
         Ok(Self { broker, cluster, topic, group })
@@ -198,7 +267,12 @@ impl Scene {
             ("{partition}", "0"),
             ("{store}", "store"),
             ("{key}", "key"),
-            ("{id}", "id"),
+            ("{id}", "1"),
+            ("{subject}", &format!("{}-value", self.topic)),
+            ("{version}", "1"),
+            ("{guid}", "00000000-0000-0000-0000-000000000000"),
+            ("{context}", ".a"),
+            ("{namespace}", "-"),
         ];
         names.iter().fold(line.to_owned(), |line, (segment, name)| line.replace(segment, name))
     }
@@ -210,11 +284,14 @@ fn every_route() -> Tested {
     let (user, cluster) = (new_user(broker)?, "kafka-cluster".to_owned());
     let (mut rules, credentials) = (Rules::of(broker, &user)?, basic(&user, PASSWORD));
     let headers = [("authorization", credentials.as_str()), ("content-type", "application/json")];
-    let all: Vec<_> = ROUTES.iter().map(|route| (route.0, scene.requests(route))).collect();
+    let requests = |routes: &[Route]| -> Vec<_> {
+        routes.iter().map(|route| (route.0, scene.requests(route))).collect()
+    };
+    let (all, registry) = (requests(ROUTES), requests(REGISTRY_ROUTES));
     for (right, visible) in [
         (None, &[][..]),
         (Some((GROUP, group, DESCRIBE)), &[group.as_str()]),
-        (Some((TOPIC, topic, READ)), &[topic, VALUE]),
+        (Some((TOPIC, topic, READ)), &[topic, VALUE, TITLE]),
         (Some((TOPIC, topic, WRITE)), &[topic]),
         (Some((CLUSTER, &cluster, ALTER)), &[]),
     ] {
@@ -226,17 +303,16 @@ fn every_route() -> Tested {
         // The right to change workers also shows the whole cluster on the other pages.
         let is_admin = right.is_some_and(|(resource, ..)| resource == CLUSTER);
         let is_sent = |(line, _): &&(String, String)| !is_admin || line.contains(" /workers");
-        for (listener, requests) in &all {
+        // To the registry, the right to write a topic is the same as that to read it.
+        let registry = registry.iter().filter(|_| right.is_none_or(|(.., it)| it == READ));
+        for (listener, requests) in all.iter().chain(registry) {
             let address = if *listener == Admin { broker.admin() } else { broker.http()? };
             for (line, body) in requests.iter().filter(is_sent) {
-                let response = request(address, line, &headers, body)?;
-                let (status, text) = (response.status, &response.body);
-                let what = format!("{line:.200} {body:.80} with {right:?}: {status} {text:.2000}");
-                assert!(status < 500 && !text.contains(['\u{1b}', '\0']), "{what}");
-                assert!(text.len() <= line.len() + body.len() + RESPONSE_BYTES_MAX, "{what}");
+                let text = harmless_response(address, line, &headers, body)?;
+                let what = format!("{line:.200} {body:.80} with {right:?}: {text:.2000}");
                 // A response may repeat its request.
                 let is_new = |it: &&str| !line.contains(it) && !body.contains(it);
-                let secrets = [topic, group, VALUE].into_iter().filter(is_new);
+                let secrets = [topic, group, VALUE, TITLE].into_iter().filter(is_new);
                 for secret in secrets.filter(|secret| text.contains(secret)) {
                     assert!(visible.contains(&secret), "{secret} is revealed by {what}");
                     unseen.retain(|it| *it != secret);
@@ -245,5 +321,26 @@ fn every_route() -> Tested {
         }
         assert!(unseen.is_empty(), "no response shows {unseen:?} with {right:?}");
     }
+    // Only with all rights do requests reach the code that changes the registry.
+    let changes = registry.iter().flat_map(|(_, all)| all).filter(|it| !it.0.starts_with("GET"));
+    for (line, body) in changes {
+        harmless_response(broker.http()?, line, &[], body)?;
+    }
     Ok(())
+}
+
+/// Sends a request, checks that it is no burden, and returns the body of the response.
+fn harmless_response(
+    address: &str,
+    line: &str,
+    headers: &[(&str, &str)],
+    body: &str,
+) -> Tested<String> {
+    let response = request(address, line, headers, body)?;
+    let (status, text) = (response.status, response.body);
+    let what = format!("{line:.200} {body:.80}: {status} {text:.2000}");
+    assert!(status < 500 && !text.contains(['\u{1b}', '\0']), "{what}");
+    let is_small = text.len() <= line.len() + body.len() + RESPONSE_BYTES_MAX;
+    assert!(is_small || line == "GET /openapi.json", "{what}");
+    Ok(text)
 }
