@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::limits::{MAX_DEPTH, MAX_IMPORTED_BYTES, MAX_SCHEMA_BYTES};
+use crate::limits::{MAX_DEPTH, MAX_IMPORTED_BYTES, MAX_JSON_BYTES, MAX_SCHEMA_BYTES};
 
 /// Why a schema cannot be parsed, compared or defined.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -54,6 +54,11 @@ impl DataError {
     #[cold]
     pub(crate) fn too_deep() -> Self {
         Self::new(format!("is nested more than {MAX_DEPTH} levels deep"))
+    }
+
+    #[cold]
+    pub(crate) fn too_large() -> Self {
+        Self::new(format!("is larger than {} MiB as JSON", MAX_JSON_BYTES >> 20))
     }
 
     /// Puts the name of a field, or the key of a map, in front of the path.

@@ -11,6 +11,9 @@ pub const MAX_IMPORTED_BYTES: usize = 8 << 20;
 /// How deep the types of a schema, and the values of a payload, may be nested.
 pub const MAX_DEPTH: usize = 64;
 
+/// The longest JSON of one value, in bytes. With long names it can be much longer than the payload.
+pub const MAX_JSON_BYTES: usize = 128 << 20;
+
 /// The steps that the comparison of two schemas may take.
 const COMPARISON_STEPS: usize = 4_000_000;
 

@@ -117,6 +117,15 @@ impl Schema {
         }))
     }
 
+    /// Fails if the schema may be read, but not registered as a new one: an Avro schema with an
+    /// invalid name or default. Older registries have accepted these.
+    pub fn validate_new(&self) -> Result<(), SchemaError> {
+        match &self.0 {
+            Format::Avro(schema) => schema.validate_new(),
+            Format::Json(_) | Format::Protobuf(_) => Ok(()),
+        }
+    }
+
     /// The text of a schema for records with these columns. `name` is the name of the record or
     /// message, an identifier. Fails if the format cannot express a name or a type.
     pub fn define(
@@ -198,7 +207,7 @@ impl Schema {
         }
     }
 
-    /// The name that subject name strategies use: the full name of the Avro type or the Protobuf
+    /// The name that subject name strategies use: the full name of the Avro record or the Protobuf
     /// message, or the `title` of a JSON Schema.
     pub fn name(&self, message: MessageId) -> Option<&str> {
         match &self.0 {

@@ -3,9 +3,11 @@
 //! Either the key or value begins with a *prefix*: the byte 0 and the schema's id, four bytes in
 //! big-endian order. Or a *header* has the byte 1 and the schema's GUID, and there is no prefix.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use md5::{Digest, Md5};
+use serde_json::Value;
 pub use uuid::Uuid as Guid;
 
 /// The header that names the schema of a record's key.
@@ -109,8 +111,8 @@ pub fn split_header(header: &[u8]) -> Result<(SchemaKey, &[u8]), WireError> {
 pub fn guid(
     text: &str,
     references: &[(&str, &str, i32)],
-    metadata: Option<&serde_json::Value>,
-    rule_set: Option<&serde_json::Value>,
+    metadata: Option<&Value>,
+    rule_set: Option<&Value>,
 ) -> Guid {
     let mut hash = Md5::new();
     hash.update(text);
@@ -119,8 +121,46 @@ pub fn guid(
         hash.update(subject);
         hash.update(version.to_be_bytes());
     }
-    for value in [metadata, rule_set].into_iter().flatten() {
-        hash.update(value.to_string());
+    if let Some(metadata) = metadata.filter(|it| !it.is_null()) {
+        hash.update([1]);
+        hash_members(metadata, &["tags", "properties", "sensitive"], &mut hash);
+    }
+    if let Some(rule_set) = rule_set.filter(|it| !it.is_null()) {
+        hash.update([1]);
+        let lists = ["migrationRules", "domainRules", "encodingRules"].map(|key| &rule_set[key]);
+        for rule in lists.into_iter().filter_map(Value::as_array).flatten() {
+            hash_members(rule, &["name", "doc", "kind", "mode", "type", "tags", "params"], &mut hash);
+            hash_members(rule, &["expr", "onSuccess", "onFailure", "disabled"], &mut hash);
+        }
+        hash_members(rule_set, &["enableAt"], &mut hash);
     }
     Guid::from_bytes(hash.finalize().into())
+}
+
+fn hash_members(object: &Value, keys: &[&str], hash: &mut Md5) {
+    for key in keys {
+        hash_value(&object[key], hash);
+    }
+}
+
+/// Confluent's registry keeps all maps and lists of texts sorted.
+fn hash_value(value: &Value, hash: &mut Md5) {
+    match value {
+        Value::Null | Value::Bool(false) => {}
+        Value::Bool(true) => hash.update([1]),
+        Value::Number(number) => hash.update(number.to_string()),
+        Value::String(text) => hash.update(text),
+        Value::Array(items) => {
+            let texts: BTreeSet<&str> = items.iter().filter_map(Value::as_str).collect();
+            for text in texts {
+                hash.update(text);
+            }
+        }
+        Value::Object(entries) => {
+            for (key, value) in entries {
+                hash.update(key);
+                hash_value(value, hash);
+            }
+        }
+    }
 }

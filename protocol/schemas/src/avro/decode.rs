@@ -1,0 +1,370 @@
+//! Reads Avro's binary encoding.
+//!
+//! A payload can describe more than it holds: an array of nulls has any length in a few bytes, and
+//! each byte can stand for a long name in the JSON. Both are counted against its budget.
+
+use super::logical::Temporal;
+use super::{AvroSchema, Kind, Logical, Node, NodeId, decimal};
+use crate::limits::{Budget, MAX_DEPTH, MAX_JSON_BYTES};
+use crate::{DataError, Value, print};
+
+type Decoded<T = ()> = Result<T, DataError>;
+
+impl AvroSchema {
+    pub(crate) fn check(&self, payload: &[u8]) -> Decoded {
+        let mut decoder = Decoder::new(self, payload, 0);
+        decoder.skip(self.root, 0)?;
+        decoder.finish()
+    }
+
+    pub(crate) fn to_json(&self, payload: &[u8], out: &mut Vec<u8>) -> Decoded {
+        let mut decoder = Decoder::new(self, payload, out.len());
+        decoder.json(self.root, 0, out)?;
+        decoder.finish()
+    }
+
+    pub(crate) fn read_fields(
+        &self,
+        payload: &[u8],
+        wanted: &[bool],
+        scratch: &mut Vec<u8>,
+        visit: &mut dyn FnMut(usize, Value<'_>),
+    ) -> Decoded {
+        let Kind::Record(record) = &self.nodes[self.root].kind else { return self.check(payload) };
+        let mut decoder = Decoder::new(self, payload, 0);
+        for (index, field) in record.fields.iter().enumerate() {
+            let read = if wanted.get(index) == Some(&true) {
+                decoder.value(field.node, scratch).map(|value| visit(index, value))
+            } else {
+                decoder.skip(field.node, 1)
+            };
+            read.map_err(|error| error.in_field(&field.name))?;
+        }
+        decoder.finish()
+    }
+}
+
+struct Decoder<'a> {
+    nodes: &'a [Node],
+    /// What is not read yet.
+    rest: &'a [u8],
+    budget: Budget,
+    /// How long the buffer for JSON may get.
+    out_limit: usize,
+}
+
+/// The position in an array or a map, which is a series of blocks.
+#[derive(Default)]
+struct Blocks {
+    /// The items that remain in this block.
+    left: u64,
+    /// The bytes of the payload that follow this block, if it has declared its size.
+    end: Option<usize>,
+}
+
+impl<'a> Decoder<'a> {
+    fn new(schema: &'a AvroSchema, payload: &'a [u8], out_len: usize) -> Self {
+        let budget = Budget::for_payload(payload.len());
+        Self { nodes: &schema.nodes, rest: payload, budget, out_limit: out_len + MAX_JSON_BYTES }
+    }
+
+    fn finish(&self) -> Decoded {
+        match self.rest.len() {
+            0 => Ok(()),
+            1 => Err(DataError::new("1 byte follows the end of the value")),
+            len => Err(DataError::new(format!("{len} bytes follow the end of the value"))),
+        }
+    }
+
+    /// Checks a value. Scalars need no call.
+    #[inline]
+    fn skip(&mut self, id: NodeId, depth: usize) -> Decoded {
+        let node = self.branch(id)?;
+        match node.kind {
+            Kind::Null => Ok(()),
+            Kind::Boolean => self.boolean().map(drop),
+            Kind::Int => self.int().map(drop),
+            Kind::Long => self.long().map(drop),
+            Kind::Float => self.take(4).map(drop),
+            Kind::Double => self.take(8).map(drop),
+            Kind::String => {
+                let bytes = self.bytes()?;
+                if bytes.is_ascii() { Ok(()) } else { utf8(bytes).map(drop) }
+            }
+            Kind::Bytes | Kind::Fixed(_) => self.binary(node).map(drop),
+            Kind::Enum(ref values) => self.pick(&values.symbols, "enum").map(drop),
+            _ => self.skip_members(node, depth),
+        }
+    }
+
+    #[inline(never)]
+    fn skip_members(&mut self, node: &Node, depth: usize) -> Decoded {
+        let depth = deeper(depth)?;
+        let (mut blocks, mut index) = (Blocks::default(), 0);
+        match &node.kind {
+            Kind::Record(record) => {
+                self.budget.spend(record.fields.len())?;
+                for field in &record.fields {
+                    self.skip(field.node, depth).map_err(|error| error.in_field(&field.name))?;
+                }
+            }
+            Kind::Array(item) => {
+                while self.has_item(&mut blocks)? {
+                    self.skip(*item, depth).map_err(|error| error.in_item(index))?;
+                    index += 1;
+                }
+            }
+            Kind::Map(value) => {
+                while self.has_item(&mut blocks)? {
+                    let key = self.string()?;
+                    self.skip(*value, depth).map_err(|error| error.in_field(key))?;
+                }
+            }
+            _ => unreachable!("the caller reads scalars and unions"),
+        }
+        Ok(())
+    }
+
+    fn json(&mut self, id: NodeId, depth: usize, out: &mut Vec<u8>) -> Decoded {
+        let node = self.branch(id)?;
+        self.node_json(node, depth, out)
+    }
+
+    fn node_json(&mut self, node: &Node, depth: usize, out: &mut Vec<u8>) -> Decoded {
+        match (&node.kind, node.logical) {
+            (Kind::Null, _) => out.extend_from_slice(b"null"),
+            (Kind::Boolean, _) => print::boolean(self.boolean()?, out),
+            (_, Some(Logical::Temporal(temporal))) => temporal.print(self.integer(node)?, out),
+            (Kind::Int | Kind::Long, _) => print::integer(self.integer(node)?, out),
+            (Kind::Float, _) => print::float(f32::from_le_bytes(self.array()?), out),
+            (Kind::Double, _) => print::double(f64::from_le_bytes(self.array()?), out),
+            (Kind::String, _) => print::string(self.string()?, out),
+            (_, Some(Logical::Decimal { scale, .. })) => {
+                self.budget.spend(scale as usize / 8)?;
+                decimal::print(self.binary(node)?, scale, out);
+            }
+            (_, Some(Logical::Uuid)) => print::quoted(&uuid::Uuid::from_bytes(self.array()?), out),
+            (Kind::Bytes | Kind::Fixed(_), _) => print::bytes(self.binary(node)?, out),
+            (Kind::Enum(values), _) => {
+                let symbol = self.pick(&values.symbols, "enum")?;
+                self.budget.spend(symbol.len() / 8)?;
+                print::string(symbol, out);
+            }
+            _ => self.members_json(node, deeper(depth)?, out)?,
+        }
+        if out.len() > self.out_limit { Err(DataError::too_large()) } else { Ok(()) }
+    }
+
+    fn members_json(&mut self, node: &Node, depth: usize, out: &mut Vec<u8>) -> Decoded {
+        let (mut blocks, mut index) = (Blocks::default(), 0);
+        match &node.kind {
+            Kind::Record(record) => {
+                out.push(b'{');
+                for field in &record.fields {
+                    self.budget.spend(1 + field.key.len() / 8)?;
+                    out.extend_from_slice(&field.key);
+                    self.json(field.node, depth, out).map_err(|error| error.in_field(&field.name))?;
+                    out.push(b',');
+                }
+                print::close(b'}', out);
+            }
+            Kind::Array(item) => {
+                out.push(b'[');
+                while self.has_item(&mut blocks)? {
+                    self.json(*item, depth, out).map_err(|error| error.in_item(index))?;
+                    out.push(b',');
+                    index += 1;
+                }
+                print::close(b']', out);
+            }
+            Kind::Map(value) => {
+                out.push(b'{');
+                while self.has_item(&mut blocks)? {
+                    let key = self.string()?;
+                    print::string(key, out);
+                    out.push(b':');
+                    self.json(*value, depth, out).map_err(|error| error.in_field(key))?;
+                    out.push(b',');
+                }
+                print::close(b'}', out);
+            }
+            _ => unreachable!("the caller reads scalars and unions"),
+        }
+        Ok(())
+    }
+
+    /// Reads a top-level field.
+    fn value<'v>(&mut self, id: NodeId, scratch: &'v mut Vec<u8>) -> Decoded<Value<'v>>
+    where
+        'a: 'v,
+    {
+        let node = self.branch(id)?;
+        scratch.clear();
+        Ok(match (&node.kind, node.logical) {
+            (Kind::Null, _) => Value::Null,
+            (Kind::Boolean, _) => Value::Boolean(self.boolean()?),
+            (_, Some(Logical::Temporal(temporal))) => match (temporal, self.integer(node)?) {
+                (_, count) if !temporal.contains(count) => Value::Integer(count),
+                (Temporal::Date, days) => Value::Date(days as i32),
+                (Temporal::Time(_), count) => Value::Time(temporal.nanos(count) as i64),
+                (_, count) => Value::Timestamp(temporal.nanos(count)),
+            },
+            (Kind::Int | Kind::Long, _) => Value::Integer(self.integer(node)?),
+            (Kind::Float, _) => Value::Float(print::widen(f32::from_le_bytes(self.array()?), scratch)),
+            (Kind::Double, _) => Value::Float(f64::from_le_bytes(self.array()?)),
+            (Kind::String, _) => Value::Text(self.string()?),
+            (_, Some(Logical::Decimal { scale, .. })) => {
+                let bytes = self.binary(node)?;
+                if let Some(unscaled) = decimal::to_i128(bytes) {
+                    Value::Decimal { unscaled, scale }
+                } else {
+                    decimal::print(bytes, scale, scratch);
+                    Value::Json(scratch)
+                }
+            }
+            (_, Some(Logical::Uuid)) => {
+                scratch.resize(uuid::fmt::Hyphenated::LENGTH, 0);
+                Value::Text(uuid::Uuid::from_bytes(self.array()?).hyphenated().encode_lower(scratch))
+            }
+            (Kind::Bytes | Kind::Fixed(_), _) => Value::Bytes(self.binary(node)?),
+            (Kind::Enum(values), _) => Value::Text(self.pick(&values.symbols, "enum")?),
+            _ => {
+                self.node_json(node, 1, scratch)?;
+                Value::Json(scratch)
+            }
+        })
+    }
+
+    /// The type of the next value: `id`, or the branch of it that the payload chooses.
+    #[inline]
+    fn branch(&mut self, id: NodeId) -> Decoded<&'a Node> {
+        let node = &self.nodes[id];
+        match &node.kind {
+            Kind::Union(branches) => Ok(&self.nodes[*self.pick(branches, "union")?]),
+            _ => Ok(node),
+        }
+    }
+
+    #[inline]
+    fn pick<'c, T>(&mut self, choices: &'c [T], kind: &str) -> Decoded<&'c T> {
+        let index = self.long()?;
+        let choice = usize::try_from(index).ok().and_then(|index| choices.get(index));
+        choice.ok_or_else(|| {
+            DataError::new(format!("the {kind} has no index {index}: its size is {}", choices.len()))
+        })
+    }
+
+    #[inline]
+    fn has_item(&mut self, blocks: &mut Blocks) -> Decoded<bool> {
+        if blocks.left == 0 {
+            // Readers that skip a block trust its size, so they would see another value.
+            if blocks.end.take().is_some_and(|end| end != self.rest.len()) {
+                return Err(DataError::new("a block does not have the size that it declares"));
+            }
+            let count = self.long()?;
+            if count == 0 {
+                return Ok(false);
+            }
+            if count < 0 {
+                let len = self.length()?;
+                blocks.end = Some(self.rest.len() - len);
+            }
+            blocks.left = count.unsigned_abs();
+        }
+        blocks.left -= 1;
+        self.budget.spend(1)?;
+        Ok(true)
+    }
+
+    #[inline]
+    fn long(&mut self) -> Decoded<i64> {
+        let mut bits = 0;
+        for (index, &byte) in self.rest.iter().enumerate() {
+            if index == 9 && byte > 1 {
+                return Err(DataError::new("an integer has more than 64 bits"));
+            }
+            bits |= u64::from(byte & 0x7f) << (7 * index);
+            if byte < 0x80 {
+                self.rest = &self.rest[index + 1..];
+                return Ok((bits >> 1) as i64 ^ -((bits & 1) as i64));
+            }
+        }
+        Err(truncated())
+    }
+
+    #[inline]
+    fn int(&mut self) -> Decoded<i64> {
+        let before = self.rest.len();
+        let value = self.long()?;
+        if i32::try_from(value).is_err() || before - self.rest.len() > 5 {
+            return Err(DataError::new("an int has more than 32 bits"));
+        }
+        Ok(value)
+    }
+
+    #[inline]
+    fn integer(&mut self, node: &Node) -> Decoded<i64> {
+        if let Kind::Int = node.kind { self.int() } else { self.long() }
+    }
+
+    #[inline]
+    fn boolean(&mut self) -> Decoded<bool> {
+        match self.array()? {
+            [0] => Ok(false),
+            [1] => Ok(true),
+            [other] => Err(DataError::new(format!("a boolean is 0 or 1, not {other}"))),
+        }
+    }
+
+    #[inline]
+    fn take(&mut self, len: usize) -> Decoded<&'a [u8]> {
+        self.rest.split_off(..len).ok_or_else(truncated)
+    }
+
+    #[inline]
+    fn array<const N: usize>(&mut self) -> Decoded<[u8; N]> {
+        let (bytes, rest) = self.rest.split_first_chunk().ok_or_else(truncated)?;
+        self.rest = rest;
+        Ok(*bytes)
+    }
+
+    /// A number of bytes that the rest of the payload has.
+    #[inline]
+    fn length(&mut self) -> Decoded<usize> {
+        let (len, left) = (self.long()?, self.rest.len());
+        let fitting = usize::try_from(len).ok().filter(|len| *len <= left);
+        fitting.ok_or_else(|| DataError::new(format!("a length is {len}, and the payload has {left} left")))
+    }
+
+    #[inline]
+    fn bytes(&mut self) -> Decoded<&'a [u8]> {
+        let len = self.length()?;
+        self.take(len)
+    }
+
+    #[inline]
+    fn string(&mut self) -> Decoded<&'a str> {
+        utf8(self.bytes()?)
+    }
+
+    /// A value of `bytes` or `fixed`. Of a decimal, only the significant bytes.
+    fn binary(&mut self, node: &Node) -> Decoded<&'a [u8]> {
+        let bytes = if let Kind::Fixed(size) = node.kind { self.take(size)? } else { self.bytes()? };
+        if let Some(Logical::Decimal { .. }) = node.logical { decimal::significant(bytes) } else { Ok(bytes) }
+    }
+}
+
+#[inline]
+fn utf8(bytes: &[u8]) -> Decoded<&str> {
+    str::from_utf8(bytes).map_err(|_| DataError::new("a string is not UTF-8"))
+}
+
+#[inline]
+pub(super) fn deeper(depth: usize) -> Decoded<usize> {
+    if depth < MAX_DEPTH { Ok(depth + 1) } else { Err(DataError::too_deep()) }
+}
+
+#[cold]
+fn truncated() -> DataError {
+    DataError::new("the payload ends too early")
+}

@@ -1,0 +1,358 @@
+//! From JSON to Avro's binary encoding. Nothing is rounded or left out, except that a number
+//! becomes the nearest float.
+//!
+//! A value without a tag goes into the branch of a union that keeps it best: see [`Encoder::rank`].
+//! Trying branches and filling in defaults can take exponential time, so both have a budget.
+
+use std::borrow::Cow;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use super::decimal::{self, Misfit};
+use super::decode::deeper;
+use super::{AvroSchema, Field, Kind, Logical, Node, NodeId, Record};
+use crate::DataError;
+use crate::error::{excerpt, suggestion};
+use crate::limits::Budget;
+use crate::tree::Json;
+
+/// What making an error costs, in steps of the budget.
+const FAILURE_STEPS: usize = 16;
+
+type Encoded<T = ()> = Result<T, DataError>;
+
+/// The ways to write a value in JSON.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Dialect {
+    /// As the crate prints it. Tags are the second choice.
+    Plain,
+    /// Avro's JSON encoding: tags are the first choice, and bytes are characters.
+    Standard,
+    /// A default in a schema: no tags, no logical types, and bytes are characters.
+    Default,
+}
+
+impl AvroSchema {
+    pub(crate) fn encode(&self, json: &[u8], dialect: Dialect, out: &mut Vec<u8>) -> Encoded {
+        let budget = Budget::for_payload(json.len() + self.source_len / 16);
+        Encoder { nodes: &self.nodes, dialect, budget, out }.value(self.root, &Json::parse(json)?, 0)
+    }
+}
+
+struct Encoder<'a> {
+    nodes: &'a [Node],
+    dialect: Dialect,
+    budget: Budget,
+    out: &'a mut Vec<u8>,
+}
+
+impl Encoder<'_> {
+    fn logical(&self, node: &Node) -> Option<Logical> {
+        node.logical.filter(|logical| self.dialect != Dialect::Default && *logical != Logical::Other)
+    }
+
+    fn value(&mut self, id: NodeId, json: &Json<'_>, depth: usize) -> Encoded {
+        let node = &self.nodes[id];
+        self.budget.spend(match json {
+            Json::String(text) => 1 + text.len() / 8,
+            Json::Number(digits) => 1 + digits.len() / 8,
+            _ => 1,
+        })?;
+        match (&node.kind, json) {
+            (Kind::Union(branches), _) => self.union(branches, json, depth),
+            (Kind::Record(record), Json::Object(entries)) => self.record(record, entries, deeper(depth)?),
+            (Kind::Array(item), Json::Array(items)) => self.array(*item, items, deeper(depth)?),
+            (Kind::Map(value), Json::Object(entries)) => self.map(*value, entries, deeper(depth)?),
+            _ => self.scalar(node, json),
+        }
+    }
+
+    fn scalar(&mut self, node: &Node, json: &Json<'_>) -> Encoded {
+        let is_plain = self.dialect == Dialect::Plain;
+        match (&node.kind, self.logical(node), json) {
+            (Kind::Null, _, Json::Null) => {}
+            (Kind::Boolean, _, Json::Bool(value)) => self.out.push((*value).into()),
+            (Kind::Int | Kind::Long, _, Json::Number(digits)) => {
+                let value = integer(digits).filter(|it| matches!(node.kind, Kind::Long) || i32::try_from(*it).is_ok());
+                self.long(value.ok_or_else(|| self.unexpected(node, json))?);
+            }
+            (_, Some(Logical::Temporal(temporal)), Json::String(text)) => {
+                self.long(temporal.parse(text).ok_or_else(|| self.unexpected(node, json))?);
+            }
+            (Kind::Float | Kind::Double, _, _) => self.float(node, json)?,
+            (Kind::String, _, Json::String(text)) => self.bytes(text.as_bytes()),
+            (Kind::Enum(values), _, Json::String(symbol)) => {
+                let Some(&position) = values.positions.get(&**symbol) else {
+                    self.budget.spend(values.symbols.len().min(256))?;
+                    let hint = suggestion(symbol, values.symbols.iter().map(String::as_str));
+                    let (symbol, name) = (excerpt(symbol), excerpt(node.full_name()));
+                    return Err(DataError::new(format!("\"{symbol}\" is not a symbol of {name}{hint}")));
+                };
+                self.long(position as i64);
+            }
+            (_, Some(Logical::Decimal { precision, scale }), Json::Number(digits)) => {
+                self.decimal(node, digits, precision, scale)?;
+            }
+            (_, Some(Logical::Decimal { precision, scale }), Json::String(digits)) if is_plain => {
+                self.decimal(node, digits, precision, scale)?;
+            }
+            (_, Some(Logical::Uuid), Json::String(text)) if is_plain || text.len() == 36 => {
+                let uuid = uuid::Uuid::try_parse(text).map_err(|_| self.unexpected(node, json))?;
+                self.out.extend_from_slice(uuid.as_bytes());
+            }
+            (Kind::Bytes | Kind::Fixed(_), _, Json::String(text)) => {
+                let bytes = if is_plain {
+                    STANDARD.decode(&**text).ok()
+                } else {
+                    text.chars().map(|character| u8::try_from(character).ok()).collect()
+                };
+                match (&node.kind, bytes) {
+                    (Kind::Bytes, Some(bytes)) => self.bytes(&bytes),
+                    (Kind::Fixed(size), Some(bytes)) if bytes.len() == *size => self.out.extend(bytes),
+                    _ => return Err(self.unexpected(node, json)),
+                }
+            }
+            _ => return Err(self.unexpected(node, json)),
+        }
+        Ok(())
+    }
+
+    fn float(&mut self, node: &Node, json: &Json<'_>) -> Encoded {
+        let (text, is_finite) = match json {
+            Json::Number(digits) => (*digits, true),
+            Json::String(text) if matches!(&**text, "NaN" | "Infinity" | "-Infinity") => (&**text, false),
+            _ => return Err(self.unexpected(node, json)),
+        };
+        if let Kind::Float = node.kind {
+            let value = text.parse().ok().filter(|it: &f32| it.is_finite() == is_finite);
+            self.out.extend(value.ok_or_else(|| self.unexpected(node, json))?.to_le_bytes());
+        } else {
+            let value = text.parse().ok().filter(|it: &f64| it.is_finite() == is_finite);
+            self.out.extend(value.ok_or_else(|| self.unexpected(node, json))?.to_le_bytes());
+        }
+        Ok(())
+    }
+
+    fn decimal(&mut self, node: &Node, number: &str, precision: u32, scale: u32) -> Encoded {
+        let bytes = decimal::parse(number, precision, scale).map_err(|misfit| {
+            let reason = match misfit {
+                Misfit::Syntax => "is not a number for",
+                Misfit::Scale => "has too many digits after the point for",
+                Misfit::Precision => "is too large for",
+            };
+            DataError::new(format!("{} {reason} decimal({precision}, {scale})", excerpt(number)))
+        })?;
+        self.budget.spend(bytes.len() * bytes.len() / 16)?;
+        if let Kind::Fixed(size) = node.kind {
+            self.budget.spend(size)?;
+            // The precision fits into the size, or this would be no decimal.
+            self.out.resize(self.out.len() + size - bytes.len(), decimal::sign(&bytes));
+            self.out.extend(bytes);
+        } else {
+            self.bytes(&bytes);
+        }
+        Ok(())
+    }
+
+    fn array(&mut self, item: NodeId, items: &[Json<'_>], depth: usize) -> Encoded {
+        if !items.is_empty() {
+            self.long(items.len() as i64);
+        }
+        for (index, json) in items.iter().enumerate() {
+            self.value(item, json, depth).map_err(|error| error.in_item(index))?;
+        }
+        self.long(0);
+        Ok(())
+    }
+
+    fn map(&mut self, value: NodeId, entries: &[(Cow<'_, str>, Json<'_>)], depth: usize) -> Encoded {
+        if !entries.is_empty() {
+            self.long(entries.len() as i64);
+        }
+        for (key, json) in entries {
+            self.budget.spend(key.len() / 8)?;
+            self.bytes(key.as_bytes());
+            self.value(value, json, depth).map_err(|error| error.in_field(key))?;
+        }
+        self.long(0);
+        Ok(())
+    }
+
+    fn record(&mut self, record: &Record, entries: &[(Cow<'_, str>, Json<'_>)], depth: usize) -> Encoded {
+        self.budget.spend(record.fields.len())?;
+        let in_order = entries.len() == record.fields.len()
+            && entries.iter().zip(&record.fields).all(|((key, _), field)| *key == field.name);
+        let mut values = Vec::new();
+        if !in_order {
+            values.resize(record.fields.len(), None);
+            for (key, json) in entries {
+                self.budget.spend(1 + key.len() / 8)?;
+                let reason = match record.positions.get(&**key) {
+                    Some(&position) if values[position].replace(json).is_none() => continue,
+                    Some(_) => "appears twice".to_owned(),
+                    None if self.dialect == Dialect::Default => continue,
+                    None => {
+                        let names = record.fields.iter().map(|field| field.name.as_str());
+                        format!("the schema has no such field{}", suggestion(key, names))
+                    }
+                };
+                return Err(DataError::new(reason).in_field(key));
+            }
+        }
+        for (position, field) in record.fields.iter().enumerate() {
+            let json = if in_order { Some(&entries[position].1) } else { values[position] };
+            let written = match json {
+                Some(json) => self.value(field.node, json, depth),
+                None => self.absent(field, depth),
+            };
+            written.map_err(|error| error.in_field(&field.name))?;
+        }
+        Ok(())
+    }
+
+    /// Writes the default of `field`, or null if it has none.
+    fn absent(&mut self, field: &Field, depth: usize) -> Encoded {
+        let text = field.default.as_deref().unwrap_or("null");
+        self.budget.spend(text.len())?;
+        let default = Json::parse(text.as_bytes())?;
+        let dialect = std::mem::replace(&mut self.dialect, Dialect::Default);
+        let written = self.value(field.node, &default, depth);
+        self.dialect = dialect;
+        self.budget.spend(0)?;
+        written.map_err(|error| match field.default {
+            Some(_) => DataError::new(format!("is missing, and its default is invalid: {}", error.reason())),
+            None => DataError::new("is missing, and has no default"),
+        })
+    }
+
+    fn union(&mut self, branches: &[NodeId], json: &Json<'_>, depth: usize) -> Encoded {
+        // The attempts are made in the order of (rank, position).
+        let (mut previous, mut first_error) = (None, None);
+        loop {
+            self.budget.spend(branches.len() / 4)?;
+            let attempts = branches.iter().enumerate().flat_map(|(position, &branch)| {
+                let node = &self.nodes[branch];
+                let plain = self.rank(node, json).map(|rank| ((rank, position), json));
+                let rank = if self.dialect == Dialect::Standard { 0 } else { u8::MAX };
+                plain.into_iter().chain(self.untagged(node, json).map(|inner| ((rank, position), inner)))
+            });
+            let next = attempts.filter(|(order, _)| Some(*order) > previous).min_by_key(|it| it.0);
+            let Some((order @ (_, position), inner)) = next else { break };
+            let start = self.out.len();
+            self.long(position as i64);
+            let Err(error) = self.value(branches[position], inner, depth) else { return Ok(()) };
+            self.budget.spend(FAILURE_STEPS)?;
+            self.out.truncate(start);
+            // An error in the value of a tag says more than one about the tag as a field.
+            if first_error.is_none() || order.0 == u8::MAX {
+                first_error = Some(error);
+            }
+            previous = Some(order);
+        }
+        Err(first_error.unwrap_or_else(|| {
+            let expected = branches.iter().take(8).map(|&it| self.expected(&self.nodes[it]));
+            let expected = expected.collect::<Vec<_>>().join(" or ");
+            let expected = if branches.is_empty() { "no value" } else { &expected };
+            DataError::new(format!("expected {expected}, found {}", found(json)))
+        }))
+    }
+
+    /// The value inside `json`, if that is tagged with the name of `branch`.
+    fn untagged<'j, 't>(&self, branch: &Node, json: &'j Json<'t>) -> Option<&'j Json<'t>> {
+        let Json::Object(entries) = json else { return None };
+        let [(tag, inner)] = &entries[..] else { return None };
+        let namespace = branch.full_name().strip_suffix(&**tag)?;
+        let is_name = namespace.is_empty() || namespace.ends_with('.');
+        (is_name && self.dialect != Dialect::Default).then_some(inner)
+    }
+
+    /// When to try `branch` for `json`, lowest first. `None` if it has another kind of JSON.
+    ///
+    /// The order keeps as much of the value as possible: a text stays a text, a number keeps its
+    /// digits, and an object gets no fields from defaults.
+    fn rank(&self, branch: &Node, json: &Json<'_>) -> Option<u8> {
+        let rank = match (json, &branch.kind, self.logical(branch)) {
+            (Json::Null, Kind::Null, _)
+            | (Json::Bool(_), Kind::Boolean, _)
+            | (Json::Array(_), Kind::Array(_), _) => 1,
+            (Json::Number(digits), kind, logical) => match (kind, logical) {
+                (_, Some(Logical::Temporal(_))) => 7,
+                (Kind::Int | Kind::Long, _) if digits.contains(['.', 'e', 'E']) => 6,
+                (Kind::Int, _) => 1,
+                (Kind::Long, _) => 2,
+                (_, Some(Logical::Decimal { .. })) => 3,
+                (Kind::Double, _) => 4,
+                (Kind::Float, _) => 5,
+                _ => return None,
+            },
+            (Json::String(text), kind, logical) => match (kind, logical) {
+                (Kind::Enum(_), _) => 1,
+                (Kind::String, _) => 2,
+                (_, Some(Logical::Decimal { .. })) => 5,
+                (_, Some(_)) => 3,
+                (Kind::Bytes | Kind::Fixed(_), _) => 4,
+                (Kind::Float | Kind::Double, _) if text.ends_with("Infinity") || text == "NaN" => 3,
+                _ => return None,
+            },
+            (Json::Object(entries), kind, _) => match kind {
+                Kind::Record(record) if record.fields.len() == entries.len() => 1,
+                Kind::Map(_) => 2,
+                Kind::Record(_) => 3,
+                _ => return None,
+            },
+            _ => return None,
+        };
+        // A default belongs to the first branch that matches.
+        Some(if self.dialect == Dialect::Default { 1 } else { rank })
+    }
+
+    fn expected(&self, node: &Node) -> String {
+        let bytes = if self.dialect == Dialect::Plain { "in base64" } else { "as characters up to U+00FF" };
+        match (&node.kind, self.logical(node)) {
+            (_, Some(Logical::Temporal(temporal))) => format!("a {temporal} such as \"{}\"", temporal.example()),
+            (_, Some(Logical::Decimal { .. })) => "a decimal".to_owned(),
+            (_, Some(Logical::Uuid)) => "a UUID".to_owned(),
+            (Kind::Null, _) => "null".to_owned(),
+            (Kind::Bytes, _) => format!("bytes {bytes}"),
+            (Kind::Fixed(size), _) => format!("bytes of length {size} {bytes}"),
+            (Kind::Enum(_), _) => format!("a symbol of {}", excerpt(node.full_name())),
+            (Kind::Record(_), _) => format!("an object for {}", excerpt(node.full_name())),
+            (Kind::Int | Kind::Array(_), _) => format!("an {}", node.kind.keyword()),
+            (kind, _) => format!("a {}", kind.keyword()),
+        }
+    }
+
+    #[cold]
+    fn unexpected(&self, node: &Node, json: &Json<'_>) -> DataError {
+        DataError::new(format!("expected {}, found {}", self.expected(node), found(json)))
+    }
+
+    fn long(&mut self, value: i64) {
+        let mut bits = ((value << 1) ^ (value >> 63)) as u64;
+        while bits >= 0x80 {
+            self.out.push(bits as u8 | 0x80);
+            bits >>= 7;
+        }
+        self.out.push(bits as u8);
+    }
+
+    fn bytes(&mut self, bytes: &[u8]) {
+        self.long(bytes.len() as i64);
+        self.out.extend_from_slice(bytes);
+    }
+}
+
+/// Also `1.0` and `1e3`.
+fn integer(digits: &str) -> Option<i64> {
+    let exact = || decimal::to_i128(&decimal::parse(digits, 19, 0).ok()?)?.try_into().ok();
+    digits.parse().ok().or_else(exact)
+}
+
+fn found(json: &Json<'_>) -> String {
+    match json {
+        Json::Number(digits) => excerpt(digits),
+        Json::String(text) => format!("{:?}", excerpt(text)),
+        _ => json.kind().to_owned(),
+    }
+}
