@@ -74,6 +74,11 @@ impl ProtobufSchema {
         Ok(Self { text, file, missing_imports, model })
     }
 
+    pub(crate) fn validate_new(&self) -> Parsed<()> {
+        let missing = self.missing_imports.iter().min();
+        missing.map_or(Ok(()), |path| Err(SchemaError::invalid(resolve::needs_reference(path))))
+    }
+
     pub(crate) fn text(&self) -> &str {
         &self.text
     }

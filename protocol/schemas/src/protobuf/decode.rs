@@ -11,14 +11,14 @@ use super::model::{Field, Kind, Message, Model, Shape};
 use super::scalar::Scalar;
 use super::well_known::{Decoded, Logical, WellKnown};
 use super::wire::Item;
-use crate::limits::Budget;
+use crate::limits::{Budget, MAX_JSON_BYTES};
 use crate::{DataError, Value, print};
 
 /// A thread keeps a stack of at most this many entries.
 const MAX_KEPT_ENTRIES: usize = 1 << 16;
 
 /// Names and absent fields are output that the payload does not pay for. This many bytes are one step.
-const OUTPUT_BYTES_PER_STEP: usize = 4;
+const OUTPUT_BYTES_PER_STEP: usize = 32;
 
 thread_local! {
     static STACK: Cell<Vec<Entry>> = const { Cell::new(Vec::new()) };
@@ -30,7 +30,10 @@ type Done = Result<(), DataError>;
 type Run = Range<usize>;
 
 pub(super) fn to_json(model: &Model, payload: &[u8], out: &mut Vec<u8>) -> Done {
-    decode(model, payload, |decoder, message| decoder.message(message, 0..1, out))
+    decode(model, payload, |decoder, message| {
+        decoder.out_limit += out.len();
+        decoder.message(message, 0..1, out)
+    })
 }
 
 pub(super) fn read_fields(
@@ -62,7 +65,7 @@ fn decode<'a>(
 ) -> Done {
     let (message, item) = check::payload(model, payload)?;
     let budget = Budget::for_payload(payload.len());
-    let mut decoder = Decoder { model, payload, stack: STACK.take(), budget };
+    let mut decoder = Decoder { model, payload, stack: STACK.take(), budget, out_limit: MAX_JSON_BYTES };
     decoder.stack.clear();
     decoder.stack.push(Entry { slot: 0, index: 0, item });
     let result = read(&mut decoder, &model.messages[message]);
@@ -118,6 +121,8 @@ struct Decoder<'a> {
     payload: &'a [u8],
     stack: Vec<Entry>,
     budget: Budget,
+    /// The length that the output may reach.
+    out_limit: usize,
 }
 
 impl<'a> Decoder<'a> {
@@ -177,7 +182,7 @@ impl<'a> Decoder<'a> {
         while let Some((index, run)) = fields.next(&self.stack) {
             let field = &message.fields[index];
             if is_nested {
-                self.spend_on(&field.name)?;
+                self.spend_on(&field.name, out)?;
             }
             out.push(b'"');
             out.extend_from_slice(field.name.as_bytes());
@@ -277,7 +282,7 @@ impl<'a> Decoder<'a> {
             Kind::Scalar(scalar) => print::integer(scalar.integer(item.bits) as i64, out),
             Kind::Enum(index) => match self.model.enums[index].names.get(&(item.bits as i32)) {
                 Some(name) => {
-                    self.spend_on(name)?;
+                    self.spend_on(name, out)?;
                     print::string(name, out);
                 }
                 None => print::integer(item.bits as i32, out),
@@ -287,7 +292,10 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
-    fn spend_on(&mut self, name: &str) -> Done {
+    fn spend_on(&mut self, name: &str, out: &[u8]) -> Done {
+        if out.len() > self.out_limit {
+            return Err(DataError::too_large());
+        }
         Ok(self.budget.spend(1 + name.len() / OUTPUT_BYTES_PER_STEP)?)
     }
 

@@ -151,7 +151,7 @@ impl Resolver {
             return Ok(());
         }
         let remedy = match &self.missing_import {
-            Some(path) => format!("the import \"{}\" needs a reference", excerpt(path)),
+            Some(path) => needs_reference(path),
             None => "define it, or import its file".to_owned(),
         };
         let place = if at.is_empty() { String::new() } else { format!(" in {}", excerpt(at)) };
@@ -189,6 +189,11 @@ impl Resolver {
     fn join(&mut self, at: &str, name: &str) -> Parsed<String> {
         counted_join(at, name, &mut self.budget)
     }
+}
+
+pub(super) fn needs_reference(path: &str) -> String {
+    let path = excerpt(path);
+    format!("the import \"{path}\" needs a reference: register that file, and name it in 'references'")
 }
 
 fn counted_join(at: &str, name: &str, budget: &mut Budget) -> Parsed<String> {
