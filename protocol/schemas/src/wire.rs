@@ -6,6 +6,7 @@
 use std::fmt;
 
 use md5::{Digest, Md5};
+use serde::{Deserialize, Serialize};
 pub use uuid::Uuid as Guid;
 
 /// The header that names the schema of a record's key.
@@ -21,12 +22,30 @@ const MAGIC_ID: u8 = 0;
 const MAGIC_GUID: u8 = 1;
 
 /// What a record calls its schema. It prints as the number or the GUID.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum SchemaKey {
     /// The id that one registry has given.
     Id(u32),
     /// The hash of the schema, which is the same in every registry: see [`guid`].
-    Guid(Guid),
+    Guid(#[serde(with = "guid_text")] Guid),
+}
+
+/// Serializes a [`Guid`] as its text, for `#[serde(with)]`.
+pub mod guid_text {
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use super::Guid;
+
+    /// Writes the form with hyphens.
+    pub fn serialize<S: Serializer>(guid: &Guid, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(guid)
+    }
+
+    /// Fails if the text is not a GUID.
+    pub fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Guid, D::Error> {
+        String::deserialize(from)?.parse().map_err(D::Error::custom)
+    }
 }
 
 impl fmt::Display for SchemaKey {

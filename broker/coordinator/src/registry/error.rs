@@ -1,6 +1,7 @@
 //! Why the registry refuses a request. The texts that clients search for are those of Confluent's registry.
 
 use serde::{Deserialize, Serialize};
+use vltava_schemas::SchemaError;
 
 /// A refusal of the registry. `Display` gives the message of Confluent's API, and [`code`](Self::code) its
 /// `error_code`.
@@ -57,9 +58,9 @@ pub enum RegistryError {
     NotPermitted(String),
     #[error(
         "One or more references exist to the schema {{magic=1,keytype=SCHEMA,subject={subject},\
-         version={version}}}: version {by_version} of a subject, with the id {by_id}, refers to it."
+         version={version}}}: the schema with the id {by} refers to it."
     )]
-    Referenced { subject: String, version: i32, by_version: i32, by_id: u32 },
+    Referenced { subject: String, version: i32, by: u32 },
     #[error("The specified subject '{0}' is not valid.")]
     InvalidSubject(String),
     #[error("Register operation failed because schema is too large: {0}")]
@@ -108,5 +109,14 @@ impl RegistryError {
     /// Whether the same request may succeed later, without a change by anybody.
     pub fn is_retriable(&self) -> bool {
         matches!(self, Self::Unavailable(_))
+    }
+}
+
+impl From<SchemaError> for RegistryError {
+    fn from(error: SchemaError) -> Self {
+        match error {
+            SchemaError::TooLarge => Self::TooLarge(error.to_string()),
+            _ => Self::InvalidSchema(error.to_string()),
+        }
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use uuid::Uuid;
 use vltava_schemas::SchemaType;
+use vltava_schemas::wire::{self, Guid};
 
 use super::RegistryError;
 
@@ -33,8 +33,21 @@ impl Definition {
     pub fn new(schema_type: SchemaType, schema: impl Into<String>) -> Self {
         Self { schema_type, schema: schema.into(), ..Self::default() }
     }
+
+    pub fn guid(&self) -> Guid {
+        let references = self.references.iter().map(|it| (&*it.name, &*it.subject, it.version));
+        let references: Vec<_> = references.collect();
+        wire::guid(&self.schema, &references, self.metadata.as_ref(), self.rule_set.as_ref())
+    }
+
+    /// A property of the metadata.
+    pub(super) fn property(&self, name: &str) -> Option<&str> {
+        self.metadata.as_ref()?.get("properties")?.get(name)?.as_str()
+    }
 }
 
+// Serde passes a reference.
+#[allow(clippy::trivially_copy_pass_by_ref)]
 fn is_avro(schema_type: &SchemaType) -> bool {
     *schema_type == SchemaType::Avro
 }
@@ -56,11 +69,28 @@ pub struct SubjectVersion {
     pub subject: String,
     pub version: i32,
     pub id: u32,
-    pub guid: Uuid,
+    #[serde(with = "wire::guid_text")]
+    pub guid: Guid,
     /// Whether it is soft deleted.
     pub is_deleted: bool,
     /// When it was registered, in milliseconds since 1970, if its record says so.
     pub timestamp: Option<i64>,
+    #[serde(with = "shared")]
+    pub definition: Arc<Definition>,
+}
+
+impl SubjectVersion {
+    pub fn listed(&self) -> Listed {
+        let Self { version, id, is_deleted, timestamp, .. } = *self;
+        let (subject, schema_type) = (self.subject.clone(), self.definition.schema_type);
+        Listed { subject, version, id, schema_type, is_deleted, timestamp }
+    }
+}
+
+/// A schema that another one needs, under the name of the reference.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Imported {
+    pub name: String,
     #[serde(with = "shared")]
     pub definition: Arc<Definition>,
 }
@@ -74,22 +104,6 @@ pub struct Listed {
     pub schema_type: SchemaType,
     pub is_deleted: bool,
     pub timestamp: Option<i64>,
-}
-
-/// How a record names its schema.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
-pub enum SchemaKey {
-    Id(u32),
-    Guid(Uuid),
-}
-
-impl std::fmt::Display for SchemaKey {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Id(id) => id.fmt(f),
-            Self::Guid(guid) => guid.fmt(f),
-        }
-    }
 }
 
 /// A schema that was found by its id or its GUID.
@@ -300,7 +314,7 @@ impl Config {
 }
 
 /// Serializes the value in an `Arc`.
-pub(super) mod shared {
+mod shared {
     use std::sync::Arc;
 
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
