@@ -39,6 +39,7 @@ use vltava_node::peers::reads::Read;
 use vltava_node::peers::request::relay::Relay;
 use vltava_node::peers::request::{Call, PeerApi, PeerRefusal, PeerRequest, Reply};
 use vltava_node::peers::{Peers, membership};
+use vltava_node::registry::RegistryRequest;
 use vltava_node::stream_port::partition_access::append_for;
 use vltava_node::stream_port::remote::open_for;
 use vltava_protocol::ErrorCode;
@@ -68,6 +69,7 @@ mod pipeline_request;
 mod query_pipeline;
 mod read_records;
 mod recover_unclean;
+mod registry_request;
 mod relay;
 mod report_compaction;
 mod resume_pipeline;
@@ -160,6 +162,7 @@ static HANDLERS: &[Handler] = &[
     handler!(console, OutputQuery),
     handler!(pipeline_request, PipelineRequest),
     handler!(statement_request, StatementRequest),
+    handler!(registry_request, RegistryRequest).up_to(METADATA_BYTES_MAX),
 ];
 
 /// Provides this node's services to other nodes.

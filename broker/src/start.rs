@@ -35,6 +35,7 @@ use vltava_metadata::security::Policy;
 use vltava_node::access::Access;
 use vltava_node::background::cleaner::Cleaner;
 use vltava_node::background::leader_balance;
+use vltava_node::background::registry::RegistryKeeper;
 use vltava_node::background::scrubber::Scrubber;
 use vltava_node::background::threads::{Housekeeper, Threads};
 use vltava_node::clock::Clock;
@@ -49,6 +50,7 @@ use vltava_node::peers::Peers;
 use vltava_node::peers::listener::PeerListener;
 use vltava_node::peers::tls::NodeTlsError;
 use vltava_node::pipelines::Pipelines;
+use vltava_node::registry::RegistryRuntime;
 use vltava_node::security::tls::{TlsError, TlsFiles};
 use vltava_node::statements::StatementTasks;
 use vltava_node::telemetry::metrics::Metrics;
@@ -303,10 +305,12 @@ async fn start_node(
         groups: groups.clone(),
         clock: clock.clone(),
     });
+    let live_config = Arc::new(LiveConfig::new(config.clone()));
     let node = Arc::new(Node {
         #[cfg(feature = "otlp")]
         otlp: vltava_node::telemetry::otlp::Otlp::start(flags.node_id, &metrics, &clock),
         node_id: flags.node_id,
+        registry: RegistryRuntime::new(&controller, &partitions, &peers, &clock, &live_config),
         controller,
         groups,
         transactions: transactions(&config, &markers),
@@ -314,7 +318,7 @@ async fn start_node(
         pipelines: Arc::new(Pipelines::new(&config)),
         workers,
         policy,
-        live_config: Arc::new(LiveConfig::new(config.clone())),
+        live_config,
         cluster_id: cluster.id.clone(),
         clock,
         metrics,
@@ -348,7 +352,7 @@ async fn start_node(
 }
 
 /// The background tasks of a node. Dropping this stops them.
-type BackgroundTasks = (Housekeeper, Scrubber, Cleaner, Alerts, StatementTasks);
+type BackgroundTasks = (Housekeeper, Scrubber, Cleaner, Alerts, StatementTasks, RegistryKeeper);
 
 fn start_background_tasks(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks {
     throttle(node);
@@ -358,6 +362,7 @@ fn start_background_tasks(node: &Arc<Node>, collector: &Collector) -> Background
         Cleaner::start(node),
         Alerts::start(collector),
         StatementTasks::start(node),
+        RegistryKeeper::start(node),
     )
 }
 

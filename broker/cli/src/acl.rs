@@ -9,8 +9,8 @@ use serde::de::DeserializeOwned;
 use vltava_client::admin::Resource;
 use vltava_client::{Client, ClientError, Versions, text};
 use vltava_metadata::security::acl::{
-    AclBinding, AclRules, CLUSTER_NAME, PatternType, Permission, ResourceType, Verdict, WILDCARD,
-    command,
+    AclBinding, AclRules, CLUSTER_NAME, PatternType, Permission, ResourceType, SUBJECT_PREFIX,
+    Verdict, WILDCARD, command,
 };
 use vltava_metadata::security::{Caller, Operation, Principal};
 use vltava_protocol::messages::create_acls_request::AclCreation;
@@ -32,6 +32,7 @@ pub enum AclCommand {
     #[command(after_help = "Examples:
   vltava acl allow User:ada read --topic orders
   vltava acl allow User:ada read --group 'billing*'
+  vltava acl allow User:ada write --subject 'orders-*'
   vltava acl allow 'User:*' describe,read --topic 'public.*'")]
     Allow(RuleArgs),
     /// Deny a user operations on a resource.
@@ -84,6 +85,9 @@ pub struct ResourceArgs {
     /// A transactional id, likewise.
     #[arg(long, value_name = "NAME")]
     transactional_id: Option<String>,
+    /// A subject of the schema registry, likewise. Its rules are listed as the topic subject:NAME.
+    #[arg(long, value_name = "NAME")]
+    subject: Option<String>,
     /// The cluster itself.
     #[arg(long)]
     cluster: bool,
@@ -101,7 +105,9 @@ pub struct ListArgs {
 
 impl ResourceArgs {
     fn pattern(&self) -> (ResourceType, PatternType, String) {
+        let subject = self.subject.as_ref().map(|name| format!("{SUBJECT_PREFIX}{name}"));
         let named = [
+            (ResourceType::Topic, &subject),
             (ResourceType::Topic, &self.topic),
             (ResourceType::Group, &self.group),
             (ResourceType::TransactionalId, &self.transactional_id),

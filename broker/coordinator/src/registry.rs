@@ -141,7 +141,9 @@ impl Registry {
                 new.definition = old.clone();
             } else if old.schema != new.definition.schema {
                 let (subject, version) = place;
-                return Err(format!("version {version} of {subject} gives id {id} to a second schema"));
+                return Err(format!(
+                    "version {version} of {subject} gives id {id} to a second schema"
+                ));
             }
         }
         self.remove_version(&place);

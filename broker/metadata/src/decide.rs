@@ -16,7 +16,8 @@ use crate::config::layers::Overrides;
 use crate::config::topic::PLACEMENT_FOLLOWS;
 use crate::config::{BrokerConfig, TopicConfig};
 use crate::image::{
-    BrokerInfo, MetadataImage, OFFSETS_TOPIC, TRANSACTIONS_TOPIC, TopicImage, followed_in,
+    BrokerInfo, MetadataImage, OFFSETS_TOPIC, SCHEMAS_TOPIC, TRANSACTIONS_TOPIC, TopicImage,
+    followed_in,
 };
 use crate::records::MetadataRecord;
 
@@ -157,6 +158,9 @@ fn create_topic(
     let is_manual = !topic.assignments.is_empty();
     let mut placed =
         if is_manual { assigned(&image.brokers, topic)? } else { place(image, topic, config)? };
+    if name == SCHEMAS_TOPIC && placed.len() != 1 {
+        return Err(ControlError::RegistryPartitions);
+    }
     // Topics may still follow an earlier one with this name.
     let member = followed_in(&overrides).unwrap_or(name);
     follow::place_with_group(image, member, 0, &mut placed, is_manual)?;
@@ -211,6 +215,7 @@ fn place(
         factor => factor,
     };
     let partitions = match topic.partitions {
+        DEFAULT if topic.name == SCHEMAS_TOPIC => 1,
         DEFAULT => config.num_partitions,
         count if count < 1 => return Err(ControlError::Partitions(count)),
         count => count,
@@ -314,6 +319,12 @@ pub fn automatic(image: &MetadataImage, name: &str, config: &BrokerConfig) -> Ne
             config.transaction_state_log_replication_factor,
             config.transaction_state_log_segment_bytes,
         ),
+        SCHEMAS_TOPIC => {
+            let mut topic = internal(1, config.offsets_topic_replication_factor, 100 << 20);
+            // In a record, a schema of 1 MiB is escaped as a JSON string.
+            topic.configs.push(("max.message.bytes".to_owned(), Some((8 << 20).to_string())));
+            topic
+        }
         _ => NewTopic {
             name: name.to_owned(),
             partitions: DEFAULT,
@@ -363,6 +374,10 @@ pub fn delete_topics(
             return Err(ControlError::DeletionDisabled);
         }
         let found: &TopicImage = find(topic)?;
+        let layers = image.layers(config.flags.node_id, &config.settings);
+        if found.name == SCHEMAS_TOPIC && !layers.follows_registry() {
+            return Err(ControlError::RegistryLeads);
+        }
         let record = MetadataRecord::TopicDeleted { id: found.id };
         Ok((Some(record), (found.name.clone(), found.id)))
     };
@@ -374,6 +389,11 @@ pub fn allocate_producer_ids(image: &MetadataImage) -> Decision<Range<i64>> {
     let first = image.next_producer_id;
     let next = first.checked_add(PRODUCER_ID_BLOCK).ok_or(ControlError::NoProducerIds)?;
     Ok((Some(MetadataRecord::ProducerIds { next }), first..next))
+}
+
+/// The record that stores a schema id as given, unless a higher one is stored.
+pub fn raise_schema_id(image: &MetadataImage, highest: u32) -> Option<MetadataRecord> {
+    (highest > image.highest_schema_id).then_some(MetadataRecord::SchemaIds { highest })
 }
 
 /// The records that a starting node adds to the metadata: the cluster id and the controllers, if there are

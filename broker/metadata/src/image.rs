@@ -31,6 +31,8 @@ use crate::workers::{self, Workers};
 /// The topic of committed offsets and group metadata.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
+/// The topic of the schema registry.
+pub const SCHEMAS_TOPIC: &str = "_schemas";
 
 mod ids;
 mod placement;
@@ -47,6 +49,9 @@ pub enum TopicKind {
     Offsets,
     /// [`TRANSACTIONS_TOPIC`].
     Transactions,
+    /// [`SCHEMAS_TOPIC`]. It is guarded, but not internal: mirrors and backups copy it, and it is compacted
+    /// like any other topic.
+    Schemas,
     /// Records that the tasks of a pipeline exchange. The name starts with [`REPARTITION_PREFIX`] or
     /// [`RESULTS_PREFIX`].
     Repartition,
@@ -60,6 +65,7 @@ impl TopicKind {
         match name {
             OFFSETS_TOPIC => Self::Offsets,
             TRANSACTIONS_TOPIC => Self::Transactions,
+            SCHEMAS_TOPIC => Self::Schemas,
             _ if name.starts_with(CHANGELOG_PREFIX) => Self::Changelog,
             _ if name.starts_with(REPARTITION_PREFIX) => Self::Repartition,
             _ if name.starts_with(RESULTS_PREFIX) => Self::Repartition,
@@ -69,7 +75,7 @@ impl TopicKind {
 
     /// Whether such a topic is internal to the broker (`Topic.isInternal`).
     pub fn is_internal(self) -> bool {
-        self != Self::Data
+        !matches!(self, Self::Data | Self::Schemas)
     }
 }
 
@@ -292,6 +298,8 @@ pub struct MetadataImage {
     pub next_replica_id: u64,
     /// The next free producer id.
     pub next_producer_id: i64,
+    /// No schema gets this id or a lower one. `_schemas` may have higher ones.
+    pub highest_schema_id: u32,
     /// The dynamic configuration of single brokers, normalized.
     pub broker_configs: Arc<BTreeMap<NodeId, Overrides>>,
     /// The dynamic configuration of all brokers, normalized.
@@ -329,6 +337,7 @@ impl Default for MetadataImage {
             next_controller_id: 1,
             next_replica_id: FIRST_REPLICA_ID,
             next_producer_id: 0,
+            highest_schema_id: 0,
             broker_configs: Arc::default(),
             cluster_config: Arc::default(),
             resource_configs: Arc::default(),
@@ -499,6 +508,9 @@ impl MetadataImage {
             }
             // The follower looks for these records before it applies the log.
             MetadataRecord::SkippedRecord { .. } => {}
+            MetadataRecord::SchemaIds { highest } => {
+                self.highest_schema_id = self.highest_schema_id.max(highest);
+            }
             MetadataRecord::ProducerIds { next } => {
                 let had = self.next_producer_id;
                 if next <= had {

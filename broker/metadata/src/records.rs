@@ -138,6 +138,8 @@ pub enum MetadataRecord {
         /// The next free id.
         next: i64,
     },
+    /// The schema ids up to `highest` have been given, even if `_schemas` no longer has them.
+    SchemaIds { highest: u32 },
 }
 
 /// The complete state of a partition; see [`PartitionImage`](super::image::PartitionImage).

@@ -180,6 +180,8 @@ pub enum Resource<'a> {
     AnyTopic,
     Group(&'a str),
     TransactionalId(&'a str),
+    /// A subject of the schema registry: see [`acl::SUBJECT_PREFIX`].
+    Subject(&'a str),
 }
 
 impl Resource<'_> {
@@ -187,7 +189,9 @@ impl Resource<'_> {
     pub fn denied(&self) -> ErrorCode {
         match self {
             Self::Cluster => ErrorCode::ClusterAuthorizationFailed,
-            Self::Topic(_) | Self::AnyTopic => ErrorCode::TopicAuthorizationFailed,
+            Self::Topic(_) | Self::AnyTopic | Self::Subject(_) => {
+                ErrorCode::TopicAuthorizationFailed
+            }
             Self::Group(_) => ErrorCode::GroupAuthorizationFailed,
             Self::TransactionalId(_) => ErrorCode::TransactionalIdAuthorizationFailed,
         }

@@ -86,7 +86,10 @@ impl MetadataImage {
             name: name.clone(),
             state: Some(Box::new(Statement::clone(state))),
         });
+        let highest = self.highest_schema_id;
+        let schema_ids = (highest > 0).then_some(MetadataRecord::SchemaIds { highest });
         let last = topics.chain(configs).chain(resources).chain(access).chain(statements);
+        let last = schema_ids.into_iter().chain(last);
         first.into_iter().chain(brokers).chain([controllers]).chain(last)
     }
 
@@ -232,6 +235,7 @@ mod tests {
             MetadataRecord::Acls { removed: vec![rule("a")], added: vec![rule("c")] },
             MetadataRecord::Worker { name: "w".into(), state: Some(Worker::at("https://w")) },
             MetadataRecord::ProducerIds { next: 1000 },
+            MetadataRecord::SchemaIds { highest: 7 },
         ] {
             image.apply(image.applied, record).unwrap();
         }

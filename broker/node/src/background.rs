@@ -2,5 +2,6 @@
 
 pub mod cleaner;
 pub mod leader_balance;
+pub mod registry;
 pub mod scrubber;
 pub mod threads;

@@ -52,6 +52,7 @@ use crate::peers::request::PeerError;
 pub mod follower;
 pub mod producer_ids;
 mod reconcile;
+mod schemas;
 mod statements;
 pub mod unclean;
 mod workers;

@@ -21,6 +21,7 @@ use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::partitions::Partitions;
 use crate::peers::Peers;
 use crate::pipelines::Pipelines;
+use crate::registry::RegistryRuntime;
 use crate::telemetry::metrics::Metrics;
 use crate::workers::Workers;
 
@@ -35,6 +36,7 @@ pub mod partition;
 pub mod partitions;
 pub mod peers;
 pub mod pipelines;
+pub mod registry;
 pub mod security;
 pub mod statements;
 pub mod stream_port;
@@ -59,6 +61,7 @@ pub struct Node {
     pub groups: Arc<CoordinatorRuntime<GroupShard>>,
     pub transactions: Arc<CoordinatorRuntime<TransactionShard>>,
     pub markers: Arc<MarkerWriter>,
+    pub registry: RegistryRuntime,
     pub pipelines: Arc<Pipelines>,
     pub workers: Arc<Workers>,
     /// How this node authorizes callers.

@@ -409,7 +409,7 @@ impl Partitions {
         let RecoverError::Damaged { segment, position, .. } = damage else {
             return Err(damage.into());
         };
-        if image.replicas.len() > 1 || TopicKind::of(&identity.tp.topic).is_internal() {
+        if image.replicas.len() > 1 || TopicKind::of(&identity.tp.topic) != TopicKind::Data {
             return Err(damage.into());
         }
         let (id, place) = (identity.replica, Place { segment, position });

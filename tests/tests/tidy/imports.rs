@@ -22,6 +22,7 @@ const NODE_LAYERS: &[&str] = &[
     "partitions",
     "controller",
     "coordinator",
+    "registry",
     "pipelines",
     "workers",
     "access",

@@ -61,13 +61,29 @@ pub struct Basis {
     earlier: Vec<(i32, Source)>,
 }
 
-/// The result of the slow part of a registration.
+/// What a registration stores.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Prepared {
-    /// The subject has the schema already.
-    Existing(SubjectVersion),
-    /// What to store.
-    New { definition: Arc<Definition>, warning: Option<String> },
+pub struct Prepared {
+    pub(super) definition: Arc<Definition>,
+    pub(super) warning: Option<String>,
+}
+
+impl Definition {
+    /// Checks what a client has sent. Errors: `TooLarge`, `InvalidSchema`.
+    pub fn check_limits(&self) -> Result<(), RegistryError> {
+        let extras = || self.metadata.iter().chain(&self.rule_set);
+        if !extras().all(|it| it.is_object() && is_shallow(it)) {
+            return Err(RegistryError::InvalidSchema(format!(
+                "metadata and ruleSet must be objects, at most {JSON_DEPTH_MAX} levels deep"
+            )));
+        }
+        let names = self.references.iter().map(|it| it.name.len() + it.subject.len());
+        let others: usize = extras().map(|it| it.to_string().len()).chain(names).sum();
+        if self.schema.len() + others > MAX_SCHEMA_BYTES || self.references.len() > IMPORTS_MAX {
+            return Err(SchemaError::TooLarge.into());
+        }
+        Ok(())
+    }
 }
 
 impl Source {
@@ -144,7 +160,7 @@ impl Registry {
         })
     }
 
-    /// Checks the limits of a definition, and fills in what the client may omit.
+    /// Fills in what the client may omit.
     fn complete(
         &self,
         subject: &str,
@@ -152,19 +168,11 @@ impl Registry {
         latest: Option<&SubjectVersion>,
         may_refer_to: Deleted,
     ) -> Result<Definition, RegistryError> {
-        let invalid = |text: &str| Err(RegistryError::InvalidSchema(text.to_owned()));
-        if sent.schema.len() > MAX_SCHEMA_BYTES || sent.references.len() > IMPORTS_MAX {
-            return Err(SchemaError::TooLarge.into());
-        }
-        let mut extras = sent.metadata.iter().chain(&sent.rule_set);
-        if !extras.all(|it| it.is_object() && is_shallow(it)) {
-            return invalid("metadata and ruleSet must be objects, at most 32 levels deep");
-        }
         let latest = latest.map(|latest| &*latest.definition);
         let mut definition = match latest {
             _ if !sent.schema.trim().is_empty() => sent.clone(),
             Some(latest) => latest.clone(),
-            None => return invalid("Empty schema"),
+            None => return Err(RegistryError::InvalidSchema("Empty schema".to_owned())),
         };
         definition.metadata = sent.metadata.clone().or_else(|| latest?.metadata.clone());
         definition.rule_set = sent.rule_set.clone().or_else(|| latest?.rule_set.clone());
@@ -206,7 +214,8 @@ impl Basis {
             found.map(|(version, _)| version.clone())
         };
         // Every start of a producer sends a text that is stored already.
-        if let Some(found) = find(&|it, _| self.matches(sent, &it.definition, &it.definition.schema))
+        if let Some(found) =
+            find(&|it, _| self.matches(sent, &it.definition, &it.definition.schema))
         {
             return Ok(Some(found));
         }
@@ -257,12 +266,8 @@ impl Basis {
         Ok(result)
     }
 
-    /// Does all of a registration that needs parsed schemas. As in Confluent's registry, a schema that the
-    /// subject has already is found in any mode.
+    /// Does all that needs parsed schemas, to register one that [`lookup`](Self::lookup) has not found.
     pub fn prepare(&self, parse: Parse<'_>, is_strict: bool) -> Result<Prepared, RegistryError> {
-        if let Some(existing) = self.lookup(parse)? {
-            return Ok(Prepared::Existing(existing));
-        }
         let refusal = match (self.mode, self.id) {
             (Mode::ReadWrite, None) | (Mode::Import, Some(_)) => None,
             (Mode::ReadOnly | Mode::ReadOnlyOverride, _) => Some("in read-only mode"),
@@ -290,7 +295,7 @@ impl Basis {
             _ if canonical.schema.len() > MAX_SCHEMA_BYTES => Err(SchemaError::TooLarge)?,
             _ => Arc::new(canonical),
         };
-        Ok(Prepared::New { definition, warning: warnings.into_iter().next() })
+        Ok(Prepared { definition, warning: warnings.into_iter().next() })
     }
 
     fn canonical(&self, parsed: &Schema) -> Definition {

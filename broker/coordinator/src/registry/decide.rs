@@ -1,14 +1,12 @@
 //! The requests that write: from the state and a request to records and a response.
 
-use std::sync::Arc;
-
 use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::Timestamp;
 
 use super::basis::is_shallow;
 use super::records::{Content, Key, Record};
 use super::{
-    Basis, Config, Definition, Deleted, Entry, Mode, Registry, RegistryError, Response,
+    Basis, Config, Definition, Deleted, Entry, Mode, Prepared, Registry, RegistryError, Response,
     SubjectVersion, Version, names,
 };
 
@@ -22,10 +20,21 @@ const CONFIG_BYTES_MAX: usize = 64 << 10;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Change {
     /// Deletes one version, or all.
-    Delete { subject: String, version: Option<Version>, is_permanent: bool },
-    SetConfig { scope: Option<String>, config: Config },
+    Delete {
+        subject: String,
+        version: Option<Version>,
+        is_permanent: bool,
+    },
+    SetConfig {
+        scope: Option<String>,
+        config: Config,
+    },
     DeleteConfig(Option<String>),
-    SetMode { scope: Option<String>, mode: Mode, is_forced: bool },
+    SetMode {
+        scope: Option<String>,
+        mode: Mode,
+        is_forced: bool,
+    },
     DeleteMode(Option<String>),
     DeleteContext(String),
 }
@@ -94,7 +103,10 @@ impl Registry {
             Change::DeleteMode(scope) => {
                 let own = self.modes.get(scope).copied();
                 not_found(scope, own.is_some())?;
-                (self.tombstones([Key::Mode(scope.clone())]), Response::Mode(own.unwrap_or_default()))
+                (
+                    self.tombstones([Key::Mode(scope.clone())]),
+                    Response::Mode(own.unwrap_or_default()),
+                )
             }
             Change::DeleteContext(name) => {
                 if self.in_scope(names::scope_of(name).as_deref()).next().is_some() {
@@ -111,8 +123,7 @@ impl Registry {
     pub fn register(
         &self,
         basis: &Basis,
-        definition: Arc<Definition>,
-        warning: Option<String>,
+        Prepared { definition, warning }: Prepared,
         highest_id: u32,
         now: Timestamp,
     ) -> Result<Decision, RegistryError> {
@@ -131,11 +142,9 @@ impl Registry {
             SubjectVersion { subject, version, id, guid, is_deleted: false, timestamp, definition };
         records.push(Content::Schema(Entry { version: new.clone(), warning }).encode());
         // As in Confluent's registry, a soft deleted schema moves to its new version.
-        let moved = self.versions(&new.subject, Deleted::Only).filter(|old| {
-            !is_import
-                && old.id == id
-                && self.referrers(old).next().is_none()
-        });
+        let moved = self
+            .versions(&new.subject, Deleted::Only)
+            .filter(|old| !is_import && old.id == id && self.referrers(old).next().is_none());
         records.extend(self.tombstones(moved.map(key_of)));
         Ok(self.decision(records, Response::Version(new)))
     }
@@ -220,7 +229,11 @@ impl Registry {
             let mut keys: Vec<_> = chosen.iter().rev().copied().map(key_of).collect();
             if chosen.len() == self.subjects[subject].len() {
                 let scope = Some(name.clone());
-                keys.extend([Key::DeleteSubject(name), Key::Config(scope.clone()), Key::Mode(scope)]);
+                keys.extend([
+                    Key::DeleteSubject(name),
+                    Key::Config(scope.clone()),
+                    Key::Mode(scope),
+                ]);
             }
             self.tombstones(keys)
         } else if version.is_none() {

@@ -23,19 +23,49 @@ const BUSY_MS: i64 = 3_600_000;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Query {
     /// A schema by id or GUID. The subject selects the context, and may be empty.
-    Find { key: SchemaKey, subject: String },
+    Find {
+        key: SchemaKey,
+        subject: String,
+    },
     /// All that a schema of this subject needs for these references, dependencies first.
-    Imports { subject: String, references: Vec<Reference> },
-    List { prefix: String, deleted: Deleted, is_latest_only: bool },
-    Versions { subject: String, deleted: Deleted },
+    Imports {
+        subject: String,
+        references: Vec<Reference>,
+    },
+    List {
+        prefix: String,
+        deleted: Deleted,
+        is_latest_only: bool,
+    },
+    Versions {
+        subject: String,
+        deleted: Deleted,
+    },
     /// Those of these versions that exist.
     Fetch(Vec<(String, i32)>),
-    Version { subject: String, version: Version, deleted: Deleted },
+    Version {
+        subject: String,
+        version: Version,
+        deleted: Deleted,
+    },
     /// The latest version whose metadata has these properties.
-    WithProperties { subject: String, properties: Vec<(String, String)>, deleted: Deleted },
-    ReferencedBy { subject: String, version: Version },
-    Config { scope: Option<String>, is_inherited: bool },
-    Mode { scope: Option<String>, is_inherited: bool },
+    WithProperties {
+        subject: String,
+        properties: Vec<(String, String)>,
+        deleted: Deleted,
+    },
+    ReferencedBy {
+        subject: String,
+        version: Version,
+    },
+    Config {
+        scope: Option<String>,
+        is_inherited: bool,
+    },
+    Mode {
+        scope: Option<String>,
+        is_inherited: bool,
+    },
     Contexts,
 }
 

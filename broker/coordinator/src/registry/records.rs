@@ -112,8 +112,15 @@ impl Content {
                 let definition = Arc::new(parse::<Definition>(bytes, "schema")?);
                 let (id, guid) = (id.ok_or_else(|| missing("id"))?, definition.guid());
                 let is_deleted = deleted.unwrap_or_default();
-                let version =
-                    SubjectVersion { subject, version, id, guid, is_deleted, timestamp, definition };
+                let version = SubjectVersion {
+                    subject,
+                    version,
+                    id,
+                    guid,
+                    is_deleted,
+                    timestamp,
+                    definition,
+                };
                 Self::Schema(Entry { version, warning })
             }
             Key::Config(scope) => {

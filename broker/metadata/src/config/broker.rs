@@ -445,6 +445,14 @@ config_table! {
     sasl_enabled_mechanisms: Vec<String> =
         key("sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512,PLAIN")
             .bound(Bound::Each(MECHANISMS));
+    /// What happens to a new version of a schema that changes the unit of a time or the scale of a decimal:
+    /// with warn it is accepted and reported, with strict it is refused. Not a key of Kafka's.
+    schema_logical_types: String =
+        key("schema.logical.types", "warn").bound(Bound::OneOf(&["warn", "strict"])).cluster_wide();
+    /// Who writes the topic `_schemas`. With lead, only this cluster's schema registry. With follow, a mirror
+    /// or another registry, and this one is read-only. Not a key of Kafka's.
+    schema_registry: String =
+        key("schema.registry", "lead").bound(Bound::OneOf(&["lead", "follow"])).cluster_wide();
     /// A directory with the secrets that SQL statements name, one file each: the address of a database, or
     /// keys for sealed fields. Every node needs the same files. Not a key of Kafka's.
     secrets_dir: Option<String> = unset("secrets.dir");

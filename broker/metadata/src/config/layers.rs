@@ -137,6 +137,13 @@ impl<'a> Layers<'a> {
         }
     }
 
+    /// Whether `schema.registry` is `follow`.
+    pub fn follows_registry(&self) -> bool {
+        let mut given = Vec::new();
+        self.push(&mut given, "schema.registry", Unit::Same);
+        given.first().is_some_and(|given| given.value == "follow")
+    }
+
     fn push(&self, given: &mut Vec<Given>, name: &str, unit: Unit) {
         let Some(key) = broker_key(name) else { return };
         let mut add = |value: Option<&str>, source| {
@@ -153,6 +160,11 @@ impl<'a> Layers<'a> {
 }
 
 impl BrokerConfig {
+    /// Whether another schema registry writes to `_schemas`.
+    pub fn follows_registry(&self) -> bool {
+        self.schema_registry == "follow"
+    }
+
     /// Returns the effective configuration, including values that were set at run time.
     pub fn effective(&self, layers: &Layers<'_>) -> Result<Self, ConfigError> {
         Self::checked(self.flags.clone(), self.settings.clone(), |key| {

@@ -45,7 +45,10 @@ config_table! {
     /// The effective values for one topic, each under its own name.
     pub struct TopicConfig, table TOPIC_KEYS;
 
-    plain {}
+    plain {
+        /// Whether the broker's `schema.registry` is `follow`, which opens `_schemas` to producers.
+        follows_registry: bool,
+    }
 
     /// What happens to old segments: delete, compact, both, or nothing if empty.
     cleanup_policy: CleanupPolicy = key("cleanup.policy", "delete")
@@ -203,7 +206,7 @@ config_table! {
 impl TopicConfig {
     /// The effective values for a topic with these overrides.
     pub fn effective(topic: &Overrides, layers: &Layers<'_>) -> Self {
-        Self::read(|key| layers.topic_value(key, topic))
+        Self::read(layers.follows_registry(), |key| layers.topic_value(key, topic))
     }
 
     /// The configuration of group 0's log: always synced, never deleted or compacted.

@@ -35,8 +35,8 @@ pub struct Balance {
     pub drained: BTreeSet<NodeId>,
     /// Whether partitions may move only to balance the load.
     pub evens_out: bool,
-    /// The replication factor of `__consumer_offsets`, which may have been created when there were fewer
-    /// nodes.
+    /// The replication factor of `__consumer_offsets` and `_schemas`, which may have been created when there
+    /// were fewer nodes.
     pub offsets_factor: usize,
 }
 
@@ -97,7 +97,7 @@ struct Placed<'a> {
     factor: usize,
     is_moving: bool,
     is_apart: bool,
-    /// Set for `__consumer_offsets`: it is small, and groups stop working if too few nodes have it.
+    /// Set for `__consumer_offsets` and `_schemas`: they are small, and all clients depend on them.
     is_urgent: bool,
 }
 
@@ -168,7 +168,7 @@ fn units<'a>(image: &'a MetadataImage, balance: &Balance, loads: &mut Loads) -> 
         for topic in image.placement_group(&member.name) {
             seen.insert(topic.id);
             by_index.resize_with(by_index.len().max(topic.partitions.len()), Vec::new);
-            let is_urgent = topic.kind() == TopicKind::Offsets;
+            let is_urgent = matches!(topic.kind(), TopicKind::Offsets | TopicKind::Schemas);
             for ((index, partition), unit) in (0..).zip(&topic.partitions).zip(&mut by_index) {
                 let (nodes, is_moving) = (partition.target_nodes(), partition.is_moving());
                 let mut factor = partition.replication_factor;

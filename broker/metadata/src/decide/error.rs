@@ -127,6 +127,15 @@ pub enum ControlError {
     /// Topic deletion is disabled on this broker.
     #[error("Topic deletion is disabled.")]
     DeletionDisabled,
+    /// The topic of the schema registry is in use.
+    #[error(
+        "_schemas holds the schemas without which records cannot be read. It can only be deleted \
+         with schema.registry=follow."
+    )]
+    RegistryLeads,
+    /// The topic of the schema registry would have several partitions.
+    #[error("_schemas must have exactly one partition.")]
+    RegistryPartitions,
     /// The topic whose partitions should move does not exist.
     #[error("Unable to find a topic named {0}.")]
     NoTopicToMove(String),
@@ -272,6 +281,8 @@ impl ControlError {
             Self::UnknownId(_) => ErrorCode::UnknownTopicId,
             Self::NotMoving => ErrorCode::NoReassignmentInProgress,
             Self::NoNode(_) => ErrorCode::BrokerIdNotRegistered,
+            Self::RegistryLeads => ErrorCode::PolicyViolation,
+            Self::RegistryPartitions => ErrorCode::InvalidPartitions,
             Self::DeletionDisabled => ErrorCode::TopicDeletionDisabled,
             Self::NoProducerIds | Self::Follow(_) => ErrorCode::UnknownServerError,
             Self::IdTaken(..) => ErrorCode::DuplicateBrokerRegistration,

@@ -1,6 +1,6 @@
 //! What nobody may change in an internal topic, because its owner would lose state.
 //!
-//! The owners shorten their logs themselves, so retention must never apply. And they find a key's partition
+//! Their logs are shortened by their owners or by compaction, so retention must never apply. And they find a key's partition
 //! by the number of partitions.
 
 use vltava_protocol::ids::RESULTS_PREFIX;
@@ -18,7 +18,7 @@ fn fixed_config(topic: &str) -> &'static [(&'static str, &'static str)] {
             &[("durability", "fsync"), ("retention.bytes", "-1"), ("retention.ms", "-1")]
         }
         TopicKind::Data => &[],
-        TopicKind::Offsets | TopicKind::Transactions => {
+        TopicKind::Offsets | TopicKind::Transactions | TopicKind::Schemas => {
             &[("cleanup.policy", "compact"), ("durability", "fsync")]
         }
         TopicKind::Changelog | TopicKind::Repartition => &[

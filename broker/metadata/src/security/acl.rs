@@ -17,6 +17,9 @@ pub const CLUSTER_NAME: &str = "kafka-cluster";
 pub const WILDCARD: &str = "*";
 /// What comes before the name of a secret in a rule: see [`AclRules::allows_secret`].
 pub const SECRET_PREFIX: &str = "secret:";
+/// What comes before the name of a subject, in a rule for topics: Kafka's clients reject rules of a type that
+/// they do not know. Only such rules and those for all topics apply to subjects.
+pub const SUBJECT_PREFIX: &str = "subject:";
 /// The prefix of all principals in rules.
 const USER: &str = "User:";
 /// The name of a client that has not logged in.
@@ -170,7 +173,7 @@ impl fmt::Display for AclBinding {
 
 /// Command lines of `vltava acl`, for log lines and tools.
 pub mod command {
-    use super::{Operation, ResourceType};
+    use super::{Operation, ResourceType, SUBJECT_PREFIX};
     use crate::shell;
 
     /// The command that grants a right.
@@ -180,9 +183,11 @@ pub mod command {
 
     /// The arguments for an operation and its resource.
     pub fn right(operation: Operation, kind: ResourceType, name: &str) -> String {
-        let name = if name.is_empty() { "NAME" } else { name };
+        let subject = name.strip_prefix(SUBJECT_PREFIX).filter(|_| kind == ResourceType::Topic);
+        let name = Some(subject.unwrap_or(name)).filter(|it| !it.is_empty()).unwrap_or("NAME");
         let resource = match kind {
             ResourceType::Cluster => "--cluster".to_owned(),
+            _ if subject.is_some() => format!("--subject {}", shell::word(name)),
             kind => format!("--{} {}", word(&kind), shell::word(name)),
         };
         format!("{} {resource}", word(&operation))
@@ -334,6 +339,9 @@ impl AclRules {
         let wildcard = if name == WILDCARD { None } else { with(WILDCARD) };
         let prefixed = self.patterns(resource, PatternType::Prefixed);
         let prefixed = prefixed.into_iter().flat_map(move |patterns| patterns.of_prefixes(name));
+        let is_subject = resource == ResourceType::Topic && name.starts_with(SUBJECT_PREFIX);
+        let prefixed =
+            prefixed.filter(move |it| !is_subject || it.binding.name.starts_with(SUBJECT_PREFIX));
         with(name).into_iter().chain(wildcard).flatten().chain(prefixed)
     }
 
@@ -355,7 +363,15 @@ impl AclRules {
                 (false, _) => {}
             }
         }
-        verdict
+        // Whoever reads or writes the records of a topic needs their schemas.
+        let subject = name.strip_prefix(SUBJECT_PREFIX).filter(|it| !it.contains(':'));
+        let topic = subject.and_then(|it| it.strip_suffix("-value").or(it.strip_suffix("-key")));
+        let topic =
+            topic.filter(|_| (operation, resource) == (Operation::Read, ResourceType::Topic));
+        let uses = topic.map(|topic| {
+            [operation, Operation::Write].map(|it| self.decide(caller, it, resource, topic))
+        });
+        uses.into_iter().flatten().find(|it| matches!(it, Verdict::Allowed(_))).unwrap_or(verdict)
     }
 
     /// Like [`AclRules::decide`], for all names that start with `prefix`: one allow must cover them all, and
@@ -433,235 +449,4 @@ impl AclRules {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use rand::{RngExt, SeedableRng};
-    use rand_chacha::ChaCha8Rng;
-
-    use super::*;
-
-    /// Rules for `ada`: a name that ends with `*` is a prefix, and one that starts with `!` is denied.
-    fn reading(names: &[&str]) -> AclRules {
-        let mut rules = AclRules::default();
-        for name in names {
-            let (permission, name) = name
-                .strip_prefix('!')
-                .map_or((Permission::Allow, *name), |it| (Permission::Deny, it));
-            let prefix = name.strip_suffix('*').filter(|prefix| !prefix.is_empty());
-            rules.insert(AclBinding {
-                resource: ResourceType::Topic,
-                pattern: if prefix.is_some() {
-                    PatternType::Prefixed
-                } else {
-                    PatternType::Literal
-                },
-                name: prefix.unwrap_or(name).to_owned(),
-                principal: "User:ada".to_owned(),
-                host: WILDCARD.to_owned(),
-                operation: Operation::Read,
-                permission,
-            });
-        }
-        rules
-    }
-
-    #[test]
-    fn prefix_is_allowed_exactly_if_all_its_names_are() {
-        let all = ["*", "a*", "ab*", "abc*", "ab", "abc", "b*", "!a*", "!abc*", "!abc", "!a", "!*"];
-        let ada = user("ada", "::1");
-        for chosen in 0..1 << all.len() {
-            let names: Vec<_> =
-                (0..all.len()).filter(|at| chosen >> at & 1 == 1).map(|at| all[at]).collect();
-            let rules = reading(&names);
-            let allows = |verdict: Verdict<'_>| matches!(verdict, Verdict::Allowed(_));
-            let each =
-                |name| allows(rules.decide(&ada, Operation::Read, ResourceType::Topic, name));
-            let whole =
-                allows(rules.decide_prefix(&ada, Operation::Read, ResourceType::Topic, "ab"));
-            assert_eq!(whole, ["ab", "abc", "abcd", "abx"].into_iter().all(each), "{names:?}");
-        }
-    }
-
-    #[test]
-    fn secret_needs_a_rule_that_names_secrets() {
-        for (names, expected) in [
-            (&["secret:crm"][..], true),
-            (&["secret:*"], true),
-            (&["*", "s*", "crm", "secret:other"], false),
-            (&["secret:*", "!secret:c*"], false),
-        ] {
-            assert_eq!(
-                reading(names).allows_secret(&user("ada", "::1"), "crm"),
-                expected,
-                "{names:?}"
-            );
-        }
-    }
-
-    fn user(name: &str, host: &str) -> Caller {
-        Caller { principal: Principal::User(Arc::from(name)), host: host.parse().unwrap() }
-    }
-
-    fn rule(
-        permission: Permission,
-        principal: &str,
-        operation: Operation,
-        name: &str,
-    ) -> AclBinding {
-        let (name, pattern) = match name.strip_suffix("..") {
-            Some(prefix) => (prefix, PatternType::Prefixed),
-            None => (name, PatternType::Literal),
-        };
-        AclBinding {
-            resource: ResourceType::Topic,
-            pattern,
-            name: name.to_owned(),
-            principal: principal.to_owned(),
-            host: WILDCARD.to_owned(),
-            operation,
-            permission,
-        }
-    }
-
-    #[test]
-    fn acls_combine_as_in_kafka() {
-        use Operation::{All, Describe, Read, Write};
-        use Permission::{Allow, Deny};
-        let caller = user("q", "10.0.0.1");
-        for (rules, operation, expected) in [
-            (vec![], Read, None),
-            (vec![rule(Allow, "User:q", Read, "orders")], Read, Some(true)),
-            (vec![rule(Allow, "User:q", Read, "orders")], Describe, Some(true)),
-            (vec![rule(Allow, "User:q", Read, "orders")], Write, Some(false)),
-            (vec![rule(Allow, "User:other", Read, "orders")], Read, Some(false)),
-            (vec![rule(Allow, "User:*", All, "*")], Write, Some(true)),
-            (vec![rule(Allow, "User:q", Read, "ord..")], Read, Some(true)),
-            (vec![rule(Allow, "User:q", Read, "ordinary..")], Read, None),
-            (
-                vec![rule(Allow, "User:q", All, "orders"), rule(Deny, "User:*", Read, "o..")],
-                Read,
-                Some(false),
-            ),
-            // A deny implies nothing.
-            (
-                vec![rule(Allow, "User:q", Read, "orders"), rule(Deny, "User:q", Read, "*")],
-                Describe,
-                Some(true),
-            ),
-            (
-                vec![rule(Allow, "User:q", Read, "orders"), rule(Deny, "User:q", Describe, "*")],
-                Read,
-                Some(true),
-            ),
-        ] {
-            let mut acls = AclRules::default();
-            rules.iter().cloned().for_each(|rule| acls.insert(rule));
-            let verdict = match acls.decide(&caller, operation, ResourceType::Topic, "orders") {
-                Verdict::NoRule => None,
-                verdict => Some(matches!(verdict, Verdict::Allowed(_))),
-            };
-            assert_eq!(verdict, expected, "{operation:?} by {rules:?}");
-            for rule in &rules {
-                acls.remove(rule);
-            }
-            assert!(
-                acls.by_pattern.values().all(|it| it.rules.is_empty() && it.lengths.is_empty())
-            );
-        }
-    }
-
-    #[test]
-    fn denying_one_topic_keeps_the_any_topic_permission() {
-        use Operation::Write;
-        use Permission::{Allow, Deny};
-        for (rules, expected) in [
-            (vec![], false),
-            (vec![rule(Allow, "User:q", Write, "a")], true),
-            (vec![rule(Allow, "User:q", Write, "a"), rule(Deny, "User:q", Write, "a")], false),
-            (vec![rule(Allow, "User:q", Write, "*"), rule(Deny, "User:q", Write, "a")], true),
-            (vec![rule(Allow, "User:q", Write, "ab.."), rule(Deny, "User:q", Write, "a..")], false),
-            (vec![rule(Allow, "User:q", Write, "a.."), rule(Deny, "User:q", Write, "ab..")], true),
-            (vec![rule(Allow, "User:q", Write, "a.."), rule(Deny, "User:*", Write, "*")], false),
-        ] {
-            let mut acls = AclRules::default();
-            rules.iter().cloned().for_each(|rule| acls.insert(rule));
-            let caller = user("q", "10.0.0.1");
-            let any = acls.allows_any(&caller, Write, ResourceType::Topic);
-            assert_eq!(any, expected, "{rules:?}");
-        }
-    }
-
-    #[test]
-    fn rules_that_never_match_are_refused() {
-        let good = rule(Permission::Allow, "User:q", Operation::Read, "a");
-        assert_eq!(good.clone().checked().as_ref(), Ok(&good));
-        let mapped = AclBinding { host: "::ffff:127.0.0.1".into(), ..good.clone() };
-        assert_eq!(mapped.checked().unwrap().host, "127.0.0.1");
-        for bad in [
-            AclBinding { principal: "user:q".into(), ..good.clone() },
-            AclBinding { principal: "User:".into(), ..good.clone() },
-            AclBinding { host: "127.0.0.0/8".into(), ..good.clone() },
-            AclBinding { host: "localhost".into(), ..good.clone() },
-            AclBinding { name: String::new(), ..good.clone() },
-            AclBinding { resource: ResourceType::Cluster, ..good.clone() },
-            AclBinding { operation: Operation::ClusterAction, ..good.clone() },
-        ] {
-            assert!(bad.clone().checked().is_err(), "{bad:?}");
-        }
-    }
-
-    /// Compares the indexed lookup with a linear search of all rules.
-    #[test]
-    fn index_agrees_with_a_linear_search() {
-        let mut rng = ChaCha8Rng::seed_from_u64(7);
-        let names = ["", "a", "ab", "abc", "b", "bc", "*", "å", "åb"];
-        let operations = [Operation::All, Operation::Read, Operation::Write, Operation::Describe];
-        for _ in 0..3_000 {
-            let mut acls = AclRules::default();
-            for _ in 0..rng.random_range(0..8) {
-                let mut pick = |count| rng.random_range(0..count);
-                let binding = AclBinding {
-                    resource: ResourceType::Topic,
-                    pattern: [PatternType::Literal, PatternType::Prefixed][pick(2)],
-                    name: names[1 + pick(names.len() - 1)].to_owned(),
-                    principal: ["User:a", "User:b", "User:*"][pick(3)].to_owned(),
-                    host: ["*", "10.0.0.1", "10.0.0.2"][pick(3)].to_owned(),
-                    operation: operations[pick(operations.len())],
-                    permission: [Permission::Deny, Permission::Allow][pick(2)],
-                };
-                acls.insert(binding);
-            }
-            for name in names {
-                for operation in &operations[1..] {
-                    let fits = |it: &&AclBinding| match it.pattern {
-                        PatternType::Literal => it.name == name || it.name == "*",
-                        PatternType::Prefixed => name.starts_with(&it.name),
-                    };
-                    let of_caller = |it: &&AclBinding| {
-                        ["User:a", "User:*"].contains(&&*it.principal)
-                            && ["*", "10.0.0.1"].contains(&&*it.host)
-                    };
-                    let rules: Vec<_> = acls.iter().filter(fits).collect();
-                    let own: Vec<_> = rules.iter().copied().filter(of_caller).collect();
-                    let is_denied = own.iter().any(|it| {
-                        it.permission == Permission::Deny
-                            && [*operation, Operation::All].contains(&it.operation)
-                    });
-                    let is_allowed = own.iter().any(|it| {
-                        it.permission == Permission::Allow && it.operation.implies(*operation)
-                    });
-                    let caller = user("a", "10.0.0.1");
-                    match acls.decide(&caller, *operation, ResourceType::Topic, name) {
-                        Verdict::NoRule => assert!(rules.is_empty()),
-                        Verdict::Unmatched => {
-                            assert!(!rules.is_empty() && !is_allowed && !is_denied);
-                        }
-                        Verdict::Denied(_) => assert!(is_denied),
-                        Verdict::Allowed(_) => assert!(is_allowed && !is_denied),
-                    }
-                }
-            }
-        }
-    }
-}
+mod tests;

@@ -9,7 +9,7 @@ use vltava_metadata::decide::security::{AclFilter, CredentialChanges};
 use vltava_metadata::decide::{
     ControlError, CreatedTopic, MorePartitions, NewTopic, Reassignment, TopicRef, workers,
 };
-use vltava_metadata::image::TopicKind;
+use vltava_metadata::image::{SCHEMAS_TOPIC, TopicKind};
 use vltava_metadata::security::acl::AclBinding;
 use vltava_metadata::security::credentials::Secret;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
@@ -52,7 +52,8 @@ impl Access {
         if !self.metadata().may(Operation::Create, Resource::Cluster) {
             self.check(Operation::Create, Resource::Topic(key))?;
         }
-        self.check_if_internal(key)
+        // Another registry or a mirror creates `_schemas` like any topic.
+        if topic == SCHEMAS_TOPIC { Ok(()) } else { self.check_if_internal(key) }
     }
 
     /// Checks the right to change a topic in this way.
@@ -61,14 +62,14 @@ impl Access {
         self.check_if_internal(topic)
     }
 
-    /// An internal topic holds the state of groups, transactions or pipelines, to which a rule for all
-    /// topics gives no right. So a change to one also needs `ALTER` on the cluster.
+    /// An internal topic holds the state of groups, transactions, pipelines or the schema registry, to which
+    /// a rule for all topics gives no right. So a change to one also needs `ALTER` on the cluster.
     fn check_if_internal(&self, topic: TopicKey<'_>) -> Result<(), ErrorCode> {
         let kind = match topic {
             TopicKey::Name(name) => Some(TopicKind::of(name)),
             TopicKey::Id(id) => self.node.follower.image().topic_by_id(id).map(|it| it.kind()),
         };
-        if kind.is_some_and(TopicKind::is_internal) {
+        if kind.is_some_and(|kind| kind != TopicKind::Data) {
             self.check(Operation::Alter, Resource::Cluster)?;
         }
         Ok(())
@@ -79,7 +80,7 @@ impl Access {
         if is_set { self.check(Operation::Alter, Resource::Cluster) } else { Ok(()) }
     }
 
-    /// Creates `__consumer_offsets` or `__transaction_state`, if it does not exist.
+    /// Creates `__consumer_offsets`, `__transaction_state` or `_schemas`, if it does not exist.
     pub async fn ensure_coordinators_topic(&self, name: &str) -> Result<(), ControlError> {
         if self.node.follower.image().topic(name).is_some() {
             return Ok(());

@@ -1,10 +1,13 @@
 //! The cluster's metadata, as far as a principal may see it.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use vltava_metadata::image::{BrokerInfo, TopicImage};
-use vltava_metadata::security::acl::{CLUSTER_NAME, ResourceType, Verdict, WILDCARD, command};
+use vltava_metadata::security::acl::{
+    CLUSTER_NAME, ResourceType, SUBJECT_PREFIX, Verdict, WILDCARD, command,
+};
 use vltava_metadata::security::refusals::{self, Report};
 use vltava_metadata::security::{Caller, Operation, Policy, Principal, Resource, TopicKey};
 use vltava_metadata::statements::{Statements, base_name, namespace_of};
@@ -45,7 +48,7 @@ impl<'a> Metadata<'a> {
         let Some((kind, name)) = self.name_of(resource) else {
             return Err(ErrorCode::UnknownTopicId);
         };
-        self.log_refusal(operation, kind, &refusals::shortened(name));
+        self.log_refusal(operation, kind, &refusals::shortened(&name));
         Err(resource.denied())
     }
 
@@ -128,10 +131,10 @@ impl<'a> Metadata<'a> {
             return acls.allows_any(self.caller, operation, ResourceType::Topic);
         }
         let Some((kind, name)) = self.name_of(resource) else { return false };
-        if (operation, kind) == (Operation::Read, ResourceType::Topic) && self.needs_secret(name) {
+        if (operation, kind) == (Operation::Read, ResourceType::Topic) && self.needs_secret(&name) {
             return false;
         }
-        match acls.decide(self.caller, operation, kind, name) {
+        match acls.decide(self.caller, operation, kind, &name) {
             Verdict::Allowed(_) => true,
             Verdict::Denied(_) | Verdict::Unmatched => false,
             Verdict::NoRule => self.policy.allows_without_acl && kind != ResourceType::Cluster,
@@ -147,8 +150,11 @@ impl<'a> Metadata<'a> {
     }
 
     /// The type and the name of a resource. `None` if no topic has the id.
-    fn name_of<'r>(&'r self, resource: Resource<'r>) -> Option<(ResourceType, &'r str)> {
-        Some(match resource {
+    fn name_of<'r>(&'r self, resource: Resource<'r>) -> Option<(ResourceType, Cow<'r, str>)> {
+        let (kind, name) = match resource {
+            Resource::Subject(name) => {
+                return Some((ResourceType::Topic, format!("{SUBJECT_PREFIX}{name}").into()));
+            }
             Resource::Cluster => (ResourceType::Cluster, CLUSTER_NAME),
             Resource::Topic(TopicKey::Name(name)) => (ResourceType::Topic, name),
             Resource::Topic(TopicKey::Id(id)) => {
@@ -157,7 +163,8 @@ impl<'a> Metadata<'a> {
             Resource::AnyTopic => (ResourceType::Topic, ""),
             Resource::Group(name) => (ResourceType::Group, name),
             Resource::TransactionalId(name) => (ResourceType::TransactionalId, name),
-        })
+        };
+        Some((kind, name.into()))
     }
 
     /// The operations that the caller has the right to, as a bit field by their codes (KIP-430).

@@ -3,7 +3,7 @@
 //! | operation | needs |
 //! | --- | --- |
 //! | read or list a subject's schemas, configuration and mode; look up; check | `READ` on the subject |
-//! | read a schema by id or GUID | `READ` on one of its subjects; otherwise it is not found |
+//! | read a schema by id or GUID | `READ` on one of its subjects |
 //! | register | `WRITE` on the subject, and `READ` on those that it refers to |
 //! | delete | `DELETE` on the subject |
 //! | change a subject's configuration or mode | `ALTER_CONFIGS` on the subject |
@@ -14,15 +14,26 @@
 //! A *scope* is a subject, a context (`:.eu:`), or with `None` the whole registry. Every async function can
 //! fail with `Forbidden`, `InvalidSubject` and `Unavailable`.
 
+use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
+use vltava_coordinator::registry::{Change, Imported, Purpose, Query, Response, Source};
 pub use vltava_coordinator::registry::{
     Compatibility, Config, Definition, Deleted, Level, Listed, Mode, NewSchema, Reference,
-    RegistryError, SchemaKey, Stored, SubjectVersion, Version,
+    RegistryError, SchemaKey, Stored, SubjectVersion, Version, names,
 };
+use vltava_metadata::image::SCHEMAS_TOPIC;
+use vltava_metadata::security::acl::{ResourceType, SUBJECT_PREFIX, command};
+use vltava_metadata::security::{Operation, Resource};
 use vltava_schemas::Schema;
 
 use super::Access;
+use crate::peers::request::THIS_NODE;
+use crate::registry::RegistryRequest as Request;
+pub use crate::registry::{RegistryStatus, Resolved};
+
+mod route;
 
 type Result<T> = std::result::Result<T, RegistryError>;
 
@@ -32,133 +43,400 @@ pub struct Schemas {
     access: Access,
 }
 
-/// A schema for reading or checking records, from this node's cache.
-#[derive(Debug)]
-pub struct Resolved {
-    /// Its usages are not filtered by the caller's rights, and may be a few seconds old.
-    pub stored: Stored,
-    /// `InvalidSchema` if another registry has written a text that cannot be parsed here.
-    pub schema: Result<Arc<Schema>>,
-}
-
-impl Resolved {
-    /// The version of `subject` that has this schema. It may be soft deleted.
-    pub fn version_in(&self, subject: &str) -> Option<&Listed> { todo!() }
-}
-
-/// The state of the registry, for the findings and the metrics.
-#[derive(Clone, Debug, Default)]
-pub struct RegistryStatus {
-    /// Whether this node leads `_schemas`.
-    pub is_leader: bool,
-    /// Why this node cannot load its replica.
-    pub failure: Option<String>,
-    pub subjects: usize,
-    pub versions: usize,
-    /// The number of records of `_schemas` that were skipped, because they are invalid or give an id to a
-    /// second schema, and the reason for the last one.
-    pub skipped: Option<(u64, String)>,
-    /// The subjects with at least 10 versions from the last hour, with that number.
-    pub busy_subjects: Vec<(String, usize)>,
-    /// The subjects whose latest version has changed a unit or a scale: subject, version, sentence.
-    pub warnings: Vec<(String, i32, String)>,
+/// Sends a request, and takes the value out of the kind of response that it has.
+macro_rules! ask {
+    ($schemas:expr, $request:expr => $kind:ident) => {
+        match $schemas.send($request).await? {
+            Response::$kind(value) => value,
+            _ => return Err(unexpected()),
+        }
+    };
 }
 
 impl Access {
     /// The registry, with this caller's rights.
-    pub fn schemas(&self) -> Schemas { todo!() }
+    pub fn schemas(&self) -> Schemas {
+        Schemas { access: self.clone() }
+    }
 }
 
 impl Schemas {
     /// The same registry with all rights, for checks that the broker makes itself.
     #[must_use]
-    pub fn as_system(&self) -> Self { todo!() }
+    pub fn as_system(&self) -> Self {
+        self.access.acting_as(THIS_NODE).schemas()
+    }
 
     /// Whether the registry has ever been written to. If not, no record has a schema. Does not wait.
-    pub fn exists(&self) -> bool { todo!() }
+    pub fn exists(&self) -> bool {
+        self.access.node.follower.image().topic(SCHEMAS_TOPIC).is_some()
+    }
 
-    /// Like [`resolve`](Self::resolve), if this node has the answer ready. Neither waits nor allocates, but
+    /// Like [`resolve`](Self::resolve), if this node has the answer ready. It does not wait, but
     /// takes a lock: call it once per batch and id.
-    pub fn cached(&self, key: SchemaKey, subject: &str) -> Option<Arc<Resolved>> { todo!() }
+    pub fn cached(&self, key: SchemaKey, subject: &str) -> Option<Arc<Resolved>> {
+        let (resolved, is_fresh) = self.access.node.registry.cache.get(key, subject)?;
+        (is_fresh && self.may_read_any(&resolved.stored)).then_some(resolved)
+    }
 
     /// The parsed schema of a record. `subject` selects the context, and may be empty. `IdNotFound` is the
-    /// answer of the leader; without one, the error is `Unavailable`.
-    pub async fn resolve(&self, key: SchemaKey, subject: &str) -> Result<Arc<Resolved>> { todo!() }
+    /// answer of the leader; without one, the error is `Unavailable`. A schema that the caller may not
+    /// read is `Forbidden`, so that no pipeline takes it for a missing one.
+    pub async fn resolve(&self, key: SchemaKey, subject: &str) -> Result<Arc<Resolved>> {
+        match self.cached(key, subject) {
+            Some(resolved) => Ok(resolved),
+            None => self.refresh(key, subject, false).await,
+        }
+    }
 
     /// Like [`resolve`](Self::resolve), but asks the leader before it returns a schema that is not
     /// [in](Resolved::version_in) `subject`. So both answers of `version_in` can be relied on.
-    pub async fn resolve_in(&self, key: SchemaKey, subject: &str) -> Result<Arc<Resolved>> { todo!() }
+    pub async fn resolve_in(&self, key: SchemaKey, subject: &str) -> Result<Arc<Resolved>> {
+        match self.cached(key, subject).filter(|it| it.version_in(subject).is_some()) {
+            Some(resolved) => Ok(resolved),
+            None => self.refresh(key, subject, true).await,
+        }
+    }
 
     /// The latest version of a subject and its parsed schema. `None` if it has no version.
-    pub async fn latest(&self, subject: &str) -> Result<Option<(SubjectVersion, Arc<Schema>)>> { todo!() }
+    pub async fn latest(&self, subject: &str) -> Result<Option<(SubjectVersion, Arc<Schema>)>> {
+        let version = match self.version(subject, Version::Latest, Deleted::Exclude).await {
+            Err(error) if error.is_not_found() => return Ok(None),
+            result => result?,
+        };
+        let schema = self.parse(&version).await?;
+        Ok(Some((version, schema)))
+    }
 
     /// Parses a version that this registry has returned, with its references.
-    pub async fn parse(&self, version: &SubjectVersion) -> Result<Arc<Schema>> { todo!() }
+    pub async fn parse(&self, version: &SubjectVersion) -> Result<Arc<Schema>> {
+        self.access.node.registry.parse(self.source(version).await?).await
+    }
+
+    /// The names and texts of all schemas that such a version needs, dependencies first.
+    pub async fn imports(&self, version: &SubjectVersion) -> Result<Vec<(String, String)>> {
+        let imports = self.source(version).await?.imports.into_iter();
+        Ok(imports.map(|Imported { name, definition }| (name, definition.schema.clone())).collect())
+    }
 
     /// A schema by id or GUID, also a soft deleted one, with the usages that the caller may read. `subject`
-    /// selects the context, and may be empty. Errors: `IdNotFound`.
-    pub async fn schema(&self, key: SchemaKey, subject: &str) -> Result<Stored> { todo!() }
+    /// selects the context, and may be empty. Errors: `IdNotFound`, also if the caller may read none.
+    pub async fn schema(&self, key: SchemaKey, subject: &str) -> Result<Stored> {
+        let subject = names::scope(Some(subject))?.unwrap_or_default();
+        let mut stored = ask!(self, Request::Query(Query::Find { key, subject }) => Found);
+        stored.usages = self.readable(stored.usages);
+        let version = &mut stored.version;
+        let usage = stored
+            .usages
+            .iter()
+            .rfind(|it| it.subject == version.subject)
+            .or(stored.usages.first());
+        let usage = usage.ok_or_else(|| RegistryError::IdNotFound(key.to_string()))?.clone();
+        Listed {
+            subject: version.subject,
+            version: version.version,
+            id: version.id,
+            is_deleted: version.is_deleted,
+            timestamp: version.timestamp,
+            ..
+        } = usage;
+        Ok(stored)
+    }
 
     /// The subjects that begin with `prefix`, sorted, each with its latest version. The prefix selects the
     /// context, and `:*:` stands for all.
-    pub async fn subjects(&self, prefix: &str, deleted: Deleted) -> Result<Vec<Listed>> { todo!() }
+    pub async fn subjects(&self, prefix: &str, deleted: Deleted) -> Result<Vec<Listed>> {
+        self.list(prefix, deleted, true).await
+    }
 
     /// The versions of a subject, ascending. Errors: `SubjectNotFound`.
-    pub async fn versions(&self, subject: &str, deleted: Deleted) -> Result<Vec<Listed>> { todo!() }
+    pub async fn versions(&self, subject: &str, deleted: Deleted) -> Result<Vec<Listed>> {
+        let subject = self.subject(Operation::Read, subject)?;
+        Ok(ask!(self, Request::Query(Query::Versions { subject, deleted }) => Listed))
+    }
 
     /// The versions of all subjects that begin with `prefix`, or only their latest ones: at most `limit`,
     /// after the first `offset`. Errors: `TooLarge` if their texts have more than 64 MiB.
-    pub async fn all(&self, prefix: &str, deleted: Deleted, is_latest_only: bool, offset: usize, limit: usize) -> Result<Vec<SubjectVersion>> { todo!() }
+    pub async fn all(
+        &self,
+        prefix: &str,
+        deleted: Deleted,
+        is_latest_only: bool,
+        offset: usize,
+        limit: usize,
+    ) -> Result<Vec<SubjectVersion>> {
+        let listed = self.list(prefix, deleted, is_latest_only).await?.into_iter();
+        let places = listed.skip(offset).take(limit).map(|it| (it.subject, it.version)).collect();
+        Ok(ask!(self, Request::Query(Query::Fetch(places)) => Versions))
+    }
 
     /// Errors: `SubjectNotFound`, `VersionNotFound`.
-    pub async fn version(&self, subject: &str, version: Version, deleted: Deleted) -> Result<SubjectVersion> { todo!() }
+    pub async fn version(
+        &self,
+        subject: &str,
+        version: Version,
+        deleted: Deleted,
+    ) -> Result<SubjectVersion> {
+        let subject = self.subject(Operation::Read, subject)?;
+        Ok(ask!(self, Request::Query(Query::Version { subject, version, deleted }) => Version))
+    }
 
     /// The latest version whose metadata has these properties. Errors: `SubjectNotFound`, `SchemaNotFound`.
-    pub async fn version_with(&self, subject: &str, properties: Vec<(String, String)>, deleted: Deleted) -> Result<SubjectVersion> { todo!() }
+    pub async fn version_with(
+        &self,
+        subject: &str,
+        properties: Vec<(String, String)>,
+        deleted: Deleted,
+    ) -> Result<SubjectVersion> {
+        let subject = self.subject(Operation::Read, subject)?;
+        Ok(
+            ask!(self, Request::Query(Query::WithProperties { subject, properties, deleted }) => Version),
+        )
+    }
 
     /// The versions that refer to this one and are not deleted. Errors: `SubjectNotFound`, `VersionNotFound`.
-    pub async fn referenced_by(&self, subject: &str, version: Version) -> Result<Vec<Listed>> { todo!() }
+    pub async fn referenced_by(&self, subject: &str, version: Version) -> Result<Vec<Listed>> {
+        let subject = self.subject(Operation::Read, subject)?;
+        let query = Query::ReferencedBy { subject, version };
+        Ok(self.readable(ask!(self, Request::Query(query) => Listed)))
+    }
 
     /// The version of a subject that has this schema. Errors: `SubjectNotFound`, `SchemaNotFound`,
     /// `InvalidSchema`.
-    pub async fn lookup(&self, subject: &str, schema: NewSchema, deleted: Deleted) -> Result<SubjectVersion> { todo!() }
+    pub async fn lookup(
+        &self,
+        subject: &str,
+        schema: NewSchema,
+        deleted: Deleted,
+    ) -> Result<SubjectVersion> {
+        Ok(ask!(self, self.with_schema(subject, schema, Purpose::Lookup(deleted))? => Version))
+    }
 
     /// Compares a schema with one version, or with those that a registration would be compared with. Errors:
     /// `InvalidSchema`, `VersionNotFound`.
-    pub async fn check(&self, subject: &str, schema: NewSchema, with: Option<Version>) -> Result<Compatibility> { todo!() }
+    pub async fn check(
+        &self,
+        subject: &str,
+        schema: NewSchema,
+        with: Option<Version>,
+    ) -> Result<Compatibility> {
+        Ok(ask!(self, self.with_schema(subject, schema, Purpose::Check(with))? => Checked))
+    }
 
     /// Registers a schema, or returns the version that has it already. Errors: `InvalidSchema`, `TooLarge`,
     /// `Incompatible`, `NotPermitted`.
-    pub async fn register(&self, subject: &str, schema: NewSchema) -> Result<SubjectVersion> { todo!() }
+    pub async fn register(&self, subject: &str, schema: NewSchema) -> Result<SubjectVersion> {
+        Ok(ask!(self, self.with_schema(subject, schema, Purpose::Register)? => Version))
+    }
 
     /// Deletes one version, or with `None` all. Returns their numbers.
-    pub async fn delete(&self, subject: &str, version: Option<Version>, is_permanent: bool) -> Result<Vec<i32>> { todo!() }
+    pub async fn delete(
+        &self,
+        subject: &str,
+        version: Option<Version>,
+        is_permanent: bool,
+    ) -> Result<Vec<i32>> {
+        let subject = self.subject(Operation::Delete, subject)?;
+        let change = Change::Delete { subject, version, is_permanent };
+        let deleted = ask!(self, Request::Change(change) => Deleted);
+        self.access.node.registry.cache.clear();
+        Ok(deleted)
+    }
 
     /// The scope's own configuration (or `NoConfig`), or with `is_inherited` the effective one. That of the
     /// registry always has a level.
-    pub async fn config(&self, scope: Option<&str>, is_inherited: bool) -> Result<Config> { todo!() }
+    pub async fn config(&self, scope: Option<&str>, is_inherited: bool) -> Result<Config> {
+        let scope = self.scope(Operation::Read, scope)?;
+        Ok(ask!(self, Request::Query(Query::Config { scope, is_inherited }) => Config))
+    }
 
     /// Sets the values that `config` has, and keeps the others.
-    pub async fn set_config(&self, scope: Option<&str>, config: Config) -> Result<()> { todo!() }
+    pub async fn set_config(&self, scope: Option<&str>, config: Config) -> Result<()> {
+        let scope = self.scope(Operation::AlterConfigs, scope)?;
+        self.send(Request::Change(Change::SetConfig { scope, config })).await.map(drop)
+    }
 
     /// Returns the deleted configuration. Errors: `SubjectNotFound` if a subject has none.
-    pub async fn delete_config(&self, scope: Option<&str>) -> Result<Config> { todo!() }
+    pub async fn delete_config(&self, scope: Option<&str>) -> Result<Config> {
+        let scope = self.scope(Operation::AlterConfigs, scope)?;
+        Ok(ask!(self, Request::Change(Change::DeleteConfig(scope)) => Config))
+    }
 
     /// The scope's own mode (or `NoMode`), or with `is_inherited` the effective one.
-    pub async fn mode(&self, scope: Option<&str>, is_inherited: bool) -> Result<Mode> { todo!() }
+    pub async fn mode(&self, scope: Option<&str>, is_inherited: bool) -> Result<Mode> {
+        let scope = self.scope(Operation::Read, scope)?;
+        Ok(ask!(self, Request::Query(Query::Mode { scope, is_inherited }) => Mode))
+    }
 
     /// Without `is_forced`, only a scope without subjects can change to `IMPORT`.
-    pub async fn set_mode(&self, scope: Option<&str>, mode: Mode, is_forced: bool) -> Result<()> { todo!() }
+    pub async fn set_mode(&self, scope: Option<&str>, mode: Mode, is_forced: bool) -> Result<()> {
+        let scope = self.scope(Operation::AlterConfigs, scope)?;
+        self.send(Request::Change(Change::SetMode { scope, mode, is_forced })).await.map(drop)
+    }
 
     /// Returns the deleted mode. Errors: `SubjectNotFound` if a subject has none.
-    pub async fn delete_mode(&self, scope: Option<&str>) -> Result<Mode> { todo!() }
+    pub async fn delete_mode(&self, scope: Option<&str>) -> Result<Mode> {
+        let scope = self.scope(Operation::AlterConfigs, scope)?;
+        Ok(ask!(self, Request::Change(Change::DeleteMode(scope)) => Mode))
+    }
 
     /// The names of the contexts, sorted: `.`, `.eu`.
-    pub async fn contexts(&self) -> Result<Vec<String>> { todo!() }
+    pub async fn contexts(&self) -> Result<Vec<String>> {
+        let mut contexts = ask!(self, Request::Query(Query::Contexts) => Contexts);
+        if !self.access.metadata().may(Operation::Describe, Resource::Cluster) {
+            let subjects = self.list(":*:", Deleted::Include, true).await?;
+            let seen: HashSet<_> = subjects.iter().map(|it| names::context(&it.subject)).collect();
+            contexts.retain(|it| it == names::DEFAULT_CONTEXT || seen.contains(it.as_str()));
+        }
+        Ok(contexts)
+    }
 
     /// Errors: `ContextNotEmpty`.
-    pub async fn delete_context(&self, context: &str) -> Result<()> { todo!() }
+    pub async fn delete_context(&self, context: &str) -> Result<()> {
+        self.require(Operation::AlterConfigs, Resource::Cluster)?;
+        let name = format!(".{}", context.trim_matches(':').trim_start_matches('.'));
+        self.send(Request::Change(Change::DeleteContext(name))).await.map(drop)
+    }
 
     /// The state of this node's replica; `None` if it has none. Requires `DESCRIBE` on the cluster.
-    pub fn status(&self) -> Option<RegistryStatus> { todo!() }
+    pub fn status(&self) -> Option<RegistryStatus> {
+        let may = self.access.metadata().may(Operation::Describe, Resource::Cluster);
+        self.access.node.registry.copy.status(self.access.clock().now()).filter(|_| may)
+    }
+
+    /// Asks for a schema, and caches the answer. With `is_in_subject`, an answer that lacks the subject must
+    /// come from the leader.
+    async fn refresh(
+        &self,
+        key: SchemaKey,
+        hint: &str,
+        is_in_subject: bool,
+    ) -> Result<Arc<Resolved>> {
+        let subject = names::scope(Some(hint))?.unwrap_or_default();
+        let registry = &self.access.node.registry;
+        let known = registry.cache.get(key, hint).map(|(known, _)| known);
+        let usable = known.clone().filter(|it| !is_in_subject || it.version_in(hint).is_some());
+        let wait = if usable.is_some() { Duration::ZERO } else { route::LEADER_WAIT };
+        let request = Request::Query(Query::Find { key, subject });
+        let resolved = match (self.send_within(wait, is_in_subject, request).await, usable) {
+            (Ok(Response::Found(stored)), _) => Arc::new(self.resolved(stored, known).await?),
+            (Ok(_), _) => return Err(unexpected()),
+            // Records keep flowing while the registry has no leader.
+            (Err(error), Some(usable)) if error.is_retriable() => usable,
+            (Err(error), _) => {
+                if error.is_not_found() {
+                    registry.cache.set(key, hint, None);
+                }
+                return Err(error);
+            }
+        };
+        registry.cache.set(key, hint, Some(resolved.clone()));
+        if !self.may_read_any(&resolved.stored) {
+            return Err(forbidden(Operation::Read, Resource::Subject(hint)));
+        }
+        Ok(resolved)
+    }
+
+    /// Parses a schema, unless it is the known one.
+    async fn resolved(&self, stored: Stored, known: Option<Arc<Resolved>>) -> Result<Resolved> {
+        let is_same =
+            |it: &Arc<Resolved>| it.stored.version.definition == stored.version.definition;
+        if let Some(known) = known.filter(|it| it.schema.is_ok()).filter(is_same) {
+            return Ok(Resolved { stored, schema: known.schema.clone(), bytes: known.bytes });
+        }
+        let (bytes, schema) = match self.source(&stored.version).await {
+            Ok(source) => (source.bytes(), self.access.node.registry.parse(source).await),
+            Err(error) => (stored.version.definition.schema.len(), Err(error)),
+        };
+        match schema {
+            Err(error) if error.is_retriable() => Err(error),
+            schema => Ok(Resolved { stored, schema, bytes }),
+        }
+    }
+
+    /// Whoever may read a schema may use those that it refers to.
+    async fn source(&self, version: &SubjectVersion) -> Result<Source> {
+        let definition = version.definition.clone();
+        let (subject, references) = (version.subject.clone(), definition.references.clone());
+        let imports = if references.is_empty() {
+            Vec::new()
+        } else {
+            ask!(self, Request::Query(Query::Imports { subject, references }) => Imports)
+        };
+        Ok(Source { definition, imports })
+    }
+
+    async fn list(
+        &self,
+        prefix: &str,
+        deleted: Deleted,
+        is_latest_only: bool,
+    ) -> Result<Vec<Listed>> {
+        let query = Query::List { prefix: prefix.to_owned(), deleted, is_latest_only };
+        Ok(self.readable(ask!(self, Request::Query(query) => Listed)))
+    }
+
+    fn readable(&self, mut listed: Vec<Listed>) -> Vec<Listed> {
+        let metadata = self.access.metadata();
+        listed.retain(|it| metadata.may(Operation::Read, Resource::Subject(&it.subject)));
+        listed
+    }
+
+    fn may_read_any(&self, stored: &Stored) -> bool {
+        let metadata = self.access.metadata();
+        stored.usages.iter().any(|it| metadata.may(Operation::Read, Resource::Subject(&it.subject)))
+    }
+
+    /// Checks the rights for a request that has a schema.
+    fn with_schema(&self, subject: &str, schema: NewSchema, purpose: Purpose) -> Result<Request> {
+        let registers = purpose == Purpose::Register;
+        let subject =
+            self.subject(if registers { Operation::Write } else { Operation::Read }, subject)?;
+        // An id can use up all others, or be one that records of a deleted schema have.
+        if registers && schema.id.is_some() {
+            self.require(Operation::AlterConfigs, Resource::Cluster)?;
+        }
+        // Before it is sent: the leader would close the connection for a larger request.
+        schema.definition.check_limits()?;
+        for reference in &schema.definition.references {
+            self.subject(Operation::Read, &names::referenced(&subject, &reference.subject))?;
+        }
+        Ok(Request::Schema { subject, schema, purpose })
+    }
+
+    /// Checks a right, and returns the one spelling of the subject.
+    fn subject(&self, operation: Operation, name: &str) -> Result<String> {
+        let subject = names::subject(name)?;
+        self.require(operation, Resource::Subject(&subject))?;
+        Ok(subject)
+    }
+
+    /// The same for a scope. Everybody may read the defaults of contexts: serializers need them.
+    fn scope(&self, operation: Operation, name: Option<&str>) -> Result<Option<String>> {
+        let scope = names::scope(name)?;
+        match scope.as_deref().filter(|it| !names::unqualified(it).is_empty()) {
+            Some(subject) => self.require(operation, Resource::Subject(subject))?,
+            None if operation == Operation::Read => {}
+            None => self.require(operation, Resource::Cluster)?,
+        }
+        Ok(scope)
+    }
+
+    fn require(&self, operation: Operation, resource: Resource<'_>) -> Result<()> {
+        self.access.check(operation, resource).map_err(|_| forbidden(operation, resource))
+    }
+}
+
+fn forbidden(operation: Operation, resource: Resource<'_>) -> RegistryError {
+    let right = match resource {
+        Resource::Subject(name) => {
+            command::right(operation, ResourceType::Topic, &format!("{SUBJECT_PREFIX}{name}"))
+        }
+        _ => command::right(operation, ResourceType::Cluster, ""),
+    };
+    RegistryError::Forbidden(format!("not authorized: this needs the right `{right}`"))
+}
+
+fn unexpected() -> RegistryError {
+    RegistryError::Unavailable("its leader has sent an unexpected response".to_owned())
 }

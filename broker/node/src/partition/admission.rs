@@ -86,6 +86,8 @@ pub struct Admission {
     pub rules: ValidationRules,
     /// The start of the transaction that the batch belongs to, if its coordinator was asked.
     pub transaction: Option<Timestamp>,
+    /// If set, the batch is only appended if the log ends at this offset.
+    pub at: Option<Offset>,
     /// How many replicas must have a batch before it is acknowledged. It is always at least a majority.
     min_insync_replicas: usize,
 }
@@ -110,6 +112,15 @@ impl Partition {
         if !writer.may_write(kind) {
             return Err(ErrorCode::InvalidTopicException);
         }
+        if kind == TopicKind::Schemas
+            && !matches!(writer, Writer::Coordinator(_))
+            && !self.config().follows_registry
+        {
+            let remedy =
+                "if a mirror or another registry should write it, run `vltava schema follow`";
+            tracing::warn!(remedy, "refusing records for _schemas: this schema registry leads");
+            return Err(ErrorCode::InvalidTopicException);
+        }
         let leadership = self.leadership();
         leadership.check(LeaderEpoch::NONE)?;
         let config = self.config.read();
@@ -130,7 +141,7 @@ impl Partition {
             _ => PRODUCE_VERSION,
         };
         let rules = config.validation_rules(produce_version);
-        Ok(Admission { writer, kind, rules, transaction: None, min_insync_replicas })
+        Ok(Admission { writer, kind, rules, transaction: None, at: None, min_insync_replicas })
     }
 
     /// Appends a batch. When this returns, the batch has its place in the log; [`Appended::ack`] reports
@@ -151,7 +162,7 @@ impl Partition {
             Writer::Coordinator(epoch) => Some(epoch),
         };
         let is_mirror = admission.writer == Writer::Mirror;
-        let at = is_mirror.then_some(batch.header.base_offset);
+        let at = is_mirror.then_some(batch.header.base_offset).or(admission.at);
         let has_epoch_per_transaction = matches!(
             admission.writer,
             Writer::Client { produce_version: EPOCH_PER_TRANSACTION_FROM.., .. }
@@ -179,6 +190,7 @@ impl Writer {
         match (self, kind) {
             (Self::Coordinator(_), _)
             | (_, TopicKind::Data)
+            | (Self::Client { .. } | Self::Mirror, TopicKind::Schemas)
             | (Self::Task(_), TopicKind::Repartition) => true,
             // Only the task that owns the changelog has an epoch.
             (Self::Task(epoch), TopicKind::Changelog) => epoch.is_some(),
@@ -232,7 +244,8 @@ impl Admission {
             Writer::Task(_) => self.kind == TopicKind::Repartition && !producer.is_task(),
             Writer::Http | Writer::Mirror | Writer::Coordinator(_) => false,
         };
-        let may_be_transactional = matches!(self.writer, Writer::Client { .. });
+        let may_be_transactional =
+            matches!(self.writer, Writer::Client { .. }) && self.kind != TopicKind::Schemas;
         let (code, message) = if batch.header.attributes.is_transactional() && !may_be_transactional
         {
             (ErrorCode::InvalidTxnState, "this topic does not accept transactional records")

@@ -72,6 +72,7 @@ pub enum PeerApi {
     ConsoleOutputs = 33,
     PipelineRequest = 34,
     StatementRequest = 35,
+    RegistryRequest = 36,
 }
 
 /// A request to another node. Defined by the module that needs the response.

@@ -1,0 +1,113 @@
+//! The parsed schemas of this node, and the answers for the ids in records.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use tokio::time::Instant;
+use vltava_coordinator::registry::{Listed, RegistryError, SchemaKey, Source, Stored};
+use vltava_schemas::Schema;
+use vltava_schemas::wire::Guid;
+
+/// How long an answer is used without asking again. A schema never changes, but it can be deleted.
+const FRESH: Duration = Duration::from_secs(5);
+/// The most bytes of texts in each of the two maps. A parsed schema takes a multiple of its text.
+const TEXT_BYTES_MAX: usize = 16 << 20;
+/// What an entry, and each of its usages, counts in addition to its texts.
+const ENTRY_BYTES: usize = 256;
+
+/// A schema for reading or checking records.
+#[derive(Debug)]
+pub struct Resolved {
+    /// Its usages are not filtered by the caller's rights, and may be a few seconds old.
+    pub stored: Stored,
+    /// `InvalidSchema` if another registry has written a text that cannot be parsed here.
+    pub schema: Result<Arc<Schema>, RegistryError>,
+    /// The size of its texts, with those of its references.
+    pub(crate) bytes: usize,
+}
+
+impl Resolved {
+    /// The latest version of `subject` that has this schema. It may be soft deleted.
+    pub fn version_in(&self, subject: &str) -> Option<&Listed> {
+        self.stored.usages.iter().rfind(|it| it.subject == subject)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Cache {
+    parsed: RwLock<Bounded<Guid, (Source, Arc<Schema>)>>,
+    /// By the subject that has selected the context.
+    resolved: RwLock<Bounded<String, Answers>>,
+}
+
+type Answers = HashMap<SchemaKey, (Arc<Resolved>, Instant)>;
+
+/// A map that is emptied when it is full: what is in use returns at once.
+#[derive(Debug)]
+struct Bounded<K, V> {
+    map: HashMap<K, V>,
+    bytes: usize,
+}
+
+impl<K, V> Default for Bounded<K, V> {
+    fn default() -> Self {
+        Self { map: HashMap::new(), bytes: 0 }
+    }
+}
+
+impl<K, V> Bounded<K, V> {
+    fn reserve(&mut self, bytes: usize) -> &mut HashMap<K, V> {
+        if self.bytes + bytes > TEXT_BYTES_MAX {
+            *self = Self::default();
+        }
+        self.bytes += bytes;
+        &mut self.map
+    }
+}
+
+impl Cache {
+    /// May take long: call it on a thread that may block.
+    pub(super) fn parse(&self, source: &Source) -> Result<Arc<Schema>, RegistryError> {
+        let guid = source.definition.guid();
+        // In another context, the same references name other schemas.
+        if let Some((_, schema)) = self.parsed.read().map.get(&guid).filter(|it| it.0 == *source) {
+            return Ok(schema.clone());
+        }
+        let schema = source.parse()?;
+        let entry = (source.clone(), schema.clone());
+        self.parsed.write().reserve(source.bytes() + ENTRY_BYTES).insert(guid, entry);
+        Ok(schema)
+    }
+
+    /// The last answer, and whether it is fresh.
+    pub(crate) fn get(&self, key: SchemaKey, subject: &str) -> Option<(Arc<Resolved>, bool)> {
+        let resolved = self.resolved.read();
+        let (answer, since) = resolved.map.get(subject)?.get(&key)?;
+        Some((answer.clone(), since.elapsed() < FRESH))
+    }
+
+    /// Replaces an answer, or with `None` removes it.
+    pub(crate) fn set(&self, key: SchemaKey, subject: &str, answer: Option<Arc<Resolved>>) {
+        let size = |it: &Resolved| it.bytes + subject.len() + ENTRY_BYTES * it.stored.usages.len();
+        let mut resolved = self.resolved.write();
+        if let Some(answers) = resolved.map.get_mut(subject)
+            && let Some((old, _)) = answers.remove(&key)
+        {
+            if answers.is_empty() {
+                resolved.map.remove(subject);
+            }
+            resolved.bytes -= size(&old);
+        }
+        if let Some(answer) = answer {
+            let answers = resolved.reserve(size(&answer)).entry(subject.to_owned()).or_default();
+            answers.insert(key, (answer, Instant::now()));
+        }
+    }
+
+    /// Forgets the answers, after a deletion through this node.
+    pub(crate) fn clear(&self) {
+        *self.resolved.write() = Bounded::default();
+    }
+}
