@@ -85,7 +85,7 @@ const LIST_BYTES_MAX: usize = 8 << 20;
 /// The same for new metadata records, since one of them may contain a topic with all its partitions.
 const METADATA_BYTES_MAX: usize = 64 << 20;
 /// The response to an append while this node is starting, which makes the sender retry.
-const STARTING: Refused = Refused { code: u8::MAX, value: 0 };
+const STARTING: Refused = Refused::new(u8::MAX, 0);
 
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 

@@ -33,6 +33,7 @@ use vltava_metadata::image::{BrokerInfo, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use vltava_metadata::live_config::LiveConfig;
 use vltava_metadata::security::Policy;
 use vltava_node::access::Access;
+use vltava_node::access::validation::Validator;
 use vltava_node::background::cleaner::Cleaner;
 use vltava_node::background::leader_balance;
 use vltava_node::background::scrubber::Scrubber;
@@ -313,6 +314,7 @@ async fn start_node(
         markers,
         pipelines: Arc::new(Pipelines::new(&config)),
         workers,
+        validator: Validator::default(),
         policy,
         live_config: Arc::new(LiveConfig::new(config.clone())),
         cluster_id: cluster.id.clone(),

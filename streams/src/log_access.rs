@@ -305,7 +305,7 @@ pub enum Role {
 }
 
 /// Why a batch was not appended, or will not be committed by the leader that accepted it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AppendError {
     /// The leader epoch or the producer epoch is over.
     #[error("the epoch has ended")]
@@ -319,12 +319,12 @@ pub enum AppendError {
     /// The disk is full. Retry later.
     #[error("the disk is full")]
     Full,
-    /// Another node leads the partition, or none does. Retry there.
+    /// Another node leads the partition, none does, or the leader is not ready for this batch. Retry.
     #[error("this node is not the leader")]
     Elsewhere(Option<NodeId>),
-    /// The topic does not accept this batch.
-    #[error("{0:?}")]
-    Invalid(ErrorCode),
+    /// The topic does not accept this batch, for this reason.
+    #[error("{0}")]
+    Invalid(String),
 }
 
 /// The result of a change in progress.

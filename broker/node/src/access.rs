@@ -48,6 +48,7 @@ pub mod schemas;
 pub mod share;
 pub mod statements;
 pub mod transaction;
+pub mod validation;
 mod workers;
 
 /// How long a leadership transfer may take, and how often to check whether it is complete.
@@ -68,7 +69,7 @@ pub struct Access {
 /// A topic on which the caller may perform the operation that it named. The topic need not exist.
 #[derive(Clone, Copy, Debug)]
 pub struct Topic<'a> {
-    node: &'a Node,
+    node: &'a Arc<Node>,
     caller: &'a Caller,
     key: TopicKey<'a>,
 }
@@ -359,7 +360,7 @@ impl Access {
         &self,
         traffic: &ClientTraffic,
         topic: TopicKey<'_>,
-        code: ErrorCode,
+        (code, reason): (ErrorCode, Option<&str>),
         ahead_ms: i64,
     ) {
         let topic = Topic { node: &self.node, caller: &self.caller, key: topic };
@@ -368,6 +369,7 @@ impl Access {
             user: self.caller.principal.name().to_owned(),
             topic: topic.name.to_string(),
             code,
+            reason: reason.map(str::to_owned),
             batches: 1,
             last: self.node.clock.steady(),
             ahead_ms,

@@ -13,6 +13,7 @@ use vltava_metadata::live_config::LiveConfig;
 use vltava_metadata::security::Policy;
 use vltava_protocol::ids::NodeId;
 
+use crate::access::validation::Validator;
 use crate::clock::Clock;
 use crate::controller::Controller;
 use crate::controller::follower::Follower;
@@ -61,6 +62,7 @@ pub struct Node {
     pub markers: Arc<MarkerWriter>,
     pub pipelines: Arc<Pipelines>,
     pub workers: Arc<Workers>,
+    pub validator: Validator,
     /// How this node authorizes callers.
     pub policy: Policy,
     pub cluster_id: String,

@@ -21,7 +21,7 @@ use super::batch::{
 use super::builder;
 use super::compression::{self, Codec, CompressionError};
 use super::inflating::{HeadError, Inflating, RecordHead, RecordHeads};
-use super::record::Records;
+use super::record::{Record, Records};
 use crate::error_code::ErrorCode;
 use crate::ids::{Offset, Sequence, Timestamp};
 
@@ -110,8 +110,15 @@ pub struct Rejected {
 }
 
 impl Rejected {
-    fn new(code: ErrorCode, message: impl Into<Cow<'static, str>>) -> Self {
+    /// A rejection of the whole batch, which names no record.
+    pub fn new(code: ErrorCode, message: impl Into<Cow<'static, str>>) -> Self {
         Self { code, message: message.into(), record_errors: Vec::new() }
+    }
+
+    /// The sentence about the first invalid record, or else about the batch.
+    pub fn reason(&self) -> &str {
+        let first = self.record_errors.first().and_then(|(_, message)| message.as_deref());
+        first.unwrap_or(&self.message)
     }
 
     fn record(message: impl Into<Cow<'static, str>>) -> Self {
@@ -125,6 +132,9 @@ impl Rejected {
     }
 }
 
+/// Sees the records of a batch in order, while they are validated. The batch may still be rejected.
+pub type Visitor<'a> = &'a mut dyn FnMut(&Record<'_>);
+
 /// Validates the records of one partition in a Produce request.
 pub fn validate(
     records: &Bytes,
@@ -132,7 +142,19 @@ pub fn validate(
     rules: &ValidationRules,
     scratch: &mut Scratch,
 ) -> Result<Validated, Rejected> {
-    let judged = judge(records, now, rules, scratch);
+    validate_visiting(records, now, rules, scratch, None)
+}
+
+/// Like [`validate`]. If the batch is accepted, `visitor` has seen all its records, so a further check needs
+/// no second decompression. For a visitor, even a long payload is decompressed as a whole.
+pub fn validate_visiting(
+    records: &Bytes,
+    now: Timestamp,
+    rules: &ValidationRules,
+    scratch: &mut Scratch,
+    visitor: Option<Visitor<'_>>,
+) -> Result<Validated, Rejected> {
+    let judged = judge(records, now, rules, scratch, visitor);
     // Clear now, not before the next batch, which may be a long time away on this thread.
     scratch.clear();
     judged
@@ -143,6 +165,7 @@ fn judge(
     now: Timestamp,
     rules: &ValidationRules,
     scratch: &mut Scratch,
+    mut visitor: Option<Visitor<'_>>,
 ) -> Result<Validated, Rejected> {
     // Already empty, unless the validation of the previous batch panicked.
     scratch.inflated.clear();
@@ -154,12 +177,19 @@ fn judge(
     let payload = if codec == Codec::None {
         Payload::Whole(packed)
     } else {
-        inflate(codec, packed, rules, &mut scratch.inflated)?
+        let whole_bytes_max = if visitor.is_some() { usize::MAX } else { SCRATCH_BYTES_KEPT_MAX };
+        inflate(codec, packed, rules, whole_bytes_max, &mut scratch.inflated)?
     };
     let (latest, length) = match &payload {
         Payload::Whole(whole) => {
             let records = Records::new(whole, header.record_count);
-            let heads = records.map(|record| Ok(RecordHead::from(record?)));
+            let heads = records.map(|record| {
+                let record = record?;
+                if let Some(visit) = &mut visitor {
+                    visit(&record);
+                }
+                Ok(RecordHead::from(record))
+            });
             (walk(&header, heads, now, rules)?, whole.len())
         }
         Payload::Packed(..) => {
@@ -305,9 +335,10 @@ fn inflate<'a>(
     codec: Codec,
     payload: &'a [u8],
     rules: &ValidationRules,
+    whole_bytes_max: usize,
     out: &'a mut Vec<u8>,
 ) -> Result<Payload<'a>, Rejected> {
-    let limit = rules.inflated_bytes_max.min(SCRATCH_BYTES_KEPT_MAX);
+    let limit = rules.inflated_bytes_max.min(whole_bytes_max);
     match compression::decompress(codec, payload, limit, out) {
         Ok(()) => Ok(Payload::Whole(out)),
         Err(CompressionError::TooLarge(_)) if limit < rules.inflated_bytes_max => {

@@ -71,7 +71,7 @@ impl Delivery {
         let (mut delivered, mut failure) = (Vec::new(), None);
         for (tp, sender) in &mut self.senders {
             if let Err(error) = sender.advance(access, tp, waker, &mut delivered) {
-                let found = sender.on_refused(error, self.epoch, &mut delivered);
+                let found = sender.on_refused(&error, self.epoch, &mut delivered);
                 failure = failure.or(Some(found));
             }
         }
@@ -162,7 +162,7 @@ impl Sender {
     /// Sends everything again that may be uncommitted, except for what the partition reports that it has.
     fn on_refused(
         &mut self,
-        error: AppendError,
+        error: &AppendError,
         task_epoch: ProducerEpoch,
         delivered: &mut Vec<Output>,
     ) -> DeliveryError {
@@ -176,7 +176,7 @@ impl Sender {
         }
         let Some(first) = self.waiting.front() else { return DeliveryError::Transient };
         let (tp, sequence, epoch) = (&first.tp, first.first, first.producer_epoch());
-        match error {
+        match *error {
             AppendError::OutOfOrder { last } => {
                 let last = first.near(last);
                 if last < sequence - 1 {

@@ -434,7 +434,7 @@ impl PartitionAccess for Handle {
         state.meanwhile((self.at, self.node));
         let tp = &state.partitions[self.at].tp;
         if batch.len() > BATCH_BYTES_MAX && !tp.topic.as_str().starts_with(CHANGELOG_PREFIX) {
-            return Err(AppendError::Invalid(ErrorCode::MessageTooLarge));
+            return Err(AppendError::Invalid("MessageTooLarge".to_owned()));
         }
         state.checker.on_append(&state.partitions, self.at, batch);
         let partition = &state.partitions[self.at];

@@ -76,7 +76,7 @@ impl Ticket<Result<(), AppendError>> for Answer {
     fn poll(&mut self, waker: &Waker) -> Poll<Result<(), AppendError>> {
         let (known, waiting) = &mut *self.0.lock();
         *waiting = Some(waker.clone());
-        known.map_or(Poll::Pending, Poll::Ready)
+        known.clone().map_or(Poll::Pending, Poll::Ready)
     }
 }
 

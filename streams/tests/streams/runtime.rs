@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
 
-use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::NodeId;
 use vltava_streams::log_access::AppendError;
 use vltava_streams::{
@@ -235,7 +234,7 @@ const PASSING: [AppendError; 3] =
 
 #[test]
 fn a_refused_batch_is_appended_again() {
-    let both = |error| [(error, shouting()), (error, shouting().at_least_once())];
+    let both = |error: AppendError| [(error.clone(), shouting()), (error, shouting().at_least_once())];
     for (error, topology) in PASSING.into_iter().flat_map(both) {
         let (log, runtime) = (MemoryLog::new(&[("in", 1), ("out", 1)]), runtime());
         log.refuse("out", Some(error));
@@ -272,14 +271,14 @@ fn late_rejection_resends_the_batch_and_its_successors() {
 
 #[test]
 fn a_batch_that_its_topic_does_not_accept_stops_its_task_alone() {
-    let error = AppendError::Invalid(ErrorCode::MessageTooLarge);
+    let error = AppendError::Invalid("MessageTooLarge".to_owned());
     for is_late in [false, true] {
         let (log, runtime) = (MemoryLog::new(&[("in", 2), ("out", 1)]), runtime());
         let pipeline = start(shouting().at_least_once(), &log, &runtime);
         if is_late {
-            log.refuse_later("out", &[error]);
+            log.refuse_later("out", std::slice::from_ref(&error));
         } else {
-            log.refuse("out", Some(error));
+            log.refuse("out", Some(error.clone()));
         }
         log.append("in", 0, "a");
         until("a stopped task", || pipeline.status().tasks[0].stopped.is_some());

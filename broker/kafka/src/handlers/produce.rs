@@ -7,9 +7,8 @@
 //! then:                          wait for all commits, or the timeout                 response
 //! ```
 //!
-//! **Validation.** Each partition gets one batch. All records are validated, without holding a lock. A
-//! compressed batch that is large, or turns out to be, is validated on the blocking pool, with no more at a
-//! time than there are cores.
+//! **Validation.** Each partition gets one batch. All records are validated, without holding a lock, and
+//! against the schema registry if the topic asks for it: see [`vltava_node::access::validation`].
 //!
 //! **Acks.** With acks 0 there is no response, so an error can only be reported by closing the connection.
 //! The commits are awaited nevertheless, and later requests of the connection are answered after them. With
@@ -186,13 +185,14 @@ async fn append_to_partition(
             let records = data.records.clone().unwrap_or_default();
             let outcome = append(cx, &partition, records, (acks, verification), deadline).await;
             if let Err(refusal) = &outcome {
-                note_refusal(cx, key, data, refusal.code);
+                note_refusal(cx, key, data, refusal);
             }
             (Some(partition), outcome)
         }
         Err(code) => {
-            note_refusal(cx, key, data, code);
-            (None, Err(code.into()))
+            let refusal = Refusal::from(code);
+            note_refusal(cx, key, data, &refusal);
+            (None, Err(refusal))
         }
     }
 }
@@ -202,8 +202,9 @@ fn note_refusal(
     cx: &RequestContext,
     topic: TopicKey<'_>,
     data: &PartitionProduceData,
-    code: ErrorCode,
+    refusal: &Refusal,
 ) {
+    let code = refusal.code;
     let is_permanent = matches!(
         code,
         ErrorCode::InvalidTimestamp
@@ -216,7 +217,10 @@ fn note_refusal(
         let header = data.records.as_ref().and_then(|records| BatchHeader::parse(records).ok());
         let now = cx.clock().now().0;
         let ahead_ms = header.map_or(0, |header| header.max_timestamp.0.saturating_sub(now));
-        cx.note_refusal(&cx.traffic, topic, code, ahead_ms);
+        let first = refusal.record_errors.first().and_then(|(_, message)| message.as_deref());
+        let reason = first.or(refusal.message.as_deref());
+        let reason = reason.filter(|_| code == ErrorCode::InvalidRecord);
+        cx.note_refusal(&cx.traffic, topic, (code, reason), ahead_ms);
     }
 }
 
@@ -242,10 +246,7 @@ async fn append(
     let writer = Writer::Client { produce_version: cx.api_version, acks };
     let mut admission = partition.admit(writer)?;
     let now = cx.clock().now();
-    let validated = match admission.validate_inline(&records, now) {
-        Some(validation) => validation?,
-        None => run_cpu_bound(&cx.shared.cores, move || admission.validate(&records, now)).await?,
-    };
+    let validated = cx.validate(partition, &admission, &records, now, deadline).await?;
     admission.transaction = verification.check(partition, &validated.header)?;
     // Nothing is appended yet, so a client that times out can retry safely.
     let ready = cx.alarm.before(deadline, partition.wait_for_capacity(validated.batch.len())).await;

@@ -1,9 +1,9 @@
 //! A topic's configuration: the table of its keys, and the effective values.
 //!
 //! Names, types, defaults and bounds are those of Kafka 4.4 (`TopicConfig`, `LogConfig`). Only `durability`,
-//! `placement.follows` and `vltava.rows` are our own. The metadata contains the values that were set for a
-//! topic, as text. After each change, the effective values are computed once and passed on as the plain
-//! fields of a [`TopicConfig`].
+//! `placement.follows` and `vltava.rows` are our own, and `confluent.*` are those of Confluent's broker. The
+//! metadata contains the values that were set for a topic, as text. After each change, the effective values
+//! are computed once and passed on as the plain fields of a [`TopicConfig`].
 
 use vltava_protocol::record::batch::TimestampType;
 use vltava_protocol::record::compression::{Codec, INFLATED_BYTES_MAX};
@@ -14,7 +14,7 @@ use super::key::{Bound, ConfigError, ConfigKey, Synonym, Unit, key, unset};
 use super::layers::{Layers, Overrides};
 use super::no_effect::{ALL_AT_ONCE, GROWS, NO_JITTER, NO_THROTTLE, NO_TIERS, SYNCED, VOTES};
 use super::settings::Settings;
-use super::value::{CleanupPolicy, CompressionType};
+use super::value::{CleanupPolicy, CompressionType, SchemaValidation, SubjectNameStrategy};
 
 /// Whether a topic accepts the dead letters of share groups (KIP-1191).
 pub const DEAD_LETTERS_ENABLED: &str = "errors.deadletterqueue.group.enable";
@@ -25,6 +25,16 @@ pub const ROWS: &str = "vltava.rows";
 pub const ROWS_TABLE: &str = "table";
 
 const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
+const VALIDATIONS: &[&str] = &["false", "true", "full"];
+/// Confluent's classes, and their names without the package.
+const STRATEGIES: &[&str] = &[
+    "TopicNameStrategy",
+    "RecordNameStrategy",
+    "TopicRecordNameStrategy",
+    "io.confluent.kafka.serializers.subject.TopicNameStrategy",
+    "io.confluent.kafka.serializers.subject.RecordNameStrategy",
+    "io.confluent.kafka.serializers.subject.TopicRecordNameStrategy",
+];
 
 const fn same(name: &'static str) -> Synonym {
     Synonym { name, unit: Unit::Same }
@@ -67,6 +77,22 @@ config_table! {
     compression_zstd_level: i32 = key("compression.zstd.level", "3")
         .between(-131_072, 22)
         .synonyms(&[same("compression.zstd.level")]);
+    /// Like confluent.value.schema.validation, for keys. Not a key of Kafka's.
+    key_schema_validation: SchemaValidation =
+        key("confluent.key.schema.validation", "false").bound(Bound::OneOf(VALIDATIONS));
+    /// Like confluent.value.subject.name.strategy, for keys. Not a key of Kafka's.
+    key_subject_name_strategy: SubjectNameStrategy =
+        key("confluent.key.subject.name.strategy", "TopicNameStrategy")
+            .bound(Bound::OneOf(STRATEGIES));
+    /// With true, a value is refused unless it names a schema that is registered under its subject. With
+    /// full, it must also match that schema. Null is always accepted. Not a key of Kafka's.
+    value_schema_validation: SchemaValidation =
+        key("confluent.value.schema.validation", "false").bound(Bound::OneOf(VALIDATIONS));
+    /// The subject that validation expects: `TOPIC-value`, the name of the record's type, or `TOPIC-` and
+    /// that name. Not a key of Kafka's.
+    value_subject_name_strategy: SubjectNameStrategy =
+        key("confluent.value.subject.name.strategy", "TopicNameStrategy")
+            .bound(Bound::OneOf(STRATEGIES));
     /// How long the cleaner keeps tombstones, after all replicas have compacted the records before them.
     delete_retention_ms: i64 = key("delete.retention.ms", "86400000")
         .at_least(0)

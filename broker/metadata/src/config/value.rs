@@ -187,6 +187,55 @@ impl ConfigValue for CompressionType {
     }
 }
 
+/// `confluent.key.schema.validation` and `confluent.value.schema.validation`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum SchemaValidation {
+    #[default]
+    Off,
+    /// A record must name a schema that is registered under its subject.
+    Id,
+    /// Its payload must also be a value of that schema.
+    Full,
+}
+
+impl ConfigValue for SchemaValidation {
+    const KIND: ConfigType = ConfigType::String;
+
+    fn read(text: Option<&str>) -> Option<Self> {
+        match text? {
+            "false" => Some(Self::Off),
+            "true" => Some(Self::Id),
+            "full" => Some(Self::Full),
+            _ => None,
+        }
+    }
+}
+
+/// Which subject has the schema of a key or a value. The names are those of Confluent's classes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum SubjectNameStrategy {
+    /// `orders-key` or `orders-value`.
+    #[default]
+    Topic,
+    /// The name of the record's type: `shop.Order`.
+    Record,
+    /// `orders-shop.Order`.
+    TopicRecord,
+}
+
+impl ConfigValue for SubjectNameStrategy {
+    const KIND: ConfigType = ConfigType::String;
+
+    fn read(text: Option<&str>) -> Option<Self> {
+        match text?.rsplit('.').next()? {
+            "TopicNameStrategy" => Some(Self::Topic),
+            "RecordNameStrategy" => Some(Self::Record),
+            "TopicRecordNameStrategy" => Some(Self::TopicRecord),
+            _ => None,
+        }
+    }
+}
+
 impl ConfigValue for TimestampType {
     const KIND: ConfigType = ConfigType::String;
 

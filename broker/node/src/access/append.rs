@@ -13,11 +13,11 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, ProducerId, TopicId};
 use vltava_protocol::record::BatchHeader;
 
-use super::Topic;
+use super::{Topic, validation};
+use crate::Node;
 use crate::partition::Partition;
 use crate::partition::admission::Writer;
 use crate::peers::appends::{Append, Appending, Refused};
-use crate::{Node, tasks};
 
 /// The pause between two attempts, and between two checks whether the leader is still alive.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -28,22 +28,24 @@ const UNTOUCHED: u8 = 1;
 const UNKNOWN: u8 = 2;
 
 /// Why a batch is not known to be committed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NotCommitted {
     pub code: ErrorCode,
     /// The batch may be in the log nevertheless.
     pub is_unknown: bool,
+    /// Why the validation has not accepted the batch. Empty for other errors.
+    pub reason: String,
 }
 
 impl From<ErrorCode> for NotCommitted {
     fn from(code: ErrorCode) -> Self {
-        Self { code, is_unknown: false }
+        Self { code, is_unknown: false, reason: String::new() }
     }
 }
 
 impl NotCommitted {
     fn unknown(code: ErrorCode) -> Self {
-        Self { code, is_unknown: true }
+        Self { is_unknown: true, ..code.into() }
     }
 }
 
@@ -59,7 +61,7 @@ impl Topic<'_> {
         let producer = BatchHeader::parse(batch).map_or(ProducerId::NONE, |it| it.producer_id);
         loop {
             let appended = self.append_once(index, batch, deadline).await;
-            let Err(NotCommitted { code, is_unknown }) = appended else { return appended };
+            let Err(NotCommitted { code, is_unknown, .. }) = appended else { return appended };
             let may_retry = code == ErrorCode::NotLeaderOrFollower
                 && (!is_unknown || producer.is_request())
                 && Instant::now() + PAUSE < deadline;
@@ -121,7 +123,7 @@ pub fn append_request(node: Arc<Node>, append: Append) -> Appending {
 }
 
 async fn append_here(
-    node: &Node,
+    node: &Arc<Node>,
     partition: &Partition,
     batch: &Bytes,
     deadline: Instant,
@@ -132,14 +134,11 @@ async fn append_here(
     }
     let admission = partition.admit(Writer::Http)?;
     let now = node.clock.now();
-    let validated = if let Some(validation) = admission.validate_inline(batch, now) {
-        validation
-    } else {
-        let batch = batch.clone();
-        let validation = tasks::spawn_blocking(move || admission.validate(&batch, now)).await;
-        validation.expect("validation does not panic")
-    };
-    let validated = validated.map_err(|rejected| rejected.code)?;
+    let validated = validation::validate(node, partition, &admission, batch, now, deadline).await;
+    let validated = validated.map_err(|rejected| NotCommitted {
+        reason: rejected.reason().to_owned(),
+        ..rejected.code.into()
+    })?;
     let ready = timeout_at(deadline, partition.wait_for_capacity(validated.batch.len())).await;
     ready.map_err(|_| ErrorCode::RequestTimedOut)?;
     let appended = partition.append(&admission, &validated, node.clock.steady());
@@ -151,16 +150,17 @@ async fn append_here(
     }
 }
 
-fn on_the_wire(NotCommitted { code, is_unknown }: NotCommitted) -> Refused {
+fn on_the_wire(NotCommitted { code, is_unknown, reason }: NotCommitted) -> Refused {
     let value = code.code().into();
-    Refused { code: if is_unknown { UNKNOWN } else { UNTOUCHED }, value }
+    Refused { code: if is_unknown { UNKNOWN } else { UNTOUCHED }, value, reason }
 }
 
-fn of_the_wire(Refused { code, value }: Refused) -> NotCommitted {
+fn of_the_wire(Refused { code, value, reason }: Refused) -> NotCommitted {
     let known = i16::try_from(value).ok().and_then(ErrorCode::from_code);
+    let known = known.unwrap_or(ErrorCode::UnknownServerError);
     match code {
-        UNTOUCHED => known.unwrap_or(ErrorCode::UnknownServerError).into(),
-        UNKNOWN => NotCommitted::unknown(known.unwrap_or(ErrorCode::UnknownServerError)),
+        UNTOUCHED => NotCommitted { reason, ..known.into() },
+        UNKNOWN => NotCommitted::unknown(known),
         // The node is starting.
         _ => ErrorCode::NotLeaderOrFollower.into(),
     }
@@ -172,13 +172,13 @@ mod tests {
 
     #[test]
     fn refusals_round_trip_between_nodes() {
-        let starting = Refused { code: u8::MAX, value: 0 };
+        let starting = Refused::new(u8::MAX, 0);
         assert_eq!(of_the_wire(starting), ErrorCode::NotLeaderOrFollower.into());
         for refused in [
-            NotCommitted::from(ErrorCode::MessageTooLarge),
+            NotCommitted { reason: "no key".to_owned(), ..ErrorCode::InvalidRecord.into() },
             NotCommitted::unknown(ErrorCode::RequestTimedOut),
         ] {
-            assert_eq!(of_the_wire(on_the_wire(refused)), refused);
+            assert_eq!(of_the_wire(on_the_wire(refused.clone())), refused);
         }
     }
 }

@@ -7,18 +7,23 @@
 //! append             producer, epoch, log                                     under the partition's lock
 //! ```
 //!
+//! Clients, HTTP requests and pipelines validate through `access::validation`, which adds the schemas.
+//!
 //! Callers differ in how they wait between the steps: a request awaits the blocking pool and the disk,
 //! a stream thread cannot.
 
 use std::cell::RefCell;
 
 use bytes::Bytes;
+use vltava_metadata::config::value::{SchemaValidation, SubjectNameStrategy};
 use vltava_metadata::image::TopicKind;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use vltava_protocol::record::batch::split_batches;
 use vltava_protocol::record::plain::validate_plain;
-use vltava_protocol::record::validate::{Rejected, Scratch, Validated, ValidationRules, validate};
+use vltava_protocol::record::validate::{
+    Rejected, Scratch, Validated, ValidationRules, Visitor, validate_visiting,
+};
 use vltava_protocol::record::{BatchHeader, Codec};
 use vltava_replication::replica::{AppendRefused, Conditions};
 
@@ -84,10 +89,30 @@ pub struct Admission {
     kind: TopicKind,
     /// The topic's rules for this writer.
     pub rules: ValidationRules,
+    /// What the topic requires of the schemas of keys and values.
+    pub(crate) schemas: SchemaRules,
     /// The start of the transaction that the batch belongs to, if its coordinator was asked.
     pub transaction: Option<Timestamp>,
     /// How many replicas must have a batch before it is acknowledged. It is always at least a majority.
     min_insync_replicas: usize,
+}
+
+/// The `confluent.*` settings of a topic.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SchemaRules {
+    pub(crate) key: (SchemaValidation, SubjectNameStrategy),
+    pub(crate) value: (SchemaValidation, SubjectNameStrategy),
+}
+
+impl SchemaRules {
+    pub(crate) fn is_off(self) -> bool {
+        self.key.0 == SchemaValidation::Off && self.value.0 == SchemaValidation::Off
+    }
+
+    /// Whether payloads are decoded. What that costs depends on a schema that a client has written.
+    pub(crate) fn is_full(self) -> bool {
+        self.key.0 == SchemaValidation::Full || self.value.0 == SchemaValidation::Full
+    }
 }
 
 /// A batch that is in the log, but may not be committed yet.
@@ -130,7 +155,14 @@ impl Partition {
             _ => PRODUCE_VERSION,
         };
         let rules = config.validation_rules(produce_version);
-        Ok(Admission { writer, kind, rules, transaction: None, min_insync_replicas })
+        let schemas = match kind {
+            TopicKind::Data => SchemaRules {
+                key: (config.key_schema_validation, config.key_subject_name_strategy),
+                value: (config.value_schema_validation, config.value_subject_name_strategy),
+            },
+            _ => SchemaRules::default(),
+        };
+        Ok(Admission { writer, kind, rules, schemas, transaction: None, min_insync_replicas })
     }
 
     /// Appends a batch. When this returns, the batch has its place in the log; [`Appended::ack`] reports
@@ -189,25 +221,32 @@ impl Writer {
 
 impl Admission {
     /// Validates a batch, however long that takes.
-    pub fn validate(&self, records: &Bytes, now: Timestamp) -> Result<Validated, Rejected> {
-        self.check_producer(checked(records, now, &self.rules)?)
+    pub(crate) fn validate(
+        &self,
+        records: &Bytes,
+        now: Timestamp,
+        visitor: Option<Visitor<'_>>,
+    ) -> Result<Validated, Rejected> {
+        self.check_producer(checked(records, now, &self.rules, visitor)?)
     }
 
     /// Validates a batch, or returns `None` if that would take more than about a millisecond. The caller then
     /// uses the blocking pool.
-    pub fn validate_inline(
+    pub(crate) fn validate_inline(
         &self,
         records: &Bytes,
         now: Timestamp,
+        visitor: Option<Visitor<'_>>,
     ) -> Option<Result<Validated, Rejected>> {
-        if is_slow(records, &self.rules) {
+        if self.schemas.is_full() || is_slow(records, &self.rules) {
             return None;
         }
-        let validation = checked_inline(records, now, &self.rules)?;
+        let validation = checked_inline(records, now, &self.rules, visitor)?;
         Some(validation.and_then(|batch| self.check_producer(batch)))
     }
 
-    /// Validates the batches of a mirror, however long that takes.
+    /// Validates the batches of a mirror, however long that takes. Their schemas are not checked: a copy
+    /// must also have the records that were written before the original began to validate.
     pub fn validate_mirrored(&self, records: &Bytes) -> Result<Vec<Validated>, Rejected> {
         let batch = |batch: Result<(BatchHeader, Bytes), _>| match batch {
             Ok((header, batch)) => {
@@ -271,10 +310,11 @@ fn checked_inline(
     records: &Bytes,
     now: Timestamp,
     rules: &ValidationRules,
+    visitor: Option<Visitor<'_>>,
 ) -> Option<Result<Validated, Rejected>> {
     let limit = rules.inflated_bytes_max.min(INLINE_INFLATED_BYTES_MAX);
     let validation =
-        checked(records, now, &ValidationRules { inflated_bytes_max: limit, ..*rules });
+        checked(records, now, &ValidationRules { inflated_bytes_max: limit, ..*rules }, visitor);
     // A batch that is too large for its topic has the same code. Validating that one again is fast.
     let may_be_the_limit = limit < rules.inflated_bytes_max
         && matches!(&validation, Err(rejected) if rejected.code == ErrorCode::MessageTooLarge);
@@ -285,12 +325,13 @@ fn checked(
     records: &Bytes,
     now: Timestamp,
     rules: &ValidationRules,
+    visitor: Option<Visitor<'_>>,
 ) -> Result<Validated, Rejected> {
     thread_local! {
         /// Decompression buffers of this thread; validation does not await.
         static SCRATCH: RefCell<Scratch> = RefCell::default();
     }
-    SCRATCH.with_borrow_mut(|scratch| validate(records, now, rules, scratch))
+    SCRATCH.with_borrow_mut(|scratch| validate_visiting(records, now, rules, scratch, visitor))
 }
 
 #[cfg(test)]

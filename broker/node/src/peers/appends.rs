@@ -4,6 +4,7 @@
 //! ```text
 //! append   length u32 | id u64 | session u64 | topic u128 | partition i32 | epoch i32, -1 for any | batch
 //! answer   id u64 | code u8, 0 if it is committed | value i64, the offset of its first record then
+//!          | length u16 | reason, in UTF-8
 //! ```
 //!
 //! There is one connection to each node, opened on demand. All integers are big-endian. While
@@ -43,7 +44,8 @@ use crate::tasks;
 
 /// The size of an append's header, without the length.
 const HEAD_BYTES: usize = 8 + 8 + 16 + 4 + 4;
-const ANSWER_BYTES: usize = 8 + 1 + 8;
+/// The size of an answer without its reason.
+const ANSWER_BYTES: usize = 8 + 1 + 8 + 2;
 /// The code of a committed append. All others are defined by the callers.
 const COMMITTED: u8 = 0;
 /// Takes the place of a session id for batches whose order does not matter.
@@ -62,14 +64,23 @@ const PING_EVERY: Duration = Duration::from_secs(1);
 /// After this much silence while appends are pending, a node is not expected to answer any more.
 const SILENT_MAX: Duration = Duration::from_secs(10);
 /// Refuses a batch because an earlier one of the session was refused, or because the queue is full.
-const BEHIND: Refused = Refused { code: u8::MAX, value: 0 };
+const BEHIND: Refused = Refused::new(u8::MAX, 0);
 
 /// Why a batch was not appended. The two callers define the codes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refused {
     /// Never 0.
     pub code: u8,
     pub value: i64,
+    /// What is wrong with the batch. Empty if the code says it all.
+    pub reason: String,
+}
+
+impl Refused {
+    /// A refusal without a reason.
+    pub const fn new(code: u8, value: i64) -> Self {
+        Self { code, value, reason: String::new() }
+    }
 }
 
 /// A batch for a partition that the receiving node leads.
@@ -229,11 +240,8 @@ impl Waiting {
     /// Passes answers that have arrived on to the callers.
     fn hear(&mut self, answers: &mut BytesMut) {
         self.heard = Instant::now();
-        while answers.len() >= ANSWER_BYTES {
-            let (id, code, value) = (answers.get_u64(), answers.get_u8(), answers.get_i64());
+        while let Some((id, result)) = take_answer(answers) {
             let Some((session, answer, _)) = self.answers.remove(&id) else { continue };
-            let result =
-                if code == COMMITTED { Ok(Offset(value)) } else { Err(Refused { code, value }) };
             if result.is_err() {
                 session.end();
             }
@@ -379,11 +387,24 @@ pub(super) async fn receive(
 }
 
 fn put_answer(answers: &mut BytesMut, id: u64, result: Result<Offset, Refused>) {
-    let committed = |offset: Offset| Refused { code: COMMITTED, value: offset.0 };
-    let Refused { code, value } = result.map_or_else(|refused| refused, committed);
+    let committed = |offset: Offset| Refused::new(COMMITTED, offset.0);
+    let Refused { code, value, reason } = result.map_or_else(|refused| refused, committed);
     answers.put_u64(id);
     answers.put_u8(code);
     answers.put_i64(value);
+    let reason = &reason[..reason.floor_char_boundary(u16::MAX.into())];
+    answers.put_u16(reason.len() as u16);
+    answers.put_slice(reason.as_bytes());
+}
+
+/// Takes the next complete answer from `answers`. Returns the id of its append, and the result.
+fn take_answer(answers: &mut BytesMut) -> Option<(u64, Result<Offset, Refused>)> {
+    let length = usize::from(u16::from_be_bytes(*answers.get(..ANSWER_BYTES)?.last_chunk()?));
+    let reason = String::from_utf8_lossy(answers[ANSWER_BYTES..].get(..length)?).into_owned();
+    let (id, code, value) = (answers.get_u64(), answers.get_u8(), answers.get_i64());
+    answers.advance(size_of::<u16>() + length);
+    let refused = Refused { code, value, reason };
+    Some((id, if code == COMMITTED { Ok(Offset(value)) } else { Err(refused) }))
 }
 
 /// Takes the next complete append from `buffer`. Returns its id, its session and the append.
@@ -440,6 +461,20 @@ mod tests {
         assert!(take_append(&mut hostile).is_err());
     }
 
+    #[test]
+    fn answers_arrive_as_they_were_sent() {
+        let refused = Refused { reason: "no schéma".to_owned(), ..Refused::new(5, 87) };
+        let mut buffer = BytesMut::new();
+        put_answer(&mut buffer, 1, Ok(Offset(7)));
+        put_answer(&mut buffer, 2, Err(refused.clone()));
+        let mut part = buffer.split_to(buffer.len() - 1);
+        assert_eq!(take_answer(&mut part), Some((1, Ok(Offset(7)))));
+        assert_eq!(take_answer(&mut part), None, "the last byte is missing");
+        part.unsplit(buffer);
+        assert_eq!(take_answer(&mut part), Some((2, Err(refused))));
+        assert!(part.is_empty());
+    }
+
     /// The node accepts the connection, and then stalls.
     #[tokio::test]
     async fn no_append_waits_for_a_silent_node() {
@@ -487,7 +522,7 @@ mod tests {
         let (server, _) = listener.accept().await.unwrap();
         let intake = Intake::new(RequestMemory::new(None));
         let serving = tokio::spawn(receive(server, intake, |append| match &append.batch[..] {
-            b"bad" => Err(Refused { code: 4, value: 2 }),
+            b"bad" => Err(Refused::new(4, 2)),
             _ => Ok(Box::pin(async { Ok(Offset(5)) })),
         }));
         let mut sent = BytesMut::new();
@@ -503,6 +538,7 @@ mod tests {
         for _ in 0..5 {
             let id = client.read_u64().await.unwrap();
             answers.insert(id, (client.read_u8().await.unwrap(), client.read_i64().await.unwrap()));
+            assert_eq!(client.read_u16().await.unwrap(), 0);
         }
         assert_eq!(
             answers,

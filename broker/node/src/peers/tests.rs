@@ -134,7 +134,7 @@ impl PeerService for Counting {
     }
 
     fn append(&self, _: Append) -> Result<Appending, Refused> {
-        Err(Refused { code: 1, value: 0 })
+        Err(Refused::new(1, 0))
     }
 
     fn open(&self, _: &Read) -> Option<Arc<dyn PartitionAccess>> {

@@ -107,7 +107,10 @@ impl TableUpdate<'_> {
             let owner = self.access.authorize_statement(&self.fence.name, self.rebuild)?;
             let table = owner.topic(Operation::Write, self.table.id).map_err(failed)?;
             let appended = table.append(index, &batch, Instant::now() + WAIT).await;
-            appended.map_err(|error| failed(error.code))?;
+            appended.map_err(|error| match error.reason.as_str() {
+                "" => failed(error.code),
+                reason => format!("{}: {reason}", failed(error.code)),
+            })?;
         }
         Ok(())
     }

@@ -25,6 +25,7 @@ use vltava_streams::log_access::{
 
 use super::remote::begin_read;
 use crate::Node;
+use crate::access::validation;
 use crate::partition::admission::{Appended, Writer};
 use crate::partition::committed::read_committed;
 use crate::partition::{AckFuture, Partition, Waiter};
@@ -212,8 +213,8 @@ pub fn append_for(node: &Arc<Node>, append: Append) -> Result<Appending, Refused
     let local = node.partitions.get_by_id(topic, partition);
     let local = local.ok_or_else(|| on_the_wire(AppendError::Elsewhere(None)))?;
     let append = || append_here(node, &local, epoch, &batch);
-    let is_slow = local.config().recompression().is_some();
-    // Compression is slow, so the other tasks of this worker move to another thread.
+    let is_slow = validation::is_slow(&local.config());
+    // Compression and decoding are slow, so the other tasks of this worker move to another thread.
     let appended = match tokio::runtime::Handle::current().runtime_flavor() {
         RuntimeFlavor::MultiThread if is_slow => tokio::task::block_in_place(append),
         _ => append(),
@@ -226,18 +227,21 @@ pub fn append_for(node: &Arc<Node>, append: Append) -> Result<Appending, Refused
 }
 
 fn append_here(
-    node: &Node,
+    node: &Arc<Node>,
     partition: &Partition,
     epoch: Option<LeaderEpoch>,
     batch: &Bytes,
 ) -> Result<Appended, AppendError> {
     let admission = partition.admit(Writer::Task(epoch));
     let admission = admission.map_err(|code| match code {
-        ErrorCode::InvalidTopicException => AppendError::Invalid(code),
+        ErrorCode::InvalidTopicException => AppendError::Invalid(format!("{code:?}")),
         _ => not_led_here(partition, epoch),
     })?;
-    let validated = admission.validate(batch, node.clock.now());
-    let validated = validated.map_err(|rejected| AppendError::Invalid(rejected.code))?;
+    let validated = validation::validate_without_waiting(node, partition, &admission, batch);
+    let validated = validated.map_err(|rejected| match rejected.code {
+        validation::DEFERRED => AppendError::Elsewhere(None),
+        code => AppendError::Invalid(format!("{code:?}: {}", rejected.reason())),
+    })?;
     if !partition.has_capacity(validated.batch.len()) {
         return Err(AppendError::Full);
     }
@@ -271,7 +275,7 @@ fn append_error(
         | AppendRefused::OpenAtLoss
         | AppendRefused::StaleMarker
         | AppendRefused::StaleCoordinator
-        | AppendRefused::OtherOffset => AppendError::Invalid(refused.code()),
+        | AppendRefused::OtherOffset => AppendError::Invalid(format!("{:?}", refused.code())),
         AppendRefused::Propose(_) => not_led_here(partition, epoch),
         AppendRefused::NotServing => AppendError::Elsewhere(partition.leadership().leader),
         AppendRefused::Log(_) | AppendRefused::FailedWrite | AppendRefused::DiskFull => {
@@ -286,21 +290,18 @@ fn on_the_wire(error: AppendError) -> Refused {
         AppendError::OutOfOrder { last } => (2, last.0.into()),
         AppendError::Full => (3, 0),
         AppendError::Elsewhere(leader) => (4, leader.map_or(-1, |leader| leader.0.into())),
-        AppendError::Invalid(code) => (5, code.code().into()),
+        AppendError::Invalid(reason) => return Refused { reason, ..Refused::new(5, 0) },
     };
-    Refused { code, value }
+    Refused::new(code, value)
 }
 
-fn of_the_wire(Refused { code, value }: Refused) -> AppendError {
+fn of_the_wire(Refused { code, value, reason }: Refused) -> AppendError {
     let number = i32::try_from(value).unwrap_or(-1);
     match code {
         1 => AppendError::Fenced,
         2 => AppendError::OutOfOrder { last: Sequence(number) },
         3 => AppendError::Full,
-        5 => {
-            let code = i16::try_from(value).ok().and_then(ErrorCode::from_code);
-            AppendError::Invalid(code.unwrap_or(ErrorCode::UnknownServerError))
-        }
+        5 => AppendError::Invalid(reason),
         _ => AppendError::Elsewhere(Some(NodeId(number)).filter(|node| node.0 >= 0)),
     }
 }
@@ -324,9 +325,9 @@ mod tests {
             AppendError::Full,
             AppendError::Elsewhere(None),
             AppendError::Elsewhere(Some(NodeId(3))),
-            AppendError::Invalid(ErrorCode::MessageTooLarge),
+            AppendError::Invalid("MessageTooLarge".to_owned()),
         ] {
-            assert_eq!(of_the_wire(on_the_wire(error)), error);
+            assert_eq!(of_the_wire(on_the_wire(error.clone())), error);
         }
     }
 }

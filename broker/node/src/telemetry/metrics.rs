@@ -103,6 +103,10 @@ pub struct Traffic {
     pub records_in: AtomicU64,
     /// Batch bytes sent to clients.
     pub bytes_out: AtomicU64,
+    /// Batches that were refused because of the schema of a record.
+    pub schema_refusals: AtomicU64,
+    /// Batches whose schemas could not be checked, so that their writers must retry.
+    pub schema_deferrals: AtomicU64,
 }
 
 impl Traffic {

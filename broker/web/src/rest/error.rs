@@ -90,7 +90,8 @@ impl RestError {
     }
 
     /// The error of a batch, with the message of Kafka's exception.
-    pub(super) fn of_batch(NotCommitted { code, is_unknown }: NotCommitted) -> Self {
+    pub(super) fn of_batch(failed: &NotCommitted) -> Self {
+        let NotCommitted { code, is_unknown, ref reason } = *failed;
         let text = match code {
             ErrorCode::UnknownTopicOrPartition => return Self::partition_not_found(),
             ErrorCode::OutOfOrderSequenceNumber => return Self::other_request(),
@@ -104,7 +105,11 @@ impl RestError {
             ErrorCode::InvalidTimestamp => {
                 "The timestamp of the message is out of acceptable range."
             }
-            ErrorCode::InvalidRecord => "This record has failed the validation on the broker.",
+            ErrorCode::InvalidRecord => {
+                let text = "This record has failed the validation on the broker";
+                return Self::of_kafka(code, &format!("{text}, with its batch: {reason}"));
+            }
+            ErrorCode::NotEnoughReplicas if !reason.is_empty() => reason,
             ErrorCode::NotEnoughReplicas => {
                 "Messages are rejected since there are fewer in-sync replicas than required."
             }

@@ -191,18 +191,18 @@ async fn append(
     let mut outcomes = Vec::new();
     let mut end: Option<NotCommitted> = None;
     for (positions, batch) in batches {
-        let appended = match (end, access.topic(Operation::Write, topic)) {
+        let appended = match (end.clone(), access.topic(Operation::Write, topic)) {
             (Some(failed), _) => Err(failed),
             (None, Err(denied)) => Err(denied.into()),
             (None, Ok(topic)) => topic.append(partition, &batch, deadline).await,
         };
-        if let Err(failed) = appended
+        if let Err(failed) = &appended
             && (failed.code.is_retriable() || failed.code == ErrorCode::OutOfOrderSequenceNumber)
         {
-            end = Some(failed);
+            end = Some(failed.clone());
         }
         for (position, offset) in positions.into_iter().zip(0..) {
-            let stored = appended.map(|base| Stored { partition, offset: base + offset });
+            let stored = appended.as_ref().map(|base| Stored { partition, offset: *base + offset });
             outcomes.push((position, stored.map_err(RestError::of_batch)));
         }
     }

@@ -172,7 +172,7 @@ impl Ticket<Result<(), AppendError>> for Commit {
                 waiting.push(waker.clone());
                 Poll::Pending
             }
-            None => Poll::Ready(self.result),
+            None => Poll::Ready(self.result.clone()),
         }
     }
 }
@@ -390,7 +390,7 @@ impl MemoryLog {
 
     /// Takes the next batches for a topic's first partition and refuses them later, in this order.
     pub(crate) fn refuse_later(&self, topic: &str, errors: &[AppendError]) {
-        let errors = errors.iter().rev().copied().collect();
+        let errors = errors.iter().rev().cloned().collect();
         self.partition(topic, 0).unwrap().state.lock().late_refusals = errors;
     }
 
@@ -636,9 +636,9 @@ impl PartitionAccess for Replica {
                 return Err(AppendError::Elsewhere(None));
             }
             if batch.len() > BATCH_BYTES_MAX {
-                return Err(AppendError::Invalid(ErrorCode::MessageTooLarge));
+                return Err(AppendError::Invalid("MessageTooLarge".to_owned()));
             }
-            if let Some(error) = state.refusal {
+            if let Some(error) = state.refusal.clone() {
                 return Err(error);
             }
             if epoch.is_some_and(|epoch| epoch != state.epoch()) {

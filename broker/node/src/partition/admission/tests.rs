@@ -33,16 +33,16 @@ fn small_batch_that_inflates_a_lot_is_not_validated_inline() {
         let bomb = zeros(codec, 8 << 20);
         assert!(bomb.len() <= INLINE_BYTES_MAX, "{codec:?}: {}", bomb.len());
         assert!(!is_slow(&bomb, &rules(None)));
-        assert_eq!(checked_inline(&bomb, NOW, &rules(None)), None, "{codec:?}");
-        assert!(checked(&bomb, NOW, &rules(None)).is_ok(), "the rules themselves allow it");
+        assert_eq!(checked_inline(&bomb, NOW, &rules(None), None), None, "{codec:?}");
+        assert!(checked(&bomb, NOW, &rules(None), None).is_ok(), "the rules themselves allow it");
     }
     let small = zeros(Codec::Zstd, 1000);
-    assert!(matches!(checked_inline(&small, NOW, &rules(None)), Some(Ok(_))));
+    assert!(matches!(checked_inline(&small, NOW, &rules(None), None), Some(Ok(_))));
     let tight = ValidationRules { inflated_bytes_max: 500, ..rules(None) };
-    let refused = checked_inline(&small, NOW, &tight);
+    let refused = checked_inline(&small, NOW, &tight, None);
     assert!(matches!(refused, Some(Err(Rejected { code: ErrorCode::MessageTooLarge, .. }))));
     let cut = small.slice(..small.len() - 1);
-    assert!(matches!(checked_inline(&cut, NOW, &rules(None)), Some(Err(_))));
+    assert!(matches!(checked_inline(&cut, NOW, &rules(None), None), Some(Err(_))));
 }
 
 #[test]

@@ -81,6 +81,8 @@ pub struct RefusedRecords {
     pub user: String,
     pub topic: String,
     pub code: ErrorCode,
+    /// What was wrong with the last batch, for `INVALID_RECORD`. It may quote a record.
+    pub reason: Option<String>,
     /// The number of batches in a row with this user, topic and error.
     pub batches: u64,
     /// When the last one arrived, by the steady clock.
