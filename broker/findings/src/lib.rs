@@ -13,6 +13,7 @@ pub mod health;
 pub mod mirror;
 pub mod overview;
 pub mod rules;
+pub mod schemas;
 pub mod stats;
 pub mod text;
 pub mod worker_report;

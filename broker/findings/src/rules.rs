@@ -29,6 +29,7 @@ mod placement;
 mod queues;
 mod rejects;
 mod rule;
+mod schemas;
 mod space;
 mod waits;
 mod workers;
@@ -107,6 +108,8 @@ pub enum About {
     Topic(String),
     Pipeline(String),
     Client(String),
+    /// A subject of the schema registry.
+    Subject(String),
     Node(i32),
     Cluster,
 }
@@ -119,6 +122,7 @@ impl About {
             Self::Topic(name) => ("topic", name.clone()),
             Self::Pipeline(name) => ("pipeline", name.clone()),
             Self::Client(id) => ("client", id.clone()),
+            Self::Subject(name) => ("subject", name.clone()),
             Self::Node(id) => ("node", id.to_string()),
             Self::Cluster => ("cluster", String::new()),
         }
@@ -178,6 +182,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
         found.extend(workers::pipeline(pipeline, commands));
     }
     found.extend(all_clients(nodes).iter().flat_map(|it| clients::client(it, commands)));
+    found.extend(schemas::all(nodes, commands));
     found.extend(placement::apart_inputs(nodes, commands));
     found.extend(nodes::cluster(nodes, down, commands));
     found.sort_unstable_by(|a, b| {

@@ -10,6 +10,7 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use crate::health::HealthProblem;
+use crate::schemas::SchemaStats;
 use crate::workers::{PipelineWorker, WorkerCalls};
 
 /// The statistics of one node.
@@ -57,6 +58,7 @@ pub struct NodeStats {
     pub apart_inputs: Vec<ApartInput>,
     /// Its calls to workers, by name.
     pub workers: Vec<WorkerCalls>,
+    pub schemas: SchemaStats,
 }
 
 /// The disk of a node.
@@ -480,6 +482,8 @@ pub struct RefusedWrites {
     pub topic: String,
     /// Kafka's code of the error.
     pub code: i16,
+    /// What was wrong with the last record, for `INVALID_RECORD`. Only for those who may read the topic.
+    pub reason: Option<String>,
     pub batches: u64,
     /// How far their timestamps were ahead.
     pub ahead_ms: i64,

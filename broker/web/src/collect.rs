@@ -50,6 +50,7 @@ pub mod queries;
 mod queues;
 mod sampler;
 mod samples;
+mod schemas;
 mod space;
 mod stalls;
 mod time_lags;

@@ -44,6 +44,7 @@ enum About {
     Topic(String),
     Pipeline(String),
     Client(String),
+    Subject(serde::de::IgnoredAny),
     Node(serde::de::IgnoredAny),
     Cluster,
 }
@@ -52,6 +53,7 @@ impl Finding {
     fn names(&self, counter: &Counter) -> bool {
         match &self.about {
             About::Node(_) | About::Cluster => self.level == "critical",
+            About::Subject(_) => false,
             // After rejected records, or with inputs on other nodes, a pipeline should continue.
             About::Pipeline(_) if self.level == "info" || self.rule == "PipelineWaits" => false,
             About::Group(name)

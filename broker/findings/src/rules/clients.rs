@@ -6,7 +6,7 @@ use vltava_protocol::error_code::ErrorCode;
 
 use super::{About, Commands, Finding, Level, Rule, step};
 use crate::stats::{ClientStats, NonJsonRecords, RefusedWrites, WrongTimestamps};
-use crate::text::{duration, name, plural};
+use crate::text::{duration, name, plural, printable};
 
 /// New connections per minute.
 const CONNECTS_MIN: i64 = 20;
@@ -50,7 +50,7 @@ fn reconnects(client: &ClientStats, commands: &Commands) -> Option<Finding> {
 
 /// A client whose records are refused, and would be again.
 pub(super) fn refused(client: &ClientStats, commands: &Commands) -> Option<Finding> {
-    let RefusedWrites { user, topic, code, batches, ahead_ms } = client.refused.as_ref()?;
+    let RefusedWrites { user, topic, code, reason, batches, ahead_ms } = client.refused.as_ref()?;
     let code = ErrorCode::from_code(*code)?;
     let (shown, named) = (name(&client.client_id), name(topic));
     let describe = || commands.about("topic describe", topic);
@@ -78,8 +78,11 @@ pub(super) fn refused(client: &ClientStats, commands: &Commands) -> Option<Findi
             step("Send smaller records, or raise the limit. To see it:", describe()),
         ),
         ErrorCode::InvalidRecord => (
-            "They have no key, or break another rule of the topic".to_owned(),
-            step("To see whether the topic is compacted:", describe()),
+            reason.as_deref().map_or_else(
+                || "They have no key, no valid schema, or break another rule of the topic".to_owned(),
+                |reason| format!("They break a rule of the topic: “{}”", printable(reason)),
+            ),
+            step("To see whether the topic is compacted, or validates schemas:", describe()),
         ),
         _ => (
             "They were damaged in transit: their checksum is wrong".to_owned(),

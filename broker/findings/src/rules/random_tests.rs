@@ -40,6 +40,8 @@ const HARMLESS: &[&str] = &[
     "vltava log repair ",
     "vltava pipeline describe ",
     "vltava pipeline resume ",
+    "vltava schema list",
+    "vltava schema show ",
     "vltava topic alter --config placement.follows=",
     "vltava topic alter --config retention.bytes=-1 ",
     "vltava topic describe ",

@@ -64,6 +64,9 @@ rules! {
         "A user writes to a topic without the right to do so.",
     RecordsNotJson [Info]:
         "A producer writes records that are not JSON to a topic whose other records are.",
+    RecordsWithoutSchema [Warning]:
+        "Records of a topic name a schema that the registry does not have, so consumers cannot decode \
+         them. A sample of each partition is checked about once a minute.",
     DataDamaged [Critical]:
         "A log on the disk of a node is damaged.",
     DiskFailing [Critical]:
@@ -89,6 +92,14 @@ rules! {
         "A node reports a problem on `/health` that no other rule covers.",
     NodeCatchingUp [Info]:
         "A node is up, but some of its replicas are not in sync.",
+    RegistryNotLoaded [Critical]:
+        "A node cannot load the schema registry from the topic `_schemas`.",
+    RegistryRecordsSkipped [Warning]:
+        "The topic `_schemas` has records that the schema registry cannot use, usually from another \
+         registry that it follows.",
+    ValidationBlocked [Critical]:
+        "A topic has been accepting no records of a writer for more than 10 seconds, because their \
+         schemas cannot be checked. The writer retries.",
     TransactionStuck [Critical]:
         "A transaction was decided, but its markers cannot be written to all of its partitions.",
     TransactionOpen [Info]:
@@ -126,6 +137,9 @@ rules! {
     PipelineJoinDrops [Warning]:
         "A join with a table finds no row for far more of its records than before, and drops them. The \
          finding stays until that ends or the pipeline restarts, for at most a day.",
+    SchemaMeaningChanged [Warning]:
+        "A new version of a subject has changed a unit or a scale, which compatibility levels accept. \
+         Consumers may misread values.",
     PipelineRejects [Info]:
         "A pipeline rejects records, or fails to process them.",
     PipelineRecordsLate [Info]:
@@ -154,6 +168,8 @@ rules! {
          seconds.",
     ClientReconnects [Info]:
         "A client opens new connections repeatedly instead of keeping one.",
+    SubjectChurning [Info]:
+        "A subject has got at least 10 new versions within the last hour.",
     GroupShared [Info]:
         "Different services use the same group, so each gets only a part of the records.",
     RecordsSetAside [Info]:

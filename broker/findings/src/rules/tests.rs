@@ -459,7 +459,8 @@ fn failing_consumer_gets_its_next_records_shown_and_none_skipped() {
 fn refused_producer_is_reported_with_the_reason() {
     let refused = |code: ErrorCode, ahead_ms| {
         let (user, topic) = ("meters".into(), "metering".into());
-        let refused = RefusedWrites { user, topic, code: code.code(), batches: 239, ahead_ms };
+        let (code, reason) = (code.code(), Some("the value is\nnot Avro".to_owned()));
+        let refused = RefusedWrites { user, topic, code, reason, batches: 239, ahead_ms };
         let client = ClientStats {
             client_id: "gateway-8".into(),
             address: "10.0.0.8".into(),
@@ -477,6 +478,8 @@ fn refused_producer_is_reported_with_the_reason() {
         "{cause}"
     );
     assert_eq!(command, "timedatectl");
+    let (cause, _) = refused(ErrorCode::InvalidRecord, 0);
+    assert!(cause.contains("“the value is\u{fffd}not Avro”. Its last"), "{cause}");
 }
 
 #[test]

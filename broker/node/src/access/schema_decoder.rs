@@ -36,6 +36,14 @@ impl Side {
         }
     }
 
+    /// The header that may name its schema.
+    pub fn header(self) -> &'static str {
+        match self {
+            Self::Key => KEY_HEADER,
+            Self::Value => VALUE_HEADER,
+        }
+    }
+
     /// The subject that serializers use by default, such as `orders-value`.
     pub fn subject(self, topic: &str) -> String {
         format!("{topic}-{}", self.name())
@@ -60,7 +68,7 @@ impl<'a> Encoded<'a> {
         data: &'a [u8],
         headers: impl IntoIterator<Item = (&'a [u8], Option<&'a [u8]>)>,
     ) -> Option<Self> {
-        let own = if side == Side::Key { KEY_HEADER } else { VALUE_HEADER };
+        let own = side.header();
         let (mut header, mut origin) = (None, None);
         for (name, value) in headers {
             if name == own.as_bytes() {
@@ -74,6 +82,11 @@ impl<'a> Encoded<'a> {
             None => SchemaKey::Id(wire::split_prefix(data).ok()?.0),
         };
         Some(Self { side, key, data, header, origin })
+    }
+
+    /// The schema that it names.
+    pub fn key(&self) -> SchemaKey {
+        self.key
     }
 
     /// Whether it is as likely a number of 64 bits.

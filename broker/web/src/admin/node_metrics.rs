@@ -30,6 +30,8 @@ struct TopicMetrics {
     bytes_in: u64,
     records_in: u64,
     bytes_out: u64,
+    schema_refusals: u64,
+    schema_deferrals: u64,
 }
 
 impl PartitionMetrics {
@@ -47,6 +49,8 @@ impl PartitionMetrics {
             topic.bytes_in += traffic.bytes_in.load(Ordering::Relaxed);
             topic.records_in += traffic.records_in.load(Ordering::Relaxed);
             topic.bytes_out += traffic.bytes_out.load(Ordering::Relaxed);
+            topic.schema_refusals += traffic.schema_refusals.load(Ordering::Relaxed);
+            topic.schema_deferrals += traffic.schema_deferrals.load(Ordering::Relaxed);
         }
         for Unopened { tp, .. } in self.0.unopened() {
             let topic = topics.entry(tp.topic.to_string()).or_default();
@@ -73,6 +77,12 @@ const METRICS: &[Metric] = &[
     ("topic_bytes_in", "Batch bytes appended by clients", MetricType::Counter, |t| t.bytes_in),
     ("topic_records_in", "Records appended by clients", MetricType::Counter, |t| t.records_in),
     ("topic_bytes_out", "Batch bytes sent to clients", MetricType::Counter, |t| t.bytes_out),
+    ("topic_schema_refusals", "Batches refused by schema validation", MetricType::Counter, |t| {
+        t.schema_refusals
+    }),
+    ("topic_schema_deferrals", "Batches whose schemas could not be checked", MetricType::Counter, |t| {
+        t.schema_deferrals
+    }),
 ];
 
 impl Collector for PartitionMetrics {

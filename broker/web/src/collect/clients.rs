@@ -67,8 +67,8 @@ pub(super) fn stats(node: &Node, window: &Window, formats: &mut Formats) -> Vec<
 }
 
 fn recent_refusal(refused: RefusedRecords, now: Timestamp) -> Option<RefusedWrites> {
-    let RefusedRecords { user, topic, code, batches, last, ahead_ms } = refused;
-    let writes = RefusedWrites { user, topic, code: code.code(), batches, ahead_ms };
+    let RefusedRecords { user, topic, code, reason, batches, last, ahead_ms } = refused;
+    let writes = RefusedWrites { user, topic, code: code.code(), reason, batches, ahead_ms };
     (now.0 - last.0 < REFUSED_MS).then_some(writes)
 }
 

@@ -1,20 +1,23 @@
 //! Detects clients that write records that are not JSON to a topic whose other records are. Consumers fail
-//! at such records.
+//! at such records. Values that name a schema do not count: consumers ask the registry what they are.
 //!
 //! Each sample classifies a few of the newest records of each client. The request path only records their
 //! positions (`vltava_node::telemetry::metrics::written`).
 
 use std::collections::HashMap;
 
+use bytes::Bytes;
 use serde::de::IgnoredAny;
 use vltava_findings::stats::{NonJsonRecords, RecordPosition, rounded};
 use vltava_node::Node;
+use vltava_node::access::schema_decoder::{Encoded, Side};
 use vltava_node::partition::Partition;
 use vltava_node::partition::inflater::Inflater;
 use vltava_node::telemetry::metrics::clients::ClientProfile;
 use vltava_node::telemetry::metrics::written::WrittenTopic;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
-use vltava_protocol::record::batch::split_batches;
+use vltava_protocol::record::batch::{BatchHeader, split_batches};
+use vltava_protocol::record::record::Record;
 
 /// Batches that are classified in one sample, records of each, and the largest value.
 const BATCHES_MAX: usize = 50;
@@ -193,19 +196,35 @@ impl ClientFormat {
     }
 }
 
-/// Classifies the first records of the batch at `offset`, where that is possible.
-fn classify(partition: &Partition, offset: Offset) -> Option<Vec<(Offset, bool)>> {
+/// Reads the committed batch that contains `offset`.
+pub(super) fn batch_at(partition: &Partition, offset: Offset) -> Option<(BatchHeader, Bytes)> {
     let view = partition.view();
     let slice = view.read(offset, view.high_watermark, 1, true).ok()?.into_iter().next()?;
     let bytes = slice.read_once().ok()?;
-    let (header, batch) = split_batches(&bytes).next()?.ok()?;
+    split_batches(&bytes).next()?.ok()
+}
+
+/// The key or the value of a record, if it seems to name a schema.
+pub(super) fn encoded<'a>(record: &Record<'a>, side: Side) -> Option<Encoded<'a>> {
+    let data = if side == Side::Key { record.key } else { record.value };
+    Encoded::of(side, data?, record.headers.iter().map(|header| (header.key, header.value)))
+}
+
+/// Classifies the first records of the batch at `offset`, where that is possible.
+fn classify(partition: &Partition, offset: Offset) -> Option<Vec<(Offset, bool)>> {
+    let (header, batch) = batch_at(partition, offset)?;
     let mut inflater = Inflater::default();
     let records = inflater.records(&header, &batch)?;
     let classified = records.flatten().take(RECORDS_MAX).filter_map(|record| {
-        let is_json = is_json(record.value?)?;
+        let is_json = is_json(plain_value(&record)?)?;
         Some((header.offset_of(record.offset_delta), is_json))
     });
     Some(classified.collect())
+}
+
+/// The value of a record, unless it is null or names a schema.
+fn plain_value<'a>(record: &Record<'a>) -> Option<&'a [u8]> {
+    record.value.filter(|_| encoded(record, Side::Value).is_none())
 }
 
 /// `None` for an ambiguous value, such as a number: it could be text, too.
@@ -222,7 +241,31 @@ fn is_json(value: &[u8]) -> Option<bool> {
 
 #[cfg(test)]
 mod tests {
+    use vltava_protocol::record::record::{Header, Headers};
+    use vltava_schemas::wire::VALUE_HEADER;
+
     use super::*;
+
+    #[test]
+    fn values_with_a_schema_are_not_classified() {
+        let guid = [Header { key: VALUE_HEADER.as_bytes(), value: Some(&[1; 17]) }];
+        for (value, headers, is_plain) in [
+            (&b"\0\0\0\0\x07\x02a"[..], &[][..], false),
+            (b"\x02a", &guid, false),
+            (b"\x02a", &[], true),
+        ] {
+            let mut buffer = Vec::new();
+            let record = Record {
+                attributes: 0,
+                timestamp_delta: 0,
+                offset_delta: 0,
+                key: None,
+                value: Some(value),
+                headers: Headers::write(headers, &mut buffer),
+            };
+            assert_eq!(plain_value(&record).is_some(), is_plain, "{value:?}");
+        }
+    }
 
     #[test]
     fn only_objects_and_arrays_count_as_json() {

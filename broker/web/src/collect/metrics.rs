@@ -10,7 +10,8 @@ use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::sampler::Sampler;
 
-/// Exports leaderless partitions, replicas out of sync, disk space and missed records at each scrape.
+/// Exports leaderless partitions, replicas out of sync, disk space, missed records and the size of the
+/// schema registry at each scrape.
 pub(super) struct StatsMetrics(Weak<Sampler>);
 
 impl StatsMetrics {
@@ -38,7 +39,13 @@ impl Collector for StatsMetrics {
             ("disk_free_bytes", "Free space on the data disk", stats.disk.free_bytes),
             ("disk_size_bytes", "Size of the data disk", stats.disk.total_bytes),
         ];
-        for (name, help, value) in gauges {
+        let registry = stats.schemas.size.iter().flat_map(|size| {
+            [
+                ("schema_subjects", "Subjects of the schema registry, on its leader", size.subjects),
+                ("schema_versions", "Versions of all those subjects", size.versions),
+            ]
+        });
+        for (name, help, value) in gauges.into_iter().chain(registry) {
             let gauge = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             ConstGauge::new(value).encode(gauge)?;
         }

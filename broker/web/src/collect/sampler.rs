@@ -22,6 +22,7 @@ use super::groups::CommitIntervals;
 use super::health::{health_problems, other_leader};
 use super::progress::GroupProgress;
 use super::samples::{GroupCounts, PipelineCounts, Sample, Samples, TrafficCounts, Window};
+use super::schemas::SchemaAudit;
 use super::time_lags::TimeLags;
 use super::{clients, groups, pipelines, transactions};
 
@@ -47,6 +48,7 @@ struct State {
     intervals: CommitIntervals,
     first_commits: FirstCommits,
     formats: Formats,
+    schemas: SchemaAudit,
     stats: Arc<NodeStats>,
 }
 
@@ -144,6 +146,7 @@ impl Sampler {
             transactions: transactions::stats(node),
             apart_inputs: super::placement::apart_inputs(node),
             workers: super::workers::calls(&window),
+            schemas: state.schemas.stats(&self.node, &partitions),
         });
     }
 }

@@ -4,13 +4,14 @@
 //! | --- | --- |
 //! | the name of a group, pipeline, topic or transactional id | to describe it, or the cluster |
 //! | the retention of a topic | to describe its configuration; in findings, the cluster is enough |
-//! | nodes, disks and clients | to describe the cluster |
+//! | nodes, disks, clients and the schema registry | to describe the cluster |
 //! | whatever may quote a record | to read its topic, and to use the secrets of its pipeline |
 //! | a statement, and why it has stopped | see [`Metadata::visible_statement`] |
 //! | a worker | see [`workers`] |
 
 use vltava_findings::group_report::GroupReport;
 use vltava_findings::rules::{About, Rule};
+use vltava_findings::schemas::SchemaStats;
 use vltava_findings::stats::{DiskStats, GroupStats, NodeStats, PipelineStats, WaitKind};
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::{Operation, Resource};
@@ -50,6 +51,9 @@ pub(crate) fn hide_records(stats: &mut NodeStats, may_read: impl Fn(&str) -> boo
     workers::hide_errors(stats, &may_read);
     for uneven in &mut stats.uneven {
         uneven.key = uneven.key.take().filter(|_| may_read(&uneven.topic));
+    }
+    for refused in stats.clients.iter_mut().filter_map(|client| client.refused.as_mut()) {
+        refused.reason.take_if(|_| !may_read(&refused.topic));
     }
     for pipeline in &mut stats.pipelines {
         // The reasons are headers of the dead letters.
@@ -105,6 +109,7 @@ pub(crate) fn hide_names(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     (stats.blocked_compactions, stats.blocked_replicas) = (None, None);
     stats.apart_inputs.clear();
     stats.clients.clear();
+    stats.schemas = SchemaStats::default();
     stats.problems.clear();
     stats.disk = DiskStats::default();
 }
@@ -237,7 +242,7 @@ pub(super) fn event(event: Event, metadata: &Metadata<'_>) -> Option<Event> {
     let subject = match &event.about {
         About::Topic(name) => Resource::Topic(name.as_str().into()),
         About::Group(name) | About::Pipeline(name) => Resource::Group(name),
-        About::Node(_) | About::Client(_) | About::Cluster => Resource::Cluster,
+        About::Node(_) | About::Client(_) | About::Subject(_) | About::Cluster => Resource::Cluster,
     };
     if !metadata.may(Operation::Describe, subject) {
         return None;

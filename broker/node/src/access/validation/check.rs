@@ -17,6 +17,7 @@ use vltava_protocol::record::validate::{RECORD_ERRORS_MAX, Rejected};
 use vltava_schemas::wire::{self, PREFIX_LEN, SchemaKey, WireError};
 use vltava_schemas::{MessageId, Schema};
 
+use crate::access::schema_decoder::Side;
 use crate::access::schemas::Resolved;
 use crate::partition::admission::SchemaRules;
 
@@ -77,9 +78,7 @@ struct Lookups<'a> {
 
 /// The keys or the values of the batch.
 struct Part {
-    /// `key` or `value`.
-    name: &'static str,
-    header: &'static str,
+    side: Side,
     validation: SchemaValidation,
     strategy: SubjectNameStrategy,
     /// The last prefix that was accepted, if the prefix alone decides.
@@ -108,8 +107,8 @@ impl<'a> SchemaCheck<'a> {
     ) -> Self {
         Self {
             lookups: Lookups { topic, cache, answers, unanswered: Vec::new() },
-            key: Part::new("key", wire::KEY_HEADER, rules.key),
-            value: Part::new("value", wire::VALUE_HEADER, rules.value),
+            key: Part::new(Side::Key, rules.key),
+            value: Part::new(Side::Value, rules.value),
             errors: Vec::new(),
             deadline: rules.is_full().then(|| Instant::now() + decoding_max),
             is_too_slow: false,
@@ -138,7 +137,7 @@ impl<'a> SchemaCheck<'a> {
         for (part, data) in [(&mut self.key, record.key), (&mut self.value, record.value)] {
             let Some(data) = data.filter(|_| !part.is_known_good(data, record)) else { continue };
             if let Err(Fault::Invalid(fault)) = part.check(data, record, &mut self.lookups) {
-                let (topic, name) = (self.lookups.topic, part.name);
+                let (topic, name) = (self.lookups.topic, part.side.name());
                 let mut sentence = format!("record {index} of a batch for {topic}: the {name} {fault}");
                 sentence.truncate(sentence.floor_char_boundary(SENTENCE_BYTES_MAX));
                 self.errors.push((index, Some(sentence.into())));
@@ -164,12 +163,11 @@ impl<'a> SchemaCheck<'a> {
 
 impl Part {
     fn new(
-        name: &'static str,
-        header: &'static str,
+        side: Side,
         (validation, strategy): (SchemaValidation, SubjectNameStrategy),
     ) -> Self {
         let (verdicts, scratch) = (BTreeMap::new(), Vec::new());
-        Self { name, header, validation, strategy, accepted: None, verdicts, scratch }
+        Self { side, validation, strategy, accepted: None, verdicts, scratch }
     }
 
     /// Whether a key or value needs no further check.
@@ -183,7 +181,7 @@ impl Part {
     }
 
     fn header_of<'a>(&self, record: &Record<'a>) -> Option<&'a [u8]> {
-        record.headers.iter().filter(|it| it.key == self.header.as_bytes()).last()?.value
+        record.headers.iter().filter(|it| it.key == self.side.header().as_bytes()).last()?.value
     }
 
     fn check(
@@ -193,7 +191,7 @@ impl Part {
         lookups: &mut Lookups<'_>,
     ) -> Result<(), Fault> {
         let header = self.header_of(record);
-        let Self { name, strategy, ref mut verdicts, ref mut scratch, .. } = *self;
+        let Self { side, strategy, ref mut verdicts, ref mut scratch, .. } = *self;
         let (is_full, topic) = (self.validation == SchemaValidation::Full, lookups.topic);
         let is_by_topic = strategy == SubjectNameStrategy::Topic;
         let split = match header {
@@ -203,7 +201,7 @@ impl Part {
         };
         let (key, payload) = split.map_err(without_schema)?;
         let mut resolved = verdict(verdicts, (key, None), || {
-            lookups.find(Question { key, subject: is_by_topic.then(|| [topic, "-", name].concat()) })
+            lookups.find(Question { key, subject: is_by_topic.then(|| side.subject(topic)) })
         })?;
         let mismatch = |error| Fault::Invalid(format!("does not match its schema {key}: {error}"));
         if !is_by_topic {

@@ -1,0 +1,226 @@
+//! The state of the schema registry, and a search for records whose schema it does not have.
+//!
+//! Each sample starts a check of a few partitions in the background, and reports what earlier ones have
+//! found. A check reads the first batch, the last one, and one in between that differs each time.
+//!
+//! Any bytes can look like the id of a schema, and producers may use a registry elsewhere. So an unknown id
+//! counts only if its topic has a subject here, or if this registry has given it and deleted it.
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher, RandomState};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+use vltava_findings::schemas::{
+    ChangedMeaning, DeferredWrites, MissingSchema, RegistrySize, SchemaStats,
+};
+use vltava_findings::stats::RecordPosition;
+use vltava_metadata::image::TopicKind;
+use vltava_metadata::security::Caller;
+use vltava_node::access::Access;
+use vltava_node::access::schema_decoder::Side;
+use vltava_node::access::schemas::{Deleted, RegistryError, SchemaKey, Schemas};
+use vltava_node::access::validation::Deferral;
+use vltava_node::partition::Partition;
+use vltava_node::partition::inflater::Inflater;
+use vltava_node::{Node, tasks};
+use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId};
+
+use super::formats::{batch_at, encoded};
+
+/// The time between two checks of a partition, and the most partitions for one sample.
+const INTERVAL_MS: i64 = 60_000;
+const PARTITIONS_MAX: usize = 8;
+/// The most schemas that one check looks up for keys, and for values.
+const SCHEMAS_MAX: usize = 8;
+/// The most subjects or topics in the statistics, for each kind of problem.
+const REPORTED_MAX: usize = 20;
+
+/// The checks of the partitions that this node leads.
+#[derive(Default)]
+pub(super) struct SchemaAudit {
+    checks: Arc<Mutex<HashMap<(TopicId, PartitionIndex), Check>>>,
+    running: Option<JoinHandle<()>>,
+}
+
+/// The last check of a partition.
+struct Check {
+    /// By the steady clock.
+    at: Timestamp,
+    missing: Option<MissingSchema>,
+}
+
+/// The schemas that the keys or the values of some records name, each with the offset of one of them, and
+/// whether that is as likely a number.
+type Named = BTreeMap<SchemaKey, (Offset, bool)>;
+
+impl SchemaAudit {
+    pub(super) fn stats(&mut self, node: &Arc<Node>, partitions: &[Arc<Partition>]) -> SchemaStats {
+        let registry = Access::new(Arc::clone(node), Caller::system("console")).schemas();
+        let deferred = |Deferral { topic, reason, first, last }| DeferredWrites {
+            topic: topic.to_string(),
+            reason,
+            ms: last.0 - first.0,
+        };
+        let deferrals = node.validator.deferrals(node.clock.steady());
+        let mut stats = registry_stats(&registry);
+        stats.deferred = deferrals.into_iter().map(deferred).collect();
+        if registry.exists() {
+            stats.missing = self.advance(node, registry, partitions);
+        }
+        stats
+    }
+
+    /// Starts the checks that are due, unless earlier ones still run. Returns what is known so far.
+    fn advance(
+        &mut self,
+        node: &Arc<Node>,
+        registry: Schemas,
+        partitions: &[Arc<Partition>],
+    ) -> Vec<MissingSchema> {
+        let (now, mut checks) = (node.clock.steady(), self.checks.lock());
+        let (mut before, mut due) = (std::mem::take(&mut *checks), Vec::new());
+        for partition in partitions.iter().filter(|partition| is_audited(partition)) {
+            let check = before.remove(&name_of(partition));
+            let at = check.as_ref().map(|check| check.at);
+            if at.is_none_or(|at| now.0 - at.0 >= INTERVAL_MS) {
+                due.push((at, partition));
+            }
+            checks.extend(check.map(|check| (name_of(partition), check)));
+        }
+        if !due.is_empty() && self.running.as_ref().is_none_or(JoinHandle::is_finished) {
+            due.sort_unstable_by_key(|(at, _)| *at);
+            let due = due.into_iter().take(PARTITIONS_MAX).map(|(_, it)| Arc::clone(it)).collect();
+            let audit = audit(Arc::clone(node), registry, due, Arc::clone(&self.checks));
+            self.running = Some(tasks::spawn_on(node.peers.runtime(), audit));
+        }
+        let mut missing: Vec<_> = checks.values().filter_map(|it| it.missing.as_ref()).collect();
+        missing.sort_unstable_by_key(|it| (&it.record.topic, it.record.partition));
+        missing.dedup_by_key(|it| &it.record.topic);
+        missing.into_iter().take(REPORTED_MAX).cloned().collect()
+    }
+}
+
+impl Drop for SchemaAudit {
+    fn drop(&mut self) {
+        self.running.iter().for_each(JoinHandle::abort);
+    }
+}
+
+fn registry_stats(registry: &Schemas) -> SchemaStats {
+    let Some(status) = registry.status() else { return SchemaStats::default() };
+    let stats = SchemaStats { failure: status.failure, ..SchemaStats::default() };
+    if !status.is_leader || stats.failure.is_some() {
+        return stats;
+    }
+    let busy = status.busy_subjects.into_iter().map(|(subject, count)| (subject, count as u64));
+    let changed = |(subject, version, sentence)| ChangedMeaning { subject, version, sentence };
+    SchemaStats {
+        size: Some(RegistrySize {
+            subjects: status.subjects as u64,
+            versions: status.versions as u64,
+        }),
+        skipped: status.skipped,
+        busy_subjects: busy.take(REPORTED_MAX).collect(),
+        changed_meanings: status.warnings.into_iter().take(REPORTED_MAX).map(changed).collect(),
+        ..stats
+    }
+}
+
+fn name_of(partition: &Partition) -> (TopicId, PartitionIndex) {
+    (partition.topic_id(), partition.tp().partition)
+}
+
+fn is_audited(partition: &Partition) -> bool {
+    let view = partition.view();
+    partition.leadership().is_leader
+        && partition.topic_id() != TopicId::ZERO
+        && TopicKind::of(&partition.tp().topic) == TopicKind::Data
+        && view.log_start_offset < view.high_watermark
+}
+
+/// Checks these partitions. Ends early if the registry is not available: they are then still due.
+async fn audit(
+    node: Arc<Node>,
+    registry: Schemas,
+    partitions: Vec<Arc<Partition>>,
+    checks: Arc<Mutex<HashMap<(TopicId, PartitionIndex), Check>>>,
+) {
+    for partition in partitions {
+        let name = name_of(&partition);
+        let known = checks.lock().get(&name).and_then(|it| Some(it.missing.as_ref()?.record.offset));
+        let read = Arc::clone(&partition);
+        let named = tasks::spawn_blocking(move || read_samples(&read, known.map(Offset))).await;
+        let Ok(named) = named else { return };
+        let Ok(missing) = find_missing(&node, &registry, &partition, named).await else { return };
+        checks.lock().insert(name, Check { at: node.clock.steady(), missing });
+    }
+}
+
+/// The schemas in some batches of a partition, including that of the record which was `known` to have none.
+fn read_samples(partition: &Partition, known: Option<Offset>) -> [(Side, Named); 2] {
+    let view = partition.view();
+    let (start, end) = (view.log_start_offset, view.high_watermark);
+    let between = RandomState::new().hash_one(start) % (end - start).max(1).unsigned_abs();
+    let mut named = [Side::Key, Side::Value].map(|side| (side, Named::new()));
+    let mut inflater = Inflater::default();
+    // The log may end with the marker of a transaction.
+    let last = [1, 2].map(|back| Offset(end.0 - back));
+    let mut done: Vec<RangeInclusive<Offset>> = Vec::new();
+    for offset in known.into_iter().chain([start, start + between.cast_signed()]).chain(last) {
+        if offset < start || done.iter().any(|range| range.contains(&offset)) {
+            continue;
+        }
+        let Some((header, batch)) = batch_at(partition, offset) else { continue };
+        done.push(header.base_offset..=header.offset_of(header.last_offset_delta));
+        let records = inflater.records(&header, &batch).filter(|_| !header.attributes.is_control());
+        for record in records.into_iter().flatten().flatten() {
+            let offset = header.offset_of(record.offset_delta);
+            for (side, named) in &mut named {
+                if let Some(data) = encoded(&record, *side)
+                    && offset >= start
+                    && named.len() < SCHEMAS_MAX
+                {
+                    named.entry(data.key()).or_insert((offset, data.may_be_number()));
+                }
+            }
+        }
+    }
+    named
+}
+
+/// Errors: the registry is not available.
+async fn find_missing(
+    node: &Node,
+    registry: &Schemas,
+    partition: &Partition,
+    named: [(Side, Named); 2],
+) -> Result<Option<MissingSchema>, RegistryError> {
+    let tp = partition.tp();
+    for (side, named) in named.into_iter().filter(|(_, named)| !named.is_empty()) {
+        let subject = side.subject(&tp.topic);
+        let has_subject = exists(registry.versions(&subject, Deleted::Include).await)?;
+        let highest_deleted_id = node.follower.image().highest_schema_id;
+        for (key, (offset, may_be_number)) in named {
+            let may_be_deleted =
+                matches!(key, SchemaKey::Id(id) if (1..=highest_deleted_id).contains(&id));
+            if (has_subject || may_be_deleted && !may_be_number)
+                && !exists(registry.schema(key, &subject).await)?
+            {
+                let (topic, partition) = (tp.topic.to_string(), tp.partition.0);
+                let record = RecordPosition { topic, partition, offset: offset.0 };
+                return Ok(Some(MissingSchema { record, schema: key.to_string() }));
+            }
+        }
+    }
+    Ok(None)
+}
+
+fn exists<T>(found: Result<T, RegistryError>) -> Result<bool, RegistryError> {
+    match found {
+        Err(error) if error.is_retriable() => Err(error),
+        found => Ok(found.is_ok()),
+    }
+}
