@@ -114,10 +114,20 @@ impl Client {
         name: &str,
         partitions: i32,
     ) -> Result<(), BenchError> {
-        let retention = CreatableTopicConfig::default()
-            .with_name(StrBytes::from_static_str("retention.ms"))
-            .with_value(Some(StrBytes::from_static_str("-1")));
-        self.create_topic_with(name, partitions, 1, vec![retention])?;
+        self.create_configured_topic(name, partitions, ("retention.ms", "-1"))
+    }
+
+    /// Like `create_ready_topic`, with one setting.
+    pub(crate) fn create_configured_topic(
+        &mut self,
+        name: &str,
+        partitions: i32,
+        (key, value): (&'static str, &'static str),
+    ) -> Result<(), BenchError> {
+        let setting = CreatableTopicConfig::default()
+            .with_name(StrBytes::from_static_str(key))
+            .with_value(Some(StrBytes::from_static_str(value)));
+        self.create_topic_with(name, partitions, 1, vec![setting])?;
         until_served(|| self.end_offsets(name, partitions).map(drop))
     }
 

@@ -15,6 +15,7 @@ mod figures;
 mod process;
 mod queues;
 mod scale;
+mod schemas;
 mod secured;
 mod sql;
 mod table;
@@ -52,6 +53,8 @@ enum Command {
     Queues(queues::Options),
     /// Measure a cluster of many nodes on this machine: at rest, with nodes gone, and with one more.
     Scale(scale::Options),
+    /// Measure what schemas cost: validation as a share of Produce, and a SQL filter beside one over JSON.
+    Schemas(schemas::Options),
     /// Measure what TLS and logins cost.
     Secured(secured::Options),
     /// Measure what SQL costs: beside the same pipelines in Rust, beside Flink SQL, and at rest.
@@ -73,6 +76,7 @@ fn main() -> ExitCode {
         Command::Graph => compare::graph::draw().map_err(|error| error.to_string()),
         Command::Queues(options) => queues::run(&options).map_err(|error| error.to_string()),
         Command::Scale(options) => scale::run(&options).map_err(|error| error.to_string()),
+        Command::Schemas(options) => schemas::run(&options).map_err(|error| error.to_string()),
         Command::Secured(options) => secured::run(&options).map_err(|error| error.to_string()),
         Command::Sql(options) => sql::run(&options).map_err(|error| error.to_string()),
         Command::Table(options) => {

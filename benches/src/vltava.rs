@@ -25,6 +25,7 @@ pub(crate) struct Broker {
     process: Process,
     address: SocketAddr,
     admin: Option<SocketAddr>,
+    http: Option<SocketAddr>,
     dialog: Dialog,
 }
 
@@ -32,7 +33,7 @@ impl Broker {
     /// Starts `binary` on a free port with its data in `dir` and with `settings` as `key=value`, and waits
     /// until it prints that it is ready.
     pub(crate) fn start(binary: &Path, dir: &Path, settings: &[&str]) -> Result<Self, BenchError> {
-        Self::serve(binary, dir, "off", settings)
+        Self::serve(binary, dir, &["--admin", "off"], settings)
     }
 
     /// Like [`Broker::start`], but with an admin listener, see [`Broker::admin`].
@@ -41,7 +42,16 @@ impl Broker {
         dir: &Path,
         settings: &[&str],
     ) -> Result<Self, BenchError> {
-        Self::serve(binary, dir, "127.0.0.1:0", settings)
+        Self::serve(binary, dir, &["--admin", "127.0.0.1:0"], settings)
+    }
+
+    /// Like [`Broker::start_with_console`], and with the schema registry, see [`Broker::http`].
+    pub(crate) fn start_with_registry(
+        binary: &Path,
+        dir: &Path,
+        settings: &[&str],
+    ) -> Result<Self, BenchError> {
+        Self::serve(binary, dir, &["--admin", "127.0.0.1:0", "--http", "127.0.0.1:0"], settings)
     }
 
     /// Starts it with `--secure`. Clients with TLS and a login use `port`, others [`Broker::address`].
@@ -61,12 +71,12 @@ impl Broker {
     fn serve(
         binary: &Path,
         dir: &Path,
-        admin: &str,
+        listeners: &[&str],
         settings: &[&str],
     ) -> Result<Self, BenchError> {
         let mut command = Command::new(binary);
         command.arg("serve").arg("--data-dir").arg(dir.join("data"));
-        command.args(["--listen", "127.0.0.1:0", "--admin", admin]);
+        command.args(["--listen", "127.0.0.1:0"]).args(listeners);
         for setting in settings {
             command.args(["--set", setting]);
         }
@@ -89,7 +99,8 @@ impl Broker {
         let Some(address) = address_of(&line, "kafka=") else {
             return Err(BenchError::NotReady { said: process.output_tail() });
         };
-        Ok(Self { process, address, admin: address_of(&line, "admin="), dialog })
+        let (admin, http) = (address_of(&line, "admin="), address_of(&line, "http="));
+        Ok(Self { process, address, admin, http, dialog })
     }
 
     /// The address for Kafka's protocol.
@@ -100,6 +111,11 @@ impl Broker {
     /// The address of its console, if it has one.
     pub(crate) fn admin(&self) -> Option<SocketAddr> {
         self.admin
+    }
+
+    /// The address of its schema registry, if it has one.
+    pub(crate) fn http(&self) -> Option<SocketAddr> {
+        self.http
     }
 
     /// Kills it, like a crash of the process.

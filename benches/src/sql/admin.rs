@@ -49,7 +49,7 @@ impl Admin {
 
     /// Waits until a pipeline has committed the results of all its input, and has closed the windows that
     /// end by `until`, or by now.
-    pub(super) fn catch_up(&self, name: &str, until: Option<i64>) -> Result<(), BenchError> {
+    pub(crate) fn catch_up(&self, name: &str, until: Option<i64>) -> Result<(), BenchError> {
         let (url, end) = (self.url(&format!("pipelines/{name}/finish")), Instant::now() + TIMEOUT);
         while Instant::now() < end {
             let until = until.map(|until| ("until", until.to_string()));

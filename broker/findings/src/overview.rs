@@ -98,7 +98,10 @@ impl Cluster {
     /// The findings about nodes, clients and subjects, or the whole cluster.
     pub fn about_cluster(&self) -> Vec<&Finding> {
         let is_relevant = |finding: &&Finding| {
-            matches!(finding.about, About::Cluster | About::Node(_) | About::Client(_) | About::Subject(_))
+            matches!(
+                finding.about,
+                About::Cluster | About::Node(_) | About::Client(_) | About::Subject(_)
+            )
         };
         self.findings.iter().filter(is_relevant).collect()
     }

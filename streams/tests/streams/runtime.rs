@@ -234,7 +234,8 @@ const PASSING: [AppendError; 3] =
 
 #[test]
 fn a_refused_batch_is_appended_again() {
-    let both = |error: AppendError| [(error.clone(), shouting()), (error, shouting().at_least_once())];
+    let both =
+        |error: AppendError| [(error.clone(), shouting()), (error, shouting().at_least_once())];
     for (error, topology) in PASSING.into_iter().flat_map(both) {
         let (log, runtime) = (MemoryLog::new(&[("in", 1), ("out", 1)]), runtime());
         log.refuse("out", Some(error));

@@ -119,7 +119,7 @@ impl BrokerOptions {
     /// Like [`secured`](Self::secured), at fixed addresses and with the keys in a shared directory.
     #[must_use]
     pub fn secured_at(mut self, addresses: &Addresses, keys: &Path) -> Self {
-        let Addresses { plain, login, tls, admin } = addresses;
+        let Addresses { plain, login, tls, admin, .. } = addresses;
         (self.listen, self.admin) = (plain.clone(), admin.clone());
         let keys = keys.display().to_string();
         self.argument("--secure").argument(&keys).with_listeners([plain, login, tls])
@@ -159,13 +159,16 @@ pub struct Addresses {
     /// `SASL_SSL`.
     pub tls: String,
     pub admin: String,
+    /// For `--http`, if the test sets that.
+    pub http: String,
 }
 
 impl Addresses {
     /// Chooses [stable ports](stable_port).
     pub fn choose() -> Tested<Self> {
         let address = || stable_port().map(|port| format!("127.0.0.1:{port}"));
-        Ok(Self { plain: address()?, login: address()?, tls: address()?, admin: address()? })
+        let (plain, login, tls) = (address()?, address()?, address()?);
+        Ok(Self { plain, login, tls, admin: address()?, http: address()? })
     }
 }
 

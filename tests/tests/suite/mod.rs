@@ -19,6 +19,7 @@ mod statements;
 mod tools;
 mod torment;
 mod transactions;
+mod validation;
 mod workers;
 
 use std::process::{Command, ExitCode};
@@ -67,6 +68,7 @@ pub(crate) fn main(tier: Tier) -> ExitCode {
     suite.add_area("tools", tools::add);
     suite.add_area("torment", torment::add);
     suite.add_area("transactions", transactions::add);
+    suite.add_area("validation", validation::add);
     suite.add_area("workers", workers::add);
     suite.run(tier)
 }

@@ -79,7 +79,10 @@ pub(super) fn refused(client: &ClientStats, commands: &Commands) -> Option<Findi
         ),
         ErrorCode::InvalidRecord => (
             reason.as_deref().map_or_else(
-                || "They have no key, no valid schema, or break another rule of the topic".to_owned(),
+                || {
+                    "They have no key, no valid schema, or break another rule of the topic"
+                        .to_owned()
+                },
                 |reason| format!("They break a rule of the topic: “{}”", printable(reason)),
             ),
             step("To see whether the topic is compacted, or validates schemas:", describe()),

@@ -54,13 +54,19 @@ fn skipped((count, reason): &(u64, String), commands: &Commands) -> Finding {
     Finding {
         level: Level::Warning,
         rule: Rule::RegistryRecordsSkipped,
-        title: format!("The schema registry ignores {} of {SCHEMAS_TOPIC}", plural(*count, "record")),
+        title: format!(
+            "The schema registry ignores {} of {SCHEMAS_TOPIC}",
+            plural(*count, "record")
+        ),
         cause: format!(
             "The last one: “{}”. Schemas or settings of the registry that wrote the topic may be missing.",
             printable(reason)
         ),
         steps: vec![
-            step("Compare the subjects with those of that registry:", commands.plain("schema list")),
+            step(
+                "Compare the subjects with those of that registry:",
+                commands.plain("schema list"),
+            ),
             step(
                 "To see the records:",
                 commands.about("consume --from-beginning --format '%o %k %v'", SCHEMAS_TOPIC),
@@ -194,6 +200,9 @@ mod tests {
         let missing = "Records of orders have a schema that does not exist | vltava consume --partition 0 \
                        --offset 7 --max-messages 1 orders";
         assert_eq!(of_nodes(vec![node(1, 3_000), node(0, 9_999)]), [missing]);
-        assert_eq!(of_nodes(vec![node(2, 0), node(1, 10_000), node(0, 20_000)]), [blocked, missing]);
+        assert_eq!(
+            of_nodes(vec![node(2, 0), node(1, 10_000), node(0, 20_000)]),
+            [blocked, missing]
+        );
     }
 }

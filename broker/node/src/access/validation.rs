@@ -242,7 +242,8 @@ impl Pass<'_> {
         let outcome = tasks::spawn_blocking(move || {
             // The work holds the permit, not its caller: the work continues if the caller is dropped.
             let _permit = permit;
-            let pass = Pass { node: &node, topic: &topic, admission: &admission, answers: &answers };
+            let pass =
+                Pass { node: &node, topic: &topic, admission: &admission, answers: &answers };
             pass.run_here(&records, now)
         });
         outcome.await.unwrap_or_else(|error| {

@@ -80,9 +80,12 @@ const METRICS: &[Metric] = &[
     ("topic_schema_refusals", "Batches refused by schema validation", MetricType::Counter, |t| {
         t.schema_refusals
     }),
-    ("topic_schema_deferrals", "Batches whose schemas could not be checked", MetricType::Counter, |t| {
-        t.schema_deferrals
-    }),
+    (
+        "topic_schema_deferrals",
+        "Batches whose schemas could not be checked",
+        MetricType::Counter,
+        |t| t.schema_deferrals,
+    ),
 ];
 
 impl Collector for PartitionMetrics {

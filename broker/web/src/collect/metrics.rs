@@ -41,7 +41,11 @@ impl Collector for StatsMetrics {
         ];
         let registry = stats.schemas.size.iter().flat_map(|size| {
             [
-                ("schema_subjects", "Subjects of the schema registry, on its leader", size.subjects),
+                (
+                    "schema_subjects",
+                    "Subjects of the schema registry, on its leader",
+                    size.subjects,
+                ),
                 ("schema_versions", "Versions of all those subjects", size.versions),
             ]
         });

@@ -150,7 +150,8 @@ async fn audit(
 ) {
     for partition in partitions {
         let name = name_of(&partition);
-        let known = checks.lock().get(&name).and_then(|it| Some(it.missing.as_ref()?.record.offset));
+        let known =
+            checks.lock().get(&name).and_then(|it| Some(it.missing.as_ref()?.record.offset));
         let read = Arc::clone(&partition);
         let named = tasks::spawn_blocking(move || read_samples(&read, known.map(Offset))).await;
         let Ok(named) = named else { return };

@@ -8,6 +8,7 @@ mod mirror;
 mod pipeline;
 mod producers;
 mod recreated;
+mod schemas;
 mod sender;
 mod share;
 mod sql;
@@ -75,6 +76,7 @@ const KINDS: &[Kind] = &[
     Kind::new(&["compacted"], compacted::start),
     Kind::new(&["sql"], sql::start),
     Kind::new(&["called"], called::start),
+    Kind::new(&["schemas"], schemas::start),
     Kind::new(&["recreated"], recreated::start),
     Kind::new(&["mirror-in"], mirror::start_inbound),
     Kind::new(&["mirror-out"], mirror::start_outbound),

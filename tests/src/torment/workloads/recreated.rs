@@ -73,7 +73,7 @@ fn write(
         // librdkafka ignores the leaders of a new topic whose epochs are lower (librdkafka#4898).
         let is_stuck = || topic.generation() != created_in;
         let value = format!("0 {number}");
-        let sent = sender.send_unless(&topic.name, partition, "", Some(&value), is_stuck);
+        let sent = sender.send_unless(&topic.name, partition, "", Some(value.as_bytes()), is_stuck);
         let now = topic.generation();
         match sent {
             Ok(()) => {

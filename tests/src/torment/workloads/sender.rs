@@ -42,7 +42,7 @@ impl Sender {
         key: &str,
         value: Option<&str>,
     ) -> KafkaResult<()> {
-        self.send_unless(topic, partition, key, value, || false)
+        self.send_unless(topic, partition, key, value.map(str::as_bytes), || false)
     }
 
     /// Like [`Self::send`], but returns `Canceled` if the write is slow and `is_stuck`. The sender must then
@@ -52,7 +52,7 @@ impl Sender {
         topic: &str,
         partition: i32,
         key: &str,
-        value: Option<&str>,
+        value: Option<&[u8]>,
         is_stuck: impl Fn() -> bool,
     ) -> KafkaResult<()> {
         let record =

@@ -138,7 +138,8 @@ impl<'a> SchemaCheck<'a> {
             let Some(data) = data.filter(|_| !part.is_known_good(data, record)) else { continue };
             if let Err(Fault::Invalid(fault)) = part.check(data, record, &mut self.lookups) {
                 let (topic, name) = (self.lookups.topic, part.side.name());
-                let mut sentence = format!("record {index} of a batch for {topic}: the {name} {fault}");
+                let mut sentence =
+                    format!("record {index} of a batch for {topic}: the {name} {fault}");
                 sentence.truncate(sentence.floor_char_boundary(SENTENCE_BYTES_MAX));
                 self.errors.push((index, Some(sentence.into())));
                 return;
@@ -162,10 +163,7 @@ impl<'a> SchemaCheck<'a> {
 }
 
 impl Part {
-    fn new(
-        side: Side,
-        (validation, strategy): (SchemaValidation, SubjectNameStrategy),
-    ) -> Self {
+    fn new(side: Side, (validation, strategy): (SchemaValidation, SubjectNameStrategy)) -> Self {
         let (verdicts, scratch) = (BTreeMap::new(), Vec::new());
         Self { side, validation, strategy, accepted: None, verdicts, scratch }
     }
@@ -279,7 +277,9 @@ fn record_subject(
 
 fn without_schema(error: WireError) -> Fault {
     let hint = match error {
-        WireError::Magic(b'{' | b'[') => "; does the producer write JSON without a schema registry?",
+        WireError::Magic(b'{' | b'[') => {
+            "; does the producer write JSON without a schema registry?"
+        }
         WireError::Magic(_) => "; does the producer's serializer use the schema registry?",
         WireError::Short(_) | WireError::Header => "",
     };
