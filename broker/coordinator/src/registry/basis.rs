@@ -230,6 +230,10 @@ impl Basis {
     /// unit or scale is a problem.
     pub fn check(&self, parse: Parse<'_>, is_strict: bool) -> Result<Compatibility, RegistryError> {
         let new = parse(&self.source)?;
+        // Older registries have accepted more, and an import keeps that.
+        if self.id.is_none() {
+            new.validate_new()?;
+        }
         let level = self.config.compatibility_level.unwrap_or_default();
         let mut result = Compatibility::default();
         for (version, source) in &self.earlier {

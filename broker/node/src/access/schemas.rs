@@ -304,6 +304,16 @@ impl Schemas {
         self.access.node.registry.copy.status(self.access.clock().now()).filter(|_| may)
     }
 
+    /// Renews the cached answers that are in use, so that no record waits for that. Never returns.
+    pub(crate) async fn renew_cache(&self) {
+        loop {
+            for (key, subject) in self.access.node.registry.cache.take_due().await {
+                // An answer that cannot be renewed expires, and its next user gets the error.
+                let _ = self.refresh(key, &subject, false).await;
+            }
+        }
+    }
+
     /// Asks for a schema, and caches the answer. With `is_in_subject`, an answer that lacks the subject must
     /// come from the leader.
     async fn refresh(

@@ -2,16 +2,20 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use vltava_coordinator::registry::{Listed, RegistryError, SchemaKey, Source, Stored};
 use vltava_schemas::Schema;
 use vltava_schemas::wire::Guid;
 
-/// How long an answer is used without asking again. A schema never changes, but it can be deleted.
-const FRESH: Duration = Duration::from_secs(5);
+/// A schema never changes, but it can be deleted. So an answer that is used at the first age is renewed in the
+/// background, and from the second age on it is only used if the registry is not available.
+const RENEW_AFTER: Duration = Duration::from_secs(2);
+const STALE_AFTER: Duration = Duration::from_secs(10);
 /// The most bytes of texts in each of the two maps. A parsed schema takes a multiple of its text.
 const TEXT_BYTES_MAX: usize = 16 << 20;
 /// What an entry, and each of its usages, counts in addition to its texts.
@@ -40,9 +44,19 @@ pub(crate) struct Cache {
     parsed: RwLock<Bounded<Guid, (Source, Arc<Schema>)>>,
     /// By the subject that has selected the context.
     resolved: RwLock<Bounded<String, Answers>>,
+    /// The answers to renew. Each is here at most once.
+    due: Mutex<Vec<(SchemaKey, String)>>,
+    has_due: Notify,
 }
 
-type Answers = HashMap<SchemaKey, (Arc<Resolved>, Instant)>;
+type Answers = HashMap<SchemaKey, Answer>;
+
+#[derive(Debug)]
+struct Answer {
+    resolved: Arc<Resolved>,
+    since: Instant,
+    is_due: AtomicBool,
+}
 
 /// A map that is emptied when it is full: what is in use returns at once.
 #[derive(Debug)]
@@ -84,8 +98,19 @@ impl Cache {
     /// The last answer, and whether it is fresh.
     pub(crate) fn get(&self, key: SchemaKey, subject: &str) -> Option<(Arc<Resolved>, bool)> {
         let resolved = self.resolved.read();
-        let (answer, since) = resolved.map.get(subject)?.get(&key)?;
-        Some((answer.clone(), since.elapsed() < FRESH))
+        let answer = resolved.map.get(subject)?.get(&key)?;
+        let age = answer.since.elapsed();
+        if (RENEW_AFTER..STALE_AFTER).contains(&age) && !answer.is_due.swap(true, Ordering::Relaxed) {
+            self.due.lock().push((key, subject.to_owned()));
+            self.has_due.notify_one();
+        }
+        Some((answer.resolved.clone(), age < STALE_AFTER))
+    }
+
+    /// Waits for answers to renew.
+    pub(crate) async fn take_due(&self) -> Vec<(SchemaKey, String)> {
+        self.has_due.notified().await;
+        std::mem::take(&mut self.due.lock())
     }
 
     /// Replaces an answer, or with `None` removes it.
@@ -93,16 +118,17 @@ impl Cache {
         let size = |it: &Resolved| it.bytes + subject.len() + ENTRY_BYTES * it.stored.usages.len();
         let mut resolved = self.resolved.write();
         if let Some(answers) = resolved.map.get_mut(subject)
-            && let Some((old, _)) = answers.remove(&key)
+            && let Some(old) = answers.remove(&key)
         {
             if answers.is_empty() {
                 resolved.map.remove(subject);
             }
-            resolved.bytes -= size(&old);
+            resolved.bytes -= size(&old.resolved);
         }
         if let Some(answer) = answer {
             let answers = resolved.reserve(size(&answer)).entry(subject.to_owned()).or_default();
-            answers.insert(key, (answer, Instant::now()));
+            let (since, is_due) = (Instant::now(), AtomicBool::new(false));
+answers.insert(key, Answer { resolved: answer, since, is_due });
         }
     }
 
