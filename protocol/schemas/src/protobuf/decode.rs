@@ -65,7 +65,8 @@ fn decode<'a>(
 ) -> Done {
     let (message, item) = check::payload(model, payload)?;
     let budget = Budget::for_payload(payload.len());
-    let mut decoder = Decoder { model, payload, stack: STACK.take(), budget, out_limit: MAX_JSON_BYTES };
+    let mut decoder =
+        Decoder { model, payload, stack: STACK.take(), budget, out_limit: MAX_JSON_BYTES };
     decoder.stack.clear();
     decoder.stack.push(Entry { slot: 0, index: 0, item });
     let result = read(&mut decoder, &model.messages[message]);

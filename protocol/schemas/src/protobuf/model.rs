@@ -111,7 +111,8 @@ impl Model {
         let (mut model, mut declared) = (Self::default(), Declared::default());
         for (i, file) in files.iter().enumerate() {
             let mut types = HashMap::new();
-            let roots = model.declare(file, &file.package, &file.scope, &mut types, &mut declared)?;
+            let roots =
+                model.declare(file, &file.package, &file.scope, &mut types, &mut declared)?;
             if i == 0 {
                 model.assign_indexes(&roots, &mut Vec::new());
                 model.roots = roots;
@@ -154,7 +155,8 @@ impl Model {
             let local_start = file.package.len() + usize::from(!file.package.is_empty());
             self.messages.push(Message { name: name.clone(), local_start, ..Message::default() });
             declared.messages.push((message, file));
-            self.messages[index].nested = self.declare(file, &name, &message.scope, types, declared)?;
+            self.messages[index].nested =
+                self.declare(file, &name, &message.scope, types, declared)?;
             if !message.implied {
                 indexes.push(index);
             }
@@ -223,7 +225,10 @@ impl Model {
         }
         for (i, (field, _)) in declared.iter().enumerate() {
             let json_name = option(&field.options, "json_name").map(str::to_owned);
-            message.by_name.entry(json_name.unwrap_or_else(|| camel_case(&field.name))).or_insert(i);
+            message
+                .by_name
+                .entry(json_name.unwrap_or_else(|| camel_case(&field.name)))
+                .or_insert(i);
         }
         message.is_entry = source.is_map_entry() && is_key_and_value(&fields);
         message.oneofs = source.oneofs.iter().map(|oneof| oneof.name.clone()).collect();
@@ -319,7 +324,9 @@ impl Model {
         let mut reader = Reader::new(payload);
         match self.follow_indexes(&mut reader) {
             Some(message) => Ok((message, reader.rest())),
-            None => Err(DataError::new("does not begin with the indexes of a message of its schema")),
+            None => {
+                Err(DataError::new("does not begin with the indexes of a message of its schema"))
+            }
         }
     }
 
@@ -380,7 +387,7 @@ fn is_key_and_value(fields: &[Field]) -> bool {
 
 fn precision_and_scale(field: &syntax::Field) -> Option<(u32, u32)> {
     let is_meta = |option: &&syntax::Assignment| option.name.ends_with("confluent.field_meta");
-    let metas: Vec<_> = field.options.iter().filter(is_meta).map(|o| o.nested_value()).collect();
+    let metas: Vec<_> = field.options.iter().filter(is_meta).map(syntax::Assignment::nested_value).collect();
     let parameter = |key: &str| {
         let mut all = metas.iter().filter_map(|meta| meta.get("params")).flat_map(Value::items);
         let found = all.find(|pair| pair.get("key").and_then(Value::as_str) == Some(key))?;

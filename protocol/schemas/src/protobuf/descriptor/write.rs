@@ -9,7 +9,7 @@ use super::{
 use crate::protobuf::model::{Kind, Model};
 use crate::protobuf::normalize::decimal;
 use crate::protobuf::syntax::{
-    Assignment, Enum, MAX_FIELD_NUMBER, Field, FieldKind, File, Label, Message, Range, Scope,
+    Assignment, Enum, Field, FieldKind, File, Label, MAX_FIELD_NUMBER, Message, Range, Scope,
     Service, Value, option,
 };
 use crate::protobuf::wire::{WireType, insert_length, put_bytes, put_tag, put_varint};
@@ -26,7 +26,7 @@ pub(in crate::protobuf) fn write(file: &File, model: &Model) -> Vec<u8> {
     let mut seen = HashSet::new();
     let public: HashSet<_> = file.public_imports.iter().collect();
     let imports: Vec<_> = file.all_imports().filter(|name| seen.insert(*name)).collect();
-    imports.iter().for_each(|name| writer.text(3, name));
+    for name in &imports { writer.text(3, name); }
     writer.scope(&file.scope, [4, 5, 7]);
     file.services.iter().for_each(|service| writer.nested(6, &|w| w.service(service)));
     writer.options(8, FILE_OPTIONS, &file.options);
@@ -74,7 +74,7 @@ impl Writer<'_> {
             self.range(range, [5, 0], false);
         }
         self.options(7, MESSAGE_OPTIONS, &message.options);
-        oneofs.iter().for_each(|name| self.nested(8, &|writer| writer.text(1, name)));
+        for name in &oneofs { self.nested(8, &|writer| writer.text(1, name)); }
         message.reserved.iter().flatten().for_each(|range| self.range(range, [9, 10], false));
     }
 
@@ -164,8 +164,10 @@ impl Writer<'_> {
     fn options(&mut self, number: u32, table: Options, options: &[Assignment]) {
         let mut inner = Writer { out: Vec::new(), ..*self };
         for &(name, number, option_type) in table {
-            let is_it = |option: &&Assignment| option.name == name && option.custom == name.contains('.');
-            let values: Vec<_> = options.iter().filter(is_it).map(Assignment::nested_value).collect();
+            let is_it =
+                |option: &&Assignment| option.name == name && option.custom == name.contains('.');
+            let values: Vec<_> =
+                options.iter().filter(is_it).map(Assignment::nested_value).collect();
             inner.values(number, option_type, &values.iter().collect::<Vec<_>>());
         }
         if !inner.out.is_empty() {

@@ -31,7 +31,11 @@ fn changes_of_fields_get_confluents_verdicts() {
         (two, "oneof o { int32 a = 1; int32 c = 3; } int32 b = 2;", ""),
         (two, oneof, "MULTIPLE_FIELDS_MOVED_TO_ONEOF"),
         ("oneof o { int32 a = 1; } int32 b = 2;", oneof, "FIELD_MOVED_TO_EXISTING_ONEOF"),
-        ("oneof o { int32 a = 1; } oneof p { int32 b = 2; }", oneof, "FIELD_MOVED_TO_EXISTING_ONEOF"),
+        (
+            "oneof o { int32 a = 1; } oneof p { int32 b = 2; }",
+            oneof,
+            "FIELD_MOVED_TO_EXISTING_ONEOF",
+        ),
         (oneof, "oneof o { int32 a = 1; }", "ONEOF_FIELD_REMOVED"),
         (oneof, "oneof renamed { int32 a = 1; }", "ONEOF_FIELD_REMOVED"),
         (oneof, "oneof renamed { int32 a = 1; int32 b = 2; }", ""),
@@ -48,7 +52,8 @@ fn changes_of_fields_get_confluents_verdicts() {
         ("message N {} N a = 1;", "message N {} M a = 1;", "FIELD_NAMED_TYPE_CHANGED"),
     ];
     for (writer, reader, expected) in cases {
-        let [old, new] = [writer, reader].map(|fields| proto3(&format!("message M {{ {fields} }}")));
+        let [old, new] =
+            [writer, reader].map(|fields| proto3(&format!("message M {{ {fields} }}")));
         assert_eq!(problems(&old, &new), expected, "{writer} -> {reader}");
     }
 }
@@ -61,7 +66,11 @@ fn changes_of_files_get_confluents_verdicts() {
         ("message M {} message N {}", "message M {}", "MESSAGE_REMOVED"),
         ("message M {}", "message Renamed {}", "MESSAGE_REMOVED"),
         ("package a; message M {}", "package b; message M {}", "PACKAGE_CHANGED"),
-        ("package a; message M { optional M m = 1; }", "package a; message M { optional .a.M m = 1; }", ""),
+        (
+            "package a; message M { optional M m = 1; }",
+            "package a; message M { optional .a.M m = 1; }",
+            "",
+        ),
         ("message M {}", required, "REQUIRED_FIELD_ADDED"),
         (required, "message M {}", "REQUIRED_FIELD_REMOVED"),
     ];

@@ -7,8 +7,8 @@ use base64::engine::general_purpose::STANDARD;
 use prost::Message;
 use prost_reflect::prost_types::{DescriptorProto, FileDescriptorProto};
 use prost_reflect::{
-    DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, ReflectMessage,
-    Value,
+    DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor,
+    ReflectMessage, Value,
 };
 use protox::file::{File, FileResolver, GoogleFileResolver};
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -68,7 +68,9 @@ fn assert_same_descriptor(text: &str) -> DescriptorPool {
 
 #[test]
 fn descriptors_are_those_of_protox() {
-    assert_same_descriptor(&super::texts::ORDER.replace("(confluent.field_meta).tags = \"b\",", ""));
+    assert_same_descriptor(
+        &super::texts::ORDER.replace("(confluent.field_meta).tags = \"b\",", ""),
+    );
     assert_same_descriptor(
         r#"package a.b; import public "google/protobuf/empty.proto"; option optimize_for = CODE_SIZE;
         message M {
@@ -101,7 +103,9 @@ fn random_schema(rng: &mut ChaCha8Rng) -> String {
                 3 if packable => write!(fields, "repeated {ty} {field} [packed = {}];", !proto3),
                 4 => write!(fields, "repeated {ty} {field};"),
                 5 | 6 if proto3 => write!(fields, "{ty} {field};"),
-                5 => write!(fields, "repeated group G{number} = {number} {{ optional {ty} g = 1; }}"),
+                5 => {
+                    write!(fields, "repeated group G{number} = {number} {{ optional {ty} g = 1; }}")
+                }
                 _ => write!(fields, "optional {ty} {field};"),
             }
             .unwrap();
@@ -112,7 +116,11 @@ fn random_schema(rng: &mut ChaCha8Rng) -> String {
     text + "enum E { ZERO = 0; ONE = 1; MINUS = -5; }"
 }
 
-fn random_message(descriptor: &MessageDescriptor, depth: u32, rng: &mut ChaCha8Rng) -> DynamicMessage {
+fn random_message(
+    descriptor: &MessageDescriptor,
+    depth: u32,
+    rng: &mut ChaCha8Rng,
+) -> DynamicMessage {
     let mut message = DynamicMessage::new(descriptor.clone());
     for field in descriptor.fields() {
         if depth == 3 || rng.random_bool(0.3) {
@@ -202,7 +210,8 @@ fn random_payloads_mean_what_they_mean_to_prost_reflect() {
             // Messages in a row are one message: that repeats, replaces and merges fields.
             let parts = (0..rng.random_range(1..4)).map(|_| random_message(&descriptor, 0, rng));
             let body: Vec<u8> = parts.flat_map(|part| part.encode_to_vec()).collect();
-            let expected = message_as_json(&DynamicMessage::decode(descriptor.clone(), &body[..]).unwrap());
+            let expected =
+                message_as_json(&DynamicMessage::decode(descriptor.clone(), &body[..]).unwrap());
             let payload = [&[0], &body[..]].concat();
             let json = decode(&ours, &payload).unwrap();
             assert_eq!(json.parse::<serde_json::Value>().unwrap(), expected, "seed {seed}: {text}");

@@ -65,7 +65,10 @@ fn json_that_would_lose_something_is_refused() {
     for (json, expected) in [
         (r#"{"txet":""}"#, "field txet: is not a field of M; did you mean \"text\"?"),
         (r#"{"inner":{"big":-1}}"#, "field inner.big: -1 is not a value of uint64"),
-        (r#"{"small_number":2147483648}"#, "field small_number: 2147483648 is not a value of int32"),
+        (
+            r#"{"small_number":2147483648}"#,
+            "field small_number: 2147483648 is not a value of int32",
+        ),
         (r#"{"small_number":1.5}"#, "field small_number: 1.5 is not a value of int32"),
         (r#"{"ratio":1e39}"#, "field ratio: 1e39 is not a value of float"),
         (r#"{"state":"DOEN"}"#, "field state: \"DOEN\" is not a constant of State; did you mean"),
@@ -75,7 +78,10 @@ fn json_that_would_lose_something_is_refused() {
         (r#"{"price":1000}"#, "field price: 1000 does not fit"),
         (r#"{"any":9007199254740993}"#, "field any: a double cannot hold 9007199254740993 exactly"),
         (r#"{"day":"2026-03-01T12:00"}"#, "field day: expected a date"),
-        (r#"{"lists":{"numbers":[1,null]}}"#, "field lists.numbers[1]: expected a number, found null"),
+        (
+            r#"{"lists":{"numbers":[1,null]}}"#,
+            "field lists.numbers[1]: expected a number, found null",
+        ),
         ("[]", "expected an object, found an array"),
     ] {
         let error = encode(&schema, json).unwrap_err().to_string();
@@ -177,7 +183,8 @@ fn fields_are_read_as_scalars_and_nothing_allocates() {
 #[test]
 fn defined_schema_has_the_given_columns() {
     let column = |name: &str, ty, nullable| Column { name: name.to_owned(), ty, nullable };
-    let record = Type::Record(vec![column("at", Type::Timestamp, true), column("n", Type::Int, false)]);
+    let record =
+        Type::Record(vec![column("at", Type::Timestamp, true), column("n", Type::Int, false)]);
     let columns = [
         column("id", Type::Long, false),
         column("note", Type::Text, true),

@@ -167,8 +167,11 @@ fn invalid_text_gets_a_sentence() {
 
 #[test]
 fn unused_import_without_a_reference_is_readable_but_not_new() {
-    let old = schema(&proto3("import 'rules.proto'; message M { string a = 1 [(rules).min = 1]; }"));
-    assert!(old.validate_new().unwrap_err().to_string().contains("\"rules.proto\" needs a reference"));
+    let old =
+        schema(&proto3("import 'rules.proto'; message M { string a = 1 [(rules).min = 1]; }"));
+    assert!(
+        old.validate_new().unwrap_err().to_string().contains("\"rules.proto\" needs a reference")
+    );
     assert!(!schema(&old.serialized().unwrap()).text().contains("import"));
 }
 
@@ -206,7 +209,8 @@ fn deep_or_expanding_text_is_refused() {
     ] {
         assert_eq!(parse(&text, &[]).unwrap_err(), SchemaError::TooDeep);
     }
-    let indented = format!("option a = {}{}{};", "[".repeat(60), "1,".repeat(10_000), "]".repeat(60));
+    let indented =
+        format!("option a = {}{}{};", "[".repeat(60), "1,".repeat(10_000), "]".repeat(60));
     assert_eq!(parse(&indented, &[]).unwrap_err(), SchemaError::TooLarge);
     let long_names = format!("package {}; {}", "p".repeat(50_000), "message M {}".repeat(1000));
     assert_eq!(parse(&long_names, &[]).unwrap_err(), SchemaError::TooComplex);
